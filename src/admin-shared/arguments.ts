@@ -71,7 +71,8 @@ export interface OfTenant {
    *
    * If the app uses tenants, keys are stored with a tenant prefix, so this option is required. You
    * may omit it if the key already has the prefix, or if you name a job defined with `sharedKeys`.
-   * For an ordering key that all tenants share, pass null.
+   * Such a job belongs to no tenant, so it is not found with one. For an ordering key that all
+   * tenants share, pass null.
    * @default none
    */
   readonly tenant?: string | number | null | undefined;
@@ -164,17 +165,29 @@ export const isKeySelector = (
 ): selector is ByIdempotencyKey<KeyInput> | ByOrderingKey<KeyInput> =>
   isObject(selector) && ("idempotencyKey" in selector || "orderingKey" in selector);
 
-/** @throws {QueueError} `INVALID_OPTION` when name or key is missing, or an option is unknown. */
+/**
+ * Computes an idempotency key's stored form, and the job names under which it may be stored. A
+ * job's current and former names select the same keys.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when name or key is missing, or an option is unknown.
+ */
 export function parseIdempotencyKeySelector(
   caller: string,
   selector: ByIdempotencyKey<KeyInput>,
   config: TenantKeyConfig,
+  maxKeyBytes?: number,
 ): KeyLookupRequest {
   assertKnownOptions(caller, selector, ["name", "idempotencyKey", "tenant"]);
   checkString(`${caller}: name`, selector.name);
-  const rawKey = parseRequiredKey(`${caller}: idempotencyKey`, selector.idempotencyKey);
-  const key = toStoredKey(caller, config, selector, rawKey);
-  const scope = allJobNames(config.jobs, selector.name);
+  const rawKey = parseRequiredKey(
+    `${caller}: idempotencyKey`,
+    selector.idempotencyKey,
+    maxKeyBytes,
+  );
+  // A shared job belongs to no tenant, so a tenant's lookup is scoped even then, and finds nothing.
+  const { tenant } = selector;
+  const key = toStoredKey(caller, config, tenant == null ? selector : { tenant }, rawKey);
+  const scope = allJobNames(config.jobs, currentJobName(config.jobs, selector.name));
   return { kind: "idempotency", key, scope, states: JOB_STATES };
 }
 

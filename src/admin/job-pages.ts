@@ -6,7 +6,12 @@ import { usageError } from "../errors.js";
 import type { StoredJob } from "../row/read.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import type { FailuresRequest } from "./sql/list-failures.js";
-import type { ListJobsRequest, PageCursor, ValidatedJobFilter } from "./sql/list-jobs.js";
+import type {
+  ListJobsRequest,
+  PageCursor,
+  RecentJobsFilter,
+  ValidatedJobFilter,
+} from "./sql/list-jobs.js";
 
 /** Selects jobs by state and optional further filters. */
 export interface JobSelection<K extends KeyInput = JobKey> {
@@ -86,9 +91,23 @@ export function parseListJobsOptions(filter: JobFilter<KeyInput>): ListJobsReque
 }
 
 function validateJobFilter(caller: string, selection: JobSelection<KeyInput>): ValidatedJobFilter {
-  const { status, name, queue, error } = selection;
+  const { status } = selection;
   if (!JOB_STATES.includes(status))
     throw invalidOption(`${caller}: status`, `one of ${JOB_STATES.join(", ")}`, status);
+  return { ...validateOptionalFilters(caller, selection), status };
+}
+
+/** The filters of the list of recent jobs, which needs no state. */
+type RecentSelection = { readonly [K in keyof JobSelection]?: JobSelection[K] | undefined };
+
+/** @throws {QueueError} `INVALID_OPTION` if a filter is invalid. */
+export const parseRecentFilter = ({ limitKey, ...rest }: RecentSelection): RecentJobsFilter =>
+  validateOptionalFilters("listJobs()", { ...rest, ...(limitKey !== undefined && { limitKey }) });
+
+type OptionalFilters = Omit<JobSelection<KeyInput>, "status"> & Pick<RecentSelection, "status">;
+
+function validateOptionalFilters(caller: string, selection: OptionalFilters): RecentJobsFilter {
+  const { status = null, name, queue, error } = selection;
   if (name !== undefined) checkString(`${caller}: name`, name);
   if (queue !== undefined) checkString(`${caller}: queue`, queue);
   if (error !== undefined && status !== "failed")
@@ -98,7 +117,7 @@ function validateJobFilter(caller: string, selection: JobSelection<KeyInput>): V
   return { status, name: name ?? null, queue: queue ?? null, errorHash, limitKey };
 }
 
-const parseLimitKey = (caller: string, selection: JobSelection<KeyInput>): string | null =>
+const parseLimitKey = (caller: string, selection: OptionalFilters): string | null =>
   "limitKey" in selection ? parseRequiredKey(`${caller}: limitKey`, selection.limitKey) : null;
 
 /**

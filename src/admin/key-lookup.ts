@@ -19,6 +19,7 @@ import type { KeyInput, TagFilter } from "../define/job-definition.js";
 import type { StoredJob, StoredJobDetails } from "../row/read.js";
 import { hasOutcome, isBlocked, isFailedAndBlocksKey, isFinished, isReady } from "../row/states.js";
 import type { NamedFilter } from "./job-pages.js";
+import { keyUsesSql } from "./key-match.js";
 import { addChildProgress, getJob, readStoredJob, STORED_JOB_COLUMNS } from "./sql/stored-job.js";
 import {
   type ByTags,
@@ -121,19 +122,18 @@ export const createFindJobMethods = (queue: AdminQueueConfig): KeyLookup<string>
 });
 
 const STATES_PARAM_SQL = "any($states::text::text[])";
-const NAMES_OR_QUEUES_PARAM = "any($scope::text::text[])";
+const QUEUES_PARAM_SQL = "any($scope::text::text[])";
 
 const idsByOrderingKeySql = (condition: string): string => `
   select id from {jobs}
-  where ${condition} and queue = ${NAMES_OR_QUEUES_PARAM} and ordering_key = $key::text and status = ${STATES_PARAM_SQL}`;
+  where ${condition} and queue = ${QUEUES_PARAM_SQL} and ordering_key = $key::text and status = ${STATES_PARAM_SQL}`;
 
 const KEY_BLOCKING_FAILURES_SQL = `
   select id from {jobs}
-  where ${isFailedAndBlocksKey()} and queue = ${NAMES_OR_QUEUES_PARAM} and ordering_key = $key::text and 'blocking' = ${STATES_PARAM_SQL}`;
+  where ${isFailedAndBlocksKey()} and queue = ${QUEUES_PARAM_SQL} and ordering_key = $key::text and 'blocking' = ${STATES_PARAM_SQL}`;
 
 const MATCHING_IDS_SQL: Readonly<Record<KeyLookupRequest["kind"], string>> = {
-  idempotency: `
-    select id from {jobs} where name = ${NAMES_OR_QUEUES_PARAM} and idempotency_key = $key::text and status = ${STATES_PARAM_SQL}`,
+  idempotency: `select used_by as id from ${keyUsesSql("jobs", "status")} as job where status = ${STATES_PARAM_SQL}`,
   // One UNION branch per partial index. The ordering keys of finished jobs are not indexed, so
   // those branches scan all jobs in their state.
   ordering: [

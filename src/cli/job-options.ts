@@ -2,10 +2,15 @@
 
 import type { ByIdempotencyKey, ByOrderingKey, ByTags } from "../admin/index.js";
 import { findIdsByKey } from "../admin/key-lookup.js";
+import { describeProcessedKey } from "../admin/search/search-jobs.js";
 import { findTaggedIds, parseTagSelector } from "../admin/tag-lookup.js";
-import { parseOrderingKeySelector, type StateFilter } from "../admin-shared/arguments.js";
+import {
+  parseIdempotencyKeySelector,
+  parseOrderingKeySelector,
+  type StateFilter,
+} from "../admin-shared/arguments.js";
 import { parseTagPairs, shellQuote } from "../admin-shared/format.js";
-import { drizzleExecutor } from "../db/executor.js";
+import { drizzleExecutor, type PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import { addTenantPrefix, hasTenantPrefix } from "../define/tenant.js";
 import type { JobState } from "../row/types.js";
@@ -130,6 +135,18 @@ export function parseKeyOptions(
     );
   return { queue, orderingKey, status };
 }
+
+/** Says what became of the job with this key, if only its processed key remains. */
+export const describeRemovedJob = (
+  db: PgExecutor,
+  tables: TableNames,
+  key: ByIdempotencyKey,
+): Promise<string | undefined> =>
+  describeProcessedKey(
+    drizzleExecutor(db),
+    tables,
+    parseIdempotencyKeySelector("--key", key, { jobs: {} }),
+  );
 
 export type JobSelector = ByIdempotencyKey | ByOrderingKey | ByTags;
 

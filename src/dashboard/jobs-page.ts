@@ -1,45 +1,29 @@
 /** The pages that list jobs. */
-import type { TaggedJob } from "../admin/index.js";
-import { summarizeWait } from "../admin/report/explain-job.js";
+
+import { parseRecentFilter } from "../admin/job-pages.js";
+import type { ScannedJobPage } from "../admin/report/fill-page.js";
 import { listFullJobPage } from "../admin/report/fill-page.js";
-import { readJobDiagnostics } from "../admin/sql/job-diagnostics.js";
-import { listRecentJobs } from "../admin/sql/list-jobs.js";
+import { listRecentJobs, MAX_SCANNED_ROWS } from "../admin/sql/list-jobs.js";
 import { toExecutor } from "../admin-shared/arguments.js";
-import { isNeverDue } from "../admin-shared/format.js";
 import { checkInteger } from "../base/options.js";
-import { JOB_STATES, type JobState } from "../row/types.js";
+import { JOB_STATES } from "../row/types.js";
 import { MAX_JOBS_PER_ACTION } from "./actions.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
+import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
 import {
+  getQueryParam,
   type JobsQuery,
   type Page,
   type PageRequest,
-  type Paths,
   parseJobsQuery,
   toJobSelection,
 } from "./request.js";
-import {
-  ACTIONS_BY_STATUS,
-  button,
-  capitalize,
-  formatCount,
-  jobSummary,
-  relativeTime,
-} from "./widgets.js";
+import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "./widgets.js";
 
 const PAGE_SIZE = 50;
 /** Maximum number of failed jobs read for grouping by error. */
 const MAX_FAILURES_TO_GROUP = 10_000;
-
-/** The timestamp column shown for each job state: its heading and its field. */
-const TIME_COLUMN_BY_STATUS = {
-  queued: ["Due", "availableAt"],
-  running: ["Started", "startedAt"],
-  done: ["Done", "finishedAt"],
-  failed: ["Failed", "finishedAt"],
-  cancelled: ["Cancelled", "finishedAt"],
-} as const satisfies Record<JobState, readonly [string, keyof TaggedJob]>;
 
 /** Time budget for finding enough matching jobs to fill the first page. */
 const SEARCH_BUDGET_MS = 100;
@@ -54,46 +38,59 @@ const getSearchBudgetMs = ({ status, error }: JobsQuery, after: string | undefin
     ? LONG_SEARCH_BUDGET_MS
     : SEARCH_BUDGET_MS;
 
-interface ListedJob extends TaggedJob {
-  readonly tenant: string | undefined;
-  readonly waitReason: string | undefined;
-}
-
-async function loadListDetails(
-  { db, tables, loadTenants }: PageRequest,
-  jobs: readonly TaggedJob[],
-): Promise<readonly ListedJob[]> {
-  const tenants = await loadTenants(jobs.map(({ id }) => id));
-  const queued = jobs.flatMap(({ id, status }) => (status === "queued" ? id : []));
-  const executor = toExecutor("dashboard", db);
-  const found =
-    queued.length === 0 ? [] : await readJobDiagnostics(executor, tables, queued, false);
-  const reasons = new Map(found.map((each) => [each.job.id, summarizeWait(each)]));
-  return jobs.map((job) => ({
-    ...job,
-    tenant: tenants.get(job.id),
-    waitReason: reasons.get(job.id),
-  }));
-}
-
 /** The jobs of all states and queues, most recently enqueued first. The first page is live. */
 export async function recentJobsPage(request: PageRequest): Promise<Page> {
-  const { db, tables, query, paths } = request;
-  const before = Number(query.get("before") ?? Number.MAX_SAFE_INTEGER);
-  checkInteger("before", before, 1, Number.MAX_SAFE_INTEGER);
-  const page = { before, limit: PAGE_SIZE + 1 };
-  const found = await listRecentJobs(toExecutor("dashboard", db), tables, page);
-  const jobs = await loadListDetails(request, found.slice(0, PAGE_SIZE));
+  const { query, paths } = request;
+  const hasStatus = getQueryParam(query, "status") !== undefined;
+  const selection = { ...parseJobsQuery(query), ...(!hasStatus && { status: undefined }) };
+  const { jobs, next, searched } = await findRecentJobs(request, selection);
+  const listed = await loadListDetails(request, jobs);
+  const pageUrl = (before: string | null): string => {
+    const params = new URLSearchParams(query);
+    for (const name of ["before", "told"]) params.delete(name);
+    if (before !== null) params.set("before", before);
+    return `?${params.toString()}`;
+  };
+  const title = `Recent ${describeFilter(selection)}`;
   return {
     status: 200,
-    title: "Recent jobs",
-    content: html`<h1 id="title"${!query.has("before") && html` data-live="2"`}>Recent jobs</h1>
-${jobs.length === 0 ? html`<p class="none">No jobs found.</p>` : jobsTable(request, undefined, jobs, false)}
+    title,
+    content: html`<h1 id="title"${!query.has("before") && html` data-live="2"`}>${title}</h1>
+${filterForm(request, selection)}
+${listed.length > 0 && jobsTable(request, undefined, listed, false)}
+${scanNote(request, selection, { jobs, next, searched })}
 <nav class="pager" aria-label="Pagination">
-${query.has("before") && html`<a href="${paths.to({ page: "recent" })}">First page</a>`}
-${found.length > PAGE_SIZE && html`<a rel="next" href="?before=${jobs.at(-1)?.id}">Next page</a>`}
+${query.has("before") && html`<a href="${paths.to({ page: "recent" })}${pageUrl(null)}">First page</a>`}
+${next !== null && html`<a rel="next" href="${pageUrl(next)}">${searched > 0 ? "Search further" : "Next page"}</a>`}
 </nav>`,
   };
+}
+
+async function findRecentJobs(
+  { admin, db, tables, query }: PageRequest,
+  selection: JobsQuery,
+): Promise<ScannedJobPage> {
+  const before = Number(query.get("before") ?? Number.MAX_SAFE_INTEGER);
+  checkInteger("before", before, 1, Number.MAX_SAFE_INTEGER);
+  if (selection.tag !== undefined) {
+    const page = { after: query.has("before") ? String(before) : undefined, limit: PAGE_SIZE };
+    return listFullJobPage(admin, db, { ...toJobSelection(selection), ...page });
+  }
+  const request = { ...parseRecentFilter(selection), before, limit: PAGE_SIZE };
+  const { jobs, nextId } = await listRecentJobs(toExecutor("dashboard", db), tables, request);
+  const searched = nextId !== null && jobs.length < PAGE_SIZE ? MAX_SCANNED_ROWS : 0;
+  return { jobs, next: nextId?.toString() ?? null, searched };
+}
+
+/** Says that no job was found, or that the search stopped before it had read every job. */
+function scanNote(
+  request: PageRequest,
+  selection: JobsQuery,
+  { jobs, next, searched }: ScannedJobPage,
+): Markup | false {
+  if (searched > 0)
+    return html`<p class="none">${jobs.length === 0 ? "No" : "Showing"} matches among the ${formatScannedJobCount(searched, next)}.</p>`;
+  return jobs.length === 0 && html`<p class="none">${noJobsMessage(request, selection)}</p>`;
 }
 
 /** A paginated list of jobs, filtered by state or tag. */
@@ -115,8 +112,8 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
 ${filterForm(request, selection)}
 ${(tag ?? limitKey) !== undefined && stateFilterLinks(request, selection)}
 ${failures}
-${jobs.length === 0 ? html`<p class="none">${searched === 0 ? noJobsMessage(request, selection) : `No matches among the ${formatScannedJobCount(searched, next)}.`}</p>` : bulkActionsForm(request, selection, listed)}
-${jobs.length > 0 && searched > 0 && html`<p class="none">Showing matches among the ${formatScannedJobCount(searched, next)}.</p>`}
+${jobs.length > 0 && bulkActionsForm(request, selection, listed)}
+${scanNote(request, selection, { jobs, next, searched })}
 ${paginationLinks(request, { ...selection, after }, next, searched)}`,
   };
 }
@@ -198,7 +195,6 @@ function filterForm({ defined }: PageRequest, selection: JobsQuery): Markup {
 <label>Name <input name="name" value="${name}" list="names" maxlength="128" autocomplete="off"></label>${options("names", defined.names)}
 <label>Queue <input name="queue" value="${queue}" list="queues" maxlength="128" autocomplete="off"></label>${options("queues", defined.queues)}
 ${limitKey === undefined ? html`<label>Tag <input name="tag" value="${tag}" placeholder="name=value" pattern=".+=.+" autocomplete="off"></label>` : html`<label>Limit key <input name="limitKey" value="${limitKey}" autocomplete="off"></label>`}
-<label>or job ID <input name="id" inputmode="numeric" pattern=" *#?[0-9]+ *" size="8" autocomplete="off"></label>
 <button>Filter</button>
 </form>`;
 }
@@ -237,44 +233,3 @@ const describeFilter = ({ status, tag, queue, name, error, limitKey }: JobsQuery
     ...(queue === undefined ? [] : [`in queue "${queue}"`]),
     ...(error === undefined ? [] : ["with this error"]),
   ].join(" ");
-
-/** Renders a job's timestamp, with a badge for what the job is waiting for, if anything. */
-function renderJobTime({ waitsFor }: TaggedJob, at: Date, now: Date): Markup {
-  if (waitsFor === null) return relativeTime(at, now);
-  return html`<span class="badge">${waitsFor}</span>${!isNeverDue(at) && html` ${relativeTime(at, now)}`}`;
-}
-
-/**
- * Renders the job and tenant cells of a row. If the job has a `tenant` tag equal to its tenant, the
- * tag is shown only once, in the tenant cell.
- */
-function jobCells(paths: Paths, job: ListedJob, hasTenants: boolean): Markup {
-  const { tenant: tagged, ...tags } = job.tags;
-  const reason = job.waitReason && html`<small class="reason">${job.waitReason}</small>`;
-  if (tagged === undefined || tagged !== job.tenant)
-    return html`<td>${jobSummary(paths, job)}${reason}</td>${hasTenants && html`<td>${job.tenant}</td>`}`;
-  return html`<td>${jobSummary(paths, { ...job, tags })}${reason}</td><td><a href="${paths.jobsUrl({ tag: `tenant=${tagged}` })}">${tagged}</a></td>`;
-}
-
-function jobsTable(
-  { paths, now }: PageRequest,
-  status: JobState | undefined,
-  jobs: readonly ListedJob[],
-  isSelectable: boolean,
-): Markup {
-  const heading = status === undefined ? "Time" : TIME_COLUMN_BY_STATUS[status][0];
-  const hasTenants = jobs.some(({ tenant }) => tenant !== undefined);
-  return html`<table class="jobs" aria-labelledby="title">
-<thead><tr>${isSelectable && html`<th scope="col" class="choice"><span class="unseen">Select</span></th>`}<th scope="col">Job</th>${hasTenants && html`<th scope="col" class="tenant">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}<th scope="col" class="wide queue">Queue</th><th scope="col" class="wide end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
-<tbody>${jobs.map((job) => {
-    const at = job[TIME_COLUMN_BY_STATUS[job.status][1]];
-    return html`<tr id="job-${job.id}">
-${isSelectable && html`<td class="choice"><input type="checkbox" name="job" value="${job.id}" aria-label="Select job ${job.id}"></td>`}
-${jobCells(paths, job, hasTenants)}${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
-<td class="wide">${job.queue}</td>
-<td class="wide end">${job.attempts} of ${job.maxAttempts}</td>
-<td class="end">${job.isBlocked ? html`<span class="badge">blocked</span>` : at && renderJobTime(job, at, now)}</td>
-</tr>`;
-  })}</tbody>
-</table>`;
-}

@@ -3,7 +3,8 @@
  * each option of a statement once, not every combination.
  */
 
-import { TENANT_SCANS } from "../../src/admin/delete/erase-sql.js";
+import { LIMIT_KEY_SCAN, TENANT_SCANS } from "../../src/admin/delete/erase-sql.js";
+import { idempotencyIndex, ORDERING_INDEXES } from "../../src/admin/search/sql.js";
 import {
   BLOCKED_JOBS_SCAN,
   listJobs,
@@ -42,7 +43,8 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   ENQUEUE_CHILDREN: [[], ["perKey", "limited", "far", "expiring", "context", "traced"]],
   ERASE_JOBS: BOOLEANS.map((dryRun) => ({ dryRun, hasOutput: !dryRun })),
   ERASE_ROWS: TENANT_SCANS.filter(({ jobId }) => jobId === undefined),
-  SCAN_FOR_TENANT: TENANT_SCANS,
+  SCAN_FOR_TENANT: [...TENANT_SCANS, LIMIT_KEY_SCAN],
+  READ_PRUNED_JOB_OWNERS: BOOLEANS,
   FIND_IDS_BY_KEY: ["idempotency", "ordering"],
   FIND_JOBS: ["idempotency", "ordering"],
   FIND_UNREFERENCED_JOBS: ["not exists (select from holder)"],
@@ -53,12 +55,14 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   LIST_FAILED_JOBS: BOOLEANS,
   LIST_JOB_IDS: BOOLEANS.map((isOpen) => ({ isOpen, hasQueueFilter: isOpen })),
   LIST_JOBS: PAGES,
+  SEARCH_INDEX: [idempotencyIndex("processedKeys"), ORDERING_INDEXES[0]],
+  FIND_RECORDS_BY_ID: ["processedKeys", "journal"],
   POLL_JOBS: BOOLEANS.map((reads) => ({
     journal: reads,
     createdAt: reads,
     errors: reads,
     output: reads,
-    owner: reads && { tags: true, context: true },
+    owner: reads ? "read" : "check",
   })),
   FIND_CUSTOM_CLAIM_ORPHANS: [PER_KEY_CLAIM],
   READ_RELATED_JOBS: BOOLEANS,
@@ -68,6 +72,7 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
     { ...ALL_ENTRIES, names: ["a"], tags: "{}" },
   ],
   READ_PAYLOADS: PAGES,
+  REQUEUE_CORRECTED_JOB: BOOLEANS,
   REQUEUE_JOBS: BOOLEANS,
   SEARCH_BLOCKED_KEYS: BOOLEANS,
   SEND_MESSAGE: BOOLEANS.flatMap((hasTenant) =>

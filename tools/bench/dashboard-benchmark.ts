@@ -20,6 +20,11 @@ export const ON_REQUEST_PREFIX = "on request:";
 /** Label prefix for pages that filter jobs by a customer tag. */
 export const BY_TAG_PREFIX = "by tag:";
 
+/** Label prefix for the search field. */
+export const SEARCH_PREFIX = "search:";
+
+const searchPath = (q: string): string => `/search?${new URLSearchParams({ q }).toString()}`;
+
 const tenantPath = (tenant: string): string =>
   `/jobs?tag=${encodeURIComponent(`tenant=${tenant}`)}`;
 
@@ -41,6 +46,16 @@ const pagePaths = (rows: number, groups: readonly FailureGroup[]): Record<string
   "a failed job": `/jobs/${groups.at(0)?.latest.id}`,
   "a job far back in its queue": `/jobs/${Math.round(rows * 0.98)}`,
   schedules: "/schedules",
+  "recent jobs": "/recent",
+  "recent jobs of a name that has none": `/recent?name=${RARE_NAME}`,
+  [`${SEARCH_PREFIX} an id`]: searchPath("100"),
+  [`${SEARCH_PREFIX} an old job's key`]: searchPath("INV-100"),
+  [`${SEARCH_PREFIX} a tenant's key, without the tenant`]: searchPath("INV-101"),
+  [`${SEARCH_PREFIX} a key, with a tenant`]: `${searchPath("INV-101")}&tenant=usual+7`,
+  [`${SEARCH_PREFIX} a pruned job's key`]: searchPath("INV-pruned"),
+  [`${SEARCH_PREFIX} a compound key that no job has`]: searchPath('["INV", 7]'),
+  [`${SEARCH_PREFIX} an ordering key`]: searchPath("account 7"),
+  [`${SEARCH_PREFIX} a tag of a tenth of all jobs`]: searchPath("tenant=large"),
   [`${BY_TAG_PREFIX} a customer with a tenth of all jobs`]: tenantPath("large"),
   [`${BY_TAG_PREFIX} its failed jobs`]: `${tenantPath("large")}&status=failed`,
   [`${BY_TAG_PREFIX} its cancelled jobs, from the middle on`]: `${tenantPath("large")}&status=cancelled&after=${rows / 2}`,
@@ -109,7 +124,7 @@ export const dashboardPages: Benchmark = {
       columns: ["ms", "statements"],
       rows,
       notes: [
-        `Measured from request to last byte, without a network, including the first visit. The table has ${size.toLocaleString("en")} tagged jobs with 20 names in 4 queues, spread over a week: a tenth are unfinished and ${failed.toLocaleString("en")} have failed. It has just been vacuumed, and no worker runs.`,
+        `Measured from request to last byte, without a network, including the first visit. The table has ${size.toLocaleString("en")} tagged jobs with 20 names in 4 queues, spread over a week: a tenth are unfinished and ${failed.toLocaleString("en")} have failed. Half of the finished jobs have an idempotency key, and half of those keys belong to one of 1,000 tenants. It has just been vacuumed, and no worker runs.`,
         'Counts marked "on request" scan all failed jobs.',
       ],
     };

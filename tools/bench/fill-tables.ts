@@ -49,15 +49,26 @@ const RARE_JOBS_SQL = `
     ${tagsSql("case when n <= 3 then 1 else 2 end")}
   from generate_series(1, 5) as n`;
 
+/** Every other finished job has a key, and half of the keys belong to one of 1,000 tenants. */
+const KEY_SQL = `case nth % 4 when 0 then 'INV-' || nth when 1 then 'tenant:"usual ' || n / 9 % 1000 || '":INV-' || nth end`;
+
+/** The processed keys of the done jobs, and of one pruned job. */
+const PROCESSED_KEYS_SQL = `
+  insert into queue_processed_keys (job_id, name, idempotency_key, processed_at)
+  select id, name, idempotency_key, finished_at from queue_jobs where idempotency_key is not null and outcome = 'done'
+  union all
+  select 999999999, 'invoice', 'INV-pruned', now() - interval '30 days'`;
+
 /** Inserts a week of finished jobs. Failed jobs are spread evenly, so few share a heap page. */
 const finishedJobsSql = (count: number, failed: number): string => `
-  insert into queue_jobs (queue, name, payload, attempts, created_at, available_at, started_at, finished_at, status, outcome, last_error, error_history, tags, tag_hashes)
+  insert into queue_jobs (queue, name, payload, attempts, created_at, available_at, started_at, finished_at, status, outcome, last_error, error_history, idempotency_key, tags, tag_hashes)
   select ${QUEUE_SQL}, ${NAME_SQL}, ${PAYLOAD_SQL}, 1, at, at, at, at, status, status,
     case when status = 'failed' then ${ERROR_SQL} end,
     case when status = 'failed' then jsonb_build_array(jsonb_build_object('attempt', 1, 'at', at, 'name', 'Error', 'message', ${ERROR_SQL})) end,
+    ${KEY_SQL},
     ${tagsSql("tenant")}
   from (
-    select n, case when nth <= ${count} / 9 then 2 else ${TENANT_INDEX_SQL} end as tenant, now() - (${count} - nth) * (interval '168 hours' / ${count}) as at,
+    select n, nth, case when nth <= ${count} / 9 then 2 else ${TENANT_INDEX_SQL} end as tenant, now() - (${count} - nth) * (interval '168 hours' / ${count}) as at,
       case when nth * ${failed} % ${count} < ${failed} then 'failed' when nth % 997 = 0 then 'cancelled' else 'done' end as status
     from (select generate_series(1, ${count}::bigint) as nth) as series, lateral (select hashint8(nth) & 16777215 as n) as hashed
     offset 0
@@ -92,27 +103,32 @@ const ACTIVITY_SQL = `
   union all
   select 0, 'epoch', '', '', date_part('epoch', now()) / 60, 0, 0, '{}', '{}'`;
 
+const LARGE_INDEXES =
+  "queue_jobs_outcome_idx, queue_jobs_tags_idx, queue_jobs_name_key_unique, queue_processed_keys_name_key_unique, queue_processed_keys_job_idx";
+
 /**
  * Simulates a busy week: inserts `rows` jobs, of which 10 % are unfinished and `failed` have
  * failed.
  *
- * For speed, the jobs table is unlogged, which does not affect reads, and its three large indexes
+ * For speed, the large tables are unlogged, which does not affect reads, and their large indexes
  * are built afterwards.
  */
 export async function fillTables(client: pg.Client, rows: number, failed: number): Promise<void> {
   const unfinished = Math.round(rows / 10);
   const indexes = await client.query(
-    "select pg_get_indexdef(unnest('{queue_jobs_outcome_idx, queue_jobs_tags_idx}'::regclass[])) as text",
+    `select pg_get_indexdef(unnest('{${LARGE_INDEXES}}'::regclass[])) as text`,
   );
   await writeTenants(client);
   for (const statement of [
     "set maintenance_work_mem = '1GB'",
     queueExtrasSql(),
     "alter table queue_jobs set unlogged, set (autovacuum_enabled = off), drop constraint queue_jobs_pkey",
-    "drop index queue_jobs_outcome_idx, queue_jobs_tags_idx",
+    "alter table queue_processed_keys set unlogged",
+    `drop index ${LARGE_INDEXES}`,
     RARE_JOBS_SQL,
     finishedJobsSql(rows - unfinished - 5, failed - 5),
     unfinishedJobsSql(unfinished),
+    PROCESSED_KEYS_SQL,
     ACTIVITY_SQL,
     "alter table queue_jobs add primary key (id)",
     ...indexes.rows.map(({ text }) => String(text)),

@@ -1,5 +1,10 @@
 import type { Measurement } from "./benchmark.js";
-import { BY_TAG_PREFIX, ON_REQUEST_PREFIX, ROWS_PER_JOB } from "./dashboard-benchmark.js";
+import {
+  BY_TAG_PREFIX,
+  ON_REQUEST_PREFIX,
+  ROWS_PER_JOB,
+  SEARCH_PREFIX,
+} from "./dashboard-benchmark.js";
 import type { Goal } from "./goal.js";
 import { CANCEL_DIRECT, CANCEL_POOLED, MANY_STREAMS } from "./output-benchmark.js";
 import { asMeasurement, type BenchRecord, findCell } from "./records.js";
@@ -12,6 +17,12 @@ export const readingGoals = (records: readonly BenchRecord[]): readonly Goal[] =
     unit: "ms",
     atMost: 300,
     measured: slowestPage(records, (label) => !label.startsWith(ON_REQUEST_PREFIX)),
+  },
+  {
+    what: "the slowest search for an id, a key or a tag among 10,000,000 jobs",
+    unit: "ms",
+    atMost: 300,
+    measured: slowestPage(records, (label) => label.startsWith(SEARCH_PREFIX)),
   },
   {
     what: "a page of one customer's jobs among 10,000,000, for the slowest kind of customer",

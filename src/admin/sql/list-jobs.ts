@@ -40,10 +40,12 @@ export interface ValidatedJobFilter {
   readonly limitKey: string | null;
 }
 
-/** The WHERE conditions for all job filters except the queue. */
-const JOB_FILTER_SQL = `status = $status::text and ($name::text is null or name = $name::text)
+/** The WHERE conditions for all job filters except the state and the queue. */
+const OPTIONAL_FILTERS_SQL = `($name::text is null or name = $name::text)
   and ($errorHash::bigint is null or ${ERROR_FINGERPRINT_SQL} = $errorHash::bigint)
   and ($limit_key::text is null or ${displayLimitKeySql()} = $limit_key::text)`;
+
+const JOB_FILTER_SQL = `status = $status::text and ${OPTIONAL_FILTERS_SQL}`;
 
 export interface ListJobsRequest extends ValidatedJobFilter {
   readonly limit: number;
@@ -292,22 +294,47 @@ const LIST_FAILED_JOBS = statementByShape<boolean>(
   (isFirst) => failedJobsPageSql(isFirst ? "" : `and ${FINISHED_JOBS_SCAN.afterCursorSql}`),
 );
 
+/** A validated job filter whose state is optional. */
+export interface RecentJobsFilter extends Omit<ValidatedJobFilter, "status"> {
+  readonly status: JobState | null;
+}
+
+const RECENT_JOBS_SQL = "select * from {jobs} where id < $before::bigint order by id desc";
+
 const LIST_RECENT_JOBS = statement(
   "list_recent_jobs",
-  `
-  select to_json(page)::text as job from (
-    select ${STORED_JOB_COLUMNS} from {jobs} where id < $before::bigint order by id desc limit $limit::int
-  ) as page`,
+  withoutJit(
+    `
+    with page as materialized (
+      select ${STORED_JOB_COLUMNS} from (${RECENT_JOBS_SQL} limit ${MAX_SCANNED_ROWS}) as scanned
+      where ($status::text is null or status = $status::text) and ($queue::text is null or queue = $queue::text) and ${OPTIONAL_FILTERS_SQL}
+      limit $limit::int + 1
+    )
+    select to_json(page)::text as job, null as last from page
+    union all
+    select null, case when (select count(*) from page) <= $limit::int then (
+      select id::text from (${RECENT_JOBS_SQL} offset ${MAX_SCANNED_ROWS} - 1 limit 1) as scanned
+    ) end`,
+    "job",
+    "last",
+  ),
 );
 
-/** Lists jobs in any state with an id below `before`, newest first. Takes no locks. */
+/**
+ * Lists the matching jobs with an id below `before`, newest first. Reads at most
+ * {@link MAX_SCANNED_ROWS} rows, and takes no locks. `nextId` is the next page's `before`.
+ */
 export async function listRecentJobs(
   executor: Executor,
   tables: TableNames,
-  page: Readonly<{ before: number; limit: number }>,
-): Promise<readonly StoredJob[]> {
-  const rows = await executor.run(LIST_RECENT_JOBS(tables, page));
-  return (await addChildProgress(executor, tables, rows)).map(readStoredJob);
+  { limitKey, ...request }: RecentJobsFilter & Readonly<{ before: number; limit: number }>,
+): Promise<{ readonly jobs: readonly StoredJob[]; readonly nextId: number | null }> {
+  const rows = await executor.run(LIST_RECENT_JOBS(tables, { ...request, limit_key: limitKey }));
+  const found = rows.filter(({ job }) => job !== null);
+  const page = await addChildProgress(executor, tables, found.slice(0, request.limit));
+  const jobs = page.map(readStoredJob);
+  const [lastScanned] = readIntegers(rows.find(({ job }) => job === null)?.["last"]);
+  return { jobs, nextId: (found.length > jobs.length ? jobs.at(-1)?.id : lastScanned) ?? null };
 }
 
 /**

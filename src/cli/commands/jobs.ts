@@ -11,6 +11,7 @@ import type {
   TaggedJob,
 } from "../../admin/index.js";
 import { listFullJobPage, type ScannedJobPage } from "../../admin/report/fill-page.js";
+import { readPayloadPreviews } from "../../admin/sql/payload-previews.js";
 import {
   formatDuration,
   formatPreciseDuration,
@@ -19,8 +20,10 @@ import {
   formatUtc,
   isNeverDue,
 } from "../../admin-shared/format.js";
+import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
-import type { PgExecutor } from "../../db/executor.js";
+import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
 import {
   type CommandResult,
@@ -32,6 +35,7 @@ import {
   UsageError,
 } from "../command.js";
 import {
+  describeRemovedJob,
   errorGroupOption,
   filterOptions,
   type JobSelector,
@@ -55,6 +59,10 @@ const PAGE_OPTIONS = {
   after: stringOption("cursor", "Continue from the cursor printed by the previous page"),
 };
 
+const PAYLOAD_OPTION = {
+  payload: { type: "boolean", about: "Show the start of each payload, which may contain secrets" },
+} as const;
+
 export const jobs = defineCommand({
   usage: "",
   about: `List jobs. Queued and running jobs are listed in claim order, finished jobs newest first.
@@ -62,20 +70,25 @@ Without --status, shows the first ${PREVIEW_JOBS_PER_STATE} jobs in each state.
 Jobs waiting for an earlier job with the same ordering key are listed last, as "blocked".
 --ordering-key lists oldest first, and defaults to queued, running and failed jobs.
 --tag lists newest first, and defaults to all states.`,
-  options: { ...FILTER_OPTIONS, ...keyOptions, ...tagOption, ...PAGE_OPTIONS },
+  options: { ...FILTER_OPTIONS, ...keyOptions, ...tagOption, ...PAGE_OPTIONS, ...PAYLOAD_OPTION },
   examples: [
-    "jobs --status failed --name report",
+    "jobs --status failed --name report --payload",
     "jobs --tag tenant=acme",
     "jobs --status failed --json | jq '.jobs[].lastError'",
   ],
-  async run({ options, open }) {
+  async run({ options, open, tables }) {
     const { name, queue, error } = options;
     const status = parseStatusOption(options, JOB_STATES);
     const key = parseKeyOptions(options, status);
-    if (key !== undefined) return listJobsByKeyOrTags(await open(), key, options);
+    if (key !== undefined) return listJobsByKeyOrTags(await open(), tables, key, options);
     const tags = parseTagOption(options);
     if (tags !== undefined)
-      return listJobsByKeyOrTags(await open(), { ...tags, status, name, queue, error }, options);
+      return listJobsByKeyOrTags(
+        await open(),
+        tables,
+        { ...tags, status, name, queue, error },
+        options,
+      );
     if (status === undefined && options.after !== undefined)
       throw new UsageError(
         "--after requires the same --status, --name and --queue as the previous page.",
@@ -90,7 +103,8 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
         const pageSize = limit ?? (status === undefined ? PREVIEW_JOBS_PER_STATE : 20);
         const page = await listFullJobPage(admin, tx, { ...filter, status: each, limit: pageSize });
         const next = page.next === null ? null : encodeCursor(page.next);
-        found.push({ ...page, status: each, next });
+        const listed = await addPreviews(tx, tables, page.jobs, options);
+        found.push({ ...page, jobs: listed, status: each, next });
       }
       return { pages: found, now: session.now };
     });
@@ -115,13 +129,18 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
 
 async function listJobsByKeyOrTags(
   { admin, readTransaction }: QueueConnection,
+  tables: TableNames,
   key: JobSelector,
-  page: OptionValues<typeof PAGE_OPTIONS & typeof keyOptions>,
+  page: OptionValues<typeof PAGE_OPTIONS & typeof keyOptions & typeof PAYLOAD_OPTION>,
 ): Promise<CommandResult> {
   const limit = parseIntegerOption("--limit", page.limit) ?? 20;
   const afterId = parseIntegerOption("--after", page.after);
   return readTransaction(async (tx, { now }) => {
-    const found = await findByKeyOrTags(admin, tx, key, { limit, afterId });
+    const matches = await findByKeyOrTags(admin, tx, key, { limit, afterId });
+    const found = await addPreviews(tx, tables, matches, page);
+    const isMissing = "idempotencyKey" in key && found.length === 0;
+    const removed = isMissing ? await describeRemovedJob(tx, tables, key) : undefined;
+    if (removed !== undefined) return { data: { jobs: [], next: null }, text: () => removed };
     const next = "idempotencyKey" in key ? null : (found[limit - 1]?.id.toString() ?? null);
     const more =
       next === null ? "" : `\n\nThere may be more. For the next page, add --after ${next}`;
@@ -129,6 +148,23 @@ async function listJobsByKeyOrTags(
     const result = { data: { jobs: found, next }, text };
     return found.length === 0 ? withTenantKeyHint(result, page) : result;
   });
+}
+
+interface ListedJob extends TaggedJob {
+  readonly payloadPreview?: string | undefined;
+}
+
+async function addPreviews(
+  tx: PgExecutor,
+  tables: TableNames,
+  found: readonly TaggedJob[],
+  { payload = false }: OptionValues<typeof PAYLOAD_OPTION>,
+): Promise<readonly ListedJob[]> {
+  const ids = payload ? found.map(({ id }) => id) : [];
+  const previews = await readPayloadPreviews(drizzleExecutor(tx), tables, ids);
+  return found.map((job) =>
+    hidePayloads({ ...job, payloadPreview: previews.get(job.id) }, payload),
+  );
 }
 
 async function findByKeyOrTags(
@@ -142,7 +178,7 @@ async function findByKeyOrTags(
   return admin.findJobs(tx, key, page);
 }
 
-/** Job lists omit payloads, contexts and results, which may contain secrets. */
+/** Reduces a job to the fields that every list has. */
 function omitJobDetails(job: StoredJobDetails | undefined): readonly StoredJob[] {
   if (job === undefined) return [];
   const {
@@ -185,31 +221,32 @@ const getMoreJobsHint = ({ status, next, searched }: JobStatePage): readonly str
 const encodeCursor = (next: string): string => Buffer.from(next).toString("base64url");
 const decodeCursor = (cursor: string): string => Buffer.from(cursor, "base64url").toString();
 
-type RowWithTags = Pick<JournalEntry, "tags">;
+const formatRowTags = ({ tags = {} }: Pick<JournalEntry, "tags">): string =>
+  formatTags(tags).join(" ");
 
-const TAGS_COLUMN: TableColumn<RowWithTags> = {
-  header: "tags",
-  value: ({ tags = {} }) => formatTags(tags).join(" "),
-  mayShrink: true,
-};
-
-/** Returns the tags column only if at least one row has tags. */
-const optionalTagsColumn = (rows: readonly RowWithTags[]): readonly TableColumn<RowWithTags>[] =>
-  rows.some((row) => TAGS_COLUMN.value(row) !== "") ? [TAGS_COLUMN] : [];
+/** Returns the column only if at least one row has a value for it. */
+const optionalColumn = <R>(
+  rows: readonly R[],
+  header: string,
+  value: (row: R) => string,
+): readonly TableColumn<R>[] =>
+  rows.some((row) => value(row) !== "") ? [{ header, value, mayShrink: true }] : [];
 
 const WAIT_REASON_COLUMN: TableColumn<TaggedJob> = {
   header: "waits for",
   value: ({ waitsFor }) => waitsFor ?? "",
 };
 
-function formatJobsTable(output: Terminal, found: readonly TaggedJob[], now: Date): string {
+function formatJobsTable(output: Terminal, found: readonly ListedJob[], now: Date): string {
   if (found.length === 0) return "No jobs found.";
   return formatTable(output, found, [
     { header: "id", value: ({ id }) => String(id) },
     { header: "state", value: (job) => formatJobState(job, now) },
     { header: "queue", value: ({ queue }) => queue, mayShrink: true },
     { header: "name", value: ({ name }) => name, mayShrink: true },
-    ...optionalTagsColumn(found),
+    ...optionalColumn(found, "key", ({ idempotencyKey }) => idempotencyKey ?? ""),
+    ...optionalColumn(found, "payload", ({ payloadPreview }) => payloadPreview ?? ""),
+    ...optionalColumn(found, "tags", formatRowTags),
     { header: "attempts", value: ({ attempts, maxAttempts }) => `${attempts} of ${maxAttempts}` },
     { header: "time", value: (job) => formatJobTime(job, now) },
     ...(found.some(({ waitsFor }) => waitsFor !== null) ? [WAIT_REASON_COLUMN] : []),
@@ -322,7 +359,7 @@ function formatJournalPage(output: Terminal, { entries, next }: JournalPage): st
     { header: "outcome", value: ({ outcome }) => outcome },
     { header: "name", value: ({ name }) => name, mayShrink: true },
     { header: "key", value: ({ idempotencyKey }) => idempotencyKey ?? "", mayShrink: true },
-    ...optionalTagsColumn(entries),
+    ...optionalColumn(entries, "tags", formatRowTags),
     { header: "attempts", value: ({ attempts }) => String(attempts) },
     { header: "took", value: formatRunDuration },
     { header: "worker", value: ({ worker }) => worker ?? "", mayShrink: true },

@@ -1,0 +1,242 @@
+/** Finds jobs by an id, a key or a tag, without knowing their name, queue, state or tenant. */
+import type { AdminQueueConfig, KeyLookupRequest } from "../../admin-shared/arguments.js";
+import { parseTagPairs } from "../../admin-shared/format.js";
+import { checkString } from "../../base/options.js";
+import type { Executor } from "../../db/executor.js";
+import { pgIntArray, pgTextArray, readJson } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { addTenantPrefix, checkTenant, TENANT_PREFIX } from "../../define/tenant.js";
+import { isQueueError } from "../../errors.js";
+import { canReadTable } from "../../row/installed.js";
+
+import type { JobOutcome } from "../../row/types.js";
+import { addChildProgress, readStoredJob } from "../sql/stored-job.js";
+import {
+  findTaggedJobs,
+  parseTagSelector,
+  type TaggedJob,
+  type TagLookupRequest,
+} from "../tag-lookup.js";
+import { type KeyForms, listKeyForms } from "./key-forms.js";
+import {
+  FIND_PROCESSED_KEY,
+  FIND_RECORDS_BY_ID,
+  GET_FOUND_JOBS,
+  idempotencyIndex,
+  type KeyIndex,
+  MAX_RESULTS,
+  ORDERING_INDEXES,
+  SCAN_FOR_KEY,
+  SEARCH_INDEX,
+} from "./sql.js";
+
+const MAX_SEARCH_BYTES = 2_000;
+
+/** What a processed key or a journal entry records of a job whose row is gone. */
+export interface PrunedJob {
+  readonly id: number;
+  readonly name: string;
+  readonly key: string | null;
+  readonly outcome: JobOutcome;
+  /** True if `deleteJob` removed the job, false if retention did. */
+  readonly isDeleted: boolean;
+  readonly finishedMs: number;
+  /** Whether the key still deduplicates enqueues. */
+  readonly isKeyInUse: boolean;
+}
+
+export interface SearchResult {
+  /** The job with the id, then the jobs with the key, then those with the tag, newest first. */
+  readonly jobs: readonly TaggedJob[];
+  readonly pruned: readonly PrunedJob[];
+  /** Whether more jobs have the key or the tag. */
+  readonly hasMore: boolean;
+  readonly isTag: boolean;
+  /** Whether keys have tenant prefixes. Unless a tenant is given, some may have been missed. */
+  readonly hasTenants: boolean;
+  /** False if the role may not read processed keys, so that pruned jobs were not searched. */
+  readonly hasSearchedPruned: boolean;
+}
+
+/** A row of any table that has the key. Only processed keys and journal entries have details. */
+type KeyUse = Omit<PrunedJob, "id"> & { readonly used_by: number };
+
+interface SearchContext {
+  readonly executor: Executor;
+  readonly tables: TableNames;
+}
+
+/**
+ * Searches for `text` as an id, as a key of any kind, and as a tag. Never reads payloads or results.
+ *
+ * @param tenant The only tenant whose prefix is tried on the key.
+ * @throws {QueueError} `INVALID_OPTION` if the text or the tenant cannot be stored.
+ */
+export async function searchJobs(
+  executor: Executor,
+  { tables, jobs: definitions }: AdminQueueConfig,
+  text: string,
+  tenant?: string,
+): Promise<SearchResult> {
+  checkString("The search text", text, MAX_SEARCH_BYTES);
+  const context = { executor, tables };
+  const recordTables: RecordTable[] = [];
+  for (const table of RECORD_TABLES)
+    if (await canReadTable(executor, tables, table)) recordTables.push(table);
+  const forms = listKeyForms(text, definitions);
+  const byKey = await findKey(context, recordTables, forms, checkTenant("The tenant", tenant));
+  const id = parseId(text);
+  const records = [...(await findRecordsById(context, recordTables, id)), ...byKey.records];
+  const ids = new Set([...id, ...byKey.ids]);
+  const rows = await getJobs(context, [...ids, ...records.map(({ used_by }) => used_by)]);
+  // Ids are reused after a sequence reset, so a record belongs to a row only if the keys agree.
+  const isRecordOf = (record: KeyUse, job: TaggedJob): boolean =>
+    record.used_by === job.id && record.key === job.idempotencyKey;
+  const found = rows.filter((job) => ids.has(job.id) || records.some((r) => isRecordOf(r, job)));
+  const pruned = toPrunedJobs(records.filter((r) => !rows.some((job) => isRecordOf(r, job))));
+  const tagged = await findTag(context, text);
+  const all = [...found.filter((job) => id.includes(job.id)), ...found, ...tagged];
+  const jobs = all.filter((job, index) => all.findIndex((each) => each.id === job.id) === index);
+  return {
+    jobs: jobs.slice(0, MAX_RESULTS),
+    pruned: pruned.slice(0, MAX_RESULTS),
+    hasMore: Math.max(jobs.length, pruned.length) > MAX_RESULTS,
+    isTag: tagged.length > 0,
+    hasTenants: byKey.hasTenants,
+    hasSearchedPruned: recordTables.includes("processedKeys"),
+  };
+}
+
+/** Describes the job that left a processed key behind. Undefined if the role finds no such key. */
+export async function describeProcessedKey(
+  executor: Executor,
+  tables: TableNames,
+  { key, scope }: KeyLookupRequest,
+): Promise<string | undefined> {
+  if (!(await canReadTable(executor, tables, "processedKeys"))) return undefined;
+  const [row] = await executor.run(FIND_PROCESSED_KEY(tables, { key, scope: pgTextArray(scope) }));
+  const use = readJson<KeyUse>(row?.["found"]);
+  return use === null ? undefined : `Job ${use.used_by}: ${use.outcome}. ${describeRemoval(use)}`;
+}
+
+export const describeRemoval = (job: Pick<PrunedJob, "isDeleted" | "isKeyInUse">): string =>
+  `${job.isDeleted ? "Deleted" : "Pruned"}.${job.isKeyInUse ? " Its key is still in use." : ""}`;
+
+/** The tables that outlive a job. Their grants are optional. */
+const RECORD_TABLES = ["processedKeys", "journal"] as const;
+type RecordTable = (typeof RECORD_TABLES)[number];
+
+/** Regular expressions for PostgreSQL. They are parameters, because they contain backslashes. */
+const JSON_STRING_END = String.raw`(?:[^"\\]|\\.)*"`;
+const ANY_TENANT = `${TENANT_PREFIX}${JSON_STRING_END}:`;
+
+const escapePattern = (text: string): string => text.replaceAll(/[$()*+.?[\\\]^{|}]/g, "\\$&");
+
+interface KeyMatches {
+  readonly ids: number[];
+  readonly records: KeyUse[];
+  hasTenants: boolean;
+}
+
+async function findKey(
+  { executor, tables }: SearchContext,
+  recordTables: readonly RecordTable[],
+  forms: KeyForms,
+  tenant: string | null,
+): Promise<KeyMatches> {
+  const prefix = tenant === null ? null : addTenantPrefix(tenant, "");
+  const scanned = await scanForKey({ executor, tables }, forms, prefix);
+  const matches: KeyMatches = { ids: scanned.map(({ id }) => id), records: [], hasTenants: false };
+  const indexes: readonly KeyIndex[] = [
+    ...(["jobs", ...recordTables] as const).map(idempotencyIndex),
+    ...ORDERING_INDEXES,
+  ];
+  for (const index of indexes) {
+    const keys = index.key === "ordering_key" ? [...forms.keys, ...forms.debounceKeys] : forms.keys;
+    const prefixed = prefix === null ? [] : keys.map((key) => prefix + key);
+    const values = {
+      keys: pgTextArray(keys),
+      stored_keys: pgTextArray([
+        ...new Set([...keys, ...prefixed, ...scanned.map(({ key }) => key)]),
+      ]),
+      prefix,
+      tenant_pattern: `^${ANY_TENANT}`,
+    };
+    const [row] = await executor.run(SEARCH_INDEX(tables, index, values));
+    const found: { hasTenants: boolean; rows: KeyUse[] } = JSON.parse(String(row?.["found"]));
+    if (index.table === "jobs") matches.ids.push(...found.rows.map(({ used_by }) => used_by));
+    else matches.records.push(...found.rows);
+    matches.hasTenants ||= found.hasTenants;
+  }
+  return matches;
+}
+
+async function scanForKey(
+  { executor, tables }: SearchContext,
+  { keys, debounceEnds }: KeyForms,
+  prefix: string | null,
+): Promise<readonly { readonly id: number; readonly key: string }[]> {
+  const start = `^(?:${prefix === null ? ANY_TENANT : escapePattern(prefix)})?`;
+  const values = {
+    keys: pgTextArray(keys),
+    key_start: `${start}$`,
+    debounce_ends: pgTextArray(debounceEnds),
+    debounce_start: String.raw`${start}\["${JSON_STRING_END},$`,
+  };
+  const rows = await executor.run(SCAN_FOR_KEY(tables, values));
+  return rows.map(({ found }) => JSON.parse(String(found)));
+}
+
+/** Accepts "#7" too, since pages display ids that way. Empty if the text is not an id. */
+function parseId(text: string): readonly number[] {
+  const id = Number(/^#?(\d+)$/.exec(text.trim())?.[1]);
+  return Number.isSafeInteger(id) && id > 0 ? [id] : [];
+}
+
+async function findRecordsById(
+  { executor, tables }: SearchContext,
+  recordTables: readonly RecordTable[],
+  [id]: readonly number[],
+): Promise<readonly KeyUse[]> {
+  if (id === undefined) return [];
+  const records: KeyUse[] = [];
+  for (const table of recordTables)
+    for (const { found } of await executor.run(FIND_RECORDS_BY_ID(tables, table, { id })))
+      records.push(JSON.parse(String(found)));
+  return records;
+}
+
+async function getJobs(
+  { executor, tables }: SearchContext,
+  ids: readonly number[],
+): Promise<readonly TaggedJob[]> {
+  const rows = await executor.run(GET_FOUND_JOBS(tables, { ids: pgIntArray(ids) }));
+  return (await addChildProgress(executor, tables, rows)).map(readStoredJob);
+}
+
+/** Keeps one record per job. Its processed key comes first, and says more than its journal entry. */
+const toPrunedJobs = (records: readonly KeyUse[]): readonly PrunedJob[] =>
+  records
+    .filter(
+      ({ used_by, key }, index) =>
+        records.findIndex((each) => each.used_by === used_by && each.key === key) === index,
+    )
+    .map(({ used_by, ...record }) => ({ ...record, id: used_by }))
+    .toSorted((a, b) => b.finishedMs - a.finishedMs);
+
+async function findTag(context: SearchContext, text: string): Promise<readonly TaggedJob[]> {
+  const request = parseTag(text.trim());
+  if (request === undefined) return [];
+  const page = { limit: MAX_RESULTS + 1, afterId: 0 };
+  return findTaggedJobs(context.executor, context.tables, request, page);
+}
+
+/** Undefined if the text is not a valid tag. It may still be a key. */
+function parseTag(text: string): TagLookupRequest | undefined {
+  try {
+    return parseTagSelector("search", { tags: parseTagPairs([text]) }, { jobs: {} });
+  } catch (error) {
+    if (isQueueError(error, "INVALID_OPTION")) return undefined;
+    throw error;
+  }
+}

@@ -1,0 +1,188 @@
+/**
+ * The statements of the job search. Each reads a bounded number of rows and takes no locks.
+ *
+ * Every index on a key starts with a job name or a queue, and a key may start with a tenant. The
+ * user knows only the key, so the search skips through the index to list the names and tenants, and
+ * looks up the key under each.
+ */
+import { statement, statementByShape } from "../../db/statement.js";
+import { withoutJit } from "../../db/transaction-settings.js";
+import { TENANT_PREFIX } from "../../define/tenant.js";
+import { deletedOutcomeSql, keyOutcomeSql } from "../../row/deleted-key.js";
+import { RELEASED_KEY_MARKER } from "../../row/outcome-sql.js";
+import {
+  DISPLAY_IDEMPOTENCY_KEY_SQL,
+  hasOutcome,
+  isBlocked,
+  isDebounced,
+  isFailedAndBlocksKey,
+  isFinished,
+  isReady,
+} from "../../row/states.js";
+import { type KeyTable, keyUsesSql } from "../key-match.js";
+import { STORED_JOB_COLUMNS } from "../sql/stored-job.js";
+
+/** The maximum number of results of each kind. */
+export const MAX_RESULTS = 50;
+/** The maximum number of (name, tenant) pairs visited in one index. */
+const MAX_TENANT_STEPS = 2_000;
+const MAX_SCOPES = 2_000;
+/** The maximum number of rows read for one stored key. */
+const MAX_ROWS_PER_KEY = 1_000;
+
+/** An index on a job name or queue, followed by a key. */
+export interface KeyIndex {
+  /** Becomes part of the prepared statement's name. */
+  readonly name: string;
+  readonly table: KeyTable;
+  readonly scope: "name" | "queue";
+  readonly key: "idempotency_key" | "ordering_key";
+  /** The index's predicate. */
+  readonly where: string;
+}
+
+/** What each table records of a job, as the fields of a `PrunedJob`. */
+const RECORD_COLUMNS: Readonly<Record<KeyTable, string>> = {
+  jobs: "name",
+  processedKeys: `name, regexp_replace(idempotency_key, ${RELEASED_KEY_MARKER} || '[0-9a-f-]{36}$', '') as key,
+    ${keyOutcomeSql()} as outcome, ${deletedOutcomeSql()} is not null as "isDeleted", date_part('epoch', processed_at) * 1000 as "finishedMs",
+    coalesce(expires_at > statement_timestamp(), true) and idempotency_key !~ (${RELEASED_KEY_MARKER} || '[0-9a-f-]{36}$') as "isKeyInUse"`,
+  journal: `name, idempotency_key as key, outcome, false as "isDeleted", date_part('epoch', finished_at) * 1000 as "finishedMs", false as "isKeyInUse"`,
+};
+
+export const idempotencyIndex = (table: KeyTable): KeyIndex => ({
+  name: table,
+  table,
+  scope: "name",
+  key: "idempotency_key",
+  where: "idempotency_key is not null",
+});
+
+/** The ordering keys of finished jobs are indexed only while they block other jobs. */
+export const ORDERING_INDEXES: readonly KeyIndex[] = Object.entries({
+  heads: `${isReady()} and ordering_key is not null`,
+  blocked: isBlocked(),
+  blocking: isFailedAndBlocksKey(),
+}).map(([name, where]) => ({ name, table: "jobs", scope: "queue", key: "ordering_key", where }));
+
+/** A released key ends in a UUID, which sorts before "g" in every collation. */
+const RELEASED_KEY_USES_SQL = `(
+  select job_id as used_by, ${RECORD_COLUMNS.processedKeys} from {processedKeys}
+  where name = wanted.scope and idempotency_key > wanted.key || ${RELEASED_KEY_MARKER} and idempotency_key < wanted.key || ${RELEASED_KEY_MARKER} || 'g'
+    and pg_catalog.starts_with(idempotency_key, wanted.key || ${RELEASED_KEY_MARKER})
+  offset 0
+)`;
+
+function wantedRowsSql({ table, key, where }: KeyIndex): string {
+  if (key === "ordering_key")
+    return `select id as used_by from {jobs} where ${where} and queue = wanted.scope and ordering_key = wanted.key order by queue, ordering_key`;
+  const uses = keyUsesSql(table, RECORD_COLUMNS[table], "wanted.scope", "wanted.key");
+  return table === "processedKeys" ? `${uses} union all ${RELEASED_KEY_USES_SQL}` : uses;
+}
+
+const tenantPrefixSql = (key: string): string => `substring(${key} from $tenant_pattern::text)`;
+
+/**
+ * 1. List the job names or queues in the index.
+ * 2. Under each, visit the first key of every tenant. ";" follows ":" in the C collation, and the
+ *    letters skip a tenant's keys in the others. Those may interleave two tenants and miss one.
+ * 3. Look up each form of the key without a tenant, and with each tenant.
+ */
+function searchIndexSql(index: KeyIndex): string {
+  const { table, scope, key, where } = index;
+  const firstSql = (column: string, condition: string): string =>
+    `(select ${column} from {${table}} where ${where} and ${condition} order by ${scope}, ${key} limit 1)`;
+  const text = `
+    with recursive all_scopes (scope) as (
+      select ${firstSql(scope, "true")}
+      union all
+      select ${firstSql(scope, `${scope} > all_scopes.scope`)} from all_scopes where scope is not null
+    ),
+    scopes as materialized (select scope from all_scopes where scope is not null limit ${MAX_SCOPES}),
+    tenant_keys (scope, key) as (
+      select scope, ${firstSql(key, `${scope} = scopes.scope and ${key} >= '${TENANT_PREFIX}'`)} from scopes
+      union all
+      select scope, ${firstSql(key, `${scope} = visited.scope and ${key} > greatest(visited.key, left(prefix, -1) || ';', prefix || 'zzzzzzzz')`)}
+      from (select scope, key, ${tenantPrefixSql("key")} as prefix from tenant_keys offset 0) as visited
+      where prefix is not null
+    ),
+    tenants as materialized (
+      select scope, ${tenantPrefixSql("key")} as prefix from tenant_keys
+      where $prefix::text is null and pg_catalog.starts_with(key, '${TENANT_PREFIX}') limit ${MAX_TENANT_STEPS}
+    ),
+    wanted as (
+      select scope, key from scopes, unnest($stored_keys::text::text[]) as key
+      union
+      select scope, prefix || key from tenants, unnest($keys::text::text[]) as key
+    )
+    select json_build_object('hasTenants', exists (select from tenants), 'rows', array(
+      select to_json(used) from wanted cross join lateral (select * from (${wantedRowsSql(index)}) as uses limit ${MAX_ROWS_PER_KEY}) as used
+      order by used_by desc limit ${MAX_RESULTS} + 1
+    ))::text as found`;
+  return withoutJit(text, "found");
+}
+
+export const SEARCH_INDEX = statementByShape<KeyIndex>(
+  ({ name }) => `search_${name}_keys`,
+  searchIndexSql,
+);
+
+const SCANNED_COLUMNS = `id, ${DISPLAY_IDEMPOTENCY_KEY_SQL} as key, ordering_key, ${isDebounced()} as is_debounced`;
+
+/** SQL condition: `key` is one of `forms`, after removing the start that matches `pattern`. */
+const hasFormSql = (key: string, forms: string, pattern: string): string => `exists (
+  select from unnest((select ${forms}::text::text[])) as form
+  where case when right(${key}, length(form)) = form then left(${key}, -length(form)) ~ ${pattern}::text end
+)`;
+
+/**
+ * Finds keys that no index can: a key that a later job took over, the ordering key of a finished
+ * job, and a debounce key whose job name is unknown. Reads the jobs that are most likely wanted.
+ */
+export const SCAN_FOR_KEY = statement(
+  "scan_for_key",
+  withoutJit(
+    `
+    select to_json(found)::text as found from (
+      select distinct id, case when is_key then key else ordering_key end as key from (
+        select *, key is not null and ${hasFormSql("key", "$keys", "$key_start")} as is_key from (
+          (select ${SCANNED_COLUMNS} from {jobs} order by id desc limit 10000)
+          union all
+          (select ${SCANNED_COLUMNS} from {jobs} where ${isFinished()} and ${hasOutcome("failed")} order by finished_at desc, id desc limit 5000)
+          union all
+          (select ${SCANNED_COLUMNS} from {jobs} where ${isReady()} and ordering_key is not null order by queue, ordering_key limit 5000)
+        ) as scanned
+        offset 0
+      ) as job
+      where is_key or (ordering_key is not null and (
+        ${hasFormSql("ordering_key", "$keys", "$key_start")}
+        or (is_debounced and ${hasFormSql("ordering_key", "$debounce_ends", "$debounce_start")})
+      ))
+      order by id desc limit ${MAX_RESULTS} + 1
+    ) as found`,
+    "found",
+  ),
+);
+
+export const FIND_RECORDS_BY_ID = statementByShape<Exclude<KeyTable, "jobs">>(
+  (table) => `find_${table}_by_id`,
+  (table) => `
+  select to_json(found)::text as found from (
+    select $id::bigint as used_by, ${RECORD_COLUMNS[table]} from {${table}}
+    -- The empty key is not a job's: it records that a job name has the whenCancelled option.
+    where ${table === "journal" ? "id" : "job_id"} = $id::bigint and idempotency_key is distinct from '' limit ${MAX_RESULTS}
+  ) as found`,
+);
+
+export const FIND_PROCESSED_KEY = statement(
+  "find_processed_key",
+  `select to_json(used)::text as found from ${keyUsesSql("processedKeys", RECORD_COLUMNS.processedKeys)} as used order by used_by desc limit 1`,
+);
+
+export const GET_FOUND_JOBS = statement(
+  "get_found_jobs",
+  `
+  select to_json(row)::text as job
+  from (select ${STORED_JOB_COLUMNS} from {jobs} where id = any($ids::text::bigint[])) as row
+  order by row.id desc`,
+);

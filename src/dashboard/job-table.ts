@@ -1,0 +1,91 @@
+/** The table of jobs that the lists and the search show. */
+import type { TaggedJob } from "../admin/index.js";
+import { summarizeWait } from "../admin/report/explain-job.js";
+import { readJobDiagnostics } from "../admin/sql/job-diagnostics.js";
+import { readPayloadPreviews } from "../admin/sql/payload-previews.js";
+import { toExecutor } from "../admin-shared/arguments.js";
+import { isNeverDue } from "../admin-shared/format.js";
+import { hidePayloads } from "../admin-shared/hidden-data.js";
+import type { JobState } from "../row/types.js";
+import { html, type Markup } from "./html.js";
+import type { PageRequest, Paths } from "./request.js";
+import { jobSummary, relativeTime } from "./widgets.js";
+
+/** The timestamp column shown for each job state: its heading and its field. */
+const TIME_COLUMN_BY_STATUS = {
+  queued: ["Due", "availableAt"],
+  running: ["Started", "startedAt"],
+  done: ["Done", "finishedAt"],
+  failed: ["Failed", "finishedAt"],
+  cancelled: ["Cancelled", "finishedAt"],
+} as const satisfies Record<JobState, readonly [string, keyof TaggedJob]>;
+
+export interface ListedJob extends TaggedJob {
+  readonly tenant: string | undefined;
+  readonly waitReason: string | undefined;
+  /** The start of the payload. Undefined if payloads are hidden. */
+  readonly payloadPreview?: string | undefined;
+}
+
+export async function loadListDetails(
+  { db, tables, loadTenants, showPayloads }: PageRequest,
+  jobs: readonly TaggedJob[],
+): Promise<readonly ListedJob[]> {
+  const ids = jobs.map(({ id }) => id);
+  const tenants = await loadTenants(ids);
+  const queued = jobs.flatMap(({ id, status }) => (status === "queued" ? id : []));
+  const executor = toExecutor("dashboard", db);
+  const found =
+    queued.length === 0 ? [] : await readJobDiagnostics(executor, tables, queued, false);
+  const reasons = new Map(found.map((each) => [each.job.id, summarizeWait(each)]));
+  const previews = await readPayloadPreviews(executor, tables, showPayloads ? ids : []);
+  return jobs.map((job) => ({
+    ...hidePayloads({ ...job, payloadPreview: previews.get(job.id) }, showPayloads),
+    tenant: tenants.get(job.id),
+    waitReason: reasons.get(job.id),
+  }));
+}
+
+export const keyLine = (key: string | null): Markup | false =>
+  key !== null && html`<small class="key">Key <code>${key}</code></small>`;
+
+/** Renders a job's timestamp, with a badge for what the job is waiting for, if anything. */
+function renderJobTime({ waitsFor }: TaggedJob, at: Date, now: Date): Markup {
+  if (waitsFor === null) return relativeTime(at, now);
+  return html`<span class="badge">${waitsFor}</span>${!isNeverDue(at) && html` ${relativeTime(at, now)}`}`;
+}
+
+/**
+ * Renders the job and tenant cells of a row. If the job has a `tenant` tag equal to its tenant, the
+ * tag is shown only once, in the tenant cell.
+ */
+function jobCells(paths: Paths, job: ListedJob, hasTenants: boolean): Markup {
+  const { tenant: tagged, ...tags } = job.tags;
+  const details = html`${keyLine(job.idempotencyKey)}${job.payloadPreview !== undefined && html`<code class="preview">${job.payloadPreview}</code>`}${job.waitReason && html`<small class="reason">${job.waitReason}</small>`}`;
+  if (tagged === undefined || tagged !== job.tenant)
+    return html`<td>${jobSummary(paths, job)}${details}</td>${hasTenants && html`<td>${job.tenant}</td>`}`;
+  return html`<td>${jobSummary(paths, { ...job, tags })}${details}</td><td><a href="${paths.jobsUrl({ tag: `tenant=${tagged}` })}">${tagged}</a></td>`;
+}
+
+export function jobsTable(
+  { paths, now }: PageRequest,
+  status: JobState | undefined,
+  jobs: readonly ListedJob[],
+  isSelectable: boolean,
+): Markup {
+  const heading = status === undefined ? "Time" : TIME_COLUMN_BY_STATUS[status][0];
+  const hasTenants = jobs.some(({ tenant }) => tenant !== undefined);
+  return html`<table class="jobs" aria-labelledby="title">
+<thead><tr>${isSelectable && html`<th scope="col" class="choice"><span class="unseen">Select</span></th>`}<th scope="col">Job</th>${hasTenants && html`<th scope="col" class="tenant">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}<th scope="col" class="wide queue">Queue</th><th scope="col" class="wide end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
+<tbody>${jobs.map((job) => {
+    const at = job[TIME_COLUMN_BY_STATUS[job.status][1]];
+    return html`<tr id="job-${job.id}">
+${isSelectable && html`<td class="choice"><input type="checkbox" name="job" value="${job.id}" aria-label="Select job ${job.id}"></td>`}
+${jobCells(paths, job, hasTenants)}${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
+<td class="wide">${job.queue}</td>
+<td class="wide end">${job.attempts} of ${job.maxAttempts}</td>
+<td class="end">${job.isBlocked ? html`<span class="badge">blocked</span>` : at && renderJobTime(job, at, now)}</td>
+</tr>`;
+  })}</tbody>
+</table>`;
+}

@@ -1,0 +1,64 @@
+/** The results of the search field in the page header. */
+import {
+  describeRemoval,
+  type PrunedJob,
+  type SearchResult,
+  searchJobs,
+} from "../admin/search/search-jobs.js";
+import { toExecutor } from "../admin-shared/arguments.js";
+import { epochMsToDate } from "../row/read.js";
+import { html, type Markup } from "./html.js";
+import { jobsTable, keyLine, loadListDetails } from "./job-table.js";
+import { getQueryParam, type Page, type PageRequest } from "./request.js";
+import { hiddenInput, messagePage, relativeTime } from "./widgets.js";
+
+const SEARCH_HINT =
+  'Enter a job id, a whole key such as INV-7 or ["INV",7], or a tag as name=value.';
+
+export async function searchPage(request: PageRequest): Promise<Page> {
+  const { db, tables, query, paths, appQueue } = request;
+  const text = query.get("q") ?? "";
+  if (text.trim() === "") return messagePage(200, "Search", SEARCH_HINT);
+  const tenant = getQueryParam(query, "tenant");
+  const executor = toExecutor("dashboard", db);
+  const found = await searchJobs(executor, { tables, jobs: appQueue.jobs }, text, tenant);
+  const { jobs, pruned, hasMore, isTag } = found;
+  const listed = await loadListDetails(request, jobs);
+  const title = `Search for ${text.trim()}`;
+  return {
+    status: 200,
+    title,
+    content: html`<h1 id="title">${title}</h1>
+${jobs.length + pruned.length === 0 && html`<p class="none">No jobs found. ${SEARCH_HINT} Case matters.</p>`}
+${jobs.length > 0 && jobsTable(request, undefined, listed, false)}
+${hasMore && html`<p class="none">More jobs match than are shown.</p>`}
+${isTag && html`<nav class="pager" aria-label="Pagination"><a href="${paths.jobsUrl({ tag: text.trim() })}">All jobs with this tag</a></nav>`}
+${pruned.length > 0 && prunedTable(request, pruned)}
+${!found.hasSearchedPruned && html`<p class="none">Pruned jobs were not searched, because this database role may not read the processed keys.</p>`}
+${tenantForm(found, text, tenant)}`,
+  };
+}
+
+const prunedTable = ({ now }: PageRequest, pruned: readonly PrunedJob[]): Markup =>
+  html`<h2 id="pruned">No longer in the jobs table</h2>
+<table class="jobs" aria-labelledby="pruned">
+<thead><tr><th scope="col">Job</th><th scope="col" class="end">Outcome</th><th scope="col" class="end">Finished</th></tr></thead>
+<tbody>${pruned.map(
+    (job) => html`<tr>
+<td>${job.name} <small>#${job.id}</small>${keyLine(job.key)}<small class="reason">${describeRemoval(job)}</small></td>
+<td class="end"><span class="badge ${job.outcome}">${job.outcome}</span></td>
+<td class="end">${relativeTime(epochMsToDate(job.finishedMs), now)}</td>
+</tr>`,
+  )}</tbody>
+</table>`;
+
+/** Only so many tenants can be tried for a key, so the user can name the one that matters. */
+const tenantForm = (
+  { hasTenants, isTag }: SearchResult,
+  text: string,
+  tenant: string | undefined,
+): Markup | false =>
+  (tenant !== undefined || (hasTenants && !isTag)) &&
+  html`<h2>Keys of one tenant</h2>
+<p class="none">Without a tenant, the search may miss the keys of older jobs.</p>
+<form class="filter">${hiddenInput("q", text)}<label>Tenant <input name="tenant" value="${tenant}" autocomplete="off"></label><button>Search</button></form>`;
