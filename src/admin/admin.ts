@@ -10,7 +10,7 @@ import type { FeatureAdmin } from "./features.js";
 import type { FailuresFilter, JobFilter, JobPage, JobSelection, NamedFilter } from "./job-pages.js";
 import type { KeyLookup } from "./key-lookup.js";
 import type { JobReason } from "./report/explain-job.js";
-import type { RequeueOptions } from "./requeue/requeue.js";
+import type { RequeueOneOptions, RequeueOptions } from "./requeue/options.js";
 import type { RequeueAnswer } from "./requeue/sql.js";
 import type { CancelAnswer, RunNowAnswer, SkipAnswer } from "./sql/change-jobs.js";
 import type { JobCounts } from "./sql/count-jobs.js";
@@ -233,7 +233,7 @@ export interface JobChanges<N extends string, T, Ref = never> {
    * failed steps are retried, and failed children are requeued, unless the function has already
    * handled the failure and continued. `{ anew: true }` discards all steps, and cancels and
    * replaces the children that have not succeeded. `{ from: "charge" }` does the same from that
-   * step onward.
+   * step onward. `{ payload }` corrects the payload in the same statement.
    *
    * Within its ordering key, the job returns to its original position, but does not overtake a job
    * that has started.
@@ -265,12 +265,15 @@ export interface JobChanges<N extends string, T, Ref = never> {
    *   Requeue it again after the others have finished.
    *
    * @throws {QueueError} `INVALID_OPTION` if `job` is neither an id nor a key. Database errors
-   * propagate.
+   * propagate. With `payload`, also the errors of `enqueue`, `INVALID_PAYLOAD` if a key or the
+   * tenant would change, and `INVALID_OPTION` if the job's steps need a choice.
+   * @example
+   * await admin.requeue(db, jobId, { payload: { reportId } });
    */
   requeue(
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey<KeyInput> & NamedFilter<N>),
-    options?: RequeueOptions,
+    options?: RequeueOneOptions,
   ): Promise<RequeueAnswer>;
 
   /**

@@ -10,7 +10,6 @@ import {
   isObject,
 } from "../base/options.js";
 import type { TableNames } from "../db/table-names.js";
-import { allJobNames } from "../define/earlier-names.js";
 import type { JobContext } from "../define/job-context.js";
 import type { TagFilter } from "../define/job-definition.js";
 import type { Admin } from "./admin.js";
@@ -28,7 +27,8 @@ import {
 } from "./job-pages.js";
 import { createFindJobMethods } from "./key-lookup.js";
 import { explainJob } from "./report/explain-job.js";
-import { getRequeueWarnings, type RequeueOptions, requeueJobs } from "./requeue/requeue.js";
+import type { RequeueOneOptions } from "./requeue/options.js";
+import { getRequeueWarnings, requeueJobs } from "./requeue/requeue.js";
 import { type RescheduleAdmin, rescheduleJobs } from "./reschedule.js";
 import { cancelJobs, runJobsNow, skipBlockingJobs } from "./sql/change-jobs.js";
 import { countJobs } from "./sql/count-jobs.js";
@@ -89,14 +89,11 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
   const { queue } = options;
   if (!isObject(queue) || !isObject(queue.jobs) || !isObject(queue.tables))
     throw invalidOption("createAdmin(): queue", "a queue returned by createQueue()", queue);
-  const { tables, jobs } = queue;
+  const { tables } = queue;
   const definedQueues = new Set(Object.values(queue.jobs).map((definition) => definition.queue));
-  const debounced = Object.entries(queue.jobs).flatMap(([name, { debounce }]) =>
-    debounce ? allJobNames(jobs, name) : [],
-  );
   const cancel = createOneAndManyMethods(queue, "cancel", cancelJobs);
-  const requeue = (method: "requeue" | "requeueMany", options?: RequeueOptions) =>
-    createOneAndManyMethods(queue, "requeue", requeueJobs(method, options, debounced));
+  const requeue = (method: "requeue" | "requeueMany", options?: RequeueOneOptions) =>
+    createOneAndManyMethods(queue, "requeue", requeueJobs(queue, method, options));
   const skip = createOneAndManyMethods(queue, "skip", skipBlockingJobs);
   const runNow = createOneAndManyMethods(queue, "runNow", runJobsNow);
   return Object.freeze<
@@ -141,7 +138,7 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
     },
     ...createFeatureAdmin(queue),
     ...createFindJobMethods(queue),
-    deleteJob: (db, job) => deleteJob(queue, db, job),
+    deleteJob: (db, job, options) => deleteJob(queue, db, job, options),
     eraseTenant: (db, tenant, options) => eraseTenant(queue, db, tenant, options),
     cancel: cancel.one,
     cancelMany: cancel.many,

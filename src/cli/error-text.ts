@@ -2,6 +2,11 @@
 import { userFacingMessage } from "../admin-shared/format.js";
 import { isServerError } from "../db/sql-errors.js";
 import { SET_ROLE_HINT } from "../db/statement-error.js";
+import {
+  describeDefinitionError,
+  describeSchemaError,
+  isDefinitionError,
+} from "../enqueue/definition-errors.js";
 import { isQueueError } from "../errors.js";
 import { UsageError } from "./command.js";
 import { toPrintable } from "./output.js";
@@ -34,7 +39,8 @@ function describeError(error: unknown): string {
   if (error instanceof UsageError) return error.message;
   if (isQueueError(error, "TABLES_MISSING"))
     return `${error.message}\nIf the tables are elsewhere, pass --schema and --prefix. To find them, run: drizzle-queue doctor`;
-  if (isQueueError(error)) return userFacingMessage(error);
+  if (isQueueError(error)) return userFacingMessage(error) + describeSchemaError(error);
+  if (isDefinitionError(error)) return describeDefinitionError(error);
   if (isInternalBug(error))
     return `This is a bug in drizzle-queue. Please report it. ${error.stack}`;
   const rootMessage = getRootCauseMessage(error);

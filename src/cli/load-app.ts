@@ -7,6 +7,7 @@ import { isQueue } from "../admin/check-jobs.js";
 import type { CheckJobsOptions } from "../admin/index.js";
 import { WORKER_OPTIONS } from "../base/app-options.js";
 import { unrefTimer } from "../base/time.js";
+import type { DashboardOptions } from "../dashboard/create-dashboard.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { JobMap } from "../define/job-definition.js";
 import type * as WorkerApi from "../worker/index.js";
@@ -17,8 +18,8 @@ import { importModules, type ModuleExports } from "./loader.js";
 type AppWorkerOptions = WorkerApi.WorkerOptions<JobMap, PgDatabase, string>;
 
 /**
- * Imports files of the app for a command that has its own connection, and finds the app's queue
- * and handlers.
+ * Imports files of the app for a command that has its own connection, and finds the app's queue,
+ * handlers and schedules.
  *
  * @throws {UsageError} When a file cannot be imported, or there is not exactly one queue.
  */
@@ -26,7 +27,7 @@ export async function loadApp(
   command: string,
   files: readonly string[],
   context: CommandContext,
-): Promise<Pick<CheckJobsOptions, "queue" | "handlers">> {
+): Promise<Pick<CheckJobsOptions, "queue" | "handlers"> & Pick<DashboardOptions, "schedules">> {
   assertNoTableFlags(command, context);
   const imported = await withAppEnvironment(context.databaseUrl(), context.envFiles, () =>
     importExports(files),
@@ -38,6 +39,7 @@ export async function loadApp(
     return {
       queues: [...Object.values(exports), ...workers.map(({ queue }) => queue)].filter(isQueue),
       handlers: all.map(({ handlers }) => handlers).filter((each) => typeof each === "object"),
+      schedules: (workers.length > 0 ? workers : [exports]).map(({ schedules }) => schedules),
     };
   });
   const queues = new Set(modules.flatMap((module) => module.queues));
@@ -52,8 +54,9 @@ export async function loadApp(
   if (unusedAt !== -1)
     throw new UsageError(`${files[unusedAt]} exports neither the queue nor a "handlers" object.`);
   const handlers = modules.flatMap((module) => module.handlers);
-  if (handlers.length === 0) return { queue };
-  return { queue, handlers: Object.assign(Object.create(null), ...handlers) };
+  const schedules = Object.assign({}, ...modules.flatMap((module) => module.schedules));
+  if (handlers.length === 0) return { queue, schedules };
+  return { queue, schedules, handlers: Object.assign(Object.create(null), ...handlers) };
 }
 
 /** The worker or drain that a module of the app exports. */

@@ -37,16 +37,19 @@ interface StudioSettings {
   readonly hasApp: boolean;
 }
 
+/** The actions that need the app's definitions. */
+const APP_ACTIONS = ["enqueue", "send", "edit-payload", "run-schedule"] as const;
+
 /** Creates the studio's request listener. */
 export const createStudio = (
-  app: Pick<DashboardOptions, "queue" | "db" | "name" | "environment">,
+  app: Pick<DashboardOptions, "queue" | "db" | "name" | "environment" | "schedules">,
   { token, access, hasApp }: StudioSettings,
 ): RequestListener =>
   nodeListener(
     createDashboard({
       ...app,
       showPayloads: true,
-      allow: hasApp ? ["enqueue", "send", "reschedule", "delete"] : ["reschedule", "delete"],
+      allow: ["reschedule", "delete", ...(hasApp ? APP_ACTIONS : [])],
       basePath: `/${token}`,
       authorize: (request) => findRejection(request, token) ?? access,
     }),

@@ -6,6 +6,7 @@ import { toExecutor } from "../admin-shared/arguments.js";
 import { parseTimestamp } from "../admin-shared/parse-timestamp.js";
 import type { PgExecutor } from "../db/executor.js";
 import { usageError } from "../errors.js";
+import { html } from "./html.js";
 import { encodeResults } from "./layout.js";
 import {
   type Page,
@@ -16,6 +17,7 @@ import {
 } from "./request.js";
 import { encodeSkippedIds } from "./requeue-forms.js";
 import { withRescheduleForm } from "./reschedule-form.js";
+import { runSchedule } from "./run-schedule.js";
 import { confirmationPage, messagePage } from "./widgets.js";
 
 /** What an action did to each job, queue or schedule, such as "requeued" or "paused". */
@@ -77,6 +79,16 @@ export function notEnabledPage(action: string): Page {
   return messagePage(403, "Action not allowed", text);
 }
 
+async function confirmDeletePage({ admin, db, query }: PageRequest, id: number): Promise<Page> {
+  const key = (await admin.getJob(db, id))?.idempotencyKey;
+  const title = "Confirm delete";
+  const content = html`<h1 data-live="0">${title}</h1><p>Job ${id} will be permanently deleted, with its steps, output and result.</p>
+<form method="post"><input type="hidden" name="action" value="delete"><input type="hidden" name="job" value="${id}">
+${key && html`<p><label><input type="checkbox" name="freeKey"> Also free its idempotency key <code>${key}</code>, so that the job can be enqueued again</label></p>`}
+<button name="confirmed" value="yes">Delete</button> <a href="?${query.toString()}">Back</a></form>`;
+  return { status: 200, title, content };
+}
+
 /** Reschedules or deletes a single job, if the app has enabled that action. */
 async function performOptInAction(
   request: PageRequest,
@@ -87,9 +99,8 @@ async function performOptInAction(
   if (!allow.has(action)) return notEnabledPage(action);
   const id = Number(form.get("job"));
   if (action === "delete") {
-    if (form.has("confirmed")) return encodeResults([await admin.deleteJob(db, id)]);
-    const warning = `Job ${id} will be permanently deleted, with its steps, output and result. This does not free its idempotency key.`;
-    return confirmationPage(request, form, "delete", warning);
+    if (!form.has("confirmed")) return confirmDeletePage(request, id);
+    return encodeResults([await admin.deleteJob(db, id, { freeKey: form.has("freeKey") })]);
   }
   const runAt = parseTimestamp("The due time", form.get("runAt") ?? "");
   const result = await admin.reschedule(db, id, { runAt });
@@ -147,6 +158,8 @@ export async function performAction(
 ): Promise<string | Page> {
   const { admin, db } = request;
   const [action = "", scope] = (form.get("action") ?? "").split(":");
+  if (action === "run-schedule")
+    return request.allow.has(action) ? runSchedule(request, form) : notEnabledPage(action);
   if (action === "reschedule" || action === "delete")
     return performOptInAction(request, form, action);
   const jobAction = JOB_ACTIONS.get(action);

@@ -14,9 +14,11 @@ import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobContext } from "../define/job-context.js";
 import { isQueueError, usageError } from "../errors.js";
+import type { ScheduleSettings } from "../features/schedules/define.js";
 import { handleRequest, respond } from "./handle-request.js";
 import { layout } from "./layout.js";
 import { type AppQueue, createPaths, type DashboardDeps, OPT_IN_ACTIONS } from "./request.js";
+import { checkRunnableSchedules } from "./run-schedule.js";
 import { messagePage } from "./widgets.js";
 
 /**
@@ -67,9 +69,26 @@ export interface DashboardOptions {
    * - `send`: send a message that a job waits for. `db` must support transactions.
    * - `reschedule`: change the due time of a job that has not started.
    * - `delete`: permanently delete a finished job.
+   * - `edit-payload`: requeue a job with a corrected payload. Requires `showPayloads`.
+   * - `run-schedule`: enqueue a schedule's job now. `db` must support transactions.
    * @default []
    */
-  readonly allow?: readonly ("enqueue" | "send" | "reschedule" | "delete")[] | undefined;
+  readonly allow?:
+    | readonly ("enqueue" | "send" | "reschedule" | "delete" | "edit-payload" | "run-schedule")[]
+    | undefined;
+  /**
+   * The worker's `schedules`, which `run-schedule` needs for schedules defined in code.
+   * @default none
+   */
+  readonly schedules?:
+    | Readonly<
+        Record<
+          string,
+          | { readonly job: string; readonly cron: string; readonly [option: string]: unknown }
+          | ScheduleSettings<string>
+        >
+      >
+    | undefined;
   /**
    * Whether to show payloads, contexts, results, step values, output and log fields. These may
    * contain private data.
@@ -113,6 +132,7 @@ export function createDashboard(options: DashboardOptions): Dashboard {
     "basePath",
     "authorize",
     "allow",
+    "schedules",
     "showPayloads",
     "name",
     "environment",
@@ -128,6 +148,8 @@ export function createDashboard(options: DashboardOptions): Dashboard {
   for (const [option, text] of Object.entries(app))
     if (text !== undefined && text !== "") checkString(`createDashboard(): ${option}`, text);
   const allow = parseAllow(options.allow);
+  if (allow.has("edit-payload") && !showPayloads)
+    throw usageError('createDashboard(): allow has "edit-payload", which requires showPayloads.');
   const getPaths = createPaths(basePath);
   const defined = {
     queues: [...new Set(Object.values(queue.jobs).map((definition) => definition.queue))].sort(),
@@ -136,7 +158,10 @@ export function createDashboard(options: DashboardOptions): Dashboard {
   const loadTenants = (ids: readonly number[]) => getJobTenants(db, queue, ids);
   const { tables } = queue;
   const deps = { admin, db, tables, getPaths, showPayloads, allow, app, loadTenants, defined };
-  const formDeps = createFormDeps(options, allow);
+  const formDeps = {
+    ...createFormDeps(options, allow),
+    schedules: checkRunnableSchedules(options, allow),
+  };
   const emit = createEmitter(queue.instrumentation);
   const onError = (error: unknown): void => {
     // Invalid input is not a database error, so it is not reported.
@@ -178,7 +203,7 @@ function parseAllow(allow: readonly string[] = []): ReadonlySet<string> {
   if (Array.isArray(allow) && allow.every((action) => OPT_IN_ACTIONS.includes(action)))
     return new Set(allow);
   throw usageError(
-    'createDashboard(): allow must be an array of "enqueue", "send", "reschedule" or "delete".',
+    'createDashboard(): allow must be an array of "enqueue", "send", "reschedule", "delete", "edit-payload" or "run-schedule".',
   );
 }
 

@@ -1,10 +1,12 @@
 /** Routes a request to a page or an action, with CSRF checks and security headers. */
 import { userFacingMessage } from "../admin-shared/format.js";
 import { eventError } from "../base/sanitize-error.js";
+import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
 import { isQueueError, usageError } from "../errors.js";
 import { notEnabledPage, performAction } from "./actions.js";
 import { activityPage } from "./activity-page.js";
 import { definitionsPage } from "./definitions-page.js";
+import { editPayloadForm } from "./forms/edit-payload-form.js";
 import { enqueueForm } from "./forms/enqueue-form.js";
 import { maxJsonFormBytes, showForm, submitForm } from "./forms/json-form.js";
 import { sendForm } from "./forms/send-form.js";
@@ -26,6 +28,7 @@ import {
 } from "./request.js";
 import { withRescheduleForm } from "./reschedule-form.js";
 import { schedulesPage } from "./schedules-page.js";
+import { searchPage } from "./search-page.js";
 import { STYLE } from "./style.js";
 import { messagePage } from "./widgets.js";
 
@@ -86,7 +89,7 @@ export async function handleRequest(
 const redirect = (location: string): Response =>
   new Response(null, { status: 303, headers: { location, "cache-control": "no-store" } });
 
-const FORMS = { enqueue: enqueueForm, send: sendForm } as const;
+const FORMS = { enqueue: enqueueForm, send: sendForm, "edit-payload": editPayloadForm } as const;
 const isFormName = (page: string): page is FormName => Object.hasOwn(FORMS, page);
 
 async function postJsonForm(
@@ -99,10 +102,7 @@ async function postJsonForm(
   const texts = await readForm(request, maxJsonFormBytes(page.appQueue.maxPayloadBytes));
   const outcome = await submitForm(form, texts, (error) => {
     onError(error);
-    return describeError(
-      error,
-      "The database request, or a function in the job's definition, failed.",
-    );
+    return describeError(error, "The database request failed.");
   });
   return typeof outcome === "string" ? redirect(outcome) : outcome;
 }
@@ -135,6 +135,8 @@ function renderRoute(request: PageRequest, route: Route): Page | Promise<Page> {
       return overviewPage(request);
     case "recent":
       return recentJobsPage(request);
+    case "search":
+      return searchPage(request);
     case "jobs":
       return jobsPage(request);
     case "job":
@@ -143,6 +145,7 @@ function renderRoute(request: PageRequest, route: Route): Page | Promise<Page> {
       return definitionsPage(request);
     case "enqueue":
     case "send":
+    case "edit-payload":
       return showForm(FORMS[route.page](request));
     case "activity":
       return activityPage(request);
@@ -254,6 +257,8 @@ const ERROR_EXPLANATIONS: readonly (readonly [RegExp, string])[] = [
 function errorPage(error: unknown): Page {
   if (isQueueError(error, "INVALID_OPTION"))
     return messagePage(400, "Invalid request", userFacingMessage(error));
+  if (isDefinitionError(error))
+    return messagePage(500, "Error in the app", describeDefinitionError(error));
   const title = isQueueError(error) ? "Queue unavailable" : "Database error";
   return messagePage(503, title, describeError(error, "The database request failed."));
 }

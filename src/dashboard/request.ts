@@ -16,6 +16,7 @@ import type { JobDefinition, JobMap } from "../define/job-definition.js";
 import type { Schemas } from "../define/messages.js";
 import type { Enqueued } from "../enqueue/types.js";
 import { type QueueError, usageError } from "../errors.js";
+import type { ValidSchedule } from "../features/schedules/define.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import type { Markup } from "./html.js";
 
@@ -26,7 +27,14 @@ export interface AppLabels {
 }
 
 /** The form actions that are disabled unless the `allow` option lists them. */
-export const OPT_IN_ACTIONS: readonly string[] = ["enqueue", "send", "reschedule", "delete"];
+export const OPT_IN_ACTIONS: readonly string[] = [
+  "enqueue",
+  "send",
+  "reschedule",
+  "delete",
+  "edit-payload",
+  "run-schedule",
+];
 
 /** Whether the user may perform one of the {@link OPT_IN_ACTIONS}. */
 export const mayUse = ({ mayAct, allow }: PageRequest, action: string): boolean =>
@@ -35,6 +43,7 @@ export const mayUse = ({ mayAct, allow }: PageRequest, action: string): boolean 
 /** What the forms use of the app's queue, which may come from another copy of this package. */
 export interface AppQueue {
   readonly jobs: JobMap;
+  readonly tables: TableNames;
   readonly messages?: Schemas;
   readonly jobContext?: JobContext | undefined;
   readonly maxPayloadBytes?: number;
@@ -55,6 +64,8 @@ export interface DashboardDeps {
   readonly appQueue: AppQueue;
   /** The job definitions, sorted by name. Empty unless `allow` has `enqueue`. */
   readonly definitions: ReadonlyMap<string, JobDefinition>;
+  /** The code-defined schedules that can be run now. */
+  readonly schedules: ReadonlyMap<string, ValidSchedule>;
   /** Returns a map from job id to tenant. */
   readonly loadTenants: (ids: readonly number[]) => Promise<ReadonlyMap<number, string>>;
   /** The queues and job names of the app's own definitions. */
@@ -78,10 +89,10 @@ export interface Page {
   readonly content: Markup;
 }
 
-export type FormName = "enqueue" | "send";
+export type FormName = "enqueue" | "send" | "edit-payload";
 
 export type Route =
-  | { readonly page: "overview" | "recent" | "jobs" | "schedules" | "activity" }
+  | { readonly page: "overview" | "recent" | "jobs" | "schedules" | "activity" | "search" }
   | { readonly page: "definitions" | FormName }
   | { readonly page: "job"; readonly id: number };
 
@@ -180,7 +191,16 @@ function relativeRootUrl(subpath: string, base: string): string {
   return depth === 1 ? "./" : "../".repeat(depth - 1);
 }
 
-const NAMED_PAGES = ["recent", "schedules", "activity", "definitions", "enqueue", "send"] as const;
+const NAMED_PAGES = [
+  "recent",
+  "search",
+  "schedules",
+  "activity",
+  "definitions",
+  "enqueue",
+  "send",
+  "edit-payload",
+] as const;
 
 function parseRoute(path: string, query: URLSearchParams): Route | undefined {
   const subpath = path.replace(/\/$/, "");

@@ -11,6 +11,7 @@ import { deriveTags } from "../define/tags.js";
 import { resolveKeyTenant, scopeKeyToTenant, tenantFromJson } from "../define/tenant.js";
 import { QueueError } from "../errors.js";
 import type { NewJob } from "../row/insert.js";
+import { callDefinition } from "./definition-errors.js";
 import { type EnqueueOptions, resolveEnqueueOptions, resolveKey } from "./options.js";
 import type { EnqueueItem } from "./types.js";
 
@@ -29,26 +30,42 @@ export const PREPARSED_PAYLOAD: unique symbol = Symbol.for("drizzle-queue.parsed
 
 /** Enqueue options with an already validated payload and context, as stored in a user schedule. */
 export interface PreparsedEnqueueOptions extends EnqueueOptions<unknown, KeyInput> {
-  /** The already validated payload, and the job's context as serialized JSON. */
-  readonly [PREPARSED_PAYLOAD]?: ParsedPayload & { readonly context?: string | undefined };
+  /** The job's context as serialized JSON, and its payload if that is already validated. */
+  readonly [PREPARSED_PAYLOAD]?: (ParsedPayload | { readonly stored?: undefined }) & {
+    readonly context?: string | undefined;
+  };
 }
 
 /**
- * Checks a job and makes it ready to insert. Synchronous.
+ * Checks a job and makes it ready to insert. Synchronous. Every way to create a job or to correct
+ * its payload uses this function, except the SQL enqueue functions, which have no definitions.
  *
- * @throws {QueueError} when the name, the payload, an option or a key is not valid.
+ * @throws {QueueError} when the name, the payload, an option or a key is not valid. An error from
+ * one of the app's functions is rethrown as it is.
  */
 export function prepareJob(
-  { jobs, limits, maxPayloadBytes, jobContext }: PrepareJobConfig,
+  config: PrepareJobConfig,
   name: string,
   payload: unknown,
   options: PreparsedEnqueueOptions = {},
+): NewJob {
+  return callDefinition(() => buildJob(config, name, payload, options));
+}
+
+function buildJob(
+  { jobs, limits, maxPayloadBytes, jobContext }: PrepareJobConfig,
+  name: string,
+  payload: unknown,
+  options: PreparsedEnqueueOptions,
 ): NewJob {
   const definition = getDefinition(jobs, name);
   const resolved = resolveEnqueueOptions(definition, options);
   const { queue, priority, maxAttempts, runAt, delayMs } = resolved;
   const preparsed = options[PREPARSED_PAYLOAD];
-  const parsed = preparsed ?? parsePayload(name, definition, payload, maxPayloadBytes);
+  const parsed =
+    preparsed?.stored === undefined
+      ? parsePayload(name, definition, payload, maxPayloadBytes)
+      : preparsed;
   const { output } = parsed;
   const context = resolveContext(jobContext, name, options);
   const unscopedKey = resolveIdempotencyKey(name, definition, output, options);

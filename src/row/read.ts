@@ -59,6 +59,8 @@ export interface StoredJob {
 export interface StoredJobDetails extends StoredJob {
   /** The payload as it is stored, not parsed by its schema. */
   readonly payload: unknown;
+  /** When a requeue last corrected the payload. Undefined if none has. */
+  readonly payloadEditedAt?: Date;
   /** The context as stored. Null if the job has none. */
   readonly context: unknown;
   /** The result as it is stored. Null unless the job is done and its definition has a result. */

@@ -43,6 +43,7 @@ export function getJobFields(
       richValue: { kind: "progress", progress },
     },
     timeField("enqueued", job.createdAt),
+    timeField("payload edited", job.payloadEditedAt ?? null),
     textField("waits for", waitsFor && WAIT_REASON_LABELS[waitsFor]),
     timeField("due", isNeverDue(availableAt) ? null : availableAt),
     timeField("start by", job.startBy),

@@ -3,22 +3,34 @@
  * locks, decides what to change, and writes a change only if its jobs are unmodified.
  */
 
+import type { AdminQueueConfig } from "../../admin-shared/arguments.js";
 import { formatList } from "../../admin-shared/finding.js";
 import { checkJobRefs } from "../../admin-shared/job-tenants.js";
-import { assertKnownOptions, checkBoolean, checkString, optionError } from "../../base/options.js";
+import { assertKnownOptions, checkBoolean, optionError } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
+import { allJobNames } from "../../define/earlier-names.js";
+import { usageError } from "../../errors.js";
 import { findAwaitingFollowUp } from "../../features/follow-ups/cancelled-sql.js";
 import { canReadTable } from "../../row/installed.js";
+import { isQueue } from "../check-jobs.js";
 import type { JobReason } from "../report/explain-job.js";
 import type { JobOperation, Remark } from "../sql/change-jobs.js";
 import type { JobDiagnostics } from "../sql/job-diagnostics.js";
+import { type Correction, correctJob, readJobToCorrect } from "./correction.js";
 import {
   type JobForRequeue,
   type RelatedJobs,
   readRelatedJobs,
   type StepForRequeue,
 } from "./families.js";
+import {
+  discardsSteps,
+  REQUEUE_OPTION_NAMES,
+  type RequeueOneOptions,
+  type RequeueOptions,
+  resolveRequeueOptions,
+} from "./options.js";
 import {
   type AbandonedChild,
   decideRequeue,
@@ -35,124 +47,51 @@ import {
   type RequeueChanges,
 } from "./sql.js";
 
-/** The options of `requeue` and `requeueMany`. */
-export interface RequeueOptions {
-  /**
-   * Starts the job over: all steps run again with new step keys. By default, successful steps are
-   * kept.
-   *
-   * The job does not receive messages sent before the requeue. The exception is a function that has
-   * called `step.restart`: it repeats its current round, and receives that round's messages and all
-   * unread ones.
-   *
-   * Descendants that are not done are replaced. A replaced job is cancelled, releases its ordering
-   * key, and can never be requeued. A done child runs again as a new job. Children with an
-   * idempotency key behave differently:
-   *
-   * - A failed or cancelled child is replaced and its key is freed. If another parent shares it, it
-   *   is requeued instead.
-   * - A queued or running child continues, and the new step waits for it.
-   * - A done child's existing result is returned to the new step. See `reuseResults`.
-   *
-   * @default false
-   */
-  readonly anew?: boolean | undefined;
-  /**
-   * The name of the step to rerun from, as returned by `listSteps`. That step and all steps that
-   * started after it finished run again with new step keys. Earlier and concurrent steps are kept.
-   * Cannot be combined with `anew`.
-   *
-   * - If steps of several kinds have this name, all of them run again.
-   * - A step that has only thrown so far also gets a new key.
-   * - A restarted wait needs a message that the job has not consumed yet.
-   * - The children of discarded steps are treated as with `anew`.
-   *
-   * @default the job resumes where it failed
-   */
-  readonly from?: string | undefined;
-  /**
-   * Requeues the job even if that may duplicate a side effect. Without this option, a job is
-   * skipped as `handled` if its parent no longer needs it. It is skipped as `gave_up` if it has
-   * expired or its work may have been rolled back.
-   * @default true for `requeue`, false for `requeueMany`
-   */
-  readonly evenIfHandled?: boolean | undefined;
-  /**
-   * Implies `evenIfHandled`, and also requeues two kinds of jobs whose data may be stale:
-   *
-   * - A debounced job, if it is `unknown` whether a newer job with its key has existed.
-   * - The child of a debounced job that a newer job has made `outdated`.
-   *
-   * This may duplicate a side effect or restore stale data.
-   * @default false
-   */
-  readonly force?: boolean | undefined;
-  /**
-   * With `anew` or `from`, requeues the job even if the result would be `keys_taken`. The new steps
-   * then reuse the results of children that completed under an idempotency key.
-   *
-   * The result is `keys_taken` if such a child exists and its work may have been undone, because:
-   *
-   * - the function ran more steps after a failure,
-   * - the function ran steps between that child and a `FailJob`, or
-   * - the job triggered its `whenCancelled` follow-up, or a `whenFailed` follow-up with
-   *   `compensates`.
-   *
-   * If the work was undone, enqueue a new job whose children use different keys.
-   *
-   * @default false
-   */
-  readonly reuseResults?: boolean | undefined;
-}
-
-const REQUEUE_OPTION_NAMES = ["anew", "from", "evenIfHandled", "force", "reuseResults"] as const;
-
-/**
- * Validates requeue options and applies defaults. `evenIfHandled` is off for `requeueMany`, whose
- * ids usually come from a filter and have not been reviewed individually.
- *
- * @throws {QueueError} `INVALID_OPTION` if an option is unknown or invalid, or conflicts with
- * another.
- */
-function resolveRequeueOptions(
+/** Creates the operation behind `requeue` or `requeueMany`. */
+export function requeueJobs(
+  queue: AdminQueueConfig,
   method: "requeue" | "requeueMany",
-  options: RequeueOptions = {},
-): ResolvedRequeueOptions {
-  assertKnownOptions(`${method}()`, options, REQUEUE_OPTION_NAMES);
-  const { anew = false, from, reuseResults = false } = options;
-  const { evenIfHandled = method === "requeue", force = false } = options;
-  const switches = { anew, evenIfHandled, force, reuseResults };
-  for (const [name, value] of Object.entries(switches)) checkBoolean(`${method}(): ${name}`, value);
-  const resolved = { ...switches, evenIfHandled: evenIfHandled || force, from };
-  checkOptionConflicts(method, resolved);
-  return resolved;
+  options: RequeueOneOptions = {},
+): JobOperation<RequeueAnswer> {
+  if (method === "requeueMany")
+    return createRequeueOperation(queue, resolveRequeueOptions(method, options));
+  assertKnownOptions("requeue()", options, [...REQUEUE_OPTION_NAMES, "payload", "keepSteps"]);
+  const { payload, keepSteps, ...rest } = options;
+  if (payload !== undefined) return requeueCorrected(queue, payload, { ...rest, keepSteps });
+  if (keepSteps) throw optionError("requeue(): keepSteps", "combined with payload");
+  return createRequeueOperation(queue, resolveRequeueOptions(method, rest));
 }
 
-function checkOptionConflicts(method: string, options: ResolvedRequeueOptions): void {
-  const { anew, from, reuseResults } = options;
-  if (from !== undefined) checkString(`${method}(): from`, from, MAX_STEP_NAME_BYTES);
-  if (from !== undefined && anew)
-    throw optionError(`${method}(): from`, "omitted with anew: true, which reruns all steps");
-  if (reuseResults && !discardsSteps(options))
-    throw optionError(`${method}(): reuseResults`, "combined with anew: true or from");
+/** Creates the operation that requeues a single job with a corrected payload. */
+export function requeueCorrected(
+  queue: AdminQueueConfig,
+  payload: unknown,
+  { keepSteps = false, ...rest }: Omit<RequeueOneOptions, "payload">,
+): JobOperation<RequeueAnswer> {
+  const options = resolveRequeueOptions("requeue", rest);
+  checkBoolean("requeue(): keepSteps", keepSteps);
+  if (keepSteps && discardsSteps(options))
+    throw optionError("requeue(): keepSteps", "omitted with anew or from, which discard steps");
+  if (!isQueue(queue))
+    throw usageError("requeue(): payload needs the job's schema. Pass a queue from createQueue().");
+  const hasStepsChoice = keepSteps || discardsSteps(options);
+  return createRequeueOperation(queue, options, { queue, payload, hasStepsChoice });
 }
-
-const MAX_STEP_NAME_BYTES = 1_024;
 
 /**
  * Creates the requeue operation. It loads the jobs with their parents and children, calls
  * {@link decideRequeue} for each job, and writes the resulting change sets. A job is reported as
  * `busy` if any job in its change set was modified concurrently.
- *
- * @param debounced The names of the jobs known to be debounced.
  */
-export function requeueJobs(
-  method: "requeue" | "requeueMany",
-  rawOptions: RequeueOptions | undefined,
-  debounced: readonly string[],
+function createRequeueOperation(
+  { jobs }: AdminQueueConfig,
+  options: ResolvedRequeueOptions,
+  correction?: Correction,
 ): JobOperation<RequeueAnswer> {
-  const options = resolveRequeueOptions(method, rawOptions);
   const { anew, from, force } = options;
+  const debounced = Object.entries(jobs).flatMap(([name, { debounce }]) =>
+    debounce ? allJobNames(jobs, name) : [],
+  );
   return async (executor, tables, request) => {
     const results = new Map<number, RequeueAnswer>();
     const notesById = new Map<number, Remark<RequeueAnswer>>();
@@ -164,7 +103,11 @@ export function requeueJobs(
       const awaiting = await findAwaitingFollowUp(executor, tables, candidates);
       const { changeSets, plannedResults } = planNextBatch(found.jobsById, ids, options, awaiting);
       const readsJournal = await shouldReadJournal(executor, tables, found.jobsById);
-      const write = { debounced, transaction, readsJournal, force };
+      // Read after the row's version. If the job has changed or gone since, nothing is written.
+      const [first] = changeSets;
+      const job = correction && first && (await readJobToCorrect(executor, tables, first.id));
+      const corrected = correction && job && correctJob(job, correction);
+      const write = { debounced, transaction, readsJournal, force, corrected };
       const written = await applyRequeues(executor, tables, changeSets, write);
       for (const id of ids) {
         const plannedResult = found.jobsById.has(id) ? plannedResults.get(id) : JOB_MISSING_RESULT;
@@ -174,6 +117,7 @@ export function requeueJobs(
           changeSetId === undefined ? "requeued" : (written.get(changeSetId) ?? "busy");
         results.set(id, writeResult === "requeued" ? answer : writeResult);
         if (writeResult === "requeued") notesById.set(id, remark);
+        if (correction && answer === "open") notesById.set(id, { note: CANCEL_FIRST_NOTE });
       }
       ids = ids.filter((id) => !results.has(id));
     }
@@ -231,6 +175,8 @@ interface RequeueResult extends Remark<RequeueAnswer> {
    */
   readonly changeSetId?: number;
 }
+
+const CANCEL_FIRST_NOTE = "To correct its payload, cancel it first.";
 
 const JOB_MISSING_RESULT: RequeueResult = { answer: "missing" };
 const CLEANUP_PENDING_RESULT: RequeueResult = {
@@ -301,9 +247,6 @@ function planNextBatch(
   }
   return { changeSets, plannedResults };
 }
-
-const discardsSteps = ({ anew, from }: ResolvedRequeueOptions): boolean =>
-  anew || from !== undefined;
 
 const RESULT_BY_ACTION: Readonly<Partial<Record<RequeueAction, RequeueAnswer>>> = {
   resume: "requeued",

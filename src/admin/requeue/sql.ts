@@ -21,10 +21,12 @@ import {
   restartStateSql,
 } from "../../features/steps/messages-sql.js";
 import { firstJobOfKeySql, tryReserveKeySql } from "../../row/heads.js";
+import { sha256Sql, tagColumns } from "../../row/insert.js";
 import { detachedParentIdSql } from "../../row/legacy-due-times.js";
 import { isDue, isFailedOrCancelled, isFinished, isUnfinished } from "../../row/states.js";
 import { SET_CANCELLED, SET_REQUEUED, setBlocked, setDueAt } from "../../row/transitions.js";
 import { lockRequestedJobsCte, notifyCancellationsSql } from "../sql/change-jobs.js";
+import type { CorrectedJob } from "./correction.js";
 
 /**
  * The result of a requeue. The job is changed only with `requeued`.
@@ -201,15 +203,36 @@ const idsWithActionSql = (actions: string): string =>
 
 const NEW_PARENT_ID_SQL = "((select by_id from new_parents) ->> job.id::text)::bigint";
 
-const UPDATE_JOBS_CTES = `
+/**
+ * The assignments that correct the payload of one of the requeued jobs.
+ *
+ * A key has room for one input hash, but both the original and the corrected request may be
+ * repeated. Without a hash, producers of every version take either as a duplicate. A job with
+ * `keepKey` never compares its hash, and needs it to be recognized once its key is freed.
+ */
+const SET_CORRECTED = Object.entries({
+  payload: "$payload::text::jsonb",
+  payload_version: "1",
+  payload_edited_at: "statement_timestamp()",
+  input_hash: "case when idempotency_key is null or keep_key_ms is not null then input_hash end",
+  ...tagColumns("$tags::text"),
+})
+  .map(
+    ([column, value]) => `${column} = case when id = $id::bigint then ${value} else ${column} end`,
+  )
+  .join(", ");
+
+const updateJobsCtes = (isCorrected: boolean): string => `
   requeued as (
     update {jobs} as job
-    set ${SET_REQUEUED}, parent_id = ${NEW_PARENT_ID_SQL}
+    set ${SET_REQUEUED}, parent_id = ${NEW_PARENT_ID_SQL}${isCorrected ? `, ${SET_CORRECTED}` : ""}
     where id = any(array(${idsWithActionSql(RERUN_ACTION_NAMES_SQL)}))
     returning queue, name
   ),
   replaced as (
-    update {jobs} as job set ${SET_CANCELLED}, replaced_at = statement_timestamp(), idempotency_key = null
+    update {jobs} as job set ${SET_CANCELLED}, replaced_at = statement_timestamp(), idempotency_key = null,
+      -- A hash without a key shows that the job had one. A corrected job has no hash.
+      input_hash = coalesce(input_hash, case when idempotency_key is not null then ${sha256Sql("payload")} end)
     where id = any(array(${idsWithActionSql("'replace'")}))
     returning queue, name, ordering_key, status, locked_by
   ),
@@ -279,22 +302,29 @@ const CHANGED_JOB_COUNTS_SQL = `
     union all select queue, name from replaced where ordering_key is not null
   ) as changed group by queue, name`;
 
-const REQUEUE_JOBS = statementByShape<boolean>(
-  (readsJournal) => (readsJournal ? "requeue_jobs_by_journal" : "requeue_jobs"),
-  (readsJournal) => `
+const requeueJobsSql = (readsJournal: boolean, isCorrected: boolean): string => `
   with ${lockRequestedJobsCte(`${isFinished()} and ${isFailedOrCancelled()}`)},
   ${staleRequeueCheckCtes(readsJournal)},
   sources as materialized (
     select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint)
   ),
-  ${LOCK_PLANNED_JOBS_CTES}, ${RESTORE_JOB_ORDER_CTES}, ${VALID_REQUEUES_CTES}, ${UPDATE_JOBS_CTES}, ${UPDATE_STEPS_CTES}
+  ${LOCK_PLANNED_JOBS_CTES}, ${RESTORE_JOB_ORDER_CTES}, ${VALID_REQUEUES_CTES}, ${updateJobsCtes(isCorrected)}, ${UPDATE_STEPS_CTES}
   select id::text as id, case
     when id in (select root from applicable) then 'requeued'
     when id in (select root from sources where id in (select id from rejected where verdict = 'outdated')) then 'outdated'
     when id in (select root from sources where id in (select id from rejected)) then 'unknown'
     else 'busy'
   end as verdict, ${notifyWorkersSql(CHANGED_JOB_COUNTS_SQL)} as woken, ${notifyCancellationsSql("replaced")} as notified
-  from item`,
+  from item`;
+
+const REQUEUE_JOBS = statementByShape<boolean>(
+  (readsJournal) => (readsJournal ? "requeue_jobs_by_journal" : "requeue_jobs"),
+  (readsJournal) => requeueJobsSql(readsJournal, false),
+);
+
+const REQUEUE_CORRECTED_JOB = statementByShape<boolean>(
+  (readsJournal) => (readsJournal ? "requeue_corrected_job_by_journal" : "requeue_corrected_job"),
+  (readsJournal) => requeueJobsSql(readsJournal, true),
 );
 
 interface ApplyRequeuesOptions {
@@ -306,6 +336,7 @@ interface ApplyRequeuesOptions {
    * Whether to requeue a debounced job even if it is unknown whether a newer job has superseded it.
    */
   readonly force: boolean;
+  readonly corrected?: CorrectedJob | undefined;
 }
 
 /**
@@ -321,11 +352,15 @@ export async function applyRequeues(
   executor: Executor,
   tables: TableNames,
   changeSets: readonly RequeueChanges[],
-  { readsJournal, debounced, ...request }: ApplyRequeuesOptions,
+  { readsJournal, debounced, corrected, ...request }: ApplyRequeuesOptions,
 ): Promise<ReadonlyMap<number, RequeueAnswer>> {
   if (changeSets.length === 0) return new Map();
   const values = { ...toQueryParams(changeSets), ...request, debounced: pgTextArray(debounced) };
-  const rows = await executor.run(REQUEUE_JOBS(tables, readsJournal, values));
+  const rows = await executor.run(
+    corrected === undefined
+      ? REQUEUE_JOBS(tables, readsJournal, values)
+      : REQUEUE_CORRECTED_JOB(tables, readsJournal, { ...values, ...corrected }),
+  );
   return new Map(rows.map((row) => [Number(row["id"]), row["verdict"] as RequeueAnswer]));
 }
 

@@ -52,6 +52,7 @@ export const START_DEADLINE_SQL = `case when (${hasUnvalidatedPayload()}) is not
 const JOB_DETAIL_COLUMNS = `
   ${displayLimitKeySql()} as limit_key, sequence_number, payload, result, ${HAS_STEPS_SQL} as has_steps,
   ${START_DEADLINE_SQL} as start_by, context, ${RUNNING_STEPS_SQL} as running_steps,
+  date_part('epoch', payload_edited_at) * 1000 as payload_edited_at,
   case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
 
 /**
@@ -92,6 +93,7 @@ interface JobDetailsJson extends JobJson {
   readonly running_steps: readonly { readonly name: string; readonly startedMs: number }[] | null;
   readonly limit_key: string | null;
   readonly sequence_number: number | null;
+  readonly payload_edited_at: number | string | null;
   readonly start_by: number | string | null;
 }
 
@@ -110,6 +112,9 @@ function readStoredJobDetails(row: Row): StoredJobDetails {
     errors: (errors ?? []).map(readStoredError),
     hasSteps,
     startBy: epochMsToDateOrNull(json.start_by),
+    ...(json.payload_edited_at !== null && {
+      payloadEditedAt: epochMsToDate(json.payload_edited_at),
+    }),
     ...(json.running_steps && {
       runningSteps: json.running_steps.map(({ name, startedMs }) => ({
         name,

@@ -31,8 +31,9 @@ command is read-only and never prints payload values.`,
     const { db } = await open();
     const queues = options.queue === undefined ? undefined : [options.queue];
     const served = options.served?.split(",").map((queue) => queue.trim());
+    const { schedules: _, ...app } = await loadApp("check", files, context);
     const result = await checkJobs({
-      ...(await loadApp("check", files, context)),
+      ...app,
       db,
       queues,
       served,

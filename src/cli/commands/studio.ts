@@ -23,7 +23,8 @@ export const studio: Command = defineCommand({
   usage: "[<file>]",
   about: `Serve the dashboard on this machine, and print its URL. It shows payloads.
 
-To enqueue jobs and send messages, name the file that exports your queue. It is imported once.
+To enqueue jobs, correct payloads and send messages, name the file that exports your queue or
+worker. It is imported once.
 To reload it on save and run your jobs too, use drizzle-queue dev.`,
   options: {
     ...STUDIO_OPTIONS,
@@ -37,12 +38,15 @@ To reload it on save and run your jobs too, use drizzle-queue dev.`,
     for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit());
     const connection = await open({ allowHiddenRows: true });
     const hasApp = args.length > 0;
-    const queue = hasApp ? (await loadApp("studio", args, context)).queue : { jobs: {}, tables };
+    const { queue, schedules } = hasApp
+      ? await loadApp("studio", args, context)
+      : { queue: { jobs: {}, tables }, schedules: undefined };
     const database = await checkDatabase(connection, queue, hasApp);
     const access = options["read-only"] === true ? "read-only" : true;
     const token = createToken();
     const app = {
       queue,
+      schedules,
       db: connection.db,
       name: database,
       environment: connection.host.slice(0, 128),

@@ -2,6 +2,11 @@
 import { toSanitizedJson } from "../../admin-shared/format.js";
 import { parseStoredValue } from "../../define/parse-payload.js";
 import { type Schema, validateValue } from "../../define/schema.js";
+import {
+  describeDefinitionError,
+  describeSchemaError,
+  isDefinitionError,
+} from "../../enqueue/definition-errors.js";
 import { isQueueError, QueueError } from "../../errors.js";
 import { type HtmlValue, html, type Markup, textareaContent } from "../html.js";
 import { encodeResults } from "../layout.js";
@@ -28,8 +33,10 @@ export interface JsonForm {
   readonly intro: Markup;
   readonly backUrl: string;
   readonly fields: readonly Field[];
-  /** Loads the values to show instead of samples. */
-  readonly prefill?: () => Promise<FormValues>;
+  /** Loads the values to show instead of samples. It may set the `texts` that `controls` reads. */
+  readonly prefill?: (texts: URLSearchParams) => Promise<FormValues>;
+  /** Renders additional inputs below the fields. */
+  readonly controls?: (texts: URLSearchParams) => HtmlValue;
   /** Returns the URL to redirect to on success. */
   readonly submit: (values: FormValues, texts: URLSearchParams) => Promise<string | Rejection>;
 }
@@ -41,8 +48,8 @@ const MAX_INDENTED_CHARS = 100_000;
 export const maxJsonFormBytes = (maxPayloadBytes = 0): number => 6 * maxPayloadBytes + 1_000_000;
 
 export async function showForm(form: JsonForm): Promise<Page> {
-  const values = (await form.prefill?.()) ?? {};
   const texts = new URLSearchParams();
+  const values = (await form.prefill?.(texts)) ?? {};
   for (const [name, schema] of form.fields) {
     const value = name in values ? toCurrentInput(schema, values[name]) : sampleInput(schema);
     const text = value === undefined ? "" : toSanitizedJson(value);
@@ -73,11 +80,13 @@ export async function submitForm(
     const result = await form.submit(Object.fromEntries(values), texts);
     return typeof result === "string" ? result : renderForm(form, texts, result);
   } catch (error) {
+    if (isDefinitionError(error))
+      return renderForm(form, texts, { status: 500, message: describeDefinitionError(error) });
     const status = isQueueError(error) ? STATUS_BY_CODE[error.code] : undefined;
     if (status === undefined)
       return renderForm(form, texts, { status: 503, message: report(error) });
     // Validation errors start with their subject, as in `Context of job "report" is invalid`.
-    const { message } = error as QueueError;
+    const message = (error as QueueError).message + describeSchemaError(error as QueueError);
     const field = form.fields.find(([name]) => message.startsWith(capitalize(name)))?.[0];
     return renderForm(form, texts, { status, message, field });
   }
@@ -112,7 +121,7 @@ const renderForm = (form: JsonForm, texts: URLSearchParams, rejection?: Rejectio
   content: html`<h1 data-live="0">${form.verb} ${form.name}</h1>
 <form method="post" class="json-form">${form.intro}
 ${rejection && html`<p class="notice rejected" id="rejection" role="alert">${rejection.message}</p>`}
-${form.fields.map((field) => renderField(field, texts.get(field[0]) ?? "", rejection?.field === field[0]))}
+${form.fields.map((field) => renderField(field, texts.get(field[0]) ?? "", rejection?.field === field[0]))}${form.controls?.(texts)}
 <p class="actions"><button>${form.verb}</button> <a href="${form.backUrl}">Back</a></p></form>`,
 });
 

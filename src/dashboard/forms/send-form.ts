@@ -3,6 +3,7 @@ import type { StoredJob, StoredStep } from "../../admin/index.js";
 import type { PgDatabase } from "../../db/executor.js";
 import { messageSchema } from "../../define/messages.js";
 import { resolveTenant } from "../../define/tenant.js";
+import { callDefinition } from "../../enqueue/definition-errors.js";
 import { type HtmlValue, html } from "../html.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
 import { type JsonForm, type Rejection, resultUrl, toCurrentInput } from "./json-form.js";
@@ -27,7 +28,8 @@ export function sendForm({ appQueue, query, paths, admin, db }: PageRequest): Js
           message: `Not sent: job ${id} is no longer waiting for this message.`,
         };
       const allTenants =
-        Boolean(jobContext?.tenant) && resolveTenant(jobContext, job.context).tenant === null;
+        Boolean(jobContext?.tenant) &&
+        callDefinition(() => resolveTenant(jobContext, job.context)).tenant === null;
       if (allTenants && !texts.has("allTenants")) return CONFIRM_ALL_TENANTS;
       const options = jobContext && {
         context: toCurrentInput(jobContext.schema, job.context) ?? null,

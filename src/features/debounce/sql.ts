@@ -155,7 +155,7 @@ const jobsAndJournalSql = (readsJournal: boolean): string => {
  * 3. `gapless`: the lowest id after which no id is missing.
  * 4. `oldest_done`: the oldest known done job of each name.
  * 5. `rejected`: the rejected jobs. `verdict` is `outdated` if a later job exists, in any state, or
- *    `unknown` if one may have been deleted without a record. `$force` overrides `unknown`.
+ *    was deleted on request. It is `unknown` if one may have been pruned. `$force` overrides `unknown`.
  *
  * An unrecorded deletion is ruled out if any of these is true:
  *
@@ -170,7 +170,7 @@ const jobsAndJournalSql = (readsJournal: boolean): string => {
  */
 export const staleRequeueCheckCtes = (readsJournal: boolean): string => `
   debounced as materialized (
-    select id, queue, name, ordering_key, finished_at, ${tryLockOrderingKeySql("queue", "ordering_key")} as is_key_locked,
+    select id, queue, name, ordering_key, finished_at, superseded_at is not null as is_superseded, ${tryLockOrderingKeySql("queue", "ordering_key")} as is_key_locked,
       extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
       (${failureMetadataSql(readsJournal ? "historyMs" : "doneMs")})::float8 as retention_ms
     from {jobs}
@@ -203,10 +203,10 @@ export const staleRequeueCheckCtes = (readsJournal: boolean): string => `
     from (select distinct name from debounced) as named
   ),
   rejected as materialized (
-    select debounced.id, case when newest.id > debounced.id then 'outdated' else 'unknown' end as verdict
+    select debounced.id, case when is_superseded or newest.id > debounced.id then 'outdated' else 'unknown' end as verdict
     from debounced left join newest using (queue, ordering_key) join oldest_done using (name) cross join gapless
     where is_key_locked and (
-      newest.id > debounced.id
+      is_superseded or newest.id > debounced.id
       or ($force::boolean or debounced.id >= gapless.from_id
         or coalesce(age_ms < retention_ms, debounced.finished_at >= oldest_done.since)) is not true
     )

@@ -1,0 +1,137 @@
+/** The options of a requeue, and their validation. */
+import { assertKnownOptions, checkBoolean, checkString, optionError } from "../../base/options.js";
+import type { ResolvedRequeueOptions } from "./rule.js";
+
+/** The options of `requeue` and `requeueMany`. */
+export interface RequeueOptions {
+  /**
+   * Starts the job over: all steps run again with new step keys. By default, successful steps are
+   * kept.
+   *
+   * The job does not receive messages sent before the requeue. The exception is a function that has
+   * called `step.restart`: it repeats its current round, and receives that round's messages and all
+   * unread ones.
+   *
+   * Descendants that are not done are replaced. A replaced job is cancelled, releases its ordering
+   * key, and can never be requeued. A done child runs again as a new job. Children with an
+   * idempotency key behave differently:
+   *
+   * - A failed or cancelled child is replaced and its key is freed. If another parent shares it, it
+   *   is requeued instead.
+   * - A queued or running child continues, and the new step waits for it.
+   * - A done child's existing result is returned to the new step. See `reuseResults`.
+   *
+   * @default false
+   */
+  readonly anew?: boolean | undefined;
+  /**
+   * The name of the step to rerun from, as returned by `listSteps`. That step and all steps that
+   * started after it finished run again with new step keys. Earlier and concurrent steps are kept.
+   * Cannot be combined with `anew`.
+   *
+   * - If steps of several kinds have this name, all of them run again.
+   * - A step that has only thrown so far also gets a new key.
+   * - A restarted wait needs a message that the job has not consumed yet.
+   * - The children of discarded steps are treated as with `anew`.
+   *
+   * @default the job resumes where it failed
+   */
+  readonly from?: string | undefined;
+  /**
+   * Requeues the job even if that may duplicate a side effect. Without this option, a job is
+   * skipped as `handled` if its parent no longer needs it. It is skipped as `gave_up` if it has
+   * expired or its work may have been rolled back.
+   * @default true for `requeue`, false for `requeueMany`
+   */
+  readonly evenIfHandled?: boolean | undefined;
+  /**
+   * Implies `evenIfHandled`, and also requeues two kinds of jobs whose data may be stale:
+   *
+   * - A debounced job, if it is `unknown` whether a newer job with its key has existed.
+   * - The child of a debounced job that a newer job has made `outdated`.
+   *
+   * This may duplicate a side effect or restore stale data.
+   * @default false
+   */
+  readonly force?: boolean | undefined;
+  /**
+   * With `anew` or `from`, requeues the job even if the result would be `keys_taken`. The new steps
+   * then reuse the results of children that completed under an idempotency key.
+   *
+   * The result is `keys_taken` if such a child exists and its work may have been undone, because:
+   *
+   * - the function ran more steps after a failure,
+   * - the function ran steps between that child and a `FailJob`, or
+   * - the job triggered its `whenCancelled` follow-up, or a `whenFailed` follow-up with
+   *   `compensates`.
+   *
+   * If the work was undone, enqueue a new job whose children use different keys.
+   *
+   * @default false
+   */
+  readonly reuseResults?: boolean | undefined;
+}
+
+/** The options of `requeue`. */
+export interface RequeueOneOptions extends RequeueOptions {
+  /**
+   * A corrected payload, which replaces the stored one if the result is `requeued`. It is validated
+   * like an enqueue, and must not change the job's keys, sequence number or tenant. Tags are derived
+   * again.
+   *
+   * From then on, an enqueue with the job's idempotency key is a duplicate whatever its payload, so
+   * that both the original and the corrected request can be repeated.
+   *
+   * A job that has run steps also needs `keepSteps`, `anew` or `from`.
+   * @default the stored payload
+   */
+  readonly payload?: unknown;
+  /**
+   * With `payload`, keeps the successful steps, although they ran with the old payload.
+   * @default false
+   */
+  readonly keepSteps?: boolean | undefined;
+}
+
+export const REQUEUE_OPTION_NAMES = [
+  "anew",
+  "from",
+  "evenIfHandled",
+  "force",
+  "reuseResults",
+] as const;
+
+/**
+ * Validates requeue options and applies defaults. `evenIfHandled` is off for `requeueMany`, whose
+ * ids usually come from a filter and have not been reviewed individually.
+ *
+ * @throws {QueueError} `INVALID_OPTION` if an option is unknown or invalid, or conflicts with
+ * another.
+ */
+export function resolveRequeueOptions(
+  method: "requeue" | "requeueMany",
+  options: RequeueOptions = {},
+): ResolvedRequeueOptions {
+  assertKnownOptions(`${method}()`, options, REQUEUE_OPTION_NAMES);
+  const { anew = false, from, reuseResults = false } = options;
+  const { evenIfHandled = method === "requeue", force = false } = options;
+  const switches = { anew, evenIfHandled, force, reuseResults };
+  for (const [name, value] of Object.entries(switches)) checkBoolean(`${method}(): ${name}`, value);
+  const resolved = { ...switches, evenIfHandled: evenIfHandled || force, from };
+  checkOptionConflicts(method, resolved);
+  return resolved;
+}
+
+function checkOptionConflicts(method: string, options: ResolvedRequeueOptions): void {
+  const { anew, from, reuseResults } = options;
+  if (from !== undefined) checkString(`${method}(): from`, from, MAX_STEP_NAME_BYTES);
+  if (from !== undefined && anew)
+    throw optionError(`${method}(): from`, "omitted with anew: true, which reruns all steps");
+  if (reuseResults && !discardsSteps(options))
+    throw optionError(`${method}(): reuseResults`, "combined with anew: true or from");
+}
+
+const MAX_STEP_NAME_BYTES = 1_024;
+
+export const discardsSteps = ({ anew, from }: ResolvedRequeueOptions): boolean =>
+  anew || from !== undefined;

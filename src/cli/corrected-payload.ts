@@ -1,0 +1,39 @@
+/** The `--payload` option of `requeue`, which needs the app's job definitions. */
+import { readFileSync } from "node:fs";
+import type { CheckJobsOptions } from "../admin/index.js";
+import { type CommandContext, UsageError } from "./command.js";
+import { loadApp } from "./load-app.js";
+import { readSettings } from "./settings.js";
+
+export interface CorrectedPayload {
+  readonly queue: CheckJobsOptions["queue"];
+  readonly payload: unknown;
+}
+
+/** Reads `--payload` and imports the app. Returns undefined without that option. */
+export async function loadCorrectedPayload(
+  context: CommandContext,
+): Promise<CorrectedPayload | undefined> {
+  const { payload: argument, app } = context.options;
+  if (typeof argument !== "string") return undefined;
+  if (context.args.length > 1) throw new UsageError("--payload takes a single job.");
+  const payload = parsePayloadArgument(argument);
+  const file = typeof app === "string" ? app : readSettings().worker;
+  if (file === undefined)
+    throw new UsageError(
+      "--payload needs the job's schema. Name the file that exports your queue or worker: --app src/queue.ts",
+    );
+  const { queue } = await loadApp("requeue --payload", [file], context);
+  return { queue, payload };
+}
+
+function parsePayloadArgument(argument: string): unknown {
+  try {
+    const text = argument.startsWith("@") ? readFileSync(argument.slice(1), "utf8") : argument;
+    return JSON.parse(text.replace(/^\uFEFF/, ""));
+  } catch (error) {
+    throw new UsageError(
+      `--payload must be JSON, or @ and the name of a JSON file: ${(error as Error).message}`,
+    );
+  }
+}

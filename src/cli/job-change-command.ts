@@ -1,0 +1,276 @@
+/** Builds a command that changes jobs: selects them by id or filter, and reports each result. */
+
+import { type Admin, createAdmin, type JobAnswer, type JobSelection } from "../admin/index.js";
+import { type ResultMessages } from "../admin/report/result-messages.js";
+import { type ByIdempotencyKey, type StateFilter } from "../admin-shared/arguments.js";
+import type { UnknownRecord } from "../base/options.js";
+import type { PgExecutor } from "../db/executor.js";
+import type { TableNames } from "../db/table-names.js";
+import type { JobState } from "../row/types.js";
+import {
+  type Command,
+  type CommandContext,
+  type CommandOptions,
+  type CommandResult,
+  defineCommand,
+  parseInteger,
+  UsageError,
+} from "./command.js";
+import { type CorrectedPayload, loadCorrectedPayload } from "./corrected-payload.js";
+import {
+  errorGroupOption,
+  filterOptions,
+  findJobIds,
+  keyOptions,
+  parseKeyOptions,
+  parseStatusOption,
+  parseTagOption,
+  tagOption,
+  withTenantKeyHint,
+} from "./job-options.js";
+import { formatTable, joinParagraphs, type Terminal, toPrintable } from "./output.js";
+
+interface JobCommandRequest {
+  readonly admin: Admin;
+  readonly db: PgExecutor;
+  readonly tables: TableNames;
+  readonly ids: readonly number[];
+  /** True if the jobs were selected individually by id or idempotency key, not by a filter. */
+  readonly isExplicitSelection: boolean;
+  /** The command-specific options that were passed, with their values. */
+  readonly flags: ReadonlyMap<string, string | undefined>;
+  readonly correction: CorrectedPayload | undefined;
+}
+
+/** A command-specific option, in addition to the common job filters. */
+interface CommandFlag {
+  readonly name: string;
+  readonly about: string;
+  /** The placeholder for the option's value in the help. Omitted for boolean options. */
+  readonly value?: string;
+  /** Whether the option requires explicit job ids and is rejected with a filter. */
+  readonly requiresIds?: boolean;
+  /** The option is valid only together with at least one of these options. */
+  readonly requiresOneOf?: readonly string[];
+  /** An option that cannot be combined with this one. */
+  readonly conflictsWith?: string;
+}
+
+/** A command that modifies jobs selected by id or by a filter. */
+interface JobChangeCommand<A extends string> extends Pick<Command, "about" | "examples"> {
+  readonly name: string;
+  /** The allowed values of `--status`. The first is the default. */
+  readonly states: readonly [JobState, ...JobState[]];
+  /**
+   * The default for `--status` when jobs are selected with `--ordering-key` or `--tag`.
+   * @default the first of `states`
+   */
+  readonly defaultStatusFilter?: readonly StateFilter[];
+  readonly flags?: readonly CommandFlag[];
+  /** Finds the job of `--name` and `--key`. @default only a job that is still stored */
+  readonly findByKey?: (
+    request: Omit<JobCommandRequest, "ids">,
+    key: ByIdempotencyKey,
+  ) => Promise<readonly number[]>;
+  readonly change: (request: JobCommandRequest) => Promise<readonly JobAnswer<A>[]>;
+  readonly messages: ResultMessages<A>;
+  /**
+   * Overrides whether a job's result causes exit code 1. For example, an already finished job is no
+   * failure if the user is also cancelling its children.
+   */
+  readonly isFailure?: (answer: A, request: JobCommandRequest) => boolean | undefined;
+  /** Returns notes about related jobs that the command did not affect, such as children. */
+  readonly describeRelatedJobs?: (request: JobCommandRequest) => Promise<readonly string[]>;
+  /**
+   * Returns notes about jobs that the filter missed, and how to include them.
+   *
+   * @param status The state that the filter selected.
+   * @param countRemaining Counts the unprocessed jobs in a state that match the filter's name and
+   * queue.
+   */
+  readonly describeUnmatched?: (
+    status: JobState,
+    countRemaining: (status: JobState) => Promise<number>,
+  ) => Promise<readonly string[]>;
+}
+
+/** Defines a command that modifies jobs and reports the result for each. */
+export const defineJobChangeCommand = <A extends string>(command: JobChangeCommand<A>): Command =>
+  defineCommand({
+    usage: "<id> … | --name … | --queue … | --status … | --tag …",
+    about: `${command.about}
+
+Pass job ids or a filter. A filter selects all jobs that "drizzle-queue jobs" would list with the
+same options when the command starts. --status defaults to ${command.states[0]}.
+--name with --key selects a single job, like an id.`,
+    options: {
+      ...filterOptions(command.states),
+      ...keyOptions,
+      ...tagOption,
+      ...((command.states.includes("failed") ? errorGroupOption : {}) as Partial<
+        typeof errorGroupOption
+      >),
+      ...toCommandOptions(command.flags),
+    },
+    examples: command.examples,
+    async run(context) {
+      const { args, options } = context;
+      const ids = args.map((id) => parseInteger("The job id", id));
+      const { name, queue, error } = options;
+      const state = parseStatusOption(options, command.states);
+      const tags = parseTagOption(options);
+      const key =
+        parseKeyOptions(options, state) ?? (tags && { ...tags, status: state, name, queue, error });
+      const isFiltered = [state, name, queue, error, tags].some((part) => part !== undefined);
+      const passedFlags = getPassedFlags(options, command.flags);
+      const flags = new Map(passedFlags.map((flag) => [flag.name, getFlagValue(options, flag)]));
+      const isSingleJob = options.key !== undefined;
+      const isExplicitSelection = isSingleJob || !isFiltered;
+      assertIdsOrFilter(command, ids.length > 0, isFiltered);
+      checkFlags(passedFlags, isExplicitSelection);
+      const correction = await loadCorrectedPayload(context as CommandContext);
+      const { db } = await context.open();
+      const { tables } = correction?.queue ?? context;
+      const admin = createAdmin({ queue: { jobs: {}, tables } });
+      const request = { admin, db, tables, isExplicitSelection, flags, correction };
+      const change = (jobIds: readonly number[], filter?: JobSelection): Promise<CommandResult> =>
+        executeJobChange(command, { ...request, ids: jobIds }, filter);
+      if (!isFiltered) return change(ids);
+      if (key !== undefined) {
+        const defaultStates = command.defaultStatusFilter ?? [command.states[0]];
+        const found = await (command.findByKey && "idempotencyKey" in key
+          ? command.findByKey(request, key)
+          : findJobIds(request, key, defaultStates));
+        if (found.length > 0) return change(found);
+        return withTenantKeyHint(isSingleJob ? NOT_FOUND_RESULT : await change(found), options);
+      }
+      const filter = { status: state ?? command.states[0], name, queue, error };
+      return change(await admin.listJobIds(db, filter), filter);
+    },
+  });
+
+const getPassedFlags = (
+  options: object,
+  flags: readonly CommandFlag[] = [],
+): readonly CommandFlag[] => flags.filter((flag) => Object.hasOwn(options, flag.name));
+
+/**
+ * Applies a command such as `cancel` to the selected jobs, and builds its output.
+ *
+ * @param filter The filter that selected the jobs, if any.
+ */
+async function executeJobChange<A extends string>(
+  command: JobChangeCommand<A>,
+  request: JobCommandRequest,
+  filter: JobSelection | undefined,
+): Promise<CommandResult> {
+  const { admin, db } = request;
+  const results = await command.change(request);
+  const jobNotes = (await command.describeRelatedJobs?.(request)) ?? [];
+  const processedIds = new Set(results.map(({ id }) => id));
+  const countRemaining = async (status: JobState): Promise<number> =>
+    (await admin.listJobIds(db, { ...filter, status })).filter((id) => !processedIds.has(id))
+      .length;
+  const filterNotes = filter && (await command.describeUnmatched?.(filter.status, countRemaining));
+  return buildCommandResult(results, command, [...jobNotes, ...(filterNotes ?? [])], request);
+}
+
+const NOT_FOUND_RESULT: CommandResult = {
+  data: { jobs: [] },
+  text: () => "No job found with this name and key. Nothing was changed.",
+  isFailure: true,
+};
+
+/** @throws {UsageError} Unless the user passed either ids or a filter, but not both. */
+function assertIdsOrFilter(
+  { name, examples }: Pick<JobChangeCommand<never>, "name" | "examples">,
+  hasIds: boolean,
+  isFiltered: boolean,
+): void {
+  if (hasIds !== isFiltered) return;
+  const calls = examples.join(", or drizzle-queue ");
+  throw new UsageError(`${name} requires either ids or a filter. Examples: drizzle-queue ${calls}`);
+}
+
+/**
+ * Validates the combination of options passed to a command.
+ *
+ * @throws {UsageError} If two options conflict, one requires another that is missing, or one
+ * requires job ids but a filter was given.
+ */
+function checkFlags(passedFlags: readonly CommandFlag[], isExplicitSelection: boolean): void {
+  const has = (other: string | undefined): boolean =>
+    passedFlags.some(({ name }) => name === other);
+  for (const { name, requiresIds = false, requiresOneOf, conflictsWith } of passedFlags) {
+    if (requiresIds && !isExplicitSelection)
+      throw new UsageError(`--${name} requires job ids and cannot be used with a filter.`);
+    if (requiresOneOf !== undefined && !requiresOneOf.some(has))
+      throw new UsageError(`--${name} requires --${requiresOneOf.join(" or --")}.`);
+    if (has(conflictsWith))
+      throw new UsageError(`--${name} cannot be combined with --${conflictsWith}.`);
+  }
+}
+
+const toCommandOptions = (flags: readonly CommandFlag[] = []): CommandOptions =>
+  Object.fromEntries(
+    flags.map(({ name, about, value }) => [
+      name,
+      value === undefined ? { type: "boolean", about } : { type: "string", value, about },
+    ]),
+  );
+
+function getFlagValue(options: UnknownRecord, { name }: CommandFlag): string | undefined {
+  const value = options[name];
+  return typeof value === "string" ? value : undefined;
+}
+
+/** Above this many jobs, print totals and list only those that failed or need an explanation. */
+const MAX_LISTED_JOBS = 20;
+
+function buildCommandResult<A extends string>(
+  results: readonly JobAnswer<A>[],
+  { messages, isFailure: overrideFailure }: JobChangeCommand<A>,
+  commandNotes: readonly string[],
+  request: JobCommandRequest,
+): CommandResult {
+  const isFailure = ({ answer }: JobAnswer<A>): boolean =>
+    overrideFailure?.(answer, request) ?? messages[answer].isFailure === true;
+  const notable = results.filter(
+    (job) => isFailure(job) || (job.note ?? messages[job.answer].advice) !== undefined,
+  );
+  const listed = results.length <= MAX_LISTED_JOBS ? results : notable.slice(0, MAX_LISTED_JOBS);
+  const counts = [...countByResult(results)];
+  const advice = counts.flatMap(([answer, count]) => {
+    const { advice: text } = messages[answer];
+    return text === undefined ? [] : [`${count} ${answer}: ${text}`];
+  });
+  const remarks = [...advice, ...commandNotes];
+  // Print the notes below the table, because a table cell would truncate them.
+  const notes = listed.flatMap(({ id, note }) =>
+    note === undefined ? [] : [`Job ${id}: ${toPrintable(note)}`],
+  );
+  const list = (output: Terminal): string =>
+    formatTable(output, listed, [
+      { header: "job", value: ({ id }) => String(id) },
+      { header: "result", value: ({ answer }) => answer },
+      { header: "", value: ({ answer }) => messages[answer].text, mayShrink: true },
+    ]);
+  const summary = counts.map(([answer, count]) => `${count} ${answer}`).join(", ");
+  const text = (output: Terminal): string =>
+    joinParagraphs([
+      results.length === 0 && "No matching jobs. Nothing was changed.",
+      results.length > MAX_LISTED_JOBS && summary,
+      listed.length > 0 && list(output),
+      notes.length > 0 && notes.join("\n"),
+      ...remarks,
+    ]);
+  const data = { jobs: results, ...(remarks.length > 0 && { remarks }) };
+  return { data, text, isFailure: results.some(isFailure) };
+}
+
+/** Counts the jobs per result code. Each count is formatted for display, such as "1,204". */
+function countByResult<A extends string>(results: readonly JobAnswer<A>[]): ReadonlyMap<A, string> {
+  const counts = new Map<A, number>();
+  for (const { answer } of results) counts.set(answer, (counts.get(answer) ?? 0) + 1);
+  return new Map([...counts].map(([answer, count]) => [answer, count.toLocaleString("en")]));
+}
