@@ -12,6 +12,7 @@ import type { JobReason } from "../../admin/report/explain-job.js";
 import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
 import { formatJobOutput } from "../../admin/report/job-output.js";
 import { formatPreciseDuration, formatTime } from "../../admin-shared/format.js";
+import { hidePayloads, type Shown } from "../../admin-shared/hidden-data.js";
 import { flattenCauses } from "../../errors.js";
 import { describeJournalEntry } from "../../features/journal/admin.js";
 import { formatStepError, formatStepState, listStepsIfAny } from "../../features/steps/admin.js";
@@ -23,7 +24,12 @@ import {
   stringOption,
   UsageError,
 } from "../command.js";
-import { keyOptions, parseIdempotencyKeyOption, tenantKeyHint } from "../job-options.js";
+import {
+  describeRemovedJob,
+  keyOptions,
+  parseIdempotencyKeyOption,
+  tenantKeyHint,
+} from "../job-options.js";
 import { formatTable, type Terminal, toPrintable, wrapText } from "../output.js";
 
 export const job = defineCommand({
@@ -40,7 +46,7 @@ are only shown with --payload.`,
     },
   },
   examples: ["job 4711", "job 4711 --payload --json", "job --name report --key 42"],
-  async run({ args, options, open }) {
+  async run({ args, options, tables, open }) {
     const [id, ...others] = args;
     const key = parseIdempotencyKeyOption(options);
     const selector = id === undefined ? key : parseInteger("The job id", id);
@@ -62,8 +68,12 @@ are only shown with --payload.`,
     });
     if (report === undefined) {
       const text = `Job ${typeof selector === "number" ? selector : "with this name and key"} not found. It may have been pruned, or its transaction was rolled back or has not committed yet.${tenantKeyHint(options.key)}`;
-      const journalText = await readTransaction((tx) => describeJournalEntry(admin, tx, selector));
-      return { data: null, text: () => toPrintable(journalText ?? text), isFailure: true };
+      const remains = await readTransaction(
+        async (tx) =>
+          (await describeJournalEntry(admin, tx, selector)) ??
+          (typeof selector === "number" ? undefined : describeRemovedJob(tx, tables, selector)),
+      );
+      return { data: null, text: () => toPrintable(remains ?? text), isFailure: true };
     }
     return buildCommandResult(report, showPayload);
   },
@@ -76,16 +86,14 @@ interface JobReport extends StoredSteps {
   readonly jobOutput: StoredOutput;
 }
 
-function omitLogFields(line: StoredLogLine): StoredLogLine {
-  const { fields: _, ...others } = line;
-  return others;
-}
-
 function buildCommandResult(report: JobReport, showPayload: boolean): CommandResult {
-  const { details, reasons, steps, parent, jobOutput } = report;
-  const { payload, context, result, hasSteps: _, ...shown } = details;
-  const contents = showPayload ? { payload, ...(context !== null && { context }), result } : {};
-  const log = showPayload ? jobOutput.log : jobOutput.log.map(omitLogFields);
+  const { details, reasons, parent, jobOutput } = report;
+  const { payload, context, result, hasSteps: _, ...shown } = hidePayloads(details, showPayload);
+  const contents =
+    payload === undefined ? {} : { payload, ...(context !== null && { context }), result };
+  const steps = report.steps.map((step) => hidePayloads(step, showPayload));
+  const log = jobOutput.log.map((line) => hidePayloads(line, showPayload));
+  const { chunks } = hidePayloads(jobOutput, showPayload);
   return {
     data: {
       ...shown,
@@ -93,14 +101,14 @@ function buildCommandResult(report: JobReport, showPayload: boolean): CommandRes
       reasons,
       steps,
       parent,
-      ...(showPayload && jobOutput.chunks.length > 0 && { output: jobOutput.chunks }),
+      ...(chunks !== undefined && chunks.length > 0 && { output: chunks }),
       ...(log.length > 0 && { log }),
     },
     text: (output) =>
       [
-        formatJob(output, report, contents),
+        formatJob(output, { ...report, steps }, contents),
         ...formatLog(output, log),
-        ...formatOutputSection(output, jobOutput, showPayload),
+        ...formatOutputSection(output, jobOutput, chunks !== undefined),
       ].join("\n"),
   };
 }
@@ -128,7 +136,7 @@ function formatJob(output: Terminal, report: JobReport, contents: object): strin
   ].join("\n");
 }
 
-function formatLog(output: Terminal, log: readonly StoredLogLine[]): readonly string[] {
+function formatLog(output: Terminal, log: readonly Shown<StoredLogLine>[]): readonly string[] {
   if (log.length === 0) return [];
   const lines = log.slice(-MAX_SHOWN_ENTRIES).map(({ at, level, step, message, fields, error }) => {
     const text = [step !== null && `[${step}]`, message, fields && JSON.stringify(fields)];

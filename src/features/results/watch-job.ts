@@ -1,10 +1,14 @@
 /** Converts a job's poll results into the update messages of one `watch` call. */
+import { captureContext } from "../../base/async-context.js";
 import {
   assertKnownOptions,
   checkBoolean,
   checkFunction,
   optionError,
 } from "../../base/options.js";
+import { currentJobName } from "../../define/earlier-names.js";
+import type { JobMap } from "../../define/job-definition.js";
+import { readResult } from "../../define/parse-payload.js";
 import type { JobWatchDeps, WatchArguments, WatchedJob, WatchOptions } from "./define.js";
 import { hasEnded, subscribeToJob } from "./job-poller.js";
 import { resolveJobReference } from "./job-reference.js";
@@ -51,9 +55,11 @@ export function watchJob<T>(
   const messages = createMessageStream<T>();
   let position = options.showOutput ? sanitizePosition(lastEventId ?? options.after) : undefined;
   let lastSentState = "";
+  // The app's result schema runs in the caller's async context, not in that of the shared poller.
+  const inCallerContext = captureContext();
 
   const sendUpdate = (watched: WatchedJob, page: OutputPage | undefined): void => {
-    const state = JSON.stringify(watched);
+    const state = JSON.stringify(watched, bigintAsString);
     position = page?.position ?? position;
     if (state === lastSentState && page?.splice === undefined) return;
     lastSentState = state;
@@ -73,7 +79,9 @@ export function watchJob<T>(
     onUpdate(snapshot, page) {
       const error = snapshot === "missing" ? undefined : reference?.getNameMismatchError(snapshot);
       if (error !== undefined) return messages.end(error);
-      const watched = toWatchedJob(pollRequest.id, snapshot, options);
+      const watched = inCallerContext(() =>
+        toWatchedJob(deps.jobs, pollRequest.id, snapshot, options),
+      );
       sendUpdate(page?.hasMore ? asStillRunning(watched) : watched, page);
     },
     onError: messages.end,
@@ -96,21 +104,40 @@ function checkWatchOptions(options: WatchOptions): void {
 
 /** Builds a watcher's update. The error and result are opt-in, since they may be sensitive. */
 function toWatchedJob(
+  jobs: JobMap,
   id: number,
   snapshot: JobSnapshot | "missing",
   { showResult, showError }: WatchOptions,
 ): WatchedJob {
   if (snapshot === "missing") return { id, status: "deleted", hasEnded: true, progress: null };
-  const { status, progress, result, error } = snapshot;
+  const { status, progress, error } = snapshot;
   return {
     id,
     status,
     hasEnded: hasEnded(snapshot),
     progress,
-    ...(showResult === true && { result }),
+    ...(showResult === true && { result: toShownResult(jobs, id, snapshot) }),
     ...(showError === true && { error }),
   };
 }
+
+/**
+ * Passes the result through its schema, as `waitForJob` does, since a transform may remove secrets.
+ * Undefined if the result is not stored, or this process has no definition to read it with.
+ *
+ * @throws {QueueError} `INVALID_PAYLOAD` if the result does not match its schema.
+ */
+function toShownResult(jobs: JobMap, id: number, job: JobSnapshot): unknown {
+  if (job.result === undefined) return undefined;
+  if (job.status !== "done") return null;
+  const name = currentJobName(jobs, job.name);
+  const definition = Object.hasOwn(jobs, name) ? jobs[name] : undefined;
+  return definition && readResult({ id, name }, definition, job.result);
+}
+
+/** A result schema may transform a value to a bigint, which JSON cannot represent. */
+const bigintAsString = (_: string, value: unknown): unknown =>
+  typeof value === "bigint" ? String(value) : value;
 
 /**
  * Presents a finished job as running, so that a client keeps reading until it has all the output.
