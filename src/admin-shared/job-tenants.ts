@@ -1,11 +1,8 @@
-/**
- * Restricts calls that pass `{ id, tenant }` to that tenant's jobs. There is no tenant column, so a
- * job's tenant is derived from its context or tags.
- */
+/** Reads the tenants of jobs, and restricts calls that pass `{ id, tenant }` to that tenant's. */
 import { assertKnownOptions, invalidOption } from "../base/options.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
-import { pgIntArray, statement } from "../db/statement.js";
-import { tryGetTenant } from "../define/job-context.js";
+import { pgIntArray, statement, statementByShape } from "../db/statement.js";
+import { OWNER_FIELDS_SQL, type OwnerEvidence, resolveJobOwner } from "../define/job-owner.js";
 import { checkTenant } from "../define/tenant.js";
 import { type AdminQueueConfig, checkId, toExecutor } from "./arguments.js";
 import { type FoundJobIds, TRANSACTION_ID_COLUMN } from "./transaction-id-sql.js";
@@ -14,36 +11,86 @@ import { type FoundJobIds, TRANSACTION_ID_COLUMN } from "./transaction-id-sql.js
 export interface ById {
   readonly id: number;
   /**
-   * The tenant that the job must belong to. A job's tenant comes from the context that it was
-   * enqueued with, or else from its `tenant` tag. Pass null for a job without a tenant. Undefined
-   * is rejected.
+   * The tenant that the job must belong to. A job's tenant comes from its keys, its `tenant` tag or
+   * the context that it was enqueued with. Pass null for a job without a tenant, which includes a
+   * job with `sharedKeys`. Undefined is rejected.
    */
   readonly tenant: string | number | null;
 }
 
-type TenantLookupConfig = Pick<AdminQueueConfig, "tables" | "jobContext">;
+type TenantLookupConfig = Pick<AdminQueueConfig, "tables" | "jobs" | "jobContext">;
 
-const READ_JOB_CONTEXTS = statement(
-  "read_contexts",
-  `select id::text as id, context::text as context, tags ->> 'tenant' as tag, ${TRANSACTION_ID_COLUMN}
+const READ_JOB_OWNERS = statement(
+  "read_owners",
+  `select id::text as id, json_build_object(${OWNER_FIELDS_SQL.jobs})::text as evidence, ${TRANSACTION_ID_COLUMN}
   from {jobs} where id = any($ids::text::bigint[])`,
 );
+
+/** See {@link resolveJobOwner} for the values. */
+type TenantsById = ReadonlyMap<number, string | null | undefined>;
 
 /** Reads each job's tenant. If `isInTransaction` is true, also returns the transaction's id. */
 export async function readTenants(
   executor: Executor,
-  { tables, jobContext }: TenantLookupConfig,
+  queue: TenantLookupConfig,
   ids: readonly number[],
   isInTransaction = false,
-): Promise<{ tenants: ReadonlyMap<number, string | null>; transaction: string | null }> {
+): Promise<{ tenants: TenantsById; transaction: string | null }> {
   const values = { ids: pgIntArray(ids), in_transaction: isInTransaction };
-  const rows = await executor.run(READ_JOB_CONTEXTS(tables, values));
-  const tenants = rows.map(({ id, context, tag }) => {
-    const tenant = jobContext && tryGetTenant(jobContext, () => JSON.parse(String(context)));
-    return [Number(id), tenant ?? (tag as string | null)] as const;
-  });
+  const rows = await executor.run(READ_JOB_OWNERS(queue.tables, values));
+  const tenants = rows.map(
+    ({ id, evidence }) =>
+      [Number(id), resolveJobOwner(queue, JSON.parse(String(evidence)))] as const,
+  );
   const transaction = (rows[0]?.["transaction"] ?? null) as string | null;
   return { tenants: new Map(tenants), transaction };
+}
+
+const READ_PRUNED_JOB_OWNERS = statementByShape<boolean>(
+  (hasOutput) => `read_pruned_owners${hasOutput ? "_and_output" : ""}`,
+  (hasOutput) => `
+  select requested.id::text as id, json_build_array(
+    (select json_build_object('recorded', tenant) from {steps} where job_id = requested.id and tenant is not null limit 1),
+    ${hasOutput ? `(select json_build_object('recorded', notes::json -> 'tenant') from {output} where job_id = requested.id and pg_catalog.starts_with(notes, '{"tenant":') limit 1),` : ""}
+    (select json_build_object(${OWNER_FIELDS_SQL.processedKeys}) from (select * from {processedKeys} where job_id = requested.id offset 0) as processed order by id desc limit 1),
+    (select json_build_object(${OWNER_FIELDS_SQL.journal}) from {journal} where id = requested.id limit 1)
+  )::text as evidence
+  from unnest($ids::text::bigint[]) as requested(id)`,
+);
+
+/** A call that may read every table. `hasOutput` is whether the optional output table exists. */
+interface PrunedJobLookup {
+  readonly executor: Executor;
+  readonly hasOutput: boolean;
+}
+
+/** Collects what the other tables say about the tenants of jobs whose rows are gone. */
+export async function readPrunedJobEvidence(
+  { executor, hasOutput }: PrunedJobLookup,
+  { tables }: TenantLookupConfig,
+  ids: readonly number[],
+): Promise<ReadonlyMap<number, OwnerEvidence>> {
+  const values = { ids: pgIntArray(ids) };
+  const rows = await executor.run(READ_PRUNED_JOB_OWNERS(tables, hasOutput, values));
+  return new Map(
+    rows.map(({ id, evidence }) => [
+      Number(id),
+      Object.assign({}, ...JSON.parse(String(evidence))),
+    ]),
+  );
+}
+
+/** Whether a job, or what is left of it after pruning, matches the reference's tenant. */
+export async function belongsToTenant(
+  call: PrunedJobLookup,
+  queue: TenantLookupConfig,
+  { id, tenant }: JobRef,
+): Promise<boolean> {
+  if (tenant === undefined) return true;
+  const { tenants } = await readTenants(call.executor, queue, [id]);
+  if (tenants.has(id)) return tenants.get(id) === tenant;
+  const evidence = (await readPrunedJobEvidence(call, queue, [id])).get(id);
+  return resolveJobOwner(queue, evidence ?? {}) === tenant;
 }
 
 /**
@@ -56,7 +103,7 @@ export async function getJobTenants(
 ): Promise<ReadonlyMap<number, string>> {
   if (!queue.jobContext?.tenant || ids.length === 0) return new Map();
   const { tenants } = await readTenants(toExecutor("tenantsOfJobs", db), queue, ids);
-  return new Map([...tenants].flatMap(([id, tenant]) => (tenant === null ? [] : [[id, tenant]])));
+  return new Map([...tenants].flatMap(([id, tenant]) => (tenant == null ? [] : [[id, tenant]])));
 }
 
 /** A validated job id. Without `tenant`, it matches any tenant. */

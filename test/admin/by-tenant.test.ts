@@ -89,14 +89,6 @@ test.each(["done", "fail"] as const)(
   },
 );
 
-test("cancel with a tenant id ignores another tenant's job, even if the job's keys are not scoped by tenant", async () => {
-  const { id } = await queue.enqueueNow(fixture.db, "shared", "done", { context: "7" });
-  expect(await admin.cancel(fixture.db, { id, tenant: 8 })).toBe("missing");
-  expect(await admin.cancel(fixture.db, { id, tenant: 7 })).toBe("cancelled");
-  expect((await admin.listJournal(fixture.db, { id, tenant: 7 })).entries).toHaveLength(1);
-  expect((await admin.listJournal(fixture.db, { id, tenant: null })).entries).toEqual([]);
-});
-
 test.each([
   { id: 1 },
   { id: 1, tenant: undefined },

@@ -5,13 +5,16 @@
  * the rows that link them to one. So a crash leaves nothing that the next call cannot find.
  */
 import { IS_CALLER_TRANSACTION_SQL } from "../../admin-shared/transaction-id-sql.js";
-import { statementByShape } from "../../db/statement.js";
+import { statement, statementByShape } from "../../db/statement.js";
+import { OWNER_FIELDS_SQL } from "../../define/job-owner.js";
 import { NOTIFY_WORKERS_SQL } from "../../engine/listen/sql.js";
 import { notifyOrderingKeysSql } from "../../features/ordering/sql.js";
 import { processedKeyMatchesSql } from "../../row/outcome-sql.js";
 import {
   DISPLAY_IDEMPOTENCY_KEY_SQL,
+  displayLimitKeySql,
   hasLiveLease,
+  hasStatus,
   isBlocked,
   isFailedAndBlocksKey,
   isUnfinished,
@@ -38,10 +41,10 @@ export interface TenantScan {
   /** The primary key, if it is not `id`. */
   readonly key?: "queue";
   readonly isDescending?: true;
-  /** SQL condition: the row belongs to the tenant. */
+  /** SQL condition: the row belongs to the tenant or, if `resolveJobOwner` decides, it may. */
   readonly matches: string;
-  /** SQL condition: only the job's context can reveal its tenant. */
-  readonly needsContext?: string;
+  /** Set if the rows belong to pruned jobs, whose tenants are looked up in the other tables. */
+  readonly isOrphanScan?: true;
   /** The column with a job id, if everything that is stored for that job is to be erased. */
   readonly jobId?: string;
   /** The SET list that removes the tenant from a row that must stay. */
@@ -53,16 +56,34 @@ const hasPrefixSql = (key: string): string => `pg_catalog.starts_with(${key}, $p
 const isTenantJobSql = (idempotencyKey: string): string =>
   `(tags ->> 'tenant' = $tenant::text or ${hasPrefixSql(idempotencyKey)} or ${hasPrefixSql("ordering_key")})`;
 
+const NEEDS_CONTEXT_SQL =
+  "$reads_context::boolean and tags -> 'tenant' is null and context <> 'null'";
+
 const jobsScan = (name: string, condition: string): TenantScan => ({
   name,
   table: "jobs",
   jobId: "id",
-  matches: `${condition} and ${isTenantJobSql(DISPLAY_IDEMPOTENCY_KEY_SQL)}`,
-  needsContext: `${condition} and $reads_context::boolean and tags -> 'tenant' is null and context <> 'null'`,
+  matches: `${condition} and (${isTenantJobSql(DISPLAY_IDEMPOTENCY_KEY_SQL)} or (${NEEDS_CONTEXT_SQL}))`,
 });
 
-const JOB_IS_PRUNED_SQL = "(select id from {jobs} where id = page.job_id limit 1) is null";
-const IS_TENANT_LIMIT_SQL = "limit_key = $tenant::text";
+const orphanScan = (table: "steps" | "output"): TenantScan => ({
+  name: table,
+  table,
+  jobId: "job_id",
+  matches: "(select id from {jobs} where id = page.job_id limit 1) is null",
+  isOrphanScan: true,
+});
+
+/** Finds the jobs, of any tenant, whose limit key equals the tenant. It erases nothing. */
+export const LIMIT_KEY_SCAN: TenantScan = {
+  name: "limit_keys",
+  table: "jobs",
+  matches: `${displayLimitKeySql()} = $tenant::text`,
+};
+
+/** `$queues` are the queues in which the limit key that equals the tenant is the tenant's. */
+const inTenantQueueSql = (queue: string): string => `${queue} = any($queues::text::text[])`;
+const IS_TENANT_LIMIT_SQL = `limit_key = $tenant::text and ${inTenantQueueSql("of_queue")}`;
 
 /** In the order in which data moves, so that a row cannot slip into a table already scanned. */
 export const TENANT_SCANS: readonly TenantScan[] = [
@@ -78,24 +99,15 @@ export const TENANT_SCANS: readonly TenantScan[] = [
     jobId: "job_id",
     matches: hasPrefixSql("idempotency_key"),
   },
-  {
-    name: "output",
-    table: "output",
-    jobId: "job_id",
-    matches: `notes = $notes::text and ${JOB_IS_PRUNED_SQL}`,
-  },
-  {
-    name: "steps",
-    table: "steps",
-    jobId: "job_id",
-    matches: `tenant = $tenant::text and ${JOB_IS_PRUNED_SQL}`,
-  },
+  orphanScan("output"),
+  orphanScan("steps"),
   { name: "messages", table: "messages", matches: "tenant = $tenant::text" },
+  // After the jobs, or lifting a throttle or an override could start them.
   {
     name: "queue_usage",
     table: "limits",
     key: "queue",
-    matches: `($tenant::text in (select value from jsonb_each_text(turns))
+    matches: `${inTenantQueueSql("queue")} and ($tenant::text in (select value from jsonb_each_text(turns))
       or pending_key_starts @> jsonb_build_array(jsonb_build_object('key', $tenant::text)))`,
     set: `turns = turns - array(select key from jsonb_each_text(turns) where value = $tenant::text),
       pending_key_starts = (
@@ -106,6 +118,12 @@ export const TENANT_SCANS: readonly TenantScan[] = [
   { name: "overrides", table: "controls", key: "queue", matches: IS_TENANT_LIMIT_SQL },
 ];
 
+/** Returns those of the jobs `$ids` that are still running. */
+export const FIND_RUNNING_JOBS = statement(
+  "find_running_jobs",
+  `select string_agg(id::text, ',') as ids from {jobs} where id = any($ids::text::bigint[]) and ${hasStatus("running")}`,
+);
+
 const ROWS_PER_PAGE = 2_000;
 
 const keyType = (key: string): string => (key === "id" ? "bigint" : "text");
@@ -113,13 +131,13 @@ const keyType = (key: string): string => (key === "id" ? "bigint" : "text");
 /** Reads the page after `$after`, and returns its candidate rows and the next cursor. No locks. */
 export const SCAN_FOR_TENANT = statementByShape<TenantScan>(
   ({ name }) => `find_tenant_${name}`,
-  ({ table, key = "id", jobId = key, isDescending, matches, needsContext }) => {
+  ({ table, key = "id", jobId = key, isDescending, matches }) => {
     const [follows, order, last] = isDescending ? ["<", "desc", "min"] : [">", "asc", "max"];
     return `
   select case when count(*) = ${ROWS_PER_PAGE} then ${last}(${key})::text end as next,
     (json_agg(json_build_object(
-      'id', ${jobId}::text ${needsContext ? `, 'name', name, 'context', case when (${matches}) is not true then context end` : ""}
-    ) order by ${key} ${order}) filter (where (${matches}) or (${needsContext ?? "false"})))::text as candidates
+      'id', ${jobId}::text ${table === "jobs" ? `, 'queue', queue, ${OWNER_FIELDS_SQL.jobs}` : ""}
+    ) order by ${key} ${order}) filter (where ${matches}))::text as candidates
   from (
     select * from {${table}} where $after::text is null or ${key} ${follows} $after::text::${keyType(key)}
     order by ${key} ${order} limit ${ROWS_PER_PAGE}

@@ -4,20 +4,29 @@
  * Invariant: an erasure is reported as complete only after a pass over all tables has found nothing.
  * A job that finishes during a pass can write rows behind the cursor.
  */
-import {
-  type AdminQueueConfig,
-  tenantsShareKeys,
-  toExecutor,
-} from "../../admin-shared/arguments.js";
+import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
+import { readPrunedJobEvidence, readTenants } from "../../admin-shared/job-tenants.js";
+import { runningJobIds } from "../../admin-shared/running-jobs.js";
 import { assertKnownOptions, checkBoolean, invalidOption } from "../../base/options.js";
+import { tryOrUndefined } from "../../base/sanitize-error.js";
 import { isTransaction, type PgExecutor } from "../../db/executor.js";
 import { findHiddenRows } from "../../db/row-security.js";
-import { pgTextArray, readIntegers, readJson, type Values } from "../../db/statement.js";
-import { addTenantPrefix, checkTenant, resolveTenant } from "../../define/tenant.js";
-import { QueueError } from "../../errors.js";
+import {
+  pgIntArray,
+  pgTextArray,
+  readIntegers,
+  readJson,
+  type Values,
+} from "../../db/statement.js";
+import type { JobOwner } from "../../define/job-definition.js";
+import { type OwnerEvidence, resolveJobOwner } from "../../define/job-owner.js";
+import { addTenantPrefix, checkTenant } from "../../define/tenant.js";
+import { QueueError, usageError } from "../../errors.js";
 import {
   ERASE_JOBS,
   ERASE_ROWS,
+  FIND_RUNNING_JOBS,
+  LIMIT_KEY_SCAN,
   SCAN_FOR_TENANT,
   TENANT_SCANS,
   type TenantScan,
@@ -54,18 +63,27 @@ interface Erasure extends DeleteContext {
   readonly queue: AdminQueueConfig;
   readonly tenant: string;
   readonly dryRun: boolean;
+  /** The queues in which the limit key that equals the tenant is known to be the tenant's. */
+  readonly limitQueues: readonly string[];
   readonly rows: Record<TenantTable, number>;
   /** The job ids that a dry run has counted, since several scans can find the same job. */
   readonly counted: Set<string>;
   readonly ambiguous: Set<number>;
 }
 
-/** A row that belongs to the tenant or, if `context` is set, a job that may. */
-interface Candidate {
+/** A row that a scan has found. Only a job has more than an id. */
+interface Candidate extends OwnerEvidence {
   readonly id: string;
-  readonly name?: string;
-  readonly context?: unknown;
+  readonly queue?: string;
 }
+
+/** Rows to erase. Untraced ones belong to pruned jobs of an unknown tenant. */
+interface Batch {
+  readonly ids: readonly string[];
+  readonly isUntraced?: boolean;
+}
+
+type Search = DeleteContext & Pick<Erasure, "queue" | "tenant" | "limitQueues">;
 
 /** One pass erases, one catches what was written meanwhile, and one verifies. */
 const MAX_PASSES = 3;
@@ -100,13 +118,15 @@ export async function eraseTenant(
   const call = await prepareDelete(executor, queue.tables, isTransaction(db) && !dryRun);
   const hidden = await findHiddenRows(executor, queue.tables);
   if (hidden) throw new QueueError("TABLES_HIDDEN", `${hidden.summary} ${hidden.remedy}`);
+  const search: Search = { ...call, queue, tenant, limitQueues: [] };
+  if (!dryRun) await assertCallerIsNotErased(search);
+  const limitQueues = await findLimitQueues(search);
   const rows = { ...NO_ROWS };
   for (let pass = 1; ; pass += 1) {
     const ambiguous = new Set<number>();
     const erasure: Erasure = {
-      ...call,
-      queue,
-      tenant,
+      ...search,
+      limitQueues,
       dryRun,
       rows,
       ambiguous,
@@ -118,13 +138,61 @@ export async function eraseTenant(
   }
 }
 
+/** Such a job would be reported as running for as long as it repeats the call. */
+async function assertCallerIsNotErased({ executor, tables, queue, tenant }: Search): Promise<void> {
+  const ids = runningJobIds.get();
+  if (ids === undefined) return;
+  const [row] = await executor.run(FIND_RUNNING_JOBS(tables, { ids: pgIntArray(ids) }));
+  const { tenants } = await readTenants(executor, queue, readIntegers(row?.["ids"]));
+  if (![...tenants.values()].includes(tenant)) return;
+  throw usageError(
+    `eraseTenant(): the running job belongs to tenant ${JSON.stringify(tenant)}, and cannot erase itself. Call it from a job with sharedKeys: true and no "tenant" tag. See docs/tenants.md#erase-a-tenant-from-a-job in drizzle-queue.`,
+  );
+}
+
+/**
+ * Limit keys have no tenant prefix, so tenant 7 and user 7 look alike. The key is the tenant's in a
+ * queue whose definitions all use the tenant as the key, or in which only the tenant's jobs have it.
+ */
+async function findLimitQueues(search: Search): Promise<readonly string[]> {
+  const isTenants = new Map<string, boolean>();
+  const note = (queue: string, isOwned: boolean): unknown =>
+    isTenants.set(queue, isOwned && isTenants.get(queue) !== false);
+  for await (const jobs of scanPages(search, LIMIT_KEY_SCAN))
+    for (const job of jobs)
+      note(String(job.queue), resolveJobOwner(search.queue, job) === search.tenant);
+  const keyed = Object.values(search.queue.jobs).filter(hasLimitKey);
+  const byDefinition = keyed.filter(({ queue }) =>
+    keyed.every((job) => job.queue !== queue || isKeyedByTenant(job)),
+  );
+  for (const { queue } of byDefinition) isTenants.set(queue, true);
+  return [...isTenants].flatMap(([queue, isOwned]) => (isOwned ? [queue] : []));
+}
+
+interface KeyedJob {
+  readonly queue: string;
+  readonly limitKey: (payload: unknown, owner: JobOwner) => unknown;
+}
+
+const hasLimitKey = <J extends object>(job: J): job is J & KeyedJob =>
+  "limitKey" in job && typeof job.limitKey === "function";
+
+/** Whether `limitKey` returns the tenant without reading the payload, which would throw here. */
+function isKeyedByTenant({ limitKey }: KeyedJob): boolean {
+  const { proxy: payload, revoke } = Proxy.revocable({}, {});
+  revoke();
+  const tenant = "any tenant";
+  return tryOrUndefined(() => limitKey(payload, { tenant })) === tenant;
+}
+
 async function runPass(erasure: Erasure): Promise<{ found: number; running: readonly number[] }> {
   const running = new Set<number>();
   let found = 0;
   for (const scan of TENANT_SCANS) {
     if (scan.table === "output" && !erasure.hasOutput) continue;
-    for await (const ids of findBatches(erasure, scan)) {
-      found += ids.length;
+    for await (const { ids, isUntraced } of findBatches(erasure, scan)) {
+      // Other tenants keep producing untraced rows, so those must not prevent completion.
+      if (!isUntraced || erasure.dryRun) found += ids.length;
       if (scan.jobId === undefined) await eraseRows(erasure, scan, ids);
       else for (const id of await eraseJobs(erasure, scan, ids)) running.add(id);
     }
@@ -132,46 +200,64 @@ async function runPass(erasure: Erasure): Promise<{ found: number; running: read
   return { found, running: [...running] };
 }
 
-const tenantValues = ({ tenant, transaction, queue }: Erasure): Values => ({
+const tenantValues = ({ tenant, transaction, queue, limitQueues }: Search): Values => ({
   tenant,
   transaction,
   prefix: addTenantPrefix(tenant, ""),
-  notes: JSON.stringify({ tenant }),
+  queues: pgTextArray(limitQueues),
   reads_context: queue.jobContext?.tenant !== false,
 });
 
-async function* findBatches(erasure: Erasure, scan: TenantScan): AsyncGenerator<readonly string[]> {
-  const { executor, tables } = erasure;
+async function* scanPages(search: Search, scan: TenantScan): AsyncGenerator<readonly Candidate[]> {
+  const { executor, tables } = search;
   let after: string | null = null;
   do {
-    const values: Values = { ...tenantValues(erasure), after };
+    const values: Values = { ...tenantValues(search), after };
     const [page] = await executor.run(SCAN_FOR_TENANT(tables, scan, values));
-    const candidates = readJson<readonly Candidate[]>(page?.["candidates"]) ?? [];
-    const ids: string[] = [];
-    for (const row of candidates) {
-      const belongs = belongsToTenant(erasure, row);
-      if (belongs === "maybe") erasure.ambiguous.add(Number(row.id));
-      else if (belongs) ids.push(row.id);
-    }
-    while (ids.length > 0) yield ids.splice(0, BATCH_SIZE);
+    const candidates = readJson<readonly Candidate[]>(page?.["candidates"]);
+    if (candidates !== null) yield candidates;
     after = page?.["next"] as string | null;
   } while (after !== null);
 }
 
-function belongsToTenant(
-  { queue, tenant }: Erasure,
-  { name, context }: Candidate,
-): boolean | "maybe" {
-  if (context == null) return true;
-  // A shared job's context names only the first of the tenants that rely on it.
-  if (tenantsShareKeys(queue.jobs, name)) return false;
-  // The CLI has no context schema, and a stored context may not match the app's.
-  const guess = containsValue(context, tenant) && "maybe";
-  try {
-    return queue.jobContext ? resolveTenant(queue.jobContext, context).tenant === tenant : guess;
-  } catch {
-    return guess;
+async function* findBatches(erasure: Erasure, scan: TenantScan): AsyncGenerator<Batch> {
+  for await (const candidates of scanPages(erasure, scan)) {
+    const rows = scan.table === "jobs" ? filterTenantJobs(erasure, candidates) : candidates;
+    const found = [...new Set(rows.map(({ id }) => id))];
+    const groups = scan.isOrphanScan ? await groupOrphans(erasure, found) : [{ ids: found }];
+    for (const group of groups)
+      for (let start = 0; start < group.ids.length; start += BATCH_SIZE)
+        yield { ...group, ids: group.ids.slice(start, start + BATCH_SIZE) };
   }
+}
+
+/** Returns the tenant's jobs, and records the ambiguous ones. */
+function filterTenantJobs(
+  { queue, tenant, ambiguous }: Erasure,
+  jobs: readonly Candidate[],
+): readonly Candidate[] {
+  return jobs.filter((job) => {
+    const owner = resolveJobOwner(queue, job);
+    // The CLI has no context schema, and a stored context may not match the app's.
+    if (owner === undefined && containsValue(job.context, tenant)) ambiguous.add(Number(job.id));
+    return owner === tenant;
+  });
+}
+
+/**
+ * Selects the pruned jobs whose steps and output must go. With `done: 0`, nothing may say whose they
+ * are. They could then be the tenant's, and workers are about to prune them anyway.
+ */
+async function groupOrphans(erasure: Erasure, ids: readonly string[]): Promise<readonly Batch[]> {
+  const own: string[] = [];
+  const untraced: string[] = [];
+  const jobs = await readPrunedJobEvidence(erasure, erasure.queue, ids.map(Number));
+  for (const [id, evidence] of jobs) {
+    const owner = resolveJobOwner(erasure.queue, evidence);
+    if (owner === erasure.tenant) own.push(String(id));
+    else if (owner === null && evidence.recorded === undefined) untraced.push(String(id));
+  }
+  return [{ ids: own }, { ids: untraced, isUntraced: true }];
 }
 
 const containsValue = (json: unknown, value: string): boolean =>

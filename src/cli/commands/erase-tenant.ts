@@ -8,7 +8,8 @@ import { formatTable, joinParagraphs, type Terminal, toPrintable } from "../outp
 export const eraseTenant = defineCommand({
   usage: "<tenant>",
   about: `Permanently delete a tenant's jobs, steps, output, journal entries, idempotency keys, results,
-messages and user schedules, and the state of the limit key that equals the tenant.
+messages and user schedules. The limit key that equals the tenant is reset in the queues in
+which only the tenant's jobs have it.
 Running jobs are reported and left to run. Repeat the command until it exits with 0.
 Untagged jobs whose context mentions the tenant are only reported: use admin.eraseTenant().`,
   options: {

@@ -89,17 +89,17 @@ interface OutputJson {
   readonly logs: readonly string[];
 }
 
-export const outputAdmin = ({ tables, jobContext }: AdminQueueConfig): OutputAdmin<ById> => ({
+export const outputAdmin = (queue: AdminQueueConfig): OutputAdmin<ById> => ({
   async readOutput(db, job, options = {}) {
-    const id = await scopeIdToTenant("readOutput", db, { tables, jobContext }, job);
+    const id = await scopeIdToTenant("readOutput", db, queue, job);
     assertKnownOptions("readOutput()", options, ["maxBytes"]);
     const { maxBytes = MAX_INT32 } = options;
     checkInteger("readOutput(): maxBytes", maxBytes, 0, MAX_INT32);
     const executor = toExecutor("readOutput", db);
     // Check first, because a permission error would abort the caller's transaction.
-    if (!(await hasOutputPrivileges(executor, tables, "select")))
+    if (!(await hasOutputPrivileges(executor, queue.tables, "select")))
       return { chunks: [], moreChunks: 0, isCut: false, log: [], earlierLines: 0 };
-    const [row] = await executor.run(READ_OUTPUT(tables, { id, bytes: maxBytes }));
+    const [row] = await executor.run(READ_OUTPUT(queue.tables, { id, bytes: maxBytes }));
     return toStoredOutput(JSON.parse(String(row?.["output"])), maxBytes);
   },
 });

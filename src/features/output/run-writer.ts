@@ -24,8 +24,8 @@ import type { FlushResult, OutputBatch, OutputHistory, OutputRow } from "./sql.j
 /** What a `JobOutputWriter` needs to load and store a job's output and log. */
 export interface OutputWriterDeps {
   /**
-   * Returns the tenant that may read the job's output: null if all tenants may, undefined if the
-   * queue has no tenants.
+   * Returns the tenant of the job's context: null for none, undefined if the job cannot have a
+   * tenant. The statement that stores the output replaces null with the job's `tenant` tag.
    */
   readonly getTenant?: (leased: LeasedJob) => string | null | undefined;
   readonly emitLog?: EmitLog;

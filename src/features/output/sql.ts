@@ -55,6 +55,11 @@ export type FlushResult = "stored" | "cancelled" | "lost";
  */
 const IS_CURRENT_ATTEMPT_SQL = `id = item.id and ${fenceSql("item.version", "item.claimed_us")}`;
 
+/** A run's first row names the tenant, because output and logs outlive the job's row. */
+const NOTES_WITH_TENANT_SQL = `
+      case when number = 0 and tag is not null and (notes is null or notes = '{"tenant":null}')
+        then '{"tenant":' || to_json(tag)::text || '}' else notes end`;
+
 /**
  * Stores the buffered output of several jobs.
  *
@@ -70,14 +75,15 @@ const WRITE_OUTPUT = statementByShape<boolean>(
     select item.*, job.*
     from jsonb_to_recordset($items::text::jsonb) as item(nth int, id bigint, version int, claimed_us float8, flushed jsonb, replaces boolean)
     left join lateral (
-      select created_at, cancel_requested_at is not null as is_cancelled from {jobs} where ${IS_CURRENT_ATTEMPT_SQL}
+      select created_at, tags ->> 'tenant' as tag, cancel_requested_at is not null as is_cancelled
+      from {jobs} where ${IS_CURRENT_ATTEMPT_SQL}
       -- The app's transaction can wait for the lock, because that delays no other job.
       for no key update ${isInTransaction ? "" : "skip locked"}
     ) as job on true
   ),
   written as (
     insert into {output} (job_id, job_created_at, written_at, lease_version, number, chunks_from, chunk_count, is_cut, chunks, log, notes)
-    select id, created_at, statement_timestamp(), version, number, "from", count, "isCut", chunks, log, notes
+    select id, created_at, statement_timestamp(), version, number, "from", count, "isCut", chunks, log, ${NOTES_WITH_TENANT_SQL}
     from flushing, jsonb_to_recordset(flushed) as entry(number int, "from" int, count int, "isCut" boolean, chunks text, log text, notes text)
     where created_at is not null
     -- A conflict means that the row is being resent after a lost response.

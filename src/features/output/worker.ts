@@ -1,9 +1,8 @@
 /** The worker side of job output and logs: a writer per run, batched flushes, and pruning. */
-import { tryOrUndefined } from "../../base/sanitize-error.js";
 import { monotonicMs, sleep } from "../../base/time.js";
 import { createBatcher } from "../../db/batcher.js";
 import { sqlState } from "../../db/sql-errors.js";
-import { resolveTenant } from "../../define/tenant.js";
+import { resolveJobOwner } from "../../define/job-owner.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { LeasedJob } from "../../engine/lease/leased-job.js";
 import type { RunOutput } from "../../engine/lease/run-output.js";
@@ -76,10 +75,9 @@ export function createOutputFeature(
   );
   const writers = createOutputWriters({
     emitLog: context.emitLog,
-    getTenant({ job, definition }) {
-      if (!jobContext?.tenant) return undefined;
-      if (definition.sharedKeys) return null;
-      return tryOrUndefined(() => resolveTenant(jobContext, job.context).tenant);
+    getTenant({ job: { name, context }, definition }) {
+      if (!jobContext?.tenant && definition.tags === undefined) return undefined;
+      return resolveJobOwner({ jobs: { [name]: definition }, jobContext }, { name, context });
     },
     load: (attempt) => sendUnlessDenied(() => loadOutput(connections.main, tables, attempt)),
     write: (flush) => sendUnlessDenied(() => write(flush)).finally(() => (mayHaveRows = true)),

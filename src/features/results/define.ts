@@ -60,7 +60,10 @@ export type JobEnd<D> =
 
 /** The options of `watch`. Data enabled here is visible to anyone who can open the stream. */
 export interface WatchOptions {
-  /** Whether the job's result is sent when it is done. @default false */
+  /**
+   * Whether the job's result is sent when it is done. A result that does not match its schema ends
+   * the stream with `INVALID_PAYLOAD`. @default false
+   */
   readonly showResult?: boolean | undefined;
   /**
    * Whether to send the job's last error as one line. The error remains after a successful retry,
@@ -102,8 +105,8 @@ export interface WatchedJob {
    */
   readonly progress: Progress | null;
   /**
-   * The stored result, before the schema's transforms. Only with `showResult`. Omitted if the job
-   * exists only in the journal.
+   * The result that `waitForJob` returns, after the schema's transforms, as JSON. Only with
+   * `showResult`. Omitted if the job exists only in the journal, or this queue does not define it.
    */
   readonly result?: unknown;
   /** The job's last error as one line. Only with `showError`. */
@@ -176,7 +179,8 @@ export interface Answers<M extends JobMap> {
    * @throws {QueueError} `INVALID_OPTION` or `UNKNOWN_JOB` for an invalid argument, including a
    * name that does not match the job. `JOB_DELETED` if the job was deleted and its outcome or
    * result is not stored elsewhere. `INVALID_PAYLOAD` if the result does not match its schema.
-   * `TABLES_HIDDEN` if row-level security hides all jobs.
+   * `TABLES_HIDDEN` if row-level security hides all jobs. `TABLES_MISSING` if, in a tenant's context,
+   * the role may not read the columns `context` and `tags`.
    * @throws The signal's reason on abort, and non-retryable database errors.
    * @example
    * const job = await queue.enqueueNow(db, "report", { reportId });
@@ -192,7 +196,8 @@ export interface Answers<M extends JobMap> {
   /**
    * Streams updates about a job, to a browser or to `for await`. Job ids are easy to guess, so
    * check first that the user may see the job. In a tenant's context, another tenant's job is
-   * reported as `deleted`, like an unknown id.
+   * reported as `deleted`, like an unknown id, and the stream fails with `TABLES_MISSING` if the
+   * role may not read the columns `context` and `tags`.
    *
    * @param job A job id, or the return value of an enqueue. If it includes a name, chunks are typed
    * by the job's `output` schema, and a job with a different name is an error.

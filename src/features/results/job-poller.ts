@@ -290,11 +290,15 @@ class PolledJob {
     const job = found.get(this.subscriber.id);
     if (job === undefined || (job === "missing" && !this.#isJobDeleted(writers))) return false;
     const page = pages?.get(pageKey(this.subscriber));
-    if (this.#isHiddenFromTenant(job, page) || (job !== "missing" && this.#isReusedId(job))) {
+    try {
+      if (!this.#isHiddenFromTenant(job, page) && (job === "missing" || !this.#isReusedId(job)))
+        return this.#notifySubscriber(job, page);
       this.subscriber.onUpdate("missing");
-      return true;
+    } catch (error) {
+      // The error concerns this subscriber, not the others that share the poll.
+      this.subscriber.onError(error);
     }
-    return this.#notifySubscriber(job, page);
+    return true;
   }
 
   /**

@@ -4,6 +4,7 @@ import type { Executor, Row } from "../../db/executor.js";
 import { pgIntArray, readJson, statementByShape, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
+import { OWNER_FIELDS_SQL, type OwnerEvidence } from "../../define/job-owner.js";
 import { epochMicrosSql } from "../../row/fence.js";
 import {
   deletedJobOutcomeSql,
@@ -42,19 +43,10 @@ export interface JobPollRequest extends OutputReader {
   readonly includeTenant?: boolean;
 }
 
-/** The columns that reveal a job's tenant. A column that could not be read is absent. */
-interface TenantColumns {
-  readonly context?: unknown;
-  readonly tag?: string | null;
-  /** The job's idempotency key and ordering key, which are prefixed with the tenant. */
-  readonly keys: readonly (string | null)[];
-  /** The role's column privileges on the jobs table. */
-  readonly grants?: TenantColumnGrants;
-}
-
-interface TenantColumnGrants {
-  readonly tags: boolean;
-  readonly context: boolean;
+/** Takes the place of a job's {@link OwnerEvidence} if the query did not read it. */
+interface UnreadOwner {
+  /** The quoted name of the database role, or null if it may read the tenant after all. */
+  readonly deniedRole: string | null;
 }
 
 /** A job's state at the time of a poll. */
@@ -79,7 +71,7 @@ export interface JobSnapshot {
    * The error that failed the job. Null if the job has not failed, or the role may not read errors.
    */
   readonly thrown: ErrorChain | null;
-  readonly owner?: TenantColumns;
+  readonly owner?: OwnerEvidence | UnreadOwner;
 }
 
 export interface JobPollResult {
@@ -145,29 +137,21 @@ interface PollQueryOptions {
   readonly createdAt: boolean;
   readonly errors: boolean;
   readonly output: boolean;
-  /** Which columns to read to find each job's tenant. False if no caller needs the tenant. */
-  readonly owner: TenantColumnGrants | false;
+  /** Whether to read each job's tenant, or only to check the grant. False if no caller needs it. */
+  readonly owner: "read" | "check" | false;
 }
 
-const TENANT_KEYS_SQL = "'keys', array[idempotency_key, ordering_key]";
-const TENANT_TAG_SQL = "'tag', tags ->> 'tenant'";
-
-/** SQL for the {@link TenantColumns} of a job's row. */
-const tenantColumnsSql = ({ tags, context }: TenantColumnGrants): string => `json_build_object(
-  ${TENANT_KEYS_SQL}${tags ? `, ${TENANT_TAG_SQL}` : ""}${context ? ", 'context', context" : ""},
-  'grants', (select json_build_object(
-    'tags', has_column_privilege($table::text, 'tags', 'select'),
-    'context', has_column_privilege($table::text, 'context', 'select')
-  ))
-)`;
-
-const DELETED_JOB_TENANT_SQL = {
-  fromProcessedKey: "json_build_object('keys', array[idempotency_key])",
-  fromJournal: `json_build_object(${TENANT_KEYS_SQL}, ${TENANT_TAG_SQL})`,
+const OWNER_SQL = {
+  read: `json_build_object(${OWNER_FIELDS_SQL.watchedJobs})`,
+  check: `(select json_build_object('deniedRole', case when not (
+    has_column_privilege($table::text, 'tags', 'select') and has_column_privilege($table::text, 'context', 'select')
+  ) then quote_ident(current_user) end))`,
 };
 
-const statementNameSuffix = (owner: PollQueryOptions["owner"]): string =>
-  owner ? `_o${Number(owner.tags)}${Number(owner.context)}` : "";
+const DELETED_JOB_TENANT_SQL = {
+  fromProcessedKey: `json_build_object(${OWNER_FIELDS_SQL.processedKeys})`,
+  fromJournal: `json_build_object(${OWNER_FIELDS_SQL.journal})`,
+};
 
 /**
  * Builds the query that reads the state of the awaited jobs.
@@ -201,7 +185,7 @@ const pollJobsSql = (reads: PollQueryOptions): string => `
         (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
         ${reads.errors ? errorChainSql() : "null::json"} as thrown,
         (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
-        ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children${reads.owner ? `, ${tenantColumnsSql(reads.owner)} as owner` : ""}
+        ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children${reads.owner ? `, ${OWNER_SQL[reads.owner]} as owner` : ""}
       from {jobs} where id = reported.id limit 1
     ) as job
     union all
@@ -230,7 +214,7 @@ const addOutputToPollSql = (pollSql: string): string => `
 
 const POLL_JOBS = statementByShape<PollQueryOptions>(
   ({ journal, createdAt, errors, output, owner }) =>
-    `look_at_jobs${statementNameSuffix(owner)}${output ? "_and_output" : ""}${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`,
+    `look_at_jobs${owner ? `_${owner}` : ""}${output ? "_and_output" : ""}${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`,
   (reads) => (reads.output ? addOutputToPollSql(pollJobsSql(reads)) : pollJobsSql(reads)),
 );
 
@@ -261,14 +245,15 @@ type PollQuery<Result> = (executor: Executor, jobs: readonly JobPollRequest[]) =
 /**
  * Creates a function that reads jobs by id. Takes no locks.
  *
- * The database role may lack grants on the journal table, `created_at` or `error_history`. So the
- * query first only checks those grants. Subsequent queries read what is permitted and needed.
+ * The database role may lack grants on the journal table, the tenant, `created_at` or
+ * `error_history`. So the query first only checks those grants. Subsequent queries read what is
+ * permitted and needed.
  */
 export function createPollQuery(tables: TableNames): PollQuery<JobPollResult> {
   const role = { mayCount: false };
   let createdAt = false;
   let errors = false;
-  let grants: TenantColumnGrants = { tags: false, context: false };
+  let ownerAccess: "read" | "check" = "check";
   let childProgress: ReadonlyMap<number, Progress> = new Map();
   let nextCountMs = 0;
   const poll = async (
@@ -277,16 +262,15 @@ export function createPollQuery(tables: TableNames): PollQuery<JobPollResult> {
     journal: boolean,
   ): Promise<PollResultWithGrants> => {
     const output = isOutputRequested(jobs);
-    const owner = jobs.some(({ includeTenant }) => includeTenant) && grants;
+    const owner = jobs.some(({ includeTenant }) => includeTenant) && ownerAccess;
     const reads = { journal, createdAt, errors, output, owner };
     const values = { ...buildPollParams(jobs, tables), ...(output && buildPageParams(jobs)) };
     const result = parsePollResult(await executor.run(POLL_JOBS(tables, reads, values)));
     createdAt ||= result.mayReadCreatedAt;
     errors ||= result.mayReadJobError;
-    grants = result.grants ?? grants;
-    const hasNewGrants = statementNameSuffix(owner) !== statementNameSuffix(owner && grants);
+    if (result.mayReadOwner) ownerAccess = "read";
     const hasUnreadError = result.mayReadJobError && !reads.errors;
-    return hasNewGrants || hasUnreadError ? poll(executor, jobs, journal) : result;
+    return result.mayReadOwner || hasUnreadError ? poll(executor, jobs, journal) : result;
   };
   const pollAndCountChildren: PollQuery<PollResultWithGrants> = async (executor, jobs) => {
     const result = await poll(executor, jobs, false);
@@ -339,8 +323,8 @@ interface PollResultWithGrants extends Required<JobPollResult> {
   readonly mayReadCreatedAt: boolean;
   /** Whether a job has failed, and this role may read its error. */
   readonly mayReadJobError: boolean;
-  /** Whether the role may read the `tags` and `context` columns. Undefined if not checked. */
-  readonly grants: TenantColumnGrants | undefined;
+  /** Whether the poll only checked the grant for reading tenants, and the role has it. */
+  readonly mayReadOwner: boolean;
   /** The polled jobs that may be waiting for child jobs. Their progress counts those children. */
   readonly parents: readonly (JobSnapshot & { readonly id: number })[];
 }
@@ -356,7 +340,7 @@ function parsePollResult(rows: readonly Row[]): PollResultWithGrants {
     mayReadJournal: mayRead === true,
     mayReadCreatedAt: jobs.some((job) => job.may_read_created_at),
     mayReadJobError: jobs.some((job) => job.status === "failed" && job.may_read_errors),
-    grants: jobs.find((job) => job.owner?.grants)?.owner?.grants,
+    mayReadOwner: jobs.some(({ owner }) => owner && "deniedRole" in owner && !owner.deniedRole),
     parents: jobs
       .filter((job) => job.may_wait_for_children)
       .map((job) => ({ ...(toJobSnapshot(job) as JobSnapshot), id: job.id })),

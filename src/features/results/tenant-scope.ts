@@ -1,12 +1,13 @@
 /** Hides other tenants' jobs from `watch` and `waitForJob`. */
 import { checkBoolean } from "../../base/options.js";
-import { currentJobName } from "../../define/earlier-names.js";
-import { tryGetTenant } from "../../define/job-context.js";
-import { addTenantPrefix, hasTenantPrefix } from "../../define/tenant.js";
+import { formatGrantHint } from "../../db/grants.js";
+import { resolveJobOwner } from "../../define/job-owner.js";
+import { QueueError } from "../../errors.js";
 import type { JobWatchDeps, WaitOptions } from "./define.js";
 import type { OutputPage } from "./output-pages.js";
 import type { JobSnapshot } from "./sql.js";
 
+/** @throws {QueueError} `TABLES_MISSING` if the role may not read which tenant the job has. */
 export type VisibilityCheck = (job: JobSnapshot | "missing", page?: OutputPage) => boolean;
 
 /**
@@ -14,28 +15,26 @@ export type VisibilityCheck = (job: JobSnapshot | "missing", page?: OutputPage) 
  * jobs. A job without a tenant is visible to every tenant.
  */
 export function createVisibilityCheck(
-  { jobs, jobContext }: JobWatchDeps,
+  deps: JobWatchDeps,
   caller: string,
   tenant: string | null,
   { allTenants = false }: Pick<WaitOptions, "allTenants">,
 ): VisibilityCheck | undefined {
   checkBoolean(`${caller}: allTenants`, allTenants);
-  if (allTenants || tenant === null || jobContext === undefined) return undefined;
-  const mayReadJob = ({ name, owner }: JobSnapshot): boolean => {
-    if (owner === undefined) return false;
-    // A job with `sharedKeys` is deduplicated across tenants. Its context names only the tenant
-    // that enqueued it first, so the context must not restrict access.
-    const isShared = jobs[currentJobName(jobs, name)]?.sharedKeys;
-    const usesContext = !isShared && owner.context !== undefined;
-    const jobTenant =
-      (usesContext ? tryGetTenant(jobContext, () => owner.context) : null) ?? owner.tag;
-    if (jobTenant != null) return jobTenant === tenant;
-    return owner.keys.every(
-      (key) => key === null || !hasTenantPrefix(key) || key.startsWith(addTenantPrefix(tenant, "")),
-    );
-  };
+  if (allTenants || tenant === null) return undefined;
   return (job, page) => {
-    if (page?.tenant != null) return page.tenant === tenant;
-    return job === "missing" ? page?.tenant === null : mayReadJob(job);
+    const recorded = page?.tenant;
+    const evidence = job === "missing" ? recorded !== undefined && {} : job.owner;
+    if (!evidence) return false;
+    if ("deniedRole" in evidence) throw missingGrantError(deps, caller, evidence.deniedRole);
+    const owner = resolveJobOwner(deps, { ...evidence, recorded });
+    return owner === tenant || owner === null;
   };
+}
+
+function missingGrantError({ tables }: JobWatchDeps, caller: string, role: unknown): QueueError {
+  const hint = formatGrantHint([`select (context, tags) on ${tables.jobs}`], String(role));
+  const message = `${caller}: this role may not read which tenant a job belongs to. ${hint}`;
+  const cause = Object.assign(new Error(message), { code: "42501" });
+  return new QueueError("TABLES_MISSING", message, { cause });
 }

@@ -184,28 +184,34 @@ export interface StepsAdmin<Ref = never> {
   listOpenChildren(db: PgExecutor, ids: readonly (number | Ref)[]): Promise<readonly number[]>;
 }
 
-export const stepsAdmin = ({ tables, jobContext }: AdminQueueConfig): StepsAdmin<ById> => ({
+export const stepsAdmin = (queue: AdminQueueConfig): StepsAdmin<ById> => ({
   async listSteps(db, job, options = {}) {
-    const id = await scopeIdToTenant("listSteps", db, { tables, jobContext }, job);
+    const id = await scopeIdToTenant("listSteps", db, queue, job);
     assertKnownOptions("listSteps()", options, ["maxValueBytes"]);
     const { maxValueBytes = MAX_INT32 } = options;
     checkInteger("listSteps(): maxValueBytes", maxValueBytes, 0, MAX_INT32);
-    return listSteps(toExecutor("listSteps", db), tables, id, { onlyOpen: false, maxValueBytes });
+    return listSteps(toExecutor("listSteps", db), queue.tables, id, {
+      onlyOpen: false,
+      maxValueBytes,
+    });
   },
   async getStepDetails(db, job, options) {
-    const id = await scopeIdToTenant("getStepDetails", db, { tables, jobContext }, job);
+    const id = await scopeIdToTenant("getStepDetails", db, queue, job);
     assertKnownOptions("getStepDetails()", options, ["names", "maxValueBytes"]);
     const { names, maxValueBytes = MAX_INT32 } = options;
     if (!Array.isArray(names) || !names.every((name) => typeof name === "string"))
       throw invalidOption("getStepDetails(): names", "an array of step names", names);
     checkInteger("getStepDetails(): maxValueBytes", maxValueBytes, 0, MAX_INT32);
-    return getStepDetails(toExecutor("getStepDetails", db), tables, id, { names, maxValueBytes });
+    return getStepDetails(toExecutor("getStepDetails", db), queue.tables, id, {
+      names,
+      maxValueBytes,
+    });
   },
   async listOpenChildren(db, jobs) {
     const refs = checkJobRefs("listOpenChildren(): ids", jobs);
     const executor = toExecutor("listOpenChildren", db);
-    const { ids } = await scopeIdsToTenant(executor, { tables, jobContext }, refs);
-    const [row] = await executor.run(LIST_PENDING_CHILDREN(tables, { ids: pgIntArray(ids) }));
+    const { ids } = await scopeIdsToTenant(executor, queue, refs);
+    const [row] = await executor.run(LIST_PENDING_CHILDREN(queue.tables, { ids: pgIntArray(ids) }));
     return readIntegers(row?.["ids"]);
   },
 });

@@ -186,7 +186,7 @@ test.each([
   ["plain", ", tags"],
   ["plain", ", context"],
 ] as const)(
-  "watch hides a job from other tenants even if the role can read only some columns (%s%s)",
+  "a tenant's watch and wait fail until the role has the grant that they print (%s%s)",
   async (name, columns) => {
     const job = await enqueue(name);
     const role = `reader_${crypto.randomUUID().slice(0, 8)}`;
@@ -196,12 +196,23 @@ test.each([
     grant select (id, name, status, available_at, idempotency_key, ordering_key, finished_at, blockers,
       started_at, lease_version, result, last_error, progress ${columns}) on queue_jobs to ${role}`);
     const pool = new pg.Pool({ connectionString: fixture.url, options: `-c role=${role}` });
-    const statusFor = async (org: string): Promise<string | undefined> => {
-      for await (const { status } of asTenant(org, () => queue.watch(drizzle(pool), job.id)))
+    const db = drizzle(pool);
+    const statusFor = async (org: string, allTenants = false): Promise<string | undefined> => {
+      for await (const { status } of asTenant(org, () => queue.watch(db, job.id, { allTenants })))
         return status;
       return undefined;
     };
+    const grant = `grant select (context, tags) on "public"."queue_jobs" to ${role};`;
+    const denied = { reason: { code: "TABLES_MISSING", message: expect.stringContaining(grant) } };
     try {
+      // They share one poll, which must still serve the reader that needs no tenant.
+      const wait = asTenant("b", () => queue.waitForJob(db, job));
+      expect(await Promise.allSettled([statusFor("b"), wait, statusFor("b", true)])).toMatchObject([
+        denied,
+        denied,
+        { value: "queued" },
+      ]);
+      await fixture.pool.query(grant);
       expect([await statusFor("b"), await statusFor("a")]).toEqual(["deleted", "queued"]);
     } finally {
       await pool.end();

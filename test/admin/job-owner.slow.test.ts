@@ -1,0 +1,126 @@
+import { AsyncLocalStorage } from "node:async_hooks";
+import { createQueue, defineJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { createDashboard } from "drizzle-queue/dashboard";
+import { createDrain } from "drizzle-queue/drain";
+import { afterAll, afterEach, expect, test } from "vitest";
+import { z } from "zod";
+import { forEveryJob, openFixture } from "../support/fixture.js";
+
+const requests = new AsyncLocalStorage<string>();
+const base = { payload: z.null(), output: z.string() };
+const queue = createQueue({
+  jobs: {
+    work: defineJob(base),
+    shared: defineJob({ ...base, sharedKeys: true, earlierNames: ["former"] }),
+    tagged: defineJob({ ...base, tags: () => ({ tenant: "acme" }) }),
+  },
+  context: {
+    schema: z.string().optional(),
+    tenant: (tenant) => tenant,
+    current: () => requests.getStore(),
+  },
+});
+const admin = createAdmin({ queue });
+const fixture = await openFixture();
+const { db } = fixture;
+afterEach(() => fixture.clear());
+afterAll(() => fixture.close());
+const dashboard = createDashboard({ queue, db, basePath: "/queue", authorize: () => true });
+
+interface Case {
+  readonly title: string;
+  readonly name: keyof typeof queue.jobs;
+  readonly context?: string;
+  readonly key?: string;
+  /** Changes the row to what a SQL caller or an earlier deploy would have stored. */
+  readonly set?: string;
+  /** Undefined if nobody can tell. */
+  readonly owner: string | null | undefined;
+}
+
+const acme = { name: "work", context: "acme", owner: "acme" } as const;
+const shared = { name: "shared", context: "acme", owner: null } as const;
+const ENQUEUED: readonly Case[] = [
+  { ...acme, title: "a tenant's job" },
+  { ...acme, title: "a tenant's keyed job", key: "k" },
+  { title: "a job with only a tag", name: "tagged", owner: "acme" },
+  { title: "a job without a tenant", name: "work", owner: null, key: "k" },
+  { ...shared, title: "a shared job", key: "k" },
+  { ...acme, title: "a job with only a context", set: "tags = null" },
+];
+const STORED: readonly Case[] = [
+  ...ENQUEUED,
+  { ...acme, title: "a job with only a key", key: "k", set: "tags = null, context = null" },
+  { ...acme, title: "a job from before it was shared", key: "k", set: "name = 'shared'" },
+  { ...shared, title: "a renamed shared job", set: "name = 'former'" },
+  { ...acme, title: "an unreadable context", set: "tags = null, context = '1'", owner: undefined },
+];
+/** The owner comes last, since some calls remove the job. */
+const getTenants = (owner: Case["owner"]) =>
+  ["acme2", "acme", null].toSorted((a, b) => Number(a === owner) - Number(b === owner));
+
+async function create({ name, context, key, set }: Case): Promise<number> {
+  const options = { context, idempotencyKey: key };
+  const { id } = await queue.enqueueNow(db, name as "work", null, options);
+  if (set) await fixture.rows(`update queue_jobs set ${set}`);
+  return id;
+}
+
+async function isWatchable(id: number, tenant: string): Promise<boolean> {
+  const updates = requests.run(tenant, () => queue.watch(db, id, { showOutput: true }));
+  for await (const { status, output } of updates)
+    return status !== "deleted" || output.chunks.length > 0;
+  return false;
+}
+
+test.each(STORED)("every caller agrees on the owner of $title", async (job) => {
+  const id = await create(job);
+  await admin.cancel(db, id);
+  const page = await dashboard(new Request(`https://app.example/queue/jobs/${id}`));
+  expect(/<dt>Tenant<\/dt><dd>(.*?)</.exec(await page.text())?.[1]).toBe(job.owner ?? undefined);
+  for (const tenant of getTenants(job.owner)) {
+    const isOwner = tenant === job.owner;
+    const ref = { id, tenant };
+    expect((await admin.getJob(db, ref)) !== undefined).toBe(isOwner);
+    expect((await admin.cancel(db, ref)) !== "missing").toBe(isOwner);
+    expect((await admin.listJournal(db, ref)).entries).toHaveLength(Number(isOwner));
+    if (job.key !== undefined && job.set === undefined) {
+      const found = await admin.findJob(db, { name: job.name, idempotencyKey: job.key, tenant });
+      expect(found !== undefined).toBe(isOwner);
+    }
+    if (tenant !== null) {
+      const isReadable = isOwner || job.owner === null;
+      expect(await isWatchable(id, tenant)).toBe(isReadable);
+      const name = job.set?.startsWith("name") ? "shared" : job.name;
+      const end = requests.run(tenant, () => queue.waitForJob(db, { id, name }));
+      expect(await end.then(Boolean, ({ code }) => code)).toBe(isReadable || "JOB_DELETED");
+      const { rows } = await admin.eraseTenant(db, tenant, { dryRun: true });
+      expect(rows.jobs).toBe(Number(isOwner));
+      if (job.set === undefined)
+        expect(await admin.findJobs(db, { tags: { tenant } })).toHaveLength(Number(isOwner));
+    }
+    expect(await admin.deleteJob(db, ref)).toBe(isOwner ? "deleted" : "missing");
+  }
+});
+
+test.each(ENQUEUED.flatMap((job) => ([0, "journal"] as const).map((done) => ({ ...job, done }))))(
+  "every caller agrees on the owner of $title, once it is pruned (done: $done)",
+  async (job) => {
+    const id = await create(job);
+    const handlers = forEveryJob(queue, ({ output }: { output: { write(chunk: string): void } }) =>
+      output.write("chunk"),
+    );
+    const retention = { done: job.done };
+    await createDrain({ queue, db, handlers, retention, maxDuration: { minutes: 1 } }).now();
+    for (const tenant of getTenants(job.owner)) {
+      const isOwner = tenant === job.owner;
+      if (tenant !== null) {
+        expect(await isWatchable(id, tenant)).toBe(isOwner || job.owner === null);
+        const { rows } = await admin.eraseTenant(db, tenant, { dryRun: true });
+        expect(rows.output > 0).toBe(isOwner);
+      }
+      expect(await admin.deleteJob(db, { id, tenant })).toBe(isOwner ? "deleted" : "missing");
+    }
+  },
+);
