@@ -137,17 +137,20 @@ function deriveFromStoredPayload(
   }
 }
 
-/** Replaces the tags that came from the old payload. Keeps the tenant and tags passed from SQL. */
+/** Changes only the tags that the two payloads derive differently, so tags passed from SQL stay. */
 function mergeTags(
   name: string,
-  { tags: stored }: DerivedValues,
+  job: DerivedValues,
   before: DerivedValues | undefined,
   after: DerivedValues,
 ): string | null {
-  const given = Object.entries(stored ?? {}).filter(
-    ([tag]) => !Object.hasOwn(before?.tags ?? {}, tag),
+  const [previous, wanted] = [toTagMap(before), toTagMap(after)];
+  const kept = [...toTagMap(job)].filter(
+    ([tag]) => tag === "tenant" || previous.get(tag) === wanted.get(tag),
   );
-  const tenant = stored?.["tenant"];
-  const tags = { ...Object.fromEntries(given), ...after.tags, ...(tenant && { tenant }) };
-  return Object.keys(tags).length === 0 ? null : serializeTags(`Job "${name}": tags`, tags);
+  const tags = [...wanted, ...kept];
+  return tags.length === 0 ? null : serializeTags(`Job "${name}": tags`, Object.fromEntries(tags));
 }
+
+const toTagMap = (values: DerivedValues | undefined): ReadonlyMap<string, string> =>
+  new Map(Object.entries(values?.tags ?? {}));
