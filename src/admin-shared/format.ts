@@ -32,13 +32,14 @@ export const richText = (
   ...parts: readonly (TextSegment | readonly TextSegment[])[]
 ): readonly TextSegment[] => texts.flatMap((text, index) => [text, parts[index] ?? []].flat());
 
-/** Units of time with their lengths in milliseconds, the largest first. */
-const TIME_UNITS = [
-  ["years", 365.25 * 86_400_000],
-  ["days", 86_400_000],
-  ["h", 3_600_000],
+/** Units of time with their lengths in milliseconds, the smallest first. */
+const TIME_UNITS: readonly (readonly [unit: string, ms: number])[] = [
+  ["s", 1_000],
   ["min", 60_000],
-] as const;
+  ["h", 3_600_000],
+  ["days", 86_400_000],
+  ["years", 365.25 * 86_400_000],
+];
 
 /**
  * Durations of at least this length are shown as "forever". They only arise from infinite
@@ -53,16 +54,19 @@ const isInfiniteDate = (at: Date): boolean => Math.abs(Number(at)) === MAX_DATE_
  */
 export const isNeverDue = (dueAt: Date): boolean => Number(dueAt) === MAX_DATE_MS;
 
-/** Formats a duration in a single unit: "90 s", "5 min", "47 h", "3 days". */
+/** Formats a duration, rounded to a single unit: "90 s", "5 min", "47 h", "3 days". */
 export function formatDuration(ms: number): string {
   if (ms >= SHOWN_AS_FOREVER_MS) return "forever";
-  const [unit, unitMs] = TIME_UNITS.find(([, eachMs]) => ms >= 2 * eachMs) ?? ["s", 1_000];
-  return `${Math.floor(Math.max(0, ms) / unitMs).toLocaleString("en")} ${unit}`;
+  // Use the smallest unit whose rounded count is under two of the next: "2 days", not "48 h".
+  const [unit, unitMs] = TIME_UNITS.reduce((smaller, larger) =>
+    Math.round(ms / smaller[1]) * smaller[1] >= 2 * larger[1] ? larger : smaller,
+  );
+  return `${Math.round(Math.max(0, ms) / unitMs).toLocaleString("en")} ${unit}`;
 }
 
 /** Formats a duration, with sub-second precision if it is short: "450 ms", "1.2 s", "5 min". */
 export function formatPreciseDuration(ms: number): string {
-  if (ms < 1_000) return `${Math.round(ms)} ms`;
+  if (Math.round(ms) < 1_000) return `${Math.round(ms)} ms`;
   return ms < 10_000 ? `${(ms / 1_000).toFixed(1)} s` : formatDuration(ms);
 }
 

@@ -62,10 +62,31 @@ function sanitizeFields(error: unknown, message: string, stackLength: number): S
     code,
     name: readStringProperty(error, "name", MAX_ERROR_NAME_LENGTH) || "Error",
     message: safeMessage,
-    // Drop the stack if a value was redacted from the message, because the stack repeats the
-    // original message.
-    stack: (safeMessage === message && sanitizeStack(error, stackLength)) || null,
+    stack:
+      (safeMessage === message
+        ? sanitizeStack(error, stackLength)
+        : redactStack(error, safeMessage, stackLength)) || null,
   };
+}
+
+/**
+ * Splits an error's stack where its message ends, even if the message has lines that look like
+ * frames. Returns undefined if frames do not follow the message.
+ */
+export function splitStack(
+  error: unknown,
+): { readonly header: string; readonly frames: string } | undefined {
+  const [stack, message] = [tryGetProperty(error, "stack"), tryGetProperty(error, "message")];
+  if (typeof stack !== "string" || typeof message !== "string") return undefined;
+  const start = stack.indexOf(`${message}\n    at `);
+  const end = start + message.length;
+  return start < 0 ? undefined : { header: stack.slice(0, end), frames: stack.slice(end) };
+}
+
+/** Keeps only the frames, because the stack begins with the message from before its redaction. */
+function redactStack(error: unknown, safeMessage: string, maxLength: number): string | null {
+  const frames = splitStack(error)?.frames;
+  return frames === undefined ? null : sanitizeMessage(safeMessage + frames, maxLength);
 }
 
 type Causes = Pick<SanitizedError, "cause" | "errors">;
@@ -102,7 +123,7 @@ const getAggregatedErrors = (error: unknown): readonly unknown[] =>
  * Returns the driver's error inside a Drizzle query error, whose own message contains the bound
  * parameters.
  */
-function unwrapDriverError(thrown: unknown, depth = 0): unknown {
+export function unwrapDriverError(thrown: unknown, depth = 0): unknown {
   const isQuery = tryOrUndefined(() => "query" in Object(thrown) && "params" in Object(thrown));
   // Unwrap only Drizzle's query errors, whose message includes the query parameters. PGlite errors
   // also have `query` and `params`, but their `severity` shows that the message is the server's.

@@ -9,9 +9,11 @@ import type {
 import { getJobFields, type JobField } from "../admin/report/job-fields.js";
 import { formatJobOutput, parseModelToken } from "../admin/report/job-output.js";
 import { formatUtc, toSanitizedJson } from "../admin-shared/format.js";
+import { hidePayloads } from "../admin-shared/hidden-data.js";
 import { describeJournalEntry } from "../features/journal/admin.js";
 import { listStepsIfAny } from "../features/steps/admin.js";
 import type { JobState } from "../row/types.js";
+import { editPayloadLink } from "./forms/edit-payload-form.js";
 import { enqueueAgainLink } from "./forms/enqueue-form.js";
 import { sendLinks } from "./forms/send-form.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
@@ -69,7 +71,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
 <h1>${name} <small>#${id}</small> <span class="badge ${status}">${status}</span></h1>
 ${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${text}</p>`)}
 ${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
-${mayAct && actionButtons(job, steps, reasons)}${optInForm(request, job, steps)}</div>
+${mayAct && actionButtons(job, steps, reasons, editPayloadLink(request, job))}${optInForm(request, job, steps)}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>
 ${renderWaterfall(request, { job, entries, details, lines: output.log, renderAction })}
 ${mayHaveDroppedErrors(job) && html`<p class="none">Only the last 10 failed attempts are kept.</p>`}
@@ -98,6 +100,7 @@ const HEADER_FIELDS = new Set([
   "enqueued",
   "waits for",
   "enqueued by",
+  "payload edited",
 ]);
 
 const fieldList = (request: PageRequest, fields: readonly JobField[]): HtmlValue =>
@@ -178,6 +181,7 @@ function actionButtons(
   { id, status }: StoredJobDetails,
   steps: readonly StoredStep[],
   reasons: readonly JobReason[],
+  editLink: HtmlValue,
 ): HtmlValue {
   const sleeps = steps.some(({ kind, endedAt }) => kind === "sleep" && endedAt === null);
   const isNoOp: Readonly<Record<string, boolean>> = {
@@ -195,7 +199,7 @@ function actionButtons(
   const canRestart = steps.length > 0 && mayBeRequeued(status);
   const submit = button("requeue-anew", "Repeat all steps");
   const restartForm = canRestart && rerunStepsForm(id, "Requeue from start", "All steps", submit);
-  return html`${buttons.length > 0 && jobActionForm(id, buttons)}${restartForm}`;
+  return html`${buttons.length > 0 && jobActionForm(id, [buttons, editLink])}${restartForm}`;
 }
 
 /** Renders the form that the `allow` option enables for a job in this state, if any. */
@@ -251,11 +255,9 @@ function outputAndLogSections(
 ${lines.length + earlierLines > 0 && collapsibleSection("Log", log)}`;
 }
 
-function payloadSections(
-  { showPayloads }: PageRequest,
-  { payload, context, result, status }: StoredJobDetails,
-): Markup {
-  if (!showPayloads)
+function payloadSections({ showPayloads }: PageRequest, job: StoredJobDetails): Markup {
+  const { payload, context, result, status } = hidePayloads(job, showPayloads);
+  if (payload === undefined)
     return collapsibleSection(
       "Payload",
       html`<p class="none">Payloads, results, step values and output are hidden. Enable <code>showPayloads</code> to show them.</p>`,

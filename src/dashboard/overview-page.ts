@@ -1,12 +1,20 @@
 import type { StoredWorker } from "../admin/index.js";
 import { findStuckWork, type StuckWorkIssue } from "../admin/report/stuck-work.js";
+import {
+  describeUnregisteredWorkers,
+  findJobsWithoutWorker,
+  readUnregisteredRuns,
+} from "../admin/report/worker-coverage.js";
+import { surveyWaitingJobs } from "../admin/sql/survey-waiting.js";
 import { formatDuration } from "../admin-shared/format.js";
+import { drizzleExecutor } from "../db/executor.js";
 import { activityList, loadActivity, parsePeriod, periodLinks } from "./activity-page.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
 import { limitTable } from "./limit-table.js";
 import { type JobTotals, queueTable, summarizeQueues } from "./queue-table.js";
 import type { Page, PageRequest } from "./request.js";
+import { retryTable } from "./retry-table.js";
 import { button, formatCount, relativeTime, renderTextSegment } from "./widgets.js";
 
 /** Counting stops at this many jobs per queue and priority, and at this many failed jobs. */
@@ -21,21 +29,32 @@ const MAX_ISSUES_SHOWN = 12;
 const MAX_CHARTED_JOB_NAMES = 8;
 const MAX_WORKERS_SHOWN = 50;
 
-/** The dashboard's home page: stuck work, queues, failures, activity and workers. */
+/** The dashboard's home page: stuck work, queues, retries, failures, activity and workers. */
 export async function overviewPage(request: PageRequest): Promise<Page> {
-  const { admin, db, defined, query, now } = request;
+  const { admin, db, tables, defined, query, now } = request;
   const failedLimit = query.get("failed") === "all" ? MAX_FAILURES_COUNTED : JOB_COUNT_CAP;
   // Run the queries sequentially, so that a page uses only one connection.
   const counts = await admin.countJobs(db, { limit: JOB_COUNT_CAP, failedLimit });
   const paused = await admin.listPausedQueues(db);
-  const workers = (await admin.listWorkers(db)).filter(({ isAlive }) => isAlive);
+  const executor = drizzleExecutor(db);
+  const survey = await surveyWaitingJobs(executor, tables, JOB_COUNT_CAP);
+  const registered = { counts, workers: await admin.listWorkers(db) };
+  const unregisteredRuns = await readUnregisteredRuns(executor, tables, registered);
+  const evidence = { ...registered, now, unregisteredRuns };
+  const workers = registered.workers.filter(({ isAlive }) => isAlive);
+  const workerNote = workers.length === 0 ? describeUnregisteredWorkers(evidence) : undefined;
   const schedules = await admin.listSchedules(db);
   const mayHaveBlockedKeys = counts.some(({ blocked, failed }) => blocked + failed > 0);
   const blockedKeys = mayHaveBlockedKeys
     ? await admin.listHeldUpKeys(db, { limit: MAX_BLOCKED_KEYS })
     : [];
-  const input = { counts, paused, workers, limit: JOB_COUNT_CAP, failedLimit };
-  const { total, queues } = summarizeQueues(defined.queues, input);
+  const input = { counts, waiting: survey.counts, paused, workers, failedLimit };
+  const unserved = findJobsWithoutWorker(evidence);
+  const { total, queues } = summarizeQueues(defined.queues, {
+    ...input,
+    unserved,
+    limit: JOB_COUNT_CAP,
+  });
   const limits = await limitTable(request, counts);
   const failureLimits = { limit: MAX_ERROR_GROUPS, reach: MAX_FAILURES_TO_GROUP };
   const failures = await admin.listFailures(db, failureLimits);
@@ -46,19 +65,21 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
     status: 200,
     title: "Overview",
     content: html`<h1 class="unseen">Overview</h1>
-${renderTotals(request, total)}
-${stuckWorkList(request, findStuckWork({ now, counts, workers, schedules, pausedQueues: paused, blockedKeys }))}
+${renderTotals(request, total, { mayRetryMore: survey.isAtLeast, hasUnregistered: workerNote !== undefined })}
+${stuckWorkList(request, findStuckWork({ ...evidence, schedules, pausedQueues: paused, blockedKeys }))}
 <h2 id="queues">Queues</h2>
 ${queueTable(request, queues)}
 ${total.isCapped.failed && partialCountNotice(request, failedLimit)}
 ${limits}
+<h2 id="retrying">Retrying</h2>
+${retryTable(request, survey)}
 <h2 id="failed">Failed</h2>
 ${failures.groups.length === 0 ? html`<p class="none">No failed jobs.</p>` : failureTable(request, failures, "failed")}
 <h2 id="activity">Activity</h2>
 ${periodLinks(period, (each) => `${overview}?period=${each}#activity`)}
 ${activityList(request, activity, period, MAX_CHARTED_JOB_NAMES)}
 <h2 id="workers">Workers</h2>
-${workerTable(request, workers)}`,
+${workerNote === undefined ? workerTable(request, workers) : html`<p class="none">${workerNote}</p>`}`,
   };
 }
 
@@ -66,19 +87,36 @@ ${workerTable(request, workers)}`,
 const partialCountNotice = ({ paths }: PageRequest, counted: number): Markup =>
   html`<p class="none">Only the latest ${formatCount(counted)} failed jobs were counted.${counted < MAX_FAILURES_COUNTED && html` <a href="${paths.to({ page: "overview" })}?failed=all">Count more</a>`}</p>`;
 
-function renderTotals({ now, paths }: PageRequest, total: JobTotals): Markup {
+function renderTotals(
+  { now, paths }: PageRequest,
+  total: JobTotals,
+  { mayRetryMore, hasUnregistered }: Readonly<Record<"mayRetryMore" | "hasUnregistered", boolean>>,
+): Markup {
   const { oldestDueAt, lost, isCapped } = total;
   const queued = paths.jobsUrl({ status: "queued" });
   const running = paths.jobsUrl({ status: "running" });
-  const renderTotal = (name: string, value: string, href: string, note?: string | false): Markup =>
+  const renderTile = (name: string, value: string, href: string, note?: string | false): Markup =>
     html`<div><dt>${name}</dt><dd><a href="${href}">${value}</a>${note && html` <small>${note}</small>`}</dd></div>`;
+  const renderCount = (
+    name: string,
+    [count, isAtLeast]: readonly [number, boolean],
+    href: string,
+    note?: string | false,
+  ): Markup =>
+    renderTile(
+      name,
+      formatCount(count, isAtLeast),
+      href,
+      note || (count === 0 && isAtLeast && "of those counted"),
+    );
   return html`<dl class="figures">
-${renderTotal("Due", formatCount(total.due, isCapped.unblocked), queued, oldestDueAt !== null && `oldest ${formatDuration(Number(now) - Number(oldestDueAt))}`)}
-${renderTotal("Running", formatCount(total.running, isCapped.unblocked), running, lost > 0 && `${lost} lost`)}
-${renderTotal("Scheduled", formatCount(total.scheduled, isCapped.unblocked), queued)}
-${renderTotal("Blocked", formatCount(total.blocked, isCapped.blocked), "#queues")}
-${renderTotal("Failed", formatCount(total.failed, isCapped.failed), paths.jobsUrl({ status: "failed" }))}
-${renderTotal("Workers", formatCount(total.workers), "#workers")}
+${renderCount("Due", [total.due, isCapped.due], queued, oldestDueAt !== null && `oldest ${formatDuration(Number(now) - Number(oldestDueAt))}`)}
+${renderCount("Running", [total.running, isCapped.due], running, lost > 0 && `${lost} lost`)}
+${renderCount("Scheduled", [total.scheduled, isCapped.scheduled], queued)}
+${renderCount("Retrying", [total.retrying, mayRetryMore], "#retrying")}
+${renderCount("Blocked", [total.blocked, isCapped.blocked], "#queues")}
+${renderCount("Failed", [total.failed, isCapped.failed], paths.jobsUrl({ status: "failed" }))}
+${renderTile("Workers", hasUnregistered ? "Active" : formatCount(total.workers), "#workers", hasUnregistered && "not registered")}
 </dl>`;
 }
 

@@ -1,6 +1,6 @@
 /** The overview's table of queues, and the aggregation of its job counts. */
 import type { JobCounts, PausedQueue, StoredWorker } from "../admin/index.js";
-import { findJobsWithoutWorker } from "../admin/report/stuck-work.js";
+import type { WaitingCounts } from "../admin/sql/survey-waiting.js";
 import { formatDuration } from "../admin-shared/format.js";
 import type { JobState } from "../row/types.js";
 import { html, type Markup } from "./html.js";
@@ -42,6 +42,8 @@ interface QueueRowScope {
   readonly isPaused: boolean;
 }
 
+const NONE_COUNTED = "None among the jobs counted";
+
 function jobCountCells(
   { paths, now }: PageRequest,
   tally: JobTotals,
@@ -49,14 +51,17 @@ function jobCountCells(
 ): Markup {
   const { isPaused, ...filter } = scope;
   const { due, oldestDueAt, running, lost, scheduled, blocked, failed, workers, isCapped } = tally;
-  const countLink = (count: number, status: JobState, isAtLeast: boolean): Markup =>
-    count === 0 && !isAtLeast
-      ? DIMMED_ZERO
-      : html`<a href="${paths.jobsUrl({ status, ...filter })}">${formatCount(count, isAtLeast)}</a>`;
-  return html`<td>${countLink(due, "queued", isCapped.unblocked)}</td>
+  const countLink = (count: number, status: JobState, isAtLeast: boolean): Markup => {
+    const href = paths.jobsUrl({ status, ...filter });
+    if (count > 0) return html`<a href="${href}">${formatCount(count, isAtLeast)}</a>`;
+    return isAtLeast
+      ? html`<a href="${href}" title="${NONE_COUNTED}" aria-label="${NONE_COUNTED}">–</a>`
+      : DIMMED_ZERO;
+  };
+  return html`<td>${countLink(due, "queued", isCapped.due)}</td>
 <td>${oldestDueAt && formatDuration(Number(now) - Number(oldestDueAt))}</td>
-<td class="wide">${countLink(running, "running", isCapped.unblocked)}${lost > 0 && html` <small class="bad">+${lost} lost</small>`}</td>
-<td class="wide">${countLink(scheduled, "queued", isCapped.unblocked)}</td>
+<td class="wide">${countLink(running, "running", isCapped.due)}${lost > 0 && html` <small class="bad">+${lost} lost</small>`}</td>
+<td class="wide">${countLink(scheduled, "queued", isCapped.scheduled)}${tally.retrying > 0 && html` <small class="retrying">+${formatCount(tally.retrying)} retrying</small>`}</td>
 <td class="wide">${countLink(blocked, "queued", isCapped.blocked)}</td>
 <td>${countLink(failed, "failed", isCapped.failed)}</td>
 <td class="wide">${tally.hasNoWorker ? html`<strong class="bad">none</strong>` : !isPaused && workers}</td>`;
@@ -64,12 +69,14 @@ function jobCountCells(
 
 /** Job counts for one queue, for one job name in a queue, or for all queues. */
 export interface JobTotals extends Pick<JobCounts, CountField | "oldestDueAt"> {
+  /** Jobs that wait for a retry. They do not count as `scheduled`, but may count as `due`. */
+  readonly retrying: number;
   /** How many workers serve these jobs. */
   readonly workers: number;
   /** True if jobs are waiting but no known worker can run them. */
   readonly hasNoWorker: boolean;
   /** Which counts reached their cap and so are lower bounds. */
-  readonly isCapped: Readonly<Record<"unblocked" | "blocked" | "failed", boolean>>;
+  readonly isCapped: Readonly<Record<"due" | "scheduled" | "blocked" | "failed", boolean>>;
 }
 
 interface QueueSummary extends JobTotals {
@@ -80,6 +87,9 @@ interface QueueSummary extends JobTotals {
 
 interface QueueSummaryInput {
   readonly counts: readonly JobCounts[];
+  readonly waiting: readonly WaitingCounts[];
+  /** The elements of `counts` that have no worker. */
+  readonly unserved: readonly JobCounts[];
   readonly paused: readonly PausedQueue[];
   readonly workers: readonly StoredWorker[];
   /** The cap that was applied when counting each queue's unfinished or blocked jobs. */
@@ -95,22 +105,28 @@ interface QueueSummaryInput {
  */
 export function summarizeQueues(
   definedQueues: readonly string[],
-  { counts, paused, workers, limit, failedLimit }: QueueSummaryInput,
+  input: QueueSummaryInput,
 ): { total: JobTotals; queues: readonly QueueSummary[] } {
+  const { paused, workers, limit, failedLimit } = input;
+  const counts = mergeCounts(input);
   const isFailedCapped = sum(counts, "failed") >= failedLimit;
-  const unserved = findJobsWithoutWorker(counts, workers);
-  const tally = (rows: readonly JobCounts[], servedBy: readonly StoredWorker[]): JobTotals => ({
+  const tally = (rows: readonly NameCounts[], servedBy: readonly StoredWorker[]): JobTotals => ({
     due: sum(rows, "due"),
     oldestDueAt: earliestDueAt(rows),
     running: sum(rows, "running"),
     lost: sum(rows, "lost"),
-    scheduled: sum(rows, "scheduled"),
+    scheduled: sum(rows, "scheduled") - sum(rows, "backingOff"),
+    retrying: sum(rows, "retrying"),
     blocked: sum(rows, "blocked"),
     failed: sum(rows, "failed"),
     workers: servedBy.length,
-    hasNoWorker: servedBy.length === 0 && rows.some((count) => unserved.includes(count)),
+    hasNoWorker: servedBy.length === 0 && rows.some(({ isUnserved }) => isUnserved),
     isCapped: {
-      unblocked: rows.some(({ isAtLeast }) => isAtLeast) && sumUnblockedJobs(rows) >= limit,
+      // Counting reads due and running jobs first, so later jobs cannot crowd them out.
+      due:
+        rows.some(({ isAtLeast }) => isAtLeast) &&
+        sum(rows, "due") + sum(rows, "running") + sum(rows, "lost") >= limit,
+      scheduled: sum(rows, "scheduled") >= limit,
       blocked: sum(rows, "blocked") >= limit,
       failed: isFailedCapped,
     },
@@ -129,7 +145,8 @@ export function summarizeQueues(
     return { ...totals, queue, pausedAt, names } satisfies QueueSummary;
   });
   const isCapped = {
-    unblocked: queues.some((queue) => queue.isCapped.unblocked),
+    due: queues.some((queue) => queue.isCapped.due),
+    scheduled: queues.some((queue) => queue.isCapped.scheduled),
     blocked: queues.some((queue) => queue.isCapped.blocked),
     failed: isFailedCapped,
   };
@@ -138,14 +155,45 @@ export function summarizeQueues(
 
 type CountField = "due" | "running" | "lost" | "scheduled" | "blocked" | "failed";
 
-const sum = (counts: readonly JobCounts[], field: CountField): number =>
-  counts.reduce((total, count) => total + count[field], 0);
+interface NameCounts
+  extends WaitingCounts,
+    Pick<JobCounts, CountField | "oldestDueAt" | "isAtLeast"> {
+  readonly isUnserved: boolean;
+}
 
-/** Counts the unfinished jobs that are not blocked by an ordering key. */
-const sumUnblockedJobs = (counts: readonly JobCounts[]): number =>
-  sum(counts, "due") + sum(counts, "running") + sum(counts, "lost") + sum(counts, "scheduled");
+/** Adds the survey's counts, including the job names that a backlog hid from `countJobs`. */
+function mergeCounts({ counts, waiting, unserved }: QueueSummaryInput): readonly NameCounts[] {
+  const toKey = ({ queue, name }: JobCounts | WaitingCounts): string =>
+    JSON.stringify([queue, name]);
+  const merged = new Map<string, NameCounts>();
+  for (const count of counts) {
+    const isUnserved = unserved.includes(count);
+    merged.set(toKey(count), { ...count, backingOff: 0, retrying: 0, isUnserved });
+  }
+  for (const count of waiting) {
+    const known = merged.get(toKey(count));
+    merged.set(toKey(count), { ...NO_JOBS, ...known, ...count });
+  }
+  return [...merged.values()];
+}
 
-const earliestDueAt = (counts: readonly JobCounts[]): Date | null =>
+const NO_JOBS = {
+  due: 0,
+  oldestDueAt: null,
+  running: 0,
+  lost: 0,
+  blocked: 0,
+  failed: 0,
+  isAtLeast: false,
+  isUnserved: false,
+};
+
+const sum = (
+  counts: readonly NameCounts[],
+  field: CountField | "backingOff" | "retrying",
+): number => counts.reduce((total, count) => total + count[field], 0);
+
+const earliestDueAt = (counts: readonly NameCounts[]): Date | null =>
   counts.reduce<Date | null>(
     (first, { oldestDueAt: at }) => (at !== null && (first === null || at < first) ? at : first),
     null,

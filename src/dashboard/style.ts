@@ -1,3 +1,4 @@
+import { LIST_CSS } from "./list-style.js";
 import { JOB_PAGE_CSS } from "./run/style.js";
 
 /** The style sheet of all pages. The Content Security Policy allows only this one, by its hash. */
@@ -16,7 +17,7 @@ export const STYLE = `
 * { box-sizing: border-box; }
 body { margin: 0; background: var(--paper); color: var(--ink); font: 14px/1.45 system-ui, sans-serif; font-variant-numeric: tabular-nums; }
 a { color: var(--link); text-decoration: none; }
-a:hover { text-decoration: underline; }
+a:hover, :is(p, small, dd:not(.figures dd), .others) a:not(.button, .tag) { text-decoration: underline; }
 :focus-visible { outline: 2px solid var(--link); outline-offset: 2px; }
 small { color: var(--soft); font-size: 12px; font-weight: 400; }
 time { white-space: nowrap; }
@@ -54,12 +55,13 @@ table + .none, ul + .none { margin-top: 8px; }
 .badge { display: inline-block; border: 1px solid; border-radius: 4px; padding: 0 6px; font-size: 12px; font-weight: 500; line-height: 18px; vertical-align: 2px; color: var(--soft); white-space: nowrap; }
 .done { color: var(--good); } .failed, .bad { color: var(--bad); } .running { color: var(--link); } .paused { color: var(--warn); vertical-align: 0; }
 
-.figures { display: grid; grid-template-columns: repeat(6, 1fr); margin: 0; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+.figures { display: grid; grid-template-columns: repeat(7, 1fr); margin: 0; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
 .figures div { padding: 10px 14px; border-left: 1px solid var(--line); }
 .figures div:first-child { border-left: 0; }
 dt { color: var(--soft); font-size: 12px; }
 dd { margin: 0; }
 .figures dd { font-size: 20px; line-height: 1.3; }
+.figures small { display: inline-block; }
 .figures a { color: inherit; }
 .narrow { display: none; }
 
@@ -72,6 +74,7 @@ tbody th { font-weight: 600; }
 .part { border-top: 0; }
 .part > * { padding-top: 0; color: var(--soft); font-weight: 400; }
 .part th { padding-left: 24px; }
+.retrying { color: var(--warn); }
 .zero { color: var(--faint); }
 .error { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 2; overflow: hidden; color: var(--soft); font-size: 12.5px; font-weight: 400; }
 .reason { display: block; }
@@ -99,7 +102,6 @@ table + .actions { position: sticky; bottom: 0; margin: 0; padding: 10px 0; max-
 .filter { display: flex; flex-wrap: wrap; align-items: center; gap: 8px 14px; margin-bottom: 12px; color: var(--soft); }
 .filter label { display: flex; align-items: center; gap: 6px; }
 .filter input { font: inherit; color: var(--ink); background: var(--card); border: 1px solid var(--line); border-radius: 5px; padding: 4px 8px; width: 160px; }
-.filter [name="id"] { width: 96px; }
 .filter [name="runAt"] { width: 230px; }
 .pager { display: flex; gap: 20px; margin-top: 12px; }
 
@@ -150,6 +152,9 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .definitions h2 { margin: 0; }
 .json-form { max-width: 760px; overflow-wrap: anywhere; }
 .json-form label { display: block; margin: 18px 0 2px; font-weight: 600; }
+.json-form fieldset { margin: 18px 0 0; padding: 0; border: 0; }
+.json-form legend { padding: 0; font-weight: 600; }
+.json-form fieldset label { margin: 6px 0 0; font-weight: 400; }
 .json-form textarea { display: block; width: 100%; margin-top: 8px; padding: 10px 12px; font: 13px/1.5 ui-monospace, "SF Mono", Menlo, Consolas, monospace; color: var(--ink); background: var(--card); border: 1px solid var(--faint); border-radius: 6px; resize: vertical; }
 .json-form .rejected, .json-form [aria-invalid] { max-width: none; border-color: var(--bad); outline-color: var(--bad); }
 .json-form .rejected a { text-decoration: underline; }
@@ -170,7 +175,8 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
   header nav { order: 1; flex: 1 0 100%; gap: 0 18px; padding: 4px 0; }
   header a { padding: 6px 0 4px; }
   .figures { grid-template-columns: repeat(3, 1fr); }
-  .figures div:nth-child(4) { border-left: 0; }
+  .figures div:nth-child(3n + 1) { border-left: 0; }
+  .figures div:last-child { grid-column: 1 / -1; }
   .figures div:nth-child(n + 4) { border-top: 1px solid var(--line); }
   .figures small, .queues td small { display: block; }
   th, td { padding: 7px 6px; }
@@ -189,4 +195,4 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
   .filter label { flex: 1 0 40%; flex-direction: column; align-items: stretch; gap: 2px; font-size: 12px; }
   .filter label input[name] { width: 100%; font-size: 16px; }
 }
-${JOB_PAGE_CSS}`;
+${JOB_PAGE_CSS}${LIST_CSS}`;

@@ -114,9 +114,9 @@ export function confirmationPage(
 
 const numberFormat = new Intl.NumberFormat("en");
 
-/** Formats a count, with a trailing "+" if it is a lower bound. */
+/** Formats a count, with a trailing "+" if it is a lower bound other than zero. */
 export const formatCount = (count: number, isCapped = false): string =>
-  `${numberFormat.format(count)}${isCapped ? "+" : ""}`;
+  `${numberFormat.format(count)}${isCapped && count > 0 ? "+" : ""}`;
 
 export const capitalize = (text: string): string => text.charAt(0).toUpperCase() + text.slice(1);
 

@@ -80,7 +80,8 @@ describe("five old failed payments behind 100,000 newer failures", () => {
     const { text, body } = await browser.get();
     expect(text).toContain("Only the latest 10,000 failed jobs were counted. Count more");
     // The app defines this queue, but the truncated scan found none of its jobs.
-    expect(body).toContain('<a href="./queue/jobs?status=failed&amp;queue=mails">0+</a>');
+    expect(body).toMatch(/status=failed&amp;queue=mails" title="None among the jobs counted"/);
+    expect(text).not.toContain(" 0+");
     const all = await browser.get("?failed=all");
     expect(all.text).toMatch(/payments 0 0 0 0 5 0 Pause charge 0 0 0 0 5 0/);
     expect(all.text).toMatch(/mails 0 0 0 0 0 0/);

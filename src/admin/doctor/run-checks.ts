@@ -7,6 +7,7 @@ import { expectedTables, findMissingObjects, requiredGrants } from "../../row/in
 import type { Admin } from "../admin.js";
 import { FEATURE_DOCTOR_CHECKS } from "../features.js";
 import { checkStuckWork } from "../report/stuck-work.js";
+import { readUnregisteredRuns } from "../report/worker-coverage.js";
 import { checkAccess, checkGrants, reportMissingGrants } from "./check-access.js";
 import { checkFailures } from "./check-failures.js";
 import { checkSequences } from "./check-sequences.js";
@@ -61,17 +62,18 @@ export async function runDoctorChecks(
   const roleFindings = await checkGrants(queue);
   const grantErrors = reportMissingGrants("error", missing, tables, ["examine the queue"]);
   if (grantErrors.length > 0) return toReport([...grantErrors, ...roleFindings]);
-  const findings = [
-    ...checkStuckWork({
-      now: server.now,
-      counts: await admin.countJobs(db),
-      pausedQueues: await admin.listPausedQueues(db),
-      workers: await admin.listWorkers(db),
-      schedules: await admin.listSchedules(db),
-      blockedKeys: await admin.listHeldUpKeys(db),
-    }),
-    ...roleFindings,
-  ];
+  const counts = await admin.countJobs(db);
+  const workers = await admin.listWorkers(db);
+  const snapshot = {
+    now: server.now,
+    counts,
+    workers,
+    unregisteredRuns: await readUnregisteredRuns(executor, tables, { counts, workers }),
+    pausedQueues: await admin.listPausedQueues(db),
+    schedules: await admin.listSchedules(db),
+    blockedKeys: await admin.listHeldUpKeys(db),
+  };
+  const findings = [...checkStuckWork(snapshot, isPooled), ...roleFindings];
   for (const check of DOCTOR_CHECKS) findings.push(...(await check(queue)));
   const names = expectedTables(tables).map(({ name }) => name);
   const found = await readTableInfo(executor, tables, names);

@@ -90,7 +90,9 @@ export function explainJob(
 export function summarizeWait(diagnostics: JobDiagnostics): string | undefined {
   const { status, waitsFor } = diagnostics.job;
   if (status !== "queued") return undefined;
-  const main = explainNotRunning(diagnostics).find(({ reason }) => reason !== "suspect");
+  const hasLiveWorker = diagnostics.hasLiveWorker || diagnostics.hasRunLately === true;
+  const reasons = explainNotRunning({ ...diagnostics, hasLiveWorker });
+  const main = reasons.find(({ reason }) => reason !== "suspect");
   if (main?.reason === "due") return "Waiting for a free worker slot.";
   // The due time of such a job is only its timeout.
   if (main?.reason === "scheduled" && (waitsFor === "message" || waitsFor === "children"))
@@ -226,9 +228,12 @@ function explainNotYetDue({ job, errorStep, now }: JobDiagnostics): JobReason | 
   return { reason: "scheduled", text: `Waiting for ${what}: ${formatTime(job.availableAt, now)}.` };
 }
 
-function explainMissingWorker({ job, hasLiveWorker }: JobDiagnostics): JobReason | undefined {
+function explainMissingWorker(diagnostics: JobDiagnostics): JobReason | undefined {
+  const { job, hasLiveWorker, hasRunLately } = diagnostics;
   if (hasLiveWorker) return undefined;
-  const text = `No running worker serves "${job.name}" in queue "${job.queue}". (Drains and workers behind a pooler are not visible.)`;
+  const text = hasRunLately
+    ? "No worker is registered for it, but such a job has just run. Drains and workers behind a pooler do not register."
+    : `No running worker serves "${job.name}" in queue "${job.queue}". (Drains and workers behind a pooler are not visible.)`;
   return { reason: "unserved", text };
 }
 

@@ -18,13 +18,15 @@ import {
 import type { HeldUpKey } from "../../features/ordering/admin.js";
 import { isOverdue, type StoredSchedule } from "../../features/schedules/admin.js";
 import type { JobCounts } from "../sql/count-jobs.js";
-import type { PausedQueue, StoredWorker } from "../sql/queue-controls.js";
+import type { PausedQueue } from "../sql/queue-controls.js";
+import {
+  describeUnregisteredWorkers,
+  findJobsWithoutWorker,
+  type WorkerEvidence,
+} from "./worker-coverage.js";
 
 /** The state of all queues, workers and schedules at one point in time. */
-export interface QueueSnapshot {
-  readonly now: Date;
-  readonly counts: readonly JobCounts[];
-  readonly workers: readonly StoredWorker[];
+export interface QueueSnapshot extends WorkerEvidence {
   readonly schedules: readonly StoredSchedule[];
   readonly pausedQueues: readonly PausedQueue[];
   readonly blockedKeys: readonly HeldUpKey[];
@@ -59,8 +61,8 @@ const EXPIRED_LEASE_THRESHOLD_MS = 60_000;
 const LATE_JOB_AGE_MS = 600_000;
 
 export function findStuckWork(snapshot: QueueSnapshot): readonly StuckWorkIssue[] {
-  const { now, counts, workers, schedules, pausedQueues, blockedKeys } = snapshot;
-  const unserved = findJobsWithoutWorker(counts, workers);
+  const { now, counts, schedules, pausedQueues, blockedKeys } = snapshot;
+  const unserved = findJobsWithoutWorker(snapshot);
   const served = counts.filter((count) => !unserved.includes(count) && !count.isPaused);
   const isOlder = (at: Date | null, ms: number): boolean =>
     at !== null && Number(now) - Number(at) > ms;
@@ -90,19 +92,19 @@ export function findStuckWork(snapshot: QueueSnapshot): readonly StuckWorkIssue[
 /**
  * Returns `doctor` findings for stuck work, and for jobs that will have no worker once they become
  * due or their queue is resumed.
+ *
+ * @param isPooled Whether workers probably use a pooler, where idle ones leave no trace.
  */
-export function checkStuckWork(snapshot: QueueSnapshot): readonly Finding[] {
+export function checkStuckWork(snapshot: QueueSnapshot, isPooled = false): readonly Finding[] {
   const findings = findStuckWork(snapshot).flatMap(toFindings);
-  const unserved = findJobsWithoutWorker(snapshot.counts, snapshot.workers);
+  const unserved = findJobsWithoutWorker(snapshot);
   if (unserved.length === 0 || findings.some(({ check }) => check === "workers")) return findings;
   const names = formatList(unserved.map((count) => toPlainText(jobAndQueueLabel(count))));
   const fact = `No worker serves these upcoming jobs: ${names}.`;
   const remedy =
     "Start a worker that has handlers for them. If they are no longer needed, cancel them.";
-  return [
-    { level: unserved.some(hasWaitingJobs) ? "error" : "warning", check: "workers", fact, remedy },
-    ...findings,
-  ];
+  const level = unserved.some(hasWaitingJobs) ? "error" : "warning";
+  return [{ level: isPooled ? "hint" : level, check: "workers", fact, remedy }, ...findings];
 }
 
 /**
@@ -161,15 +163,18 @@ function describeWaitingJobs(counts: readonly JobCounts[], now: Date): string {
 
 function reportMissingWorkers(
   counts: readonly JobCounts[],
-  { workers, now }: QueueSnapshot,
+  snapshot: QueueSnapshot,
 ): readonly StuckWorkIssue[] {
+  const { workers, now } = snapshot;
   const stuck = (description: StuckWorkIssue["description"], remedy: string): StuckWorkIssue => ({
     level: "error",
     check: "workers",
     description,
     remedy: [remedy],
   });
-  if (counts.length > 0 && !workers.some(({ isAlive }) => isAlive))
+  const hasWorkers =
+    workers.some(({ isAlive }) => isAlive) || describeUnregisteredWorkers(snapshot) !== undefined;
+  if (counts.length > 0 && !hasWorkers)
     return [
       stuck(
         richText`No workers are running. ${describeWaitingJobs(counts, now)}.`,
@@ -281,20 +286,3 @@ const reportOverdueSchedule = ({ name, nextDueAt }: StoredSchedule, now: Date): 
   description: richText`Schedule ${highlightName(name)} was due ${formatRelativeTime(nextDueAt ?? now, now)}, but no job was enqueued.`,
   remedy: richText`Start a scheduler, or delete the row if the schedule was removed from the code: ${{ kind: "schedules", text: "schedules" }}.`,
 });
-
-/**
- * Finds the (queue, job name) pairs that have unfinished jobs but no registered worker.
- *
- * A pair with running jobs counts as served, because workers behind a pooler do not register.
- */
-export function findJobsWithoutWorker(
-  counts: readonly JobCounts[],
-  workers: readonly StoredWorker[],
-): readonly JobCounts[] {
-  const alive = workers.filter(({ isAlive }) => isAlive);
-  const isServed = ({ queue, name, isPaused }: JobCounts): boolean =>
-    alive.some(({ queues, names }) => names.includes(name) && (isPaused || queues.includes(queue)));
-  return counts
-    .filter(({ due, scheduled, blocked, lost }) => due + scheduled + blocked + lost > 0)
-    .filter((count) => count.running === 0 && !isServed(count));
-}

@@ -58,6 +58,18 @@ export interface JobCounts {
   readonly isPaused: boolean;
 }
 
+/** A recursive CTE of the (queue, priority) pairs that have unblocked, unfinished jobs. */
+export const READY_PAIRS_CTE = `pair as (
+    (select queue, priority from {jobs} where ${isReady()} order by queue, priority limit 1)
+    union all
+    select next.queue, next.priority
+    from pair cross join lateral (
+      select queue, priority from {jobs}
+      where ${isReady()} and (queue, priority) > (pair.queue, pair.priority)
+      order by queue, priority limit 1
+    ) as next
+  )`;
+
 /** Counts the first `$limit` jobs of one queue and priority, by name and state. */
 const COUNT_PER_PRIORITY_SQL = `
       select name, state, count(*) as jobs, sum(count(*)) over () as scanned, min(since) as oldest_at,
@@ -86,16 +98,7 @@ const sumByStateSql = (state: string, column = "jobs"): string =>
  * 3. Sum the partial counts by queue and job name.
  */
 const COUNT_JOBS_SQL = `
-  with recursive pair as (
-    (select queue, priority from {jobs} where ${isReady()} order by queue, priority limit 1)
-    union all
-    select next.queue, next.priority
-    from pair cross join lateral (
-      select queue, priority from {jobs}
-      where ${isReady()} and (queue, priority) > (pair.queue, pair.priority)
-      order by queue, priority limit 1
-    ) as next
-  ),
+  with recursive ${READY_PAIRS_CTE},
   blocked_queue as (
     (select queue from {jobs} where ${isBlocked()} order by queue, ordering_key, id limit 1)
     union all

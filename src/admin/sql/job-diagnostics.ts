@@ -27,9 +27,12 @@ import { epochMsToDate, epochMsToDateOrNull, type StoredJob } from "../../row/re
 import {
   displayDueAtSql,
   hasNoLease,
+  hasOutcome,
   isBlocked,
   isFailedAndBlocksKey,
+  isFinished,
   isReady,
+  isUnfinished,
 } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
 import {
@@ -57,6 +60,8 @@ export interface JobDiagnostics {
    * is compared, because workers remove paused queues from their registration.
    */
   readonly hasLiveWorker: boolean;
+  /** Whether such a job has just completed, the only trace of a worker that does not register. */
+  readonly hasRunLately?: boolean;
   /** The earlier job with the same ordering key that blocks this job. Null if there is none. */
   readonly head: { readonly id: number; readonly status: JobState } | null;
   /** The failed job that blocks this job's ordering key, if any. It may be this job itself. */
@@ -81,6 +86,13 @@ export interface JobDiagnostics {
 
 export const MAX_COUNTED_JOBS_AHEAD = 10_000;
 
+const LATELY_RUN_SQL = `
+        select queue, name from (
+          select queue, name, started_at from {jobs}
+          where ${isFinished()} and ${hasOutcome("done")} and finished_at > statement_timestamp() - interval '2 minutes'
+          order by finished_at desc, id desc limit 200
+        ) as latest where started_at is not null`;
+
 const JOB_DIAGNOSTICS_SQL = `
   select to_json(found)::text as job from (
     select ${STORED_JOB_COLUMNS}, error_history -> -1 ->> 'step' as error_step, ${START_DEADLINE_SQL} as start_by,
@@ -92,6 +104,7 @@ const JOB_DIAGNOSTICS_SQL = `
           -- A worker removes paused queues from its row.
           and (job.queue = any(queues) or job.queue in (${PAUSED_QUEUES_SQL}))
       ) as is_served,
+      ${isUnfinished("job.")} and (job.queue, job.name) in (${LATELY_RUN_SQL}) as has_run_lately,
       (select json_build_object('id', head.id, 'status', head.status)
         from (${firstJobOfKeySql("job.queue", "job.ordering_key", 0, "id, status")}) as head
         where ${isBlocked("job.")}) as head,
@@ -128,6 +141,7 @@ interface JobDiagnosticsRow extends Pick<JobDiagnostics, "head" | "ahead"> {
   readonly paused_at: number | string | null;
   readonly throttled_until: number | string | null;
   readonly is_served: boolean;
+  readonly has_run_lately: boolean;
   readonly blocking_job_id: number | null;
   readonly queue_limit:
     | (Omit<LimitState, "nextStartAt"> & { readonly nextStartAt: number | null })
@@ -181,6 +195,7 @@ function parseDiagnostics(
     pausedAt: epochMsToDateOrNull(json.paused_at),
     throttledUntil: epochMsToDateOrNull(json.throttled_until),
     hasLiveWorker: json.is_served,
+    hasRunLately: json.has_run_lately,
     head: json.head,
     blockingJobId: json.blocking_job_id,
     limit: limit && { ...limit, nextStartAt: epochMsToDateOrNull(limit.nextStartAt) },

@@ -10,7 +10,12 @@ import type {
   StoredHold,
   StoredWorker,
 } from "../../admin/index.js";
-import { findJobsWithoutWorker } from "../../admin/report/stuck-work.js";
+import {
+  describeUnregisteredWorkers,
+  findJobsWithoutWorker,
+  readUnregisteredRuns,
+} from "../../admin/report/worker-coverage.js";
+import { type RetryGroup, surveyWaitingJobs } from "../../admin/sql/survey-waiting.js";
 import {
   formatDuration,
   formatPreciseDuration,
@@ -18,6 +23,7 @@ import {
   formatTime,
   formatUtc,
 } from "../../admin-shared/format.js";
+import { drizzleExecutor } from "../../db/executor.js";
 import { parseActivityPeriod, REPORT_DELAY_NOTICE } from "../../features/activity/admin.js";
 import { formatBacklog } from "../../features/backlog/admin.js";
 import { formatKeyAtLimit, formatThrottle } from "../../features/limits/admin.js";
@@ -31,6 +37,8 @@ import {
 import { formatTable, joinParagraphs, type Terminal, toPrintable } from "../output.js";
 
 const MAX_COUNTED_FAILED_JOBS = 1_000_000;
+
+const DEFAULT_LIMIT = 10_000;
 
 const MAX_LISTED_THROTTLES = 10;
 
@@ -47,6 +55,7 @@ interface StatusReport extends SessionInfo {
   readonly fullKeys: readonly FullKey[];
   readonly holds: readonly StoredHold[];
   readonly workers: readonly StoredWorker[];
+  readonly retrying: readonly RetryGroup[];
 }
 
 export const status = defineCommand({
@@ -57,8 +66,10 @@ export const status = defineCommand({
   scheduled  Delayed, waiting for a retry, or waiting in a step
   blocked    Waiting for an earlier job with the same ordering key
   note       lost: the lease expired, and no other worker has recovered the job yet
-             unserved: no visible worker serves these jobs (workers behind a pooler are invisible)
+             unserved: no worker is registered for these jobs, or has run jobs lately
              at least: counting stopped at the limit
+
+Jobs that are retrying are also listed with their most common errors.
 
 A queue's backlog is its due, scheduled and blocked jobs, shown with their total payload size.
 
@@ -72,13 +83,13 @@ percentile (p99) of the wait time and run time of an attempt.`,
     period: stringOption("period", "Activity period: hour, day or week (default: hour)"),
   },
   examples: ["status", "status --period week", "status --json | jq '.unserved'"],
-  async run({ options, open }) {
+  async run({ options, tables, open }) {
     const period = parseActivityPeriod(options.period);
     if (period === undefined)
       throw new UsageError(`--period must be hour, day or week, got "${options.period}".`);
     const { admin, readTransaction } = await open();
     const limit = parseIntegerOption("--limit", options.limit);
-    const report = await readTransaction(async (tx, { database, now }): Promise<StatusReport> => {
+    const { report, workerNote } = await readTransaction(async (tx, { database, now }) => {
       const counts = await admin.countJobs(tx, { limit, failedLimit: MAX_COUNTED_FAILED_JOBS });
       const backlogs = await admin.listBacklogs(tx, { limit });
       const pausedQueues = await admin.listPausedQueues(tx);
@@ -86,9 +97,13 @@ percentile (p99) of the wait time and run time of an attempt.`,
       const fullKeys = hasLimitKeys ? await admin.listFullKeys(tx) : [];
       const holds = await admin.listHolds(tx, { limit: MAX_LISTED_THROTTLES });
       const workers = await admin.listWorkers(tx);
-      const unserved = findJobsWithoutWorker(counts, workers);
+      const executor = drizzleExecutor(tx);
+      const unregisteredRuns = await readUnregisteredRuns(executor, tables, { counts, workers });
+      const evidence = { now, counts, workers, unregisteredRuns };
+      const unserved = findJobsWithoutWorker(evidence);
+      const { groups } = await surveyWaitingJobs(executor, tables, limit ?? DEFAULT_LIMIT);
       const activity = (await admin.activity(tx, { period })).map(toActivityTotals);
-      return {
+      const found: StatusReport = {
         database,
         now,
         counts,
@@ -100,14 +115,24 @@ percentile (p99) of the wait time and run time of an attempt.`,
         period,
         activity,
         workers,
+        retrying: groups,
       };
+      return { report: found, workerNote: describeUnregisteredWorkers(evidence) };
     });
     const unserved = report.unserved.map(({ queue, name }) => ({ queue, name }));
-    return { data: { ...report, unserved }, text: (output) => formatStatus(output, report) };
+    return {
+      data: { ...report, unserved },
+      text: (output) => formatStatus(output, report, workerNote),
+    };
   },
 });
 
-function formatStatus(output: Terminal, report: StatusReport): string {
+function formatStatus(
+  output: Terminal,
+  report: StatusReport,
+  workerNote: string | undefined,
+): string {
+  const hasLiveWorker = report.workers.some(({ isAlive }) => isAlive);
   const { database, now, pausedQueues, fullKeys, holds, activity } = report;
   const backlogs = report.backlogs.map((each) => `Backlog of ${toPrintable(formatBacklog(each))}`);
   const paused = pausedQueues.map(
@@ -116,6 +141,7 @@ function formatStatus(output: Terminal, report: StatusReport): string {
   return joinParagraphs([
     output.applyStyle("dim", `Database ${toPrintable(database)}, ${formatUtc(now)}`),
     formatCountsTable(output, report),
+    report.retrying.length > 0 && formatRetryTable(output, report),
     backlogs.length > 0 && backlogs.join("\n"),
     paused.length > 0 && `Paused queues: ${paused.join("; ")}`,
     holds.length > 0 &&
@@ -123,8 +149,8 @@ function formatStatus(output: Terminal, report: StatusReport): string {
     fullKeys.length > 0 &&
       `Limit keys at their concurrency limit: ${fullKeys.map((key) => toPrintable(formatKeyAtLimit(key))).join("; ")}`,
     activity.length > 0 && formatActivityTable(output, report),
-    report.workers.some(({ isAlive }) => isAlive) && output.applyStyle("dim", REPORT_DELAY_NOTICE),
-    formatWorkersTable(output, report),
+    hasLiveWorker && output.applyStyle("dim", REPORT_DELAY_NOTICE),
+    (!hasLiveWorker && workerNote) || formatWorkersTable(output, report),
   ]);
 }
 
@@ -154,6 +180,20 @@ function formatCountsTable(output: Terminal, { counts, unserved, now }: StatusRe
     { header: "failed", value: ({ failed }) => failed },
     { header: "note", value: note },
   ]);
+}
+
+function formatRetryTable(output: Terminal, { retrying, now }: StatusReport): string {
+  const table = formatTable(output, retrying, [
+    { header: "name", value: ({ name }) => name, mayShrink: true },
+    { header: "jobs", value: ({ jobs }) => jobs },
+    {
+      header: "next",
+      value: ({ nextDueAt: at }) => (at > now ? formatRelativeTime(at, now) : "due"),
+    },
+    { header: "latest", value: ({ latest }) => latest.id },
+    { header: "error", value: ({ latest }) => latest.lastError, mayShrink: true },
+  ]);
+  return `Retrying:\n\n${table}`;
 }
 
 const MAX_LISTED_WORKERS = 20;

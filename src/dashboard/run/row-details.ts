@@ -7,12 +7,14 @@ import type {
   StoredStep,
 } from "../../admin/index.js";
 import { formatPreciseDuration, formatUtc, toSanitizedJson } from "../../admin-shared/format.js";
+import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import { flattenCauses } from "../../errors.js";
 import { formatStepError } from "../../features/steps/admin.js";
 import { type HtmlValue, html, type Markup } from "../html.js";
 import type { PageRequest } from "../request.js";
 import { absoluteTime, formatCount } from "../widgets.js";
 import { barsStartMs, type TimelineRow } from "./rows.js";
+import { errorIdentity, omitLibraryFrames, renderStack } from "./stack.js";
 
 /** Step values are truncated to this length. The CLI shows them in full. */
 const MAX_STEP_VALUE_CHARS = 4_000;
@@ -23,52 +25,84 @@ export function textBlock(text: string, maxChars: number): Markup {
   return html`<pre tabindex="0">${text.slice(0, maxChars)}</pre>${omitted > 0 && html`<p class="none">And ${formatCount(omitted)} more characters.</p>`}`;
 }
 
+interface RowContents {
+  readonly details: StepDetails | undefined;
+  readonly lines: readonly StoredLogLine[];
+  /** All stored errors of the job, oldest first. */
+  readonly history: readonly StoredError[];
+}
+
 export function renderRowDetails(
   request: PageRequest,
   row: TimelineRow,
-  details: StepDetails | undefined,
-  lines: readonly StoredLogLine[],
+  { details, lines, history }: RowContents,
 ): Markup {
   const tries = details?.failedTries ?? [];
   // Show the start time only if it is known. A failed bar of zero length means it was not stored.
   const hasStart = row.bars.some(({ from, to, tone }) => tone !== "failed" || to > from);
   const tryStarts = tries.map(({ startedAt }) => Number(startedAt));
   const startMs = Math.min(barsStartMs(row.bars), ...tryStarts);
-  return html`${row.errors.toReversed().map((error) => renderAttemptError(request, error))}
+  return html`${row.errors.toReversed().map((error) => renderAttemptError(request, error, row, history))}
 ${renderStepErrors(row, tries)}
 ${request.showPayloads && renderStepValue(row, details)}
 ${lines.length > 0 && html`<h3>Log</h3>${logList(request, lines)}`}
 <p class="${row.kind === "jobs" ? "unseen" : "when"}">${hasStart && html`Started ${absoluteTime(new Date(startMs), request.now)}`}${row.steps.map((step) => renderWaitDetails(step, request.now))}</p>`;
 }
 
-function renderAttemptError({ now }: PageRequest, error: StoredError): Markup {
+/** Shows an error in full only at its latest occurrence, which lists the earlier ones. */
+function renderAttemptError(
+  { now }: PageRequest,
+  error: StoredError,
+  row: TimelineRow,
+  history: readonly StoredError[],
+): HtmlValue {
   const { attempt, at, name, message, worker } = error;
-  const causes = flattenCauses<StoredCause>(error);
-  const stacks = [error, ...causes].flatMap(({ stack }) => stack || []);
-  const fullStack = stacks.join("\n\ncaused by ").replaceAll(/^ +/gm, "");
-  const title = `${name}: ${message}\n`;
-  const stack = fullStack.startsWith(title) ? fullStack.slice(title.length) : fullStack;
+  const identity = errorIdentity(error);
+  const earlier = history.filter((each) => errorIdentity(each) === identity);
+  const latest = earlier.pop() ?? error;
+  const when = html`Attempt ${attempt}${worker !== undefined && ` on ${worker}`}, ${Number.isNaN(Date.parse(at)) ? at : absoluteTime(new Date(at), now)}`;
+  if (latest !== error)
+    return (
+      !row.errors.includes(latest) &&
+      html`<p>The same error as in attempt ${latest.attempt}.<br><small>${when}</small></p>`
+    );
+  const repeats =
+    earlier.length > 0 &&
+    `. Also in ${earlier.length === 1 ? "attempt" : "attempts"} ${earlier.map((each) => each.attempt).join(", ")}.`;
   return html`<div class="thrown"><p><code>${name}: ${message}</code>
-${causes.map((cause) => html`<br>caused by <code>${cause.name}: ${cause.message}</code>`)}</p>
-<small>Attempt ${attempt}${worker !== undefined && ` on ${worker}`}, ${Number.isNaN(Date.parse(at)) ? at : absoluteTime(new Date(at), now)}</small>
-${stack !== "" && html`<pre tabindex="0">${stack}</pre>`}</div>`;
+${flattenCauses<StoredCause>(error).map((cause) => html`<br>caused by <code>${cause.name}: ${cause.message}</code>`)}</p>
+<small>${when}${repeats}</small>
+${renderStack(error)}</div>`;
 }
 
 /** Only a step's most recent errors are shown, since a loop may have caught thousands. */
 const MAX_ERRORS_SHOWN = 10;
 
-function renderStepErrors({ steps }: TimelineRow, tries: StepDetails["failedTries"]): HtmlValue {
-  const tryItems = tries.map(
-    ({ attempt, startedAt, endedAt, error }) =>
-      html`<li><code>${error}</code> <small>attempt ${attempt}, ${formatPreciseDuration(Number(endedAt) - Number(startedAt))}</small></li>`,
+/** Lists the errors that a step's own retries or the handler caught, each once, latest first. */
+function renderStepErrors(row: TimelineRow, tries: StepDetails["failedTries"]): HtmlValue {
+  const caught = row.steps.flatMap(({ error }) => error ?? []).slice(-MAX_ERRORS_SHOWN);
+  const occurrences: readonly (readonly [error: string, note?: string])[] =
+    tries.length === 0
+      ? caught.map((error) => [formatStepError(error)])
+      : tries.map(({ attempt, startedAt, endedAt, error }) => [
+          error,
+          `attempt ${attempt}, ${formatPreciseDuration(Number(endedAt) - Number(startedAt))}`,
+        ]);
+  const latestFirst = occurrences.toReversed();
+  const shownAbove = row.errors.map(({ name, message, code }) =>
+    formatStepError({ name, message, code }),
   );
-  if (tries.length > 0) return errorList(tryItems);
-  const errors = steps.flatMap(({ error }) => error ?? []).slice(-MAX_ERRORS_SHOWN);
-  return errorList(errors.map((error) => html`<li><code>${formatStepError(error)}</code></li>`));
+  const items = [...new Set(latestFirst.map(([error]) => error))].flatMap((error) => {
+    const same = latestFirst.filter(([each]) => each === error);
+    const notes =
+      same.flatMap(([, note]) => note ?? []).join("; ") ||
+      (same.length > 1 && `${same.length} times`);
+    if (shownAbove.includes(error))
+      return notes ? html`<li><small>The error above: ${notes}</small></li>` : [];
+    return html`<li><code>${error}</code>${notes && html` <small>${notes}</small>`}</li>`;
+  });
+  return items.length > 0 && html`<ol class="thrown">${items}</ol>`;
 }
-
-const errorList = (items: readonly Markup[]): HtmlValue =>
-  items.length > 0 && html`<ol class="thrown">${items.toReversed()}</ol>`;
 
 function renderStepValue({ steps }: TimelineRow, details: StepDetails | undefined): HtmlValue {
   const bytes = steps.at(-1)?.valueBytes ?? 0;
@@ -84,23 +118,15 @@ function renderWaitDetails({ message, key, dueAt, endedAt }: StoredStep, now: Da
 ${endedAt === null && dueAt !== null && html`<br>${due} ${absoluteTime(dueAt, now)}`}`;
 }
 
-/**
- * True if a log message is just the JSON of the line's fields, as after `log.info(payload)`. Such a
- * message must be hidden whenever the fields are.
- */
-const messageRepeatsFields = (message: string, fields: StoredLogLine["fields"]): boolean =>
-  fields !== undefined &&
-  [JSON.stringify(fields), fields["text"]].some(
-    (json) => typeof json === "string" && json.startsWith(message),
-  );
-
 /** Log fields may be as sensitive as payloads, so they are shown only with `showPayloads`. */
 export const logList = (
   { showPayloads }: PageRequest,
   lines: readonly StoredLogLine[],
   withSteps = false,
 ): Markup =>
-  html`<ol class="log" tabindex="0" aria-label="Log">${lines.map(
-    ({ at, level, message, fields, error, step }) =>
-      html`<li class="log-${level}"><time datetime="${at.toISOString()}" title="${formatUtc(at)}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${showPayloads || !messageRepeatsFields(message, fields) ? message : html`<small>Fields hidden</small>`}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}${error !== undefined && html`<br><small>${error}</small>`}</span></li>`,
-  )}</ol>`;
+  html`<ol class="log" tabindex="0" aria-label="Log">${lines
+    .map((line) => hidePayloads(line, showPayloads))
+    .map(
+      ({ at, level, message, fields, error, step }) =>
+        html`<li class="log-${level}"><time datetime="${at.toISOString()}" title="${formatUtc(at)}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${message}${fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}${error !== undefined && html`<br><small>${omitLibraryFrames(error)}</small>`}</span></li>`,
+    )}</ol>`;

@@ -82,6 +82,8 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
 .thrown { padding: 8px 12px; border-radius: 6px; background: color-mix(in srgb, var(--no) 7%, var(--card)); }
 .thrown code { color: var(--bad); white-space: pre-wrap; }
 .thrown pre { padding: 6px 0 0; max-height: 130px; background: none; color: var(--soft); font-size: 12px; }
+.frames > summary { width: fit-content; padding-top: 6px; color: var(--soft); font-size: 12px; }
+.frames pre { max-height: 280px; }
 .log { max-height: 360px; overflow: auto; padding: 8px 12px; border-radius: 5px; background: var(--tint); font: 12.5px/1.6 ui-monospace, "SF Mono", Menlo, Consolas, monospace; }
 .log li { display: flex; gap: 12px; }
 .log time { color: var(--soft); }

@@ -102,7 +102,7 @@ function rowToLine(request: PageRequest, run: WaterfallData, row: TimelineRow): 
   const isOpen = isExpandedByDefault(row) || (tone === "running" && lines.length > 0);
   const state = rowStatusLabel(run.job, row, details);
   const label = html`<span>${name}</span> <small${state === "done" && html` class="unseen"`}>${state}</small>`;
-  const contents = html`${renderRowDetails(request, row, details, lines)}${run.renderAction(row)}`;
+  const contents = html`${renderRowDetails(request, row, { details, lines, history: run.job.errors })}${run.renderAction(row)}`;
   const draw = (axis: Axis): Markup =>
     html`<li id="${id}"><details class="is-${tone} of-${kind}"${isOpen && html` open`}>
 <summary class="line">${renderLineCells(axis, label, bars)}</summary>

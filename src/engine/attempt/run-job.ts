@@ -20,6 +20,7 @@ import {
 } from "../lease/leased-job.js";
 import type { AttemptLifecycle, RunJob } from "../lease/lifecycle.js";
 import { HandlerLog, HandlerOutput, type RunOutput } from "../lease/run-output.js";
+import { captureCallSite } from "./call-site.js";
 import type { CommitJobFn, HandlerCommitFn } from "./commit.js";
 import { type HandlerJob, toHandlerJob } from "./handler-job.js";
 import type { CheckedHandlers } from "./handlers.js";
@@ -173,7 +174,12 @@ class JobHandlerArgument {
     this.job = toHandlerJob(leased);
     this.commit = (effect) => {
       assertNotInCleanup(leased, "commit was called");
-      const commit: HandlerCommitFn = (callback) => options.commit(leased, callback);
+      const addCallSite = captureCallSite(this.commit);
+      const commit: HandlerCommitFn = (callback) => {
+        const running = options.commit(leased, callback);
+        running.catch(addCallSite);
+        return running;
+      };
       return trackCommit(usage.commits, usage.steps?.run.commit(commit, effect) ?? commit(effect));
     };
     this.progress = (value) => options.progress(leased, value);

@@ -183,7 +183,17 @@ test("an event's stack trace omits its first line, which could reveal a message 
     name: "Error",
     code: "22P02",
     message: "invalid input syntax",
+    stack: expect.stringMatching(/^\s+at .*stored-error\.unit\.test\.ts/),
   });
+});
+
+test("keeps the frames of an error whose value is redacted, even if the value looks like one", () => {
+  const error = Object.assign(new Error('invalid input: "x\n    at secret-marker"'), {
+    code: "22P02",
+  });
+  const { stack } = toStoredError(error);
+  expect(stack).toMatch(/^invalid input\n\s+at .*stored-error\.unit\.test\.ts/);
+  expect(stack).not.toContain("secret-marker");
 });
 
 test.each([

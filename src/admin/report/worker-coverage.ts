@@ -1,0 +1,91 @@
+/**
+ * Decides which jobs have no worker, for `doctor`, `status` and the dashboard.
+ *
+ * Drains and workers behind a pooler do not register, so they are inferred from the jobs that they
+ * ran. While there are signs of them, a job has no worker only once it has waited unusually long.
+ */
+import { formatRelativeTime } from "../../admin-shared/format.js";
+import type { Executor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { JobCounts } from "../sql/count-jobs.js";
+import type { StoredWorker } from "../sql/queue-controls.js";
+import { type RecentRuns, readRecentRuns } from "../sql/recent-runs.js";
+
+/** What is known about jobs and workers at one point in time. */
+export interface WorkerEvidence {
+  readonly now: Date;
+  readonly counts: readonly JobCounts[];
+  readonly workers: readonly StoredWorker[];
+  /** The result of {@link readUnregisteredRuns}. */
+  readonly unregisteredRuns?: readonly RecentRuns[];
+}
+
+type JobKind = Pick<JobCounts, "queue" | "name">;
+
+/** Bounds on how long a due job may wait for an unregistered worker before it is reported. */
+const MIN_PATIENCE_MS = 60_000;
+const MAX_PATIENCE_MS = 2 * 3_600_000;
+/** How long after its last heartbeat a dead worker's jobs may still appear to have run. */
+const HEARTBEAT_SLACK_MS = 75_000;
+
+/** Reads the recent runs that no registered worker accounts for, unless they cannot matter. */
+export async function readUnregisteredRuns(
+  executor: Executor,
+  tables: TableNames,
+  evidence: Pick<WorkerEvidence, "counts" | "workers">,
+): Promise<readonly RecentRuns[]> {
+  const { workers } = evidence;
+  if (workers.some(({ isAlive }) => isAlive) && findUnregistered(evidence).length === 0) return [];
+  const runs = await readRecentRuns(executor, tables);
+  // Queues are not compared, because a worker removes paused queues from its registration.
+  const mayHaveRun = ({ isAlive, names, seenAt }: StoredWorker, run: RecentRuns): boolean =>
+    names.includes(run.name) && (isAlive || run.lastRunMs < Number(seenAt) + HEARTBEAT_SLACK_MS);
+  return runs.filter((run) => !workers.some((worker) => mayHaveRun(worker, run)));
+}
+
+/** Finds the (queue, job name) pairs that have unfinished jobs but no worker. */
+export function findJobsWithoutWorker(evidence: WorkerEvidence): readonly JobCounts[] {
+  const { now, unregisteredRuns: runs = [] } = evidence;
+  const idle = findUnregistered(evidence).filter(({ running }) => running === 0);
+  if (runs.length === 0) return idle;
+  return idle.filter((count) => Number(now) - neglectedSinceMs(count, evidence) > patienceMs(runs));
+}
+
+/** Says that unregistered workers are active. Undefined if none ran a job lately. */
+export function describeUnregisteredWorkers(evidence: WorkerEvidence): string | undefined {
+  const { now, counts, unregisteredRuns: runs = [] } = evidence;
+  const isRunning = counts.some(({ running }) => running > 0) && runs.length > 0;
+  const lastRunMs = Math.min(Number(now), Math.max(...runs.map((run) => run.lastRunMs)));
+  if (!isRunning && Number(now) - lastRunMs > patienceMs(runs)) return undefined;
+  return `No worker is registered, but a job ran ${formatRelativeTime(new Date(lastRunMs), now)}. Drains and workers behind a pooler do not register.`;
+}
+
+/** The pairs with unfinished jobs that no live, registered worker serves. */
+function findUnregistered(evidence: Pick<WorkerEvidence, "counts" | "workers">): JobCounts[] {
+  const alive = evidence.workers.filter(({ isAlive }) => isAlive);
+  const isServed = ({ queue, name, isPaused }: JobCounts): boolean =>
+    alive.some(({ queues, names }) => names.includes(name) && (isPaused || queues.includes(queue)));
+  return evidence.counts
+    .filter(({ due, scheduled, blocked, lost }) => due + scheduled + blocked + lost > 0)
+    .filter((count) => !isServed(count));
+}
+
+/** Twice the longest recent gap, so that it adapts to how often a drain is called. */
+const patienceMs = (runs: readonly RecentRuns[]): number =>
+  Math.min(MAX_PATIENCE_MS, Math.max(MIN_PATIENCE_MS, ...runs.map((run) => 2 * run.longestGapMs)));
+
+/** Since when jobs have been waiting with no progress toward them. Infinity if none is waiting. */
+function neglectedSinceMs(count: JobCounts, evidence: WorkerEvidence): number {
+  const { now, counts, unregisteredRuns = [] } = evidence;
+  if (count.isPaused) return Infinity;
+  const dueMs = Number(count.oldestDueAt ?? Infinity);
+  const sinceMs = Math.min(dueMs, Number(count.oldestLostAt ?? Infinity));
+  const isInQueue = ({ queue }: JobKind): boolean => queue === count.queue;
+  const runs = unregisteredRuns.filter(isInQueue);
+  // Other job names count as progress only until a worker takes one that was behind these jobs.
+  const isPassedOver = runs.some(({ reachedMs }) => (reachedMs ?? Infinity) > sinceMs);
+  const isBusy = runs.length > 0 && counts.some((each) => isInQueue(each) && each.running > 0);
+  if (isBusy && !isPassedOver) return Number(now);
+  const progress = runs.filter(({ name }) => !isPassedOver || name === count.name);
+  return Math.max(sinceMs, ...progress.map(({ lastRunMs }) => lastRunMs));
+}

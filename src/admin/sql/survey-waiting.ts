@@ -1,0 +1,133 @@
+/**
+ * Finds the jobs that are retrying, and counts those that are not due yet.
+ *
+ * No index has only these jobs, and `countJobs` reads the oldest due jobs, so a backlog hides them
+ * from it. A retry is due soon or became due recently, so this scans outward from the present.
+ */
+import type { Executor } from "../../db/executor.js";
+import { statement } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transaction-settings.js";
+import { ERROR_FINGERPRINT_SQL, STEP_NAME_MARKER } from "../../row/error-fingerprint.js";
+import { epochMsToDate } from "../../row/read.js";
+import { displayStateSql, isDue, isDueLater, isReady } from "../../row/states.js";
+import { READY_PAIRS_CTE } from "./count-jobs.js";
+
+/** Counts of the examined jobs of one queue and job name. */
+export interface WaitingCounts {
+  readonly queue: string;
+  readonly name: string;
+  /** Jobs that are not due yet, including those in a retry backoff. */
+  readonly scheduled: number;
+  /** Jobs in a retry backoff. */
+  readonly backingOff: number;
+  /** Jobs in a retry backoff, and retries that are due. */
+  readonly retrying: number;
+}
+
+/** The retrying jobs of one queue and job name that have similar errors. */
+export interface RetryGroup {
+  readonly queue: string;
+  readonly name: string;
+  readonly jobs: number;
+  /** When the first of their retries is or was due. */
+  readonly nextDueAt: Date;
+  /** The job that most recently started an attempt. */
+  readonly latest: {
+    readonly id: number;
+    readonly attempts: number;
+    readonly maxAttempts: number;
+    readonly lastError: string;
+  };
+}
+
+/** The result of {@link surveyWaitingJobs}. */
+export interface WaitingSurvey {
+  readonly counts: readonly WaitingCounts[];
+  /** The largest groups, largest first. */
+  readonly groups: readonly RetryGroup[];
+  /** The number of groups, including those not listed. */
+  readonly groupCount: number;
+  /** Whether some jobs were not examined, so that more may be retrying. */
+  readonly isAtLeast: boolean;
+}
+
+const MAX_GROUPS = 8;
+
+/** Reads up to `$limit` jobs of one queue and priority, on one side of the present. */
+const scanSql = (condition: string, direction: string): string => `
+      select *, count(*) over () as scanned from (
+        select id, name, attempts, max_attempts, available_at, started_at, last_error, waits_for, ${displayStateSql()} as state
+        from {jobs} where queue = pair.queue and priority = pair.priority and ${isReady()} and ${condition}
+        order by available_at ${direction}, id ${direction} limit $limit::int
+      ) as nearest`;
+
+/** Release 0.2.0 does not set `waits_for`. */
+const IS_RETRYING_SQL = `state in ('due', 'scheduled') and (waits_for = 'retry'
+      or (waits_for is null and attempts > 0 and last_error is not null and state = 'scheduled'))`;
+
+/**
+ * 1. Scan each queue and priority in both directions from the present.
+ * 2. Pick the retrying jobs. A step with its own retries keeps the error in the step's row.
+ * 3. Group them by error.
+ */
+const SURVEY_SQL = `
+  with recursive ${READY_PAIRS_CTE},
+  examined as materialized (
+    select pair.queue, job.*, ${IS_RETRYING_SQL} as is_retrying
+    from pair cross join lateral ((${scanSql(isDueLater(), "asc")}) union all (${scanSql(isDue(), "desc")})) as job
+  ),
+  retry as (
+    select queue, name, id, attempts, max_attempts, available_at, started_at, coalesce(step.error, last_error, '') as last_error
+    from examined left join lateral (
+      select concat(coalesce(value #>> '{error,code}', value #>> '{error,name}'), ': ',
+        split_part(left(value #>> '{error,message}', 500), chr(10), 1), '${STEP_NAME_MARKER}', name, '")') as error
+      from {steps} where job_id = examined.id and ended_at is null and kind = 'retry' order by due_at, id limit 1
+    ) as step on true
+    where is_retrying
+  ),
+  retry_group as materialized (
+    select distinct on (queue, name, error_hash) queue, name, id, attempts, max_attempts, last_error,
+      count(*) over alike as jobs, min(available_at) over alike as next_due_at
+    from (select *, ${ERROR_FINGERPRINT_SQL} as error_hash from retry) as hashed
+    window alike as (partition by queue, name, error_hash)
+    order by queue, name, error_hash, started_at desc nulls last, id desc
+  )
+  select json_build_object(
+    'counts', (select coalesce(json_agg(counts), '[]') from (
+      select queue, name, count(*) filter (where state = 'scheduled') as scheduled,
+        count(*) filter (where is_retrying and state = 'scheduled') as "backingOff", count(*) filter (where is_retrying) as retrying
+      from examined group by queue, name
+    ) as counts),
+    'groups', (select coalesce(json_agg(json_build_object(
+      'queue', queue, 'name', name, 'jobs', jobs, 'nextDueMs', date_part('epoch', next_due_at) * 1000,
+      'latest', json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
+    ) order by jobs desc, id desc), '[]') from (select * from retry_group order by jobs desc, id desc limit ${MAX_GROUPS}) as largest),
+    'groupCount', (select count(*) from retry_group),
+    'isAtLeast', exists (select from examined where scanned >= $limit::int)
+  )::text as survey`;
+
+const SURVEY_WAITING = statement("survey_waiting", withoutJit(SURVEY_SQL, "survey"));
+
+interface SurveyJson extends Omit<WaitingSurvey, "groups"> {
+  readonly groups: readonly (Omit<RetryGroup, "nextDueAt"> & { readonly nextDueMs: number })[];
+}
+
+/**
+ * Takes no locks.
+ *
+ * @param limit The most due jobs, and the most later jobs, to examine per queue and priority.
+ */
+export async function surveyWaitingJobs(
+  executor: Executor,
+  tables: TableNames,
+  limit: number,
+): Promise<WaitingSurvey> {
+  const [row] = await executor.run(SURVEY_WAITING(tables, { limit }));
+  const survey: SurveyJson = JSON.parse(String(row?.["survey"]));
+  const groups = survey.groups.map(({ nextDueMs, ...group }) => ({
+    ...group,
+    nextDueAt: epochMsToDate(nextDueMs),
+  }));
+  return { ...survey, groups };
+}

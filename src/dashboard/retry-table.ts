@@ -1,0 +1,29 @@
+/** The overview's table of retrying jobs, grouped by error. */
+import type { RetryGroup, WaitingSurvey } from "../admin/sql/survey-waiting.js";
+import { type HtmlValue, html, type Markup } from "./html.js";
+import type { PageRequest } from "./request.js";
+import { formatCount, relativeTime } from "./widgets.js";
+
+export function retryTable(request: PageRequest, survey: WaitingSurvey): Markup {
+  const { groups, groupCount, isAtLeast } = survey;
+  if (groups.length === 0)
+    return html`<p class="none">No retrying jobs${isAtLeast && " among those examined"}.</p>`;
+  const omitted = groupCount - groups.length;
+  return html`<table class="failures" aria-labelledby="retrying">
+<thead><tr><th scope="col">Error</th><th scope="col" class="wide end">Next attempt</th><th scope="col" class="end">Jobs</th></tr></thead>
+<tbody>${groups.map((group) => retryRow(request, group, isAtLeast))}</tbody>
+</table>
+${omitted > 0 && html`<p class="none">And ${formatCount(omitted, isAtLeast)} less common ${omitted === 1 ? "error" : "errors"}.</p>`}`;
+}
+
+function retryRow({ paths, now }: PageRequest, group: RetryGroup, isAtLeast: boolean): Markup {
+  const { queue, name, jobs, nextDueAt, latest } = group;
+  const { id, attempts, maxAttempts, lastError } = latest;
+  const href = paths.to({ page: "job", id });
+  const next: HtmlValue = nextDueAt > now ? relativeTime(nextDueAt, now) : "due";
+  return html`<tr>
+<th scope="row"><a class="error" href="${href}">${lastError || "No error recorded"}</a><small><a href="${href}">${name} #${id}</a> in <bdi>${queue}</bdi>${attempts > 0 && `, after attempt ${attempts} of ${maxAttempts}`}</small></th>
+<td class="wide end">${next}</td>
+<td class="end"><a href="${paths.jobsUrl({ status: "queued", queue, name })}">${formatCount(jobs, isAtLeast)}</a></td>
+</tr>`;
+}

@@ -1,0 +1,93 @@
+import { createQueue, defineJob } from "drizzle-queue";
+import { createWorker } from "drizzle-queue/worker";
+import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { z } from "zod";
+import { runCommand } from "../cli/command-line.js";
+import { browse } from "../dashboard/fixture.js";
+import { DRIVERS } from "../support/drivers.js";
+import { type Fixture, openFixture } from "../support/fixture.js";
+import { hasPgBouncer, startPgBouncer } from "../support/pgbouncer.js";
+
+let fixture: Fixture;
+beforeAll(async () => {
+  fixture = await openFixture();
+});
+afterEach(() => fixture.clear());
+afterAll(() => fixture.close());
+
+const ago = (seconds: number): string => `now() - interval '${seconds} seconds'`;
+const due = (seconds: number, name = "report"): string =>
+  `insert into queue_jobs (queue, name, payload, available_at) values ('default', '${name}', '{}', ${ago(seconds)})`;
+const ran = (dueSeconds: number, ranSeconds: number): string =>
+  `insert into queue_jobs (queue, name, payload, status, outcome, created_at, available_at, started_at, finished_at)
+   values ('default', 'report', '{}', 'done', 'done', ${ago(dueSeconds)}, ${ago(dueSeconds)}, ${ago(ranSeconds)}, ${ago(ranSeconds)})`;
+const STATISTICS = `insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
+  values (1, ${ago(70)}, 'default', 'report', 180, 0, 0, '{}', '{}')`;
+const DEAD_WORKER = `insert into queue_workers (id, queues, names, poll_interval_ms, seen_at)
+  values ('host:1:a', '{default}', '{report}', 1000, ${ago(40)})`;
+
+test.each<[situation: string, statements: readonly string[], alarm: string | undefined]>([
+  ["a job between two polls", [ran(2, 1), due(1)], undefined],
+  ["the first job in an hour", [ran(3_601, 3_600), due(1)], undefined],
+  ["the first job of its name", [ran(2, 1), due(1, "other")], undefined],
+  ["a backlog that is moving", [ran(301, 2), ran(300, 1), due(299)], undefined],
+  ["a job behind a backlog of another name", [ran(3_001, 1), due(3_000, "other")], undefined],
+  ["a drain every ten minutes", [ran(1_101, 1_100), ran(1_090, 500), due(490)], undefined],
+  ["done jobs that are deleted at once", [STATISTICS, due(1)], undefined],
+  ["no sign of a worker", [due(1)], "No workers are running"],
+  ["workers that stopped", [ran(91, 90), due(80)], "No workers are running"],
+  [
+    "a drain that is overdue",
+    [ran(2_101, 2_100), ran(2_090, 1_500), due(1_490)],
+    "No workers are running",
+  ],
+  ["a registered worker that died", [DEAD_WORKER, ran(39, 38), due(1)], "No workers are running"],
+  ["a name that workers pass over", [ran(2, 1), due(80, "other")], "No worker serves other"],
+])("the overview reports missing workers correctly, given %s", async (_, statements, alarm) => {
+  await fixture.rows(statements.join(";"));
+  const { text } = await browse(fixture).get();
+  expect(/No workers are running|No worker serves \w+/.exec(text)?.[0]).toBe(alarm);
+  expect(text.includes("default no worker")).toBe(alarm !== undefined);
+});
+
+test.skipIf(!hasPgBouncer())(
+  "a worker behind PgBouncer raises no alarm until it is gone",
+  async () => {
+    const bouncer = await startPgBouncer(fixture.url, 4);
+    const [driver] = DRIVERS;
+    const app = driver?.open(bouncer.url);
+    if (app === undefined) throw new Error("There is no driver.");
+    const queue = createQueue({ jobs: { report: defineJob({ payload: z.unknown() }) } });
+    const worker = createWorker({
+      queue,
+      db: app.db,
+      pollIntervalMs: 60_000,
+      instrumentation: fixture.spy.listener,
+      handlers: { report: () => undefined },
+    });
+    const run = (...args: string[]) => runCommand(args, { databaseUrl: fixture.url });
+    try {
+      await fixture.rows(due(0));
+      await worker.start();
+      await fixture.spy.next("job.done");
+      await fixture.rows(`${due(0)}; ${due(-3_600, "other")}`);
+      expect(await run("doctor")).toMatchObject({ code: 0 });
+      expect((await run("status")).output).not.toMatch(/unserved|No workers are running/);
+      expect((await browse(fixture).get()).text).toMatch(/Workers Active .* Nothing is stuck/);
+      expect((await browse(fixture).get("/jobs?status=queued")).text).not.toContain(
+        "No running worker",
+      );
+    } finally {
+      await worker.stop();
+      await app.close();
+      await bouncer.stop();
+    }
+    await fixture.clear();
+    await fixture.rows(`${ran(91, 90)}; ${due(80)}`);
+    expect(await run("doctor")).toMatchObject({
+      code: 1,
+      output: expect.stringContaining("No workers are running"),
+    });
+    expect((await run("status")).output).toContain("unserved");
+  },
+);

@@ -1,0 +1,62 @@
+import { sql } from "drizzle-orm";
+import { createQueue, defineJob } from "drizzle-queue";
+import { createWorker } from "drizzle-queue/worker";
+import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { z } from "zod";
+import { DRIVERS } from "../../support/drivers.js";
+import { type Fixture, openFixture } from "../../support/fixture.js";
+
+let fixture: Fixture;
+beforeAll(async () => {
+  fixture = await openFixture();
+  await fixture.rows("create table numbers (n int unique deferrable initially deferred)");
+});
+afterAll(() => fixture.close());
+
+const job = () => defineJob({ payload: z.string(), maxAttempts: 2 });
+const queue = createQueue({ jobs: { plain: job(), stepped: job(), batched: job() } });
+
+describe.each(DRIVERS)("on $driver", ({ open }) => {
+  test("a SQL error in a commit names the handler that returned the query", async () => {
+    const app = open(fixture.url);
+    const worker = createWorker({
+      queue,
+      db: app.db,
+      instrumentation: fixture.spy.listener,
+      handlers: {
+        plain: function plainHandler({ payload, commit }) {
+          return commit((tx) => tx.execute(sql.raw(payload))).then(() => undefined);
+        },
+        stepped: function stepHandler({ payload, step }) {
+          return step.commit("save", (tx) => tx.execute(sql.raw(payload))).then(() => undefined);
+        },
+        batched: {
+          batch: { max: 1 },
+          run: function batchHandler({ jobs, commit }) {
+            const text = jobs.map(({ payload }) => payload).join();
+            return commit((tx) => tx.execute(sql.raw(text))).then(() => undefined);
+          },
+        },
+      },
+    });
+    await worker.start();
+    const handlers = { plain: "plainHandler", stepped: "stepHandler", batched: "batchHandler" };
+    const queries = {
+      "42P01": "select from missing",
+      "22P02": "select 'secret-marker'::int",
+      // Fails only at COMMIT.
+      "23505": "insert into numbers values (1), (1)",
+    };
+    for (const name of ["plain", "stepped", "batched"] as const)
+      for (const [code, query] of Object.entries(queries)) {
+        const { id } = await queue.enqueueNow(fixture.db, name, query);
+        await expect.poll(async () => (await fixture.job(id))?.errors[0]?.code).toBe(code);
+        const stack = (await fixture.job(id))?.errors[0]?.stack;
+        expect(stack?.split("\n")[1]).toMatch(new RegExp(`${handlers[name]}.*call-site\\.test`));
+        expect(stack).not.toContain("secret-marker");
+      }
+    await worker.stop();
+    await app.close();
+    await fixture.clear();
+  });
+});
