@@ -30,16 +30,22 @@ export const selectEnvFiles = (env: readonly string[] | undefined): readonly str
  * password.
  */
 export function resolveDatabaseUrl(options: EnvironmentOptions): string {
-  const { url, env, importsApp = false } = options;
+  const { url, env, importsApp } = options;
   if (url !== undefined) return normalizeUrl(url, "--url");
   const shellUrl = process.env["DATABASE_URL"];
-  const files = env === undefined && shellUrl !== undefined ? [] : selectEnvFiles(env);
+  const yieldsToShell =
+    env === undefined || (importsApp && !env.some((file) => "DATABASE_URL" in readEnvFile(file)));
+  if (shellUrl !== undefined && yieldsToShell) return normalizeUrl(shellUrl, "DATABASE_URL");
+  const files = selectEnvFiles(env);
+  return files.length === 0 ? normalizeUrl("", "DATABASE_URL") : readUrlFromFiles(options, files);
+}
+
+function readUrlFromFiles(options: EnvironmentOptions, files: readonly string[]): string {
+  const areFound = options.env === undefined;
   const layers = files.map(readEnvFile);
   const file = files[layers.findLastIndex((layer) => "DATABASE_URL" in layer)];
-  if (files.length === 0 || (file === undefined && importsApp && shellUrl !== undefined))
-    return normalizeUrl(shellUrl ?? "", "DATABASE_URL");
   const variables = layerVariables(layers);
-  const label = env === undefined ? "No database specified" : "--env";
+  const label = areFound ? "No database specified" : "--env";
   if (file === undefined) throw new UsageError(`${label}: ${missingUrlMessage(files, variables)}`);
   checkFilesAgree(options, files, layers);
   applyTlsVariables(variables);
@@ -49,10 +55,10 @@ export function resolveDatabaseUrl(options: EnvironmentOptions): string {
     throw new UsageError(
       `DATABASE_URL in ${file} refers to the variable ${reference[1] ?? reference[2]}, which is not set. Set it, or write out the full URL.`,
     );
-  const address = normalizeUrl(rawUrl, `DATABASE_URL in ${file}`);
-  if (env === undefined && options.isReadOnly !== true)
-    process.stderr.write(`Using ${describeDatabase(address)}, from ${file}.\n`);
-  return address;
+  const url = normalizeUrl(rawUrl, `DATABASE_URL in ${file}`);
+  if (areFound && options.isReadOnly !== true)
+    process.stderr.write(`Using ${describeDatabase(url)}, from ${file}.\n`);
+  return url;
 }
 
 /**
