@@ -1,11 +1,12 @@
 /** The page that lists schedules: those defined in code, and those created at run time. */
 import type { StoredSchedule, StoredUserSchedule } from "../admin/index.js";
-import { emptyIfNotGranted, isOverdue } from "../features/schedules/admin.js";
+import { emptyIfNotGranted, getLastOccurrence, isOverdue } from "../features/schedules/admin.js";
 import { html, type Markup } from "./html.js";
-import { getQueryParam, type Page, type PageRequest } from "./request.js";
+import { getQueryParam, mayUse, type Page, type PageRequest } from "./request.js";
+import { findRunnableSchedule } from "./run-schedule.js";
 import { button, hiddenInput, relativeTime } from "./widgets.js";
 
-/** Lists each schedule with its last and next due time. */
+/** Lists each schedule with its pattern and its last and next due time. */
 export async function schedulesPage(request: PageRequest): Promise<Page> {
   const schedules = await request.admin.listSchedules(request.db);
   const userSchedules = await userScheduleList(request);
@@ -22,7 +23,7 @@ const scheduleTable = (
   request: PageRequest,
   schedules: readonly StoredSchedule[],
 ): Markup => html`<table aria-labelledby="title">
-<thead><tr><th scope="col">Schedule</th><th scope="col">Next</th><th scope="col" class="wide">Last due</th><th scope="col" class="wide">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
+<thead><tr><th scope="col">Schedule</th><th scope="col">Next</th><th scope="col" class="wide">Pattern</th><th scope="col" class="wide">Last due</th><th scope="col" class="wide">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
 <tbody>${schedules.map((schedule) => scheduleRow(request, schedule))}</tbody>
 </table>`;
 
@@ -30,24 +31,39 @@ const pausedBadge = (pausedAt: Date | null, now: Date): Markup | null =>
   pausedAt &&
   html` <span class="badge paused">paused</span> <small>${relativeTime(pausedAt, now)}</small>`;
 
-/** A cell with a Pause or Resume button. `key` identifies a schedule created at run time. */
-function pauseButtonCell(pausedAt: Date | null, name: string, key?: string): Markup {
+/** A cell with the schedule's buttons. `key` identifies a schedule created at run time. */
+function actionsCell(
+  request: PageRequest,
+  pausedAt: Date | null,
+  name: string,
+  key?: string,
+): Markup {
   const [action, label] =
     pausedAt === null ? ["pause-schedule", "Pause"] : ["resume-schedule", "Resume"];
   const keyField = key !== undefined && hiddenInput("key", key);
   const scheduleLabel = key === undefined ? name : `${name} ${key}`;
-  return html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${keyField}${button(action, label, `${label} ${scheduleLabel}`)}</form></td>`;
+  const mayRun =
+    mayUse(request, "run-schedule") && findRunnableSchedule(request, name, key) !== undefined;
+  const runButton =
+    mayRun && html`${button("run-schedule", "Run now", `Run now: ${scheduleLabel}`)} `;
+  return html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${keyField}${runButton}${button(action, label, `${label} ${scheduleLabel}`)}</form></td>`;
 }
 
-function scheduleRow({ now, paths, mayAct }: PageRequest, schedule: StoredSchedule): Markup {
-  const { name, lastDueAt, nextDueAt, lastJobId, pausedAt } = schedule;
+const patternCell = ({ cron, timeZone }: Pick<StoredSchedule, "cron" | "timeZone">): Markup =>
+  html`<td class="wide">${cron && html`<code>${cron}</code> <small>${timeZone}</small>`}</td>`;
+
+function scheduleRow(request: PageRequest, schedule: StoredSchedule): Markup {
+  const { now, paths, mayAct } = request;
+  const { name, nextDueAt, lastJobId, pausedAt } = schedule;
+  const lastDueAt = getLastOccurrence(schedule);
   return html`<tr>
 <th scope="row">${name}${pausedBadge(pausedAt, now)}
 ${isOverdue(schedule, now) && html`<span class="error">Overdue: no scheduler is running, or the schedule was removed from the code.</span>`}</th>
 <td>${pausedAt === null && nextDueAt && relativeTime(nextDueAt, now)}</td>
-<td class="wide">${relativeTime(lastDueAt, now)}</td>
+${patternCell(schedule)}
+<td class="wide">${lastDueAt && relativeTime(lastDueAt, now)}</td>
 <td class="wide">${lastJobId !== null && html`<a href="${paths.to({ page: "job", id: lastJobId })}">#${lastJobId}</a>`}</td>
-${mayAct && pauseButtonCell(pausedAt, name)}
+${mayAct && actionsCell(request, pausedAt, name)}
 </tr>`;
 }
 
@@ -85,7 +101,7 @@ const userScheduleTable = (
 
 function userScheduleRow(request: PageRequest, schedule: StoredUserSchedule): Markup {
   const { now, paths, mayAct } = request;
-  const { name, key, cron, timeZone, nextDueAt, lastJobId, lastError, pausedAt = null } = schedule;
+  const { name, key, nextDueAt, lastJobId, lastError, pausedAt = null } = schedule;
   const problem = isOverdue({ pausedAt, nextDueAt }, now)
     ? "Overdue: no scheduler with userSchedules: true is running for this job."
     : lastError;
@@ -93,8 +109,8 @@ function userScheduleRow(request: PageRequest, schedule: StoredUserSchedule): Ma
 <th scope="row">${name} <small>${key}</small>${pausedBadge(pausedAt, now)}
 ${problem !== null && html`<span class="error">${problem}</span>`}</th>
 <td>${pausedAt === null && nextDueAt && relativeTime(nextDueAt, now)}</td>
-<td class="wide"><code>${cron}</code> <small>${timeZone}</small></td>
+${patternCell(schedule)}
 <td class="wide">${lastJobId !== null && html`<a href="${paths.to({ page: "job", id: lastJobId })}">#${lastJobId}</a>`}</td>
-${mayAct && pauseButtonCell(pausedAt, name, key)}
+${mayAct && actionsCell(request, pausedAt, name, key)}
 </tr>`;
 }

@@ -131,6 +131,39 @@ test.each([
   expect(await cli.stop("SIGTERM")).toBe(0);
 });
 
+test("dev and the studio run a schedule now, and the schedules command shows its pattern", async () => {
+  const yearly = `{ job: "greet", cron: "0 0 1 1 *", timeZone: "Asia/Tokyo", payload: {} }`;
+  writeAppFiles(folder, {
+    "worker.ts": workerFile(`createWorker({ ...options, schedules: { yearly: ${yearly} } })`),
+  });
+  const runNow = async ({ url }: CliProcess): Promise<string> => {
+    const response = await fetch(`${url}schedules`, {
+      method: "POST",
+      headers: { origin: new URL(url).origin },
+      body: new URLSearchParams({ action: "run-schedule", name: "yearly" }),
+    });
+    return response.text();
+  };
+  const dev = await startCli(folder, ["dev", "--port", "0"]);
+  await sees(dev, "Worker started");
+  expect(await runNow(dev)).toContain("Enqueued.");
+  await expect.poll(jobs, SLOW).toEqual([{ status: "done", attempts: 1 }]);
+  await dev.stop();
+
+  const studio = await startCli(folder, [
+    "studio",
+    "worker.ts",
+    "--port",
+    "0",
+    "--url",
+    fixture.url,
+  ]);
+  expect(await runNow(studio)).toContain("Enqueued.");
+  const listing = await startCli(folder, ["schedules", "--url", fixture.url]);
+  // The column between the next due time and the last job is blank.
+  await expect.poll(listing.output, SLOW).toMatch(/yearly +0 0 1 1 \* Asia\/Tokyo +(\S+ )+ +2\n/);
+});
+
 describe("worker", () => {
   test.each(["node-postgres", "postgres-js"])(
     "on %s, finishes a running job after SIGTERM, and exits with 0 and only then calls the app's listener",

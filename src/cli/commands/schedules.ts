@@ -2,13 +2,17 @@
 
 import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
 import { formatRelativeTime, formatTime } from "../../admin-shared/format.js";
+import { getLastOccurrence } from "../../features/schedules/admin.js";
 import { defineCommand, parseIntegerOption, stringOption } from "../command.js";
 import { tenantKeyHint } from "../job-options.js";
 import { formatTable } from "../output.js";
 
+const formatPattern = ({ cron, timeZone }: Pick<StoredSchedule, "cron" | "timeZone">): string =>
+  cron ? `${cron} ${timeZone}` : "";
+
 export const schedules = defineCommand({
   usage: "",
-  about: `List the schedules registered by a scheduler, with their last and next due times.
+  about: `List the schedules registered by a scheduler, with their patterns and due times.
 If an unpaused schedule is long overdue, no scheduler is running or it was removed from the code.`,
   options: {},
   examples: ["schedules"],
@@ -18,7 +22,10 @@ If an unpaused schedule is long overdue, no scheduler is running or it was remov
       ...session,
       all: await admin.listSchedules(tx),
     }));
-    const last = ({ lastDueAt }: StoredSchedule): string => formatTime(lastDueAt, now);
+    const last = (schedule: StoredSchedule): string => {
+      const dueAt = getLastOccurrence(schedule);
+      return dueAt === null ? "" : formatTime(dueAt, now);
+    };
     const next = ({ pausedAt, nextDueAt }: StoredSchedule): string => {
       if (pausedAt !== null) return `paused since ${formatTime(pausedAt, now)}`;
       return nextDueAt === null ? "" : formatTime(nextDueAt, now);
@@ -30,6 +37,7 @@ If an unpaused schedule is long overdue, no scheduler is running or it was remov
           ? "No schedules have been registered by a scheduler yet."
           : formatTable(output, all, [
               { header: "name", value: ({ name }) => name, mayShrink: true },
+              { header: "cron", value: formatPattern },
               { header: "next due", value: next, mayShrink: true },
               { header: "last due", value: last, mayShrink: true },
               { header: "last job", value: ({ lastJobId }) => String(lastJobId ?? "") },
@@ -73,7 +81,7 @@ export const userSchedules = defineCommand({
               { header: "id", value: (row) => String(row.id) },
               { header: "name", value: (row) => row.name, mayShrink: true },
               { header: "key", value: (row) => row.key, mayShrink: true },
-              { header: "cron", value: (row) => `${row.cron} ${row.timeZone}`, mayShrink: true },
+              { header: "cron", value: formatPattern, mayShrink: true },
               { header: "next due", value: next },
               { header: "last job", value: (row) => String(row.lastJobId ?? "") },
               { header: "error", value: (row) => row.lastError ?? "", mayShrink: true },

@@ -20,9 +20,12 @@ export async function runApp(file: string, token: string, context: CommandContex
   if (!process.connected) stop();
 
   const { api, options } = await loadWorker(file, context);
-  const { queue, db } = options;
+  const { queue, db, schedules } = options;
   const database = await readDatabaseName(options);
-  const studio = createStudio({ queue, db, name: database }, { token, access: true, hasApp: true });
+  const studio = createStudio(
+    { queue, db, schedules, name: database },
+    { token, access: true, hasApp: true },
+  );
   // With a callback, a closed channel is not an uncaught error. "disconnect" handles that case.
   process.send?.({ studioOrigin: await listenLocally(studio, 0) }, undefined, {}, () => undefined);
   await waitForTables(options);

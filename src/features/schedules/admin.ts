@@ -43,8 +43,8 @@ export interface SchedulesAdmin {
   readonly resumeSchedule: (db: PgExecutor, name: string) => Promise<ResumeScheduleAnswer>;
 
   /**
-   * Lists every code-defined schedule that a scheduler has run, sorted by name, with its last and
-   * next due times.
+   * Lists every code-defined schedule that a scheduler has run, sorted by name, with its pattern
+   * and its last and next due times.
    *
    * If an unpaused schedule's `nextDueAt` is well in the past, either no scheduler is running or
    * the schedule was removed from the code. In the latter case you can delete its row.
@@ -161,7 +161,20 @@ export interface StoredSchedule {
   readonly lastJobId: number | null;
   /** When the schedule was paused. Null if it is not paused. */
   readonly pausedAt: Date | null;
+  /**
+   * The pattern, as last seen by a scheduler. Null until one of 0.5.0 or later has run the
+   * schedule. `listSchedules` always sets this field and `timeZone`.
+   */
+  readonly cron?: string | null;
+  readonly timeZone?: string | null;
 }
+
+/**
+ * Returns `lastDueAt` if it is an occurrence, and null if it is when the schedule began or resumed.
+ * Occurrences are whole seconds.
+ */
+export const getLastOccurrence = ({ lastDueAt, lastJobId }: StoredSchedule): Date | null =>
+  lastJobId !== null && lastDueAt.getUTCMilliseconds() === 0 ? lastDueAt : null;
 
 /**
  * SQL that applies `change` if the schedule's paused state equals `isPaused`. Returns no row if the
@@ -199,7 +212,7 @@ const LIST_SCHEDULES = statement(
   `
   select json_build_object(
     'name', name, 'lastDueAt', date_part('epoch', last_due_at) * 1000, 'nextDueAt', date_part('epoch', next_due_at) * 1000,
-    'lastJobId', last_job_id, 'pausedAt', date_part('epoch', paused_at) * 1000
+    'lastJobId', last_job_id, 'pausedAt', date_part('epoch', paused_at) * 1000, 'cron', cron, 'timeZone', time_zone
   )::text as schedule
   from {schedules} order by name`,
 );

@@ -21,7 +21,6 @@ import { detectSchedulerDriver } from "../../db/drivers/detect-driver.js";
 import { watchPoolDisconnects } from "../../db/drivers/node-postgres.js";
 import type { PgDatabase } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
-import { getDefinition } from "../../define/define-jobs.js";
 import type { JobContext } from "../../define/job-context.js";
 import type { JobMap } from "../../define/job-definition.js";
 import type { Enqueued } from "../../enqueue/types.js";
@@ -29,7 +28,7 @@ import { QueueError } from "../../errors.js";
 import { checkDatabaseSleep } from "../idle-mode/define.js";
 import { checkSchedules, type OccurrenceOptions, type Schedules } from "./define.js";
 import { createScheduleLoop } from "./loop.js";
-import { getRunAtOption } from "./occurrence-job.js";
+import { buildScheduledJob } from "./occurrence-job.js";
 import { watchPoolEnd } from "./pool-end.js";
 import type { UserScheduleQueue } from "./run-user-schedules.js";
 
@@ -228,13 +227,12 @@ export function prepareScheduler(caller: string, options: UncheckedOptions): () 
       idleModePollMs,
       emit,
       onPoolEnd,
-      enqueue(tx, { job, payloadAt, options: enqueueOptions }, dueMs) {
-        const runAt = getRunAtOption(getDefinition(queue.jobs, job), dueMs);
-        const occurrenceOptions = { ...enqueueOptions, ...runAt };
-        return inContext(() =>
-          queue.enqueue(tx as never, job as never, payloadAt(dueMs) as never, occurrenceOptions),
-        );
-      },
+      enqueue: (tx, schedule, dueMs) =>
+        inContext(() => {
+          const job = buildScheduledJob(queue, schedule, dueMs);
+          const jobOptions = job.options as OccurrenceOptions;
+          return queue.enqueue(tx as never, job.name as never, job.payload as never, jobOptions);
+        }),
     });
     const unwatchEnd = watchPoolEnd(getClient(db) as object, driver, onPoolEnd);
     const unwatchDisconnects = watchPoolDisconnects(getClient(db), (error) =>

@@ -200,6 +200,8 @@ export type Schedules<M extends JobMap> = Readonly<
 export interface ValidSchedule {
   readonly name: string;
   readonly job: string;
+  readonly cron: string;
+  readonly timeZone: string;
   readonly occurrences: Occurrences;
   readonly payloadAt: (dueMs: number) => unknown;
   readonly options: OccurrenceOptions & { readonly context?: unknown };
@@ -282,6 +284,8 @@ function checkSchedule(app: PrepareJobConfig, name: string, input: ScheduleInput
   return {
     name,
     job,
+    cron,
+    timeZone,
     occurrences: parseOccurrences(optionPath, cron, timeZone),
     payloadAt(dueMs) {
       if (typeof payload !== "function") return payload;

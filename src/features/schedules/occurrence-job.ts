@@ -14,7 +14,7 @@ import {
   prepareJob,
 } from "../../enqueue/prepare-job.js";
 import { QueueError, usageError } from "../../errors.js";
-import { hasFixedIdempotencyKey, type UserScheduleOptions } from "./define.js";
+import { hasFixedIdempotencyKey, type UserScheduleOptions, type ValidSchedule } from "./define.js";
 import type { Occurrences } from "./occurrences.js";
 
 /** The options of `queue.schedule` that are stored in the `settings` JSON column. */
@@ -45,11 +45,25 @@ export function payloadForDueTime({ payload, settings }: JobTemplate, dueMs: num
  * scheduled time, so a late scheduler does not extend its deadline. Any other job is due when
  * enqueued, so it does not overtake waiting jobs.
  */
-export const getRunAtOption = (
+const getRunAtOption = (
   { startWithinMs, debounce }: JobDefinition,
   dueMs: number,
 ): Pick<EnqueueOptions, "runAt"> =>
   startWithinMs === null ? {} : { runAt: new Date(dueMs + (debounce?.delayMs ?? 0)) };
+
+/**
+ * Builds the job for an occurrence of a code-defined schedule.
+ *
+ * @throws any error that the payload function throws.
+ */
+export function buildScheduledJob(
+  { jobs }: PrepareJobConfig,
+  { job: name, payloadAt, options }: ValidSchedule,
+  dueMs: number,
+): OccurrenceJob {
+  const runAt = getRunAtOption(getDefinition(jobs, name), dueMs);
+  return { name, payload: payloadAt(dueMs), options: { ...options, ...runAt } };
+}
 
 /**
  * Builds an occurrence's job. The payload may have been stored years ago, so it is validated the

@@ -183,7 +183,7 @@ async function enqueueDueOccurrences(
 
 /**
  * Reads the schedules' rows, keyed by name; a new schedule has none yet. Also corrects any outdated
- * `next_due_at`, which operators see.
+ * `next_due_at` or pattern, which operators see.
  */
 export function readScheduleRows(
   context: SchedulerContext,
@@ -193,11 +193,13 @@ export function readScheduleRows(
   return transactWithTimeout(context, async (executor) => {
     const { rows, nowMs } = await readSchedules(executor, context.tables, names);
     const receivedAtMs = monotonicMs();
-    const outdated = schedules.flatMap(({ name, occurrences }) => {
+    const outdated = schedules.flatMap(({ name, occurrences, cron, timeZone }) => {
       const row = rows.get(name);
       if (row === undefined) return [];
       const nextDueMs = occurrences.nextAfter(row.lastDueMs) ?? null;
-      return nextDueMs === row.nextDueMs ? [] : [{ name, nextDueMs }];
+      const isCurrent =
+        nextDueMs === row.nextDueMs && cron === row.cron && timeZone === row.timeZone;
+      return isCurrent ? [] : [{ name, nextDueMs, cron, timeZone }];
     });
     await updateNextDue(executor, context.tables, outdated);
     // Response latency puts this clock slightly behind the server's, so nothing is enqueued early.

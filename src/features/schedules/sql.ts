@@ -129,6 +129,8 @@ export interface ScheduleRow {
   readonly lastDueMs: number;
   readonly nextDueMs: number | null;
   readonly isPaused: boolean;
+  readonly cron: string | null;
+  readonly timeZone: string | null;
 }
 
 const LAST_DUE_AT_SQL = clampTimestampSql("last_due_at");
@@ -139,7 +141,7 @@ const READ_SCHEDULES = statement(
   `
   select name, ${toEpochMsSql(LAST_DUE_AT_SQL)} as last,
     case when next_due_at is not null then ${toEpochMsSql(clampTimestampSql("next_due_at"))} end as next,
-    paused_at is not null as paused, ${toEpochMsSql("statement_timestamp()")} as now
+    paused_at is not null as paused, cron, time_zone as zone, ${toEpochMsSql("statement_timestamp()")} as now
   from (select) as clock left join {schedules} on name = any($names::text::text[])`,
 );
 
@@ -151,10 +153,11 @@ export async function readSchedules(
 ): Promise<{ readonly nowMs: number; readonly rows: ReadonlyMap<string, ScheduleRow> }> {
   const result = await executor.run(READ_SCHEDULES(tables, { names: pgTextArray(names) }));
   const rows = new Map<string, ScheduleRow>();
-  for (const { name, last, next, paused } of result) {
+  for (const { name, last, next, paused, cron, zone } of result) {
     if (typeof name !== "string") continue;
     const nextDueMs = next === null ? null : Number(next);
-    rows.set(name, { lastDueMs: Number(last), nextDueMs, isPaused: paused === true });
+    const pattern = { cron: cron as string | null, timeZone: zone as string | null };
+    rows.set(name, { lastDueMs: Number(last), nextDueMs, isPaused: paused === true, ...pattern });
   }
   return { nowMs: Number(result[0]?.["now"]), rows };
 }
@@ -189,25 +192,29 @@ const UPDATE_NEXT_DUE = statement(
   "note_next_occurrence",
   `
   update {schedules} as schedule
-  set next_due_at = ${fromEpochMsSql("item.next_ms")}
+  set next_due_at = ${fromEpochMsSql("item.next_ms")}, cron = item.cron, time_zone = item.time_zone
   from (
     select name from {schedules} where name = any($names::text::text[])
-    -- Only operators read this time, so a locked row is skipped.
+    -- Only operators read these columns, so a locked row is skipped.
     for no key update skip locked
-  ) as locked_row join unnest($names::text::text[], $next_ms::text::bigint[]) as item(name, next_ms) using (name)
+  ) as locked_row join unnest(
+    $names::text::text[], $next_ms::text::bigint[], $crons::text::text[], $zones::text::text[]
+  ) as item(name, next_ms, cron, time_zone) using (name)
   where schedule.name = locked_row.name`,
 );
 
-/** Updates `next_due_at`, skipping locked rows. */
+/** Updates `next_due_at` and the pattern that it was computed from, skipping locked rows. */
 export async function updateNextDue(
   executor: Executor,
   tables: TableNames,
-  schedules: readonly { readonly name: string; readonly nextDueMs: number | null }[],
+  schedules: readonly ({ readonly name: string } & Omit<ScheduleRow, "lastDueMs" | "isPaused">)[],
 ): Promise<void> {
   if (schedules.length === 0) return;
   const names = pgTextArray(schedules.map(({ name }) => name));
   const nextMs = pgIntArray(schedules.map(({ nextDueMs }) => nextDueMs));
-  await executor.run(UPDATE_NEXT_DUE(tables, { names, next_ms: nextMs }));
+  const crons = pgTextArray(schedules.map(({ cron }) => cron));
+  const zones = pgTextArray(schedules.map(({ timeZone }) => timeZone));
+  await executor.run(UPDATE_NEXT_DUE(tables, { names, next_ms: nextMs, crons, zones }));
 }
 
 const LOCK_SCHEDULE = statement(

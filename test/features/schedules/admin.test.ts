@@ -180,6 +180,8 @@ describe("listing schedules", () => {
     expect(await admin.listSchedules(fixture.db)).toEqual([
       {
         name: "hourly",
+        cron: null,
+        timeZone: null,
         lastDueAt,
         nextDueAt: null,
         lastJobId: null,
@@ -187,6 +189,8 @@ describe("listing schedules", () => {
       },
       {
         name: "nightly",
+        cron: null,
+        timeZone: null,
         lastDueAt,
         nextDueAt: new Date("2026-01-02T02:30:00Z"),
         lastJobId: 7,

@@ -1,0 +1,178 @@
+/**
+ * Enqueues a schedule's job on an operator's request.
+ *
+ * Invariant: the schedule's due times do not change, and the job never takes the idempotency key of
+ * the next occurrence. The row is locked, so `overlap: "skip"` also holds against a scheduler.
+ */
+import { drizzleExecutor, type PgDatabase, type PgTransaction } from "../../db/executor.js";
+import { isLockTimeout } from "../../db/sql-errors.js";
+import { readJson, statement } from "../../db/statement.js";
+import { capTimeoutSql } from "../../db/transaction-settings.js";
+import { currentJobName } from "../../define/earlier-names.js";
+import type { JobMap } from "../../define/job-definition.js";
+import { callDefinition } from "../../enqueue/definition-errors.js";
+import { prepareJob } from "../../enqueue/prepare-job.js";
+import { CONFLICTING_JOB_ID } from "../../errors.js";
+import { isUnfinished } from "../../row/states.js";
+import type { SchedulerQueue } from "./create-scheduler.js";
+import { checkRules, type OccurrenceOptions, type ValidSchedule } from "./define.js";
+import {
+  buildOccurrenceJob,
+  buildScheduledJob,
+  type JobTemplate,
+  type OccurrenceJob,
+} from "./occurrence-job.js";
+import { parseStoredOccurrences } from "./occurrences.js";
+import { clampTimestampSql, toEpochMsSql } from "./sql.js";
+
+/**
+ * What running a schedule did:
+ *
+ * - `enqueued`: the job `jobId` was added.
+ * - `debounced`: the waiting job `jobId` was updated.
+ * - `duplicate`: the idempotency key belongs to the job `jobId`.
+ * - `overlap`: the schedule has `overlap: "skip"`, and its job `jobId` has not finished.
+ * - `reserved`: the next occurrence needs the idempotency key.
+ * - `busy`: another transaction has locked the schedule or the key.
+ * - `missing`: the schedule has no row.
+ */
+export type RunScheduleResult =
+  | { readonly outcome: "enqueued" | "debounced" | "duplicate" | "overlap"; readonly jobId: number }
+  | { readonly outcome: "reserved" | "busy" | "missing" };
+
+/** A code-defined schedule, or the stored job name and key of a user schedule. */
+export type ScheduleToRun = ValidSchedule | { readonly name: string; readonly key: string };
+
+const LOCK_TIMEOUT_MS = 2_000;
+
+const lockSql = (table: string, condition: string, fields = ""): string => `
+  select json_build_object(
+    'lastJobId', last_job_id, 'lastDueMs', ${toEpochMsSql(clampTimestampSql("last_due_at"))}::bigint,
+    'nowMs', ${toEpochMsSql("statement_timestamp()")}::bigint${fields}
+  )::text as schedule
+  from ${table} as schedule, (select ${capTimeoutSql("lock_timeout", "$wait_ms")}) as timeout
+  where ${condition} for no key update of schedule`;
+
+const IS_NAMED_SQL = "name = $name::text";
+const HAS_KEY_SQL = "name = $name::text and key = $key::text";
+const USER_FIELDS_SQL =
+  ", 'cron', cron, 'timeZone', time_zone, 'settings', settings, 'payload', payload";
+
+const LOCK_SCHEDULE = statement("lock_schedule_to_run", lockSql("{schedules}", IS_NAMED_SQL));
+const LOCK_USER_SCHEDULE = statement(
+  "lock_user_schedule_to_run",
+  lockSql("{userSchedules}", HAS_KEY_SQL, USER_FIELDS_SQL),
+);
+/** Separate from the lock, whose snapshot lacks a job that was committed during its wait. */
+const FIND_UNFINISHED_JOB = statement(
+  "find_unfinished_scheduled_job",
+  `select id from {jobs} where id = $id::bigint and ${isUnfinished()}`,
+);
+const SET_LAST_JOB = statement(
+  "set_schedule_job",
+  `update {schedules} set last_job_id = $id::bigint where ${IS_NAMED_SQL}`,
+);
+const SET_LAST_USER_JOB = statement(
+  "set_user_schedule_job",
+  `update {userSchedules} set last_job_id = $id::bigint where ${HAS_KEY_SQL}`,
+);
+
+/** The result of the lock statements. Only a user schedule has a pattern and a template. */
+interface LockedSchedule extends Omit<JobTemplate, "name"> {
+  readonly lastJobId: number | null;
+  readonly lastDueMs: number;
+  readonly nowMs: number;
+  readonly cron: string;
+  readonly timeZone: string;
+}
+
+interface JobSource extends Pick<ValidSchedule, "occurrences" | "rules"> {
+  readonly jobAt: (dueMs: number) => OccurrenceJob;
+}
+
+function toJobSource(
+  queue: SchedulerQueue<JobMap>,
+  schedule: ScheduleToRun,
+  row: LockedSchedule,
+): JobSource {
+  if (!("key" in schedule))
+    return {
+      ...schedule,
+      jobAt: (dueMs) => callDefinition(() => buildScheduledJob(queue, schedule, dueMs)),
+    };
+  const template = { ...row, name: currentJobName(queue.jobs, schedule.name) };
+  return {
+    occurrences: parseStoredOccurrences("schedule", row.cron, row.timeZone),
+    rules: checkRules("schedule", row.settings),
+    jobAt: (dueMs) => buildOccurrenceJob(queue, template, dueMs),
+  };
+}
+
+/** Whether `job` would turn the next occurrence into a duplicate. */
+function takesNextKey(
+  queue: SchedulerQueue<JobMap>,
+  { occurrences, jobAt }: JobSource,
+  { lastDueMs, nowMs }: LockedSchedule,
+  job: OccurrenceJob,
+): boolean {
+  const nextMs = occurrences.nextAfter(Math.max(lastDueMs, nowMs));
+  const { idempotencyKey, keepKeyMs } = prepareJob(queue, job.name, job.payload, job.options);
+  if (idempotencyKey === null || nextMs === undefined) return false;
+  if (keepKeyMs !== null && nowMs + keepKeyMs < nextMs) return false;
+  const { name, payload, options } = jobAt(nextMs);
+  return prepareJob(queue, name, payload, options).idempotencyKey === idempotencyKey;
+}
+
+async function lockAndEnqueue(
+  tx: PgTransaction,
+  queue: SchedulerQueue<JobMap>,
+  schedule: ScheduleToRun,
+): Promise<RunScheduleResult> {
+  const { tables } = queue;
+  const executor = drizzleExecutor(tx);
+  const [lock, setLastJob, target] =
+    "key" in schedule
+      ? [LOCK_USER_SCHEDULE, SET_LAST_USER_JOB, schedule]
+      : [LOCK_SCHEDULE, SET_LAST_JOB, { name: schedule.name }];
+  const [locked] = await executor.run(lock(tables, { ...target, wait_ms: LOCK_TIMEOUT_MS }));
+  const row = readJson<LockedSchedule>(locked?.["schedule"]);
+  if (row === null) return { outcome: "missing" };
+  const source = toJobSource(queue, schedule, row);
+  if (source.rules.skipsOverlap && row.lastJobId !== null) {
+    const unfinished = await executor.run(FIND_UNFINISHED_JOB(tables, { id: row.lastJobId }));
+    if (unfinished.length > 0) return { outcome: "overlap", jobId: row.lastJobId };
+  }
+  const job = source.jobAt(row.nowMs);
+  if (takesNextKey(queue, source, row, job)) return { outcome: "reserved" };
+  const options = job.options as OccurrenceOptions;
+  const { id: jobId, created } = await queue.enqueue(
+    tx as never,
+    job.name as never,
+    job.payload as never,
+    options,
+  );
+  if (!created)
+    return { outcome: queue.jobs[job.name]?.debounce ? "debounced" : "duplicate", jobId };
+  await executor.run(setLastJob(tables, { ...target, id: jobId }));
+  return { outcome: "enqueued", jobId };
+}
+
+/**
+ * Enqueues a schedule's job as if it were due now, even if the schedule is paused.
+ *
+ * @throws Errors of the payload function, `enqueue` or the database.
+ */
+export async function runScheduleNow(
+  db: PgDatabase,
+  queue: SchedulerQueue<JobMap>,
+  schedule: ScheduleToRun,
+): Promise<RunScheduleResult> {
+  try {
+    return (await db.transaction((tx) => lockAndEnqueue(tx, queue, schedule))) as RunScheduleResult;
+  } catch (error) {
+    if (isLockTimeout(error)) return { outcome: "busy" };
+    const jobId: unknown = Object(error)[CONFLICTING_JOB_ID];
+    if (typeof jobId !== "number") throw error;
+    return { outcome: "duplicate", jobId };
+  }
+}
