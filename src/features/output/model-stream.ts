@@ -21,6 +21,14 @@ interface StreamPart {
 const truncatedReplyError = (reason = "it ended without a known finish reason"): Error =>
   new Error(`The model's reply was cut off: ${reason}`);
 
+/** The finish reasons with which a model ends its reply on purpose. The SDK may add others. */
+const COMPLETE_FINISH_REASONS: readonly string[] = [
+  "stop",
+  "tool-calls",
+  "length",
+  "content-filter",
+];
+
 /**
  * Throws if this part of an AI SDK stream reports an error, an abort or a truncated reply. Errors
  * of tool calls are ignored, since the model can recover from them.
@@ -30,8 +38,12 @@ function throwIfFailed(part: StreamPart): void {
   if (type === "error") throw "error" in part ? part.error : truncatedReplyError(part.errorText);
   if (type === "abort" || finishReason === "error")
     throw truncatedReplyError(part.reason ?? finishReason ?? "abort");
-  if (type === "finish" && finishReason === "other" && !part.rawFinishReason)
-    throw truncatedReplyError();
+  // A finish chunk that the app writes to a UI message stream may have no reason.
+  if (type !== "finish" || finishReason === undefined) return;
+  if (finishReason === "other") {
+    if (!part.rawFinishReason) throw truncatedReplyError();
+  } else if (!COMPLETE_FINISH_REASONS.includes(finishReason))
+    throw truncatedReplyError(finishReason);
 }
 
 /** Yields the text of a result of `streamText` or `streamObject`. */

@@ -94,6 +94,7 @@ describe.each(SDKS)("output.pipe with AI SDK $version", (sdk) => {
     test.for<[string, ModelPart[][]]>([
       ["a complete reply", [COMPLETE_REPLY]],
       ["a reply that reaches its token limit", [text("whole", finish("length"))]],
+      ["a filtered reply", [text("whole", TEXT_END, finish("content-filter"))]],
       ["a provider's own finish reason", [text("whole", TEXT_END, finish("other", "eos"))]],
       ["a tool error", [toolCall("find"), COMPLETE_REPLY]],
       ["a call of an unknown tool", [toolCall("unknown"), COMPLETE_REPLY]],
@@ -114,6 +115,8 @@ describe.each(SDKS)("output.pipe with AI SDK $version", (sdk) => {
       ],
       ["the finish reason error", [text("half", finish("error"))], "cut off"],
       ["a response without a finish reason", [text("half", finish("other"))], "cut off"],
+      ["an interrupted response", [text("half", TEXT_END, finish("interrupted"))], "cut off"],
+      ["an unknown finish reason", [text("half", TEXT_END, finish("paused", "paused"))], "cut off"],
       ["a response without a finish part", [text("half")], "cut off"],
       ["a truncated second response", [toolCall("find"), text("half")], "cut off"],
     ])(
@@ -155,6 +158,7 @@ describe.each(SDKS)("output.pipe with AI SDK $version", (sdk) => {
     ["is complete", text("{}", finish("stop")), "done"],
     ["has a provider's own finish reason", text("{}", finish("other", "eos")), "done"],
     ["has no finish reason", text("{", finish("other")), "retry"],
+    ["is interrupted", text("{", finish("interrupted")), "retry"],
     ["has no finish part", text("{"), "retry"],
   ])(
     "retries the job only if a streamObject reply is incomplete (the reply %s)",
