@@ -70,6 +70,8 @@ function followUpRowsSql(settled: CteNames, shape: UsedOptions, outcome: FollowU
     from (
       select id as place, (select $follow_ups::text::jsonb) -> id::text as job
       from (${settled.map((cte) => `select id, status from ${cte}`).join(" union all ")}) as finished where ${hasStatus(outcome)}
+      -- Keeps the planner from inlining "job", which would parse the parameter once per column.
+      offset 0
     ) as ${outcome}
     where job is not null`;
   if (!shape.includes("debounced")) return rows;

@@ -7,7 +7,6 @@ import { currentJobName } from "../../define/earlier-names.js";
 import type { CancelledJob, DoneStep, FailedJob } from "../../define/follow-ups.js";
 import { tryGetTenant } from "../../define/job-context.js";
 import type { JobMap } from "../../define/job-definition.js";
-import { parsePayload } from "../../define/parse-payload.js";
 import { deriveTags } from "../../define/tags.js";
 import { toStoredError } from "../../engine/attempt/outcome.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
@@ -110,8 +109,7 @@ function prepareFollowUp(
   const context =
     (config.jobContext ?? rawContext) === null ? undefined : JSON.stringify(rawContext);
   try {
-    const parsed = parsePayload(name, definition, payload, NO_SIZE_LIMIT);
-    return prepareJob(unlimited, name, payload, { [PREPARSED_PAYLOAD]: { ...parsed, context } });
+    return prepareJob(unlimited, name, payload, { [PREPARSED_PAYLOAD]: { context } });
   } catch {
     if ("error" in payload) {
       const { step, ...error } = payload.error;

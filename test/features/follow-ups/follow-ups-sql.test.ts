@@ -155,3 +155,16 @@ test("recording a job's failure throws if the id of its whenFailed job is alread
   await rows("select setval('queue_jobs_id_seq', 1)");
   await expect(send([settleItem(1, "failed")])).rejects.toMatchObject({ code: "23505" });
 });
+
+test("parses the whenFailed jobs once, however many columns they fill", async () => {
+  let plan = "";
+  const explaining: Executor = {
+    async run({ text, values }) {
+      const result = await database.pool.query(`explain (verbose) ${text}`, [...values]);
+      plan = result.rows.map((row) => row["QUERY PLAN"]).join("\n");
+      return [];
+    },
+  };
+  await settle(explaining, [settleItem(1, "failed", { payload: '"a marker"' })]);
+  expect(plan.match(/a marker/g)).toHaveLength(1);
+});
