@@ -64,7 +64,12 @@ async function readAnswer(db: NodePgDatabase, id: number, known?: "done"): Promi
   // Read the status first. Otherwise the job could finish in between, and mark partial output done.
   const status = known ?? (await admin.getJob(db, id))?.status ?? "failed";
   const { chunks, isCut } = await admin.readOutput(db, id);
-  const stream = ReadableStream.from(chunks as UIMessageChunk[]);
+  const stream = new ReadableStream<UIMessageChunk>({
+    start(controller) {
+      for (const chunk of chunks) controller.enqueue(chunk as UIMessageChunk);
+      controller.close();
+    },
+  });
   let parts: ChatMessage["parts"] = [];
   for await (const message of readUIMessageStream({ stream, terminateOnError: true }))
     parts = message.parts;
