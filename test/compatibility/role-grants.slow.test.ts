@@ -360,8 +360,21 @@ describe("a role with the grants documented for 0.3.0", () => {
       ).toEqual({ created });
   });
 
+  test("can wait as a tenant after the GRANT that the error suggests", async () => {
+    const web = createTenantApp(currentRelease, () => context);
+    const job = await web.enqueueNow(owner, "flow", "retries");
+    await appAdmin.cancel(owner, job.id);
+    await expect(
+      expectSuggestedGrantWorks((db) => web.waitForJob(db, job), await createRole(waits)),
+    ).resolves.toBeUndefined();
+  });
+
   test("can write and stream a job's output", async () => {
-    const { db } = await createRole([...waits, "select on queue_output"]);
+    const { db } = await createRole([
+      ...waits,
+      "select (context, tags) on queue_jobs",
+      "select on queue_output",
+    ]);
     const web = createTenantApp(currentRelease, () => context);
     const job = await web.enqueueNow(db, "flow", "retries");
     await using running = createTenantWorker(currentRelease, (await createRole(worker)).db, {

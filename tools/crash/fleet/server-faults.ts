@@ -44,7 +44,7 @@ export async function terminateSessions(url: string, sessions: number): Promise<
 const EXEMPT_JOB_KINDS = ["poison", "contested", "contested-settle", "long"];
 
 const tables = tableNames();
-const requeue = requeueJobs("requeue", {}, []);
+const requeue = requeueJobs({ jobs: {}, tables }, "requeue");
 
 /** Cancels one job, as an operator does. */
 export const cancelOneJob = (

@@ -58,7 +58,7 @@ export const toAttempt = ({ jobId, version, claimedUs }: ActorLease): Attempt =>
 const tables = tableNames();
 const settle = createOutcomeWriter(tables, FEATURE_SQL);
 const guard = createCommitGuard(tables);
-const requeue = requeueJobs("requeue", {}, []);
+const requeue = requeueJobs({ jobs: {}, tables }, "requeue");
 const heads = createUnblocker(tables);
 
 /** Long enough that leases expire only when a scenario expires them explicitly. */
