@@ -25,6 +25,7 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { allJobNames } from "../../define/earlier-names.js";
 import type { KeyInput, TagFilter } from "../../define/job-definition.js";
+import { resolveJobOwner } from "../../define/job-owner.js";
 import { checkTenant } from "../../define/tenant.js";
 import { parseRequiredKey } from "../../enqueue/options.js";
 import { isQueueError, usageError } from "../../errors.js";
@@ -38,7 +39,7 @@ import { newestTaggedIdsSql, tagQueryParams } from "../tags/sql.js";
 export interface JournalFilter<K extends KeyInput = string> extends OfTenant {
   /**
    * Only the job with this id. With `tenant`, the job must also belong to that tenant. The journal
-   * table stores no context, so its entries are matched by their `tenant` tag.
+   * table stores no context, so its entries are matched by their keys and `tenant` tag.
    * @default any job
    */
   readonly id?: number | undefined;
@@ -107,7 +108,14 @@ export const journalAdmin = ({ tables, ...queue }: AdminQueueConfig): JournalAdm
     const tenant = checkTenant(`${METHOD_NAME}: tenant`, filter.tenant);
     const { tenants } = await readTenants(executor, { tables, ...queue }, [request.id]);
     const entries = page.entries.filter(
-      ({ id, tags }) => (tags?.["tenant"] ?? tenants.get(id) ?? null) === tenant,
+      ({ id, name, idempotencyKey, orderingKey, tags }) =>
+        (tenants.has(id)
+          ? tenants.get(id)
+          : resolveJobOwner(queue, {
+              name,
+              keys: [idempotencyKey, orderingKey],
+              tag: tags?.["tenant"] ?? null,
+            })) === tenant,
     );
     return { ...page, entries };
   },
