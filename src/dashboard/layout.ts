@@ -72,7 +72,7 @@ function header({
     ([text, href]) =>
       html`<a href="${href}"${href === currentLink && html` aria-current="page"`}>${text}</a>`,
   )}</nav>
-<form class="search" role="search" action="${paths.to({ page: "search" })}"><input type="search" name="q" placeholder="Job id, key or tag=value" aria-label="Job id, key or tag" required autocomplete="off"><button class="unseen" tabindex="-1">Search</button></form>
+<form class="search" role="search" action="${paths.to({ page: "search" })}"><input type="search" name="q" placeholder="Id, key or tag" aria-label="Job id, key or tag" required autocomplete="off"><button class="unseen" tabindex="-1">Search</button></form>
 <label id="live" hidden><input type="checkbox"> Live</label>
 </header>`;
 }

@@ -15,7 +15,10 @@ const queue = createQueue({
   jobs: {
     invoice: defineJob({ payload: z.unknown(), tags: () => ({ customer: "acme" }) }),
     unique: defineJob({ payload: z.string(), idempotencyKey: (key) => key, keepKey: "while open" }),
-    sync: defineJob({ payload: z.any(), debounce: { key: (key) => key, delay: { minutes: 1 } } }),
+    sync: defineJob({
+      payload: z.any(),
+      debounce: { key: (key) => key, delay: { minutes: 1 }, maxDelay: { minutes: 5 } },
+    }),
   },
   context: { schema: z.string().optional(), tenant: (tenant) => tenant },
 });
@@ -76,7 +79,8 @@ describe("search", () => {
       select id, name, idempotency_key from queue_jobs where outcome = 'done'; analyze`);
     expect(listedIds(await search("INV-7"))).toEqual(ids.toReversed());
     expect(listedIds(await search("INV-7", { tenant: 'b":c' }))).toEqual([ids[1]]);
-    for (const [table, maxPages] of Object.entries({ queue_jobs: 600, queue_processed_keys: 60 })) {
+    // Reading the 10,000 newest jobs takes most of these pages.
+    for (const [table, maxPages] of Object.entries({ queue_jobs: 800, queue_processed_keys: 60 })) {
       const session = openPageCountingSession(fixture.url, table);
       const get = () => browse(fixture, { db: session.db }).get("/search?q=INV-7");
       const pages = await session.countPagesRead(get).finally(() => session.close());

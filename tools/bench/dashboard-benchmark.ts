@@ -50,8 +50,8 @@ const pagePaths = (rows: number, groups: readonly FailureGroup[]): Record<string
   "recent jobs of a name that has none": `/recent?name=${RARE_NAME}`,
   [`${SEARCH_PREFIX} an id`]: searchPath("100"),
   [`${SEARCH_PREFIX} an old job's key`]: searchPath("INV-100"),
-  [`${SEARCH_PREFIX} a tenant's key, without the tenant`]: searchPath("INV-101"),
-  [`${SEARCH_PREFIX} a key, with a tenant`]: `${searchPath("INV-101")}&tenant=usual+7`,
+  [`${SEARCH_PREFIX} a tenant's key, without the tenant`]: searchPath("INV-scoped"),
+  [`${SEARCH_PREFIX} a key, with a tenant`]: `${searchPath("INV-scoped")}&tenant=usual+1`,
   [`${SEARCH_PREFIX} a pruned job's key`]: searchPath("INV-pruned"),
   [`${SEARCH_PREFIX} a compound key that no job has`]: searchPath('["INV", 7]'),
   [`${SEARCH_PREFIX} an ordering key`]: searchPath("account 7"),
@@ -125,6 +125,7 @@ export const dashboardPages: Benchmark = {
       rows,
       notes: [
         `Measured from request to last byte, without a network, including the first visit. The table has ${size.toLocaleString("en")} tagged jobs with 20 names in 4 queues, spread over a week: a tenth are unfinished and ${failed.toLocaleString("en")} have failed. Half of the finished jobs have an idempotency key, and half of those keys belong to one of 1,000 tenants. It has just been vacuumed, and no worker runs.`,
+        "A search without a tenant tries 2,000 of the 20,000 pairs of job name and tenant.",
         'Counts marked "on request" scan all failed jobs.',
       ],
     };

@@ -52,12 +52,13 @@ const RARE_JOBS_SQL = `
 /** Every other finished job has a key, and half of the keys belong to one of 1,000 tenants. */
 const KEY_SQL = `case nth % 4 when 0 then 'INV-' || nth when 1 then 'tenant:"usual ' || n / 9 % 1000 || '":INV-' || nth end`;
 
-/** The processed keys of the done jobs, and of one pruned job. */
+/** The processed keys of the done jobs, and of two pruned jobs. */
 const PROCESSED_KEYS_SQL = `
   insert into queue_processed_keys (job_id, name, idempotency_key, processed_at)
   select id, name, idempotency_key, finished_at from queue_jobs where idempotency_key is not null and outcome = 'done'
   union all
-  select 999999999, 'invoice', 'INV-pruned', now() - interval '30 days'`;
+  values (999999998, 'invoice', 'INV-pruned', now() - interval '30 days'),
+    (999999999, 'invoice', 'tenant:"usual 1":INV-scoped', now() - interval '30 days')`;
 
 /** Inserts a week of finished jobs. Failed jobs are spread evenly, so few share a heap page. */
 const finishedJobsSql = (count: number, failed: number): string => `
