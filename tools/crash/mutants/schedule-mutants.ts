@@ -17,7 +17,7 @@ export const SCHEDULE_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "unschedule removes the schedules of all keys",
-    changes: [["and key = $key::text", ""]],
+    changes: [["and key = $key::text and ", "and "]],
     expects: ["S1"],
   },
   {

@@ -222,6 +222,7 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "check the storage settings", by: "worker", statement: /^may_set_storage/ },
   { name: "storage settings", by: "worker", statement: /^set_storage/ },
   { name: "check for old jobs", by: "worker", statement: /^find_old_jobs/ },
+  { name: "expire the keys of deleted jobs", by: "worker", statement: /^expire_deleted_keys/ },
   { name: "prune", by: "worker", statement: /^prune_processed_keys/ },
   // `sum_up_activity` is sent in one minute out of five.
   { name: "activity: write", by: "worker", statement: /^(add|sum_up)_activity/ },
