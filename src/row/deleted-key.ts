@@ -10,9 +10,13 @@ const TOMBSTONE_MARKER = "9007199254740993";
 export const tombstoneSql = (outcome: string): string =>
   `jsonb_build_object('tombstone', ${TOMBSTONE_MARKER}, 'outcome', ${outcome})`;
 
-/** SQL for the outcome in a tombstone, or else null. The size check avoids reading large results. */
-export const tombstoneOutcomeSql = (row = ""): string =>
-  `case when pg_column_size(${row}result) > 99 then null when ${row}result -> 'tombstone' = '${TOMBSTONE_MARKER}' then ${row}result ->> 'outcome' end`;
+/**
+ * SQL for the outcome in a tombstone, or else null. The size check avoids reading large results.
+ *
+ * @param quote Two apostrophes, if the SQL is inside a string literal.
+ */
+export const tombstoneOutcomeSql = (row = "", quote = "'"): string =>
+  `case when pg_column_size(${row}result) > 99 then null when ${row}result -> ${quote}tombstone${quote} = ${quote}${TOMBSTONE_MARKER}${quote} then ${row}result ->> ${quote}outcome${quote} end`;
 
 const columnOutcomeSql = (row: string): string =>
   `case ${row}deleted_job_id when ${row}job_id then ${row}deleted_outcome end`;
@@ -45,7 +49,7 @@ const grantedOutcomesSql = (prefix: string, filter: string, values: string): str
   ts_stat(format('select (${prefix}coalesce(%s null))::tsvector from %s ${filter}', (
     select concat(
       case count(nullif(attname, 'result')) when 2 then '${columnOutcomeSql("")},' end,
-      case when bool_or(attname = 'result') then '${tombstoneOutcomeSql().replaceAll("'", "''")},' end
+      case when bool_or(attname = 'result') then '${tombstoneOutcomeSql("", "''")},' end
     ) from pg_attribute
     where attrelid = ${TABLE_NAME_SQL}::regclass and attname in ('deleted_job_id', 'deleted_outcome', 'result') and has_column_privilege(attrelid, attnum, 'select')
   ), ${TABLE_NAME_SQL}, ${values}))`;

@@ -136,12 +136,23 @@ test.each(DATABASES)(
       lastDueAt: at,
       nextDueAt: new Date(8.64e15),
       lastJobId: Number.MAX_SAFE_INTEGER,
+      cron: null,
+      timeZone: null,
     };
     expect(await admin.listSchedules(db)).toEqual([{ ...schedule, pausedAt: expect.any(Date) }]);
     expect(await db.transaction((tx) => admin.resumeSchedule(tx, "nightly"))).toBe("resumed");
     expect(await admin.listSchedules(db)).toEqual([
       { ...schedule, nextDueAt: null, pausedAt: null },
     ]);
+
+    const item = { name: "report", payload: { reportId: 4_711 } } as const;
+    const deleted = await queue.enqueueNow(db, item.name, item.payload);
+    await admin.cancel(db, deleted.id);
+    await admin.deleteJob(db, deleted.id);
+    const duplicate = { id: deleted.id, created: false, status: "cancelled" };
+    expect(await queue.enqueueNow(db, item.name, item.payload)).toMatchObject(duplicate);
+    expect(await db.transaction((tx) => queue.enqueueMany(tx, [item]))).toMatchObject([duplicate]);
+    expect(await admin.deleteJob(db, deleted.id, { freeKey: true })).toBe("deleted");
     await close();
   },
 );

@@ -445,6 +445,8 @@ describe("a role with the grants documented for 0.4.0", () => {
     expect(await db.transaction((tx) => shop.enqueueMany(tx, [item]))).toMatchObject([
       { id, status },
     ]);
+    const fromSql = `select queue_enqueue('charge', '{"key": "a"}', idempotency_key => (select idempotency_key from queue_processed_keys))::int as id`;
+    expect((await db.execute(fromSql)).rows).toEqual([{ id }]);
     const deleter = await createRole([
       ...deletes,
       "select, insert, update on queue_processed_keys",
