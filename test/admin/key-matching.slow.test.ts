@@ -60,7 +60,8 @@ test.each<[what: string, name: string, storedKey: string, selector: Selector, is
   ["another name", "bill", "k", { ...PAY, idempotencyKey: "k" }, false],
   ["another case", "pay", "K", { ...PAY, idempotencyKey: "k" }, false],
   ["the start of a key", "pay", "k1", { ...PAY, idempotencyKey: "k" }, false],
-])("all callers agree on %s", async (_, name, storedKey, selector, isFound) => {
+])("all callers agree on %s", async (...row) => {
+  const [, name, storedKey, selector, isFound] = row;
   await insertJob(name, storedKey);
   const page = await browse(fixture).get(`/search?q=${encodeURIComponent(storedKey)}`);
   expect(page.text).toContain(`${name} #`);

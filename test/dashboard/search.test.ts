@@ -83,7 +83,8 @@ describe("search", () => {
     for (const [table, maxPages] of Object.entries({ queue_jobs: 800, queue_processed_keys: 60 })) {
       const session = openPageCountingSession(fixture.url, table);
       const get = () => browse(fixture, { db: session.db }).get("/search?q=INV-7");
-      const pages = await session.countPagesRead(get).finally(() => session.close());
+      const pages = await session.countPagesRead(get);
+      await session.close();
       expect(pages, table).toBeLessThan(maxPages);
     }
   });
