@@ -4,7 +4,7 @@ import { type Admin, createAdmin, type JobAnswer, type JobSelection } from "../a
 import { type ResultMessages } from "../admin/report/result-messages.js";
 import { type ByIdempotencyKey, type StateFilter } from "../admin-shared/arguments.js";
 import type { UnknownRecord } from "../base/options.js";
-import type { PgExecutor } from "../db/executor.js";
+import type { PgDatabase } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobState } from "../row/types.js";
 import {
@@ -21,6 +21,7 @@ import {
   errorGroupOption,
   filterOptions,
   findJobIds,
+  type JobSelector,
   keyOptions,
   parseKeyOptions,
   parseStatusOption,
@@ -32,7 +33,7 @@ import { formatTable, joinParagraphs, type Terminal, toPrintable } from "./outpu
 
 interface JobCommandRequest {
   readonly admin: Admin;
-  readonly db: PgExecutor;
+  readonly db: PgDatabase;
   readonly tables: TableNames;
   readonly ids: readonly number[];
   /** True if the jobs were selected individually by id or idempotency key, not by a filter. */
@@ -128,26 +129,39 @@ same options when the command starts. --status defaults to ${command.states[0]}.
       const isExplicitSelection = isSingleJob || !isFiltered;
       assertIdsOrFilter(command, ids.length > 0, isFiltered);
       checkFlags(passedFlags, isExplicitSelection);
-      const correction = await loadCorrectedPayload(context as CommandContext);
-      const { db } = await context.open();
-      const { tables } = correction?.queue ?? context;
-      const admin = createAdmin({ queue: { jobs: {}, tables } });
-      const request = { admin, db, tables, isExplicitSelection, flags, correction };
+      const connection = await connect(context as CommandContext);
+      const request = { ...connection, isExplicitSelection, flags };
       const change = (jobIds: readonly number[], filter?: JobSelection): Promise<CommandResult> =>
         executeJobChange(command, { ...request, ids: jobIds }, filter);
       if (!isFiltered) return change(ids);
       if (key !== undefined) {
-        const defaultStates = command.defaultStatusFilter ?? [command.states[0]];
-        const found = await (command.findByKey && "idempotencyKey" in key
-          ? command.findByKey(request, key)
-          : findJobIds(request, key, defaultStates));
+        const found = await findSelectedIds(command, request, key);
         if (found.length > 0) return change(found);
         return withTenantKeyHint(isSingleJob ? NOT_FOUND_RESULT : await change(found), options);
       }
       const filter = { status: state ?? command.states[0], name, queue, error };
-      return change(await admin.listJobIds(db, filter), filter);
+      return change(await request.admin.listJobIds(request.db, filter), filter);
     },
   });
+
+/** If the app is imported for `--payload`, its queue says where the tables are. */
+async function connect(
+  context: CommandContext,
+): Promise<Pick<JobCommandRequest, "admin" | "db" | "tables" | "correction">> {
+  const correction = await loadCorrectedPayload(context);
+  const { db } = await context.open();
+  const { tables } = correction?.queue ?? context;
+  return { admin: createAdmin({ queue: { jobs: {}, tables } }), db, tables, correction };
+}
+
+const findSelectedIds = <A extends string>(
+  { findByKey, defaultStatusFilter, states }: JobChangeCommand<A>,
+  request: Omit<JobCommandRequest, "ids">,
+  key: JobSelector,
+): Promise<readonly number[]> =>
+  findByKey && "idempotencyKey" in key
+    ? findByKey(request, key)
+    : findJobIds(request, key, defaultStatusFilter ?? [states[0]]);
 
 const getPassedFlags = (
   options: object,

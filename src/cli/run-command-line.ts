@@ -43,12 +43,7 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
       `${name} takes no arguments, got "${positionals[0]}". See drizzle-queue ${name} --help`,
     );
   unloadBunEnvFiles();
-  const environment = {
-    url: values["url"] as string | undefined,
-    env: values["env"] as string[] | undefined,
-    isReadOnly: entry.isReadOnly === true || values["read-only"] === true,
-    importsApp: name === "check" || (name === "studio" && positionals.length > 0),
-  };
+  const environment = toEnvironmentOptions(entry, values, positionals);
   const result = await executeCommand(command, values, positionals, environment);
   const { isFailure = false, data, text } = result;
   const rendered =
@@ -57,6 +52,20 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
       : isolateRtlText(text(detectTerminal(process.stdout)));
   return print(rendered, isFailure ? 1 : 0);
 }
+
+const toEnvironmentOptions = (
+  { name, isReadOnly }: ReturnType<typeof findCommand>,
+  values: ParsedOptions,
+  positionals: readonly string[],
+): EnvironmentOptions => ({
+  url: values["url"] as string | undefined,
+  env: values["env"] as string[] | undefined,
+  isReadOnly: isReadOnly === true || values["read-only"] === true,
+  importsApp:
+    name === "check" ||
+    (name === "studio" && positionals.length > 0) ||
+    (name === "requeue" && values["payload"] !== undefined),
+});
 
 async function formatHelp(name = "help"): Promise<string> {
   if (name === "help" || name.startsWith("-")) return formatMainHelp();

@@ -89,7 +89,7 @@ ${key && html`<p><label><input type="checkbox" name="freeKey"> Also free its ide
   return { status: 200, title, content };
 }
 
-/** Reschedules or deletes a single job, if the app has enabled that action. */
+/** Reschedules or deletes a single job, or runs a schedule, if the app has enabled that action. */
 async function performOptInAction(
   request: PageRequest,
   form: URLSearchParams,
@@ -97,6 +97,7 @@ async function performOptInAction(
 ): Promise<string | Page> {
   const { admin, db, allow } = request;
   if (!allow.has(action)) return notEnabledPage(action);
+  if (action === "run-schedule") return runSchedule(request, form);
   const id = Number(form.get("job"));
   if (action === "delete") {
     if (!form.has("confirmed")) return confirmDeletePage(request, id);
@@ -158,9 +159,7 @@ export async function performAction(
 ): Promise<string | Page> {
   const { admin, db } = request;
   const [action = "", scope] = (form.get("action") ?? "").split(":");
-  if (action === "run-schedule")
-    return request.allow.has(action) ? runSchedule(request, form) : notEnabledPage(action);
-  if (action === "reschedule" || action === "delete")
+  if (["reschedule", "delete", "run-schedule"].includes(action))
     return performOptInAction(request, form, action);
   const jobAction = JOB_ACTIONS.get(action);
   if (jobAction !== undefined)

@@ -129,29 +129,19 @@ const CSRF_ERROR_PAGE = messagePage(
   "Cross-site request rejected. If you sent it from this dashboard, check that no proxy strips the Sec-Fetch-Site and Origin headers.",
 );
 
+const PAGES = {
+  overview: overviewPage,
+  recent: recentJobsPage,
+  search: searchPage,
+  jobs: jobsPage,
+  definitions: definitionsPage,
+  activity: activityPage,
+  schedules: schedulesPage,
+} as const;
+
 function renderRoute(request: PageRequest, route: Route): Page | Promise<Page> {
-  switch (route.page) {
-    case "overview":
-      return overviewPage(request);
-    case "recent":
-      return recentJobsPage(request);
-    case "search":
-      return searchPage(request);
-    case "jobs":
-      return jobsPage(request);
-    case "job":
-      return jobPage(request, parseJobId(route.id));
-    case "definitions":
-      return definitionsPage(request);
-    case "enqueue":
-    case "send":
-    case "edit-payload":
-      return showForm(FORMS[route.page](request));
-    case "activity":
-      return activityPage(request);
-    case "schedules":
-      return schedulesPage(request);
-  }
+  if (route.page === "job") return jobPage(request, parseJobId(route.id));
+  return isFormName(route.page) ? showForm(FORMS[route.page](request)) : PAGES[route.page](request);
 }
 
 /** Returns the navigation link to highlight as the current page. */

@@ -33,7 +33,7 @@ test("requeue --payload validates with the app's module, and exits although the 
     requeue('{"recipients": []}', ...APP),
     run("job", "1"),
   ]);
-  expect(again).toMatchObject({ code: 1, output: expect.stringContaining("cancel it first") });
+  expect(again).toMatchObject({ code: 1, output: expect.stringContaining("cancel the job first") });
   expect(shown.output).toContain("payload edited");
   expect(await fixture.rows("select status, payload from queue_jobs")).toEqual([
     { status: "queued", payload: { recipients: ["ada"] } },

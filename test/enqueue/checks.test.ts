@@ -95,7 +95,7 @@ const CALLERS: Readonly<Record<string, (text: string) => Promise<unknown>>> = {
       steps: createTestSteps(queue),
       handlers: { ...handlers, parent: async ({ step }) => void (await step.job("job", text)) },
     });
-    if ("error" in end) throw new Error(end.error?.message);
+    if ("error" in end) throw new Error(Object(end.error).message);
   },
   "a corrected requeue": async (text) =>
     admin.requeue(db, await enqueueCancelled(), { payload: text }),
@@ -124,7 +124,7 @@ const UNSTORABLE = [
 
 describe.for(Object.entries(CALLERS))("%s", ([, call]) => {
   test("accepts a valid payload", async () => {
-    await call("valid");
+    await expect(call("valid").then(() => "accepted")).resolves.toBe("accepted");
   });
 
   test("rejects every invalid payload with the reason, and stores nothing", async () => {

@@ -65,12 +65,27 @@ export async function readJobToCorrect(
 }
 
 /**
+ * Validates the correction, if any, of a planned requeue. The job is read after its row version,
+ * so if it has changed or gone in between, the requeue writes nothing.
+ */
+export async function prepareCorrection(
+  executor: Executor,
+  tables: TableNames,
+  planned: { readonly id: number } | undefined,
+  correction: Correction | undefined,
+): Promise<CorrectedJob | undefined> {
+  if (planned === undefined || correction === undefined) return undefined;
+  const job = await readJobToCorrect(executor, tables, planned.id);
+  return job && correctJob(job, correction);
+}
+
+/**
  * Checks a corrected payload as an enqueue with the job's queue and context would.
  *
  * @throws {QueueError} The errors of `enqueue`, `INVALID_PAYLOAD` if a key would change, or
  * `INVALID_OPTION` if the job has steps and the caller made no choice about them.
  */
-export function correctJob(job: JobToCorrect, correction: Correction): CorrectedJob {
+function correctJob(job: JobToCorrect, correction: Correction): CorrectedJob {
   const { queue: config, payload, hasStepsChoice } = correction;
   const name = currentJobName(config.jobs, job.name);
   const options = {

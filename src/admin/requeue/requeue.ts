@@ -17,7 +17,7 @@ import { isQueue } from "../check-jobs.js";
 import type { JobReason } from "../report/explain-job.js";
 import type { JobOperation, Remark } from "../sql/change-jobs.js";
 import type { JobDiagnostics } from "../sql/job-diagnostics.js";
-import { type Correction, correctJob, readJobToCorrect } from "./correction.js";
+import { type Correction, prepareCorrection } from "./correction.js";
 import {
   type JobForRequeue,
   type RelatedJobs,
@@ -103,10 +103,7 @@ function createRequeueOperation(
       const awaiting = await findAwaitingFollowUp(executor, tables, candidates);
       const { changeSets, plannedResults } = planNextBatch(found.jobsById, ids, options, awaiting);
       const readsJournal = await shouldReadJournal(executor, tables, found.jobsById);
-      // Read after the row's version. If the job has changed or gone since, nothing is written.
-      const [first] = changeSets;
-      const job = correction && first && (await readJobToCorrect(executor, tables, first.id));
-      const corrected = correction && job && correctJob(job, correction);
+      const corrected = await prepareCorrection(executor, tables, changeSets[0], correction);
       const write = { debounced, transaction, readsJournal, force, corrected };
       const written = await applyRequeues(executor, tables, changeSets, write);
       for (const id of ids) {
@@ -117,7 +114,6 @@ function createRequeueOperation(
           changeSetId === undefined ? "requeued" : (written.get(changeSetId) ?? "busy");
         results.set(id, writeResult === "requeued" ? answer : writeResult);
         if (writeResult === "requeued") notesById.set(id, remark);
-        if (correction && answer === "open") notesById.set(id, { note: CANCEL_FIRST_NOTE });
       }
       ids = ids.filter((id) => !results.has(id));
     }
@@ -175,8 +171,6 @@ interface RequeueResult extends Remark<RequeueAnswer> {
    */
   readonly changeSetId?: number;
 }
-
-const CANCEL_FIRST_NOTE = "To correct its payload, cancel it first.";
 
 const JOB_MISSING_RESULT: RequeueResult = { answer: "missing" };
 const CLEANUP_PENDING_RESULT: RequeueResult = {

@@ -121,7 +121,7 @@ steps, add --keep-steps, --anew or --from.`,
     {
       name: "app",
       value: "file",
-      about: "With --payload, the file that exports your queue (default: the one init wrote)",
+      about: "With --payload, the file that exports your queue (default: your worker)",
       requiresOneOf: ["payload"],
     },
   ],
@@ -147,7 +147,9 @@ steps, add --keep-steps, --anew or --from.`,
       ...options,
       keepSteps: flags.has("keep-steps"),
     });
-    return createOneAndManyMethods(queue, "requeue", change).many(db, ids);
+    const results = await createOneAndManyMethods(queue, "requeue", change).many(db, ids);
+    const note = "The payload was not saved. To correct it, cancel the job first.";
+    return results.map((job) => (job.answer === "open" ? { ...job, note } : job));
   },
   messages: REQUEUE_MESSAGES,
   isFailure: (answer, { isExplicitSelection, correction }) =>
