@@ -49,14 +49,16 @@ export function resolveJobOwner(
 ): string | null | undefined {
   const stated = keys.map(readKeyTenant).find((tenant) => tenant !== null) ?? tag ?? recorded;
   if (stated != null) return stated;
-  if (context == null || (name != null && jobs[currentJobName(jobs, name)]?.sharedKeys))
-    return null;
+  if (context == null || isShared(jobs, name)) return null;
   try {
     return jobContext && resolveTenant(jobContext, context).tenant;
   } catch {
     return undefined;
   }
 }
+
+const isShared = (jobs: OwnerConfig["jobs"], name: OwnerEvidence["name"]): boolean =>
+  name != null && jobs[currentJobName(jobs, name)]?.sharedKeys === true;
 
 /** Matches a tenant prefix, and captures its JSON string. */
 const PREFIX_PATTERN = /^tenant:("(?:[^"\\]|\\.)*"):/;

@@ -74,35 +74,67 @@ async function isWatchable(id: number, tenant: string): Promise<boolean> {
   return false;
 }
 
+/** The tenants for which `check` is true. */
+async function filterTenants<T>(tenants: readonly T[], check: (tenant: T) => Promise<unknown>) {
+  const matches: T[] = [];
+  for (const tenant of tenants) if (await check(tenant)) matches.push(tenant);
+  return matches;
+}
+
+const TENANTS = ["acme2", "acme"];
+const getReaders = ({ owner }: Case) => TENANTS.filter((each) => owner === null || each === owner);
+const countErasable = async (tenant: string) =>
+  (await admin.eraseTenant(db, tenant, { dryRun: true })).rows;
+
+/** Whether each call finds the job. `deleteJob` is last, since it removes the job. */
+const ADMIN_CALLS: Record<
+  string,
+  (ref: { id: number; tenant: string | null }) => Promise<unknown>
+> = {
+  getJob: (ref) => admin.getJob(db, ref),
+  cancel: async (ref) => (await admin.cancel(db, ref)) !== "missing",
+  listJournal: async (ref) => (await admin.listJournal(db, ref)).entries.length,
+  deleteJob: async (ref) => (await admin.deleteJob(db, ref)) !== "missing",
+};
+
 test.each(STORED)("every caller agrees on the owner of $title", async (job) => {
   const id = await create(job);
   await admin.cancel(db, id);
   const page = await dashboard(new Request(`https://app.example/queue/jobs/${id}`));
   expect(/<dt>Tenant<\/dt><dd>(.*?)</.exec(await page.text())?.[1]).toBe(job.owner ?? undefined);
-  for (const tenant of getTenants(job.owner)) {
-    const isOwner = tenant === job.owner;
-    const ref = { id, tenant };
-    expect((await admin.getJob(db, ref)) !== undefined).toBe(isOwner);
-    expect((await admin.cancel(db, ref)) !== "missing").toBe(isOwner);
-    expect((await admin.listJournal(db, ref)).entries).toHaveLength(Number(isOwner));
-    if (job.key !== undefined && job.set === undefined) {
-      const found = await admin.findJob(db, { name: job.name, idempotencyKey: job.key, tenant });
-      expect(found !== undefined).toBe(isOwner);
-    }
-    if (tenant !== null) {
-      const isReadable = isOwner || job.owner === null;
-      expect(await isWatchable(id, tenant)).toBe(isReadable);
-      const name = job.set?.startsWith("name") ? "shared" : job.name;
-      const end = requests.run(tenant, () => queue.waitForJob(db, { id, name }));
-      expect(await end.then(Boolean, ({ code }) => code)).toBe(isReadable || "JOB_DELETED");
-      const { rows } = await admin.eraseTenant(db, tenant, { dryRun: true });
-      expect(rows.jobs).toBe(Number(isOwner));
-      if (job.set === undefined)
-        expect(await admin.findJobs(db, { tags: { tenant } })).toHaveLength(Number(isOwner));
-    }
-    expect(await admin.deleteJob(db, ref)).toBe(isOwner ? "deleted" : "missing");
-  }
+  const name = job.set?.startsWith("name") ? "shared" : job.name;
+  const wait = (tenant: string) =>
+    requests
+      .run(tenant, () => queue.waitForJob(db, { id, name }))
+      .then(Boolean, ({ code }) => code !== "JOB_DELETED");
+  expect({
+    watch: await filterTenants(TENANTS, (tenant) => isWatchable(id, tenant)),
+    wait: await filterTenants(TENANTS, wait),
+    erase: await filterTenants(TENANTS, async (tenant) => (await countErasable(tenant)).jobs),
+  }).toEqual({
+    watch: getReaders(job),
+    wait: getReaders(job),
+    erase: TENANTS.filter((tenant) => tenant === job.owner),
+  });
+  for (const [call, finds] of Object.entries(ADMIN_CALLS))
+    expect([
+      call,
+      await filterTenants(getTenants(job.owner), (tenant) => finds({ id, tenant })),
+    ]).toEqual([call, job.owner === undefined ? [] : [job.owner]]);
 });
+
+test.each(ENQUEUED.filter(({ key }) => key))(
+  "a tenant's key or tag finds $title only for its owner",
+  async (job) => {
+    await admin.cancel(db, await create(job));
+    const tagged = async (tenant: string) =>
+      (await admin.findJobs(db, { tags: { tenant } })).length;
+    expect(await filterTenants(TENANTS, tagged)).toEqual(job.owner ? [job.owner] : []);
+    const deletes = async (tenant: string | null) =>
+      (await admin.deleteJob(db, { name: job.name, idempotencyKey: "k", tenant })) !== "missing";
+    expect(await filterTenants(getTenants(job.owner), deletes)).toEqual([job.owner]);
+  },
+);
 
 test.each(ENQUEUED.flatMap((job) => ([0, "journal"] as const).map((done) => ({ ...job, done }))))(
   "every caller agrees on the owner of $title, once it is pruned (done: $done)",
@@ -113,14 +145,16 @@ test.each(ENQUEUED.flatMap((job) => ([0, "journal"] as const).map((done) => ({ .
     );
     const retention = { done: job.done };
     await createDrain({ queue, db, handlers, retention, maxDuration: { minutes: 1 } }).now();
-    for (const tenant of getTenants(job.owner)) {
-      const isOwner = tenant === job.owner;
-      if (tenant !== null) {
-        expect(await isWatchable(id, tenant)).toBe(isOwner || job.owner === null);
-        const { rows } = await admin.eraseTenant(db, tenant, { dryRun: true });
-        expect(rows.output > 0).toBe(isOwner);
-      }
-      expect(await admin.deleteJob(db, { id, tenant })).toBe(isOwner ? "deleted" : "missing");
-    }
+    const deletes = async (tenant: string | null) =>
+      (await admin.deleteJob(db, { id, tenant })) !== "missing";
+    expect({
+      watch: await filterTenants(TENANTS, (tenant) => isWatchable(id, tenant)),
+      erase: await filterTenants(TENANTS, async (tenant) => (await countErasable(tenant)).output),
+      delete: await filterTenants(getTenants(job.owner), deletes),
+    }).toEqual({
+      watch: getReaders(job),
+      erase: TENANTS.filter((tenant) => tenant === job.owner),
+      delete: [job.owner],
+    });
   },
 );

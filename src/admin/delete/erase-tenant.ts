@@ -120,18 +120,14 @@ export async function eraseTenant(
   if (hidden) throw new QueueError("TABLES_HIDDEN", `${hidden.summary} ${hidden.remedy}`);
   const search: Search = { ...call, queue, tenant, limitQueues: [] };
   if (!dryRun) await assertCallerIsNotErased(search);
-  const limitQueues = await findLimitQueues(search);
+  return runPasses({ ...search, limitQueues: await findLimitQueues(search) }, dryRun);
+}
+
+async function runPasses(search: Search, dryRun: boolean): Promise<EraseReport> {
   const rows = { ...NO_ROWS };
   for (let pass = 1; ; pass += 1) {
     const ambiguous = new Set<number>();
-    const erasure: Erasure = {
-      ...search,
-      limitQueues,
-      dryRun,
-      rows,
-      ambiguous,
-      counted: new Set(),
-    };
+    const erasure: Erasure = { ...search, dryRun, rows, ambiguous, counted: new Set() };
     const { found, running } = await runPass(erasure);
     if (dryRun || found === running.length || pass === MAX_PASSES)
       return { rows, running, ambiguous: [...ambiguous], isComplete: found + ambiguous.size === 0 };
