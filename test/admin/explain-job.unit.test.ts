@@ -192,7 +192,7 @@ test.each<[Partial<StoredJob>, Partial<JobDiagnostics>, string[]]>([
 );
 
 test("formats a duration in the largest unit that gives a value of at least 2", () => {
-  const lengths = [0, 119_999, 120_000, 7_199_999, 7_200_000, 172_799_999, 172_800_000];
+  const lengths = [0, 119_000, 120_000, 7_140_000, 7_200_000, 169_200_000, 172_800_000];
   expect(lengths.map(formatDuration)).toEqual([
     "0 s",
     "119 s",

@@ -35,15 +35,15 @@ const runJson = async (...args: string[]) => {
  */
 const insertIncidentSql = `
   insert into queue_jobs (queue, name, payload, status, available_at, attempts, lease_until, outcome, finished_at, last_error, ordering_key, blockers)
-  values ('default', 'report', '{}', 'queued', now() - interval '5 minutes 30 seconds', 0, null, null, null, null, null, 0),
-    ('default', 'report', '{}', 'queued', now() + interval '1 hour', 1, null, null, null, 'Error: out of paper', null, 0),
+  values ('default', 'report', '{}', 'queued', now() - interval '4 minutes 31 seconds', 0, null, null, null, null, null, 0),
+    ('default', 'report', '{}', 'queued', now() + interval '59 minutes 29 seconds', 1, null, null, null, 'Error: out of paper', null, 0),
     ('default', 'report', '{}', 'failed', now(), 10, null, 'failed', now() - interval '3 hours 5 minutes', E'Error: \\x1b[31mfire\\nin the hall', null, 0),
-    ('mails', 'mail', '{}', 'running', now() - interval '9 minutes 30 seconds', 1, now() + interval '1 minute', null, null, null, 'a', 0),
-    ('mails', 'mail', '{}', 'queued', now() - interval '9 minutes 30 seconds', 0, null, null, null, null, 'a', 1),
-    ('mails', 'mail', '{}', 'running', now() - interval '9 minutes 30 seconds', 1, now() - interval '8 minutes', null, null, null, null, 0)`;
+    ('mails', 'mail', '{}', 'running', now() - interval '8 minutes 31 seconds', 1, now() + interval '1 minute', null, null, null, 'a', 0),
+    ('mails', 'mail', '{}', 'queued', now() - interval '8 minutes 31 seconds', 0, null, null, null, null, 'a', 1),
+    ('mails', 'mail', '{}', 'running', now() - interval '8 minutes 31 seconds', 1, now() - interval '8 minutes', null, null, null, null, 0)`;
 const worker = `
   insert into queue_workers (id, queues, names, poll_interval_ms, seen_at)
-  values ('host:1:abc', '{mails}', '{mail}', 1000, now()), ('host:2:def', '{mails}', '{mail}', 1000, now() - interval '5 minutes 30 seconds')`;
+  values ('host:1:abc', '{mails}', '{mail}', 1000, now()), ('host:2:def', '{mails}', '{mail}', 1000, now() - interval '4 minutes 31 seconds')`;
 
 describe("the status command", () => {
   test("shows job counts, workers, paused queues and jobs that no worker serves", async () => {
@@ -64,6 +64,11 @@ describe("the status command", () => {
       queue    name    due  oldest  scheduled  blocked  running  failed  note
       default  report    1  5 min           1        0        0       1  unserved
       mails    mail      0                  0        1        1       0  paused, 1 lost
+
+      Retrying:
+
+      name    jobs  next       latest  error
+      report     1  in 59 min       2  Error: out of paper
 
       Backlog of "default" (2 jobs, 10 bytes, oldest enqueued 4 h ago)
       Backlog of "mails" (1 job, 5 bytes, oldest enqueued 4 h ago)

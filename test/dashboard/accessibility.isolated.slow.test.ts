@@ -57,7 +57,7 @@ const PATHS = [
   "/schedules",
   "/definitions",
   "/enqueue?name=report",
-  "/edit-payload?job=1",
+  "/edit-payload?job=1&name=report",
   "/send?job=6&message=approved&key=7",
 ];
 

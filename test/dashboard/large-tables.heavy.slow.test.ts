@@ -29,8 +29,9 @@ test.each<[path: string, most: number]>([
   // These two routes scan 10,000 failed jobs to group them by error.
   ["", 1_550],
   ["/jobs?status=failed", 1_000],
-  ["/jobs?status=queued", 100],
-  ["/recent", 100],
+  // These two also read payload previews, and the latest done jobs for signs of a worker.
+  ["/jobs?status=queued", 120],
+  ["/recent", 120],
   ["/recent?before=150000", 100],
   ["/activity", 200],
   ["/jobs?status=done&name=report&queue=default", 100],

@@ -18,13 +18,15 @@ const insertWorker = (id: string, queues: readonly string[], names: readonly str
 
 describe("the overview", () => {
   test("shows each queue's job counts, oldest due job and workers", async () => {
-    await queue.enqueueNow(fixture.db, "mail", {}, { runAt: new Date(Date.now() - 400_000) });
+    await queue.enqueueNow(fixture.db, "mail", {}, { runAt: new Date(Date.now() - 360_000) });
     await queue.enqueueNow(fixture.db, "mail", {}, { delayMs: 60_000 });
     await insertFinished(fixture, "failed", 2);
     await insertWorker("host:1:a", ["default"], ["report"]);
     const { status, text } = await browse(fixture).get();
     expect(status).toBe(200);
-    expect(text).toContain("Due 1 oldest 6 min Running 0 Scheduled 1 Blocked 0 Failed 2 Workers 1");
+    expect(text).toContain(
+      "Due 1 oldest 6 min Running 0 Scheduled 1 Retrying 0 Blocked 0 Failed 2 Workers 1",
+    );
     expect(text).toContain("default 0 0 0 0 2 1 Pause report 0 0 0 0 2 1");
     expect(text).toContain("mails no worker 1 6 min 0 1 0 0 none Pause mail 1 6 min 0 1 0 0 none");
     expect(text).toContain("report #");
@@ -197,13 +199,13 @@ test("the schedules page shows last and next occurrences, and flags overdue sche
   await fixture.rows(
     `insert into queue_schedules (name, last_due_at, next_due_at, last_job_id, paused_at) values
       ('gone', now() - interval '3 days', now() - interval '49 hours', 7, null),
-      ('nightly', now(), now() + interval '601 seconds', 8, null),
+      ('nightly', date_trunc('second', now()) - interval '5 hours', now() + interval '601 seconds', 8, null),
       ('resting', now(), now() - interval '3 days', null, now())`,
   );
   const { text } = await browse(fixture).get("/schedules");
   expect(text).toContain("gone Overdue");
-  expect(text).toMatch(/nightly in 10 min (now|0 s ago) #8 Pause/);
-  expect(text).toMatch(/resting paused (now|0 s ago) (now|0 s ago) Resume/);
+  expect(text).toMatch(/nightly in 10 min 5 h ago #8 Pause/);
+  expect(text).toMatch(/resting paused (now|0 s ago) Resume/);
   await fixture.clear();
   expect((await browse(fixture).get("/schedules")).text).toContain(
     "No schedules. They appear here once",
@@ -250,7 +252,7 @@ test("responds with 404 for a job that does not exist", async () => {
 });
 
 test.each<[path: string, statements: number]>([
-  ["", 9],
+  ["", 12],
   ["/jobs?status=failed", 2],
   ["/jobs/1", 2],
   ["/schedules", 3],

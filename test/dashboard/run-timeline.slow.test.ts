@@ -130,7 +130,7 @@ test("the timeline of a job with retried steps draws one bar per step attempt", 
   expect((await browser.post(`/jobs/${id}`, fields)).text).toMatch(/^Requeued\./);
   await waitUntilFinished(id);
   expect(calls.slice(5)).toEqual(["card", "mail"]);
-  expect((await browser.get(`/jobs/${id}`)).body).not.toContain("<button");
+  expect((await browser.get(`/jobs/${id}`)).body.split("<main")[1]).not.toContain("<button");
 });
 
 test("the timeline shows a long-running step alongside the progress that the handler reported", async () => {

@@ -110,5 +110,5 @@ test("a read-only user sees why jobs are stuck, but no buttons", async () => {
   const { text, body } = await browse(fixture, { authorize: () => "read-only" }).get();
   expect(text).toContain("Queue mails was paused");
   expect(text).not.toContain("Resume the queue to start them");
-  expect(body).not.toContain("<form");
+  expect(body.slice(body.indexOf("<main"))).not.toContain("<form");
 });

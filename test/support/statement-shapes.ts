@@ -39,6 +39,7 @@ const ALL_ENTRIES = { id: null, names: null, key: null, tags: null, beforeMs: nu
 export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   COMPLETE_BATCH: BOOLEANS,
   WRITE_OUTPUT: BOOLEANS,
+  READ_RECENT_RUNS: BOOLEANS,
   FINISH_READY_WAITS: BOOLEANS,
   ENQUEUE_CHILDREN: [[], ["perKey", "limited", "far", "expiring", "context", "traced"]],
   ERASE_JOBS: BOOLEANS.map((dryRun) => ({ dryRun, hasOutput: !dryRun })),

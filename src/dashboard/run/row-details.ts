@@ -89,9 +89,7 @@ function renderStepErrors(row: TimelineRow, tries: StepDetails["failedTries"]): 
           `attempt ${attempt}, ${formatPreciseDuration(Number(endedAt) - Number(startedAt))}`,
         ]);
   const latestFirst = occurrences.toReversed();
-  const shownAbove = row.errors.map(({ name, message, code }) =>
-    formatStepError({ name, message, code }),
-  );
+  const shownAbove = row.errors.map(formatStepError);
   const items = [...new Set(latestFirst.map(([error]) => error))].flatMap((error) => {
     const same = latestFirst.filter(([each]) => each === error);
     const notes =
