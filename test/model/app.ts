@@ -165,6 +165,12 @@ export function createApp(
       import: defineJob({ ...limitedByTenant, payload: tenantPayload }),
       mail: defineJob({ ...defaults, payload: tenantPayload }),
       call: defineJob({ ...defaults, payload: refPayload, queue: "calls" }),
+      export: defineJob({
+        ...defaults,
+        ...(hasContext && { sharedKeys: false }),
+        payload: refPayload.extend({ sleeps: z.boolean() }),
+        idempotencyKey: ({ ref }) => ref,
+      }),
       notice: defineJob({ ...orderedByAccount, ...subscriber }),
       audit: defineJob({
         ...limitedByTenant,
@@ -385,6 +391,13 @@ export function createApp(
       if (hasContext) checkTenant(ref, /^tenant:"(.*?)":/.exec(job.idempotencyKey ?? "")?.[1]);
       mayFail(`${ref}/audit`, job);
       await commit(effect(`${ref}/audit`));
+    },
+    export: async ({ job, payload: { ref, sleeps }, step, commit }) => {
+      observer.recordStart(job, ref);
+      await step.commit("collect", effect(ref, "collected"));
+      if (sleeps) await step.sleep("month", { days: 30 });
+      mayFail(ref, job);
+      await commit(effect(ref));
     },
     call: async ({ job, payload: { ref }, commit }) => {
       observer.recordStart(job, ref);

@@ -143,6 +143,7 @@ export function createChecker({ db, queue, admin, ledger, hasTags }: App, retent
     const isDone = effects.has(`${ref}: done`);
     const isFailedOrCancelled =
       ledger.failures.has(id) || ledger.cancelledOrSkipped.has(id) || ledger.outdated.has(ref);
+    if (ledger.erased.has(id)) return;
     ledger.check("no job is lost", isDone || isFailedOrCancelled, `${name} ${id}`);
     const reported = await queue
       .waitForJob(db, { id, name: name as "order" }, { timeoutMs: 20_000 })
@@ -155,7 +156,7 @@ export function createChecker({ db, queue, admin, ledger, hasTags }: App, retent
       : retention.failed === undefined || retention.done === "journal";
     const allowed = [
       ...(isDone ? ["done"] : ["failed", "cancelled"]),
-      ...(isKnown ? [] : ["JOB_DELETED"]),
+      ...(isKnown && !ledger.deleted.has(id) ? [] : ["JOB_DELETED"]),
     ];
     ledger.check(
       "outcomes are reported correctly",

@@ -22,6 +22,11 @@ export type Invariant =
   | "outcomes are reported correctly"
   | "only a job with a successor is outdated"
   | "no job is lost"
+  | "a postponed job does not start"
+  | "only a job that has not started is rescheduled"
+  | "a deleted job's key reports its outcome"
+  | "deleted data is gone"
+  | "queueConcurrency is never exceeded"
   | "tags find their jobs"
   | "a message reaches each subscriber once"
   | "handlers inherit no async context"
@@ -75,6 +80,13 @@ export class Ledger {
   readonly blockingJobs = new Map<string, number>();
   /** The jobs that the operator has cancelled or skipped, or has tried to. */
   readonly cancelledOrSkipped = new Set<number>();
+  /** The jobs whose handlers have been called. */
+  readonly started = new Set<number>();
+  /** The jobs that were rescheduled to a month ahead. */
+  readonly postponed = new Set<number>();
+  readonly deleted = new Set<number>();
+  /** The jobs of the tenants whose erasure is complete. */
+  readonly erased = new Set<number>();
   /** Counts `job.failed` events per job. */
   readonly failures = new Map<number, { readonly name: string; count: number }>();
 

@@ -51,6 +51,9 @@ export function createObserver(ledger: Ledger) {
         `${label} started as ${tenant}`,
       );
       ledger.check("a replaced child never runs", !ledger.replaced.has(job.id), label);
+      ledger.check("a postponed job does not start", !ledger.postponed.has(job.id), label);
+      ledger.check("deleted data is gone", !ledger.erased.has(job.id), `${label} started`);
+      ledger.started.add(job.id);
       ledger.check("a paused queue starts nothing", !ledger.paused.has(job.queue), label);
     },
 

@@ -2,7 +2,7 @@ import { sql } from "drizzle-orm";
 import type { Random } from "../../tools/crash/plan/random.js";
 import { type App, QUEUES } from "./app.js";
 
-type ListedJob = {
+export type ListedJob = {
   readonly id: number;
   readonly name: string;
   readonly status: string;
@@ -13,13 +13,9 @@ type ListedJob = {
 const PARENT_JOB_NAMES = ["order", "transfer", "fanOut", "import"];
 const isFailedOrCancelled = ({ status }: ListedJob) =>
   status === "failed" || status === "cancelled";
-const isUnfinished = ({ status }: ListedJob) => status === "queued" || status === "running";
+export const isUnfinished = ({ status }: ListedJob) => status === "queued" || status === "running";
 
-/**
- * Simulates an operator's admin actions. Each action updates the ledger first, because workers may
- * react immediately.
- */
-export function createOperator({ db, queue, admin, ledger, hasTags }: App, random: Random) {
+export function createJobPicker({ db }: App, random: Random) {
   // Order by ref, since child job ids vary between runs. Follow-ups have no ref and are excluded.
   const list = async (): Promise<ListedJob[]> =>
     (
@@ -38,6 +34,17 @@ export function createOperator({ db, queue, admin, ledger, hasTags }: App, rando
       if (job === undefined) return "no such job";
       return `${job.name} ${job.id}: ${JSON.stringify(await act(job))}`;
     };
+
+  return { list, onRandomJob };
+}
+
+/**
+ * Simulates an operator's admin actions. Each action updates the ledger first, because workers may
+ * react immediately.
+ */
+export function createOperator(app: App, random: Random) {
+  const { db, queue, admin, ledger, hasTags } = app;
+  const { list, onRandomJob } = createJobPicker(app, random);
 
   const expectRequeue = (id: number): void => {
     ledger.requeued.add(id);
@@ -89,6 +96,7 @@ export function createOperator({ db, queue, admin, ledger, hasTags }: App, rando
 
   const recordCancelOrSkip = (act: (id: number) => Promise<unknown>) => (job: ListedJob) => {
     ledger.cancelledOrSkipped.add(job.id);
+    ledger.postponed.delete(job.id);
     return act(job.id);
   };
   /** Cancels by tags if they match only this job, otherwise by id. */
@@ -101,6 +109,11 @@ export function createOperator({ db, queue, admin, ledger, hasTags }: App, rando
         return isOnlyMatch ? admin.cancelMany(tx, { tags, name: job.name }) : admin.cancel(tx, id);
       }),
     )(job);
+
+  const runNow = (id: number) => {
+    ledger.postponed.delete(id);
+    return admin.runNow(db, id);
+  };
 
   const approve = async (ref: string) => {
     await db.transaction((tx) => queue.send(tx, "approved", ref, {}, { allTenants: true }));
@@ -137,7 +150,7 @@ export function createOperator({ db, queue, admin, ledger, hasTags }: App, rando
       (job) => job.name === "deposit" && job.status === "failed",
       recordCancelOrSkip((id) => admin.skip(db, id)),
     ),
-    "run now": onRandomJob(isUnfinished, ({ id }) => admin.runNow(db, id)),
+    "run now": onRandomJob(isUnfinished, ({ id }) => runNow(id)),
     approve: onRandomJob(
       (job) => job.name === "order",
       ({ payload }) => approve(payload.ref),
@@ -150,7 +163,7 @@ export function createOperator({ db, queue, admin, ledger, hasTags }: App, rando
     resume,
   } satisfies Record<string, () => Promise<string>>;
 
-  return { actions, approve, resume, expectRequeue };
+  return { actions, runNow, approve, resume, expectRequeue };
 }
 
 export type Operator = ReturnType<typeof createOperator>;

@@ -23,17 +23,47 @@ const CONCURRENCY = 4;
 /** Long enough that exceeding it indicates a bug. */
 const IDLE_TIMEOUT_MS = 20_000;
 
-function createAppDrain({ release, queue, db, handlers, hooks }: App, retention: Retention) {
+const QUEUE_CONCURRENCY: Readonly<Record<string, number>> = { default: 2, payments: 1 };
+
+/** The options of one worker or drain. Its handlers check its own `queueConcurrency`. */
+function runnerOptions(app: App, retention: Retention, hasQueueConcurrency: boolean) {
+  const { queue, db, handlers, hooks, ledger } = app;
   const options = { queue, db, handlers, ...hooks, retention, concurrency: CONCURRENCY };
-  return release.drain.createDrain({ ...options, maxDurationMs: 60_000 });
+  if (!hasQueueConcurrency) return options;
+  const running = new Map<string, number>();
+  const counted = Object.entries(handlers).map(([name, handler]) => {
+    const queueName = queue.jobs[name as "order"].queue;
+    const max = QUEUE_CONCURRENCY[queueName];
+    if (max === undefined || typeof handler !== "function") return [name, handler];
+    // A suspended function never returns, so only a pause at its start is counted.
+    const count = async (context: never) => {
+      const now = (running.get(queueName) ?? 0) + 1;
+      running.set(queueName, now);
+      ledger.check("queueConcurrency is never exceeded", now <= max, `${now} jobs of ${queueName}`);
+      await sleep(2);
+      running.set(queueName, (running.get(queueName) ?? 0) - 1);
+      return handler(context);
+    };
+    return [name, count];
+  });
+  const countedHandlers = Object.fromEntries(counted) as App["handlers"];
+  return { ...options, handlers: countedHandlers, queueConcurrency: QUEUE_CONCURRENCY };
+}
+
+function createAppDrain(app: App, retention: Retention, hasQueueConcurrency: boolean) {
+  const options = runnerOptions(app, retention, hasQueueConcurrency);
+  return app.release.drain.createDrain({ ...options, maxDurationMs: 60_000 });
 }
 
 /** Two workers that run continuously, concurrently with the operator's actions. */
-async function workers(app: App, retention: Retention): Promise<Runner> {
-  const { release, queue, db, handlers, hooks } = app;
+async function workers(
+  app: App,
+  retention: Retention,
+  hasQueueConcurrency: boolean,
+): Promise<Runner> {
   const start = async () => {
-    const options = { queue, db, handlers, ...hooks, retention, concurrency: CONCURRENCY };
-    const worker = release.worker.createWorker({ ...options, pollIntervalMs: 50 });
+    const options = runnerOptions(app, retention, hasQueueConcurrency);
+    const worker = app.release.worker.createWorker({ ...options, pollIntervalMs: 50 });
     await worker.start();
     return worker;
   };
@@ -56,15 +86,19 @@ async function workers(app: App, retention: Retention): Promise<Runner> {
         fleet.push(await start());
       }
     },
-    prune: async () => void (await createAppDrain(app, retention).now()),
+    prune: async () => void (await createAppDrain(app, retention, hasQueueConcurrency).now()),
     close: async () => void (await Promise.all(fleet.map((worker) => worker.stop()))),
   };
 }
 
 /** A drain that is called after each request or action, and otherwise only at its `nextDueAt`. */
-async function drains(app: App, retention: Retention): Promise<Runner> {
+async function drains(
+  app: App,
+  retention: Retention,
+  hasQueueConcurrency: boolean,
+): Promise<Runner> {
   const { ledger } = app;
-  let drain = createAppDrain(app, retention);
+  let drain = createAppDrain(app, retention, hasQueueConcurrency);
 
   const checkNextDueAt = (unfinished: readonly UnfinishedJob[], nextDueMs: number): void => {
     const missed = unfinished.filter(
@@ -92,7 +126,7 @@ async function drains(app: App, retention: Retention): Promise<Runner> {
     },
     async prune() {
       // A new drain prunes on its first call.
-      drain = createAppDrain(app, retention);
+      drain = createAppDrain(app, retention, hasQueueConcurrency);
     },
     close: async () => {},
   };

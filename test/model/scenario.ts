@@ -1,8 +1,9 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import type { Retention } from "drizzle-queue/worker";
-import { createRandom, type Random } from "../../tools/crash/plan/random.js";
+import { createRandom } from "../../tools/crash/plan/random.js";
 import { createDatabase } from "../support/database.js";
 import { type App, CREATE_EFFECTS_TABLE_SQL, createApp } from "./app.js";
+import { createChanges } from "./changes.js";
 import { createChecker } from "./checker.js";
 import { Ledger } from "./ledger.js";
 import { type ActionName, createOperator, type Operator } from "./operator.js";
@@ -50,9 +51,10 @@ export async function runScenario({
     // 0.2.0 has no job contexts, and every third scenario also runs without them.
     const hasContext = release !== release020 && seed % 3 !== 0;
     const app = createApp(release, drizzle(database.pool), ledger, hasContext);
-    const runner = await RUNNERS[runnerName](app, retention);
+    const hasQueueConcurrency = release !== release020 && seed % 4 < 2;
+    const runner = await RUNNERS[runnerName](app, retention, hasQueueConcurrency);
     try {
-      await runRounds(app, runner, retention, createRandom(seed));
+      await runRounds(app, runner, retention, seed);
     } finally {
       await runner.close();
     }
@@ -67,8 +69,9 @@ export async function runScenario({
   return ledger;
 }
 
-async function runRounds(app: App, runner: Runner, retention: Retention, random: Random) {
+async function runRounds(app: App, runner: Runner, retention: Retention, seed: number) {
   const { ledger } = app;
+  const random = createRandom(seed);
   const request = createRequests(app, random);
   const operator = createOperator(app, random);
   const checker = createChecker(app, retention);
@@ -98,10 +101,19 @@ async function runRounds(app: App, runner: Runner, retention: Retention, random:
     ledger.note(`${action}: ${await operator.actions[action]()}`);
   };
 
+  // 0.2.0 lacks these actions. A second generator keeps the other choices the same for all releases.
+  const changeRandom = createRandom(seed + 1_000_000);
+  const changes = Object.entries(await createChanges(app, changeRandom));
+  const change = async (): Promise<void> => {
+    const [name, perform] = changeRandom.pick(changes);
+    ledger.note(`${name}: ${await perform()}`);
+  };
+
   for (let round = 0; round < ROUNDS; round++) {
     for (let left = round === 0 ? 4 : random.integer(0, 2); left > 0; left--)
       await request(random.pick(requests));
     for (let left = random.integer(0, 2); left > 0; left--) await act();
+    if (app.release !== release020) await change();
     if (random.next() < 0.3) await runner.prune();
     await runUntilIdle();
   }
@@ -139,7 +151,7 @@ async function resolveWaits(
 ): Promise<boolean> {
   const results: string[] = [];
   for (const { job, waitsFor } of unfinished) {
-    if (waitsFor === "a long delay") results.push(await admin.runNow(db, job.id));
+    if (waitsFor === "a long delay") results.push(await operator.runNow(job.id));
     if (waitsFor === "a message")
       results.push(await operator.approve((job.payload as { ref: string }).ref));
     const blockingJobId = ledger.blockingJobs.get(job.orderingKey ?? "");
