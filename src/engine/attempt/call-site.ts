@@ -17,7 +17,7 @@ export type AddCallSite = (error: unknown) => void;
 export function captureCallSite(callee: (...args: never[]) => unknown): AddCallSite {
   const site: { readonly stack?: string } = {};
   Error.captureStackTrace(site, callee);
-  return (error) => void tryOrUndefined(() => addFrames(error, listFrames(site.stack)));
+  return (error) => tryOrUndefined(() => addFrames(error, listFrames(site.stack)));
 }
 
 function addFrames(thrown: unknown, frames: readonly string[]): void {
