@@ -45,13 +45,10 @@ describe.for(["0.1.0", "0.2.0", "0.4.0"] as const)("unmigrated tables of %s", (v
   });
 
   test("an enqueue with a limit key needs the columns of 0.3.0", async () => {
+    const missing = { code: "TABLES_MISSING", message: expect.stringContaining(REMEDY) };
     expect(
       await queue.enqueueNow(database.db, "sync", payload).catch((e: unknown) => e),
-    ).toMatchObject(
-      version === "0.4.0"
-        ? { created: true }
-        : { code: "TABLES_MISSING", message: expect.stringContaining(REMEDY) },
-    );
+    ).toMatchObject(version === "0.4.0" ? { created: true } : missing);
   });
 
   test("an enqueue finds a processed key", async () => {
