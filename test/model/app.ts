@@ -90,6 +90,7 @@ export function createApp(
   /** 0.2.0 has no tags. */
   const hasTags = release !== release020;
   const tagged = commonOptions(hasTags, hasContext);
+  const perTenant = hasContext && { sharedKeys: false };
   const defaults = { ...tagged, maxAttempts: 2, backoff: fixed({ delayMs: SHORT_DELAY_MS }) };
   const payment = { ...defaults, ...paymentSchemas(release), queue: "payments" };
   const orderedByAccount = {
@@ -167,7 +168,7 @@ export function createApp(
       call: defineJob({ ...defaults, payload: refPayload, queue: "calls" }),
       export: defineJob({
         ...defaults,
-        ...(hasContext && { sharedKeys: false }),
+        ...perTenant,
         payload: refPayload.extend({ sleeps: z.boolean() }),
         idempotencyKey: ({ ref }) => ref,
       }),
@@ -175,7 +176,7 @@ export function createApp(
       audit: defineJob({
         ...limitedByTenant,
         ...subscriber,
-        ...(hasContext && { sharedKeys: false }),
+        ...perTenant,
         idempotencyKey: ({ ref }) => ref,
       }),
     }),

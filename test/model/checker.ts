@@ -139,11 +139,15 @@ export function createChecker({ db, queue, admin, ledger, hasTags }: App, retent
     }
   };
 
+  const isOutcomeKept = (name: string, isDone: boolean): boolean =>
+    isDone
+      ? retention.done !== 0 || name === "keyedCharge" || name === "refresh"
+      : retention.failed === undefined || retention.done === "journal";
+
   const checkOutcome = async ({ id, name, ref }: EnqueuedJob, effects: Effects): Promise<void> => {
     const isDone = effects.has(`${ref}: done`);
     const isFailedOrCancelled =
       ledger.failures.has(id) || ledger.cancelledOrSkipped.has(id) || ledger.outdated.has(ref);
-    if (ledger.erased.has(id)) return;
     ledger.check("no job is lost", isDone || isFailedOrCancelled, `${name} ${id}`);
     const reported = await queue
       .waitForJob(db, { id, name: name as "order" }, { timeoutMs: 20_000 })
@@ -151,12 +155,10 @@ export function createChecker({ db, queue, admin, ledger, hasTags }: App, retent
         (end) => end?.status ?? "a time-out",
         (error: Error & { code?: string }) => error.code ?? error.message,
       );
-    const isKnown = isDone
-      ? retention.done !== 0 || name === "keyedCharge" || name === "refresh"
-      : retention.failed === undefined || retention.done === "journal";
+    const isKnown = !ledger.deleted.has(id) && isOutcomeKept(name, isDone);
     const allowed = [
       ...(isDone ? ["done"] : ["failed", "cancelled"]),
-      ...(isKnown && !ledger.deleted.has(id) ? [] : ["JOB_DELETED"]),
+      ...(isKnown ? [] : ["JOB_DELETED"]),
     ];
     ledger.check(
       "outcomes are reported correctly",
@@ -181,6 +183,7 @@ export function createChecker({ db, queue, admin, ledger, hasTags }: App, retent
       checkOutdated(effects);
       // A debounced job has the ref of its latest enqueue.
       const jobs = new Map(ledger.enqueued.map((job) => [job.id, job]));
+      for (const id of ledger.erased) jobs.delete(id);
       await Promise.all([...jobs.values()].map((job) => checkOutcome(job, effects)));
     },
   };

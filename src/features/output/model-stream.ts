@@ -38,10 +38,14 @@ function throwIfFailed(part: StreamPart): void {
   if (type === "error") throw "error" in part ? part.error : truncatedReplyError(part.errorText);
   if (type === "abort" || finishReason === "error")
     throw truncatedReplyError(part.reason ?? finishReason ?? "abort");
+  if (type === "finish") throwIfUnfinished(part);
+}
+
+function throwIfUnfinished({ finishReason, rawFinishReason }: StreamPart): void {
   // A finish chunk that the app writes to a UI message stream may have no reason.
-  if (type !== "finish" || finishReason === undefined) return;
+  if (finishReason === undefined) return;
   if (finishReason === "other") {
-    if (!part.rawFinishReason) throw truncatedReplyError();
+    if (!rawFinishReason) throw truncatedReplyError();
   } else if (!COMPLETE_FINISH_REASONS.includes(finishReason))
     throw truncatedReplyError(finishReason);
 }

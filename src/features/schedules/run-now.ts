@@ -54,7 +54,7 @@ const lockSql = (table: string, condition: string, fields = ""): string => `
   where ${condition} for no key update of schedule`;
 
 const IS_NAMED_SQL = "name = $name::text";
-const HAS_KEY_SQL = "name = $name::text and key = $key::text";
+const HAS_KEY_SQL = "(name, key) = ($name::text, $key::text)";
 const USER_FIELDS_SQL =
   ", 'cron', cron, 'timeZone', time_zone, 'settings', settings, 'payload', payload";
 
@@ -144,17 +144,26 @@ async function lockAndEnqueue(
   }
   const job = source.jobAt(row.nowMs);
   if (takesNextKey(queue, source, row, job)) return { outcome: "reserved" };
+  const result = await enqueueJob(tx, queue, job);
+  if (result.outcome === "enqueued")
+    await executor.run(setLastJob(tables, { ...target, id: result.jobId }));
+  return result;
+}
+
+async function enqueueJob(
+  tx: PgTransaction,
+  queue: SchedulerQueue<JobMap>,
+  job: OccurrenceJob,
+): Promise<RunScheduleResult> {
   const options = job.options as OccurrenceOptions;
-  const { id: jobId, created } = await queue.enqueue(
+  const { id, created } = await queue.enqueue(
     tx as never,
     job.name as never,
     job.payload as never,
     options,
   );
-  if (!created)
-    return { outcome: queue.jobs[job.name]?.debounce ? "debounced" : "duplicate", jobId };
-  await executor.run(setLastJob(tables, { ...target, id: jobId }));
-  return { outcome: "enqueued", jobId };
+  if (created) return { outcome: "enqueued", jobId: id };
+  return { outcome: queue.jobs[job.name]?.debounce ? "debounced" : "duplicate", jobId: id };
 }
 
 /**
