@@ -566,12 +566,69 @@ with item as materialized (
   ) as job
   where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
 ),
+successors as materialized (
+  select id, queue, ordering_key
+  from {jobs}
+  where id = any(array(select id from item where keep_reason is null))
+  and ordering_key is not null
+  and idempotency_key is null
+  union all
+  select id, queue, ordering_key
+  from {journal}
+  where id = any(array(select id from item where keep_reason is null)) and ordering_key is not null
+),
+predecessors as materialized (
+  select id,
+  queue,
+  ordering_key,
+  ( select id from {jobs} where id = earlier.id for no key update skip locked ) is not null as is_locked
+  from {jobs} as earlier
+  where exists (select from successors)
+  and finished_at is not null
+  and outcome in ('failed', 'cancelled')
+  and ordering_key is not null
+  and idempotency_key is null
+  and superseded_at is null
+  and ((queue, ordering_key) in (select queue, ordering_key from successors)) is true
+),
 target as materialized (
   select *
   from item
   where case
-  when keep_reason is null then version is null
+  when keep_reason is null
+  and item.id not in (
+    select successors.id
+    from successors
+    join predecessors using (queue, ordering_key)
+    where not is_locked and predecessors.id < successors.id
+  ) then version is null
   or ( select id from {jobs} where id = item.id and xmin = item.version for update skip locked ) is not null end
+),
+superseded as (
+  update {jobs}
+  set superseded_at = statement_timestamp()
+  where id = any(
+    array(
+      select id
+      from (
+        select id,
+        is_deleted,
+        max(id) filter (where is_deleted) over (partition by queue, ordering_key) as last_deleted_id
+        from (
+          select id, queue, ordering_key, false as is_deleted
+          from predecessors
+          where is_locked
+          union all
+          select id, queue, ordering_key, true
+          from successors
+          where (id in (select id from target)) is true
+        ) as involved
+      ) as ranked
+      where id < last_deleted_id except
+      select id
+      from target
+    )
+  )
 ),
 deleted_jobs as (
   delete from {jobs}
@@ -599,7 +656,24 @@ deleted_steps as (
 deleted_entries as ( delete from {journal} where id = any(array(select id from target where version is null)) returning id ),
 deleted_results as (
   update {processedKeys}
-  set result = jsonb_build_object('tombstone', 9007199254740993, 'outcome', 'done')
+  set deleted_outcome = coalesce(
+    coalesce(
+      case deleted_job_id
+      when job_id then deleted_outcome end,
+      case
+      when pg_column_size(result) > 99 then null
+      when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+    ),
+    'done'
+  ),
+  deleted_job_id = job_id,
+  result = jsonb_build_object(
+    'tombstone',
+    9007199254740993,
+    'outcome',
+    coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in delete_jobs)
+  ),
+  expires_at = least(expires_at, case when $free_key::boolean then statement_timestamp() end)
   where id = any(
     array(
       select owned.id
@@ -614,20 +688,26 @@ deleted_results as (
       )
     )
   )
-  and not ((result -> 'tombstone' = '9007199254740993') is true)
+  and (
+    coalesce(case deleted_job_id when job_id then del … 183 characters as in delete_jobs) is null
+    or ($free_key::boolean and coalesce(expires_at > statement_timestamp(), true))
+  )
   returning job_id
 ),
 kept_keys as (
-  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
+  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, deleted_outcome, deleted_job_id, result, processed_at, expires_at)
   select name,
   idempotency_key,
   id,
   input_hash,
+  outcome,
+  id,
   jsonb_build_object('tombstone', 9007199254740993, 'outcome', outcome),
   finished_at,
   expires_at
   from deleted_jobs
-  where idempotency_key is not null
+  where not $free_key::boolean
+  and idempotency_key is not null
   and outcome in ('failed', 'cancelled')
   and coalesce(expires_at > statement_timestamp(), true)
   on conflict (name, idempotency_key) do update
@@ -635,8 +715,20 @@ kept_keys as (
   input_hash = excluded.input_hash,
   result = excluded.result,
   processed_at = excluded.processed_at,
-  expires_at = excluded.expires_at
+  expires_at = excluded.expires_at,
+  deleted_outcome = excluded.deleted_outcome,
+  deleted_job_id = excluded.deleted_job_id
   where processed.expires_at <= statement_timestamp()
+  or coalesce(
+    coalesce(
+      case processed.deleted_job_id
+      when processed.job_id then processed.deleted_outcome end,
+      case
+      when pg_column_size(processed.result) > 99 then null
+      when processed.result -> 'tombstone' = '9007199254740993' then processed.result ->> 'outcome' end
+    ),
+    'done'
+  ) <> 'done'
 )
 select id::text as id,
 coalesce(
@@ -657,7 +749,10 @@ from item
 
 -- delete_jobs_and_output
 with item as materialized (select id, version, name, key, coalesce( … 1605 characters as in delete_jobs),
-target as materialized (select * from item where case when keep_ … 186 characters as in delete_jobs),
+successors as materialized (select id, queue, ordering_key from {job … 322 characters as in delete_jobs),
+predecessors as materialized (select id, queue, ordering_key, ( select … 429 characters as in delete_jobs),
+target as materialized (select * from item where case when keep_ … 348 characters as in delete_jobs),
+superseded as (update {jobs} set superseded_at = statem … 497 characters as in delete_jobs),
 deleted_jobs as (delete from {jobs} where id = any(array( … 201 characters as in delete_jobs),
 deleted_steps as (delete from {steps} where id = any(array … 186 characters as in delete_jobs),
 deleted_output as (
@@ -673,8 +768,8 @@ deleted_output as (
   returning job_id
 ),
 deleted_entries as ( delete from {journal} where id = any(array(select id from target where version is null)) returning id ),
-deleted_results as (update {processedKeys} set result = json … 497 characters as in delete_jobs),
-kept_keys as (insert into {processedKeys} as processed … 664 characters as in delete_jobs)
+deleted_results as (update {processedKeys} set deleted_outco … 1275 characters as in delete_jobs),
+kept_keys as (insert into {processedKeys} as processed … 1108 characters as in delete_jobs)
 select id::text as id,
 coalesce(
   keep_reason,
@@ -985,11 +1080,13 @@ select string_agg(id::text, ',' order by id) as ids,
 case
 when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
 from (
-  select id
-  from {jobs}
-  where name = any($scope::text::text[])
-  and idempotency_key = $key::text
-  and status = any($states::text::text[])
+  select used_by as id
+  from (
+    select id as used_by, status
+    from {jobs}
+    where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
+  ) as job
+  where status = any($states::text::text[])
 ) as found
 
 -- find_ids_by_ordering_key
@@ -1050,27 +1147,8 @@ from (
   and 'blocking' = any($states::text::text[])
 ) as found
 
--- find_job_to_delete
-select coalesce(
-  (
-    select max(id)
-    from (select id from {jobs} where name = any($names::text::text[]) and idempotency_key = $key::text offset 0) as job
-  ),
-  max(id)
-)::text as id
-from (
-  select job_id as id
-  from {processedKeys}
-  where name = any($names::text::text[]) and idempotency_key = $key::text
-  union
-  select id
-  from {journal}
-  where name = any($names::text::text[]) and idempotency_key = $key::text
-) as pruned
-where (select id from {jobs} where id = pruned.id limit 1) is null
-
 -- find_jobs_by_idempotency_key
-with found as materialized (select id from {jobs} where name = any($ … 133 characters as in find_ids_by_idempotency_key)
+with found as materialized (select used_by as id from ( select id as … 200 characters as in find_ids_by_idempotency_key)
 select to_json(row)::text as job
 from (
   select case
@@ -1178,12 +1256,86 @@ select to_json(row)::text as job
 from (select case when started_at is not null  … 4130 characters as in find_jobs_by_idempotency_key) as row
 order by row.id
 
+-- find_journal_by_id
+select to_json(found)::text as found
+from (
+  select $id::bigint as used_by,
+  name,
+  idempotency_key as key,
+  outcome,
+  false as "isDeleted",
+  date_part('epoch', finished_at) * 1000 as "finishedMs",
+  false as "isKeyInUse"
+  from {journal}
+  where id = $id::bigint and idempotency_key is distinct from ''
+  limit 50
+) as found
+
 -- find_key_mates
 select string_agg(job.id::text, ',') as ids
 from unnest($ids::text::bigint[]) as requested(id)
 cross join lateral ( select id, queue, ordering_key from {jobs} where id = requested.id and ordering_key is not null limit 1 ) as job
 group by job.queue, job.ordering_key
 having count(*) > 1
+
+-- find_latest_key_use
+select coalesce(
+  (
+    select max(used_by)
+    from (
+      select id as used_by, name
+      from {jobs}
+      where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
+    ) as job
+  ),
+  max(used_by)
+)::text as id
+from (
+  (
+    select job_id as used_by, name
+    from {processedKeys}
+    where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
+  )
+  union (
+    select id as used_by, name
+    from {journal}
+    where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
+  )
+) as pruned
+where (select id from {jobs} where id = pruned.used_by limit 1) is null
+
+-- find_processedKeys_by_id
+select to_json(found)::text as found
+from (
+  select $id::bigint as used_by,
+  name,
+  regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
+  coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in delete_jobs) as outcome,
+  coalesce(case deleted_job_id when job_id then del … 183 characters as in delete_jobs) is not null as "isDeleted",
+  date_part('epoch', processed_at) * 1000 as "finishedMs",
+  coalesce(expires_at > statement_timestamp(), true)
+  and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
+  from {processedKeys}
+  where job_id = $id::bigint and idempotency_key is distinct from ''
+  limit 50
+) as found
+
+-- find_processed_key
+select to_json(used)::text as found
+from (
+  select job_id as used_by,
+  name,
+  regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
+  coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in delete_jobs) as outcome,
+  coalesce(case deleted_job_id when job_id then del … 183 characters as in delete_jobs) is not null as "isDeleted",
+  date_part('epoch', processed_at) * 1000 as "finishedMs",
+  coalesce(expires_at > statement_timestamp(), true)
+  and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
+  from {processedKeys}
+  where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
+) as used
+order by used_by desc
+limit 1
 
 -- find_queue_tables
 select nspname::text as schema, left(relname, -4) as prefix
@@ -1193,6 +1345,11 @@ join pg_namespace as namespace on namespace.oid = relnamespace
 where attname = 'lease_version' and relname like '%jobs' and relkind in ('r', 'p')
 order by 1, 2
 limit 5
+
+-- find_running_jobs
+select string_agg(id::text, ',') as ids
+from {jobs}
+where id = any($ids::text::bigint[]) and status = 'running'
 
 -- find_tagged_ids
 select null::text as ids, null::text as transaction
@@ -1540,29 +1697,30 @@ when count(*) = 2000 then min(id)::text end as next,
     json_build_object(
       'id',
       id::text ,
+      'queue',
+      queue,
       'name',
       name,
+      'keys',
+      array[idempotency_key,
+      freed_key,
+      ordering_key],
+      'tag',
+      tags ->> 'tenant',
       'context',
-      case
-      when (
-        finished_at is null
-        and blockers = 1
-        and (
-          tags ->> 'tenant' = $tenant::text
-          or pg_catalog.starts_with(coalesce(idempotency_key, freed_key), $prefix::text)
-          or pg_catalog.starts_with(ordering_key, $prefix::text)
-        )
-      ) is not true then context end
+      context
     )
     order by id desc
   ) filter (
-    where (finished_at is null and blockers = 1 and … 210 characters as in find_tenant_blocked_jobs)
-    or (
-      finished_at is null
-      and blockers = 1
-      and $reads_context::boolean
-      and tags -> 'tenant' is null
-      and context <> 'null'
+    where finished_at is null
+    and blockers = 1
+    and (
+      (
+        tags ->> 'tenant' = $tenant::text
+        or pg_catalog.starts_with(coalesce(idempotency_key, freed_key), $prefix::text)
+        or pg_catalog.starts_with(ordering_key, $prefix::text)
+      )
+      or ($reads_context::boolean and tags -> 'tenant' is null and context <> 'null')
     )
   )
 )::text as candidates
@@ -1573,22 +1731,11 @@ select case
 when count(*) = 2000 then max(id)::text end as next,
 (
   json_agg(
-    json_build_object(
-      'id',
-      id::text ,
-      'name',
-      name,
-      'context',
-      case
-      when (
-        true
-        and (tags ->> 'tenant' = $tenant::text or pg_ … 167 characters as in find_tenant_blocked_jobs)
-      ) is not true then context end
-    )
+    json_build_object('id', id::text , 'queue', queue, 'name', … 148 characters as in find_tenant_blocked_jobs)
     order by id asc
   ) filter (
-    where (true and (tags ->> 'tenant' = $tenant::t … 178 characters as in find_tenant_jobs)
-    or (true and $reads_context::boolean and tags -> 'tenant' is null and context <> 'null')
+    where true
+    and ((tags ->> 'tenant' = $tenant::text or pg … 249 characters as in find_tenant_blocked_jobs)
   )
 )::text as candidates
 from ( select * from {jobs} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
@@ -1598,10 +1745,7 @@ select case
 when count(*) = 2000 then max(id)::text end as next,
 (
   json_agg(json_build_object( 'id', id::text ) order by id asc) filter (
-    where (
-      (tags ->> 'tenant' = $tenant::text or pg_ … 146 characters as in count_jobs_of_tenant)
-    )
-    or (false)
+    where (tags ->> 'tenant' = $tenant::text or pg_ … 146 characters as in count_jobs_of_tenant)
   )
 )::text as candidates
 from ( select * from {journal} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
@@ -1610,7 +1754,7 @@ from ( select * from {journal} where $after::text is null or id > $after::text::
 select case
 when count(*) = 2000 then max(queue)::text end as next,
 (
-  json_agg(json_build_object( 'id', queue::text ) order by queue asc) filter (where (limit_key = $tenant::text) or (false))
+  json_agg(json_build_object( 'id', queue::text ) order by queue asc) filter (where limit_key = $tenant::text and of_queue = any($queues::text::text[]))
 )::text as candidates
 from (
   select *
@@ -1624,7 +1768,7 @@ from (
 select case
 when count(*) = 2000 then max(id)::text end as next,
 (
-  json_agg(json_build_object( 'id', job_id::text ) order by id asc) filter (where (pg_catalog.starts_with(idempotency_key, $prefix::text)) or (false))
+  json_agg(json_build_object( 'id', job_id::text ) order by id asc) filter (where pg_catalog.starts_with(idempotency_key, $prefix::text))
 )::text as candidates
 from (
   select *
@@ -1634,12 +1778,18 @@ from (
   limit 2000
 ) as page
 
--- find_tenant_messages
+-- find_tenant_limit_keys
 select case
 when count(*) = 2000 then max(id)::text end as next,
 (
-  json_agg(json_build_object( 'id', id::text ) order by id asc) filter (where (tenant = $tenant::text) or (false))
+  json_agg(json_build_object( 'id', id::text , 'que … 185 characters as in find_tenant_jobs) filter (where coalesce(fair_key, limit_key) = $tenant::text)
 )::text as candidates
+from ( select * from {jobs} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
+
+-- find_tenant_messages
+select case
+when count(*) = 2000 then max(id)::text end as next,
+(json_agg(json_build_object( 'id', id::text ) order by id asc) filter (where tenant = $tenant::text))::text as candidates
 from (
   select *
   from {messages}
@@ -1652,14 +1802,14 @@ from (
 select case
 when count(*) = 2000 then max(id)::text end as next,
 (
-  json_agg(json_build_object( 'id', job_id::text ) order by id asc) filter (where (notes = $notes::text and (select id from {jobs} where id = page.job_id limit 1) is null) or (false))
+  json_agg(json_build_object( 'id', job_id::text ) order by id asc) filter (where (select id from {jobs} where id = page.job_id limit 1) is null)
 )::text as candidates
 from ( select * from {output} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
 
 -- find_tenant_overrides
 select case
 when count(*) = 2000 then max(queue)::text end as next,
-(json_agg(json_build_object( 'id', queue: … 121 characters as in find_tenant_key_usage)::text as candidates
+(json_agg(json_build_object( 'id', queue: … 150 characters as in find_tenant_key_usage)::text as candidates
 from (
   select *
   from {controls}
@@ -1673,13 +1823,11 @@ select case
 when count(*) = 2000 then max(queue)::text end as next,
 (
   json_agg(json_build_object( 'id', queue::text ) order by queue asc) filter (
-    where (
-      (
-        $tenant::text in (select value from jsonb_each_text(turns))
-        or pending_key_starts @> jsonb_build_array(jsonb_build_object('key', $tenant::text))
-      )
+    where queue = any($queues::text::text[])
+    and (
+      $tenant::text in (select value from jsonb_each_text(turns))
+      or pending_key_starts @> jsonb_build_array(jsonb_build_object('key', $tenant::text))
     )
-    or (false)
   )
 )::text as candidates
 from (select * from {limits} where $after::tex … 109 characters as in find_tenant_key_usage) as page
@@ -1687,16 +1835,14 @@ from (select * from {limits} where $after::tex … 109 characters as in find_ten
 -- find_tenant_steps
 select case
 when count(*) = 2000 then max(id)::text end as next,
-(
-  json_agg(json_build_object( 'id', job_id::text ) order by id asc) filter (where (tenant = $tenant::text and (select id from {jobs} where id = page.job_id limit 1) is null) or (false))
-)::text as candidates
+(json_agg(json_build_object( 'id', job_id … 143 characters as in find_tenant_output)::text as candidates
 from ( select * from {steps} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
 
 -- find_tenant_user_schedules
 select case
 when count(*) = 2000 then max(id)::text end as next,
 (
-  json_agg(json_build_object( 'id', id::text ) order by id asc) filter (where (pg_catalog.starts_with(key, $prefix::text)) or (false))
+  json_agg(json_build_object( 'id', id::text ) order by id asc) filter (where pg_catalog.starts_with(key, $prefix::text))
 )::text as candidates
 from (
   select *
@@ -1705,6 +1851,72 @@ from (
   order by id asc
   limit 2000
 ) as page
+
+-- get_found_jobs
+select to_json(row)::text as job
+from (
+  select case
+  when started_at is not null
+  and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+  case
+  when status = 'queued' then lease_version > 0
+  when status = 'running' then lease_version > 1
+  else false end as may_wait_for_children,
+  id,
+  name,
+  queue,
+  status,
+  priority,
+  attempts,
+  max_attempts,
+  expired_leases,
+  coalesce(idempotency_key, freed_key) as idempotency_key,
+  ordering_key,
+  tags,
+  finished_at is null
+  and blockers = 1 as is_blocked,
+  locked_by,
+  last_error,
+  date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+  case
+  when status = 'queued'
+  and not case
+  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+  when lease_version > 0
+  and available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+  else available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+  date_part('epoch', created_at) * 1000 as created_at,
+  date_part('epoch', started_at) * 1000 as started_at,
+  date_part('epoch', finished_at) * 1000 as finished_at,
+  date_part('epoch', lease_until) * 1000 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at
+  from {jobs}
+  where id = any($ids::text::bigint[])
+) as row
+order by row.id desc
 
 -- get_job
 select to_json(row)::text as job
@@ -1801,6 +2013,7 @@ from (
     )
     from pg_catalog.jsonb_array_elements(progress #> '{steps,named}') as running_step
   ) end as running_steps,
+  date_part('epoch', payload_edited_at) * 1000 as payload_edited_at,
   case
   when jsonb_typeof(error_history) = 'array' then error_history end as errors
   from {jobs} as job
@@ -1890,6 +2103,20 @@ from (
       and job.name = any(names)
       and (job.queue = any(queues) or job.queue in (select queue from {controls} where paused_at is not null))
     ) as is_served,
+    job.finished_at is null
+    and (job.queue, job.name) in (
+      select queue, name
+      from (
+        select queue, name, started_at
+        from {jobs}
+        where finished_at is not null
+        and outcome = 'done'
+        and finished_at > statement_timestamp() - interval '2 minutes'
+        order by finished_at desc, id desc
+        limit 200
+      ) as latest
+      where started_at is not null
+    ) as has_run_lately,
     (
       select json_build_object('id', head.id, 'status', head.status)
       from (
@@ -2747,71 +2974,89 @@ where paused_at is not null
 order by queue
 
 -- list_recent_jobs
-select to_json(page)::text as job
+select null::text as job, null::text as last
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
 from (
-  select case
-  when started_at is not null
-  and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+  with page as materialized (
+    select case
+    when started_at is not null
+    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    case
+    when status = 'queued' then lease_version > 0
+    when status = 'running' then lease_version > 1
+    else false end as may_wait_for_children,
+    id,
+    name,
+    queue,
+    status,
+    priority,
+    attempts,
+    max_attempts,
+    expired_leases,
+    coalesce(idempotency_key, freed_key) as idempotency_key,
+    ordering_key,
+    tags,
+    finished_at is null
+    and blockers = 1 as is_blocked,
+    locked_by,
+    last_error,
+    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    case
+    when status = 'queued'
+    and not case
+    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+    date_part('epoch', created_at) * 1000 as created_at,
+    date_part('epoch', started_at) * 1000 as started_at,
+    date_part('epoch', finished_at) * 1000 as finished_at,
+    date_part('epoch', lease_until) * 1000 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at
+    from (select * from {jobs} where id < $before::bigint order by id desc limit 20000) as scanned
+    where ($status::text is null or status = $status::text)
+    and ($queue::text is null or queue = $queue::text)
+    and ($name::text is null or name = $name::text)
+    and ($errorHash::bigint is null or hashtextex … 412 characters as in list_ended_job_ids)
+    and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
+    limit $limit::int + 1
+  )
+  select to_json(page)::text as job, null as last
+  from page
+  union all
+  select null,
   case
-  when status = 'queued' then lease_version > 0
-  when status = 'running' then lease_version > 1
-  else false end as may_wait_for_children,
-  id,
-  name,
-  queue,
-  status,
-  priority,
-  attempts,
-  max_attempts,
-  expired_leases,
-  coalesce(idempotency_key, freed_key) as idempotency_key,
-  ordering_key,
-  tags,
-  finished_at is null
-  and blockers = 1 as is_blocked,
-  locked_by,
-  last_error,
-  date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
-  case
-  when status = 'queued'
-  and not case
-  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
-  when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
-  when lease_version > 0
-  and available_at - case
-  when available_at < '2310-01-01 00:00+00' then case
-  when lease_version > 0
-  or parent_id is not null
-  or unshifted_at is not null then interval '876576 hours'
-  else '0' end
-  when available_at < '2440-01-01 00:00+00'
-  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
-  when available_at >= '2510-01-01 00:00+00'
-  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
-  when parent_id is not null then interval '876576 hours'
-  else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
-  else available_at - case
-  when available_at < '2310-01-01 00:00+00' then case
-  when lease_version > 0
-  or parent_id is not null
-  or unshifted_at is not null then interval '876576 hours'
-  else '0' end
-  when available_at < '2440-01-01 00:00+00'
-  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
-  when available_at >= '2510-01-01 00:00+00'
-  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
-  when parent_id is not null then interval '876576 hours'
-  else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-  date_part('epoch', created_at) * 1000 as created_at,
-  date_part('epoch', started_at) * 1000 as started_at,
-  date_part('epoch', finished_at) * 1000 as finished_at,
-  date_part('epoch', lease_until) * 1000 as lease_until,
-  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at
-  from {jobs}
-  where id < $before::bigint
-  order by id desc
-  limit $limit::int
-) as page
+  when (select count(*) from page) <= $limit::int then (
+    select id::text
+    from (select * from {jobs} where id < $before::bigint order by id desc offset 20000 - 1 limit 1) as scanned
+  ) end
+) as uncompiled
+limit 1000000
 
 -- list_workers
 select to_json(worker)::text as worker
@@ -2826,17 +3071,8 @@ from (
 ) as worker
 order by worker."startedAt", worker.id
 
--- match_pruned_job_tenant
-select coalesce(bool_and(is_match is true), $tenant::text is null) as is_match
-from (
-  select tags ->> 'tenant' = $tenant::text as is_match
-  from {journal}
-  where id = $id::bigint and tags -> 'tenant' is not null
-  union all
-  select pg_catalog.starts_with(idempotency_key, $prefix::text)
-  from {processedKeys}
-  where job_id = $id::bigint and pg_catalog.starts_with(idempotency_key, 'tenant:"')
-) as pruned
+-- may_read_table
+select has_table_privilege(to_regclass($table::text), 'select')::text as may_read
 
 -- pause_queue
 insert into {controls} as control (queue, paused_at)
@@ -3317,6 +3553,42 @@ from (
 ) as page
 order by queue, ordering_key, id
 
+-- read_job_to_correct
+select json_build_object(
+  'id',
+  id,
+  'name',
+  name,
+  'queue',
+  queue,
+  'payload',
+  payload,
+  'context',
+  context,
+  'tags',
+  tags,
+  'idempotencyKey',
+  idempotency_key,
+  'orderingKey',
+  ordering_key,
+  'limitKey',
+  coalesce(fair_key, limit_key),
+  'sequenceNumber',
+  sequence_number,
+  'hasSteps',
+  (error_history -> -1 ? 'step') is true
+  or (
+    select id
+    from {steps} as step
+    where job_id = job.id
+    and kind <> 'start'
+    and not (( coalesce(step.job_created_at, step.end … 138 characters as in get_job)
+    limit 1
+  ) is not null
+)::text as job
+from {jobs} as job
+where id = $id::bigint
+
 -- read_open_payloads
 with candidates as materialized (
   select *,
@@ -3332,7 +3604,88 @@ select json_build_object('id', id, 'name', name, 'queue', queue,  … 250 charac
 from (select * from candidates limit ( select  … 344 characters as in read_further_blocked_queue_payloads) as page
 order by queue, priority, available_at, id
 
--- requeue_jobs
+-- read_payload_previews
+select id::text as id,
+case
+when pg_column_size(payload) <= 8000 then left(payload::text, 120 + 1) end as preview
+from {jobs}
+where id = any($ids::text::bigint[])
+
+-- recent_runs
+select null::text as runs
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with finished as (
+    select job.*,
+    max(finished_at) over ( partition by queue order by started_at rows between unbounded preceding and 1 preceding ) as idle_since
+    from unnest('{done, failed}'::text[]) as wanted(outcome)
+    cross join lateral (
+      select queue, name, greatest(available_at, created_at) as due_at, available_at, started_at, finished_at
+      from {jobs}
+      where finished_at is not null
+      and outcome = wanted.outcome
+      and finished_at > statement_timestamp() - interval '1 day'
+      order by finished_at desc, id desc
+      limit 1000
+    ) as job
+    where started_at is not null and isfinite(due_at) and isfinite(available_at)
+  ),
+  run as (
+    select queue,
+    name,
+    finished_at as ran_at,
+    available_at,
+    started_at - greatest(due_at, coalesce(idle_since, started_at - interval '5 minutes')) as gap
+    from finished
+    union all (
+      select queue, name, least(begins_at + interval '1 minute', statement_timestamp()), null, null
+      from {activity}
+      where minutes = 1 and begins_at > statement_timestamp() - interval '1 day'
+      order by begins_at desc
+      limit 1000
+    )
+  )
+  select to_json(runs)::text as runs
+  from (
+    select queue,
+    name,
+    date_part(
+      'epoch',
+      case
+      when max(ran_at) filter (where gap is not null) >= max(ran_at) - interval '1 minute' then max(ran_at) filter (where gap is not null)
+      else max(ran_at) end
+    ) * 1000 as "lastRunMs",
+    date_part('epoch', max(available_at)) * 1000 as "reachedMs",
+    greatest(0, date_part('epoch', max(gap)) * 1000) as "longestGapMs"
+    from run
+    group by queue, name
+  ) as runs
+) as uncompiled
+limit 1000000
+
+-- recent_runs_of_jobs
+select null::text as runs
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with finished as (select job.*, max(finished_at) over ( pa … 585 characters as in recent_runs),
+  run as (
+    select queue,
+    name,
+    finished_at as ran_at,
+    available_at,
+    started_at - greatest(due_at, coalesce(idle_since, started_at - interval '5 minutes')) as gap
+    from finished
+  )
+  select to_json(runs)::text as runs
+  from (select queue, name, date_part('epoch', c … 379 characters as in recent_runs) as runs
+) as uncompiled
+limit 1000000
+
+-- requeue_corrected_job
 with item as materialized (
   select requested.id, job.id as job_id
   from unnest($ids::text::bigint[]) as requested(id)
@@ -3350,6 +3703,7 @@ debounced as materialized (
   name,
   ordering_key,
   finished_at,
+  superseded_at is not null as is_superseded,
   pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_key_locked,
   extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
   (error_history -> -1 -> 'doneMs')::float8 as retention_ms
@@ -3388,14 +3742,19 @@ oldest_done as materialized (
   from (select distinct name from debounced) as named
 ),
 rejected as materialized (
-  select debounced.id, case when newest.id > debounced.id then 'outdated' else 'unknown' end as verdict
+  select debounced.id,
+  case
+  when is_superseded
+  or newest.id > debounced.id then 'outdated'
+  else 'unknown' end as verdict
   from debounced
   left join newest using (queue, ordering_key)
   join oldest_done using (name)
   cross join gapless
   where is_key_locked
   and (
-    newest.id > debounced.id
+    is_superseded
+    or newest.id > debounced.id
     or (
       $force::boolean
       or debounced.id >= gapless.from_id
@@ -3503,7 +3862,30 @@ requeued as (
   locked_by = null,
   start_by = null,
   replaced_at = null,
-  parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint
+  parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint,
+  payload = case
+  when id = $id::bigint then $payload::text::jsonb
+  else payload end,
+  payload_version = case
+  when id = $id::bigint then 1
+  else payload_version end,
+  payload_edited_at = case
+  when id = $id::bigint then statement_timestamp()
+  else payload_edited_at end,
+  input_hash = case
+  when id = $id::bigint then case
+  when idempotency_key is null
+  or keep_key_ms is not null then input_hash end
+  else input_hash end,
+  tags = case
+  when id = $id::bigint then ($tags::text)::jsonb
+  else tags end,
+  tag_hashes = case
+  when id = $id::bigint then (
+    select array_agg(('x' || encode(pg_catalog.sha256(pg_cata … 115 characters as in count_tagged_jobs)
+    from jsonb_each_text(($tags::text)::jsonb)
+  )
+  else tag_hashes end
   where id = any(array(select id from job_actions where action in ('resume', 'anew', 'rewind')))
   returning queue, name
 ),
@@ -3522,7 +3904,12 @@ replaced as (
   when not (status <> 'running' or lease_until <= statement_timestamp()) then lease_until end,
   lease_version = lease_version + ((status <> 'running' or lease_until <= statement_timestamp()) and status = 'running')::int,
   replaced_at = statement_timestamp(),
-  idempotency_key = null
+  idempotency_key = null,
+  input_hash = coalesce(
+    input_hash,
+    case
+    when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8')) end
+  )
   where id = any(array(select id from job_actions where action in ('replace')))
   returning queue, name, ordering_key, status, locked_by
 ),
@@ -3710,14 +4097,15 @@ else 'busy' end as verdict,
 ) as notified
 from item
 
--- requeue_jobs_by_journal
-with item as materialized (select requested.id, job.id as job_id fr … 366 characters as in requeue_jobs),
+-- requeue_corrected_job_by_journal
+with item as materialized (select requested.id, job.id as job_id fr … 366 characters as in requeue_corrected_job),
 debounced as materialized (
   select id,
   queue,
   name,
   ordering_key,
   finished_at,
+  superseded_at is not null as is_superseded,
   pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_key_locked,
   extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
   (error_history -> -1 -> 'historyMs')::float8 as retention_ms
@@ -3745,53 +4133,149 @@ gapless as materialized (
   select min(id) as from_id
   from (
     select id, row_number() over (order by id desc) as nth
-    from (select id, queue, name, ordering_key, ou … 154 characters as in requeue_jobs_by_journal) as known
+    from (select id, queue, name, ordering_key, ou … 154 characters as in requeue_corrected_job_by_journal) as known
     order by id desc
     limit 1000
   ) as latest
   where exists (select from debounced)
-  and id + nth = (select case when has_sequence_privilege( … 211 characters as in requeue_jobs) + 1
+  and id + nth = (select case when has_sequence_privilege( … 211 characters as in requeue_corrected_job) + 1
 ),
 oldest_done as materialized (
   select name,
   (
     select finished_at
-    from (select id, queue, name, ordering_key, ou … 154 characters as in requeue_jobs_by_journal) as done
+    from (select id, queue, name, ordering_key, ou … 154 characters as in requeue_corrected_job_by_journal) as done
     where outcome = 'done' and finished_at is not null and done.name = named.name
     order by finished_at
     limit 1
   ) as since
   from (select distinct name from debounced) as named
 ),
-rejected as materialized (select debounced.id, case when newest.id … 410 characters as in requeue_jobs),
+rejected as materialized (select debounced.id, case when is_supers … 444 characters as in requeue_corrected_job),
 sources as materialized ( select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint) ),
-planned as materialized (select * from jsonb_to_recordset($jobs:: … 207 characters as in requeue_jobs),
-unchanged as materialized (select job.* from (select distinct id, v … 254 characters as in requeue_jobs),
-ordered as materialized (select * from unchanged where ordering_k … 144 characters as in requeue_jobs),
-later_heads as materialized (select ordered.id, head.id as head_id, h … 733 characters as in requeue_jobs),
-order_conflicts as materialized (select id from later_heads where not is_ … 515 characters as in requeue_jobs),
-applicable as materialized (select root from planned except select r … 271 characters as in requeue_jobs),
+planned as materialized (select * from jsonb_to_recordset($jobs:: … 207 characters as in requeue_corrected_job),
+unchanged as materialized (select job.* from (select distinct id, v … 254 characters as in requeue_corrected_job),
+ordered as materialized (select * from unchanged where ordering_k … 144 characters as in requeue_corrected_job),
+later_heads as materialized (select ordered.id, head.id as head_id, h … 733 characters as in requeue_corrected_job),
+order_conflicts as materialized (select id from later_heads where not is_ … 515 characters as in requeue_corrected_job),
+applicable as materialized (select root from planned except select r … 271 characters as in requeue_corrected_job),
 job_actions as materialized ( select id, action, parent_id from planned where (root in (select root from applicable)) is true ),
-new_parents as materialized (select jsonb_object_agg(id, parent_id) a … 117 characters as in requeue_jobs),
-requeued as (update {jobs} as job set status = 'queue … 564 characters as in requeue_jobs),
-replaced as (update {jobs} as job set cancel_requeste … 988 characters as in requeue_jobs),
-reblocked_heads as materialized (select head_id as id from later_heads wh … 147 characters as in requeue_jobs),
-updated_unfinished as (update {jobs} as job set blockers = case … 1083 characters as in requeue_jobs),
-step_actions as materialized (select id, action from jsonb_to_recordse … 161 characters as in requeue_jobs),
-reset_jobs as materialized (select distinct id, action = 'rewind' as … 217 characters as in requeue_jobs),
-discarded_steps as materialized (select id from step_actions where action … 219 characters as in requeue_jobs),
+new_parents as materialized (select jsonb_object_agg(id, parent_id) a … 117 characters as in requeue_corrected_job),
+requeued as (update {jobs} as job set status = 'queue … 1293 characters as in requeue_corrected_job),
+replaced as (update {jobs} as job set cancel_requeste … 1137 characters as in requeue_corrected_job),
+reblocked_heads as materialized (select head_id as id from later_heads wh … 147 characters as in requeue_corrected_job),
+updated_unfinished as (update {jobs} as job set blockers = case … 1083 characters as in requeue_corrected_job),
+step_actions as materialized (select id, action from jsonb_to_recordse … 161 characters as in requeue_corrected_job),
+reset_jobs as materialized (select distinct id, action = 'rewind' as … 217 characters as in requeue_corrected_job),
+discarded_steps as materialized (select id from step_actions where action … 219 characters as in requeue_corrected_job),
 deleted as ( delete from {steps} where id = any(array(select id from discarded_steps)) ),
-restarted_waits as (update {steps} set ended_at = null, posi … 277 characters as in requeue_jobs),
-reopened_waits as (update {steps} set ended_at = null, posi … 226 characters as in requeue_jobs),
-start_rows as (insert into {steps} (job_id, job_created … 1365 characters as in requeue_jobs)
+restarted_waits as (update {steps} set ended_at = null, posi … 277 characters as in requeue_corrected_job),
+reopened_waits as (update {steps} set ended_at = null, posi … 226 characters as in requeue_corrected_job),
+start_rows as (insert into {steps} (job_id, job_created … 1365 characters as in requeue_corrected_job)
 select id::text as id,
 case
 when id in (select root from applicable) then 'requeued'
 when id in (select root from sources where id in (select id from rejected where verdict = 'outdated')) then 'outdated'
 when id in (select root from sources where id in (select id from rejected)) then 'unknown'
 else 'busy' end as verdict,
-(select count(pg_notify('{channel}', work … 563 characters as in requeue_jobs) as woken,
-(select count(pg_notify('{channel}', 'can … 247 characters as in requeue_jobs) + (select count(pg_notify('{channel}', 'can … 156 characters as in requeue_jobs) as notified
+(select count(pg_notify('{channel}', work … 563 characters as in requeue_corrected_job) as woken,
+(select count(pg_notify('{channel}', 'can … 247 characters as in requeue_corrected_job) + (select count(pg_notify('{channel}', 'can … 156 characters as in requeue_corrected_job) as notified
+from item
+
+-- requeue_jobs
+with item as materialized (select requested.id, job.id as job_id fr … 366 characters as in requeue_corrected_job),
+debounced as materialized (select id, queue, name, ordering_key, fi … 549 characters as in requeue_corrected_job),
+newest as materialized (select queue, ordering_key, max(id) as i … 265 characters as in requeue_corrected_job),
+gapless as materialized (select min(id) as from_id from ( select  … 420 characters as in requeue_corrected_job),
+oldest_done as materialized (select name, ( select finished_at from { … 223 characters as in requeue_corrected_job),
+rejected as materialized (select debounced.id, case when is_supers … 444 characters as in requeue_corrected_job),
+sources as materialized ( select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint) ),
+planned as materialized (select * from jsonb_to_recordset($jobs:: … 207 characters as in requeue_corrected_job),
+unchanged as materialized (select job.* from (select distinct id, v … 254 characters as in requeue_corrected_job),
+ordered as materialized (select * from unchanged where ordering_k … 144 characters as in requeue_corrected_job),
+later_heads as materialized (select ordered.id, head.id as head_id, h … 733 characters as in requeue_corrected_job),
+order_conflicts as materialized (select id from later_heads where not is_ … 515 characters as in requeue_corrected_job),
+applicable as materialized (select root from planned except select r … 271 characters as in requeue_corrected_job),
+job_actions as materialized ( select id, action, parent_id from planned where (root in (select root from applicable)) is true ),
+new_parents as materialized (select jsonb_object_agg(id, parent_id) a … 117 characters as in requeue_corrected_job),
+requeued as (
+  update {jobs} as job
+  set status = 'queued',
+  outcome = null,
+  finished_at = null,
+  available_at = statement_timestamp(),
+  waits_for = null,
+  unshifted_at = null,
+  blockers = case
+  when ordering_key is null then 0
+  else 1 end,
+  attempts = 0,
+  expired_leases = 0,
+  cancel_requested_at = null,
+  followed_up_at = null,
+  started_at = null,
+  locked_by = null,
+  start_by = null,
+  replaced_at = null,
+  parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint
+  where id = any(array(select id from job_actions where action in ('resume', 'anew', 'rewind')))
+  returning queue, name
+),
+replaced as (update {jobs} as job set cancel_requeste … 1137 characters as in requeue_corrected_job),
+reblocked_heads as materialized (select head_id as id from later_heads wh … 147 characters as in requeue_corrected_job),
+updated_unfinished as (update {jobs} as job set blockers = case … 1083 characters as in requeue_corrected_job),
+step_actions as materialized (select id, action from jsonb_to_recordse … 161 characters as in requeue_corrected_job),
+reset_jobs as materialized (select distinct id, action = 'rewind' as … 217 characters as in requeue_corrected_job),
+discarded_steps as materialized (select id from step_actions where action … 219 characters as in requeue_corrected_job),
+deleted as ( delete from {steps} where id = any(array(select id from discarded_steps)) ),
+restarted_waits as (update {steps} set ended_at = null, posi … 277 characters as in requeue_corrected_job),
+reopened_waits as (update {steps} set ended_at = null, posi … 226 characters as in requeue_corrected_job),
+start_rows as (insert into {steps} (job_id, job_created … 1365 characters as in requeue_corrected_job)
+select id::text as id,
+case
+when id in (select root from applicable) then 'requeued'
+when id in (select root from sources where id in (select id from rejected where verdict = 'outdated')) then 'outdated'
+when id in (select root from sources where id in (select id from rejected)) then 'unknown'
+else 'busy' end as verdict,
+(select count(pg_notify('{channel}', work … 563 characters as in requeue_corrected_job) as woken,
+(select count(pg_notify('{channel}', 'can … 247 characters as in requeue_corrected_job) + (select count(pg_notify('{channel}', 'can … 156 characters as in requeue_corrected_job) as notified
+from item
+
+-- requeue_jobs_by_journal
+with item as materialized (select requested.id, job.id as job_id fr … 366 characters as in requeue_corrected_job),
+debounced as materialized (select id, queue, name, ordering_key, fi … 552 characters as in requeue_corrected_job_by_journal),
+newest as materialized (select queue, ordering_key, max(id) as i … 415 characters as in requeue_corrected_job_by_journal),
+gapless as materialized (select min(id) as from_id from ( select  … 570 characters as in requeue_corrected_job_by_journal),
+oldest_done as materialized (select name, ( select finished_at from ( … 373 characters as in requeue_corrected_job_by_journal),
+rejected as materialized (select debounced.id, case when is_supers … 444 characters as in requeue_corrected_job),
+sources as materialized ( select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint) ),
+planned as materialized (select * from jsonb_to_recordset($jobs:: … 207 characters as in requeue_corrected_job),
+unchanged as materialized (select job.* from (select distinct id, v … 254 characters as in requeue_corrected_job),
+ordered as materialized (select * from unchanged where ordering_k … 144 characters as in requeue_corrected_job),
+later_heads as materialized (select ordered.id, head.id as head_id, h … 733 characters as in requeue_corrected_job),
+order_conflicts as materialized (select id from later_heads where not is_ … 515 characters as in requeue_corrected_job),
+applicable as materialized (select root from planned except select r … 271 characters as in requeue_corrected_job),
+job_actions as materialized ( select id, action, parent_id from planned where (root in (select root from applicable)) is true ),
+new_parents as materialized (select jsonb_object_agg(id, parent_id) a … 117 characters as in requeue_corrected_job),
+requeued as (update {jobs} as job set status = 'queue … 564 characters as in requeue_jobs),
+replaced as (update {jobs} as job set cancel_requeste … 1137 characters as in requeue_corrected_job),
+reblocked_heads as materialized (select head_id as id from later_heads wh … 147 characters as in requeue_corrected_job),
+updated_unfinished as (update {jobs} as job set blockers = case … 1083 characters as in requeue_corrected_job),
+step_actions as materialized (select id, action from jsonb_to_recordse … 161 characters as in requeue_corrected_job),
+reset_jobs as materialized (select distinct id, action = 'rewind' as … 217 characters as in requeue_corrected_job),
+discarded_steps as materialized (select id from step_actions where action … 219 characters as in requeue_corrected_job),
+deleted as ( delete from {steps} where id = any(array(select id from discarded_steps)) ),
+restarted_waits as (update {steps} set ended_at = null, posi … 277 characters as in requeue_corrected_job),
+reopened_waits as (update {steps} set ended_at = null, posi … 226 characters as in requeue_corrected_job),
+start_rows as (insert into {steps} (job_id, job_created … 1365 characters as in requeue_corrected_job)
+select id::text as id,
+case
+when id in (select root from applicable) then 'requeued'
+when id in (select root from sources where id in (select id from rejected where verdict = 'outdated')) then 'outdated'
+when id in (select root from sources where id in (select id from rejected)) then 'unknown'
+else 'busy' end as verdict,
+(select count(pg_notify('{channel}', work … 563 characters as in requeue_corrected_job) as woken,
+(select count(pg_notify('{channel}', 'can … 247 characters as in requeue_corrected_job) + (select count(pg_notify('{channel}', 'can … 156 characters as in requeue_corrected_job) as notified
 from item
 
 -- reschedule_jobs
@@ -3974,6 +4458,269 @@ case
 when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
 from item
 
+-- scan_for_key
+select null::text as found
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select to_json(found)::text as found
+  from (
+    select distinct id, case when is_key then key else ordering_key end as key
+    from (
+      select *,
+      key is not null
+      and exists (
+        select
+        from unnest((select $keys::text::text[])) as form
+        where case when right(key, length(form)) = form then left(key, -length(form)) ~ $key_start::text end
+      ) as is_key
+      from (
+        (
+          select id, coalesce(idempotency_key, freed_key) as key, ordering_key, input_hash = ''::bytea as is_debounced
+          from {jobs}
+          order by id desc
+          limit 10000
+        )
+        union all (
+          select id, coalesce(idempotency_key, freed_key) as key, ordering_key, input_hash = ''::bytea as is_debounced
+          from {jobs}
+          where finished_at is not null and outcome = 'failed'
+          order by finished_at desc, id desc
+          limit 5000
+        )
+        union all (
+          select id, coalesce(idempotency_key, freed_key) as key, ordering_key, input_hash = ''::bytea as is_debounced
+          from {jobs}
+          where finished_at is null and blockers = 0 and ordering_key is not null
+          order by queue, ordering_key
+          limit 5000
+        )
+      ) as scanned offset 0
+    ) as job
+    where is_key
+    or (
+      ordering_key is not null
+      and (
+        exists (
+          select
+          from unnest((select $keys::text::text[])) as form
+          where case
+          when right(ordering_key, length(form)) = form then left(ordering_key, -length(form)) ~ $key_start::text end
+        )
+        or (
+          is_debounced
+          and exists (
+            select
+            from unnest((select $debounce_ends::text::text[])) as form
+            where case
+            when right(ordering_key, length(form)) = form then left(ordering_key, -length(form)) ~ $debounce_start::text end
+          )
+        )
+      )
+    )
+    order by id desc
+    limit 50 + 1
+  ) as found
+) as uncompiled
+limit 1000000
+
+-- search_heads_keys
+select null::text as found
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive all_scopes (scope) as (
+    select (
+      select queue
+      from {jobs}
+      where finished_at is null and blockers = 0 and ordering_key is not null and true
+      order by queue, ordering_key
+      limit 1
+    )
+    union all
+    select (
+      select queue
+      from {jobs}
+      where finished_at is null and blockers = 0 and ordering_key is not null and queue > all_scopes.scope
+      order by queue, ordering_key
+      limit 1
+    )
+    from all_scopes
+    where scope is not null
+  ),
+  scopes as materialized (select scope from all_scopes where scope is not null limit 2000),
+  tenant_keys (scope, key) as (
+    select scope,
+    (
+      select ordering_key
+      from {jobs}
+      where finished_at is null
+      and blockers = 0
+      and ordering_key is not null
+      and queue = scopes.scope
+      and ordering_key >= 'tenant:"'
+      order by queue, ordering_key
+      limit 1
+    )
+    from scopes
+    union all
+    select scope,
+    (
+      select ordering_key
+      from {jobs}
+      where finished_at is null
+      and blockers = 0
+      and ordering_key is not null
+      and queue = visited.scope
+      and ordering_key > greatest(visited.key, left(prefix, -1) || ';', prefix || 'zzzzzzzz')
+      order by queue, ordering_key
+      limit 1
+    )
+    from (select scope, key, substring(key from $tenant_pattern::text) as prefix from tenant_keys offset 0) as visited
+    where prefix is not null
+  ),
+  tenants as materialized (
+    select scope, substring(key from $tenant_pattern::text) as prefix
+    from tenant_keys
+    where $prefix::text is null and pg_catalog.starts_with(key, 'tenant:"')
+    limit 2000
+  ),
+  wanted as (
+    select scope, key
+    from scopes, unnest($stored_keys::text::text[]) as key
+    union
+    select scope, prefix || key
+    from tenants, unnest($keys::text::text[]) as key
+  )
+  select json_build_object(
+    'hasTenants',
+    exists (select from tenants),
+    'rows',
+    array(
+      select to_json(used)
+      from wanted
+      cross join lateral (
+        select *
+        from (
+          select id as used_by
+          from {jobs}
+          where finished_at is null
+          and blockers = 0
+          and ordering_key is not null
+          and queue = wanted.scope
+          and ordering_key = wanted.key
+          order by queue, ordering_key
+        ) as uses
+        limit 1000
+      ) as used
+      order by used_by desc
+      limit 50 + 1
+    )
+  )::text as found
+) as uncompiled
+limit 1000000
+
+-- search_processedKeys_keys
+select null::text as found
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive all_scopes (scope) as (
+    select (
+      select name
+      from {processedKeys}
+      where idempotency_key is not null and true
+      order by name, idempotency_key
+      limit 1
+    )
+    union all
+    select (
+      select name
+      from {processedKeys}
+      where idempotency_key is not null and name > all_scopes.scope
+      order by name, idempotency_key
+      limit 1
+    )
+    from all_scopes
+    where scope is not null
+  ),
+  scopes as materialized (select scope from all_scopes where scope is not null limit 2000),
+  tenant_keys (scope, key) as (
+    select scope,
+    (
+      select idempotency_key
+      from {processedKeys}
+      where idempotency_key is not null and name = scopes.scope and idempotency_key >= 'tenant:"'
+      order by name, idempotency_key
+      limit 1
+    )
+    from scopes
+    union all
+    select scope,
+    (
+      select idempotency_key
+      from {processedKeys}
+      where idempotency_key is not null
+      and name = visited.scope
+      and idempotency_key > greatest(visited.key, left(prefix, -1) || ';', prefix || 'zzzzzzzz')
+      order by name, idempotency_key
+      limit 1
+    )
+    from (select scope, key, substring(key from $tenant_pattern::text) as prefix from tenant_keys offset 0) as visited
+    where prefix is not null
+  ),
+  tenants as materialized (select scope, substring(key from $tenant … 165 characters as in search_heads_keys),
+  wanted as (select scope, key from scopes, unnest($s … 155 characters as in search_heads_keys)
+  select json_build_object(
+    'hasTenants',
+    exists (select from tenants),
+    'rows',
+    array(
+      select to_json(used)
+      from wanted
+      cross join lateral (
+        select *
+        from (
+          (
+            select job_id as used_by,
+            name,
+            regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
+            coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in delete_jobs) as outcome,
+            coalesce(case deleted_job_id when job_id then del … 183 characters as in delete_jobs) is not null as "isDeleted",
+            date_part('epoch', processed_at) * 1000 as "finishedMs",
+            coalesce(expires_at > statement_timestamp(), true)
+            and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
+            from {processedKeys}
+            where name = wanted.scope and idempotency_key = wanted.key offset 0
+          )
+          union all (
+            select job_id as used_by,
+            name,
+            regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
+            coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in delete_jobs) as outcome,
+            coalesce(case deleted_job_id when job_id then del … 183 characters as in delete_jobs) is not null as "isDeleted",
+            date_part('epoch', processed_at) * 1000 as "finishedMs",
+            coalesce(expires_at > statement_timestamp(), true)
+            and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
+            from {processedKeys}
+            where name = wanted.scope
+            and idempotency_key > wanted.key || ' freed '
+            and idempotency_key < wanted.key || ' freed ' || 'g'
+            and pg_catalog.starts_with(idempotency_key, wanted.key || ' freed ') offset 0
+          )
+        ) as uses
+        limit 1000
+      ) as used
+      order by used_by desc
+      limit 50 + 1
+    )
+  )::text as found
+) as uncompiled
+limit 1000000
+
 -- sequence_access
 select json_object_agg(
   key,
@@ -4112,6 +4859,216 @@ from (
   order by transactions desc, since, id
   limit 5
 ) as oldest
+
+-- survey_waiting
+select null::text as survey
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive pair as ((select queue, priority from {jobs} wher … 359 characters as in count_jobs),
+  examined as materialized (
+    select pair.queue,
+    job.*,
+    state in ('due', 'scheduled')
+    and (
+      waits_for = 'retry' or (waits_for is null and attempts > 0 and last_error is not null and state = 'scheduled')
+    ) as is_retrying
+    from pair
+    cross join lateral (
+      (
+        select *, count(*) over () as scanned
+        from (
+          select id,
+          name,
+          attempts,
+          max_attempts,
+          available_at,
+          started_at,
+          last_error,
+          waits_for,
+          case
+          when lease_until <= statement_timestamp() then 'lost'
+          when lease_until > statement_timestamp() then 'running'
+          when case
+          when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end <= statement_timestamp() then 'due'
+          else 'scheduled' end as state
+          from {jobs}
+          where queue = pair.queue
+          and priority = pair.priority
+          and finished_at is null
+          and blockers = 0
+          and available_at > statement_timestamp()
+          order by available_at asc, id asc
+          limit $limit::int
+        ) as nearest
+      )
+      union all (
+        select *, count(*) over () as scanned
+        from (
+          select id,
+          name,
+          attempts,
+          max_attempts,
+          available_at,
+          started_at,
+          last_error,
+          waits_for,
+          case
+          when lease_until <= statement_timestamp() then 'lost'
+          when lease_until > statement_timestamp() then 'running'
+          when case
+          when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end <= statement_timestamp() then 'due'
+          else 'scheduled' end as state
+          from {jobs}
+          where queue = pair.queue
+          and priority = pair.priority
+          and finished_at is null
+          and blockers = 0
+          and available_at <= statement_timestamp()
+          order by available_at desc, id desc
+          limit $limit::int
+        ) as nearest
+      )
+    ) as job
+  ),
+  retry as (
+    select queue,
+    name,
+    id,
+    attempts,
+    max_attempts,
+    available_at,
+    started_at,
+    coalesce(step.error, last_error, '') as last_error
+    from examined
+    left join lateral (
+      select concat(
+        coalesce(value #>> '{error,code}', value #>> '{error,name}'),
+        ': ',
+        split_part(left(value #>> '{error,message}', 500), chr(10), 1),
+        ' (in step "',
+        name,
+        '")'
+      ) as error
+      from {steps}
+      where job_id = examined.id and ended_at is null and kind = 'retry'
+      order by due_at, id
+      limit 1
+    ) as step on true
+    where is_retrying
+  ),
+  retry_group as materialized (
+    select distinct on (queue, name, error_hash) queue,
+    name,
+    id,
+    attempts,
+    max_attempts,
+    last_error,
+    count(*) over alike as jobs,
+    min(available_at) over alike as next_due_at
+    from (
+      select *,
+      hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) as error_hash
+      from retry
+    ) as hashed window alike as (partition by queue, name, error_hash)
+    order by queue, name, error_hash, started_at desc nulls last, id desc
+  )
+  select json_build_object(
+    'counts',
+    (
+      select coalesce(json_agg(counts), '[]')
+      from (
+        select queue,
+        name,
+        count(*) filter (where state = 'scheduled') as scheduled,
+        count(*) filter (where is_retrying and state = 'scheduled') as "backingOff",
+        count(*) filter (where is_retrying) as retrying
+        from examined
+        group by queue, name
+      ) as counts
+    ),
+    'groups',
+    (
+      select coalesce(
+        json_agg(
+          json_build_object(
+            'queue',
+            queue,
+            'name',
+            name,
+            'jobs',
+            jobs,
+            'nextDueMs',
+            date_part('epoch', next_due_at) * 1000,
+            'latest',
+            json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
+          )
+          order by jobs desc, id desc
+        ),
+        '[]'
+      )
+      from (select * from retry_group order by jobs desc, id desc limit 8) as largest
+    ),
+    'groupCount',
+    (select count(*) from retry_group),
+    'isAtLeast',
+    exists (select from examined where scanned >= $limit::int)
+  )::text as survey
+) as uncompiled
+limit 1000000
 
 -- table_facts
 select to_json(info)::text as info

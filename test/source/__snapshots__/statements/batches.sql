@@ -54,8 +54,20 @@ recorded as (
   input_hash = excluded.input_hash,
   result = excluded.result,
   processed_at = excluded.processed_at,
-  expires_at = excluded.expires_at
+  expires_at = excluded.expires_at,
+  deleted_outcome = excluded.deleted_outcome,
+  deleted_job_id = excluded.deleted_job_id
   where processed.expires_at <= statement_timestamp()
+  or coalesce(
+    coalesce(
+      case processed.deleted_job_id
+      when processed.job_id then processed.deleted_outcome end,
+      case
+      when pg_column_size(processed.result) > 99 then null
+      when processed.result -> 'tombstone' = '9007199254740993' then processed.result ->> 'outcome' end
+    ),
+    'done'
+  ) <> 'done'
   returning job_id
 )
 select

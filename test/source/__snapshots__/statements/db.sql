@@ -104,8 +104,20 @@ with complete_item as materialized (
   input_hash = excluded.input_hash,
   result = excluded.result,
   processed_at = excluded.processed_at,
-  expires_at = excluded.expires_at
+  expires_at = excluded.expires_at,
+  deleted_outcome = excluded.deleted_outcome,
+  deleted_job_id = excluded.deleted_job_id
   where processed.expires_at <= statement_timestamp()
+  or coalesce(
+    coalesce(
+      case processed.deleted_job_id
+      when processed.job_id then processed.deleted_outcome end,
+      case
+      when pg_column_size(processed.result) > 99 then null
+      when processed.result -> 'tombstone' = '9007199254740993' then processed.result ->> 'outcome' end
+    ),
+    'done'
+  ) <> 'done'
   returning job_id
 ),
 unsettled as (
@@ -289,6 +301,7 @@ claimed as (
           where processed.name = job.name
           and processed.idempotency_key = job.idempotency_key
           and (processed.expires_at is null or processed.expires_at > statement_timestamp())
+          and coalesce(coalesce(case processed.deleted_job_id w … 261 characters as in complete_keys_claim_successors) = 'done'
           limit 1
         )
       )::text end,
@@ -457,7 +470,7 @@ successor_job as (
   locked_by = $worker,
   started_at = statement_timestamp()
   where id = any(array(select id from successor))
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1858 characters as in complete_keys_claim_successors) as tagged_row
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 2143 characters as in complete_keys_claim_successors) as tagged_row
 ),
 successors as (
   select concat_ws(
@@ -488,7 +501,7 @@ select tagged_row
 from successors
 
 -- complete_keys_claim_successors_by_rules
-with complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete_keys_claim_successors),complete_job as (update only {jobs} as job set status = ' … 271 characters as in complete_keys_claim_successors),recorded as (insert into {processedKeys} as processed … 864 characters as in complete_keys_claim_successors),
+with complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete_keys_claim_successors),complete_job as (update only {jobs} as job set status = ' … 271 characters as in complete_keys_claim_successors),recorded as (insert into {processedKeys} as processed … 1235 characters as in complete_keys_claim_successors),
 unsettled as (select concat_ws(',', '"unsettled"', id, … 817 characters as in complete_keys_claim_successors),
 requested_pairs as materialized (select queue, priority, rank, position_i … 343 characters as in complete_keys_claim_successors),
 stopped_queues as materialized (select queue, null::timestamptz as held_ … 239 characters as in complete_keys_claim_successors),
@@ -500,7 +513,7 @@ ranked_jobs as materialized (select * from due_jobs limit (select max_jobs from 
 due_count as materialized (select count(*) as number from ranked_jobs),
 jobs_without_slot as materialized (select *, false as needs_scan from (sele … 111 characters as in complete_keys_claim_successors),
 passed_over_job as materialized (select available_at, id, priority, needs … 149 characters as in complete_keys_claim_successors),
-claimed as (update only {jobs} as job set status = ' … 2414 characters as in complete_keys_claim_successors),
+claimed as (update only {jobs} as job set status = ' … 2699 characters as in complete_keys_claim_successors),
 claim_summary as (select concat_ws(',', '"summary"', json_ … 1582 characters as in complete_keys_claim_successors),
 done as materialized (select * from unnest($done_ids::text::bi … 379 characters as in complete_keys_claim_successors),
 next as materialized (
@@ -547,7 +560,7 @@ next as materialized (
 ),
 startable as materialized (select job.*, next.after, (select number … 840 characters as in complete_keys_claim_successors),
 successor as materialized (select id, after from (select * from sta … 449 characters as in complete_keys_claim_successors),
-successor_job as (update {jobs} as job set blockers = 0, a … 2386 characters as in complete_keys_claim_successors),
+successor_job as (update {jobs} as job set blockers = 0, a … 2671 characters as in complete_keys_claim_successors),
 successors as (select concat_ws(',', '"summary"', json_ … 229 characters as in complete_keys_claim_successors)
 select tagged_row
 from unsettled

@@ -154,6 +154,16 @@ claimed as (
           where processed.name = job.name
           and processed.idempotency_key = job.idempotency_key
           and (processed.expires_at is null or processed.expires_at > statement_timestamp())
+          and coalesce(
+            coalesce(
+              case processed.deleted_job_id
+              when processed.job_id then processed.deleted_outcome end,
+              case
+              when pg_column_size(processed.result) > 99 then null
+              when processed.result -> 'tombstone' = '9007199254740993' then processed.result ->> 'outcome' end
+            ),
+            'done'
+          ) = 'done'
           limit 1
         )
       )::text end,
@@ -295,7 +305,7 @@ ranked_jobs as materialized (select * from due_jobs limit (select max_jobs from 
 due_count as materialized (select count(*) as number from ranked_jobs),
 jobs_without_slot as materialized (select *, false as needs_scan from (sele … 111 characters as in claim),
 passed_over_job as materialized (select available_at, id, priority, needs … 149 characters as in claim),
-claimed as (update only {jobs} as job set status = ' … 2414 characters as in claim),
+claimed as (update only {jobs} as job set status = ' … 2699 characters as in claim),
 claim_summary as (
   select concat_ws(
     ',',
@@ -436,7 +446,7 @@ claimed as (
       where may_wait
     )
   )
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1858 characters as in claim) as tagged_row
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 2143 characters as in claim) as tagged_row
 ),
 claim_summary as (select concat_ws(',', '"summary"', json_ … 1582 characters as in claim)
 select tagged_row
@@ -500,7 +510,7 @@ returning concat_ws(
   or trace_context is not null
   or parent_id is not null
   or last_error is not null
-  or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 1119 characters as in claim) || '}' end
+  or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 1404 characters as in claim) || '}' end
 ) as tagged_row,
 (extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
 
@@ -543,7 +553,7 @@ claimed as (
   started_at = statement_timestamp(),
   priority = priority
   where ctid = any(array( (select ctid from ranked_jobs lim … 189 characters as in claim)
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1858 characters as in claim) as tagged_row
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 2143 characters as in claim) as tagged_row
 ),
 claimed_in_one_row as (select string_agg(tagged_row, '],[0,') as tagged_row from claimed),
 claim_summary as (select concat_ws(',', '"summary"', json_ … 1582 characters as in claim)
@@ -650,8 +660,11 @@ with complete_item as materialized (select ctid from only {jobs} where id =  …
   input_hash = excluded.input_hash,
   result = excluded.result,
   processed_at = excluded.processed_at,
-  expires_at = excluded.expires_at
+  expires_at = excluded.expires_at,
+  deleted_outcome = excluded.deleted_outcome,
+  deleted_job_id = excluded.deleted_job_id
   where processed.expires_at <= statement_timestamp()
+  or coalesce(coalesce(case processed.deleted_job_id w … 261 characters as in claim) <> 'done'
   returning job_id
 ),
 unsettled as (select concat_ws(',', '"unsettled"', id, … 817 characters as in complete)
@@ -671,7 +684,7 @@ complete_item as materialized (select ctid from only {jobs} where id =  … 429 
   progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
   where ctid = any(array(select ctid from complete_item))
   returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
-),recorded as (insert into {processedKeys} as processed … 864 characters as in complete_keys),
+),recorded as (insert into {processedKeys} as processed … 1235 characters as in complete_keys),
 unsettled as (select concat_ws(',', '"unsettled"', id, … 817 characters as in complete)
 select tagged_row
 from unsettled
@@ -805,8 +818,11 @@ end_item as materialized (
   input_hash = excluded.input_hash,
   result = excluded.result,
   processed_at = excluded.processed_at,
-  expires_at = excluded.expires_at
+  expires_at = excluded.expires_at,
+  deleted_outcome = excluded.deleted_outcome,
+  deleted_job_id = excluded.deleted_job_id
   where processed.expires_at <= statement_timestamp()
+  or coalesce(coalesce(case processed.deleted_job_id w … 261 characters as in claim) <> 'done'
   returning job_id
 ),
 unsettled as (
@@ -996,7 +1012,7 @@ item as (
     from (
       select id as place, (select $follow_ups::text::jsonb) -> id::text as job
       from (select id, status from end_job) as finished
-      where status = 'failed'
+      where status = 'failed' offset 0
     ) as failed
     where job is not null
   ) given
@@ -1005,7 +1021,7 @@ item as (
     from {jobs}
     where name = given.name and idempotency_key = given.idempotency_key
     union all
-    select job_id, 'done', input_hash
+    select job_id, 'processed', input_hash
     from {processedKeys}
     where name = given.name
     and idempotency_key = given.idempotency_key
@@ -1115,11 +1131,11 @@ listed as (
     select *
     from (
       select *, lead(name) over (partition by queue, ordering_key order by place) as next_name
-      from (select place, (job ->> 'queue')::text as … 716 characters as in end_followed) as follow_up
+      from (select place, (job ->> 'queue')::text as … 725 characters as in end_followed) as follow_up
     ) as follow_up
     where max_delay is null or next_name is distinct from name
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in end_followed) known on true
+  left join lateral (select id, status, input_hash from {jobs … 310 characters as in end_followed) known on true
 ),
 waiting as materialized (
   select given.*, job.id as job_id
@@ -1288,6 +1304,62 @@ unsettled as (select concat_ws(',', '"unsettled"', id, … 1008 characters as in
 select tagged_row
 from unsettled
 
+-- expire_deleted_keys
+with page as materialized (
+  select id,
+  processed_at + case coalesce(
+    case deleted_job_id
+    when job_id then deleted_outcome end,
+    case
+    when pg_column_size(result) > 99 then null
+    when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+  )
+  when 'failed' then $failed_ms::float8
+  when 'cancelled' then $cancelled_ms::float8 end * interval '1 millisecond' < coalesce(expires_at, 'infinity') as outlasts
+  from {processedKeys}
+  where id > coalesce($after::bigint, (select (min(id) + (max(id) - min(id)) * $fraction::float8)::bigint from {processedKeys}))
+  order by id
+  limit 5000
+),
+expiring as (
+  update {processedKeys}
+  set expires_at = processed_at + case coalesce(case deleted_job_id when job_id then del … 183 characters as in expire_deleted_keys)
+  when 'failed' then $failed_ms::float8
+  when 'cancelled' then $cancelled_ms::float8 end * interval '1 millisecond',
+  deleted_outcome = coalesce(case deleted_job_id when job_id then del … 183 characters as in expire_deleted_keys),
+  deleted_job_id = job_id
+  where id = any(
+    array(
+      select locked.id
+      from (
+        table page
+        union all (
+          select id,
+          processed_at + case coalesce(case deleted_job_id when job_id then del … 183 characters as in expire_deleted_keys)
+          when 'failed' then $failed_ms::float8
+          when 'cancelled' then $cancelled_ms::float8 end * interval '1 millisecond' < coalesce(expires_at, 'infinity') as outlasts
+          from {processedKeys}
+          order by id desc
+          limit 5000
+        )
+      ) as found
+      cross join lateral (
+        select id
+        from {processedKeys}
+        where id = found.id
+        and processed_at + case coalesce(case deleted_job_id when job_id then del … 183 characters as in expire_deleted_keys)
+        when 'failed' then $failed_ms::float8
+        when 'cancelled' then $cancelled_ms::float8 end * interval '1 millisecond' < coalesce(expires_at, 'infinity')
+        for no key update skip locked
+      ) as locked
+      where outlasts
+    )
+  )
+  returning id
+)
+select case when count(*) = 5000 then max(id) else 0 end::text as next, exists (table expiring) as has_found
+from page
+
 -- find_cancel_requests
 select string_agg(job.id::text, ',') as ids
 from unnest($leased_ids::text::bigint[]) as leased(id)
@@ -1446,8 +1518,11 @@ recorded as (
   input_hash = excluded.input_hash,
   result = excluded.result,
   processed_at = excluded.processed_at,
-  expires_at = excluded.expires_at
+  expires_at = excluded.expires_at,
+  deleted_outcome = excluded.deleted_outcome,
+  deleted_job_id = excluded.deleted_job_id
   where processed.expires_at <= statement_timestamp()
+  or coalesce(coalesce(case processed.deleted_job_id w … 261 characters as in claim) <> 'done'
   returning job_id
 )
 select
@@ -1481,7 +1556,7 @@ with done as (
   and lease_until > statement_timestamp()
   returning id, name, idempotency_key, input_hash, keep_key_ms, result
 ) ,
-recorded as (insert into {processedKeys} as processed … 768 characters as in guard_with_key)
+recorded as (insert into {processedKeys} as processed … 1139 characters as in guard_with_key)
 select
 where (coalesce((select case when idempotency_k … 177 characters as in guard_with_key)::boolean
 
@@ -1869,7 +1944,7 @@ claimed as (
       where may_wait
     )
   )
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1858 characters as in claim) as tagged_row,
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 2143 characters as in claim) as tagged_row,
   id,
   status
 ),
@@ -2475,7 +2550,7 @@ claimed as (
   locked_by = $worker,
   started_at = statement_timestamp()
   where id = any(array(select id from chosen_jobs where not needs_recovery))
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1858 characters as in claim) as tagged_row,
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 2143 characters as in claim) as tagged_row,
   id,
   status
 ),
@@ -2558,7 +2633,7 @@ recovered as (
     or trace_context is not null
     or parent_id is not null
     or last_error is not null
-    or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 1119 characters as in claim) || '}' end
+    or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 1404 characters as in claim) || '}' end
   ) as tagged_row,
   id,
   status
@@ -2918,8 +2993,8 @@ chosen_jobs as materialized (select id, needs_recovery from ranked_jo … 200 ch
 due_count as materialized (select count(*) as number from ranked_jobs),
 jobs_without_slot as materialized (select available_at, id, priority, true  … 237 characters as in limited_claim_in_turns),
 passed_over_job as materialized (select available_at, id, priority, needs … 149 characters as in claim),
-claimed as (update {jobs} as job set status = 'runni … 2288 characters as in limited_claim_in_turns),
-recovered as (update {jobs} as job set status = case w … 3684 characters as in limited_claim_in_turns),
+claimed as (update {jobs} as job set status = 'runni … 2573 characters as in limited_claim_in_turns),
+recovered as (update {jobs} as job set status = case w … 3969 characters as in limited_claim_in_turns),
 claim_summary as (
   select concat_ws(
     ',',
@@ -3287,8 +3362,11 @@ with remove_item as materialized (select ctid from only {jobs} where id =  … 4
   input_hash = excluded.input_hash,
   result = excluded.result,
   processed_at = excluded.processed_at,
-  expires_at = excluded.expires_at
+  expires_at = excluded.expires_at,
+  deleted_outcome = excluded.deleted_outcome,
+  deleted_job_id = excluded.deleted_job_id
   where processed.expires_at <= statement_timestamp()
+  or coalesce(coalesce(case processed.deleted_job_id w … 261 characters as in claim) <> 'done'
   returning job_id
 ),
 unsettled as (select concat_ws(',', '"unsettled"', id, … 801 characters as in journal_remove)
@@ -3626,7 +3704,7 @@ claimed as (
   locked_by = $worker,
   started_at = statement_timestamp()
   where id = any(array(select id from chosen_jobs where not needs_recovery))
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1858 characters as in claim) as tagged_row
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 2143 characters as in claim) as tagged_row
 ),
 recovered as (
   update {jobs} as job
@@ -3658,7 +3736,7 @@ recovered as (
   when jsonb_array_length(error_history) >= 10 then error_history - 0
   else error_history end || (jsonb_strip_nulls(jsonb_build_object('at … 306 characters as in limited_claim_in_turns)
   where id = any(array(select id from chosen_jobs where needs_recovery))
-  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1867 characters as in limited_claim_in_turns) as tagged_row
+  returning concat_ws(',', '"' || status || '"', id, lease_ver … 2152 characters as in limited_claim_in_turns) as tagged_row
 ),
 claim_summary as (
   select concat_ws(
@@ -3711,7 +3789,7 @@ chosen_jobs as materialized (select id, needs_recovery from ranked_jo … 180 ch
 due_count as materialized (select count(*) as number from ranked_jobs),
 jobs_without_slot as materialized (select available_at, id, priority, true  … 237 characters as in limited_claim_in_turns),
 passed_over_job as materialized (select available_at, id, priority, needs … 149 characters as in claim),
-claimed as (update {jobs} as job set status = 'runni … 2276 characters as in scan),
+claimed as (update {jobs} as job set status = 'runni … 2561 characters as in scan),
 recovered as (
   update {jobs} as job
   set status = case
@@ -3745,7 +3823,7 @@ recovered as (
   and (
     attempts >= max_attempts and cancel_requested_at is null and name in (select unnest($followed::text::text[]))
   ) is not true
-  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1867 characters as in limited_claim_in_turns) as tagged_row
+  returning concat_ws(',', '"' || status || '"', id, lease_ver … 2152 characters as in limited_claim_in_turns) as tagged_row
 ),
 claim_summary as (select concat_ws(',', '"summary"', json_ … 1609 characters as in scan),
 failing as (
@@ -3790,7 +3868,7 @@ failing as (
     or trace_context is not null
     or parent_id is not null
     or last_error is not null
-    or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 1119 characters as in claim) || '}' end
+    or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 1404 characters as in claim) || '}' end
   ) as tagged_row
 )
 select tagged_row

@@ -905,7 +905,7 @@ with listed as (
     from {jobs}
     where name = given.name and idempotency_key = given.idempotency_key
     union all
-    select job_id, 'done', input_hash
+    select job_id, 'processed', input_hash
     from {processedKeys}
     where name = given.name
     and idempotency_key = given.idempotency_key
@@ -1152,7 +1152,7 @@ with listed as (
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
 waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
 added as (select added.*, case when ordering_key i … 1444 characters as in insert_debounced_cancelling_ordered_jobs),
@@ -1203,7 +1203,7 @@ and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to
 else true end
 
 -- insert_debounced_ordered_jobs
-with listed as (select given.*, case when idempotency_ke … 1663 characters as in insert_debounced_ordered_job_of_driver_batch),
+with listed as (select given.*, case when idempotency_ke … 1668 characters as in insert_debounced_ordered_job_of_driver_batch),
 waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
 added as (select added.*, case when ordering_key i … 1444 characters as in insert_debounced_cancelling_ordered_jobs),
 inserted as (insert into {jobs} as job (queue, name,  … 607 characters as in insert_debounced_ordered_job_of_driver_batch),
@@ -1215,7 +1215,7 @@ select (select string_agg(case when id in (selec … 116 characters as in insert
 (select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
 
 -- insert_debounced_ordered_keyed_jobs
-with listed as (select given.*, case when idempotency_ke … 1663 characters as in insert_debounced_ordered_job_of_driver_batch),
+with listed as (select given.*, case when idempotency_ke … 1668 characters as in insert_debounced_ordered_job_of_driver_batch),
 waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
 added as (select added.*, case when ordering_key i … 1444 characters as in insert_debounced_cancelling_ordered_jobs),
 inserted as (insert into {jobs} as job (queue, name,  … 607 characters as in insert_debounced_ordered_job_of_driver_batch),
@@ -1244,7 +1244,58 @@ select (
   left join added using (place)
   where known_id is null
 ) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
+(
+  select json_agg(
+    json_build_array(
+      place - 1,
+      known_id,
+      case known_status
+      when 'processed' then coalesce(
+        (
+          select jsonb_object_agg(split_part(word, ',', 1), split_part(word, ',', 2))
+          from (
+            select array_agg(place) as places, array_agg(name) as names, array_agg(idempotency_key) as keys
+            from item
+            where known_status = 'processed'
+          ) as found,
+          ts_stat(
+            format(
+              'select (place || '','' || coalesce(%s null))::tsvector from %s join unnest(%L::int[], %L::text[], %L::text[]) as given (place, name, idempotency_key) using (name, idempotency_key)',
+              (
+                select concat(
+                  case count(nullif(attname, 'result'))
+                  when 2 then 'case deleted_job_id when job_id then deleted_outcome end,' end,
+                  case
+                  when bool_or(attname = 'result') then 'case when pg_column_size(result) > 99 then null when result -> ''tombstone'' = ''9007199254740993'' then result ->> ''outcome'' end,' end
+                )
+                from pg_attribute
+                where attrelid = pg_typeof(null::{processedKeys})::text::regclass
+                and attname in ('deleted_job_id', 'deleted_outcome', 'result')
+                and has_column_privilege(attrelid, attnum, 'select')
+              ),
+              pg_typeof(null::{processedKeys})::text,
+              places,
+              names,
+              keys
+            )
+          )
+        ) ->> place::text,
+        'done'
+      )
+      else known_status end,
+      is_conflict
+    )
+  )
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
 (select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
 
 -- insert_debounced_ordered_perKey_limited_far_tagged_traced_jobs
@@ -1275,7 +1326,7 @@ with listed as (
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
 waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
 added as (select added.*, case when ordering_key i … 1444 characters as in insert_debounced_cancelling_ordered_jobs),
@@ -1453,7 +1504,7 @@ with item as (
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
 backlog_limit as materialized (
   select ordinal,
@@ -1543,7 +1594,7 @@ select (select string_agg(case when id in (selec … 116 characters as in insert
 )::text as backlogs
 
 -- insert_jobs_within_count
-with item as (select given.*, case when idempotency_ke … 1538 characters as in insert_jobs_within_bytes),
+with item as (select given.*, case when idempotency_ke … 1543 characters as in insert_jobs_within_bytes),
 backlog_limit as materialized (select ordinal, spec ->> 'queue' as queu … 495 characters as in insert_jobs_within_bytes),
 backlog as materialized (
   select backlog_limit.ordinal,
@@ -1645,7 +1696,7 @@ with item as (
       from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
     ) given
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on not frees_key
+  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on not frees_key
 ),
 added as (
   select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
@@ -1723,11 +1774,11 @@ written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
+(select json_agg(json_build_array(place - … 1592 characters as in insert_debounced_ordered_keyed_jobs)::text as existing,
 (select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
 
 -- insert_keyed_jobs
-with item as (select given.*, case when idempotency_ke … 1538 characters as in insert_jobs_within_bytes),
+with item as (select given.*, case when idempotency_ke … 1543 characters as in insert_jobs_within_bytes),
 added as (select nextval((select pg_get_serial_seq … 222 characters as in insert_keyed_freeing_jobs),
 written as (
   insert into {jobs} as job (queue, name, payload, priority, max_attempts, idempotency_key, available_at, created_at, input_hash, id) overriding system value
@@ -1748,7 +1799,7 @@ written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
+(select json_agg(json_build_array(place - … 1592 characters as in insert_debounced_ordered_keyed_jobs)::text as existing,
 (select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
 
 -- insert_later_perKey_limited_far_tagged_traced_job
@@ -1868,7 +1919,26 @@ with known as (
       where name = $name::text and idempotency_key = $idempotencyKey::text
     ),
     (
-      select concat_ws(',', job_id, 'done', input_hash)
+      select concat_ws(
+        ',',
+        job_id,
+        coalesce(
+          (
+            select word
+            from ts_stat(
+              format(
+                'select (coalesce(%s null))::tsvector from %s where name = %L and idempotency_key = %L',
+                (select concat( case count(nullif(attname … 513 characters as in insert_debounced_ordered_keyed_jobs),
+                pg_typeof(null::{processedKeys})::text,
+                name,
+                idempotency_key
+              )
+            )
+          ),
+          'done'
+        ),
+        input_hash
+      )
       from {processedKeys}
       where name = $name::text
       and idempotency_key = $idempotencyKey::text
@@ -1911,7 +1981,7 @@ else true end as durable
 from known
 
 -- insert_now_keyed_job_of_driver_batch
-with known as (select pg_catalog.sha256(pg_catalog.conv … 467 characters as in insert_now_keyed_job),
+with known as (select pg_catalog.sha256(pg_catalog.conv … 1184 characters as in insert_now_keyed_job),
 inserted as (insert into {jobs} as job (queue, name,  … 809 characters as in insert_now_keyed_job)
 select case
 when first is null then coalesce(
@@ -2043,7 +2113,7 @@ with item as (
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
 added as (
   select added.*,
@@ -2110,7 +2180,7 @@ with item as (
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
 added as (select added.*, case when ordering_key i … 1395 characters as in insert_ordered_jobs),
 written as (
@@ -2196,7 +2266,7 @@ values ($queue::text, $name::text, $payload::tex … 227 characters as in insert
 returning job.id::text as id, pg_catalog.pg_backend_pid()::text as backend
 
 -- insert_subscriber_jobs_send_keyed_message
-with item as (select given.*, case when idempotency_ke … 1538 characters as in insert_jobs_within_bytes),
+with item as (select given.*, case when idempotency_ke … 1543 characters as in insert_jobs_within_bytes),
 message as materialized (
   select hash,
   true
@@ -2277,7 +2347,7 @@ select (select string_agg(case when id in (selec … 116 characters as in insert
 ) as earlier
 
 -- insert_subscriber_jobs_send_message
-with item as (select given.*, case when idempotency_ke … 1538 characters as in insert_jobs_within_bytes),
+with item as (select given.*, case when idempotency_ke … 1543 characters as in insert_jobs_within_bytes),
 sent as (
   insert into {messages} (name, key, value, sent_at)
   select $message::text, $messageKey::text, $messageValue::text::jsonb, statement_timestamp()

@@ -127,7 +127,7 @@ item as (
     from (
       select id as place, (select $follow_ups::text::jsonb) -> id::text as job
       from (select id, status from followed) as finished
-      where status = 'cancelled'
+      where status = 'cancelled' offset 0
     ) as cancelled
     where job is not null
   ) given
@@ -136,7 +136,7 @@ item as (
     from {jobs}
     where name = given.name and idempotency_key = given.idempotency_key
     union all
-    select job_id, 'done', input_hash
+    select job_id, 'processed', input_hash
     from {processedKeys}
     where name = given.name
     and idempotency_key = given.idempotency_key

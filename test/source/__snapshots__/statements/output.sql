@@ -146,7 +146,7 @@ with flushing as materialized (
   select item.*, job.*
   from jsonb_to_recordset($items::text::jsonb) as item(nth int, id bigint, version int, claimed_us float8, flushed jsonb, replaces boolean)
   left join lateral (
-    select created_at, cancel_requested_at is not null as is_cancelled
+    select created_at, tags ->> 'tenant' as tag, cancel_requested_at is not null as is_cancelled
     from {jobs}
     where id = item.id
     and lease_version = item.version
@@ -168,7 +168,21 @@ written as (
     log,
     notes
   )
-  select id, created_at, statement_timestamp(), version, number, "from", count, "isCut", chunks, log, notes
+  select id,
+  created_at,
+  statement_timestamp(),
+  version,
+  number,
+  "from",
+  count,
+  "isCut",
+  chunks,
+  log,
+  case
+  when number = 0
+  and tag is not null
+  and (notes is null or notes = '{"tenant":null}') then '{"tenant":' || to_json(tag)::text || '}'
+  else notes end
   from flushing,
   jsonb_to_recordset(flushed) as entry(number int, "from" int, count int, "isCut" boolean, chunks text, log text, notes text)
   where created_at is not null
@@ -211,7 +225,7 @@ with flushing as materialized (
   select item.*, job.*
   from jsonb_to_recordset($items::text::jsonb) as item(nth int, id bigint, version int, claimed_us float8, flushed jsonb, replaces boolean)
   left join lateral (
-    select created_at, cancel_requested_at is not null as is_cancelled
+    select created_at, tags ->> 'tenant' as tag, cancel_requested_at is not null as is_cancelled
     from {jobs}
     where id = item.id
     and lease_version = item.version
@@ -219,7 +233,7 @@ with flushing as materialized (
     for no key update
   ) as job on true
 ),
-written as (insert into {output} (job_id, job_create … 479 characters as in write_output),
+written as (insert into {output} (job_id, job_create … 625 characters as in write_output),
 replaced as (delete from {output} where id = any(arra … 247 characters as in write_output)
 select nth,
 case

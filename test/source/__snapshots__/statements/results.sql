@@ -1,4 +1,4 @@
--- look_at_jobs
+-- look_at_jobs_check
 with requested as materialized (select unnest($ids::text::bigint[]) as id),
 existing as materialized (
   select id, status
@@ -53,7 +53,17 @@ found as materialized (
     case
     when status = 'queued' then lease_version > 0
     when status = 'running' then lease_version > 1
-    else false end as may_wait_for_children
+    else false end as may_wait_for_children,
+    (
+      select json_build_object(
+        'deniedRole',
+        case
+        when not (
+          has_column_privilege($table::text, 'tags', 'select')
+          and has_column_privilege($table::text, 'context', 'select')
+        ) then quote_ident(current_user) end
+      )
+    ) as owner
     from {jobs}
     where id = reported.id
     limit 1
@@ -71,23 +81,57 @@ found as materialized (
   false,
   null,
   false,
-  false
+  false,
+  deleted.extra
   from missing
   left join lateral (
     select name,
+    coalesce(deleted_as, 'done') as status,
     case
-    when has_result then 'done'
-    else result ->> 'outcome' end as status,
-    case
-    when has_result then result end as result,
-    has_result,
-    null::timestamptz as created_at
+    when deleted_as is null then result end as result,
+    deleted_as is null as has_result,
+    null::timestamptz as created_at,
+    extra
     from (
       select name,
       result,
-      not ((result -> 'tombstone' = '9007199254740993') is true) as has_result,
-      count(*) over () as match_count
-      from (select name, idempotency_key, result from {processedKeys} where job_id = missing.id offset 0) as by_id
+      deleted_as,
+      count(*) over () as match_count,
+      json_build_object('name', name, 'keys', array[idempotency_key]) as extra
+      from (
+        select name,
+        idempotency_key,
+        result,
+        case
+        when result is null then (
+          select word
+          from ts_stat(
+            format(
+              'select (coalesce(%s null))::tsvector from %s where name = %L and idempotency_key = %L',
+              (
+                select concat(
+                  case count(nullif(attname, 'result'))
+                  when 2 then 'case deleted_job_id when job_id then deleted_outcome end,' end,
+                  case
+                  when bool_or(attname = 'result') then 'case when pg_column_size(result) > 99 then null when result -> ''tombstone'' = ''9007199254740993'' then result ->> ''outcome'' end,' end
+                )
+                from pg_attribute
+                where attrelid = pg_typeof(null::{processedKeys})::text::regclass
+                and attname in ('deleted_job_id', 'deleted_outcome', 'result')
+                and has_column_privilege(attrelid, attnum, 'select')
+              ),
+              pg_typeof(null::{processedKeys})::text,
+              name,
+              idempotency_key
+            )
+          )
+        )
+        else case
+        when pg_column_size(result) > 99 then null
+        when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end end as deleted_as
+        from {processedKeys}
+        where job_id = missing.id offset 0
+      ) as by_id
       where (
         known is null
         or (
@@ -120,15 +164,15 @@ when not pg_is_in_recovery() then (
 has_table_privilege($journal::text, 'select')
 where exists (select from found where status is null)
 
--- look_at_jobs_o11_and_output_and_journal_with_times_errors
+-- look_at_jobs_read_and_output_and_journal_with_times_errors
 select polled.*, null as page
 from (
   with requested as materialized (select unnest($ids::text::bigint[]) as id),
-  existing as materialized (select id, status from {jobs} as job whe … 450 characters as in look_at_jobs),
-  missing as materialized (select id, (select $known::text::jsonb)  … 167 characters as in look_at_jobs),
+  existing as materialized (select id, status from {jobs} as job whe … 450 characters as in look_at_jobs_check),
+  missing as materialized (select id, (select $known::text::jsonb)  … 167 characters as in look_at_jobs_check),
   found as materialized (
     select job.*
-    from (select id from existing where status not … 127 characters as in look_at_jobs) as reported
+    from (select id from existing where status not … 127 characters as in look_at_jobs_check) as reported
     cross join lateral (
       select id,
       status,
@@ -136,7 +180,7 @@ from (
       idempotency_key as key,
       case
       when started_at is not null
-      and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in look_at_jobs) then progress end as progress,
+      and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in look_at_jobs_check) then progress end as progress,
       case
       when status = 'done' then result end as result,
       true as has_result,
@@ -176,24 +220,7 @@ from (
       when status = 'queued' then lease_version > 0
       when status = 'running' then lease_version > 1
       else false end as may_wait_for_children,
-      json_build_object(
-        'keys',
-        array[idempotency_key,
-        ordering_key],
-        'tag',
-        tags ->> 'tenant',
-        'context',
-        context,
-        'grants',
-        (
-          select json_build_object(
-            'tags',
-            has_column_privilege($table::text, 'tags', 'select'),
-            'context',
-            has_column_privilege($table::text, 'context', 'select')
-          )
-        )
-      ) as owner
+      json_build_object('name', name, 'keys', array[idempotency_key, ordering_key], 'tag', tags ->> 'tenant', 'context', context) as owner
       from {jobs}
       where id = reported.id
       limit 1
@@ -216,23 +243,13 @@ from (
     from missing
     left join lateral (
       select name,
+      coalesce(deleted_as, 'done') as status,
       case
-      when has_result then 'done'
-      else result ->> 'outcome' end as status,
-      case
-      when has_result then result end as result,
-      has_result,
+      when deleted_as is null then result end as result,
+      deleted_as is null as has_result,
       null::timestamptz as created_at,
       extra
-      from (
-        select name,
-        result,
-        not ((result -> 'tombstone' = '9007199254740993') is true) as has_result,
-        count(*) over () as match_count,
-        json_build_object('keys', array[idempotency_key]) as extra
-        from (select name, idempotency_key, result from {processedKeys} where job_id = missing.id offset 0) as by_id
-        where (known is null or (name = known ->> 0 and … 168 characters as in look_at_jobs)
-      ) as processed
+      from (select name, result, deleted_as, count(* … 1310 characters as in look_at_jobs_check) as processed
       where match_count = 1
       union all
       select name,
@@ -240,7 +257,7 @@ from (
       null,
       false,
       created_at,
-      json_build_object('keys', array[idempotency_key, ordering_key], 'tag', tags ->> 'tenant')
+      json_build_object('name', name, 'keys', array[idempotency_key, ordering_key], 'tag', tags ->> 'tenant')
       from {journal}
       where id = missing.id and (known ->> 1 is null or idempotency_key = known ->> 1)
       limit 1
@@ -251,7 +268,7 @@ from (
   union all
   select null,
   case
-  when not pg_is_in_recovery() then (select coalesce(json_agg(distinct case w … 309 characters as in look_at_jobs)::text end,
+  when not pg_is_in_recovery() then (select coalesce(json_agg(distinct case w … 309 characters as in look_at_jobs_check)::text end,
   has_table_privilege($journal::text, 'select')
   where exists (select from found where status is null)
 ) as polled
@@ -324,7 +341,7 @@ from (
     ) as pages
     where (
       select case
-      when (select $known::text::jsonb) -> id::text ->> 1 is not null then (select (name, idempotency_key) is distin … 265 characters as in look_at_jobs) end is true
+      when (select $known::text::jsonb) -> id::text ->> 1 is not null then (select (name, idempotency_key) is distin … 265 characters as in look_at_jobs_check) end is true
       from {jobs} as job
       where id = pages.job_id
       limit 1

@@ -18,6 +18,11 @@ on conflict do nothing
 select 1
 where pg_catalog.pg_xact_status($id::text::xid8) = 'aborted'
 
+-- find_unfinished_scheduled_job
+select id
+from {jobs}
+where id = $id::bigint and finished_at is null
+
 -- list_schedules
 select json_build_object(
   'name',
@@ -29,7 +34,11 @@ select json_build_object(
   'lastJobId',
   last_job_id,
   'pausedAt',
-  date_part('epoch', paused_at) * 1000
+  date_part('epoch', paused_at) * 1000,
+  'cron',
+  cron,
+  'timeZone',
+  time_zone
 )::text as schedule
 from {schedules}
 order by name
@@ -117,16 +126,54 @@ where $names::text is null or job.name = any($names::text::text[])
 order by job.name, key
 limit $limit::int
 
+-- lock_schedule_to_run
+select json_build_object(
+  'lastJobId',
+  last_job_id,
+  'lastDueMs',
+  round(
+    date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+  )::bigint::text::bigint,
+  'nowMs',
+  round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text::bigint
+)::text as schedule
+from {schedules} as schedule,
+(select set_config('lock_timeout', least( … 171 characters as in begin_schedules) as timeout
+where name = $name::text
+for no key update of schedule
+
+-- lock_user_schedule_to_run
+select json_build_object(
+  'lastJobId',
+  last_job_id,
+  'lastDueMs',
+  round(date_part('epoch', date_trunc('milliseco … 118 characters as in lock_schedule_to_run)::bigint::text::bigint,
+  'nowMs',
+  round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text::bigint,
+  'cron',
+  cron,
+  'timeZone',
+  time_zone,
+  'settings',
+  settings,
+  'payload',
+  payload
+)::text as schedule
+from {userSchedules} as schedule,
+(select set_config('lock_timeout', least( … 171 characters as in begin_schedules) as timeout
+where (name, key) = ($name::text, $key::text)
+for no key update of schedule
+
 -- look_at_schedules
 select name,
-round(
-  date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
-)::bigint::text as last,
+round(date_part('epoch', date_trunc('milliseco … 118 characters as in lock_schedule_to_run)::bigint::text as last,
 case
 when next_due_at is not null then round(
   date_part('epoch', date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
 )::bigint::text end as next,
 paused_at is not null as paused,
+cron,
+time_zone as zone,
 round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now
 from (select) as clock
 left join {schedules} on name = any($names::text::text[])
@@ -217,9 +264,11 @@ from (
 
 -- note_next_occurrence
 update {schedules} as schedule
-set next_due_at = 'epoch'::timestamptz + item.next_ms::bigint * interval '1 millisecond'
+set next_due_at = 'epoch'::timestamptz + item.next_ms::bigint * interval '1 millisecond',
+cron = item.cron,
+time_zone = item.time_zone
 from ( select name from {schedules} where name = any($names::text::text[]) for no key update skip locked ) as locked_row
-join unnest($names::text::text[], $next_ms::text::bigint[]) as item(name, next_ms) using (name)
+join unnest( $names::text::text[], $next_ms::text::bigint[], $crons::text::text[], $zones::text::text[] ) as item(name, next_ms, cron, time_zone) using (name)
 where schedule.name = locked_row.name
 
 -- pause_schedule
@@ -353,6 +402,16 @@ when exists (select from found) then 'unchanged'
 else 'missing' end as result
 where ($transactionId::text is null or pg_current_xact_id_if_assigned()::text = $transactionId::text)
 
+-- set_schedule_job
+update {schedules}
+set last_job_id = $id::bigint
+where name = $name::text
+
+-- set_user_schedule_job
+update {userSchedules}
+set last_job_id = $id::bigint
+where (name, key) = ($name::text, $key::text)
+
 -- store_user_schedule
 with existing as materialized (
   select name
@@ -432,7 +491,7 @@ select json_build_object(
   'errors',
   errors,
   'lastDueMs',
-  round(date_part('epoch', date_trunc('milliseco … 118 characters as in look_at_schedules)::bigint::text::bigint,
+  round(date_part('epoch', date_trunc('milliseco … 118 characters as in lock_schedule_to_run)::bigint::text::bigint,
   'nextDueMs',
   round(date_part('epoch', date_trunc('milliseco … 118 characters as in look_at_schedules)::bigint::text::bigint,
   'isUnfinished',

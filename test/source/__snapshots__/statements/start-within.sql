@@ -89,6 +89,16 @@ returning concat_ws(
         where processed.name = job.name
         and processed.idempotency_key = job.idempotency_key
         and (processed.expires_at is null or processed.expires_at > statement_timestamp())
+        and coalesce(
+          coalesce(
+            case processed.deleted_job_id
+            when processed.job_id then processed.deleted_outcome end,
+            case
+            when pg_column_size(processed.result) > 99 then null
+            when processed.result -> 'tombstone' = '9007199254740993' then processed.result ->> 'outcome' end
+          ),
+          'done'
+        ) = 'done'
         limit 1
       )
     )::text end,

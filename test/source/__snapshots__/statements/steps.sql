@@ -464,20 +464,24 @@ wait_result as materialized (
             ) as job on true
             left join lateral (
               select name,
+              coalesce(deleted_as, 'done') as status,
               case
-              when has_result then 'done'
-              else result ->> 'outcome' end as status,
-              case
-              when has_result then result end as result,
-              has_result,
+              when deleted_as is null then result end as result,
+              deleted_as is null as has_result,
               null::timestamptz as created_at
               from (
-                select name,
-                result,
-                not ((result -> 'tombstone' = '9007199254740993') is true) as has_result,
-                count(*) over () as match_count
+                select name, result, deleted_as, count(*) over () as match_count
                 from (
-                  select name, idempotency_key, result
+                  select name,
+                  idempotency_key,
+                  result,
+                  coalesce(
+                    case deleted_job_id
+                    when job_id then deleted_outcome end,
+                    case
+                    when pg_column_size(result) > 99 then null
+                    when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+                  ) as deleted_as
                   from {processedKeys}
                   where job_id = case when job.id is null then listed.id end offset 0
                 ) as by_id
@@ -625,14 +629,12 @@ wait_result as materialized (
             left join lateral (select id, finished_at, outcome, result, … 901 characters as in end_waits) as job on true
             left join lateral (
               select name,
+              coalesce(deleted_as, 'done') as status,
               case
-              when has_result then 'done'
-              else result ->> 'outcome' end as status,
-              case
-              when has_result then result end as result,
-              has_result,
+              when deleted_as is null then result end as result,
+              deleted_as is null as has_result,
               null::timestamptz as created_at
-              from (select name, result, not ((result -> 'to … 420 characters as in end_waits) as processed
+              from (select name, result, deleted_as, count(* … 567 characters as in end_waits) as processed
               where match_count = 1
               union all
               select name, outcome, null, false, created_at
@@ -1474,7 +1476,7 @@ from (
     union all
     select wait.id, job_id, kind, name, position, children, ended.value, ended.has_failed is false
     from (select * from stored where position is null and kind = 'jobs' offset 0) as wait
-    left join lateral (select to_jsonb(concat('[', string_agg(  … 4994 characters as in end_waits) as ended on true
+    left join lateral (select to_jsonb(concat('[', string_agg(  … 5137 characters as in end_waits) as ended on true
   ),
   serialized as materialized (
     select id,
