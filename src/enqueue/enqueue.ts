@@ -89,7 +89,7 @@ async function insertOne(
   if (!inserted.conflict) return reportEnqueued(deps, job, inserted, inserted.created);
   if (job.keepKeyMs !== null)
     throw new QueueError("IDEMPOTENCY_CONFLICT", `${conflictMessage(job)}.`);
-  const message = `${inputConflictMessage(job.name)} (job ${inserted.id}). Use another key. For one job at a time, whatever its payload, define it with keepKey: "while open".`;
+  const message = `${inputConflictMessage(job.name)} (job ${inserted.id}). Use another key, or keepKey: "while open". If it failed or was deleted, use requeue --payload or delete --free-key.`;
   const error = new QueueError("IDEMPOTENCY_CONFLICT", message);
   throw Object.defineProperty(error, CONFLICTING_JOB_ID, { value: inserted.id });
 }

@@ -3,7 +3,6 @@ import type { Executor, Row, Statement } from "../db/executor.js";
 import { pgIntArray, statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { QueueError } from "../errors.js";
-import { grantedDeletedOutcomesSql } from "../row/deleted-key.js";
 import {
   fieldParameterSql,
   fieldsToInsert,
@@ -25,6 +24,7 @@ import {
   mustInsertBeforeReplace,
 } from "./insert-rows.js";
 import { assertNotRunningJobKey } from "./own-key-guard.js";
+import { resolveProcessedStatus } from "./processed-status.js";
 import { dueBeforeNextPollSql, notifyWorkersSql, WORKER_IS_ALIVE } from "./wake.js";
 
 /** One result per job, in input order. Undefined for a job that was neither inserted nor found. */
@@ -125,10 +125,6 @@ export const NOTIFY_WRITTEN_JOBS_SQL = notifyWorkersSql(
 export const enqueueBatchCtes = (shape: UsedOptions, guards?: readonly InsertGuard[]): string =>
   insertRowsCtes(shape, { rowsSql: enqueueBatchRowsSql, kind: "batch", guards });
 
-/** SQL for the status of the job that has an item's idempotency key. */
-const KNOWN_STATUS_SQL = `case known_status when 'processed' then
-  coalesce(${grantedDeletedOutcomesSql("item where known_status = 'processed'")} ->> place::text, 'done') else known_status end`;
-
 /**
  * SQL that inserts a batch and returns a single row with comma-separated ids. An id is empty if a
  * concurrent transaction took the job's key.
@@ -146,7 +142,7 @@ select (select string_agg(id::text, ',' order by id) from written) as ids, ${NOT
   return `
 with ${enqueueBatchCtes(shape, guards)}
 select (select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place) from ${newJobsSource}) as ids,
-  (select json_agg(json_build_array(place - 1, known_id, ${shape.includes("keyed") ? KNOWN_STATUS_SQL : "known_status"}, is_conflict)) from item
+  (select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) from item
     where known_id is not null having ${waitForStandbySql("count(*) > 0")})::text as existing,
   ${[`${NOTIFY_WRITTEN_JOBS_SQL} as woken`, ...guards.map(({ resultColumns }) => resultColumns)].join(", ")}`;
 }
@@ -190,7 +186,7 @@ export async function insertJobs(
   if (jobs.length === 0) return [];
   const [row = {}] = await executor.run(INSERT_JOBS(tables, jobs, guards));
   if (guards.findLast((guard) => guard.wasInsertRejected(row))) return [];
-  return parseBatchResults(row, jobs.length);
+  return resolveProcessedStatus(executor, tables, jobs, parseBatchResults(row, jobs.length));
 }
 
 /**

@@ -5,7 +5,6 @@ import type { Executor, PgExecutor, Row, Statement } from "../db/executor.js";
 import { statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { hasClaimLimit, type QueueLimits } from "../define/queue-limits.js";
-import { GRANTED_DELETED_OUTCOME_SQL } from "../row/deleted-key.js";
 import { initialBlockedFlagSql, USES_TRANSACTION_SNAPSHOT } from "../row/heads.js";
 import {
   fieldParameterSql,
@@ -22,13 +21,15 @@ import {
 } from "../row/insert.js";
 import type { JobState } from "../row/types.js";
 import { insertOrFindMany, keyContendedError, MAX_INSERT_TRIES } from "./insert-many.js";
+import { resolveProcessedStatus } from "./processed-status.js";
 import { dueBeforeNextPollSql, IDLE_WORKER_CACHE_TTL_MS, notifyWorkersOfJobSql } from "./wake.js";
 
 /**
  * Inserts a job, or finds the existing job with its idempotency key.
  *
- * This normally takes one statement, which locks no existing row. Three rare cases need a second:
+ * This normally takes one statement, which locks no existing row. Four cases need a second:
  *
+ * - Only a processed key remains of the existing job, and its outcome must be read.
  * - A concurrent transaction commits the same key while the insert waits for it. The retry finds
  *   that job, or inserts if it is already gone.
  * - Another job became the head of the ordering key after the statement's snapshot.
@@ -49,7 +50,8 @@ export async function insertOrFind(
     return (await insertOrFindMany(executor, tables, [job]))[0] as InsertedJob;
   for (let round = 0; round < MAX_INSERT_TRIES; round += 1) {
     const result = await insertAndWake(executor, tables, job, idleWorkers);
-    if (result !== undefined) return result;
+    if (result !== undefined)
+      return (await resolveProcessedStatus(executor, tables, [job], [result]))[0] as InsertedJob;
   }
   throw keyContendedError();
 }
@@ -144,7 +146,7 @@ export const idempotentInsertCtes = (shape: UsedOptions, wakeMode: WakeMode): st
 known as (
   select ${sha256Sql("coalesce($input::text, $payload::text)::jsonb")} as hash, coalesce(
     (select concat_ws(',', id, status, input_hash) from ${idempotencyLookups.jobs}),
-    (select concat_ws(',', job_id, coalesce(${GRANTED_DELETED_OUTCOME_SQL}, 'done'), input_hash) from ${idempotencyLookups.processedKeys})
+    (select concat_ws(',', job_id, 'processed', input_hash) from ${idempotencyLookups.processedKeys})
   ) as first
 ), inserted as (${insertSql(shape, { ...valuesFromParams(wakeMode), from: "known where first is null" }, RETURNING_BY_WAKE_MODE[wakeMode])}
 )`;

@@ -58,14 +58,13 @@ const grantedOutcomesSql = (prefix: string, filter: string, values: string): str
 export const GRANTED_DELETED_OUTCOME_SQL: string = `(select word from ${grantedOutcomesSql("", "where name = %L and idempotency_key = %L", "name, idempotency_key")})`;
 
 /**
- * Like {@link GRANTED_DELETED_OUTCOME_SQL}, with one dynamic query for all `rows`. It is a JSON
- * object of the outcomes by the rows' `place`.
+ * Like {@link GRANTED_DELETED_OUTCOME_SQL}, with one dynamic query for the arrays `names` and
+ * `keys`. It is a JSON object of the outcomes by their place in the arrays, or null.
  */
-export const grantedDeletedOutcomesSql = (rows: string): string => `(
-  select jsonb_object_agg(split_part(word, ',', 1), split_part(word, ',', 2))
-  from (select array_agg(place) as places, array_agg(name) as names, array_agg(idempotency_key) as keys from ${rows}) as found, ${grantedOutcomesSql(
+export const grantedDeletedOutcomesSql = (names: string, keys: string): string => `(
+  select jsonb_object_agg(split_part(word, ',', 1), split_part(word, ',', 2)) from ${grantedOutcomesSql(
     "place || '','' || ",
-    "join unnest(%L::int[], %L::text[], %L::text[]) as given (place, name, idempotency_key) using (name, idempotency_key)",
-    "places, names, keys",
+    "join unnest(%L::text[], %L::text[]) with ordinality as given (name, idempotency_key, place) using (name, idempotency_key)",
+    `${names}, ${keys}`,
   )}
 )`;

@@ -131,7 +131,7 @@ describe.each(["node-postgres", "postgres.js"] as const)("idempotency keys on %s
       await expect(queue.enqueue(tx, "keyed", { id: "k", note: "hush" })).rejects.toMatchObject({
         code: "IDEMPOTENCY_CONFLICT",
         message: expect.stringContaining(
-          `(job ${id}). Use another key. For one job at a time, whatever its payload, define it with keepKey`,
+          `(job ${id}). Use another key, or keepKey: "while open". If it failed or was deleted, use requeue --payload or delete --free-key.`,
         ),
       });
       await queue.enqueue(tx, "report", { id: "after" });
