@@ -31,7 +31,7 @@ function addFrames(thrown: unknown, frames: readonly string[]): void {
   if (!isBundled && listFrames(parts.frames).some((frame) => fileOf(frame) === file)) return;
   // The frames go first, because long stacks are truncated.
   const value = parts.header + frames.slice(0, MAX_FRAMES_ADDED).join("") + parts.frames;
-  Object.defineProperty(error, "stack", { value });
+  Object.defineProperty(error, "stack", { value, writable: true, configurable: true });
 }
 
 const listFrames = (stack: string | undefined): readonly string[] =>

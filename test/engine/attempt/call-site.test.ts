@@ -3,6 +3,7 @@ import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { captureCallSite } from "../../../src/engine/attempt/call-site.js";
 import { DRIVERS } from "../../support/drivers.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 
@@ -15,6 +16,19 @@ afterAll(() => fixture.close());
 
 const job = () => defineJob({ payload: z.string(), maxAttempts: 2 });
 const queue = createQueue({ jobs: { plain: job(), stepped: job(), batched: job() } });
+
+test("a stack that has got the call site can still be assigned and deleted", () => {
+  const error = Object.assign(new Error("No table."), { code: "42P01", severity: "ERROR" });
+  const stack = "Error: No table.\n    at driver (driver.js:1:1)";
+  // Newer versions of V8 define the stack as an accessor.
+  Object.defineProperty(error, "stack", { get: () => stack, set() {}, configurable: true });
+  captureCallSite(captureCallSite)(error);
+  expect(Object.getOwnPropertyDescriptor(error, "stack")).toMatchObject({
+    value: expect.stringContaining("call-site.test"),
+    writable: true,
+    configurable: true,
+  });
+});
 
 describe.each(DRIVERS)("on $driver", ({ open }) => {
   test("a SQL error in a commit names the handler that returned the query", async () => {
