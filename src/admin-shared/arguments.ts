@@ -27,6 +27,8 @@ export type AnyJobDefinitions = Readonly<
       readonly queue: string;
       readonly debounce?: unknown;
       readonly sharedKeys?: boolean;
+      readonly whenFailed?: unknown;
+      readonly whenCancelled?: unknown;
       readonly earlierNames?: readonly string[];
       readonly "~tagNames"?: string;
     }
@@ -71,8 +73,8 @@ export interface OfTenant {
    *
    * If the app uses tenants, keys are stored with a tenant prefix, so this option is required. You
    * may omit it if the key already has the prefix, or if you name a job defined with `sharedKeys`.
-   * Such a job belongs to no tenant, so it is not found with one. For an ordering key that all
-   * tenants share, pass null.
+   * Such a job belongs to no tenant, so a call with a tenant can read it, but not change it. For an
+   * ordering key that all tenants share, pass null.
    * @default none
    */
   readonly tenant?: string | number | null | undefined;
@@ -175,7 +177,7 @@ export function parseIdempotencyKeySelector(
   caller: string,
   selector: ByIdempotencyKey<KeyInput>,
   config: TenantKeyConfig,
-  maxKeyBytes?: number,
+  { isRead = false, maxKeyBytes }: { isRead?: boolean; maxKeyBytes?: number } = {},
 ): KeyLookupRequest {
   assertKnownOptions(caller, selector, ["name", "idempotencyKey", "tenant"]);
   checkString(`${caller}: name`, selector.name);
@@ -184,9 +186,9 @@ export function parseIdempotencyKeySelector(
     selector.idempotencyKey,
     maxKeyBytes,
   );
-  // A shared job belongs to no tenant, so a tenant's lookup is scoped even then, and finds nothing.
+  // A shared job belongs to no tenant, so a tenant's change is scoped even then, and finds nothing.
   const { tenant } = selector;
-  const key = toStoredKey(caller, config, tenant == null ? selector : { tenant }, rawKey);
+  const key = toStoredKey(caller, config, isRead || tenant == null ? selector : { tenant }, rawKey);
   const scope = allJobNames(config.jobs, currentJobName(config.jobs, selector.name));
   return { kind: "idempotency", key, scope, states: JOB_STATES };
 }

@@ -4,7 +4,8 @@ import type { Executor, PgExecutor } from "../db/executor.js";
 import { pgIntArray, statement, statementByShape } from "../db/statement.js";
 import { OWNER_FIELDS_SQL, type OwnerEvidence, resolveJobOwner } from "../define/job-owner.js";
 import { checkTenant } from "../define/tenant.js";
-import { type AdminQueueConfig, checkId, toExecutor } from "./arguments.js";
+import { checkId, toExecutor } from "./arguments.js";
+import { findSharedWork, type TenantLookupConfig } from "./shared-work.js";
 import { type FoundJobIds, TRANSACTION_ID_COLUMN } from "./transaction-id-sql.js";
 
 /** Names a job of one tenant. Another tenant's job is treated as if it did not exist. */
@@ -12,13 +13,14 @@ export interface ById {
   readonly id: number;
   /**
    * The tenant that the job must belong to. A job's tenant comes from its keys, its `tenant` tag or
-   * the context that it was enqueued with. Pass null for a job without a tenant, which includes a
-   * job with `sharedKeys`. Undefined is rejected.
+   * the context that it was enqueued with. Pass null for a job without a tenant. Undefined is
+   * rejected. To calls that change jobs, a job with `sharedKeys` has no tenant.
    */
   readonly tenant: string | number | null;
 }
 
-type TenantLookupConfig = Pick<AdminQueueConfig, "tables" | "jobs" | "jobContext">;
+/** Reads ignore `sharedKeys`, so a shared job is shown to the tenant whose context it has. */
+export const forReads = (queue: TenantLookupConfig): TenantLookupConfig => ({ ...queue, jobs: {} });
 
 const READ_JOB_OWNERS = statement(
   "read_owners",
@@ -44,6 +46,18 @@ export async function readTenants(
   );
   const transaction = (rows[0]?.["transaction"] ?? null) as string | null;
   return { tenants: new Map(tenants), transaction };
+}
+
+/** Like {@link readTenants}, for a change. The work of a shared job is then no tenant's either. */
+async function readTenantsForChange(
+  ...[executor, queue, ids, isInTransaction]: Parameters<typeof readTenants>
+): ReturnType<typeof readTenants> {
+  const { tenants, transaction } = await readTenants(executor, queue, ids, isInTransaction);
+  const sharedWork = await findSharedWork(executor, queue, [...tenants.keys()]);
+  const owners = [...tenants].map(
+    ([id, owner]) => [id, sharedWork.has(id) ? null : owner] as const,
+  );
+  return { tenants: new Map(owners), transaction };
 }
 
 const READ_PRUNED_JOB_OWNERS = statementByShape<boolean>(
@@ -87,7 +101,7 @@ export async function belongsToTenant(
   { id, tenant }: JobRef,
 ): Promise<boolean> {
   if (tenant === undefined) return true;
-  const { tenants } = await readTenants(call.executor, queue, [id]);
+  const { tenants } = await readTenantsForChange(call.executor, queue, [id]);
   if (tenants.has(id)) return tenants.get(id) === tenant;
   const evidence = (await readPrunedJobEvidence(call, queue, [id])).get(id);
   return resolveJobOwner(queue, evidence ?? {}) === tenant;
@@ -140,7 +154,7 @@ export const isTenantScoped = ({ tenant }: JobRef): boolean => tenant !== undefi
  */
 const NO_SUCH_JOB_ID = 0;
 
-/** Returns the ids in order, with {@link NO_SUCH_JOB_ID} in place of other tenants' jobs. */
+/** Returns the ids in order, with {@link NO_SUCH_JOB_ID} for jobs the tenant may not change. */
 export async function scopeIdsToTenant(
   executor: Executor,
   queue: TenantLookupConfig,
@@ -149,15 +163,20 @@ export async function scopeIdsToTenant(
 ): Promise<FoundJobIds> {
   const ids = refs.map(({ id }) => id);
   if (!refs.some(isTenantScoped)) return { ids, transaction: null };
-  const { tenants, transaction } = await readTenants(executor, queue, ids, isInTransaction);
+  const { tenants, transaction } = await readTenantsForChange(
+    executor,
+    queue,
+    ids,
+    isInTransaction,
+  );
   const isVisible = (ref: JobRef): boolean =>
     !isTenantScoped(ref) || tenants.get(ref.id) === ref.tenant;
   return { ids: refs.map((ref) => (isVisible(ref) ? ref.id : NO_SUCH_JOB_ID)), transaction };
 }
 
 /**
- * Validates a job id or `{ id, tenant }` argument and returns the id. For another tenant's job,
- * returns an id that matches no row.
+ * Validates the job id or `{ id, tenant }` argument of a read, and returns the id. For another
+ * tenant's job, returns an id that matches no row.
  */
 export async function scopeIdToTenant(
   caller: string,
@@ -165,6 +184,9 @@ export async function scopeIdToTenant(
   queue: TenantLookupConfig,
   job: number | ById,
 ): Promise<number> {
-  const ref = checkJobRef(`${caller}(): id`, job);
-  return (await scopeIdsToTenant(toExecutor(caller, db), queue, [ref])).ids[0] ?? NO_SUCH_JOB_ID;
+  const { id, tenant } = checkJobRef(`${caller}(): id`, job);
+  const executor = toExecutor(caller, db);
+  if (tenant === undefined) return id;
+  const { tenants } = await readTenants(executor, forReads(queue), [id]);
+  return tenants.get(id) === tenant ? id : NO_SUCH_JOB_ID;
 }

@@ -22,11 +22,13 @@ import {
   type JobRef,
   scopeIdsToTenant,
 } from "../admin-shared/job-tenants.js";
+import { omitSharedWork } from "../admin-shared/shared-work.js";
 import { sleep } from "../base/time.js";
 import { type Executor, isTransaction, type PgExecutor } from "../db/executor.js";
 import { isSerializationFailure } from "../db/sql-errors.js";
 import type { TableNames } from "../db/table-names.js";
 import type { KeyInput } from "../define/job-definition.js";
+import { hasTenantPrefix } from "../define/tenant.js";
 import { findIdsByKey } from "./key-lookup.js";
 import type { JobChangeResult, JobOperation, Remark } from "./sql/change-jobs.js";
 import { groupIdsByOrderingKey } from "./sql/change-jobs.js";
@@ -70,7 +72,8 @@ export function createOneAndManyMethods<A>(
   const changeByKey = async (call: CallContext, key: KeyLookupRequest): Promise<JobResults<A>> => {
     const { executor, isInTransaction } = call;
     const { ids, transaction } = await findIdsByKey(executor, tables, key, isInTransaction);
-    return changeJobs(change, { ...call, transaction }, ids);
+    const own = hasTenantPrefix(key.key) ? await omitSharedWork(executor, queue, ids) : ids;
+    return changeJobs(change, { ...call, transaction }, own);
   };
   const changeByIds = async (
     call: CallContext,
@@ -111,7 +114,7 @@ export function createOneAndManyMethods<A>(
       if (isTagSelector(jobs)) {
         const request = parseTagSelector(`${caller}()`, jobs, queue, DEFAULT_STATES[method]);
         const maxSearches = method === "cancel" ? 3 : 1;
-        return changeJobsByTags(change, createCallContext(caller, db), request, maxSearches);
+        return changeJobsByTags(queue, change, createCallContext(caller, db), request, maxSearches);
       }
       if (isKeySelector(jobs)) {
         const key = parseOrderingKeySelector(`${caller}()`, jobs, queue, DEFAULT_STATES[method]);
@@ -130,6 +133,7 @@ export function createOneAndManyMethods<A>(
  * that case the search is repeated, up to `maxSearches` searches in total.
  */
 async function changeJobsByTags<A>(
+  queue: AdminQueueConfig,
   change: JobOperation<A>,
   call: CallContext,
   request: TagLookupRequest,
@@ -137,11 +141,13 @@ async function changeJobsByTags<A>(
 ): Promise<JobResults<A>> {
   const { executor, tables, isInTransaction } = call;
   const results = new Map<number, JobAnswer<A | "busy">>();
+  const isByTenant = "tenant" in JSON.parse(request.tags);
   let transaction: string | null = null;
   for (let search = 0; search < maxSearches; search += 1) {
     const found = await findTaggedIds(executor, tables, request, isInTransaction);
     transaction ??= found.transaction;
-    const ids = found.ids.filter((id) => !results.has(id));
+    const added = found.ids.filter((id) => !results.has(id));
+    const ids = isByTenant ? await omitSharedWork(executor, queue, added) : added;
     const changed = await changeJobs(change, { ...call, transaction }, ids);
     for (const job of changed) results.set(job.id, job);
     if (!changed.some(({ answer }) => answer === "ended" || answer === "missing")) break;

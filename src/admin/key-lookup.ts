@@ -94,7 +94,7 @@ export interface FoundPage {
 
 export const createFindJobMethods = (queue: AdminQueueConfig): KeyLookup<string> => ({
   async findJob(db, key) {
-    const request = parseIdempotencyKeySelector("findJob()", key, queue);
+    const request = parseIdempotencyKeySelector("findJob()", key, queue, { isRead: true });
     const executor = toExecutor("findJob", db);
     const [id] = (await findIdsByKey(executor, queue.tables, request)).ids;
     return id === undefined ? undefined : getJob(executor, queue.tables, id);

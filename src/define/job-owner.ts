@@ -10,7 +10,7 @@ export interface OwnerEvidence {
   readonly name?: string | null;
   /** The idempotency key and the ordering key. */
   readonly keys?: readonly (string | null)[];
-  /** The `tenant` tag. */
+  /** The `tenant` tag. Undefined if the job's tags are gone. */
   readonly tag?: string | null;
   /** The tenant that a worker stored with the job's output or steps. Null if it stored "none". */
   readonly recorded?: string | null | undefined;
@@ -40,14 +40,15 @@ export const OWNER_FIELDS_SQL = {
 /**
  * Returns the job's tenant, null if it has none, or undefined if its context cannot be read.
  *
- * Keys and the tag come first, since they outlive the job's row and need no definitions. The queue
+ * The tag and keys come first, since they outlive the job's row and need no definitions. The queue
  * gives neither to a job with `sharedKeys`, whose context names only the first tenant to enqueue it.
+ * The tag outranks the keys, because an app without a context may use any key.
  */
 export function resolveJobOwner(
   { jobs, jobContext }: OwnerConfig,
   { name, keys = [], tag, recorded, context }: OwnerEvidence,
 ): string | null | undefined {
-  const stated = keys.map(readKeyTenant).find((tenant) => tenant !== null) ?? tag ?? recorded;
+  const stated = tag ?? recorded ?? keys.map(readKeyTenant).find((tenant) => tenant !== null);
   if (stated != null) return stated;
   if (context == null || isShared(jobs, name)) return null;
   try {
@@ -57,7 +58,7 @@ export function resolveJobOwner(
   }
 }
 
-const isShared = (jobs: OwnerConfig["jobs"], name: OwnerEvidence["name"]): boolean =>
+export const isShared = (jobs: OwnerConfig["jobs"], name: OwnerEvidence["name"]): boolean =>
   name != null && jobs[currentJobName(jobs, name)]?.sharedKeys === true;
 
 /** Matches a tenant prefix, and captures its JSON string. */

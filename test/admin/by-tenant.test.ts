@@ -7,7 +7,7 @@ import { type Fixture, openFixture } from "../support/fixture.js";
 
 const payload = z.enum(["wait", "fail", "done"]);
 const queue = createQueue({
-  jobs: { work: defineJob({ payload }), shared: defineJob({ payload, sharedKeys: true }) },
+  jobs: { work: defineJob({ payload }), child: defineJob({ payload }) },
   context: { schema: z.string().optional(), tenant: (tenant) => tenant },
 });
 const admin = createAdmin({ queue });
@@ -32,7 +32,7 @@ async function run(behavior: z.infer<typeof payload>): Promise<number> {
       work: async ({ step, log }) => {
         await step("read", () => log.info("secret"));
         if (behavior === "fail") throw new FailJob("Down.");
-        if (behavior === "wait") await step.job("shared", "done");
+        if (behavior === "wait") await step.job("child", "done");
       },
     },
   }).now();

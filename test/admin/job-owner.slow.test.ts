@@ -14,6 +14,7 @@ const queue = createQueue({
     work: defineJob(base),
     shared: defineJob({ ...base, sharedKeys: true, earlierNames: ["former"] }),
     tagged: defineJob({ ...base, tags: () => ({ tenant: "acme" }) }),
+    labelled: defineJob({ ...base, tags: () => ({ kind: "report" }) }),
   },
   context: {
     schema: z.string().optional(),
@@ -37,10 +38,12 @@ interface Case {
   readonly set?: string;
   /** Undefined if nobody can tell. */
   readonly owner: string | null | undefined;
+  /** The tenant with which admin reads find the job, if that is not its owner. */
+  readonly reader?: string;
 }
 
 const acme = { name: "work", context: "acme", owner: "acme" } as const;
-const shared = { name: "shared", context: "acme", owner: null } as const;
+const shared = { name: "shared", context: "acme", owner: null, reader: "acme" } as const;
 const ENQUEUED: readonly Case[] = [
   { ...acme, title: "a tenant's job" },
   { ...acme, title: "a tenant's keyed job", key: "k" },
@@ -53,6 +56,11 @@ const STORED: readonly Case[] = [
   ...ENQUEUED,
   { ...acme, title: "a job with only a key", key: "k", set: "tags = null, context = null" },
   { ...acme, title: "a job from before it was shared", key: "k", set: "name = 'shared'" },
+  {
+    ...acme,
+    title: "a job with a tag and another key",
+    set: `idempotency_key = 'tenant:"acme2":1'`,
+  },
   { ...shared, title: "a renamed shared job", set: "name = 'former'" },
   { ...acme, title: "an unreadable context", set: "tags = null, context = '1'", owner: undefined },
 ];
@@ -92,10 +100,13 @@ const ADMIN_CALLS: Record<
   (ref: { id: number; tenant: string | null }) => Promise<unknown>
 > = {
   getJob: (ref) => admin.getJob(db, ref),
+  explainJob: (ref) => admin.explainJob(db, ref),
   cancel: async (ref) => (await admin.cancel(db, ref)) !== "missing",
   listJournal: async (ref) => (await admin.listJournal(db, ref)).entries.length,
   deleteJob: async (ref) => (await admin.deleteJob(db, ref)) !== "missing",
 };
+
+const READS = new Set(["getJob", "explainJob", "listJournal"]);
 
 test.each(STORED)("every caller agrees on the owner of $title", async (job) => {
   const id = await create(job);
@@ -120,7 +131,10 @@ test.each(STORED)("every caller agrees on the owner of $title", async (job) => {
     expect([
       call,
       await filterTenants(getTenants(job.owner), (tenant) => finds({ id, tenant })),
-    ]).toEqual([call, job.owner === undefined ? [] : [job.owner]]);
+    ]).toEqual([
+      call,
+      [(READS.has(call) && job.reader) || job.owner].filter((t) => t !== undefined),
+    ]);
 });
 
 test.each(ENQUEUED.filter(({ key }) => key))(
@@ -158,3 +172,38 @@ test.each(ENQUEUED.flatMap((job) => ([0, "journal"] as const).map((done) => ({ .
     });
   },
 );
+
+test.each([
+  ["tagged", 0, []],
+  ["tagged", "journal", ["acme"]],
+  ["labelled", "journal", TENANTS],
+  ["work", 0, TENANTS],
+  ["shared", 0, TENANTS],
+] as const)("a pruned %s job's key (done: %s) shows its outcome to %j", async (name, done, all) => {
+  const id = await create({ title: "", name, key: "k", owner: undefined });
+  const handlers = forEveryJob(queue, () => undefined);
+  await createDrain({
+    queue,
+    db,
+    handlers,
+    retention: { done },
+    maxDuration: { minutes: 1 },
+  }).now();
+  const wait = (tenant: string) =>
+    requests
+      .run(tenant, () => queue.waitForJob(db, { id, name }))
+      .then(Boolean, ({ code }) => code !== "JOB_DELETED");
+  expect(await filterTenants(TENANTS, wait)).toEqual(all);
+  expect(await filterTenants(TENANTS, (tenant) => isWatchable(id, tenant))).toEqual(all);
+});
+
+test("every tenant reads a shared job by its key, and none changes it", async () => {
+  await admin.cancel(db, await create({ ...shared, title: "", key: "k" }));
+  for (const tenant of TENANTS) {
+    const key = { name: "shared", idempotencyKey: "k", tenant } as const;
+    expect(await admin.findJob(db, key)).toBeDefined();
+    expect((await admin.listJournal(db, key)).entries).toHaveLength(1);
+    for (const change of ["cancel", "requeue", "deleteJob"] as const)
+      expect(await admin[change](db, key)).toBe("missing");
+  }
+});

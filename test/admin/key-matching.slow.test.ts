@@ -55,7 +55,6 @@ test.each<[what: string, name: string, storedKey: string, selector: Selector, is
   ["a shared key", "shared", "k", SHARED, true],
   ["the current name", "invoice", "k", { ...PAY, name: "bill", idempotencyKey: "k" }, true],
   ["a former name", "bill", "k", { ...PAY, name: "invoice", idempotencyKey: "k" }, true],
-  ["a shared key with a tenant", "shared", "k", { ...SHARED, tenant: 7 }, false],
   ["another tenant", "pay", 'tenant:"7":k', { ...PAY, idempotencyKey: "k", tenant: 8 }, false],
   ["another name", "bill", "k", { ...PAY, idempotencyKey: "k" }, false],
   ["another case", "pay", "K", { ...PAY, idempotencyKey: "k" }, false],

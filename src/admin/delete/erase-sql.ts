@@ -54,7 +54,13 @@ export interface TenantScan {
 const hasPrefixSql = (key: string): string => `pg_catalog.starts_with(${key}, $prefix::text)`;
 
 const isTenantJobSql = (idempotencyKey: string): string =>
-  `(tags ->> 'tenant' = $tenant::text or ${hasPrefixSql(idempotencyKey)} or ${hasPrefixSql("ordering_key")})`;
+  `coalesce(tags ->> 'tenant' = $tenant::text, ${hasPrefixSql(idempotencyKey)} or ${hasPrefixSql("ordering_key")})`;
+
+/** SQL for the `tenant` tag of a processed key's job, which outranks the key's prefix. */
+const keyTagSql = (table: "jobs" | "journal"): string => `(
+  select tags ->> 'tenant' from {${table}}
+  where id = page.job_id and name = page.name and pg_catalog.starts_with(page.idempotency_key, idempotency_key) limit 1
+)`;
 
 const NEEDS_CONTEXT_SQL =
   "$reads_context::boolean and tags -> 'tenant' is null and context <> 'null'";
@@ -97,7 +103,7 @@ export const TENANT_SCANS: readonly TenantScan[] = [
     name: "keys",
     table: "processedKeys",
     jobId: "job_id",
-    matches: hasPrefixSql("idempotency_key"),
+    matches: `${hasPrefixSql("idempotency_key")} and coalesce(${keyTagSql("jobs")}, ${keyTagSql("journal")}, $tenant::text) = $tenant::text`,
   },
   orphanScan("output"),
   orphanScan("steps"),

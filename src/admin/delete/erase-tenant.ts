@@ -7,6 +7,7 @@
 import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
 import { readPrunedJobEvidence, readTenants } from "../../admin-shared/job-tenants.js";
 import { runningJobIds } from "../../admin-shared/running-jobs.js";
+import { findSharedWork } from "../../admin-shared/shared-work.js";
 import { assertKnownOptions, checkBoolean, invalidOption } from "../../base/options.js";
 import { tryOrUndefined } from "../../base/sanitize-error.js";
 import { isTransaction, type PgExecutor } from "../../db/executor.js";
@@ -53,7 +54,7 @@ export interface EraseReport {
   readonly ambiguous: readonly number[];
   /**
    * Whether no remaining row can be traced to the tenant. False if jobs are running, ambiguous,
-   * locked or still arriving, or if a dry run found any rows.
+   * locked, still arriving or needed by a shared job, or if a dry run found any rows.
    */
   readonly isComplete: boolean;
 }
@@ -69,6 +70,8 @@ interface Erasure extends DeleteContext {
   /** The job ids that a dry run has counted, since several scans can find the same job. */
   readonly counted: Set<string>;
   readonly ambiguous: Set<number>;
+  /** The tenant's jobs that are kept because a shared job still needs them. */
+  readonly sharedWork: Set<number>;
 }
 
 /** A row that a scan has found. Only a job has more than an id. */
@@ -127,10 +130,12 @@ async function runPasses(search: Search, dryRun: boolean): Promise<EraseReport> 
   const rows = { ...NO_ROWS };
   for (let pass = 1; ; pass += 1) {
     const ambiguous = new Set<number>();
-    const erasure: Erasure = { ...search, dryRun, rows, ambiguous, counted: new Set() };
+    const sharedWork = new Set<number>();
+    const erasure: Erasure = { ...search, dryRun, rows, ambiguous, sharedWork, counted: new Set() };
     const { found, running } = await runPass(erasure);
+    const isComplete = found + ambiguous.size + sharedWork.size === 0;
     if (dryRun || found === running.length || pass === MAX_PASSES)
-      return { rows, running, ambiguous: [...ambiguous], isComplete: found + ambiguous.size === 0 };
+      return { rows, running, ambiguous: [...ambiguous], isComplete };
   }
 }
 
@@ -148,7 +153,8 @@ async function assertCallerIsNotErased({ executor, tables, queue, tenant }: Sear
 
 /**
  * Limit keys have no tenant prefix, so tenant 7 and user 7 look alike. The key is the tenant's in a
- * queue whose definitions all use the tenant as the key, or in which only the tenant's jobs have it.
+ * queue in which no other job has it, and a job of the tenant has it or all definitions use the
+ * tenant as the key.
  */
 async function findLimitQueues(search: Search): Promise<readonly string[]> {
   const isTenants = new Map<string, boolean>();
@@ -161,7 +167,7 @@ async function findLimitQueues(search: Search): Promise<readonly string[]> {
   const byDefinition = keyed.filter(({ queue }) =>
     keyed.every((job) => job.queue !== queue || isKeyedByTenant(job)),
   );
-  for (const { queue } of byDefinition) isTenants.set(queue, true);
+  for (const { queue } of byDefinition) note(queue, true);
   return [...isTenants].flatMap(([queue, isOwned]) => (isOwned ? [queue] : []));
 }
 
@@ -173,12 +179,13 @@ interface KeyedJob {
 const hasLimitKey = <J extends object>(job: J): job is J & KeyedJob =>
   "limitKey" in job && typeof job.limitKey === "function";
 
-/** Whether `limitKey` returns the tenant without reading the payload, which would throw here. */
+/** Whether `limitKey` returns the tenant, and never reads the payload, which would throw here. */
 function isKeyedByTenant({ limitKey }: KeyedJob): boolean {
   const { proxy: payload, revoke } = Proxy.revocable({}, {});
   revoke();
   const tenant = "any tenant";
-  return tryOrUndefined(() => limitKey(payload, { tenant })) === tenant;
+  const keys = tryOrUndefined(() => [tenant, null].map((id) => limitKey(payload, { tenant: id })));
+  return keys?.[0] === tenant;
 }
 
 async function runPass(erasure: Erasure): Promise<{ found: number; running: readonly number[] }> {
@@ -219,7 +226,11 @@ async function* scanPages(search: Search, scan: TenantScan): AsyncGenerator<read
 async function* findBatches(erasure: Erasure, scan: TenantScan): AsyncGenerator<Batch> {
   for await (const candidates of scanPages(erasure, scan)) {
     const rows = scan.table === "jobs" ? filterTenantJobs(erasure, candidates) : candidates;
-    const found = [...new Set(rows.map(({ id }) => id))];
+    const { executor, queue, sharedWork } = erasure;
+    const ids = [...new Set(rows.map(({ id }) => id))];
+    if (scan.table === "jobs")
+      for (const id of await findSharedWork(executor, queue, ids.map(Number))) sharedWork.add(id);
+    const found = scan.jobId === undefined ? ids : ids.filter((id) => !sharedWork.has(Number(id)));
     const groups = scan.isOrphanScan ? await groupOrphans(erasure, found) : [{ ids: found }];
     for (const group of groups)
       for (let start = 0; start < group.ids.length; start += BATCH_SIZE)

@@ -10,7 +10,7 @@ import {
   toExecutor,
 } from "../../admin-shared/arguments.js";
 import { formatUtc } from "../../admin-shared/format.js";
-import { readTenants } from "../../admin-shared/job-tenants.js";
+import { forReads, readTenants } from "../../admin-shared/job-tenants.js";
 import {
   assertKnownOptions,
   checkInteger,
@@ -106,7 +106,7 @@ export const journalAdmin = ({ tables, ...queue }: AdminQueueConfig): JournalAdm
     const page = await readJournal(executor, tables, request);
     if (request.id === null || filter.tenant === undefined || request.key !== null) return page;
     const tenant = checkTenant(`${METHOD_NAME}: tenant`, filter.tenant);
-    const { tenants } = await readTenants(executor, { tables, ...queue }, [request.id]);
+    const { tenants } = await readTenants(executor, forReads({ tables, ...queue }), [request.id]);
     const entries = page.entries.filter(
       ({ id, name, idempotencyKey, orderingKey, tags }) =>
         (tenants.has(id)
@@ -151,7 +151,10 @@ function resolveNamesAndKey(
     );
   parseRequiredKey(`${METHOD_NAME}: idempotencyKey`, idempotencyKey, MAX_INT32);
   const selector = { name, idempotencyKey, tenant } as ByIdempotencyKey<KeyInput>;
-  const { scope, key } = parseIdempotencyKeySelector(METHOD_NAME, selector, queue, MAX_INT32);
+  const { scope, key } = parseIdempotencyKeySelector(METHOD_NAME, selector, queue, {
+    isRead: true,
+    maxKeyBytes: MAX_INT32,
+  });
   return { names: scope, key };
 }
 

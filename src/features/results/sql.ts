@@ -5,6 +5,7 @@ import { pgIntArray, readJson, statementByShape, type Values } from "../../db/st
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { OWNER_FIELDS_SQL, type OwnerEvidence } from "../../define/job-owner.js";
+import { hasTenantPrefix } from "../../define/tenant.js";
 import { epochMicrosSql } from "../../row/fence.js";
 import {
   deletedJobOutcomeSql,
@@ -148,10 +149,42 @@ const OWNER_SQL = {
   ) then quote_ident(current_user) end))`,
 };
 
-const DELETED_JOB_TENANT_SQL = {
-  fromProcessedKey: `json_build_object(${OWNER_FIELDS_SQL.processedKeys})`,
-  fromJournal: `json_build_object(${OWNER_FIELDS_SQL.journal})`,
-};
+const KEY_OWNER_SQL = `json_build_object(${OWNER_FIELDS_SQL.processedKeys})`;
+const JOURNAL_OWNER_SQL = `json_build_object(${OWNER_FIELDS_SQL.journal})`;
+
+/** A processed key has no tags, so its job's journal entry is the better evidence. */
+const KEY_OR_JOURNAL_OWNER_SQL = `coalesce((
+  select ${JOURNAL_OWNER_SQL} from {journal}
+  where id = missing.id and name = by_id.name and pg_catalog.starts_with(by_id.idempotency_key, idempotency_key) limit 1
+), ${KEY_OWNER_SQL})`;
+
+const deletedJobOwnerSql = ({
+  owner,
+  journal,
+}: PollQueryOptions): Parameters<typeof deletedJobOutcomeSql>[2] =>
+  owner
+    ? {
+        fromProcessedKey: journal ? KEY_OR_JOURNAL_OWNER_SQL : KEY_OWNER_SQL,
+        fromJournal: JOURNAL_OWNER_SQL,
+      }
+    : undefined;
+
+/** Checks the journal's grant if no job is missing, but one was found only as a processed key. */
+const CHECK_JOURNAL_FOR_TAGS_SQL = `
+  union all
+  select null, null, has_table_privilege($journal::text, 'select')
+  where not exists (select from found where status is null)
+    and exists (select from found where owner -> 'keys' is not null and owner -> 'tag' is null)`;
+
+/** Whether the journal may know more: the job is missing, or its tenant may be in a lost tag. */
+function needsJournal(job: JobSnapshot | "missing" | undefined): boolean {
+  if (job === "missing") return true;
+  const owner = job?.owner;
+  if (owner === undefined || "deniedRole" in owner) return false;
+  return (
+    owner.tag === undefined && !owner.keys?.some((key) => key !== null && hasTenantPrefix(key))
+  );
+}
 
 /**
  * Builds the query that reads the state of the awaited jobs.
@@ -191,13 +224,13 @@ const pollJobsSql = (reads: PollQueryOptions): string => `
     union all
     select missing.id, deleted.status, deleted.name, null, null, deleted.result, deleted.has_result, null,
       ${epochMicrosSql("deleted.created_at")}, false, null, false, false${reads.owner ? ", deleted.extra" : ""}
-    from missing left join lateral (${deletedJobOutcomeSql(DELETED_JOB_CONDITIONS, reads.journal, reads.owner ? DELETED_JOB_TENANT_SQL : undefined)}) as deleted on true
+    from missing left join lateral (${deletedJobOutcomeSql(DELETED_JOB_CONDITIONS, reads.journal, deletedJobOwnerSql(reads))}) as deleted on true
   )
   select to_json(found)::text as job, null as writers, null as may_read_journal from found
   union all
   select null, case when not pg_is_in_recovery() then (${WRITING_TRANSACTIONS_SQL})::text end,
     has_table_privilege($journal::text, 'select')
-  where exists (select from found where status is null)`;
+  where exists (select from found where status is null)${reads.owner ? CHECK_JOURNAL_FOR_TAGS_SQL : ""}`;
 
 const POLL_OUTPUT_SQL = `
   select page from (${OUTPUT_PAGES_SQL}) as pages
@@ -286,9 +319,11 @@ export function createPollQuery(tables: TableNames): PollQuery<JobPollResult> {
   };
   return async (executor, jobs) => {
     const first = await pollAndCountChildren(executor, jobs);
-    if (!first.mayReadJournal) return first;
-    const missing = jobs.filter(({ id }) => first.found.get(id) === "missing");
-    const second = await poll(executor, missing, true);
+    const unclear = first.mayReadJournal
+      ? jobs.filter(({ id }) => needsJournal(first.found.get(id)))
+      : [];
+    if (unclear.length === 0) return first;
+    const second = await poll(executor, unclear, true);
     // Drop the first query's "missing" entries: those jobs may have been committed since.
     const others = [...first.found].filter(([, snapshot]) => snapshot !== "missing");
     const found = new Map([...others, ...second.found]);
@@ -317,7 +352,7 @@ function buildPollParams(jobs: readonly JobPollRequest[], tables: TableNames): V
 
 /** A poll result, plus the grants that the query discovered. */
 interface PollResultWithGrants extends Required<JobPollResult> {
-  /** Whether the role may read the journal table. Always false if no polled job was missing. */
+  /** Whether the role may read the journal table. Always false if no polled job needs it. */
   readonly mayReadJournal: boolean;
   /** Whether the role may read `created_at`. Always false if the poll returned no job row. */
   readonly mayReadCreatedAt: boolean;

@@ -1,7 +1,8 @@
 /** Hides other tenants' jobs from `watch` and `waitForJob`. */
 import { checkBoolean } from "../../base/options.js";
 import { formatGrantHint } from "../../db/grants.js";
-import { resolveJobOwner } from "../../define/job-owner.js";
+import { currentJobName } from "../../define/earlier-names.js";
+import { type OwnerEvidence, resolveJobOwner } from "../../define/job-owner.js";
 import { QueueError } from "../../errors.js";
 import type { JobWatchDeps, WaitOptions } from "./define.js";
 import type { OutputPage } from "./output-pages.js";
@@ -28,8 +29,16 @@ export function createVisibilityCheck(
     if (!evidence) return false;
     if ("deniedRole" in evidence) throw missingGrantError(deps, caller, evidence.deniedRole);
     const owner = resolveJobOwner(deps, { ...evidence, recorded });
-    return owner === tenant || owner === null;
+    if (owner !== null) return owner === tenant;
+    return recorded === null || !mayHaveLostTag(deps, evidence);
   };
+}
+
+/** Whether only a processed key is left of a job whose definition may have tagged it with a tenant. */
+function mayHaveLostTag({ jobs }: JobWatchDeps, { name, tag }: OwnerEvidence): boolean {
+  if (name == null || tag !== undefined) return false;
+  const definition = jobs[currentJobName(jobs, name)];
+  return definition?.tags !== undefined && !definition.sharedKeys;
 }
 
 function missingGrantError({ tables }: JobWatchDeps, caller: string, role: unknown): QueueError {

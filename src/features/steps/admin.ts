@@ -5,6 +5,7 @@ import { formatTime } from "../../admin-shared/format.js";
 import {
   type ById,
   checkJobRefs,
+  type JobRef,
   scopeIdsToTenant,
   scopeIdToTenant,
 } from "../../admin-shared/job-tenants.js";
@@ -174,7 +175,8 @@ export interface StepsAdmin<Ref = never> {
   ): Promise<readonly StepDetails[]>;
 
   /**
-   * Returns the ids of these jobs' unfinished children, recursively, oldest first.
+   * Returns the ids of these jobs' unfinished children, recursively, oldest first. For
+   * `{ id, tenant }`, returns only those that the tenant may cancel.
    *
    * @throws {QueueError} `INVALID_OPTION` if an id is invalid. Database errors pass through.
    * @example
@@ -210,9 +212,32 @@ export const stepsAdmin = (queue: AdminQueueConfig): StepsAdmin<ById> => ({
   async listOpenChildren(db, jobs) {
     const refs = checkJobRefs("listOpenChildren(): ids", jobs);
     const executor = toExecutor("listOpenChildren", db);
-    const { ids } = await scopeIdsToTenant(executor, queue, refs);
-    const [row] = await executor.run(LIST_PENDING_CHILDREN(queue.tables, { ids: pgIntArray(ids) }));
-    return readIntegers(row?.["ids"]);
+    // Callers cancel the result, so a tenant gets only the jobs that it may change.
+    const filter = async (
+      ids: readonly number[],
+      tenant: JobRef["tenant"],
+    ): Promise<readonly number[]> => {
+      if (tenant === undefined) return ids;
+      const scoped = await scopeIdsToTenant(
+        executor,
+        queue,
+        ids.map((id) => ({ id, tenant })),
+      );
+      return ids.filter((id, index) => scoped.ids[index] === id);
+    };
+    const children = new Set<number>();
+    const roots: number[] = [];
+    for (const tenant of new Set(refs.map((ref) => ref.tenant))) {
+      const requested = refs.filter((ref) => ref.tenant === tenant).map(({ id }) => id);
+      const ids = await filter(requested, tenant);
+      const [row] = await executor.run(
+        LIST_PENDING_CHILDREN(queue.tables, { ids: pgIntArray(ids) }),
+      );
+      for (const id of await filter(readIntegers(row?.["ids"]), tenant)) children.add(id);
+      for (const id of ids) roots.push(id);
+    }
+    for (const id of roots) children.delete(id);
+    return [...children].toSorted((a, b) => a - b);
   },
 });
 

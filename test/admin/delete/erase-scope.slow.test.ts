@@ -1,4 +1,4 @@
-import { createQueue, defineJob, FailJob, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, FailJob, failedJob, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
@@ -69,7 +69,7 @@ const handlers = defineHandlers(queue, {
   byPayload() {},
 });
 const setup = { db, handlers, instrumentation: fixture.spy.listener };
-const drain = (app: typeof queue, done: 0 | "keep") =>
+const drain = (app: typeof queue, done: 0 | "keep" | "journal") =>
   createDrain({ ...setup, queue: app, retention: { done }, maxDuration: { minutes: 1 } }).now();
 
 test.each([
@@ -187,4 +187,95 @@ test("a shared job closes the account that enqueued it, and cancels its running 
   expect(await queue.waitForJob(db, job)).toMatchObject({ status: "done" });
   expect(await admin.deleteJob(db, job.id)).toBe("deleted");
   expect(await tablesContaining(fixture, "acme")).toEqual([]);
+});
+
+test("keeps an override that another tenant's job uses in a queue keyed by tenant", async () => {
+  await queue.enqueueNow(db, "byUser", "7", { queue: "tenants", context: "8" });
+  await admin.setLimit(db, { queue: "tenants", limitKey: "7" }, { running: 2 });
+  expect((await admin.eraseTenant(db, "7")).rows.controls).toBe(0);
+});
+
+test.each([true, false])("keeps an override that may be a user's (with a job: %s)", async (has) => {
+  const either = defineJob({
+    payload: z.object({ user: z.string() }),
+    queue: "users",
+    limitKey: (job, { tenant }) => tenant ?? job.user,
+  });
+  const app = createQueue({ jobs: { either }, limits: { users: perKey }, context });
+  if (has) await app.enqueueNow(db, "either", { user: "7" });
+  await admin.setLimit(db, { queue: "users", limitKey: "7" }, { running: 2 });
+  expect((await createAdmin({ queue: app }).eraseTenant(db, "7")).rows.controls).toBe(0);
+});
+
+test.each(["keep", "journal"] as const)(
+  "a tag outranks a key's prefix (done: %s)",
+  async (done) => {
+    await tagsOnlyQueue.enqueueNow(db, "tagged", "acme", { idempotencyKey: 'tenant:"other":1' });
+    await drain(tagsOnlyQueue, done);
+    const before = await dump(fixture);
+    await eraseTenant(tagsOnlyQueue, db, "other");
+    expect(await dump(fixture)).toEqual(before);
+    await eraseTenant(tagsOnlyQueue, db, "acme");
+    expect(await tablesContaining(fixture, "acme")).toEqual([]);
+  },
+);
+
+const family = createQueue({
+  jobs: {
+    own: defineJob({ payload }),
+    shared: defineJob({ payload, sharedKeys: true, whenFailed: "cleanUp" }),
+    child: defineJob({ payload, idempotencyKey: () => "k" }),
+    leaf: defineJob({ payload }),
+    cleanUp: defineJob({ payload: failedJob(payload) }),
+  },
+  context,
+});
+const familyAdmin = createAdmin({ queue: family });
+const familyHandlers = defineHandlers(family, {
+  own: ({ step }) => step.job("shared", "").then(() => {}),
+  async shared({ payload: mode, step }) {
+    if (mode === "fail") throw new FailJob("It failed.");
+    await step.job("child", "", mode === "" ? {} : { context: mode });
+  },
+  child: ({ step }) => step.job("leaf", "", { delay: { hours: 1 } }).then(() => {}),
+  leaf() {},
+  cleanUp() {
+    throw new SnoozeJob({ delay: { hours: 1 } });
+  },
+});
+const drainFamily = () =>
+  createDrain({ queue: family, db, handlers: familyHandlers, maxDuration: { minutes: 1 } }).now();
+const listFamily = () => fixture.rows("select name, status from queue_jobs order by id");
+
+test("a tenant cannot change or erase the jobs that a shared job waits for", async () => {
+  const own = await family.enqueueNow(db, "own", "", { context: "acme" });
+  await drainFamily();
+  const children = await familyAdmin.listOpenChildren(db, [own.id]);
+  expect(children).toHaveLength(3);
+  const tenant = "acme";
+  expect(await familyAdmin.listOpenChildren(db, [{ id: own.id, tenant }])).toEqual([]);
+  for (const id of children) expect(await familyAdmin.cancel(db, { id, tenant })).toBe("missing");
+  const key = { name: "child", idempotencyKey: "k", tenant } as const;
+  expect(await familyAdmin.cancel(db, key)).toBe("missing");
+  expect(await familyAdmin.cancelMany(db, { tags: { tenant } })).toMatchObject([{ id: own.id }]);
+  const waiting = { running: [], isComplete: false };
+  expect(await familyAdmin.eraseTenant(db, tenant)).toMatchObject({
+    ...waiting,
+    rows: { jobs: 1 },
+  });
+  expect(await ERASERS.cli(tenant)).toMatchObject({ ...waiting, rows: { jobs: 0 } });
+  await familyAdmin.runNow(db, Math.max(...children));
+  await drainFamily();
+  expect(await familyAdmin.eraseTenant(db, tenant)).toMatchObject({ isComplete: true });
+  expect(await listFamily()).toEqual([{ name: "shared", status: "done" }]);
+});
+
+test.each([
+  ["a child that was given its own context", "globex", "globex", 2],
+  ["an unfinished follow-up", "fail", "acme", 0],
+])("erases only the tenant's part of a shared job: %s", async (_, mode, tenant, erased) => {
+  await family.enqueueNow(db, "shared", mode, { context: "acme" });
+  await drainFamily();
+  const { rows, isComplete } = await familyAdmin.eraseTenant(db, tenant);
+  expect([rows.jobs, isComplete]).toEqual([erased, erased > 0]);
 });
