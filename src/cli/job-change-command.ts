@@ -13,7 +13,6 @@ import {
   type CommandOptions,
   type CommandResult,
   defineCommand,
-  parseInteger,
   UsageError,
 } from "./command.js";
 import { type CorrectedPayload, loadCorrectedPayload } from "./corrected-payload.js";
@@ -23,6 +22,7 @@ import {
   findJobIds,
   type JobSelector,
   keyOptions,
+  parseJobId,
   parseKeyOptions,
   parseStatusOption,
   parseTagOption,
@@ -80,8 +80,11 @@ interface JobChangeCommand<A extends string> extends Pick<Command, "about" | "ex
    * failure if the user is also cancelling its children.
    */
   readonly isFailure?: (answer: A, request: JobCommandRequest) => boolean | undefined;
-  /** Returns notes about related jobs that the command did not affect, such as children. */
-  readonly describeRelatedJobs?: (request: JobCommandRequest) => Promise<readonly string[]>;
+  /** Returns notes about what the command did not affect, such as child jobs or keys. */
+  readonly describeRelatedJobs?: (
+    request: JobCommandRequest,
+    results: readonly JobAnswer<A>[],
+  ) => Promise<readonly string[]>;
   /**
    * Returns notes about jobs that the filter missed, and how to include them.
    *
@@ -116,7 +119,7 @@ same options when the command starts. --status defaults to ${command.states[0]}.
     examples: command.examples,
     async run(context) {
       const { args, options } = context;
-      const ids = args.map((id) => parseInteger("The job id", id));
+      const ids = args.map(parseJobId);
       const { name, queue, error } = options;
       const state = parseStatusOption(options, command.states);
       const tags = parseTagOption(options);
@@ -180,7 +183,7 @@ async function executeJobChange<A extends string>(
 ): Promise<CommandResult> {
   const { admin, db } = request;
   const results = await command.change(request);
-  const jobNotes = (await command.describeRelatedJobs?.(request)) ?? [];
+  const jobNotes = (await command.describeRelatedJobs?.(request, results)) ?? [];
   const processedIds = new Set(results.map(({ id }) => id));
   const countRemaining = async (status: JobState): Promise<number> =>
     (await admin.listJobIds(db, { ...filter, status })).filter((id) => !processedIds.has(id))

@@ -2,7 +2,11 @@
 
 import type { ByIdempotencyKey, ByOrderingKey, ByTags } from "../admin/index.js";
 import { findIdsByKey } from "../admin/key-lookup.js";
-import { describeProcessedKey } from "../admin/search/search-jobs.js";
+import {
+  describeProcessedKey,
+  describePrunedJob,
+  findPrunedJobs,
+} from "../admin/search/search-jobs.js";
 import { findTaggedIds, parseTagSelector } from "../admin/tag-lookup.js";
 import {
   parseIdempotencyKeySelector,
@@ -18,6 +22,7 @@ import {
   type CommandOptions,
   type CommandResult,
   type OptionValues,
+  parseInteger,
   type QueueConnection,
   stringOption,
   UsageError,
@@ -147,6 +152,24 @@ export const describeRemovedJob = (
     tables,
     parseIdempotencyKeySelector("--key", key, { jobs: {} }),
   );
+
+/** Says what became of the job with this id, if only its processed key remains. */
+export async function describeRemovedId(
+  db: PgExecutor,
+  tables: TableNames,
+  id: number,
+): Promise<string | undefined> {
+  const [job] = await findPrunedJobs(drizzleExecutor(db), tables, id);
+  return job && describePrunedJob(job);
+}
+
+/** @throws {UsageError} If the text is not an id. It may be a key, so the error says how to pass one. */
+export function parseJobId(text: string): number {
+  if (/^\s*\d+\s*$/.test(text)) return parseInteger("The job id", text);
+  throw new UsageError(
+    `The job id must be a whole number, got "${text}". For an idempotency key, use --name <name> --key ${shellQuote(text)}`,
+  );
+}
 
 export type JobSelector = ByIdempotencyKey | ByOrderingKey | ByTags;
 

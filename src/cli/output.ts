@@ -4,6 +4,8 @@ import { inspect } from "node:util";
 /** The width and colour support of an output stream. */
 export interface Terminal {
   readonly width: number;
+  /** True for a file or a pipe, where long lines do not wrap. */
+  readonly isPiped?: boolean;
   /** Applies an ANSI style, if the stream supports colours. */
   readonly applyStyle: (style: TextStyle, text: string) => string;
 }
@@ -21,6 +23,7 @@ export function detectTerminal(stream: NodeJS.WriteStream): Terminal {
   const isColoured = stream.isTTY === true && stream.hasColors();
   return {
     width: Math.max(MIN_OUTPUT_WIDTH, stream.columns ?? 0),
+    isPiped: stream.isTTY !== true,
     applyStyle(style, text) {
       // Avoid `util.styleText`, which checks stdout's colour support even for another stream.
       const [on, off] = inspect.colors[style] ?? [0, 0];
@@ -28,6 +31,12 @@ export function detectTerminal(stream: NodeJS.WriteStream): Terminal {
     },
   };
 }
+
+/** Makes room for a table of payloads or errors. A terminal narrower than `minWidth` wraps it. */
+export const widen = (output: Terminal, minWidth = 0): Terminal => ({
+  ...output,
+  width: Math.max(output.width, output.isPiped === true ? 300 : minWidth),
+});
 
 /**
  * Replaces control characters, which a terminal would interpret. Line breaks are kept unless

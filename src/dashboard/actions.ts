@@ -8,6 +8,7 @@ import type { PgExecutor } from "../db/executor.js";
 import { usageError } from "../errors.js";
 import { html } from "./html.js";
 import { encodeResults } from "./layout.js";
+import { freeKey } from "./removed-jobs.js";
 import {
   type Page,
   type PageRequest,
@@ -96,12 +97,15 @@ async function performOptInAction(
   action: string,
 ): Promise<string | Page> {
   const { admin, db, allow } = request;
-  if (!allow.has(action)) return notEnabledPage(action);
+  const permission = action === "free-key" ? "delete" : action;
+  if (!allow.has(permission)) return notEnabledPage(permission);
   if (action === "run-schedule") return runSchedule(request, form);
   const id = Number(form.get("job"));
+  if (action === "free-key") return freeKey(request, form, id);
   if (action === "delete") {
     if (!form.has("confirmed")) return confirmDeletePage(request, id);
-    return encodeResults([await admin.deleteJob(db, id, { freeKey: form.has("freeKey") })]);
+    const answer = await admin.deleteJob(db, id, { freeKey: form.has("freeKey") });
+    return encodeResults([answer === "deleted" && form.has("freeKey") ? "key_freed" : answer]);
   }
   const runAt = parseTimestamp("The due time", form.get("runAt") ?? "");
   const result = await admin.reschedule(db, id, { runAt });
@@ -159,7 +163,7 @@ export async function performAction(
 ): Promise<string | Page> {
   const { admin, db } = request;
   const [action = "", scope] = (form.get("action") ?? "").split(":");
-  if (["reschedule", "delete", "run-schedule"].includes(action))
+  if (["reschedule", "delete", "free-key", "run-schedule"].includes(action))
     return performOptInAction(request, form, action);
   const jobAction = JOB_ACTIONS.get(action);
   if (jobAction !== undefined)

@@ -10,14 +10,13 @@ import { getJobFields, type JobField } from "../admin/report/job-fields.js";
 import { formatJobOutput, parseModelToken } from "../admin/report/job-output.js";
 import { formatUtc, toSanitizedJson } from "../admin-shared/format.js";
 import { hidePayloads } from "../admin-shared/hidden-data.js";
-import { describeJournalEntry } from "../features/journal/admin.js";
 import { listStepsIfAny } from "../features/steps/admin.js";
 import type { JobState } from "../row/types.js";
-import { editPayloadLink } from "./forms/edit-payload-form.js";
+import { editPayloadHint, editPayloadLink } from "./forms/edit-payload-form.js";
 import { enqueueAgainLink } from "./forms/enqueue-form.js";
 import { sendLinks } from "./forms/send-form.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
-import { encodeResults } from "./layout.js";
+import { missingJobPage } from "./removed-jobs.js";
 import type { Page, PageRequest } from "./request.js";
 import { rescheduleForm } from "./reschedule-form.js";
 import { logList, textBlock } from "./run/row-details.js";
@@ -34,7 +33,6 @@ import {
   button,
   capitalize,
   formatCount,
-  messagePage,
   renderTextSegment,
 } from "./widgets.js";
 
@@ -54,8 +52,8 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
   const details = await loadStepDetails(request, id, entries);
   const reasons = await loadStatusReasons(request, job);
   const output = await loadOutput(request, job);
-  const mayAct = request.mayAct && !hasReason(reasons, "replaced");
-  const renderAction = (row: TimelineRow): HtmlValue => mayAct && rerunFromStepForm(job, row);
+  const mayRerun = request.mayAct && !hasReason(reasons, "replaced");
+  const renderAction = (row: TimelineRow): HtmlValue => mayRerun && rerunFromStepForm(job, row);
   const tenant = (await request.loadTenants([id])).get(id);
   const fields = [
     ...getJobFields(withChildJobProgress(job, steps), parent, now),
@@ -70,8 +68,8 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     content: html`<div class="job-head" data-live="${refreshIntervalSeconds(job, now)}">
 <h1>${name} <small>#${id}</small> <span class="badge ${status}">${status}</span></h1>
 ${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${text}</p>`)}
-${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
-${mayAct && actionButtons(job, steps, reasons, editPayloadLink(request, job))}${optInForm(request, job, steps)}</div>
+${editPayloadHint(request, job)}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
+${request.mayAct && actionButtons(job, steps, reasons, mayRerun && editPayloadLink(request, job))}${optInForm(request, job, steps)}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>
 ${renderWaterfall(request, { job, entries, details, lines: output.log, renderAction })}
 ${mayHaveDroppedErrors(job) && html`<p class="none">Only the last 10 failed attempts are kept.</p>`}
@@ -79,15 +77,6 @@ ${outputAndLogSections(request, output)}
 ${payloadSections(request, job)}
 ${collapsibleSection("Details", html`<dl class="facts">${fieldList(request, otherFields)}</dl>`)}`,
   };
-}
-
-async function missingJobPage({ admin, db, query }: PageRequest, id: number): Promise<Page> {
-  if (query.get("told") === encodeResults(["deleted"]))
-    return messagePage(200, `Job ${id}`, "This job no longer exists.");
-  const text =
-    (await describeJournalEntry(admin, db, id)) ??
-    "It may have been pruned: workers delete finished jobs after the retention period.";
-  return messagePage(404, `Job ${id} not found`, text);
 }
 
 /** The job attributes shown above the timeline. The others go under "Details". */
@@ -155,13 +144,18 @@ async function loadOutput(request: PageRequest, job: StoredJobDetails): Promise<
   return { ...output, chunks, moreChunks };
 }
 
+const OUTCOMES: ReadonlySet<string> = new Set(["done", "failed", "cancelled"]);
+
 /** Loads the explanations of a job's status, such as why it waits or why a requeue is risky. */
 async function loadStatusReasons(
   { admin, db }: PageRequest,
   job: StoredJobDetails,
 ): Promise<readonly JobReason[]> {
   if (job.status === "done") return [];
-  return (await admin.explainJob(db, job.id)) ?? [];
+  const reasons = (await admin.explainJob(db, job.id)) ?? [];
+  // The job may have finished since it was read. The next refresh shows that.
+  const isStale = job.finishedAt === null && reasons.some(({ reason }) => OUTCOMES.has(reason));
+  return isStale ? [] : reasons;
 }
 
 /**
@@ -190,13 +184,14 @@ function actionButtons(
       !hasReason(reasons, "unreadable") &&
       !(sleeps && hasReason(reasons, "waits")),
     cancel: hasReason(reasons, "cancelling"),
+    requeue: hasReason(reasons, "replaced"),
   };
   const actions = ACTIONS_BY_STATUS[status].filter(([action]) => isNoOp[action] !== true);
   if (hasReason(reasons, "holds_key")) actions.push(["skip", "Skip"], ["cancel", "Cancel"]);
   if (steps.some(({ children }) => children !== null && children.open > 0))
     actions.push(["cancel-with-children", "Cancel with children"]);
   const buttons = actions.map(([action, text]) => button(action, text));
-  const canRestart = steps.length > 0 && mayBeRequeued(status);
+  const canRestart = steps.length > 0 && mayBeRequeued(status) && !hasReason(reasons, "replaced");
   const submit = button("requeue-anew", "Repeat all steps");
   const restartForm = canRestart && rerunStepsForm(id, "Requeue from start", "All steps", submit);
   return html`${buttons.length > 0 && jobActionForm(id, [buttons, editLink])}${restartForm}`;

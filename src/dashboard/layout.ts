@@ -94,6 +94,7 @@ const RESULT_MESSAGES: ReadonlyMap<string, string> = new Map([
   ["enqueued", "enqueued"],
   ["corrected", "requeued with the corrected payload"],
   ["debounced", "debounced: this waiting job was updated"],
+  ["key_freed", "deleted, and its idempotency key was freed"],
   ["sent", "message sent"],
   ["child", "not cancelled (child jobs)"],
   ["paused", "paused"],

@@ -1,16 +1,11 @@
 /** The results of the search field in the page header. */
-import {
-  describeRemoval,
-  type PrunedJob,
-  type SearchResult,
-  searchJobs,
-} from "../admin/search/search-jobs.js";
+import { type SearchResult, searchJobs } from "../admin/search/search-jobs.js";
 import { toExecutor } from "../admin-shared/arguments.js";
-import { epochMsToDate } from "../row/read.js";
 import { html, type Markup } from "./html.js";
-import { jobsTable, keyLine, loadListDetails } from "./job-table.js";
+import { jobsTable, loadListDetails } from "./job-table.js";
+import { prunedTable } from "./removed-jobs.js";
 import { getQueryParam, type Page, type PageRequest } from "./request.js";
-import { hiddenInput, messagePage, relativeTime } from "./widgets.js";
+import { hiddenInput, messagePage } from "./widgets.js";
 
 const SEARCH_HINT =
   'Enter a job id, a whole key such as INV-7 or ["INV",7], or a tag as name=value.';
@@ -38,19 +33,6 @@ ${!found.hasSearchedPruned && html`<p class="none">Pruned jobs were not searched
 ${tenantForm(found, text, tenant)}`,
   };
 }
-
-const prunedTable = ({ now }: PageRequest, pruned: readonly PrunedJob[]): Markup =>
-  html`<h2 id="pruned">No longer in the jobs table</h2>
-<table class="jobs" aria-labelledby="pruned">
-<thead><tr><th scope="col">Job</th><th scope="col" class="end">Outcome</th><th scope="col" class="end">Finished</th></tr></thead>
-<tbody>${pruned.map(
-    (job) => html`<tr>
-<td>${job.name} <small>#${job.id}</small>${keyLine(job.key)}<small class="reason">${describeRemoval(job)}</small></td>
-<td class="end"><span class="badge ${job.outcome}">${job.outcome}</span></td>
-<td class="end">${relativeTime(epochMsToDate(job.finishedMs), now)}</td>
-</tr>`,
-  )}</tbody>
-</table>`;
 
 /** Only so many tenants can be tried for a key, so the user can name the one that matters. */
 const tenantForm = (

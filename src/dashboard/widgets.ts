@@ -72,7 +72,7 @@ export const jobSummary = (
 ): Markup =>
   html`${jobAnchor(paths, { id, name })}${tagLinks(paths, tags)}
 ${(status === "running" || (status === "queued" && progress !== null)) && html`<small>${progressBar(progress)}</small>`}
-${lastError !== null && html`<span class="error">${lastError}</span>`}`;
+${lastError !== null && html`<span class="error">${status === "done" && "Earlier error: "}${lastError}</span>`}`;
 
 type ActionButton = readonly [action: string, text: string];
 

@@ -23,6 +23,7 @@ test("delete takes ids, or a filter with confirmation", { timeout: 120_000 }, as
         { id: 1, answer: "unfinished" },
         { id: 2, answer: "deleted" },
       ],
+      remarks: ["No idempotency key stays in use."],
     },
   ]);
   expect(await run("delete --status failed")).toMatchObject({
@@ -34,6 +35,16 @@ test("delete takes ids, or a filter with confirmation", { timeout: 120_000 }, as
     errors: expect.stringContaining("delete 2 jobs?"),
   });
   expect(await fixture.rows("select status from queue_jobs")).toEqual([{ status: "queued" }]);
+});
+
+test("delete and job say what became of the key", { timeout: 120_000 }, async () => {
+  const [job] = await fixture.rows(insertJobsSql("failed"), [1]);
+  const id = Number(job?.["id"]);
+  await fixture.rows("update queue_jobs set idempotency_key = 'INV-7'");
+  expect((await run(`delete ${id}`)).output).toContain(`delete ${id} --free-key`);
+  expect((await run(`job ${id}`)).output).toContain("failed. Deleted. Its key is still in use.");
+  expect((await run(`delete ${id} --free-key`)).output).toContain("were freed");
+  expect((await run("job INV-7")).errors).toContain("--name <name> --key INV-7");
 });
 
 test("erase-tenant asks first, and exits with 1 until nothing remains", {

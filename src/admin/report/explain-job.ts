@@ -28,7 +28,7 @@ import { type JobDiagnostics, MAX_COUNTED_JOBS_AHEAD } from "../sql/job-diagnost
  * - `deadline`: the job has a `startWithin` deadline, or has missed it.
  * - `awaited`: a parent job is or was waiting for this job.
  * - `handled`, `gave_up`, `replaced`: the job has finished, and `requeueMany` would return this
- *   result.
+ *   result. `replaced` also stands for `outdated`.
  * - `done`, `failed`, `cancelled`: the job has finished in this state.
  */
 export type JobReasonCode =
@@ -63,6 +63,11 @@ export interface JobReason {
   readonly text: string;
 }
 
+const OUTDATED_REASON: JobReason = {
+  reason: "replaced",
+  text: "A later job with the same debounce key has newer data, so this one cannot be requeued.",
+};
+
 /**
  * Returns all reasons why a job is running, waiting or finished, most important first.
  *
@@ -73,10 +78,11 @@ export function explainJob(
   requeueWarnings: readonly JobReason[] = [],
 ): readonly JobReason[] {
   const { job, now } = diagnostics;
+  const warnings = diagnostics.isOutdated === true ? [OUTDATED_REASON] : requeueWarnings;
   if (job.finishedAt !== null)
     return [
-      explainFinished(diagnostics, job.finishedAt, requeueWarnings.length === 0),
-      ...requeueWarnings,
+      explainFinished(diagnostics, job.finishedAt, warnings.length === 0),
+      ...warnings,
       ...explainBlocksOtherJobs(diagnostics),
     ];
   const isLeased = job.leaseUntil !== null && job.leaseUntil > now;

@@ -19,6 +19,7 @@ import {
 } from "../tag-lookup.js";
 import { type KeyForms, listKeyForms } from "./key-forms.js";
 import {
+  COUNT_KEYS_IN_USE,
   FIND_PROCESSED_KEY,
   FIND_RECORDS_BY_ID,
   GET_FOUND_JOBS,
@@ -116,8 +117,31 @@ export async function describeProcessedKey(
   if (!(await canReadTable(executor, tables, "processedKeys"))) return undefined;
   const [row] = await executor.run(FIND_PROCESSED_KEY(tables, { key, scope: pgTextArray(scope) }));
   const use = readJson<KeyUse>(row?.["found"]);
-  return use === null ? undefined : `Job ${use.used_by}: ${use.outcome}. ${describeRemoval(use)}`;
+  return use === null ? undefined : describePrunedJob({ ...use, id: use.used_by });
 }
+
+/** Returns what the processed keys record of an id that has no row, if the role may read them. */
+export async function findPrunedJobs(
+  executor: Executor,
+  tables: TableNames,
+  id: number,
+): Promise<readonly PrunedJob[]> {
+  if (!(await canReadTable(executor, tables, "processedKeys"))) return [];
+  return toPrunedJobs(await findRecordsById({ executor, tables }, ["processedKeys"], [id]));
+}
+
+/** Counts the idempotency keys that these deleted jobs still hold. */
+export async function countKeysInUse(
+  executor: Executor,
+  tables: TableNames,
+  ids: readonly number[],
+): Promise<number> {
+  const [row] = await executor.run(COUNT_KEYS_IN_USE(tables, { ids: pgIntArray(ids) }));
+  return Number(row?.["keys"]);
+}
+
+export const describePrunedJob = (job: PrunedJob): string =>
+  `Job ${job.id}: ${job.outcome}. ${describeRemoval(job)}`;
 
 export const describeRemoval = (job: Pick<PrunedJob, "isDeleted" | "isKeyInUse">): string =>
   `${job.isDeleted ? "Deleted" : "Pruned"}.${job.isKeyInUse ? " Its key is still in use." : ""}`;

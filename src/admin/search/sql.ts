@@ -179,6 +179,16 @@ export const FIND_PROCESSED_KEY = statement(
   `select to_json(used)::text as found from ${keyUsesSql("processedKeys", RECORD_COLUMNS.processedKeys)} as used order by used_by desc limit 1`,
 );
 
+export const COUNT_KEYS_IN_USE = statement(
+  "count_keys_in_use",
+  `
+  select count(*)::text as keys from (
+    select ${RECORD_COLUMNS.processedKeys} from {processedKeys}
+    where job_id = any($ids::text::bigint[]) and ${deletedOutcomeSql()} is not null
+  ) as record
+  where "isKeyInUse"`,
+);
+
 export const GET_FOUND_JOBS = statement(
   "get_found_jobs",
   `

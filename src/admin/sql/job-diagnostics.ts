@@ -35,6 +35,7 @@ import {
   isUnfinished,
 } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
+import { isOutdatedJob } from "./outdated-job.js";
 import {
   HAS_STEPS_SQL,
   readStoredJob,
@@ -82,6 +83,8 @@ export interface JobDiagnostics {
   readonly ahead: number;
   /** The job's pending steps, and its parent job. */
   readonly waits: StoredSteps;
+  /** Whether the job is debounced and has ended, and a later job has newer data. */
+  readonly isOutdated?: boolean;
 }
 
 export const MAX_COUNTED_JOBS_AHEAD = 10_000;
@@ -156,7 +159,7 @@ const ONLY_PENDING_STEPS: ListStepsOptions = { onlyOpen: true, maxValueBytes: 0 
 /**
  * Reads jobs and everything that determines whether they can run. Takes no locks.
  *
- * @param isDetailed Whether to read `waits` and count the jobs `ahead`, which is too expensive for
+ * @param isDetailed Whether to read `waits` and `isOutdated`, and count the jobs `ahead`, which is too expensive for
  * a list. Without it, any number of jobs takes at most two statements.
  */
 export async function readJobDiagnostics(
@@ -171,14 +174,17 @@ export async function readJobDiagnostics(
   const keyedIds = parsed.flatMap(([, json]) => (json.has_fair_key ? json.id : []));
   const keys = await readLimitKeyStates(executor, tables, keyedIds, isDetailed);
   const found: JobDiagnostics[] = [];
-  for (const [row, json] of parsed)
+  for (const [row, json] of parsed) {
+    const diagnostics = parseDiagnostics(row, json);
     found.push({
-      ...parseDiagnostics(row, json),
+      ...diagnostics,
+      isOutdated: isDetailed && (await isOutdatedJob(executor, tables, diagnostics.job)),
       key: keys.find(({ id }) => id === json.id) ?? null,
       waits: json.has_steps
         ? await listSteps(executor, tables, json.id, ONLY_PENDING_STEPS)
         : NO_STEPS,
     });
+  }
   return found;
 }
 

@@ -14,6 +14,7 @@ import {
 } from "../../admin/report/result-messages.js";
 import { getFailureHookWarning, requeueCorrected } from "../../admin/requeue/requeue.js";
 import { rescheduleJobs } from "../../admin/reschedule.js";
+import { countKeysInUse } from "../../admin/search/search-jobs.js";
 import {
   DEFAULT_STATES,
   parseIdempotencyKeySelector,
@@ -233,4 +234,18 @@ Without --status, --ordering-key and --tag select done, failed and cancelled job
     });
   },
   messages: DELETE_MESSAGES,
+  async describeRelatedJobs({ db, tables, flags }, results) {
+    const ids = results.flatMap(({ id, answer }) => (answer === "deleted" ? id : []));
+    if (ids.length === 0) return [];
+    if (flags.has("free-key")) return ["Any idempotency keys of the deleted jobs were freed."];
+    const kept = await countKeysInUse(toExecutor("delete", db), tables, ids);
+    if (kept === 0) return ["No idempotency key stays in use."];
+    if (ids.length === 1)
+      return [
+        `Its idempotency key stays in use. To free it: drizzle-queue delete ${ids[0]} --free-key`,
+      ];
+    return [
+      `Idempotency keys that stay in use: ${kept.toLocaleString("en")}. To free one, pass --free-key with the job's id, or with --name and --key.`,
+    ];
+  },
 });

@@ -17,17 +17,13 @@ import { flattenCauses } from "../../errors.js";
 import { describeJournalEntry } from "../../features/journal/admin.js";
 import { formatStepError, formatStepState, listStepsIfAny } from "../../features/steps/admin.js";
 import type { StoredCause, StoredError } from "../../row/types.js";
+import { type CommandResult, defineCommand, stringOption, UsageError } from "../command.js";
 import {
-  type CommandResult,
-  defineCommand,
-  parseInteger,
-  stringOption,
-  UsageError,
-} from "../command.js";
-import {
+  describeRemovedId,
   describeRemovedJob,
   keyOptions,
   parseIdempotencyKeyOption,
+  parseJobId,
   tenantKeyHint,
 } from "../job-options.js";
 import { formatTable, type Terminal, toPrintable, wrapText } from "../output.js";
@@ -49,7 +45,7 @@ are only shown with --payload.`,
   async run({ args, options, tables, open }) {
     const [id, ...others] = args;
     const key = parseIdempotencyKeyOption(options);
-    const selector = id === undefined ? key : parseInteger("The job id", id);
+    const selector = id === undefined ? key : parseJobId(id);
     if (selector === undefined || others.length > 0 || (id !== undefined && "name" in options))
       throw new UsageError(
         "job requires one id, or --name and --key. Example: drizzle-queue job 4711",
@@ -71,7 +67,9 @@ are only shown with --payload.`,
       const remains = await readTransaction(
         async (tx) =>
           (await describeJournalEntry(admin, tx, selector)) ??
-          (typeof selector === "number" ? undefined : describeRemovedJob(tx, tables, selector)),
+          (typeof selector === "number"
+            ? describeRemovedId(tx, tables, selector)
+            : describeRemovedJob(tx, tables, selector)),
       );
       return { data: null, text: () => toPrintable(remains ?? text), isFailure: true };
     }

@@ -47,7 +47,7 @@ import {
   tenantKeyHint,
   withTenantKeyHint,
 } from "../job-options.js";
-import { formatTable, joinParagraphs, type TableColumn, type Terminal } from "../output.js";
+import { formatTable, joinParagraphs, type TableColumn, type Terminal, widen } from "../output.js";
 
 /** The number of jobs shown per state when `--status` is omitted. */
 const PREVIEW_JOBS_PER_STATE = 5;
@@ -239,7 +239,8 @@ const WAIT_REASON_COLUMN: TableColumn<TaggedJob> = {
 
 function formatJobsTable(output: Terminal, found: readonly ListedJob[], now: Date): string {
   if (found.length === 0) return "No jobs found.";
-  return formatTable(output, found, [
+  const hasPayloads = found.some(({ payloadPreview }) => payloadPreview !== undefined);
+  return formatTable(hasPayloads ? widen(output, 180) : output, found, [
     { header: "id", value: ({ id }) => String(id) },
     { header: "state", value: (job) => formatJobState(job, now) },
     { header: "queue", value: ({ queue }) => queue, mayShrink: true },
@@ -300,7 +301,7 @@ Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to
     if (groups.length === 0) return { data: found, text: () => "No failed jobs found." };
     const text = (output: Terminal): string =>
       joinParagraphs([
-        formatTable(output, groups, [
+        formatTable(widen(output, 120), groups, [
           { header: "error", value: ({ error }) => error },
           { header: "jobs", value: ({ jobs }) => jobs },
           { header: "last", value: ({ latest }) => formatRelativeTime(latest.finishedAt, now) },

@@ -15,7 +15,11 @@ import {
   findJobsWithoutWorker,
   readUnregisteredRuns,
 } from "../../admin/report/worker-coverage.js";
-import { type RetryGroup, surveyWaitingJobs } from "../../admin/sql/survey-waiting.js";
+import {
+  type RetryGroup,
+  surveyWaitingJobs,
+  type WaitingCounts,
+} from "../../admin/sql/survey-waiting.js";
 import {
   formatDuration,
   formatPreciseDuration,
@@ -34,7 +38,13 @@ import {
   stringOption,
   UsageError,
 } from "../command.js";
-import { formatTable, joinParagraphs, type Terminal, toPrintable } from "../output.js";
+import {
+  formatTable,
+  joinParagraphs,
+  type TableColumn,
+  type Terminal,
+  toPrintable,
+} from "../output.js";
 
 const MAX_COUNTED_FAILED_JOBS = 1_000_000;
 
@@ -63,7 +73,8 @@ export const status = defineCommand({
   about: `Show counts of unfinished and failed jobs by queue and name, recent activity, and workers.
 
   due        Ready to run; "oldest" is the longest current wait for a worker
-  scheduled  Delayed, waiting for a retry, or waiting in a step
+  scheduled  Delayed, or waiting in a step
+  retrying   Waiting for another attempt; also counted as due once the backoff has ended
   blocked    Waiting for an earlier job with the same ordering key
   note       lost: the lease expired, and no other worker has recovered the job yet
              unserved: no worker is registered for these jobs, or has run jobs lately
@@ -71,7 +82,7 @@ export const status = defineCommand({
 
 Jobs that are retrying are also listed with their most common errors.
 
-A queue's backlog is its due, scheduled and blocked jobs, shown with their total payload size.
+A queue's backlog is all its queued jobs, shown with their total payload size.
 
 The activity table covers the last hour, day or week. It shows the median (p50) and 99th
 percentile (p99) of the wait time and run time of an attempt.`,
@@ -89,7 +100,7 @@ percentile (p99) of the wait time and run time of an attempt.`,
       throw new UsageError(`--period must be hour, day or week, got "${options.period}".`);
     const { admin, readTransaction } = await open();
     const limit = parseIntegerOption("--limit", options.limit);
-    const { report, workerNote } = await readTransaction(async (tx, { database, now }) => {
+    const { report, waiting, workerNote } = await readTransaction(async (tx, { database, now }) => {
       const counts = await admin.countJobs(tx, { limit, failedLimit: MAX_COUNTED_FAILED_JOBS });
       const backlogs = await admin.listBacklogs(tx, { limit });
       const pausedQueues = await admin.listPausedQueues(tx);
@@ -101,7 +112,11 @@ percentile (p99) of the wait time and run time of an attempt.`,
       const unregisteredRuns = await readUnregisteredRuns(executor, tables, { counts, workers });
       const evidence = { now, counts, workers, unregisteredRuns };
       const unserved = findJobsWithoutWorker(evidence);
-      const { groups } = await surveyWaitingJobs(executor, tables, limit ?? DEFAULT_LIMIT);
+      const { groups, counts: surveyed } = await surveyWaitingJobs(
+        executor,
+        tables,
+        limit ?? DEFAULT_LIMIT,
+      );
       const activity = (await admin.activity(tx, { period })).map(toActivityTotals);
       const found: StatusReport = {
         database,
@@ -117,12 +132,16 @@ percentile (p99) of the wait time and run time of an attempt.`,
         workers,
         retrying: groups,
       };
-      return { report: found, workerNote: describeUnregisteredWorkers(evidence) };
+      return {
+        report: found,
+        waiting: surveyed,
+        workerNote: describeUnregisteredWorkers(evidence),
+      };
     });
     const unserved = report.unserved.map(({ queue, name }) => ({ queue, name }));
     return {
       data: { ...report, unserved },
-      text: (output) => formatStatus(output, report, workerNote),
+      text: (output) => formatStatus(output, report, waiting, workerNote),
     };
   },
 });
@@ -130,6 +149,7 @@ percentile (p99) of the wait time and run time of an attempt.`,
 function formatStatus(
   output: Terminal,
   report: StatusReport,
+  waiting: readonly WaitingCounts[],
   workerNote: string | undefined,
 ): string {
   const hasLiveWorker = report.workers.some(({ isAlive }) => isAlive);
@@ -140,7 +160,7 @@ function formatStatus(
   );
   return joinParagraphs([
     output.applyStyle("dim", `Database ${toPrintable(database)}, ${formatUtc(now)}`),
-    formatCountsTable(output, report),
+    formatCountsTable(output, report, waiting),
     report.retrying.length > 0 && formatRetryTable(output, report),
     backlogs.length > 0 && backlogs.join("\n"),
     paused.length > 0 && `Paused queues: ${paused.join("; ")}`,
@@ -154,7 +174,11 @@ function formatStatus(
   ]);
 }
 
-function formatCountsTable(output: Terminal, { counts, unserved, now }: StatusReport): string {
+function formatCountsTable(
+  output: Terminal,
+  { counts, unserved, now }: StatusReport,
+  waiting: readonly WaitingCounts[],
+): string {
   if (counts.length === 0) return "No queued, running or failed jobs.";
   const note = (count: JobCounts): string =>
     [
@@ -166,6 +190,12 @@ function formatCountsTable(output: Terminal, { counts, unserved, now }: StatusRe
     ]
       .filter((part) => part !== false)
       .join(", ");
+  const countRetries = ({ queue, name }: JobCounts, field: "backingOff" | "retrying"): number =>
+    waiting.find((each) => each.queue === queue && each.name === name)?.[field] ?? 0;
+  const retryColumn: TableColumn<JobCounts> = {
+    header: "retrying",
+    value: (count) => countRetries(count, "retrying"),
+  };
   return formatTable(output, counts, [
     { header: "queue", value: ({ queue }) => queue, mayShrink: true },
     { header: "name", value: ({ name }) => name, mayShrink: true },
@@ -174,7 +204,11 @@ function formatCountsTable(output: Terminal, { counts, unserved, now }: StatusRe
       header: "oldest",
       value: ({ oldestDueAt: at }) => (at === null ? "" : formatDuration(Number(now) - Number(at))),
     },
-    { header: "scheduled", value: ({ scheduled }) => scheduled },
+    {
+      header: "scheduled",
+      value: (count) => Math.max(0, count.scheduled - countRetries(count, "backingOff")),
+    },
+    ...(waiting.some(({ retrying }) => retrying > 0) ? [retryColumn] : []),
     { header: "blocked", value: ({ blocked }) => blocked },
     { header: "running", value: ({ running }) => running },
     { header: "failed", value: ({ failed }) => failed },

@@ -13,22 +13,26 @@ import { mayUse, type PageRequest, parseJobId } from "../request.js";
 import { type JsonForm, type Rejection, resultUrl } from "./json-form.js";
 
 export function editPayloadForm(request: PageRequest): JsonForm {
-  const { appQueue, query, paths, db, tables } = request;
+  const { appQueue, query, paths, admin, db, tables } = request;
   const id = parseJobId(query.get("job"));
   const name = query.get("name") ?? "";
   const schema = findSchema(request, name);
   if (schema === undefined) throw usageError(`No job named "${name}" is defined.`);
+  let stored: StoredJob | undefined;
   const loadJob = async (texts: URLSearchParams): Promise<JobToCorrect> => {
     const job = await readJobToCorrect(toExecutor("requeue", db), tables, id);
     if (job === undefined || currentJobName(appQueue.jobs, job.name) !== name)
       throw usageError(`There is no job ${id} named "${name}". It may have been pruned.`);
     if (job.hasSteps) texts.set("hasSteps", "1");
+    stored = await admin.getJob(db, id);
     return job;
   };
   return {
     verb: "Requeue",
     name: `${name} #${id}`,
-    intro: html`<p class="none">Replaces the job's payload and runs the job again. The old payload is not kept. Fields that a key or the tenant is derived from cannot change.</p>`,
+    get intro() {
+      return html`${stored && keyAndError(stored)}<p class="none">Replaces the job's payload and runs the job again. The old payload is not kept. Fields that a key or the tenant is derived from cannot change.</p>`;
+    },
     backUrl: paths.to({ page: "job", id }),
     fields: [["payload", schema]],
     prefill: loadJob,
@@ -42,6 +46,9 @@ export function editPayloadForm(request: PageRequest): JsonForm {
     },
   };
 }
+
+const keyAndError = ({ idempotencyKey: key, lastError }: StoredJob): HtmlValue =>
+  html`${key !== null && html`<p>Key <code>${key}</code></p>`}${lastError !== null && html`<p>Last error: ${lastError}</p>`}`;
 
 async function requeue(
   { appQueue, db, tables, paths }: PageRequest,
@@ -81,12 +88,22 @@ const stepsChoice = (chosen: string | null): HtmlValue =>
 const findSchema = ({ appQueue: { jobs } }: PageRequest, name: string): Schema | undefined =>
   Object.hasOwn(jobs, name) ? jobs[name]?.payload : undefined;
 
+const mayEdit = (request: PageRequest, { name }: StoredJob): boolean =>
+  mayUse(request, "edit-payload") &&
+  findSchema(request, currentJobName(request.appQueue.jobs, name)) !== undefined;
+
+/** Tells how to reach the form from a job that is waiting for a retry. */
+export const editPayloadHint = (request: PageRequest, job: StoredJob): HtmlValue =>
+  job.status === "queued" &&
+  job.waitsFor === "retry" &&
+  mayEdit(request, job) &&
+  html`<p class="remark">To correct its payload, cancel the job first, then edit and requeue it.</p>`;
+
 /** The link from a failed or cancelled job's page to the form. */
 export function editPayloadLink(request: PageRequest, job: StoredJob): HtmlValue {
   const name = currentJobName(request.appQueue.jobs, job.name);
   const canRequeue = job.status === "failed" || job.status === "cancelled";
-  if (!canRequeue || !mayUse(request, "edit-payload") || !findSchema(request, name))
-    return undefined;
+  if (!canRequeue || !mayEdit(request, job)) return undefined;
   const url = request.paths.formUrl("edit-payload", { job: String(job.id), name });
   return html` <a class="button" href="${url}">Edit payload and requeue</a>`;
 }

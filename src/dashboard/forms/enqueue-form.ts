@@ -54,8 +54,16 @@ async function rejectDuplicate(request: PageRequest, id: number): Promise<Reject
   const owner = job
     ? renderTextSegment(request, { kind: "job", id, name: job.name, status: job.status })
     : `job ${id}, which has finished and is no longer stored`;
-  const message = html`Not enqueued: the idempotency key belongs to ${owner}. For a new job, change the fields that the key is derived from.`;
+  const message = html`Not enqueued: the idempotency key belongs to ${owner}. ${adviseOnConflict(job, request.paths.to({ page: "job", id }))}`;
   return { status: 409, message };
+}
+
+function adviseOnConflict(job: StoredJob | undefined, url: string): HtmlValue {
+  if (job === undefined)
+    return html`To enqueue the same work again, <a href="${url}">open that job</a> and free its key.`;
+  if (job.status === "failed" || job.status === "cancelled")
+    return "Open that job to requeue it, or to delete it and free its key.";
+  return "For a new job, change the fields that the key is derived from.";
 }
 
 /** The link from a job's page to the form. */

@@ -1,0 +1,31 @@
+/** Tells whether a requeue would reject a debounced job as `outdated`. Takes no locks. */
+import type { Executor } from "../../db/executor.js";
+import { statementByShape } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { canReadTable } from "../../row/installed.js";
+import type { StoredJob } from "../../row/read.js";
+import { isDebounced } from "../../row/states.js";
+
+/** Finished jobs are not indexed by key, so this may read every later job. */
+const hasLaterJobSql = (table: "jobs" | "journal"): string =>
+  `exists (select from {${table}} where id > job.id and queue = job.queue and ordering_key = job.ordering_key)`;
+
+const IS_OUTDATED = statementByShape<boolean>(
+  (readsJournal) => `is_outdated${readsJournal ? "_with_journal" : ""}`,
+  (readsJournal) => `
+  select case when superseded_at is not null then true
+    when ${isDebounced()} then ${hasLaterJobSql("jobs")} ${readsJournal ? `or ${hasLaterJobSql("journal")}` : ""}
+  end as is_outdated
+  from {jobs} as job where id = $id::bigint`,
+);
+
+export async function isOutdatedJob(
+  executor: Executor,
+  tables: TableNames,
+  { id, status, orderingKey }: StoredJob,
+): Promise<boolean> {
+  if (orderingKey === null || (status !== "failed" && status !== "cancelled")) return false;
+  const readsJournal = await canReadTable(executor, tables, "journal");
+  const [row] = await executor.run(IS_OUTDATED(tables, readsJournal, { id }));
+  return row?.["is_outdated"] === true;
+}

@@ -1,0 +1,58 @@
+/** Shows the jobs that are deleted or pruned, and frees their idempotency keys. */
+import { describeRemoval, findPrunedJobs, type PrunedJob } from "../admin/search/search-jobs.js";
+import { toExecutor } from "../admin-shared/arguments.js";
+import { describeJournalEntry } from "../features/journal/admin.js";
+import { epochMsToDate } from "../row/read.js";
+import { html, type Markup } from "./html.js";
+import { keyLine } from "./job-table.js";
+import { encodeResults } from "./layout.js";
+import { mayUse, type Page, type PageRequest } from "./request.js";
+import { button, confirmationPage, hiddenInput, messagePage, relativeTime } from "./widgets.js";
+
+export const prunedTable = (request: PageRequest, pruned: readonly PrunedJob[]): Markup =>
+  html`<h2 id="pruned">No longer in the jobs table</h2>
+<table class="jobs" aria-labelledby="pruned">
+<thead><tr><th scope="col">Job</th><th scope="col" class="end">Outcome</th><th scope="col" class="end">Finished</th></tr></thead>
+<tbody>${pruned.map(
+    (job) => html`<tr>
+<td>${job.name} <small>#${job.id}</small>${keyLine(job.key)}<small class="reason">${describeRemoval(job)}</small>${job.isKeyInUse && mayUse(request, "delete") && freeKeyForm(job)}</td>
+<td class="end"><span class="badge ${job.outcome}">${job.outcome}</span></td>
+<td class="end">${relativeTime(epochMsToDate(job.finishedMs), request.now)}</td>
+</tr>`,
+  )}</tbody>
+</table>`;
+
+const freeKeyForm = ({ id }: PrunedJob): Markup =>
+  html`<form method="post">${hiddenInput("job", String(id))}${button("free-key", "Free key", `Free key of job ${id}`)}</form>`;
+
+/** The page of an id that has no row in the jobs table. */
+export async function missingJobPage(request: PageRequest, id: number): Promise<Page> {
+  const { admin, db, tables, query } = request;
+  const pruned = await findPrunedJobs(toExecutor("dashboard", db), tables, id);
+  const entry = await describeJournalEntry(admin, db, id);
+  const wasJustDeleted = /^(deleted|key_freed)-1$/.test(query.get("told") ?? "");
+  const title = `Job ${id}`;
+  if (pruned.length > 0) {
+    const content = html`<h1>${title}</h1>${entry && html`<p>${entry}</p>`}${prunedTable(request, pruned)}`;
+    return { status: wasJustDeleted ? 200 : 404, title, content };
+  }
+  if (wasJustDeleted)
+    return messagePage(200, title, "This job no longer exists, and holds no idempotency key.");
+  const guess = "It may have been deleted, or pruned after the retention period.";
+  return messagePage(404, `${title} not found`, entry ?? guess);
+}
+
+/** Frees the key of a job that has no row. Ids can be reused, so it never deletes a stored job. */
+export async function freeKey(
+  request: PageRequest,
+  form: URLSearchParams,
+  id: number,
+): Promise<string | Page> {
+  const { admin, db } = request;
+  if ((await admin.getJob(db, id)) !== undefined)
+    return messagePage(409, "Key not freed", `The id ${id} belongs to a job that is still stored.`);
+  const warning = `The same work can then be enqueued again, even if job ${id} has done it. Its stored result and journal entry are deleted.`;
+  if (!form.has("confirmed")) return confirmationPage(request, form, "free key", warning);
+  const answer = await admin.deleteJob(db, id, { freeKey: true });
+  return encodeResults([answer === "deleted" ? "key_freed" : answer]);
+}
