@@ -18,9 +18,19 @@ afterAll(() => fixture.close());
 const ago = (seconds: number): string => `now() - interval '${seconds} seconds'`;
 const due = (seconds: number, name = "report"): string =>
   `insert into queue_jobs (queue, name, payload, available_at) values ('default', '${name}', '{}', ${ago(seconds)})`;
-const ran = (dueSeconds: number, ranSeconds: number): string =>
+const ran = (dueSeconds: number, ranSeconds: number, queue = "default"): string =>
   `insert into queue_jobs (queue, name, payload, status, outcome, created_at, available_at, started_at, finished_at)
-   values ('default', 'report', '{}', 'done', 'done', ${ago(dueSeconds)}, ${ago(dueSeconds)}, ${ago(ranSeconds)}, ${ago(ranSeconds)})`;
+   values ('${queue}', 'report', '{}', 'done', 'done', ${ago(dueSeconds)}, ${ago(dueSeconds)}, ${ago(ranSeconds)}, ${ago(ranSeconds)})`;
+const hourlyDrain = (queue: string): readonly string[] =>
+  [10_200, 6_600, 3_000].map((seconds) => ran(seconds + 3_500, seconds, queue));
+/** More jobs than are read, so that only the latest gap between two calls is visible. */
+const BUSY_DRAIN = [3_300, 1_500].map(
+  (
+    seconds,
+  ) => `insert into queue_jobs (queue, name, payload, status, outcome, created_at, available_at, started_at, finished_at)
+    select 'default', 'report', '{}', 'done', 'done', due_at, due_at, ran_at, ran_at from generate_series(1, 900) as n,
+      lateral (select ${ago(seconds + 1_800)} + n * interval '2 s', ${ago(seconds)} + n * interval '1 ms') as times(due_at, ran_at)`,
+);
 const STATISTICS = `insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
   values (1, ${ago(70)}, 'default', 'report', 180, 0, 0, '{}', '{}')`;
 const DEAD_WORKER = `insert into queue_workers (id, queues, names, poll_interval_ms, seen_at)
@@ -39,6 +49,29 @@ test.each<[situation: string, statements: readonly string[], alarm: string | und
   [
     "a drain that is overdue",
     [ran(2_101, 2_100), ran(2_090, 1_500), due(1_490)],
+    "No workers are running",
+  ],
+  ["an hourly drain", [...hourlyDrain("default"), due(2_900)], undefined],
+  ["a busy drain every half hour", [...BUSY_DRAIN, due(1_400)], undefined],
+  ["a drain's first job in a queue", [...hourlyDrain("other"), due(2_900)], undefined],
+  [
+    "a queue that a drain passes over",
+    [...hourlyDrain("other"), due(3_100)],
+    "No worker serves report",
+  ],
+  [
+    "workers that stopped beside a drain of another queue",
+    [...hourlyDrain("other"), ran(91, 90), due(80)],
+    "No worker serves report",
+  ],
+  [
+    "workers that stopped long after one outage",
+    [ran(72_000, 72_000), ran(68_400, 64_800), due(80)],
+    "No workers are running",
+  ],
+  [
+    "workers that stopped soon after one outage",
+    [ran(5_000, 5_000), ran(4_400, 800), due(700)],
     "No workers are running",
   ],
   ["a registered worker that died", [DEAD_WORKER, ran(39, 38), due(1)], "No workers are running"],

@@ -48,7 +48,13 @@ export function findJobsWithoutWorker(evidence: WorkerEvidence): readonly JobCou
   const { now, unregisteredRuns: runs = [] } = evidence;
   const idle = findUnregistered(evidence).filter(({ running }) => running === 0);
   if (runs.length === 0) return idle;
-  return idle.filter((count) => Number(now) - neglectedSinceMs(count, evidence) > patienceMs(runs));
+  return idle.filter((count) => {
+    const sinceMs = neglectedSinceMs(count, evidence);
+    const ofQueue = runs.filter(({ queue }) => queue === count.queue);
+    // A queue without runs may be served by another queue's drain, until that passes it over.
+    const relevant = ofQueue.length > 0 ? ofQueue : runs.filter((run) => run.lastRunMs < sinceMs);
+    return Number(now) - sinceMs > patienceMs(relevant);
+  });
 }
 
 /** Says that unregistered workers are active. Undefined if none ran a job lately. */
@@ -56,7 +62,8 @@ export function describeUnregisteredWorkers(evidence: WorkerEvidence): string | 
   const { now, counts, unregisteredRuns: runs = [] } = evidence;
   const isRunning = counts.some(({ running }) => running > 0) && runs.length > 0;
   const lastRunMs = Math.min(Number(now), Math.max(...runs.map((run) => run.lastRunMs)));
-  if (!isRunning && Number(now) - lastRunMs > patienceMs(runs)) return undefined;
+  const isRecent = runs.some((run) => Number(now) - run.lastRunMs <= patienceMs([run]));
+  if (!isRunning && !isRecent) return undefined;
   return `No worker is registered, but a job ran ${formatRelativeTime(new Date(lastRunMs), now)}. Drains and workers behind a pooler do not register.`;
 }
 
@@ -70,9 +77,9 @@ function findUnregistered(evidence: Pick<WorkerEvidence, "counts" | "workers">):
     .filter((count) => !isServed(count));
 }
 
-/** Twice the longest recent gap, so that it adapts to how often a drain is called. */
+/** Twice the usual gap, so that it adapts to how often a drain is called. */
 const patienceMs = (runs: readonly RecentRuns[]): number =>
-  Math.min(MAX_PATIENCE_MS, Math.max(MIN_PATIENCE_MS, ...runs.map((run) => 2 * run.longestGapMs)));
+  Math.min(MAX_PATIENCE_MS, Math.max(MIN_PATIENCE_MS, ...runs.map((run) => 2 * run.usualGapMs)));
 
 /** Since when jobs have been waiting with no progress toward them. Infinity if none is waiting. */
 function neglectedSinceMs(count: JobCounts, evidence: WorkerEvidence): number {

@@ -12,8 +12,8 @@ export interface RecentRuns {
   readonly lastRunMs: number;
   /** The latest due time among the jobs that ran. Null if only their statistics remain. */
   readonly reachedMs: number | null;
-  /** The longest that a due job waited while its queue was idle, as it does between two drains. */
-  readonly longestGapMs: number;
+  /** How long due jobs repeatedly wait while this queue is idle, as they do between two drains. */
+  readonly usualGapMs: number;
 }
 
 const MAX_ROWS_READ = 1_000;
@@ -43,6 +43,16 @@ const recentRunsSql = (hasActivity: boolean): string => `
       -- Nothing is known of the time before the first job, which may have waited in a backlog.
       started_at - greatest(due_at, coalesce(idle_since, started_at - interval '5 minutes')) as gap
     from finished ${hasActivity ? FROM_ACTIVITY_SQL : ""}
+  ),
+  usual as (
+    -- One gap may be an outage, so the second longest counts. A recent gap has had no time to
+    -- repeat: it counts up to five minutes, or in full if the row limit may hide the one before.
+    select queue, greatest(
+      (array_agg(gap order by gap desc))[2],
+      max(least(gap, case when (select count(*) from finished) < ${MAX_ROWS_READ} then interval '5 minutes' end))
+        filter (where ran_at + 2 * gap > statement_timestamp())
+    ) as gap
+    from run where gap is not null group by queue
   )
   select to_json(runs)::text as runs from (
     select queue, name,
@@ -50,7 +60,7 @@ const recentRunsSql = (hasActivity: boolean): string => `
       date_part('epoch', case when max(ran_at) filter (where gap is not null) >= max(ran_at) - interval '1 minute'
         then max(ran_at) filter (where gap is not null) else max(ran_at) end) * 1000 as "lastRunMs",
       date_part('epoch', max(available_at)) * 1000 as "reachedMs",
-      greatest(0, date_part('epoch', max(gap)) * 1000) as "longestGapMs"
+      greatest(0, date_part('epoch', (select gap from usual where usual.queue = run.queue)) * 1000) as "usualGapMs"
     from run group by queue, name
   ) as runs`;
 
