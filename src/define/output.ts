@@ -44,8 +44,8 @@ export interface Output<Chunk = unknown> {
    * which hides model errors.
    *
    * A UI message stream omits the provider's finish reason, so a truncated reply is detected only
-   * if its last part is left open. If your provider's package closes that part itself, throw unless
-   * `await result.rawFinishReason` is set.
+   * if its last part is left open. The OpenAI chat and Google providers close that part themselves,
+   * so after piping one, throw unless `await result.finishReason` is `"stop"` or `"tool-calls"`.
    *
    * @throws if the model errors or its reply is cut off. Tool errors and reaching the token limit
    * do not count as failures.
