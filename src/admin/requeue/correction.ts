@@ -38,9 +38,18 @@ export interface JobToCorrect extends DerivedValues {
   readonly queue: string;
   readonly payload: unknown;
   readonly context: unknown;
-  /** Whether it has run a step. A step that threw may have no row, but has used its step key. */
+  /** Whether it may have used a step key. */
   readonly hasSteps: boolean;
 }
+
+/**
+ * A step has no row if it threw, or if its attempt was cut short. Only an error that it threw names
+ * it, so any attempt that timed out, lost its worker or was cancelled counts.
+ */
+const MAY_HAVE_UNSTORED_STEP_SQL = `(
+  error_history @? '$[*] ? (exists(@.step) || @.code like_regex "^(ATTEMPT_TIMED_OUT|LEASE_|WORKER_STOPPING|JOB_CANCELLED)")'
+  or (outcome = 'cancelled' and attempts > 0 and error_history -> -1 -> 'attempt' is distinct from to_jsonb(attempts))
+) is true`;
 
 const READ_JOB_TO_CORRECT = statement(
   "read_job_to_correct",
@@ -48,7 +57,7 @@ const READ_JOB_TO_CORRECT = statement(
   select json_build_object(
     'id', id, 'name', name, 'queue', queue, 'payload', payload, 'context', context, 'tags', tags,
     'idempotencyKey', idempotency_key, 'orderingKey', ordering_key, 'limitKey', ${displayLimitKeySql()}, 'sequenceNumber', sequence_number,
-    'hasSteps', (error_history -> -1 ? 'step') is true
+    'hasSteps', ${MAY_HAVE_UNSTORED_STEP_SQL}
       or (select id from {steps} as step where job_id = job.id and kind <> 'start' and ${belongsToCurrentJob("step")} limit 1) is not null
   )::text as job
   from {jobs} as job where id = $id::bigint`,
@@ -92,7 +101,7 @@ function correctJob(job: JobToCorrect, correction: Correction): CorrectedJob {
     queue: job.queue,
     [PREPARSED_PAYLOAD]: { context: JSON.stringify(job.context) },
   };
-  const prepared = prepareJob(config, name, payload, options);
+  const { prepared, listedTags } = prepareAndListTags(config, name, payload, options);
   const [before, after] = [deriveFromStoredPayload(config, name, job), toDerivedValues(prepared)];
   const orderingLabel = config.jobs[name]?.debounce ? "debounce key" : "ordering key";
   for (const [label, read] of fixedValues(orderingLabel)) {
@@ -108,9 +117,32 @@ function correctJob(job: JobToCorrect, correction: Correction): CorrectedJob {
   }
   if (job.hasSteps && !hasStepsChoice)
     throw usageError(
-      `Job ${job.id} has run steps with its old payload. Choose keepSteps (--keep-steps) to keep their results, anew (--anew) to run them all again, or from (--from) to run some again.`,
+      `Job ${job.id} may have run steps with its old payload. Choose keepSteps (--keep-steps) to keep their results, anew (--anew) to run them all again, or from (--from) to run some again.`,
     );
-  return { id: job.id, payload: prepared.payload, tags: mergeTags(name, job, before, after) };
+  return {
+    id: job.id,
+    payload: prepared.payload,
+    tags: mergeTags(name, job, before, after, listedTags),
+  };
+}
+
+/** Also returns the names that the `tags` function gave, including those without a value. */
+function prepareAndListTags(...[config, name, payload, options]: Parameters<typeof prepareJob>): {
+  readonly prepared: NewJob;
+  readonly listedTags: readonly string[];
+} {
+  const definition = getDefinition(config.jobs, name);
+  const { tags } = definition;
+  let listedTags: readonly string[] = [];
+  const listTags: typeof tags =
+    tags &&
+    ((...args) => {
+      const result = tags(...args);
+      listedTags = Object.keys(result ?? {});
+      return result;
+    });
+  const jobs = { [name]: { ...definition, tags: listTags } };
+  return { prepared: prepareJob({ ...config, jobs }, name, payload, options), listedTags };
 }
 
 type ReadValue = (values: DerivedValues) => string | number | null;
@@ -125,7 +157,11 @@ const fixedValues = (orderingLabel: string): readonly (readonly [string, ReadVal
 ];
 
 const formatValue = (value: string | number | null): string =>
-  value === null ? "none" : typeof value === "string" ? `"${value}"` : String(value);
+  value === null
+    ? "none"
+    : typeof value === "string" && !value.includes('"')
+      ? `"${value}"`
+      : String(value);
 
 const toDerivedValues = (job: NewJob): DerivedValues => ({
   ...job,
@@ -152,16 +188,22 @@ function deriveFromStoredPayload(
   }
 }
 
-/** Changes only the tags that the two payloads derive differently, so tags passed from SQL stay. */
+/**
+ * Changes only the tags that the two payloads derive differently, so tags passed from SQL stay. If
+ * nothing can be derived from the old payload, it changes all of `listedTags`.
+ */
 function mergeTags(
   name: string,
   job: DerivedValues,
   before: DerivedValues | undefined,
   after: DerivedValues,
+  listedTags: readonly string[],
 ): string | null {
   const [previous, wanted] = [toTagMap(before), toTagMap(after)];
   const kept = [...toTagMap(job)].filter(
-    ([tag]) => tag === "tenant" || previous.get(tag) === wanted.get(tag),
+    ([tag]) =>
+      tag === "tenant" ||
+      (before ? previous.get(tag) === wanted.get(tag) : !listedTags.includes(tag)),
   );
   const tags = [...wanted, ...kept];
   return tags.length === 0 ? null : serializeTags(`Job "${name}": tags`, Object.fromEntries(tags));

@@ -82,7 +82,7 @@ export interface RequeueOneOptions extends RequeueOptions {
    * From then on, an enqueue with the job's idempotency key is a duplicate whatever its payload, so
    * that both the original and the corrected request can be repeated.
    *
-   * A job that has run steps also needs `keepSteps`, `anew` or `from`.
+   * A job that may have run steps also needs `keepSteps`, `anew` or `from`.
    * @default the stored payload
    */
   readonly payload?: unknown;
