@@ -10,9 +10,12 @@ import {
   toExecutor,
 } from "../../admin-shared/arguments.js";
 import { type ById, belongsToTenant, checkJobRef } from "../../admin-shared/job-tenants.js";
+import { omitSharedWork } from "../../admin-shared/shared-work.js";
 import { assertKnownOptions, checkBoolean } from "../../base/options.js";
 import { isTransaction, type PgExecutor } from "../../db/executor.js";
 import type { KeyInput } from "../../define/job-definition.js";
+import { hasTenantPrefix } from "../../define/tenant.js";
+import { debouncedJobNames } from "../../features/debounce/superseded-sql.js";
 import { changeJobs, type JobAnswer } from "../change-jobs.js";
 import { findLatestKeyUse } from "../key-match.js";
 import type { DeleteOptions } from "./admin.js";
@@ -35,12 +38,15 @@ export async function deleteJob(
   if ("id" in selector && !(await belongsToTenant(call, queue, selector))) return "missing";
   const ids =
     "id" in selector ? [selector.id] : await findLatestKeyUse(call.executor, call.tables, selector);
-  return (await deleteJobs(call, ids, { freeKey }))[0]?.answer ?? "missing";
+  const isTenantKey = "key" in selector && hasTenantPrefix(selector.key);
+  const own = isTenantKey ? await omitSharedWork(call.executor, queue, ids) : ids;
+  return (await deleteJobs(call, own, { freeKey }, queue.jobs))[0]?.answer ?? "missing";
 }
 
 export const deleteJobs = (
   call: DeleteContext,
   ids: readonly number[],
   { freeKey = false }: DeleteOptions = {},
+  jobs: AdminQueueConfig["jobs"] = {},
 ): Promise<readonly JobAnswer<DeleteAnswer>[]> =>
-  changeJobs(deleteOperation(call.hasOutput, freeKey), call, ids);
+  changeJobs(deleteOperation(call.hasOutput, freeKey, debouncedJobNames(jobs)), call, ids);

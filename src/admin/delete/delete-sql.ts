@@ -5,6 +5,7 @@
  * records its key (ADR 0006).
  */
 import { IS_CALLER_TRANSACTION_SQL } from "../../admin-shared/transaction-id-sql.js";
+import { pgTextArray } from "../../db/statement.js";
 import { OVERWRITE_EXPIRED_KEY_SQL } from "../../engine/attempt/commit-sql.js";
 import {
   CAN_MARK_SUPERSEDED_SQL,
@@ -29,7 +30,8 @@ import { belongsToTargetSql, LOCK_UNCHANGED_JOB_SQL, requestedJobsSql } from "./
  * - `blocks_key`: the job failed and blocks its ordering key. Skip or cancel it first.
  * - `awaited`: a parent has not stored the job's outcome. Let the parent resume, or delete it.
  * - `follow_up_pending`: no worker has enqueued the job's `whenCancelled` follow-up yet.
- * - `busy`: another transaction has locked the job's row.
+ * - `busy`: another transaction has locked the job's row or, if the job is debounced, that of an
+ *   earlier failed or cancelled job with its key.
  * - `missing`: the job does not exist.
  */
 export type DeleteAnswer =
@@ -113,9 +115,13 @@ const WITH_OUTPUT = defineJobOperation<DeleteAnswer>("delete_jobs_and_output", d
 const WITHOUT_OUTPUT = defineJobOperation<DeleteAnswer>("delete_jobs", deleteJobsSql(false));
 
 export const deleteOperation =
-  (hasOutput: boolean, freeKey: boolean): JobOperation<DeleteAnswer> =>
+  (
+    hasOutput: boolean,
+    freeKey: boolean,
+    debounced: readonly string[],
+  ): JobOperation<DeleteAnswer> =>
   (executor, tables, request) =>
     (hasOutput ? WITH_OUTPUT : WITHOUT_OUTPUT)(executor, tables, {
       ...request,
-      values: { free_key: freeKey },
+      values: { free_key: freeKey, debounced: pgTextArray(debounced) },
     });

@@ -9,8 +9,8 @@ import { checkJobRefs } from "../../admin-shared/job-tenants.js";
 import { assertKnownOptions, checkBoolean, optionError } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
-import { allJobNames } from "../../define/earlier-names.js";
 import { usageError } from "../../errors.js";
+import { debouncedJobNames } from "../../features/debounce/superseded-sql.js";
 import { findAwaitingFollowUp } from "../../features/follow-ups/cancelled-sql.js";
 import { canReadTable } from "../../row/installed.js";
 import { isQueue } from "../check-jobs.js";
@@ -89,9 +89,7 @@ function createRequeueOperation(
   correction?: Correction,
 ): JobOperation<RequeueAnswer> {
   const { anew, from, force } = options;
-  const debounced = Object.entries(jobs).flatMap(([name, { debounce }]) =>
-    debounce ? allJobNames(jobs, name) : [],
-  );
+  const debounced = debouncedJobNames(jobs);
   return async (executor, tables, request) => {
     const results = new Map<number, RequeueAnswer>();
     const notesById = new Map<number, Remark<RequeueAnswer>>();

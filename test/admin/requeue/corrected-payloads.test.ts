@@ -1,6 +1,8 @@
+import { once } from "node:events";
 import { createQueue, defineJob, FailJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
+import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { importRelease } from "../../compatibility/releases.js";
@@ -113,7 +115,7 @@ test.for([
   ["invoice", 'idempotency key from "7" to "8"'],
   ["ordered", 'ordering key from "7" to "8"'],
   ["numbered", "sequence number from 7 to 8"],
-  ["debounced", "debounce key from"],
+  ["debounced", 'debounce key from ["debounced","7"] to ["debounced","8"]'],
   ["limited", 'limit key from "7" to "8"'],
   ["owned", 'tenant from "7" to "8"'],
 ] as const)("%s: rejects a change of its %s, and accepts others", async ([name, reason]) => {
@@ -141,6 +143,16 @@ test("corrects a stored payload from which no key can be derived, but keeps its 
   expect(await admin.requeue(db, id, { payload: GOOD })).toBe("requeued");
 });
 
+test("drops a tag although the old payload gives none", async () => {
+  const { id } = await queue.enqueueNow(db, "invoice", { ...BAD, note: "old" });
+  await admin.cancel(db, id);
+  await fixture.rows(
+    `update queue_jobs set payload = 'null', tags = tags || '{"table": "orders"}'`,
+  );
+  await admin.requeue(db, id, { payload: GOOD });
+  expect((await admin.getJob(db, id))?.tags).toEqual({ vat: "19", source: "app", table: "orders" });
+});
+
 test("derives keys and tags with the job's own tenant", async () => {
   const tenants = createQueue({
     jobs: queue.jobs,
@@ -166,6 +178,50 @@ test.for([
   await expect(admin.requeue(db, id, { payload: GOOD })).rejects.toThrow("Choose keepSteps");
   await admin.requeue(db, id, { payload: GOOD, ...choice });
   expect(await drain()).toEqual([19, stepValue]);
+});
+
+test.for([
+  [
+    "threw in a step before a later error",
+    2,
+    [{ attempt: 1, step: "charge" }, { attempt: 2 }],
+    true,
+  ],
+  ["lost its worker", 2, [{ attempt: 1, code: "LEASE_EXPIRED" }, { attempt: 2 }], true],
+  ["was cancelled after its worker was lost", 2, [{ attempt: 1 }], true],
+  ["was cancelled between attempts", 1, [{ attempt: 1 }], false],
+] as const)("a job without stored steps that %s", async ([, attempts, errors, needsChoice]) => {
+  const id = await enqueueCancelled("flow");
+  await fixture.rows(
+    `update queue_jobs set attempts = ${attempts}, error_history = '${JSON.stringify(errors)}'`,
+  );
+  if (needsChoice)
+    await expect(admin.requeue(db, id, { payload: GOOD })).rejects.toThrow("Choose keepSteps");
+  expect(await admin.requeue(db, id, { payload: GOOD, keepSteps: needsChoice })).toBe("requeued");
+});
+
+test.for(["failed", "cancelled"])("a job that %s in its first step needs a choice", async (end) => {
+  const timeout = { seconds: end === "failed" ? 0.05 : 60 };
+  const slow = createQueue({ jobs: { flow: defineJob({ payload, maxAttempts: 1, timeout }) } });
+  const { id } = await slow.enqueueNow(db, "flow", BAD);
+  const worker = createWorker({
+    queue: slow,
+    db,
+    instrumentation: fixture.spy.listener,
+    handlers: {
+      async flow({ step, signal }) {
+        await step("charge", async () => {
+          if (end === "cancelled") await admin.cancel(db, id);
+          if (!signal.aborted) await once(signal, "abort");
+          signal.throwIfAborted();
+        });
+      },
+    },
+  });
+  await worker.start();
+  await expect.poll(async () => (await admin.getJob(db, id))?.status).toBe(end);
+  await worker.stop();
+  await expect(admin.requeue(db, id, { payload: GOOD })).rejects.toThrow("Choose keepSteps");
 });
 
 test("changes nothing unless the job is requeued", async () => {
@@ -210,7 +266,9 @@ describe("a debounced job whose successor is deleted", () => {
       await fixture.rows(`with deleted as (delete from queue_jobs where status = 'done' returning *)
         insert into queue_journal (id, created_at, finished_at, attempts, outcome, queue, name, ordering_key)
         select id, created_at, now(), 1, 'done', queue, name, ordering_key from deleted`);
-    expect(await admin.deleteJob(db, done)).toBe("deleted");
+    // Like the CLI, this admin has no definitions.
+    const bare = createAdmin({ queue: { jobs: {}, tables: queue.tables } });
+    expect(await bare.deleteJob(db, done)).toBe("deleted");
     const results = await admin.requeueMany(db, [failed, other], { force: true });
     expect(results.map(({ answer }) => answer)).toEqual(["outdated", "requeued"]);
   });
@@ -220,6 +278,17 @@ describe("a debounced job whose successor is deleted", () => {
     const later = await enqueueCancelled("debounced");
     await admin.deleteJob(db, earlier);
     expect(await admin.requeue(db, later)).toBe("requeued");
+  });
+
+  test.for([
+    ["an ordered job", "ordered", 1],
+    ["a later job", "debounced", 0],
+  ] as const)("does not make the deletion lock %s", async ([, name, deleted]) => {
+    const ids = [await enqueueCancelled(name), await enqueueCancelled(name)];
+    await db.transaction(async (tx) => {
+      expect(await admin.deleteJob(tx, ids[deleted] as number)).toBe("deleted");
+      expect(await admin.requeue(db, ids[1 - deleted] as number)).toBe("requeued");
+    });
   });
 
   test("holds up the deletion while it is locked", async () => {
