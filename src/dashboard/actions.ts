@@ -90,6 +90,16 @@ ${key && html`<p><label><input type="checkbox" name="freeKey"> Also free its ide
   return { status: 200, title, content };
 }
 
+async function deleteJob(
+  request: PageRequest,
+  form: URLSearchParams,
+  id: number,
+): Promise<string | Page> {
+  if (!form.has("confirmed")) return confirmDeletePage(request, id);
+  const answer = await request.admin.deleteJob(request.db, id, { freeKey: form.has("freeKey") });
+  return encodeResults([answer === "deleted" && form.has("freeKey") ? "key_freed" : answer]);
+}
+
 /** Reschedules or deletes a single job, or runs a schedule, if the app has enabled that action. */
 async function performOptInAction(
   request: PageRequest,
@@ -102,11 +112,7 @@ async function performOptInAction(
   if (action === "run-schedule") return runSchedule(request, form);
   const id = Number(form.get("job"));
   if (action === "free-key") return freeKey(request, form, id);
-  if (action === "delete") {
-    if (!form.has("confirmed")) return confirmDeletePage(request, id);
-    const answer = await admin.deleteJob(db, id, { freeKey: form.has("freeKey") });
-    return encodeResults([answer === "deleted" && form.has("freeKey") ? "key_freed" : answer]);
-  }
+  if (action === "delete") return deleteJob(request, form, id);
   const runAt = parseTimestamp("The due time", form.get("runAt") ?? "");
   const result = await admin.reschedule(db, id, { runAt });
   if (result !== "busy") return encodeResults([result]);

@@ -61,9 +61,9 @@ describe("the status command", () => {
       .split("\n");
     expect(rest.join("\n")).toMatchInlineSnapshot(`
       "
-      queue    name    due  oldest  scheduled  blocked  running  failed  note
-      default  report    1  5 min           1        0        0       1  unserved
-      mails    mail      0                  0        1        1       0  paused, 1 lost
+      queue    name    due  oldest  scheduled  retrying  blocked  running  failed  note
+      default  report    1  5 min           0         1        0        0       1  unserved
+      mails    mail      0                  0         0        1        1       0  paused, 1 lost
 
       Retrying:
 
