@@ -96,7 +96,8 @@ export interface ActivityAdmin {
    * - An attempt whose idempotency key was already processed counts as done.
    * - An attempt is not counted if it snoozes, waits in a step, restarts, is cancelled, is
    *   interrupted by a shutdown, or has an unreadable payload.
-   * - `step.restart` resets a durable function's run time.
+   * - `step.restart`, and a requeue with `anew` or `from`, reset a durable function's run time. After
+   *   any other requeue, it includes the time that the job spent failed.
    * - Minutes are retained for 75 minutes, hours for 25 hours, and days for 8 days.
    *
    * @throws {QueueError} `INVALID_OPTION` if `period` is invalid, `TABLES_MISSING` if the database

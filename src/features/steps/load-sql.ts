@@ -47,7 +47,7 @@ export interface JobSteps {
   readonly restartId: number;
   /** The duration of the slowest step callback, or 0 if there is none. */
   readonly longestStepMs: number;
-  /** How long ago the first step began, in milliseconds. @default 0 */
+  /** How long ago the first step since the latest restart began, in milliseconds. @default 0 */
   readonly firstStepAgeMs?: number;
 }
 
@@ -77,12 +77,15 @@ const readWait = ({ kind, name, due, open, position, races_lost }: Row): StoredW
 function readJobSteps(found: readonly Row[]): JobSteps {
   const rows = found.filter(({ id }) => id !== null);
   const starts = rows.filter(({ kind }) => kind === "start");
+  // Steps that a requeue with `from` kept are older than the time that the job spent failed.
+  const startAgeMs = Math.min(...starts.map(({ age }) => Number(age)));
+  const ages = rows.map(({ age }) => Number(age ?? 0)).filter((age) => age < startAgeMs);
   return {
     ended: readFinishedSteps(rows),
     waits: rows.filter(({ kind }) => isWaitStepKind(kind)).map(readWait),
     restartId: Math.max(0, ...starts.map(({ id }) => Number(id))),
     longestStepMs: Math.max(0, ...rows.map(({ took }) => Number(took ?? 0))),
-    firstStepAgeMs: Math.max(0, ...rows.map(({ age }) => Number(age ?? 0))),
+    firstStepAgeMs: Math.max(0, ...ages),
   };
 }
 
@@ -109,7 +112,7 @@ const LOAD_STEPS = statement(
       case when position is not null then ${STEP_VALUE_TEXT_SQL} end as value,
       date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
       case when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took,
-      case when kind <> 'start' then date_part('epoch', statement_timestamp() - started_at) * 1000 end as age
+      date_part('epoch', statement_timestamp() - case kind when 'start' then ended_at else started_at end) * 1000 as age
     from {steps} as step where job_id = job.id and ${belongsToCurrentJob("step", "job.id")} offset 0
   ) as step on true`,
 );

@@ -17,6 +17,7 @@ const queue = createQueue({
     snoozes: defineJob({ payload }),
     sleeps: defineJob({ payload }),
     falters: defineJob({ payload, backoff }),
+    breaks: defineJob({ payload }),
     hangs: defineJob({ payload, backoff, timeoutMs: 50, maxAttempts: 1 }),
   }),
 });
@@ -28,6 +29,8 @@ beforeAll(async () => {
 });
 afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
+
+let isBroken = false;
 
 const start = async (db = fixture.db) => {
   const worker = createWorker({
@@ -51,6 +54,12 @@ const start = async (db = fixture.db) => {
       },
       sleeps: async ({ step }) => {
         await step.sleep("nap", { seconds: 0.1 });
+      },
+      breaks: async ({ step }) => {
+        await step("first", () => 1);
+        await step("second", () => {
+          if (isBroken) throw new FailJob("broken");
+        });
       },
       falters: async ({ job, step }) => {
         await step.sleep("day", { days: 1 });
@@ -118,6 +127,26 @@ test("a job with steps records one duration, from its first step until it finish
     ),
   ).toEqual([{ timed: 1 }]);
 });
+
+test.each([{ anew: true }, { from: "second" }])(
+  "the time that a job spent failed is not run time after a requeue with %o",
+  async (options) => {
+    isBroken = true;
+    const worker = await start();
+    const { id } = await queue.enqueueNow(fixture.db, "breaks", {});
+    await fixture.spy.next("job.failed");
+    await fixture.rows(
+      "update queue_steps set started_at = started_at - interval '1 day', ended_at = ended_at - interval '1 day'",
+    );
+    isBroken = false;
+    await admin.requeue(fixture.db, id, options);
+    const { durationMs } = await fixture.spy.next("job.done");
+    await worker.stop({ gracePeriodMs: 0 });
+    const [activity] = await admin.activity(fixture.db, { period: "week" });
+    expect(durationMs).toBeLessThan(3_600_000);
+    expect(activity?.tookMs?.p99).toBeLessThan(3_600_000);
+  },
+);
 
 test("records how long due jobs waited and how long their handlers ran", async () => {
   await enqueue("hangs");
