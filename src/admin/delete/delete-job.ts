@@ -36,11 +36,18 @@ export async function deleteJob(
     : checkJobRef("deleteJob(): id", job);
   const call = await prepareDelete(toExecutor("deleteJob", db), queue.tables, isTransaction(db));
   if ("id" in selector && !(await belongsToTenant(call, queue, selector))) return "missing";
-  const ids =
-    "id" in selector ? [selector.id] : await findLatestKeyUse(call.executor, call.tables, selector);
-  const isTenantKey = "key" in selector && hasTenantPrefix(selector.key);
-  const own = isTenantKey ? await omitSharedWork(call.executor, queue, ids) : ids;
-  return (await deleteJobs(call, own, { freeKey }, queue.jobs))[0]?.answer ?? "missing";
+  const ids = "id" in selector ? [selector.id] : await findByKey(call, queue, selector);
+  return (await deleteJobs(call, ids, { freeKey }, queue.jobs))[0]?.answer ?? "missing";
+}
+
+/** A tenant's key does not reach the children of a job that tenants share. */
+async function findByKey(
+  { executor, tables }: DeleteContext,
+  queue: AdminQueueConfig,
+  selector: ReturnType<typeof parseIdempotencyKeySelector>,
+): Promise<readonly number[]> {
+  const ids = await findLatestKeyUse(executor, tables, selector);
+  return hasTenantPrefix(selector.key) ? omitSharedWork(executor, queue, ids) : ids;
 }
 
 export const deleteJobs = (

@@ -122,7 +122,7 @@ function correctJob(job: JobToCorrect, correction: Correction): CorrectedJob {
   return {
     id: job.id,
     payload: prepared.payload,
-    tags: mergeTags(name, job, before, after, listedTags),
+    tags: mergeTags(name, job, before, { ...after, listedTags }),
   };
 }
 
@@ -196,14 +196,13 @@ function mergeTags(
   name: string,
   job: DerivedValues,
   before: DerivedValues | undefined,
-  after: DerivedValues,
-  listedTags: readonly string[],
+  after: DerivedValues & { readonly listedTags: readonly string[] },
 ): string | null {
   const [previous, wanted] = [toTagMap(before), toTagMap(after)];
   const kept = [...toTagMap(job)].filter(
     ([tag]) =>
       tag === "tenant" ||
-      (before ? previous.get(tag) === wanted.get(tag) : !listedTags.includes(tag)),
+      (before ? previous.get(tag) === wanted.get(tag) : !after.listedTags.includes(tag)),
   );
   const tags = [...wanted, ...kept];
   return tags.length === 0 ? null : serializeTags(`Job "${name}": tags`, Object.fromEntries(tags));

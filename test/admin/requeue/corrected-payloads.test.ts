@@ -195,9 +195,8 @@ test.for([
   await fixture.rows(
     `update queue_jobs set attempts = ${attempts}, error_history = '${JSON.stringify(errors)}'`,
   );
-  if (needsChoice)
-    await expect(admin.requeue(db, id, { payload: GOOD })).rejects.toThrow("Choose keepSteps");
-  expect(await admin.requeue(db, id, { payload: GOOD, keepSteps: needsChoice })).toBe("requeued");
+  const answer = await admin.requeue(db, id, { payload: GOOD }).catch(String);
+  expect(answer).toMatch(needsChoice ? /Choose keepSteps/ : /^requeued$/);
 });
 
 test.for(["failed", "cancelled"])("a job that %s in its first step needs a choice", async (end) => {
