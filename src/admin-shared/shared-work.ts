@@ -55,8 +55,8 @@ export async function findSharedWork(
   const rows = await executor.run(READ_CONTEXT_SOURCES(tables, values));
   const found = rows.filter(({ follows, ancestor }) => {
     if (isShared(jobs, follows as string | null)) return true;
-    if (ancestor === null) return false;
-    const evidence = JSON.parse(String(ancestor));
+    if (typeof ancestor !== "string") return false;
+    const evidence = JSON.parse(ancestor);
     const owner = resolveJobOwner(queue, evidence);
     // Without definitions, as in the CLI, any ancestor of an unknown tenant may be shared.
     return isUnknownApp ? owner === undefined : owner === null && isShared(jobs, evidence.name);

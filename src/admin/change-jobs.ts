@@ -114,7 +114,8 @@ export function createOneAndManyMethods<A>(
       if (isTagSelector(jobs)) {
         const request = parseTagSelector(`${caller}()`, jobs, queue, DEFAULT_STATES[method]);
         const maxSearches = method === "cancel" ? 3 : 1;
-        return changeJobsByTags(queue, change, createCallContext(caller, db), request, maxSearches);
+        const call = { ...createCallContext(caller, db), queue };
+        return changeJobsByTags(change, call, request, maxSearches);
       }
       if (isKeySelector(jobs)) {
         const key = parseOrderingKeySelector(`${caller}()`, jobs, queue, DEFAULT_STATES[method]);
@@ -133,9 +134,8 @@ export function createOneAndManyMethods<A>(
  * that case the search is repeated, up to `maxSearches` searches in total.
  */
 async function changeJobsByTags<A>(
-  queue: AdminQueueConfig,
   change: JobOperation<A>,
-  call: CallContext,
+  { queue, ...call }: CallContext & { readonly queue: AdminQueueConfig },
   request: TagLookupRequest,
   maxSearches: number,
 ): Promise<JobResults<A>> {
