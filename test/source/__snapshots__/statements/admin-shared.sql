@@ -1,17 +1,42 @@
+-- read_context_sources
+with recursive chain (id, source_id) as (
+  select id, id
+  from unnest($ids::text::bigint[]) as requested(id)
+  union
+  select chain.id, parent.id
+  from chain
+  cross join lateral (select parent_id, context from {jobs} where id = source_id and context <> 'null' limit 1) as child
+  cross join lateral (select job_id from {steps} where id = child.parent_id and ended_at is null limit 1) as step
+  cross join lateral ( select id from {jobs} where id = step.job_id and context = child.context and finished_at is null limit 1 ) as parent
+)
+select chain.id::text as id, follows, case when source_id <> chain.id then evidence end as ancestor
+from chain
+cross join lateral (
+  select json_build_object(
+    'name',
+    name,
+    'keys',
+    array[idempotency_key,
+    freed_key,
+    ordering_key],
+    'tag',
+    tags ->> 'tenant',
+    'context',
+    context
+  )::text as evidence,
+  case
+  when name = any($follow_ups::text::text[])
+  and context <> 'null'
+  and finished_at is null then payload ->> 'name' end as follows
+  from {jobs}
+  where id = source_id
+  limit 1
+) as source
+where source_id <> chain.id or follows is not null
+
 -- read_owners
 select id::text as id,
-json_build_object(
-  'name',
-  name,
-  'keys',
-  array[idempotency_key,
-  freed_key,
-  ordering_key],
-  'tag',
-  tags ->> 'tenant',
-  'context',
-  context
-)::text as evidence,
+json_build_object('name', name, 'keys', array[idempotency_ … 115 characters as in read_context_sources)::text as evidence,
 case
 when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
 from {jobs}

@@ -328,9 +328,9 @@ erased_journal as (
   select id, name, idempotency_key as key
   from {journal}
   where id = any(array(select id from target))
-  and (
-    tags ->> 'tenant' = $tenant::text
-    or pg_catalog.starts_with(idempotency_key, $prefix::text)
+  and coalesce(
+    tags ->> 'tenant' = $tenant::text,
+    pg_catalog.starts_with(idempotency_key, $prefix::text)
     or pg_catalog.starts_with(ordering_key, $prefix::text)
   )
 ),
@@ -385,6 +385,31 @@ select json_build_object(
 )::text as counts,
 (select string_agg(id::text, ',') from target where $owns_jobs::boolean and is_running) as running,
 0 as notified
+
+-- count_keys_in_use
+select count(*)::text as keys
+from (
+  select name,
+  regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
+  coalesce(
+    coalesce(
+      case deleted_job_id
+      when job_id then deleted_outcome end,
+      case
+      when pg_column_size(result) > 99 then null
+      when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+    ),
+    'done'
+  ) as outcome,
+  coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null as "isDeleted",
+  date_part('epoch', processed_at) * 1000 as "finishedMs",
+  coalesce(expires_at > statement_timestamp(), true)
+  and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
+  from {processedKeys}
+  where job_id = any($ids::text::bigint[])
+  and coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null
+) as record
+where "isKeyInUse"
 
 -- count_tagged_jobs
 select null::text as counts
@@ -572,10 +597,16 @@ successors as materialized (
   where id = any(array(select id from item where keep_reason is null))
   and ordering_key is not null
   and idempotency_key is null
+  and (
+    input_hash = ''::bytea
+    or (name = any($debounced::text::text[]) or strpos(ordering_key, '[' || to_json(name)::text || ',') > 0)
+  )
   union all
   select id, queue, ordering_key
   from {journal}
-  where id = any(array(select id from item where keep_reason is null)) and ordering_key is not null
+  where id = any(array(select id from item where keep_reason is null))
+  and ordering_key is not null
+  and (name = any($debounced::text::text[]) or strpos(ordering_key, '[' || to_json(name)::text || ',') > 0)
 ),
 predecessors as materialized (
   select id,
@@ -587,9 +618,12 @@ predecessors as materialized (
   and finished_at is not null
   and outcome in ('failed', 'cancelled')
   and ordering_key is not null
-  and idempotency_key is null
   and superseded_at is null
-  and ((queue, ordering_key) in (select queue, ordering_key from successors)) is true
+  and case
+  when (queue, ordering_key) in (select queue, ordering_key from successors) then ordering_key is not null
+  and idempotency_key is null
+  and (input_hash = ''::bytea or (name = any($d … 127 characters as in delete_jobs)
+  and id < (select max(id) from successors where queue = earlier.queue and ordering_key = earlier.ordering_key) end
 ),
 target as materialized (
   select *
@@ -656,22 +690,13 @@ deleted_steps as (
 deleted_entries as ( delete from {journal} where id = any(array(select id from target where version is null)) returning id ),
 deleted_results as (
   update {processedKeys}
-  set deleted_outcome = coalesce(
-    coalesce(
-      case deleted_job_id
-      when job_id then deleted_outcome end,
-      case
-      when pg_column_size(result) > 99 then null
-      when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
-    ),
-    'done'
-  ),
+  set deleted_outcome = coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use),
   deleted_job_id = job_id,
   result = jsonb_build_object(
     'tombstone',
     9007199254740993,
     'outcome',
-    coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in delete_jobs)
+    coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use)
   ),
   expires_at = least(expires_at, case when $free_key::boolean then statement_timestamp() end)
   where id = any(
@@ -689,7 +714,7 @@ deleted_results as (
     )
   )
   and (
-    coalesce(case deleted_job_id when job_id then del … 183 characters as in delete_jobs) is null
+    coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is null
     or ($free_key::boolean and coalesce(expires_at > statement_timestamp(), true))
   )
   returning job_id
@@ -749,8 +774,8 @@ from item
 
 -- delete_jobs_and_output
 with item as materialized (select id, version, name, key, coalesce( … 1605 characters as in delete_jobs),
-successors as materialized (select id, queue, ordering_key from {job … 322 characters as in delete_jobs),
-predecessors as materialized (select id, queue, ordering_key, ( select … 429 characters as in delete_jobs),
+successors as materialized (select id, queue, ordering_key from {job … 562 characters as in delete_jobs),
+predecessors as materialized (select id, queue, ordering_key, ( select … 707 characters as in delete_jobs),
 target as materialized (select * from item where case when keep_ … 348 characters as in delete_jobs),
 superseded as (update {jobs} set superseded_at = statem … 497 characters as in delete_jobs),
 deleted_jobs as (delete from {jobs} where id = any(array( … 201 characters as in delete_jobs),
@@ -812,7 +837,7 @@ erased_jobs as (
 erased_journal as (
   delete from {journal}
   where id = any(array(select id from target))
-  and (tags ->> 'tenant' = $tenant::text or pg_ … 146 characters as in count_jobs_of_tenant)
+  and coalesce(tags ->> 'tenant' = $tenant::text, pg_ca … 144 characters as in count_jobs_of_tenant)
   returning id, name, idempotency_key as key
 ),
 erased_keys as (
@@ -1310,8 +1335,8 @@ from (
   select $id::bigint as used_by,
   name,
   regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
-  coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in delete_jobs) as outcome,
-  coalesce(case deleted_job_id when job_id then del … 183 characters as in delete_jobs) is not null as "isDeleted",
+  coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use) as outcome,
+  coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null as "isDeleted",
   date_part('epoch', processed_at) * 1000 as "finishedMs",
   coalesce(expires_at > statement_timestamp(), true)
   and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
@@ -1326,8 +1351,8 @@ from (
   select job_id as used_by,
   name,
   regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
-  coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in delete_jobs) as outcome,
-  coalesce(case deleted_job_id when job_id then del … 183 characters as in delete_jobs) is not null as "isDeleted",
+  coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use) as outcome,
+  coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null as "isDeleted",
   date_part('epoch', processed_at) * 1000 as "finishedMs",
   coalesce(expires_at > statement_timestamp(), true)
   and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
@@ -1715,9 +1740,9 @@ when count(*) = 2000 then min(id)::text end as next,
     where finished_at is null
     and blockers = 1
     and (
-      (
-        tags ->> 'tenant' = $tenant::text
-        or pg_catalog.starts_with(coalesce(idempotency_key, freed_key), $prefix::text)
+      coalesce(
+        tags ->> 'tenant' = $tenant::text,
+        pg_catalog.starts_with(coalesce(idempotency_key, freed_key), $prefix::text)
         or pg_catalog.starts_with(ordering_key, $prefix::text)
       )
       or ($reads_context::boolean and tags -> 'tenant' is null and context <> 'null')
@@ -1735,7 +1760,7 @@ when count(*) = 2000 then max(id)::text end as next,
     order by id asc
   ) filter (
     where true
-    and ((tags ->> 'tenant' = $tenant::text or pg … 249 characters as in find_tenant_blocked_jobs)
+    and (coalesce(tags ->> 'tenant' = $tenant::te … 255 characters as in find_tenant_blocked_jobs)
   )
 )::text as candidates
 from ( select * from {jobs} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
@@ -1745,7 +1770,7 @@ select case
 when count(*) = 2000 then max(id)::text end as next,
 (
   json_agg(json_build_object( 'id', id::text ) order by id asc) filter (
-    where (tags ->> 'tenant' = $tenant::text or pg_ … 146 characters as in count_jobs_of_tenant)
+    where coalesce(tags ->> 'tenant' = $tenant::text, pg_ca … 144 characters as in count_jobs_of_tenant)
   )
 )::text as candidates
 from ( select * from {journal} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
@@ -1768,7 +1793,24 @@ from (
 select case
 when count(*) = 2000 then max(id)::text end as next,
 (
-  json_agg(json_build_object( 'id', job_id::text ) order by id asc) filter (where pg_catalog.starts_with(idempotency_key, $prefix::text))
+  json_agg(json_build_object( 'id', job_id::text ) order by id asc) filter (
+    where pg_catalog.starts_with(idempotency_key, $prefix::text)
+    and coalesce(
+      (
+        select tags ->> 'tenant'
+        from {jobs}
+        where id = page.job_id and name = page.name and pg_catalog.starts_with(page.idempotency_key, idempotency_key)
+        limit 1
+      ),
+      (
+        select tags ->> 'tenant'
+        from {journal}
+        where id = page.job_id and name = page.name and pg_catalog.starts_with(page.idempotency_key, idempotency_key)
+        limit 1
+      ),
+      $tenant::text
+    ) = $tenant::text
+  )
 )::text as candidates
 from (
   select *
@@ -3576,7 +3618,14 @@ select json_build_object(
   'sequenceNumber',
   sequence_number,
   'hasSteps',
-  (error_history -> -1 ? 'step') is true
+  (
+    error_history @? '$[*] ? (exists(@.step) || @.code like_regex "^(ATTEMPT_TIMED_OUT|LEASE_|WORKER_STOPPING|JOB_CANCELLED)")'
+    or (
+      outcome = 'cancelled'
+      and attempts > 0
+      and error_history -> -1 -> 'attempt' is distinct from to_jsonb(attempts)
+    )
+  ) is true
   or (
     select id
     from {steps} as step
@@ -3646,6 +3695,16 @@ from (
       order by begins_at desc
       limit 1000
     )
+  ),
+  usual as (
+    select queue,
+    greatest(
+      (array_agg(gap order by gap desc))[2],
+      max(least(gap, case when (select count(*) from finished) < 1000 then interval '5 minutes' end)) filter (where ran_at + 2 * gap > statement_timestamp())
+    ) as gap
+    from run
+    where gap is not null
+    group by queue
   )
   select to_json(runs)::text as runs
   from (
@@ -3658,7 +3717,7 @@ from (
       else max(ran_at) end
     ) * 1000 as "lastRunMs",
     date_part('epoch', max(available_at)) * 1000 as "reachedMs",
-    greatest(0, date_part('epoch', max(gap)) * 1000) as "longestGapMs"
+    greatest(0, date_part('epoch', (select gap from usual where usual.queue = run.queue)) * 1000) as "usualGapMs"
     from run
     group by queue, name
   ) as runs
@@ -3679,9 +3738,10 @@ from (
     available_at,
     started_at - greatest(due_at, coalesce(idle_since, started_at - interval '5 minutes')) as gap
     from finished
-  )
+  ),
+  usual as (select queue, greatest( (array_agg(gap o … 269 characters as in recent_runs)
   select to_json(runs)::text as runs
-  from (select queue, name, date_part('epoch', c … 379 characters as in recent_runs) as runs
+  from (select queue, name, date_part('epoch', c … 422 characters as in recent_runs) as runs
 ) as uncompiled
 limit 1000000
 
@@ -4688,8 +4748,8 @@ from (
             select job_id as used_by,
             name,
             regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
-            coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in delete_jobs) as outcome,
-            coalesce(case deleted_job_id when job_id then del … 183 characters as in delete_jobs) is not null as "isDeleted",
+            coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use) as outcome,
+            coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null as "isDeleted",
             date_part('epoch', processed_at) * 1000 as "finishedMs",
             coalesce(expires_at > statement_timestamp(), true)
             and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
@@ -4700,8 +4760,8 @@ from (
             select job_id as used_by,
             name,
             regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
-            coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in delete_jobs) as outcome,
-            coalesce(case deleted_job_id when job_id then del … 183 characters as in delete_jobs) is not null as "isDeleted",
+            coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use) as outcome,
+            coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null as "isDeleted",
             date_part('epoch', processed_at) * 1000 as "finishedMs",
             coalesce(expires_at > statement_timestamp(), true)
             and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"

@@ -1244,58 +1244,7 @@ select (
   left join added using (place)
   where known_id is null
 ) as ids,
-(
-  select json_agg(
-    json_build_array(
-      place - 1,
-      known_id,
-      case known_status
-      when 'processed' then coalesce(
-        (
-          select jsonb_object_agg(split_part(word, ',', 1), split_part(word, ',', 2))
-          from (
-            select array_agg(place) as places, array_agg(name) as names, array_agg(idempotency_key) as keys
-            from item
-            where known_status = 'processed'
-          ) as found,
-          ts_stat(
-            format(
-              'select (place || '','' || coalesce(%s null))::tsvector from %s join unnest(%L::int[], %L::text[], %L::text[]) as given (place, name, idempotency_key) using (name, idempotency_key)',
-              (
-                select concat(
-                  case count(nullif(attname, 'result'))
-                  when 2 then 'case deleted_job_id when job_id then deleted_outcome end,' end,
-                  case
-                  when bool_or(attname = 'result') then 'case when pg_column_size(result) > 99 then null when result -> ''tombstone'' = ''9007199254740993'' then result ->> ''outcome'' end,' end
-                )
-                from pg_attribute
-                where attrelid = pg_typeof(null::{processedKeys})::text::regclass
-                and attname in ('deleted_job_id', 'deleted_outcome', 'result')
-                and has_column_privilege(attrelid, attnum, 'select')
-              ),
-              pg_typeof(null::{processedKeys})::text,
-              places,
-              names,
-              keys
-            )
-          )
-        ) ->> place::text,
-        'done'
-      )
-      else known_status end,
-      is_conflict
-    )
-  )
-  from item
-  where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
-)::text as existing,
+(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
 (select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
 
 -- insert_debounced_ordered_perKey_limited_far_tagged_traced_jobs
@@ -1774,7 +1723,7 @@ written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 1592 characters as in insert_debounced_ordered_keyed_jobs)::text as existing,
+(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
 (select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
 
 -- insert_keyed_jobs
@@ -1799,7 +1748,7 @@ written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 1592 characters as in insert_debounced_ordered_keyed_jobs)::text as existing,
+(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
 (select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
 
 -- insert_later_perKey_limited_far_tagged_traced_job
@@ -1919,26 +1868,7 @@ with known as (
       where name = $name::text and idempotency_key = $idempotencyKey::text
     ),
     (
-      select concat_ws(
-        ',',
-        job_id,
-        coalesce(
-          (
-            select word
-            from ts_stat(
-              format(
-                'select (coalesce(%s null))::tsvector from %s where name = %L and idempotency_key = %L',
-                (select concat( case count(nullif(attname … 513 characters as in insert_debounced_ordered_keyed_jobs),
-                pg_typeof(null::{processedKeys})::text,
-                name,
-                idempotency_key
-              )
-            )
-          ),
-          'done'
-        ),
-        input_hash
-      )
+      select concat_ws(',', job_id, 'processed', input_hash)
       from {processedKeys}
       where name = $name::text
       and idempotency_key = $idempotencyKey::text
@@ -1981,7 +1911,7 @@ else true end as durable
 from known
 
 -- insert_now_keyed_job_of_driver_batch
-with known as (select pg_catalog.sha256(pg_catalog.conv … 1184 characters as in insert_now_keyed_job),
+with known as (select pg_catalog.sha256(pg_catalog.conv … 472 characters as in insert_now_keyed_job),
 inserted as (insert into {jobs} as job (queue, name,  … 809 characters as in insert_now_keyed_job)
 select case
 when first is null then coalesce(
@@ -2375,6 +2305,31 @@ returning concat_ws(
   else 'no_worker' end
 ) as id,
 pg_catalog.pg_backend_pid()::text as backend
+
+-- read_deleted_outcomes
+select (
+  select jsonb_object_agg(split_part(word, ',', 1), split_part(word, ',', 2))
+  from ts_stat(
+    format(
+      'select (place || '','' || coalesce(%s null))::tsvector from %s join unnest(%L::text[], %L::text[]) with ordinality as given (name, idempotency_key, place) using (name, idempotency_key)',
+      (
+        select concat(
+          case count(nullif(attname, 'result'))
+          when 2 then 'case deleted_job_id when job_id then deleted_outcome end,' end,
+          case
+          when bool_or(attname = 'result') then 'case when pg_column_size(result) > 99 then null when result -> ''tombstone'' = ''9007199254740993'' then result ->> ''outcome'' end,' end
+        )
+        from pg_attribute
+        where attrelid = pg_typeof(null::{processedKeys})::text::regclass
+        and attname in ('deleted_job_id', 'deleted_outcome', 'result')
+        and has_column_privilege(attrelid, attnum, 'select')
+      ),
+      pg_typeof(null::{processedKeys})::text,
+      $names::text::text[],
+      $keys::text::text[]
+    )
+  )
+)::text as outcomes
 
 -- wake_for_job
 select array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken

@@ -163,6 +163,10 @@ when not pg_is_in_recovery() then (
 )::text end,
 has_table_privilege($journal::text, 'select')
 where exists (select from found where status is null)
+union all
+select null, null, has_table_privilege($journal::text, 'select')
+where not exists (select from found where status is null)
+and exists (select from found where owner -> 'keys' is not null and owner -> 'tag' is null)
 
 -- look_at_jobs_read_and_output_and_journal_with_times_errors
 select polled.*, null as page
@@ -249,7 +253,23 @@ from (
       deleted_as is null as has_result,
       null::timestamptz as created_at,
       extra
-      from (select name, result, deleted_as, count(* … 1310 characters as in look_at_jobs_check) as processed
+      from (
+        select name,
+        result,
+        deleted_as,
+        count(*) over () as match_count,
+        coalesce(
+          (
+            select json_build_object('name', name, 'keys', array[idempotency_key, ordering_key], 'tag', tags ->> 'tenant')
+            from {journal}
+            where id = missing.id and name = by_id.name and pg_catalog.starts_with(by_id.idempotency_key, idempotency_key)
+            limit 1
+          ),
+          json_build_object('name', name, 'keys', array[idempotency_key])
+        ) as extra
+        from (select name, idempotency_key, result, ca … 978 characters as in look_at_jobs_check) as by_id
+        where (known is null or (name = known ->> 0 and … 168 characters as in look_at_jobs_check)
+      ) as processed
       where match_count = 1
       union all
       select name,
@@ -271,6 +291,10 @@ from (
   when not pg_is_in_recovery() then (select coalesce(json_agg(distinct case w … 309 characters as in look_at_jobs_check)::text end,
   has_table_privilege($journal::text, 'select')
   where exists (select from found where status is null)
+  union all
+  select null, null, has_table_privilege($journal::text, 'select')
+  where not exists (select from found where status is null)
+  and exists (select from found where owner -> 'keys' is not null and owner -> 'tag' is null)
 ) as polled
 union all
 select null, null, null, page

@@ -1406,8 +1406,7 @@ left join lateral (
   date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
   case
   when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took,
-  case
-  when kind <> 'start' then date_part('epoch', statement_timestamp() - started_at) * 1000 end as age
+  date_part('epoch', statement_timestamp() - case kind when 'start' then ended_at else started_at end) * 1000 as age
   from {steps} as step
   where job_id = job.id
   and not (
