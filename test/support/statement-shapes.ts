@@ -11,7 +11,6 @@ import {
   restrictToQueue,
   UNBLOCKED_JOBS_SCAN,
 } from "../../src/admin/sql/list-jobs.js";
-import { isOutdatedJob } from "../../src/admin/sql/outdated-job.js";
 import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
@@ -41,6 +40,7 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   COMPLETE_BATCH: BOOLEANS,
   WRITE_OUTPUT: BOOLEANS,
   READ_RECENT_RUNS: BOOLEANS,
+  IS_OUTDATED: BOOLEANS,
   FINISH_READY_WAITS: BOOLEANS,
   ENQUEUE_CHILDREN: [[], ["perKey", "limited", "far", "expiring", "context", "traced"]],
   ERASE_JOBS: BOOLEANS.map((dryRun) => ({ dryRun, hasOutput: !dryRun })),
@@ -208,7 +208,6 @@ export const STATEMENT_CALLS: readonly Call[] = [
   ),
   (executor) =>
     expiredJobs(tables, FEATURE_SQL, { ...DONE, keepsJournal: true }).remove(executor, [1]),
-  (executor) => isOutdatedJob(executor, tables, { id: 1, status: "failed", orderingKey: "a" }),
   (executor) => pruneDependentRows(executor, tables, "steps", [1]),
   (executor) => pruneDependentRows(executor, tables, "output", [1]),
   (executor) => expiredJobs(tables, FEATURE_SQL, DONE, CHILDREN_TO_PRUNE).remove(executor, [1]),

@@ -22,7 +22,7 @@ const IS_OUTDATED = statementByShape<boolean>(
 export async function isOutdatedJob(
   executor: Executor,
   tables: TableNames,
-  { id, status, orderingKey }: Pick<StoredJob, "id" | "status" | "orderingKey">,
+  { id, status, orderingKey }: StoredJob,
 ): Promise<boolean> {
   if (orderingKey === null || (status !== "failed" && status !== "cancelled")) return false;
   const readsJournal = await canReadTable(executor, tables, "journal");

@@ -2062,6 +2062,14 @@ from (
   where id = $id::bigint
 ) as row
 
+-- is_outdated_with_journal
+select case
+when superseded_at is not null then true
+when input_hash = ''::bytea then exists (select from {jobs} where id > job.id and queue = job.queue and ordering_key = job.ordering_key)
+or exists (select from {journal} where id > job.id and queue = job.queue and ordering_key = job.ordering_key) end as is_outdated
+from {jobs} as job
+where id = $id::bigint
+
 -- job_circumstances
 select null::text as job
 from (select generate_series(1, 1000000000000000) where (select false)) as nothing
