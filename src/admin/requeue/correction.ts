@@ -9,7 +9,7 @@ import { serializeTags } from "../../define/tags.js";
 import { PREPARSED_PAYLOAD, type PrepareJobConfig, prepareJob } from "../../enqueue/prepare-job.js";
 import { QueueError, usageError } from "../../errors.js";
 import type { NewJob } from "../../row/insert.js";
-import { displayLimitKeySql } from "../../row/states.js";
+import { displayLimitKeySql, hasOutcome } from "../../row/states.js";
 import { belongsToCurrentJob } from "../../row/steps.js";
 
 /** A request to replace the payload of the job that is being requeued. */
@@ -48,7 +48,7 @@ export interface JobToCorrect extends DerivedValues {
  */
 const MAY_HAVE_UNSTORED_STEP_SQL = `(
   error_history @? '$[*] ? (exists(@.step) || @.code like_regex "^(ATTEMPT_TIMED_OUT|LEASE_|WORKER_STOPPING|JOB_CANCELLED)")'
-  or (outcome = 'cancelled' and attempts > 0 and error_history -> -1 -> 'attempt' is distinct from to_jsonb(attempts))
+  or (${hasOutcome("cancelled")} and attempts > 0 and error_history -> -1 -> 'attempt' is distinct from to_jsonb(attempts))
 ) is true`;
 
 const READ_JOB_TO_CORRECT = statement(

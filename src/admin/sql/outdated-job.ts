@@ -6,12 +6,14 @@ import { canReadTable } from "../../row/installed.js";
 import type { StoredJob } from "../../row/read.js";
 import { isDebounced } from "../../row/states.js";
 
-/** Finished jobs are not indexed by key, so this may read every later job. */
+/** Finished jobs are not indexed by key, so a page reads only this many ids. A requeue reads all. */
+const MAX_LATER_IDS = 100_000;
+
 const hasLaterJobSql = (table: "jobs" | "journal"): string =>
-  `exists (select from {${table}} where id > job.id and queue = job.queue and ordering_key = job.ordering_key)`;
+  `exists (select from {${table}} where id > job.id and id <= job.id + ${MAX_LATER_IDS} and queue = job.queue and ordering_key = job.ordering_key)`;
 
 const IS_OUTDATED = statementByShape<boolean>(
-  (readsJournal) => `is_outdated${readsJournal ? "_with_journal" : ""}`,
+  (readsJournal) => `has_later_debounced_job${readsJournal ? "_with_journal" : ""}`,
   (readsJournal) => `
   select case when superseded_at is not null then true
     when ${isDebounced()} then ${hasLaterJobSql("jobs")} ${readsJournal ? `or ${hasLaterJobSql("journal")}` : ""}

@@ -2062,11 +2062,26 @@ from (
   where id = $id::bigint
 ) as row
 
--- is_outdated_with_journal
+-- has_later_debounced_job
 select case
 when superseded_at is not null then true
-when input_hash = ''::bytea then exists (select from {jobs} where id > job.id and queue = job.queue and ordering_key = job.ordering_key)
-or exists (select from {journal} where id > job.id and queue = job.queue and ordering_key = job.ordering_key) end as is_outdated
+when input_hash = ''::bytea then exists (
+  select
+  from {jobs}
+  where id > job.id and id <= job.id + 100000 and queue = job.queue and ordering_key = job.ordering_key
+) end as is_outdated
+from {jobs} as job
+where id = $id::bigint
+
+-- has_later_debounced_job_with_journal
+select case
+when superseded_at is not null then true
+when input_hash = ''::bytea then exists (select from {jobs} where id > job.id and … 120 characters as in has_later_debounced_job)
+or exists (
+  select
+  from {journal}
+  where id > job.id and id <= job.id + 100000 and queue = job.queue and ordering_key = job.ordering_key
+) end as is_outdated
 from {jobs} as job
 where id = $id::bigint
 
