@@ -2,7 +2,7 @@ import { afterEach, beforeEach, expect, test } from "vitest";
 import { z } from "zod";
 import { createEventSpy } from "../support/events.js";
 import { waitUntil } from "../support/wait-until.js";
-import { createReleasedTables, type ReleasedTables } from "./released-tables.js";
+import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import { currentRelease, importRelease, type Release } from "./releases.js";
 
 const previous = await importRelease("0.4.0");
@@ -11,6 +11,7 @@ const LARGE = "x".repeat(2 ** 20 - 2);
 let database: ReleasedTables;
 beforeEach(async () => {
   database = await createReleasedTables("0.4.0");
+  await upgradeTables(database);
 });
 afterEach(() => database.drop());
 
