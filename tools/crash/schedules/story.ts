@@ -1,3 +1,4 @@
+import { callbackify } from "node:util";
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { z } from "zod";
@@ -113,7 +114,12 @@ function createCrashingPool({ options }: pg.Pool, crash: CrashPosition | undefin
       if (nth === statement && isExecuted) await send(...args);
       throw new Error("The process is dead.");
     };
-    Object.assign(client, { query });
+    // `pool.query` passes a callback.
+    const withCallback = callbackify(query) as (...args: unknown[]) => void;
+    Object.assign(client, {
+      query: (...args: unknown[]) =>
+        typeof args.at(-1) === "function" ? withCallback(...args) : query(...args),
+    });
   });
   return {
     pool,

@@ -68,7 +68,7 @@ test("the name of the step that threw appears wherever the job's error is report
   const { output } = await runCommand(["job", String(id)], { databaseUrl: fixture.url });
   expect(output).toContain('attempt 1, in step "<card>", ');
   const { text } = await browse(fixture).get(`/jobs/${id}`);
-  expect(text).toMatch(/&lt;card&gt; failed .* Declined\. Attempt 2 .* Declined\. Attempt 1 /);
+  expect(text).toMatch(/&lt;card&gt; failed .* Declined\. Attempt 2 .* Also in attempt 1\./);
 });
 
 test("listFailures groups the same error together regardless of the step that threw it", async () => {
