@@ -54,12 +54,15 @@ export interface WaitingSurvey {
 
 const MAX_GROUPS = 8;
 
-/** Reads up to `$limit` jobs of one queue and priority, on one side of the present. */
-const scanSql = (condition: string, direction: string): string => `
-      select *, count(*) over () as scanned from (
+/** `countJobs` counts the due jobs, so they are read here only to find retries. */
+const DUE_LIMIT_SQL = "least($limit::int, 2000)";
+
+/** Reads up to `limit` jobs of one queue and priority, on one side of the present. */
+const scanSql = (condition: string, direction: string, limit: string): string => `
+      select *, row_number() over () = ${limit} as is_at_limit from (
         select id, name, attempts, max_attempts, available_at, started_at, last_error, waits_for, ${displayStateSql()} as state
         from {jobs} where queue = pair.queue and priority = pair.priority and ${isReady()} and ${condition}
-        order by available_at ${direction}, id ${direction} limit $limit::int
+        order by available_at ${direction}, id ${direction} limit ${limit}
       ) as nearest`;
 
 /** Release 0.2.0 does not set `waits_for`. */
@@ -75,7 +78,7 @@ const SURVEY_SQL = `
   with recursive ${READY_PAIRS_CTE},
   examined as materialized (
     select pair.queue, job.*, ${IS_RETRYING_SQL} as is_retrying
-    from pair cross join lateral ((${scanSql(isDueLater(), "asc")}) union all (${scanSql(isDue(), "desc")})) as job
+    from pair cross join lateral ((${scanSql(isDueLater(), "asc", "$limit::int")}) union all (${scanSql(isDue(), "desc", DUE_LIMIT_SQL)})) as job
   ),
   retry as (
     select queue, name, id, attempts, max_attempts, available_at, started_at, coalesce(step.error, last_error, '') as last_error
@@ -104,7 +107,7 @@ const SURVEY_SQL = `
       'latest', json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
     ) order by jobs desc, id desc), '[]') from (select * from retry_group order by jobs desc, id desc limit ${MAX_GROUPS}) as largest),
     'groupCount', (select count(*) from retry_group),
-    'isAtLeast', exists (select from examined where scanned >= $limit::int)
+    'isAtLeast', exists (select from examined where is_at_limit)
   )::text as survey`;
 
 const SURVEY_WAITING = statement("survey_waiting", withoutJit(SURVEY_SQL, "survey"));
@@ -116,7 +119,7 @@ interface SurveyJson extends Omit<WaitingSurvey, "groups"> {
 /**
  * Takes no locks.
  *
- * @param limit The most due jobs, and the most later jobs, to examine per queue and priority.
+ * @param limit The most jobs to examine on each side of the present, per queue and priority.
  */
 export async function surveyWaitingJobs(
   executor: Executor,

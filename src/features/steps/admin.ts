@@ -332,7 +332,9 @@ const LIST_STEPS = statement(
       from {jobs} as job join {steps} as step on step.id = job.parent_id join {jobs} as parent on parent.id = step.job_id
       where job.id = $job_id::bigint and ${belongsToCurrentJob("step")} and (job.id = any(${childIdsSql("step")})) is not false
     )
-  )::text as found`,
+  )::text as found
+  -- Without this, the subqueries move above the LIMIT of withoutJit, where their cost counts in full.
+  offset 0`,
     "found",
   ),
 );

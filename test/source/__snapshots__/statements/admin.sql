@@ -4960,7 +4960,7 @@ from (
     from pair
     cross join lateral (
       (
-        select *, count(*) over () as scanned
+        select *, row_number() over () = $limit::int as is_at_limit
         from (
           select id,
           name,
@@ -5013,7 +5013,7 @@ from (
         ) as nearest
       )
       union all (
-        select *, count(*) over () as scanned
+        select *, row_number() over () = least($limit::int, 2000) as is_at_limit
         from (
           select id,
           name,
@@ -5062,7 +5062,7 @@ from (
           and blockers = 0
           and available_at <= statement_timestamp()
           order by available_at desc, id desc
-          limit $limit::int
+          limit least($limit::int, 2000)
         ) as nearest
       )
     ) as job
@@ -5148,7 +5148,7 @@ from (
     'groupCount',
     (select count(*) from retry_group),
     'isAtLeast',
-    exists (select from examined where scanned >= $limit::int)
+    exists (select from examined where is_at_limit)
   )::text as survey
 ) as uncompiled
 limit 1000000

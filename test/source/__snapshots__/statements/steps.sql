@@ -1339,7 +1339,7 @@ from (
       and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
       and (job.id = any((step.children ->> 'ids')::bigint[])) is not false
     )
-  )::text as found
+  )::text as found offset 0
 ) as uncompiled
 limit 1000000
 
