@@ -67,11 +67,20 @@ export const queueJournal: QueueTables<"queue_">["queueJournal"] = tables.queueJ
 /** `public.queue_output`: what handlers have written to `output` and `log`. */
 export const queueOutput: QueueTables<"queue_">["queueOutput"] = tables.queueOutput;
 
+/** Columns that a release adds are optional, so that rows written out in an app still compile. */
+type WithOptional<Row, Added extends keyof Row> = Omit<Row, Added> & Partial<Pick<Row, Added>>;
+
 /** A row of the jobs table. */
-export type QueueJobRow = typeof queueJobs.$inferSelect;
+export type QueueJobRow = WithOptional<
+  typeof queueJobs.$inferSelect,
+  "payloadEditedAt" | "supersededAt"
+>;
 
 /** A row that records that the work for an idempotency key has been committed. */
-export type QueueProcessedKeyRow = typeof queueProcessedKeys.$inferSelect;
+export type QueueProcessedKeyRow = WithOptional<
+  typeof queueProcessedKeys.$inferSelect,
+  "deletedOutcome" | "deletedJobId"
+>;
 
 /** A row of the workers table. */
 export type QueueWorkerRow = typeof queueWorkers.$inferSelect;
@@ -80,7 +89,10 @@ export type QueueWorkerRow = typeof queueWorkers.$inferSelect;
 export type QueueControlRow = typeof queueControls.$inferSelect;
 
 /** A row of the schedules table. */
-export type QueueScheduleRow = typeof queueSchedules.$inferSelect;
+export type QueueScheduleRow = WithOptional<
+  typeof queueSchedules.$inferSelect,
+  "cron" | "timeZone"
+>;
 
 /** A row of the user schedules table. */
 export type QueueUserScheduleRow = typeof queueUserSchedules.$inferSelect;

@@ -1,5 +1,5 @@
 import { spawnSync } from "node:child_process";
-import { cpSync, mkdtempSync, realpathSync, rmSync } from "node:fs";
+import { cpSync, mkdirSync, mkdtempSync, realpathSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import process from "node:process";
@@ -28,13 +28,24 @@ export interface ConsumerProject {
   remove(): void;
 }
 
+/** Packing removes and rebuilds dist/, so the test files of one run must take turns. */
+function withPackLock<T>(pack: () => T): T {
+  const lock = join(tmpdir(), `drizzle-queue-pack-${process.ppid}`);
+  // This returns the path only to the process that has created the folder.
+  while (mkdirSync(lock, { recursive: true }) === undefined)
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200);
+  try {
+    return pack();
+  } finally {
+    rmSync(lock, { recursive: true });
+  }
+}
+
 /** Builds and packs the package as it would be published. */
 export function packTarball(): string {
   const folder = mkdtempSync(join(realpathSync(tmpdir()), "drizzle-queue-package-"));
-  const packed = run(
-    "npm",
-    ["pack", "--json", "--silent", "--pack-destination", folder],
-    projectFolder,
+  const packed = withPackLock(() =>
+    run("npm", ["pack", "--json", "--silent", "--pack-destination", folder], projectFolder),
   );
   const start = packed.output.indexOf("[");
   if (packed.code !== 0 || start < 0) throw new Error(`npm pack failed:\n${packed.output}`);
