@@ -1,7 +1,5 @@
 /** The library configurations that run the sample app in `contenders/app.ts`. */
-import type { BenchContext } from "./benchmark.js";
 import type { BenchEntry } from "./contender.js";
-import { withRelease } from "./entries.js";
 
 export const POOL_SIZE = 10;
 export const BATCH_SIZE = 100;
@@ -10,6 +8,12 @@ export const FLEET_DELAYED_JOBS = 3_000;
 
 export interface AppSettings {
   readonly driver?: "node-postgres" | "postgres.js";
+  /** Connects through a proxy that hides the backend's process id. */
+  readonly isProxied?: boolean;
+  /** Passes `preparedStatements: "always"` to `createQueue`. */
+  readonly alwaysPrepares?: boolean;
+  /** The option of postgres.js. */
+  readonly prepare?: boolean;
   readonly poolSize?: number;
   /** The pool's idle timeout. The default, 0, keeps idle connections open. */
   readonly idleTimeoutMillis?: number;
@@ -17,8 +21,6 @@ export interface AppSettings {
   readonly concurrency?: number;
   /** Makes the app part of a fleet, with its job names spread over this many queues. */
   readonly queues?: number;
-  /** Lists every queue in `queueConcurrency`, with this number. */
-  readonly slotsPerQueue?: number;
   /**
    * Runs jobs in batches, whose insert has one array parameter or is built by Drizzle's `values`.
    */
@@ -48,12 +50,3 @@ export const variant = (entry: BenchEntry, settings: AppSettings, label?: string
   family: settings.hasTenants ? `${entry.family}_tenants` : entry.family,
   settings: { ...entry.settings, ...settings },
 });
-
-/** Applies `--release` and `--entries`. */
-export const selectEntries = (
-  bench: BenchContext,
-  entries: readonly BenchEntry[],
-): readonly BenchEntry[] =>
-  entries
-    .flatMap((entry) => (entry.module === OURS.module ? withRelease(entry, bench.release) : entry))
-    .filter(bench.isChosen);

@@ -1,5 +1,4 @@
 import type { BenchEntry } from "./contender.js";
-import type { Release } from "./entries.js";
 import type { BenchServer } from "./server.js";
 import type { DelayProxy, Store } from "./store.js";
 
@@ -15,8 +14,8 @@ export interface Benchmark {
 
 /** The servers, options and helpers available to a benchmark. */
 export interface BenchContext {
-  /** The earlier release to compare with. */
-  readonly release: Release | undefined;
+  /** The release to compare with instead of the peers. */
+  readonly release: string | undefined;
   /** If latency is simulated, `urlOf` and `connect` go through the delay proxy. */
   readonly server: BenchServer;
   readonly delay: DelayProxy | undefined;
@@ -30,7 +29,7 @@ export interface BenchContext {
   onOwnServer<T>(run: (bench: BenchContext) => Promise<T>): Promise<T>;
   /** Calls `run` with `delayMs` of latency added to each round trip. */
   withDelay<T>(delayMs: number, run: (bench: BenchContext) => Promise<T>): Promise<T>;
-  /** Returns the PostgreSQL or Redis server that stores an entry's jobs. */
+  /** Returns the PostgreSQL or Redis server that stores an entry's jobs, as the entry reaches it. */
   storeOf(entry: BenchEntry): Store;
   /** Jobs per drain. Other workload sizes scale with this value. */
   readonly jobs: number;

@@ -1,15 +1,12 @@
 import { backlogBenchmark } from "./backlog-benchmark.js";
-import { batchBenchmark } from "./batch-benchmark.js";
 import type { Benchmark } from "./benchmark.js";
-import { claimCost, claimCostAsleep } from "./claim-cost-benchmark.js";
-import { commitBenchmark, notifyCost } from "./commit-benchmarks.js";
+import { claimCost } from "./claim-cost-benchmark.js";
 import { dashboardPages } from "./dashboard-benchmark.js";
 import { databaseSleep } from "./database-sleep-benchmark.js";
-import { drainBusy, drainNoOp } from "./drain-benchmarks.js";
+import { drainNoOp } from "./drain-benchmarks.js";
 import { endToEnd } from "./end-to-end-benchmark.js";
 import { enqueueInTransaction, standaloneEnqueue } from "./enqueue-benchmarks.js";
 import { quietFleet } from "./fleet-benchmark.js";
-import { idleBenchmark } from "./idle-benchmark.js";
 import { importTime } from "./import-benchmark.js";
 import { largePayloads } from "./large-payloads-benchmark.js";
 import { lateCommits, latencyIdle, latencyLoaded, punctuality } from "./latency-benchmarks.js";
@@ -21,10 +18,10 @@ import {
   keyedEnqueues,
 } from "./main-path-benchmarks.js";
 import { memoryOfPeers, workerMemory } from "./memory-benchmark.js";
-import { functionsBenchmark, orderingAndRateBenchmark, roundTrips } from "./network-benchmarks.js";
+import { functionsBenchmark, orderingAndRateBenchmark } from "./network-benchmarks.js";
+import { notifyCost } from "./notify-benchmark.js";
 import { output } from "./output-benchmark.js";
 import { overview } from "./overview-benchmark.js";
-import { pollsBenchmark } from "./polls-benchmark.js";
 import { processesBenchmark } from "./processes-benchmark.js";
 import { relayBenchmark } from "./relay-benchmark.js";
 import { snapshotBenchmark } from "./snapshot-benchmark.js";
@@ -38,6 +35,7 @@ import { waitForJobBenchmark } from "./wait-for-job-benchmark.js";
 export interface ReportSize {
   readonly jobs: number;
   readonly rounds: number;
+  readonly seconds?: number;
   /** Approximate duration on two cores. */
   readonly minutes: number;
 }
@@ -60,56 +58,48 @@ const plan = (
   reportSize: { jobs, rounds, minutes },
 });
 
-/** The benchmarks behind the README's speed table. `--only headline` selects them. */
+/** The benchmarks behind the report's summary. `--only headline` selects them. */
 export const HEADLINE_BENCHMARKS: readonly PlannedBenchmark[] = [
-  plan(quietFleet, 0, 3, 7),
-  plan(keyedEnqueues, 0, 5, 2),
-  plan(commitsAt2Ms, 100_000, 5, 2),
-  plan(commitsAt10Ms, 100_000, 5, 2),
+  plan(keyedEnqueues, 0, 3, 2.7),
+  plan(commitsAt2Ms, 100_000, 3, 4.2),
+  plan(commitsAt10Ms, 100_000, 3, 2.8),
   plan(batchCommits, 100_000, 3, 1),
-  // One round is enough, because round-trip counts do not vary.
-  plan(commitRoundTrips, 0, 1, 0.5),
-  plan(importTime, 0, 5, 0.4),
-  plan(overview, 100_000, 9, 20),
+  plan(overview, 100_000, 3, 2.6),
+  plan(latencyIdle, 0, 3, 3),
+  plan(quietFleet, 0, 3, 5),
 ];
 
 /** All benchmarks, in report order. */
 export const BENCHMARKS: readonly PlannedBenchmark[] = [
   ...HEADLINE_BENCHMARKS,
-  plan(drainNoOp, 100_000, 3, 5),
-  plan(drainBusy, 10_000, 2, 1.2),
-  // Needs several rounds: the measured ratio varies by 25 % between processes.
-  plan(enqueueInTransaction, 0, 3, 1.6),
-  plan(standaloneEnqueue, 30_000, 2, 1.5),
-  plan(latencyIdle, 0, 3, 3.9),
-  plan(latencyLoaded, 0, 1, 1),
-  plan(pollsBenchmark, 0, 1, 1),
-  plan(punctuality, 0, 1, 1),
-  plan(lateCommits, 0, 1, 0.5),
-  plan(idleBenchmark, 0, 1, 2),
-  plan(processesBenchmark, 100_000, 2, 1.5),
-  plan(claimCost, 100_000, 3, 2),
-  plan(commitBenchmark, 10_000, 3, 1.7),
-  plan(endToEnd, 100_000, 2, 1.5),
-  plan(relayBenchmark, 50_000, 3, 1.5),
-  plan(batchBenchmark, 100_000, 2, 1.3),
-  plan(notifyCost, 0, 2, 1),
-  plan(functionsBenchmark, 100_000, 2, 4),
-  plan(orderingAndRateBenchmark, 100_000, 2, 0.8),
-  plan(roundTrips, 0, 1, 0.6),
-  plan(stepCost, 100_000, 3, 1.3),
-  plan(claimCostAsleep, 100_000, 3, 1),
-  plan(fanOut, 10_000, 3, 1.3),
-  plan(wakeUps, 0, 1, 1.4),
-  plan(drainTenants, 50_000, 2, 2.5),
-  plan(tenantFairness, 0, 1, 1.5),
-  plan(waitForJobBenchmark, 0, 5, 0.6),
-  plan(output, 100_000, 1, 1.6),
-  plan(dashboardPages, 100_000, 5, 2.5),
-  plan(workerMemory, 100_000, 1, 1.7),
-  plan(snapshotBenchmark, 0, 1, 5.6),
+  // One round is enough, because round-trip counts do not vary.
+  plan(commitRoundTrips, 0, 1, 0.6),
+  plan(drainNoOp, 100_000, 3, 3),
+  plan(standaloneEnqueue, 30_000, 2, 1.2),
+  plan(latencyLoaded, 0, 1, 0.8),
+  plan(punctuality, 0, 1, 0.9),
+  plan(lateCommits, 0, 1, 0.4),
+  plan(processesBenchmark, 100_000, 1, 0.8),
+  plan(claimCost, 100_000, 3, 1.7),
+  plan(endToEnd, 100_000, 2, 1.6),
+  plan(relayBenchmark, 20_000, 2, 0.8),
+  plan(functionsBenchmark, 100_000, 2, 1.6),
+  plan(orderingAndRateBenchmark, 100_000, 2, 0.5),
+  plan(stepCost, 100_000, 3, 0.7),
+  plan(drainTenants, 25_000, 2, 1.4),
+  plan(tenantFairness, 0, 1, 1.2),
+  plan(waitForJobBenchmark, 0, 3, 0.4),
+  plan(dashboardPages, 100_000, 5, 2.7),
+  plan(importTime, 0, 3, 0.2),
+  { benchmark: snapshotBenchmark, reportSize: { jobs: 0, rounds: 1, seconds: 30, minutes: 2.3 } },
   { benchmark: soak, takesAnHour: true },
   { benchmark: steadyMemory, takesAnHour: true },
+  { benchmark: enqueueInTransaction },
+  { benchmark: notifyCost },
+  { benchmark: fanOut },
+  { benchmark: wakeUps },
+  { benchmark: output },
+  { benchmark: workerMemory },
   { benchmark: backlogBenchmark },
   { benchmark: databaseSleep },
   { benchmark: memoryOfPeers },

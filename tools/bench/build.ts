@@ -1,16 +1,44 @@
-import { readdirSync, writeFileSync } from "node:fs";
+import {
+  cpSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
 import { buildPackage } from "../build/bundle.js";
-import { RELEASES } from "./entries.js";
+import { LAST_RELEASE } from "./entries.js";
 
 const benchFolder = fileURLToPath(new URL(".", import.meta.url));
 const outdir = join(benchFolder, "dist");
 
+const RELEASE_PACKAGE = `drizzle-queue-${LAST_RELEASE}`;
+
+/** The folders in which each major version of postgres.js is installed. */
+export const POSTGRES_JS_FOLDERS: Readonly<Record<string, string>> = {
+  "3": join(benchFolder, "peers/node_modules/postgres"),
+  "4": join(benchFolder, "../../node_modules/postgres"),
+};
+
+/** Makes the benchmark programs import the postgres.js in `folder`, and returns its version. */
+export function linkPostgresJs(folder: string): string {
+  const link = join(outdir, "node_modules/postgres");
+  mkdirSync(join(outdir, "node_modules"), { recursive: true });
+  rmSync(link, { force: true });
+  symlinkSync(folder, link);
+  return JSON.parse(readFileSync(join(folder, "package.json"), "utf8")).version;
+}
+
 /** Builds the published package into the `node_modules` folder of the benchmark programs. */
 async function installLibrary(): Promise<void> {
   await buildPackage(join(outdir, "node_modules/drizzle-queue"));
+  // A copy of the release imports the same postgres.js as the programs.
+  const release = join("node_modules", RELEASE_PACKAGE);
+  cpSync(join(benchFolder, "../..", release), join(outdir, release), { recursive: true });
   // Without a package.json here, "drizzle-queue" would resolve to this checkout.
   writeFileSync(join(outdir, "package.json"), JSON.stringify({ type: "module", private: true }));
 }
@@ -48,15 +76,14 @@ export async function buildContenders(): Promise<string> {
     ],
     splitting: true,
   });
-  // Build the same programs against each earlier release.
-  for (const release of RELEASES)
-    await build({
-      ...options,
-      entryPoints: ["drizzle-queue", "app-drizzle-queue", "kinds", "steps"].map(
-        (name) => `contenders/${name}.ts`,
-      ),
-      entryNames: `contenders/[name]-${release}`,
-      alias: { "drizzle-queue": `drizzle-queue-${release}` },
-    });
+  // Build the same programs against the last release.
+  await build({
+    ...options,
+    entryPoints: ["drizzle-queue", "app-drizzle-queue", "kinds", "steps"].map(
+      (name) => `contenders/${name}.ts`,
+    ),
+    entryNames: `contenders/[name]-${LAST_RELEASE}`,
+    alias: { "drizzle-queue": RELEASE_PACKAGE },
+  });
   return outdir;
 }

@@ -35,6 +35,18 @@ export function compiledFolder(): Promise<string> {
   return compiled;
 }
 
+const running = new Set<ChildProcess>();
+
+function track(child: ChildProcess): void {
+  running.add(child);
+  child.once("exit", () => running.delete(child));
+}
+
+/** Kills the processes that a failed benchmark has left, which would disturb the next one. */
+export function killChildren(): void {
+  for (const child of running) child.kill("SIGKILL");
+}
+
 /** An RPC response or an event from the child process. */
 interface Message {
   readonly id?: number;
@@ -59,6 +71,7 @@ export async function startChild(
     execArgv: [...nodeFlags],
     stdio: ["ignore", "inherit", "inherit", "ipc"],
   });
+  track(child);
   const pendingCalls = new Map<number, (message: Message) => void>();
   const ready = createDeferred();
   const warm = createDeferred();
@@ -95,6 +108,7 @@ export async function runOnce<T>(program: string, args: readonly string[]): Prom
     execArgv: [],
     stdio: ["ignore", "inherit", "inherit", "ipc"],
   });
+  track(child);
   let result: T | undefined;
   child.on("message", (message) => {
     result = message as T;

@@ -24,7 +24,6 @@ function buildTableStates(jobs: number): readonly TableState[] {
   return [
     { label: "empty table" },
     { label: "empty table, 50 queues", queues: 50 },
-    { label: `${count(10)} finished`, fill: finishedJobsSql(jobs * 10) },
     {
       label: `${count(50)} finished, ${count(3)} future, ${count(0.1)} running`,
       fill: `${finishedJobsSql(jobs * 50)}; ${futureJobsSql(jobs * 3)}; ${runningJobsSql(jobs / 10)}`,
@@ -50,18 +49,6 @@ const runningJobsSql = (count: number): string => `
     'running', 1, 1, now() + interval '1 day', 'somebody', now()
   from generate_series(1, ${count}) as number`;
 
-/** Inserts jobs that look as if they were suspended in `step.sleep`. */
-const sleepingJobsSql = (count: number): string => `
-  with job as (
-    insert into queue_jobs (queue, name, payload, available_at, attempts, lease_version, started_at)
-    select 'default', 'bench', '{"n": 0, "note": ""}', now() + interval '1 hour' + number * interval '1 second',
-      0, 1, now()
-    from generate_series(1, ${count}) as number
-    returning id, available_at
-  )
-  insert into queue_steps (job_id, kind, name, due_at)
-  select id, 'sleep', 'nap', available_at from job`;
-
 const unknownJobsSql = (count: number): string => `
   insert into queue_jobs (queue, name, payload, available_at)
   select 'default', 'unknown', '{}', now() - interval '1 hour' + number * interval '1 millisecond'
@@ -75,29 +62,16 @@ export const claimCost: Benchmark = {
     measureClaimCost(bench, Math.min(bench.jobs, 20_000), buildTableStates(bench.jobs)),
 };
 
-/** Measures whether claim cost grows with the number of sleeping jobs. */
-export const claimCostAsleep: Benchmark = {
-  name: "asleep",
-  title: "Claim cost with sleeping jobs",
-  run: (bench) =>
-    // Use a long drain to amortize the once-a-minute step maintenance that runs at worker startup.
-    measureClaimCost(bench, bench.jobs, [
-      { label: "empty table" },
-      { label: `${bench.jobs.toLocaleString("en-US")} asleep`, fill: sleepingJobsSql(bench.jobs) },
-    ]),
-};
-
 async function measureClaimCost(
   bench: BenchContext,
   jobs: number,
   states: readonly TableState[],
 ): Promise<ResultTable> {
   const entries = bench.entries(/^drizzle-queue, done: 0$/);
-  const scenarios = entries.flatMap((entry, entryIndex) =>
+  const scenarios = entries.flatMap((entry) =>
     states.map((state, index) => ({
       ...state,
-      label: entryIndex === 0 ? state.label : `${state.label}, earlier release`,
-      database: `history_${entryIndex}_${index}`,
+      database: `history_${index}`,
       entry: { ...entry, settings: { ...entry.settings, queues: state.queues } },
       costs: [] as number[],
     })),

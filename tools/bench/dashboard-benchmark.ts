@@ -12,16 +12,16 @@ const DATABASE = "dashboard";
 const queue = createQueue({ jobs: { report: defineJob({ payload: z.object({}) }) } });
 
 /** The table size is `--jobs` times this factor. */
-export const ROWS_PER_JOB = 100;
+const ROWS_PER_JOB = 100;
 
 /** Label prefix for on-demand counts, which scan all failed jobs. */
-export const ON_REQUEST_PREFIX = "on request:";
+const ON_REQUEST_PREFIX = "on request:";
 
 /** Label prefix for pages that filter jobs by a customer tag. */
-export const BY_TAG_PREFIX = "by tag:";
+const BY_TAG_PREFIX = "by tag:";
 
 /** Label prefix for the search field. */
-export const SEARCH_PREFIX = "search:";
+const SEARCH_PREFIX = "search:";
 
 const searchPath = (q: string): string => `/search?${new URLSearchParams({ q }).toString()}`;
 

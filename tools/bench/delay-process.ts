@@ -2,6 +2,7 @@
  * A loopback proxy that delays server responses to simulate network latency. It runs in its own
  * process, so that a busy library cannot delay its timers.
  */
+import { once } from "node:events";
 import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import process from "node:process";
 
@@ -17,7 +18,6 @@ interface DelayedChunk {
 /** Shared by all connections. The delay is constant, so the list is sorted by `dueAt`. */
 const delayedChunks: DelayedChunk[] = [];
 let timer: NodeJS.Timeout | undefined;
-let roundTrips = 0;
 let poolRoundTrips = 0;
 /** Clients that have received a response since they last wrote. */
 const servedClients = new WeakSet<Socket>();
@@ -48,16 +48,27 @@ function onTimer(): void {
   forwardDueChunks();
 }
 
-const proxy = createServer({ noDelay: true }, (client) => {
+const BACKEND_KEY_DATA = "K".charCodeAt(0);
+
+/** Overwrites the process id in a chunk of the login's messages. Returns whether it had one. */
+function hidePid(bytes: Buffer): boolean {
+  for (let at = 0; at + 9 <= bytes.length; at += 1 + bytes.readUInt32BE(at + 1))
+    if (bytes[at] === BACKEND_KEY_DATA) {
+      bytes.writeInt32BE(1, at + 5);
+      return true;
+    }
+  return false;
+}
+
+function forward(client: Socket, hidesPid: boolean): void {
   const server = connect({ host: "127.0.0.1", port, noDelay: true });
-  let hasPendingRequest = false;
+  let awaitsPid = hidesPid;
   let isDedicated: boolean | undefined;
   const delayChunk = (bytes?: Buffer): void => {
     delayedChunks.push({ dueAt: performance.now() + delayMs, client, bytes });
     forwardDueChunks();
   };
   client.on("data", (bytes) => {
-    hasPendingRequest = true;
     // The startup message contains `application_name`, which identifies a worker's own connections.
     isDedicated ??= bytes.includes("drizzle-queue ");
     if (servedClients.delete(client) && !isDedicated) poolRoundTrips += 1;
@@ -65,18 +76,21 @@ const proxy = createServer({ noDelay: true }, (client) => {
     forwardDueChunks();
   });
   server.on("data", (bytes) => {
-    if (hasPendingRequest) roundTrips += 1;
-    hasPendingRequest = false;
+    awaitsPid &&= !hidePid(bytes);
     delayChunk(bytes);
   });
   client.on("close", () => server.end());
   server.on("close", () => delayChunk());
   // Socket errors are expected when clients are killed. The following `close` ends the other side.
   for (const socket of [client, server]) socket.on("error", () => undefined);
-});
+}
 
-proxy.listen(0, "127.0.0.1", () => process.send?.((proxy.address() as AddressInfo).port));
-process.on("message", (counter) =>
-  process.send?.(counter === "pool" ? poolRoundTrips : roundTrips),
-);
+async function listen(hidesPid: boolean): Promise<number> {
+  const proxy = createServer({ noDelay: true }, (client) => forward(client, hidesPid));
+  await once(proxy.listen(0, "127.0.0.1"), "listening");
+  return (proxy.address() as AddressInfo).port;
+}
+
+process.send?.([await listen(false), await listen(true)]);
+process.on("message", () => process.send?.(poolRoundTrips));
 process.once("disconnect", () => process.exit());

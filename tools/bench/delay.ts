@@ -10,17 +10,16 @@ export async function startDelayProxy(store: Store, delayMs: number): Promise<De
   const program = fileURLToPath(new URL("delay-process.ts", import.meta.url));
   const proxy = fork(program, [new URL(store.urlOf("postgres")).port, String(delayMs)]);
   const exited = once(proxy, "exit");
-  const nextMessage = async (): Promise<number> => (await once(proxy, "message"))[0];
-  const port = String(await nextMessage());
+  const nextMessage = async <T>(): Promise<T> => (await once(proxy, "message"))[0];
+  const urlsAt = (port: number) => (database: string) =>
+    Object.assign(new URL(store.urlOf(database)), { port: String(port) }).href;
+  const [port, hiddenPidPort] = await nextMessage<[number, number]>();
   return {
-    urlOf: (database) => Object.assign(new URL(store.urlOf(database)), { port }).href,
-    roundTrips() {
-      proxy.send("count");
-      return nextMessage();
-    },
+    urlOf: urlsAt(port),
+    hiddenPidUrlOf: urlsAt(hiddenPidPort),
     poolRoundTrips() {
-      proxy.send("pool");
-      return nextMessage();
+      proxy.send("count");
+      return nextMessage<number>();
     },
     async dispose() {
       proxy.disconnect();

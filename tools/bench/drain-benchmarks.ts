@@ -8,7 +8,6 @@ import {
 } from "./benchmark.js";
 import type { BenchEntry } from "./contender.js";
 import { type DrainOptions, type DrainRun, drainOnce } from "./drain.js";
-import { onBaselineRelease } from "./entries.js";
 
 /** One row of a drain table: a library configuration and its workload. */
 interface Scenario {
@@ -25,7 +24,7 @@ const timeLimitMs = ({ isSlow }: BenchEntry): number =>
   isSlow === true ? SLOW_TIME_LIMIT_MS : TIME_LIMIT_MS;
 
 /** Drains each scenario once per round, in rotating order. */
-export async function measureDrains(
+async function measureDrains(
   bench: BenchContext,
   scenarios: readonly Scenario[],
 ): Promise<Map<Scenario, DrainRun[]>> {
@@ -65,7 +64,7 @@ function toCells({ options: { capMs } }: Scenario, runs: readonly DrainRun[]): r
 }
 
 /** Builds the result table, with one row per scenario. */
-export function drainTable(
+function drainTable(
   runs: ReadonlyMap<Scenario, DrainRun[]>,
   notes: readonly string[],
 ): ResultTable {
@@ -76,14 +75,13 @@ export function drainTable(
   return { columns: COLUMNS, rows, notes };
 }
 
-export function drainScenario(
-  entry: BenchEntry,
-  jobs: number,
-  handlerMs: number,
-  holdsSnapshot = false,
-): Scenario {
+function drainScenario(entry: BenchEntry, jobs: number, holdsSnapshot = false): Scenario {
   const label = `${entry.name}${holdsSnapshot ? ", transaction open" : ""}`;
-  return { label, entry, options: { jobs, handlerMs, capMs: timeLimitMs(entry), holdsSnapshot } };
+  return {
+    label,
+    entry,
+    options: { jobs, handlerMs: 0, capMs: timeLimitMs(entry), holdsSnapshot },
+  };
 }
 
 /** Measures how fast no-op handlers drain a full queue. */
@@ -93,11 +91,9 @@ export const drainNoOp: Benchmark = {
   async run(bench) {
     const { jobs, concurrency } = bench;
     const scenarios = bench.entries().flatMap((entry) => {
-      const scenario = drainScenario(entry, jobs, 0);
+      const scenario = drainScenario(entry, jobs);
       if (entry.name !== "drizzle-queue, done: 0") return [scenario];
-      const earlier =
-        bench.release === undefined ? [drainScenario(onBaselineRelease(entry), jobs, 0)] : [];
-      return [...earlier, scenario, drainScenario(entry, jobs, 0, true)];
+      return [scenario, drainScenario(entry, jobs, true)];
     });
     const runs = await measureDrains(bench, scenarios);
     return drainTable(runs, [
@@ -105,27 +101,7 @@ export const drainNoOp: Benchmark = {
       "Measured from the end of the warm-up until the last job is settled. The warm-up is an extra tenth of the jobs, capped at 5,000 jobs or one second.",
       "Server CPU covers all server processes. HOT updates refer to the jobs table. For Redis, the WAL column shows the append-only file.",
       "Transaction open: another session keeps a repeatable-read transaction open during the drain.",
-      "Ceiling: drizzle-queue's statements run serially in a plain loop, without lease renewal, checks, validation or events.",
       "With rows kept, a completion adds an entry to the index of finished jobs, so it cannot be HOT. The `done: 0` row shows the HOT share of claims and renewals alone.",
-    ]);
-  },
-};
-
-/** Drains with 5 ms handlers, which shows whether a worker keeps all its slots busy. */
-export const drainBusy: Benchmark = {
-  name: "drain-5ms",
-  title: "Drain, handlers of 5 ms",
-  async run(bench) {
-    const jobs = Math.min(bench.jobs, 20_000);
-    const { concurrency } = bench;
-    const entries = bench.entries(/queue, done: 0$|kept \(default\)|tuned|batch|^BullMQ/);
-    const runs = await measureDrains(
-      bench,
-      entries.map((entry) => drainScenario(entry, jobs, 5)),
-    );
-    const maxRate = (concurrency / 5) * 1_000;
-    return drainTable(runs, [
-      `${jobs} jobs, concurrency ${concurrency}. The theoretical maximum is ${maxRate} jobs/s, and setTimeout actually takes closer to 6 ms.`,
     ]);
   },
 };

@@ -33,13 +33,14 @@ const postgresEntry = (entry: Omit<BenchEntry, "database">): BenchEntry => ({
   ...entry,
   database: "postgresql",
 });
+
 /** The drizzle-queue adapter. */
 export const OUR_MODULE = "contenders/drizzle-queue.ts";
 
-const ourEntry = (name: string, settings: BenchEntry["settings"], module = OUR_MODULE) =>
+const ourEntry = (name: string, settings: BenchEntry["settings"]) =>
   postgresEntry({
     name,
-    module,
+    module: OUR_MODULE,
     family: settings["fillfactor"] === undefined ? "ours" : "ours_full",
     settings,
     semantics: { ...OUR_GUARANTEES, doneRows: settings["done"] === undefined ? "kept" : "deleted" },
@@ -66,7 +67,7 @@ export const GRAPHILE_DEFAULT = postgresEntry({
 });
 
 /**
- * The rows of the drain tables. Entries that a goal compares are adjacent, because machine speed
+ * The rows of the drain tables. The closest rivals are adjacent, because machine speed
  * can drift within minutes. All entries get the same concurrency.
  */
 export const ENTRIES: readonly BenchEntry[] = [
@@ -81,9 +82,7 @@ export const ENTRIES: readonly BenchEntry[] = [
     semantics: PG_BOSS,
   }),
   ourEntry("drizzle-queue, journal", { done: "journal" }),
-  ourEntry("drizzle-queue, done: 0, full pages", { done: 0, fillfactor: 100 }),
   ourEntry("drizzle-queue, rows kept, full pages", { fillfactor: 100 }),
-  ourEntry("ceiling, done: 0", { done: 0 }, "contenders/ceiling.ts"),
   GRAPHILE_DEFAULT,
   postgresEntry({
     name: "pg-boss, default",
@@ -116,7 +115,7 @@ export const REDIS_ENTRY: BenchEntry = {
 
 /** The steps, limits and keys that a benchmark's jobs use. */
 export interface JobWorkload {
-  readonly does?: "three steps" | "sleep" | "message" | "child" | "step.commit";
+  readonly does?: "three steps" | "sleep" | "message" | "child";
   readonly limit?: QueueLimit;
   /** Number of distinct limit keys. */
   readonly limitKeys?: number;
@@ -151,34 +150,20 @@ const dbosEntry = (poolSize: number, isQueued: boolean): BenchEntry => ({
 });
 
 export const FASTEST_DBOS = dbosEntry(100, false);
+export const QUEUED_DBOS = dbosEntry(30, true);
 
-/** The DBOS configurations to measure. The first is DBOS's default. */
-export const DBOS_ENTRIES: readonly BenchEntry[] = [
-  dbosEntry(10, false),
-  dbosEntry(30, false),
-  FASTEST_DBOS,
-  dbosEntry(30, true),
-];
+/** The release that `--release` compares with. The compatibility tests install it. */
+export const LAST_RELEASE = "0.4.0";
 
-/** The earlier releases that the compatibility tests install, with their migrations. */
-export const RELEASES = ["0.1.0", "0.2.0", "0.3.0"] as const;
-export type Release = (typeof RELEASES)[number];
-export const LAST_RELEASE: Release = "0.3.0";
-
-/** Derives an entry that runs on an earlier release and its schema, for `--release`. */
-export const onRelease = (entry: BenchEntry, release: Release): BenchEntry => ({
+/** Derives an entry that runs on the last release and its tables, which are those of 0.3.0. */
+export const onRelease = (entry: BenchEntry): BenchEntry => ({
   ...entry,
-  name: `${entry.name}, ${release}`,
-  module: entry.module.replace(/\.ts$/, `-${release}.ts`),
-  family: `${entry.family}_${release.replaceAll(".", "_")}`,
-  settings: { ...entry.settings, migrations: `test/compatibility/fixtures/${release}/drizzle` },
+  name: `${entry.name}, ${LAST_RELEASE}`,
+  module: entry.module.replace(/\.ts$/, `-${LAST_RELEASE}.ts`),
+  family: `${entry.family}_release`,
+  settings: {
+    ...entry.settings,
+    alwaysPrepares: false,
+    migrations: "test/compatibility/fixtures/0.3.0/drizzle",
+  },
 });
-
-/** Derives an entry that runs on 0.2.0, the baseline of several goals. */
-export const onBaselineRelease = (entry: BenchEntry): BenchEntry => onRelease(entry, "0.2.0");
-
-/** Returns the entry, plus its counterpart on `release` if one is given. */
-export const withRelease = (
-  entry: BenchEntry,
-  release: Release | undefined,
-): readonly BenchEntry[] => (release === undefined ? [entry] : [entry, onRelease(entry, release)]);

@@ -4,11 +4,11 @@ import {
   GRAPHILE,
   OURS,
   PG_BOSS,
-  selectEntries,
   variant,
 } from "./app-entries.js";
 import type { EnqueueTimes } from "./bench-process.js";
 import { type BenchContext, type Benchmark, interleave, type ResultTable } from "./benchmark.js";
+import type { BenchEntry } from "./contender.js";
 import { checkEachRanOnce, sleep, startLatencies } from "./deployment.js";
 import { checkEffects } from "./effects.js";
 import {
@@ -21,6 +21,15 @@ import {
   withFleets,
 } from "./fleet.js";
 import { createSamples, type Sample } from "./samples.js";
+import {
+  against,
+  DIRECT_SETUPS,
+  entriesOf,
+  NODE_POSTGRES,
+  onSetup,
+  pair,
+  withRatios,
+} from "./setups.js";
 
 const QUEUES = 20;
 const JOBS_PER_SECOND = 20;
@@ -34,47 +43,57 @@ const WARM_UP_JOBS = 2 * JOBS_PER_SECOND;
 /** pg-boss may not pick up a job until its next poll, up to 30 s later. */
 const FINISH_TIMEOUT_MS = 70_000;
 
-export const MANY_QUEUES = variant(OURS, { queues: 100 }, "100 queues");
-const OWN_SLOTS = variant(OURS, { queues: QUEUES, slotsPerQueue: CONCURRENCY }, "queueConcurrency");
-export const IDLE_LABEL = "idle";
-export const IDLE_AFTER_LOAD_LABEL = "idle after the jobs";
-export const LOADED_LABEL = `${JOBS_PER_SECOND} jobs/s`;
-export const SERVER_CPU_COLUMN = "server CPU, ms/s";
-export const MEMORY_COLUMN = "server memory, MiB/connection";
+export const IDLE = "idle";
+export const IDLE_AFTER_LOAD = "idle after the jobs";
+export const LOADED = `${JOBS_PER_SECOND} jobs/s`;
+export const CPU_RATIO = "CPU";
+export const MEMORY_RATIO = "memory";
+const SERVER_CPU_COLUMN = "server CPU, ms/s";
+const MEMORY_COLUMN = "server memory, MiB/connection";
 
 /** Measures the cost of many workers on many queues, idle and under light load. */
 export const quietFleet: Benchmark = {
   name: "fleet",
   title: "A quiet fleet",
-  run(bench) {
-    const entries = [OURS, GRAPHILE, PG_BOSS].map((entry) => variant(entry, { queues: QUEUES }));
-    // Earlier releases lack `queueConcurrency`, so `--release` does not apply to that entry.
-    const selected = [
-      ...selectEntries(bench, [...entries, MANY_QUEUES]),
-      ...[OWN_SLOTS].filter(bench.isChosen),
-    ];
-    return withFleets(bench, selected, (fleets) => measure(bench, fleets));
+  async run(bench) {
+    const inFleet = (entry: BenchEntry): BenchEntry => variant(entry, { queues: QUEUES });
+    const pairs = DIRECT_SETUPS.map((setup) =>
+      pair(bench, inFleet(onSetup(OURS, setup)), inFleet(onSetup(GRAPHILE, setup))),
+    );
+    const entries = entriesOf(bench, pairs, [
+      inFleet(onSetup(PG_BOSS, NODE_POSTGRES)),
+      variant(onSetup(OURS, NODE_POSTGRES), { queues: 100 }, "100 queues"),
+    ]);
+    const table = await withFleets(bench, entries, (fleets) => measure(bench, fleets));
+    const rows = [IDLE, LOADED, IDLE_AFTER_LOAD].flatMap((phase) =>
+      pairs.map(
+        ([ours, other]) =>
+          [{ name: `${ours.name}, ${phase}` }, { name: `${other.name}, ${phase}` }] as const,
+      ),
+    );
+    const heading = against(GRAPHILE.name, bench.release);
+    const withCpu = withRatios(table, SERVER_CPU_COLUMN, `${CPU_RATIO} ${heading}`, rows);
+    return withRatios(withCpu, MEMORY_COLUMN, `${MEMORY_RATIO} ${heading}`, rows);
   },
 };
 
 async function measure(bench: BenchContext, fleets: readonly Fleet[]): Promise<ResultTable> {
   const samples = createSamples(bench);
   await sleep(COOLDOWN_MS);
-  for (let round = 0; round < bench.rounds; round += 1) {
-    const idle = await Promise.all(fleets.map((fleet) => measureIdle(fleet, bench.seconds)));
-    for (const [label, sample] of idle) samples.add(label, sample);
-  }
+  // One long window includes the tasks that run once a minute. Short rounds would hide them.
+  const idle = await Promise.all(fleets.map((fleet) => measureIdle(fleet, bench.seconds, IDLE)));
+  for (const [label, sample] of idle) samples.add(label, sample);
 
   const loaded = fleets.filter(({ entry }) => entry.settings["queues"] === QUEUES);
   for (const { workers } of fleets.filter((fleet) => !loaded.includes(fleet)))
     await Promise.all(workers.map((worker) => worker.kill()));
-  const jobs = JOBS_PER_SECOND * Math.min(bench.seconds, 10);
+  const jobs = JOBS_PER_SECOND * Math.min(bench.seconds, 6);
   await Promise.all(loaded.map((fleet) => produce(fleet, 0, jobs)));
   const enqueuedBefore = (round: number): number => jobs + round * (WARM_UP_JOBS + jobs);
   await interleave(loaded, bench.rounds, async (fleet, round) => {
     await produce(fleet, enqueuedBefore(round), WARM_UP_JOBS);
     const sample = await measureLoaded(fleet, enqueuedBefore(round) + WARM_UP_JOBS, jobs);
-    samples.add(`${fleet.entry.name}, ${LOADED_LABEL}`, sample);
+    samples.add(`${fleet.entry.name}, ${LOADED}`, sample);
   });
   for (const fleet of loaded) await verify(fleet, enqueuedBefore(bench.rounds));
 
@@ -82,14 +101,14 @@ async function measure(bench: BenchContext, fleets: readonly Fleet[]): Promise<R
   // entries.
   await sleep(COOLDOWN_MS);
   const again = await Promise.all(
-    loaded.map((fleet) => measureIdle(fleet, bench.seconds, IDLE_AFTER_LOAD_LABEL)),
+    loaded.map((fleet) => measureIdle(fleet, bench.seconds / 4, IDLE_AFTER_LOAD)),
   );
   for (const [label, sample] of again) samples.add(label, sample);
 
   return samples.result([
-    `${WORKERS} worker processes with concurrency ${CONCURRENCY}, ${FLEET_JOB_NAMES} job names, 3 priorities and ${QUEUES} queues. Each job is enqueued with a key, and commits one insert. The workers' pools close a connection after 10 idle seconds, as by default.`,
+    `${WORKERS} worker processes with concurrency ${CONCURRENCY}, ${FLEET_JOB_NAMES} job names, 3 priorities and ${QUEUES} queues. Each job is enqueued with a key, and commits one insert. The workers' pools close a connection after 10 idle seconds, as node-postgres does by default. Beside postgres.js, graphile-worker has its own node-postgres pool.`,
     `drizzle-queue has limits on a quarter of its queues, and ${FLEET_DELAYED_JOBS} jobs that are due next month. The peers have neither. graphile-worker has one queue, a local queue of ${CONCURRENCY + 1} and batched completions, and polls every 2 s. pg-boss uses notifications, and polls every 30 s. drizzle-queue polls every second.`,
-    `Each fleet has its own server, without autovacuum, and stays up for all rounds. The idle fleets are measured simultaneously, for ${bench.seconds} s a round. Then they take turns at ${jobs} evenly spaced jobs, after a warm-up. One more idle round follows.`,
+    `Each fleet has its own server, without autovacuum, and stays up for all rounds. The idle fleets are measured simultaneously, once, for ${bench.seconds} s. In each round they then take turns at ${jobs} evenly spaced jobs, after a warm-up. Another ${bench.seconds / 4} idle seconds follow.`,
     "Server CPU is that of the workers' backends, including those that exit. The producer and the server's background processes are not counted. Memory is `RssAnon` at the end of a round. Latency runs from the start of the enqueuing transaction to the start of the handler.",
   ]);
 }
@@ -97,7 +116,7 @@ async function measure(bench: BenchContext, fleets: readonly Fleet[]): Promise<R
 async function measureIdle(
   fleet: Fleet,
   seconds: number,
-  phase: string = IDLE_LABEL,
+  phase: string,
 ): Promise<[label: string, Sample]> {
   const before = await readFleet(fleet);
   await sleep(seconds * 1_000);

@@ -1,12 +1,12 @@
 import { execFileSync } from "node:child_process";
 import { fileURLToPath } from "node:url";
-import { GRAPHILE, OURS, PG_BOSS, selectEntries } from "./app-entries.js";
+import { GRAPHILE, OURS, PG_BOSS } from "./app-entries.js";
 import { type Benchmark, interleave } from "./benchmark.js";
 import { compiledFolder, NODE_BINARY } from "./child.js";
 import { createSamples } from "./samples.js";
 
-export const IN_APP_COLUMN = "CPU in an app, ms";
-export const COLD_IMPORT_COLUMN = "CPU in an empty process, ms";
+const IN_APP_COLUMN = "CPU in an app, ms";
+const COLD_IMPORT_COLUMN = "CPU in an empty process, ms";
 
 const PEERS_FOLDER = fileURLToPath(new URL("peers", import.meta.url));
 const APP_MODULES = [
@@ -24,11 +24,10 @@ export const importTime: Benchmark = {
   async run(bench) {
     const compiled = await compiledFolder();
     const samples = createSamples(bench);
-    const entries = selectEntries(bench, [OURS, GRAPHILE, PG_BOSS]);
+    const entries = [OURS, GRAPHILE, PG_BOSS].filter(bench.isChosen);
     await interleave(entries, bench.rounds, async (entry) => {
-      const isPeer = entry === GRAPHILE || entry === PG_BOSS;
-      const ours = entry === OURS ? "drizzle-queue" : `drizzle-queue-${bench.release}`;
-      const modules = isPeer ? [entry.name] : [ours, `${ours}/worker`];
+      const isPeer = entry !== OURS;
+      const modules = isPeer ? [entry.name] : ["drizzle-queue", "drizzle-queue/worker"];
       const folder = isPeer ? PEERS_FOLDER : compiled;
       samples.add(entry.name, {
         [IN_APP_COLUMN]: importCpuMs(folder, APP_MODULES, modules),

@@ -1,3 +1,4 @@
+import { GRAPHILE } from "./app-entries.js";
 import type { EnqueueTimes, ProduceTask } from "./bench-process.js";
 import { type BenchContext, type Benchmark, interleave, type ResultTable } from "./benchmark.js";
 import type { BenchEntry } from "./contender.js";
@@ -12,6 +13,8 @@ import {
   withDeployment,
   withDeployments,
 } from "./deployment.js";
+import { DEFAULT_ENTRY, GRAPHILE_DEFAULT } from "./entries.js";
+import { against, entriesOf, onSetup, POSTGRES_JS, pair, withRatios } from "./setups.js";
 
 interface Load extends ProduceTask {
   readonly handlerMs: number;
@@ -72,7 +75,10 @@ export const latencyIdle: Benchmark = {
   name: "latency",
   title: "Enqueue to start, idle",
   async run(bench): Promise<ResultTable> {
-    const entries = bench.entries(/default|^BullMQ/);
+    // Each deployment needs its own family, which names its database.
+    const onPostgresJs = { ...onSetup(DEFAULT_ENTRY, POSTGRES_JS), family: "ours_postgres_js" };
+    const pairs = [DEFAULT_ENTRY, onPostgresJs].map((ours) => pair(bench, ours, GRAPHILE_DEFAULT));
+    const entries = entriesOf(bench, pairs, bench.entries(/^pg-boss, default|^BullMQ/));
     const runs = entries.map((): LatencyStats[] => []);
     for (let round = 0; round < bench.rounds; round += 1) {
       const measured = await withDeployments(bench, entries, measureIdleLatency);
@@ -83,7 +89,7 @@ export const latencyIdle: Benchmark = {
         );
       }
     }
-    return {
+    const table = {
       columns: LATENCY_COLUMNS,
       rows: entries.map(({ name }, index) => ({
         label: name,
@@ -94,14 +100,15 @@ export const latencyIdle: Benchmark = {
         `All workers stay up, and warm up with ${JOBS_PER_BURST} jobs. Each in turn then gets ${JOBS_PER_BURST} jobs at 8 per second, for a total of ${JOBS_PER_BURST * BURSTS} per round. Handlers are no-ops. Latency is measured from the enqueue call.`,
       ],
     };
+    return withRatios(table, "p50, ms", against(GRAPHILE.name, bench.release), pairs);
   },
 };
 
 const JOBS_PER_BURST = 10;
-const BURSTS = 10;
+const BURSTS = 6;
 
 /** Sends a few jobs to each idle worker in rotation, and returns each worker's latencies. */
-export async function measureIdleLatency(
+async function measureIdleLatency(
   deployments: readonly Deployment[],
 ): Promise<readonly LatencyStats[]> {
   // Warm up, so that opening connections and first-run costs are not measured.

@@ -3,14 +3,12 @@
  * completed by `commit`.
  */
 import {
-  type AppSettings,
   BATCH_SIZE,
   GRAPHILE,
   NO_QUEUE,
   OURS,
   PG_BOSS,
   POOL_SIZE,
-  selectEntries,
   variant,
 } from "./app-entries.js";
 import { type BenchContext, type Benchmark, interleave, type ResultTable } from "./benchmark.js";
@@ -21,6 +19,20 @@ import { type DrainRun, drainOnce } from "./drain.js";
 import { withTables } from "./enqueue-benchmarks.js";
 import { createSamples, type Sample } from "./samples.js";
 import { costDelta } from "./server.js";
+import {
+  type AppSetup,
+  against,
+  behindProxy,
+  DIRECT_SETUPS,
+  entriesOf,
+  NODE_POSTGRES,
+  onSetup,
+  type Pair,
+  POSTGRES_JS,
+  pair,
+  withoutOption,
+  withRatios,
+} from "./setups.js";
 
 async function compare(
   bench: BenchContext,
@@ -29,11 +41,31 @@ async function compare(
   notes: readonly string[],
 ): Promise<ResultTable> {
   const samples = createSamples(bench);
-  await interleave(selectEntries(bench, entries), bench.rounds, async (entry) =>
+  await interleave(entries, bench.rounds, async (entry) =>
     samples.add(entry.name, await measure(entry)),
   );
   return samples.result(notes);
 }
+
+/** Pairs drizzle-queue with graphile-worker in each set-up. */
+function pairsOnAllSetups(bench: BenchContext, graphile: BenchEntry): readonly Pair[] {
+  const on = (setup: AppSetup, peerSetup = setup): Pair =>
+    pair(bench, onSetup(OURS, setup), onSetup(graphile, peerSetup));
+  return [
+    on(NODE_POSTGRES),
+    on(behindProxy(NODE_POSTGRES)),
+    // On node-postgres, the option changes nothing for graphile-worker.
+    on(withoutOption(NODE_POSTGRES), behindProxy(NODE_POSTGRES)),
+    on(POSTGRES_JS),
+    on(behindProxy(POSTGRES_JS)),
+    on(withoutOption(POSTGRES_JS)),
+  ];
+}
+
+const SETUP_NOTES = [
+  'Behind a proxy, the backend\'s process id is hidden and prepared statements work. drizzle-queue then has `preparedStatements: "always"`. With "no option" it has its defaults, and postgres.js has `prepare: false`.',
+  "graphile-worker's app uses the same driver and proxy through Drizzle, which prepares no statements.",
+];
 
 type Rate = Pick<
   DrainRun,
@@ -48,23 +80,28 @@ const toSample = (rate: Rate): Sample => ({
   "WAL, bytes/job": rate.walBytes,
 });
 
-const ENQUEUE_MS = 3_000;
+const ENQUEUE_MS = 2_000;
 
 /** The table in which to count each entry's enqueues, if it is not `queue_jobs`. */
-const JOB_TABLES: ReadonlyMap<BenchEntry, string> = new Map([
-  [GRAPHILE, "graphile_worker.jobs"],
-  [PG_BOSS, "pgboss.job"],
-  [NO_QUEUE, "orders"],
+const JOB_TABLES: ReadonlyMap<string, string> = new Map([
+  [GRAPHILE.module, "graphile_worker.jobs"],
+  [PG_BOSS.module, "pgboss.job"],
+  [NO_QUEUE.module, "orders"],
 ]);
 
 export const keyedEnqueues: Benchmark = {
   name: "keyed-enqueue",
   title: "Transactions with one insert and one keyed enqueue",
   delayMs: 2,
-  run: (bench) =>
-    compare(
+  async run(bench) {
+    const pairs = pairsOnAllSetups(bench, GRAPHILE);
+    const table = await compare(
       bench,
-      [OURS, GRAPHILE, PG_BOSS, NO_QUEUE],
+      entriesOf(
+        bench,
+        pairs,
+        [PG_BOSS, NO_QUEUE].map((entry) => onSetup(entry, NODE_POSTGRES)),
+      ),
       (entry) =>
         withTables(bench, entry, (child, database) =>
           measureEnqueues(bench, entry, child, database),
@@ -72,8 +109,11 @@ export const keyedEnqueues: Benchmark = {
       [
         `${bench.concurrency} callers share ${POOL_SIZE} connections for ${ENQUEUE_MS / 1_000} s, after a warm-up. Each Drizzle transaction inserts an order and enqueues a job with a new key. No worker runs.`,
         "graphile-worker: `add_job` with `unsafe_dedupe`. pg-boss: the key is the job's id. The bare transaction only inserts the order.",
+        ...SETUP_NOTES,
       ],
-    ),
+    );
+    return withRatios(table, "jobs/s", against(GRAPHILE.name, bench.release), pairs);
+  },
 };
 
 async function measureEnqueues(
@@ -93,7 +133,7 @@ async function measureEnqueues(
   const trips = (await countPoolRoundTrips(delay)) - tripsBefore;
   const [stored] = await server.query<{ count: number }>(
     database,
-    `select count(*)::int from ${JOB_TABLES.get(entry) ?? "queue_jobs"}`,
+    `select count(*)::int from ${JOB_TABLES.get(entry.module) ?? "queue_jobs"}`,
   );
   if (stored?.count !== warmUp.count + count)
     throw new Error(`${entry.name}: ${warmUp.count + count} enqueues made ${stored?.count} jobs.`);
@@ -115,65 +155,84 @@ const drain = (bench: BenchContext, entry: BenchEntry, jobs: number): Promise<Dr
     checksEffects: true,
   });
 
-/** graphile-worker uses one pool connection for LISTEN, so it gets an extra one. */
-const GRAPHILE_WORKER = variant(GRAPHILE, { poolSize: POOL_SIZE + 1 });
-const GRAPHILE_ONE_STATEMENT = variant(GRAPHILE_WORKER, { isOneStatement: true }, "one statement");
+export const ONE_STATEMENT = `${GRAPHILE.name} with one handwritten statement`;
+const GRAPHILE_ONE_STATEMENT = variant(GRAPHILE, { isOneStatement: true }, "one statement");
 
-/** @param share The fraction of `--jobs` to drain, chosen to take a few seconds at this latency. */
-const createCommitBenchmark = (delayMs: number, share: number): Benchmark => ({
+/** On node-postgres, graphile-worker listens on a connection of the app's pool, so it gets one more. */
+const withListener = (entry: BenchEntry): BenchEntry =>
+  entry.module === GRAPHILE.module && entry.settings["driver"] !== "postgres.js"
+    ? variant(entry, { poolSize: POOL_SIZE + 1 })
+    : entry;
+
+/**
+ * @param share The fraction of `--jobs` to drain, chosen to take a few seconds at this latency.
+ * @param hasAllPeers Whether to add pg-boss, and graphile-worker with one statement.
+ */
+const createCommitBenchmark = (
+  delayMs: number,
+  share: number,
+  hasAllPeers: boolean,
+): Benchmark => ({
   name: `commit-${delayMs}ms`,
   title: "Jobs that commit one insert",
   delayMs,
-  run(bench) {
+  async run(bench) {
     const jobs = Math.ceil(bench.jobs * share);
-    return compare(
+    const pairs = pairsOnAllSetups(bench, GRAPHILE);
+    const handwritten = DIRECT_SETUPS.map(
+      (setup): Pair => [onSetup(OURS, setup), onSetup(GRAPHILE_ONE_STATEMENT, setup)],
+    );
+    const others = [...handwritten.map(([, peer]) => peer), onSetup(PG_BOSS, NODE_POSTGRES)];
+    const table = await compare(
       bench,
-      [OURS, GRAPHILE_WORKER, GRAPHILE_ONE_STATEMENT, PG_BOSS],
-      async (entry) => toSample(await drain(bench, entry, jobs)),
+      entriesOf(bench, pairs, hasAllPeers ? others : []),
+      async (entry) => toSample(await drain(bench, withListener(entry), jobs)),
       [
         `${jobs} jobs with keys after a warm-up, concurrency ${bench.concurrency}, a pool of ${POOL_SIZE}. Every run checks that each effect was written once. Round trips leave out the dedicated connections of a drizzle-queue worker.`,
-        "graphile-worker cannot complete a job in the app's transaction, so the transaction also inserts the job's key into a table. \"One statement\" does both inserts in a handwritten CTE, without a transaction block. It has a local queue of 500, batched completions, and one more connection to listen on.",
-        "pg-boss fetches two batches of 100 over its own pool, and completes each job in the app's transaction.",
+        "graphile-worker cannot complete a job in the app's transaction, so the transaction also inserts the job's key into a table. It has a local queue of 500 and batched completions. On node-postgres it shares the app's pool, with one more connection to listen on. Beside postgres.js it has its own pool of 3.",
+        ...SETUP_NOTES,
+        ...(hasAllPeers ? [OTHER_PEERS_NOTE] : []),
       ],
     );
+    const withHandwritten = withRatios(table, "jobs/s", against(ONE_STATEMENT), handwritten);
+    return withRatios(withHandwritten, "jobs/s", against(GRAPHILE.name, bench.release), pairs);
   },
 });
 
-export const commitsAt2Ms = createCommitBenchmark(2, 0.03);
-export const commitsAt10Ms = createCommitBenchmark(10, 0.009);
+const OTHER_PEERS_NOTE =
+  '"One statement" does both inserts in a handwritten CTE, without a transaction block. pg-boss fetches two batches of 100 over its own pool, and completes each job in the app\'s transaction.';
+
+export const commitsAt2Ms = createCommitBenchmark(2, 0.024, true);
+export const commitsAt10Ms = createCommitBenchmark(10, 0.006, false);
 
 const OUR_BATCHES = variant(OURS, { batch: "array", concurrency: 2 });
-export const BATCHES_BY_VALUES = variant(OUR_BATCHES, { batch: "values" }, "`insert().values()`");
+const BATCHES_BY_VALUES = variant(OUR_BATCHES, { batch: "values" }, "`insert().values()`");
 
 export const batchCommits: Benchmark = {
   name: "batches-2ms",
   title: `Batches of ${BATCH_SIZE} that commit one insert`,
   delayMs: 2,
-  run(bench) {
-    const jobs = Math.ceil(bench.jobs * 0.3);
-    return compare(
+  async run(bench) {
+    const jobs = Math.ceil(bench.jobs * 0.2);
+    const pairs = [
+      ...DIRECT_SETUPS.map((setup) => onSetup(OUR_BATCHES, setup)),
+      onSetup(BATCHES_BY_VALUES, NODE_POSTGRES),
+    ].map((ours) => pair(bench, ours, variant(PG_BOSS, { batch: "array" })));
+    const table = await compare(
       bench,
-      [OUR_BATCHES, BATCHES_BY_VALUES, variant(PG_BOSS, { batch: "array" })],
+      entriesOf(bench, pairs),
       async (entry) => toSample(await drain(bench, entry, jobs)),
       [
         `${jobs} jobs with keys after a warm-up, two batches at a time. Every run checks that each effect was written once.`,
-        "Both libraries run the same insert, with one array parameter. With `insert().values()`, Drizzle builds a statement with a parameter for each job.",
+        "Both libraries run the same insert, with one array parameter. pg-boss runs it on its own node-postgres pool. With `insert().values()`, Drizzle builds a statement with a parameter for each job.",
       ],
     );
+    return withRatios(table, "jobs/s", against(PG_BOSS.name, bench.release), pairs);
   },
 };
 
-/** Derives an entry that uses the given driver and runs one job at a time. */
-export const onDriver = (
-  entry: BenchEntry,
-  driver: NonNullable<AppSettings["driver"]>,
-  hasTenants: boolean,
-): BenchEntry =>
-  variant(
-    entry,
-    { driver, hasTenants, concurrency: 1 },
-    hasTenants ? `${driver}, tenant hook` : driver,
-  );
+const oneAtATime = (entry: BenchEntry, hasTenants: boolean): BenchEntry =>
+  variant(entry, { hasTenants, concurrency: 1 }, hasTenants ? "tenant hook" : undefined);
 
 const COUNTED_JOBS = 120;
 
@@ -184,11 +243,11 @@ export const commitRoundTrips: Benchmark = {
   run: (bench) =>
     compare(
       bench,
-      (["node-postgres", "postgres.js"] as const).flatMap((driver) =>
+      DIRECT_SETUPS.flatMap((setup) =>
         [false, true].flatMap((hasTenants) =>
-          [OURS, NO_QUEUE].map((entry) => onDriver(entry, driver, hasTenants)),
+          [OURS, NO_QUEUE].map((entry) => oneAtATime(onSetup(entry, setup), hasTenants)),
         ),
-      ),
+      ).filter(bench.isChosen),
       async (entry) => {
         const { poolRoundTrips } = await drain(bench, entry, COUNTED_JOBS);
         return { "round trips": Math.round(poolRoundTrips * 10) / 10 };

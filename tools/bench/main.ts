@@ -6,9 +6,9 @@ import process from "node:process";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { BENCHMARKS, HEADLINE_BENCHMARKS, type PlannedBenchmark } from "./benchmarks.js";
-import { NODE_BINARY } from "./child.js";
-import { RELEASES } from "./entries.js";
-import { evaluateGoals } from "./goals.js";
+import { linkPostgresJs, POSTGRES_JS_FOLDERS } from "./build.js";
+import { killChildren, NODE_BINARY } from "./child.js";
+import { LAST_RELEASE } from "./entries.js";
 import { renderResult } from "./markdown.js";
 import {
   type BenchRecord,
@@ -18,10 +18,11 @@ import {
   writeRecord,
 } from "./records.js";
 import { startRedisServer } from "./redis-server.js";
-import { goalsTable, renderReport } from "./report.js";
+import { renderReport } from "./report.js";
 import { runBenchmark, type Setup } from "./run-benchmark.js";
 import { createTemplateCache } from "./seeds.js";
 import { startBenchServer } from "./server.js";
+import { renderSummary } from "./summary.js";
 
 const benchFolder = fileURLToPath(new URL(".", import.meta.url));
 
@@ -36,6 +37,7 @@ const { values: options } = parseArgs({
     concurrency: { type: "string", default: "24" },
     delay: { type: "string" },
     release: { type: "string" },
+    "postgres-js": { type: "string", default: "3" },
     "no-fsync": { type: "boolean", default: false },
     report: { type: "string" },
     render: { type: "boolean", default: false },
@@ -44,25 +46,28 @@ const { values: options } = parseArgs({
   },
 });
 
-const release = RELEASES.find((version) => version === options.release);
-if (release !== options.release)
-  throw new Error(`Invalid --release ${options.release}. Expected ${RELEASES.join(" or ")}.`);
+const { release } = options;
+if (release !== undefined && release !== LAST_RELEASE)
+  throw new Error(`Invalid --release ${release}. Expected ${LAST_RELEASE}.`);
+if (release !== undefined && options.report !== undefined)
+  throw new Error("The report compares with no release. Leave out --release or --report.");
 
 const HELP = `npm run bench -- [options]
 
   --only NAME       Run only these benchmarks (repeatable or comma-separated).
-                    "headline" selects those in the README's speed table
+                    "headline" selects those behind the summary, which the README copies
   --entries REGEX   Run only the libraries and configurations whose name matches
-  --report FILE     Run the report's benchmarks at their preset sizes, and write the report.
-                    With --only, rerun just those; the report flags them as from another run
+  --report FILE     Store the results in tools/bench/results, and write the report after each.
+                    With --only, rerun just those. Results of other commits are flagged
   --hour            Also run the hour-long benchmarks, concurrently and last
   --render          With --report, write the report from stored results without measuring
-  --jobs N          Jobs per drain; other sizes scale with it (default 100000)
-  --rounds N        Rounds per benchmark (default 5)
-  --seconds N       Duration of time-based benchmarks (default 60, or 3600 if hour-long)
+  --jobs N          Jobs per drain; other sizes scale with it (default: preset, or 100000)
+  --rounds N        Rounds per benchmark (default: preset, or 3)
+  --seconds N       Duration of time-based benchmarks (default: preset, 60, or 3600 if hour-long)
   --concurrency N   Concurrent handlers (default 24)
   --delay MS        Latency to add to each round trip (default 0, unless the benchmark sets one)
-  --release V       Compare with ${RELEASES.join(" or ")}, usually instead of other libraries
+  --release V       Compare with ${LAST_RELEASE} instead of the peers, in "headline" and "steps"
+  --postgres-js N   The major version of postgres.js: 3 (default) or 4
   --no-fsync        Turn off fsync
   --out FOLDER      Results folder (default tools/bench/dist/results; with --report tools/bench/results)
 
@@ -84,7 +89,8 @@ function help(): string {
 
 /** Installs the other libraries and the benchmark's Node, which are not project dependencies. */
 function installPeers(): void {
-  if (existsSync(NODE_BINARY)) return;
+  if ([NODE_BINARY, ...Object.values(POSTGRES_JS_FOLDERS)].every((path) => existsSync(path)))
+    return;
   log("Installing the libraries to compare with (first run only) …");
   const args = ["ci", "--no-audit", "--no-fund", "--ignore-scripts"];
   const done = spawnSync("npm", args, { cwd: join(benchFolder, "peers"), stdio: "inherit" });
@@ -115,8 +121,8 @@ function resolveSize({
   reportSize,
   takesAnHour,
 }: PlannedBenchmark): Size {
-  const defaults = takesAnHour ? { rounds: 1, seconds: 3_600 } : { rounds: 5, seconds: 60 };
-  const planned = { jobs: 0, ...defaults, ...(options.report !== undefined && reportSize) };
+  const defaults = takesAnHour ? { rounds: 1, seconds: 3_600 } : { rounds: 3, seconds: 60 };
+  const planned = { jobs: 0, ...defaults, ...reportSize };
   return {
     jobs: Number(options.jobs ?? (planned.jobs || 100_000)),
     rounds: Number(options.rounds ?? planned.rounds),
@@ -127,7 +133,10 @@ function resolveSize({
 }
 
 async function measureAll(planned: readonly PlannedBenchmark[]): Promise<void> {
+  const postgresJsFolder = POSTGRES_JS_FOLDERS[options["postgres-js"]];
+  if (postgresJsFolder === undefined) throw new Error("Invalid --postgres-js. Expected 3 or 4.");
   installPeers();
+  const postgresJs = linkPostgresJs(postgresJsFolder);
   const startServer = () => startBenchServer(!options["no-fsync"]);
   const server = await startServer();
   const redis = await startRedisServer(!options["no-fsync"]);
@@ -140,7 +149,9 @@ async function measureAll(planned: readonly PlannedBenchmark[]): Promise<void> {
   const only = new RegExp(options.entries);
   const shared = { server, redis, startServer, release, only, seeds: createTemplateCache(server) };
   const command = `npm run bench -- ${process.argv.slice(2).join(" ")}`;
-  const run = { ...describeMachine(server, redis), command };
+  const run = { ...describeMachine(server, redis, postgresJs), command };
+  const records: BenchRecord[] = [];
+  const failed: string[] = [];
   const measure = async (item: PlannedBenchmark): Promise<void> => {
     const { benchmark } = item;
     const { name } = benchmark;
@@ -149,31 +160,47 @@ async function measureAll(planned: readonly PlannedBenchmark[]): Promise<void> {
     log(`\n[${planned.indexOf(item) + 1}/${planned.length}] ${name}: ${title}`);
     const startedAtMs = performance.now();
     try {
-      const result = await runBenchmark(benchmark, { ...shared, ...size });
+      const result = await unlessCrashed(runBenchmark(benchmark, { ...shared, ...size }));
       const tookSeconds = Math.round((performance.now() - startedAtMs) / 1_000);
-      saveAndPrint({ name, title, run: { ...run, ...size, tookSeconds }, result });
+      const record = { name, title, run: { ...run, ...size, tookSeconds }, result };
+      records.push(record);
+      saveAndPrint(record);
     } catch (error) {
       // Continue with the other benchmarks, because a report should come from a single run.
       log(`${name} FAILED: ${(error as Error).stack}`);
       removeRecord(out, name);
-      process.exitCode = 1;
+      failed.push(name);
+      if (!item.takesAnHour) killChildren();
     }
   };
+  // The connections of a failed benchmark can still emit errors while the next one starts.
+  const logUncaught = (error: Error): void => log(`Uncaught error: ${error.stack}`);
+  process.on("uncaughtException", logUncaught);
   try {
     for (const item of planned) if (!item.takesAnHour) await measure(item);
     await Promise.all(planned.filter(({ takesAnHour }) => takesAnHour).map(measure));
   } finally {
+    process.off("uncaughtException", logUncaught);
     await redis?.dispose();
     await server.dispose();
   }
+  process.stdout.write(`\n${renderSummary(records)}\n`);
+  if (failed.length === 0) return;
+  log(`Some benchmarks failed. Repeat the command with --only ${failed.join(",")}`);
+  process.exitCode = 1;
 }
+
+/** Makes an uncaught error, such as that of a broken connection, fail only the running benchmark. */
+const unlessCrashed = <T>(running: Promise<T>): Promise<T> =>
+  new Promise((resolve, reject) => {
+    process.once("uncaughtException", reject);
+    void running.then(resolve, reject).finally(() => process.off("uncaughtException", reject));
+  });
 
 /** Called after each benchmark, so that an interrupted run keeps its results. */
 function saveAndPrint(record: BenchRecord): void {
   writeRecord(out, record);
   process.stdout.write(`\n## ${record.title}\n\n${renderResult(record.result)}\n`);
-  const goals = evaluateGoals([record]).filter(({ measured }) => measured !== undefined);
-  if (goals.length > 0) process.stdout.write(`\n${goalsTable(goals)}\n`);
   if (options.report !== undefined) writeReport(options.report);
 }
 
@@ -191,4 +218,6 @@ else {
   if (!options.render) await measureAll(selectBenchmarks());
   if (options.report !== undefined) writeReport(options.report);
   log(`\nResults: ${out}${options.report === undefined ? "" : `; report: ${options.report}`}`);
+  // A failed benchmark may have left a proxy or a connection open.
+  if (process.exitCode === 1) process.exit();
 }

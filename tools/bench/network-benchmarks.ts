@@ -7,34 +7,20 @@ import {
   summarize,
 } from "./benchmark.js";
 import type { BenchEntry } from "./contender.js";
-import {
-  checkEachRanOnce,
-  type Deployment,
-  sleep,
-  untilHandled,
-  withDeployment,
-} from "./deployment.js";
 import { type DrainOptions, type DrainRun, drainOnce } from "./drain.js";
-import {
-  DBOS_ENTRIES,
-  DEFAULT_ENTRY,
-  onBaselineRelease,
-  withRelease,
-  workloadEntry,
-} from "./entries.js";
+import { DEFAULT_ENTRY, QUEUED_DBOS, workloadEntry } from "./entries.js";
 
-export const PLAIN_ENTRY: BenchEntry = { ...DEFAULT_ENTRY, name: "plain jobs" };
+const PLAIN_ENTRY: BenchEntry = { ...DEFAULT_ENTRY, name: "plain jobs" };
 export const STEPS_ENTRY = workloadEntry("functions of three steps", { does: "three steps" });
-export const SLEEP_ENTRY = workloadEntry("functions that sleep once", { does: "sleep" });
-export const MESSAGE_ENTRY = workloadEntry("functions that wait for a message", {
+const SLEEP_ENTRY = workloadEntry("functions that sleep once", { does: "sleep" });
+const MESSAGE_ENTRY = workloadEntry("functions that wait for a message", {
   does: "message",
 });
-export const CHILD_ENTRY = workloadEntry("functions that wait for a child", { does: "child" });
-export const ORDERING_KEY_ENTRY = workloadEntry("jobs of one ordering key", { orderingKeys: 1 });
-export const RATE_LIMITED = workloadEntry("jobs of a rate-limited queue", {
+const CHILD_ENTRY = workloadEntry("functions that wait for a child", { does: "child" });
+const ORDERING_KEY_ENTRY = workloadEntry("jobs of one ordering key", { orderingKeys: 1 });
+const RATE_LIMITED = workloadEntry("jobs of a rate-limited queue", {
   limit: { starts: { count: 1_000, perMs: 10 } },
 });
-export const STEP_COMMIT = workloadEntry("`step.commit` with one query", { does: "step.commit" });
 
 /** One table row. `share` is the fraction of `--jobs` to drain, chosen to take a few seconds. */
 type Scenario = readonly [entry: BenchEntry, share: number, options?: Pick<DrainOptions, "warmUp">];
@@ -95,19 +81,15 @@ export const functionsBenchmark: Benchmark = {
       { ...bench, concurrency: 200 },
       [
         [PLAIN_ENTRY, 1],
-        ...withRelease(STEPS_ENTRY, bench.release).map((entry): Scenario => [entry, 0.1]),
-        ...DBOS_ENTRIES.map(
-          (entry, index): Scenario => [entry, index === 0 ? 0.006 : 0.016, FIRST_WAVE_WARM_UP],
-        ),
+        [STEPS_ENTRY, 0.08],
+        [QUEUED_DBOS, 0.008, FIRST_WAVE_WARM_UP],
         [SLEEP_ENTRY, 0.06, NO_WARM_UP],
         [MESSAGE_ENTRY, 0.03, NO_WARM_UP],
-        [onBaselineRelease(MESSAGE_ENTRY), 0.004, NO_WARM_UP],
         [CHILD_ENTRY, 0.03, NO_WARM_UP],
-        [onBaselineRelease(CHILD_ENTRY), 0.004, NO_WARM_UP],
       ],
       [
         "A function and its child count as one job. Steps and children are no-ops, and a sleep lasts 10 ms.",
-        "DBOS runs the three-step functions. Its default pool has 10 connections; the drizzle-queue app's pool has 26. When called directly, DBOS records a function's start instead of claiming it.",
+        "DBOS runs the three-step functions. The drizzle-queue app's pool has 26 connections.",
         "Functions that wait are measured from worker start, without a warm-up. The worker process sends each message in a separate transaction once the function is waiting.",
       ],
     ),
@@ -123,70 +105,8 @@ export const orderingAndRateBenchmark: Benchmark = {
       bench,
       [
         [ORDERING_KEY_ENTRY, 0.005],
-        [onBaselineRelease(ORDERING_KEY_ENTRY), 0.003],
         [RATE_LIMITED, 0.08],
       ],
       ["Handlers do nothing. The rate limit is 1,000 starts in 10 ms, and is never reached."],
     ),
 };
-
-/** Jobs sampled per table row, one at a time. */
-const COUNTED_JOBS = 10;
-
-/**
- * Pause between jobs. With frequent jobs, the worker would switch from notifications to polling.
- */
-const PAUSE_MS = 400;
-
-/**
- * With an instant handler, a plain job's completion would share a round trip with the next claim,
- * and the baseline would be too low.
- */
-const HANDLER_MS = 30;
-
-/** Counts the database round trips of one job. */
-export const roundTrips: Benchmark = {
-  name: "round-trips",
-  title: "Round trips of one job",
-  delayMs: 2,
-  async run(bench): Promise<ResultTable> {
-    const count = (entry: BenchEntry): Promise<number> =>
-      withDeployment(bench, entry, HANDLER_MS, (deployment) => countRoundTrips(bench, deployment));
-    const plainJobTrips = await count(PLAIN_ENTRY);
-    const rows: ResultTable["rows"][number][] = [];
-    for (const entry of [STEP_COMMIT, onBaselineRelease(STEP_COMMIT), STEPS_ENTRY].filter(
-      bench.isChosen,
-    ))
-      rows.push({
-        label: entry.name,
-        cells: [summarize([2 + (await count(entry)) - plainJobTrips])],
-      });
-    return {
-      columns: ["round trips"],
-      rows,
-      notes: [
-        `Two round trips for a plain job's claim and completion, plus the extra ones that the proxy counts. Each value is the minimum over ${COUNTED_JOBS} jobs on an idle worker.`,
-      ],
-    };
-  },
-};
-
-/** Returns the minimum over all jobs, because background polls inflate some counts. */
-async function countRoundTrips(
-  bench: BenchContext,
-  { worker, producer }: Deployment,
-): Promise<number> {
-  const { delay } = bench;
-  if (delay === undefined) throw new Error("Counting round trips requires a --delay above 0.");
-  const counts: number[] = [];
-  for (let job = 0; job < COUNTED_JOBS; job += 1) {
-    const sent = await delay.roundTrips();
-    await producer.call("produce", { count: 1, first: job, perSecond: 1_000 });
-    await untilHandled(worker, job + 1, 10_000);
-    await sleep(PAUSE_MS);
-    counts.push((await delay.roundTrips()) - sent);
-  }
-  await checkEachRanOnce([worker], COUNTED_JOBS);
-  bench.progress(`round trips, including the enqueue: ${counts.join(", ")}`);
-  return Math.min(...counts);
-}

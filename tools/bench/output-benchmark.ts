@@ -28,10 +28,8 @@ const JOBS_PER_WRITER = 500;
 const OUR_MODULE = "dist/contenders/output.js";
 const DBOS_MODULE = "peers/dbos-output.js";
 
-/** The labels of the result rows that the performance goals read. */
-export const MANY_STREAMS = "write to reader, 200 jobs and 1,000 readers: drizzle-queue";
-export const CANCEL_DIRECT = "cancel to signal, direct";
-export const CANCEL_POOLED = "cancel to signal, through PgBouncer";
+const CANCEL_DIRECT = "cancel to signal, direct";
+const CANCEL_POOLED = "cancel to signal, through PgBouncer";
 
 type Row = ResultTable["rows"][number];
 type Load = Omit<OutputTask, "urls">;

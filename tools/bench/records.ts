@@ -3,7 +3,7 @@ import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node
 import { cpus, loadavg, release, totalmem } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import type { Cell, Measurement, ResultTable } from "./benchmark.js";
+import type { Cell, ResultTable } from "./benchmark.js";
 import { NODE_BINARY } from "./child.js";
 import type { RedisServer } from "./redis-server.js";
 import type { BenchServer } from "./server.js";
@@ -71,7 +71,11 @@ function currentCommit(): string {
 }
 
 /** Collects the hardware and software versions at the start of a run. */
-export function describeMachine(server: BenchServer, redis: RedisServer | undefined) {
+export function describeMachine(
+  server: BenchServer,
+  redis: RedisServer | undefined,
+  postgresJs: string,
+) {
   const peers = JSON.parse(readFileSync(join(benchFolder, "peers/package.json"), "utf8"));
   return {
     at: new Date().toISOString(),
@@ -87,7 +91,7 @@ export function describeMachine(server: BenchServer, redis: RedisServer | undefi
     node: commandOutput(NODE_BINARY, "--version"),
     postgresql: { version: server.version, build: server.build, settings: server.settings },
     redis: redis === undefined ? null : { version: redis.version, settings: redis.settings },
-    packages: peers.dependencies as Readonly<Record<string, string>>,
+    packages: { ...peers.dependencies, postgres: postgresJs } as Readonly<Record<string, string>>,
   };
 }
 
@@ -113,10 +117,6 @@ export function readRecords(folder: string, names: readonly string[]): readonly 
     .filter((file) => existsSync(file))
     .map((file) => JSON.parse(readFileSync(file, "utf8")) as BenchRecord);
 }
-
-/** Returns undefined for a text cell. */
-export const asMeasurement = (cell: Cell | undefined): Measurement | undefined =>
-  typeof cell === "object" ? cell : undefined;
 
 /** Finds a cell by the row's and the column's names. */
 export function findCell(

@@ -5,13 +5,10 @@ import {
   type Benchmark,
   interleave,
   type ResultTable,
-  ratio,
   summarize,
 } from "./benchmark.js";
 import type { BenchEntry } from "./contender.js";
 import { type DrainRun, drainOnce } from "./drain.js";
-import type { Goal } from "./goal.js";
-import { type BenchRecord, findCell } from "./records.js";
 import { checkArrivals, EXCHANGE, KEY_COUNT } from "./relay-events.js";
 
 const RELAY = "the relay of examples/relay";
@@ -32,17 +29,6 @@ export const relayBenchmark: Benchmark = {
     }
   },
 };
-
-/** The relay's throughput goal, relative to publishing directly. */
-export const relayGoal = (records: readonly BenchRecord[]): Goal => ({
-  what: `relay to RabbitMQ, ${KEY_COUNT} keys in order, against a bare publisher with the same window`,
-  unit: "×",
-  atLeast: 0.5,
-  measured: ratio(
-    findCell(records, relayBenchmark.name, RELAY, "events/s"),
-    findCell(records, relayBenchmark.name, BARE_PUBLISHER, "events/s"),
-  ),
-});
 
 async function compare(bench: BenchContext, broker: string): Promise<ResultTable> {
   const jobs = Math.min(bench.jobs, 50_000);

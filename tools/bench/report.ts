@@ -1,20 +1,21 @@
 import { ENTRIES, REDIS_ENTRY } from "./entries.js";
-import type { Goal } from "./goal.js";
-import { evaluateGoals, isReached } from "./goals.js";
-import { formatCell, formatNumber, markdownTable, renderResult } from "./markdown.js";
+import { formatNumber, markdownTable, renderResult } from "./markdown.js";
 import type { BenchRecord, RunDescription } from "./records.js";
+import { renderSummary } from "./summary.js";
 
 /**
- * Renders the report from the stored results. The run that produced most of them is the main run,
- * and results from other runs are flagged.
+ * Renders the report from the stored results. Most come from one commit and machine, the main run,
+ * which may have been resumed. The others are flagged.
  */
 export function renderReport(records: readonly BenchRecord[], missing: readonly string[]): string {
-  const runs = records.map(({ run }) => records.filter((other) => other.run.at === run.at));
+  const idOf = ({ run }: BenchRecord): string => `${run.commit} ${run.machine.processor}`;
+  const runs = records.map((record) => records.filter((other) => idOf(other) === idOf(record)));
   const mainRun = runs.toSorted((a, b) => b.length - a.length)[0] ?? [];
   const parts = [
     INTRODUCTION,
+    renderSummary(records),
+    METHOD,
     runSection(mainRun),
-    goalsSection(records, mainRun),
     ...records.map((record) => resultSection(record, mainRun.includes(record))),
     contendersSection(mainRun),
     missingSection(missing),
@@ -25,49 +26,17 @@ export function renderReport(records: readonly BenchRecord[], missing: readonly 
 const INTRODUCTION = `# Performance
 
 This report compares drizzle-queue with other job queues ("peers") on one machine. Each table comes from a single run. Rely on the ratios, since absolute rates depend on the hardware.
-The raw results are in \`tools/bench/results/\`. [Findings](findings.md) explains where the time goes, and [scaling](scaling.md) extrapolates to larger servers.
+The raw results are in \`tools/bench/results/\`. [Findings](findings.md) explains where the time goes, and [scaling](scaling.md) extrapolates to larger servers.`;
 
-- Each value is the median of its rounds, with the range in parentheses. The libraries run in a different order in each round.
+const METHOD = `## Method
+
+- Each value is the median of its rounds, with the range in parentheses. The libraries run in a different order in each round, and ratios are computed round by round.
 - All libraries use the same PostgreSQL server, durability settings, Node version, concurrency and small payload. drizzle-queue is the built package, installed as in an app. Each worker is a separate process that shares the cores with the server.
 - Pools keep idle connections open, except in the fleet benchmark. By default they close after ten seconds, and the next enqueue waits 30 ms to reconnect.
 - Each round starts from a copy of a database. Its tables are preloaded into shared buffers, as they would be in a running app.
-- A row's label lists every setting other than concurrency. "Bare" rows are baselines without a queue. "2 ms away" means that a proxy adds that latency to each round trip.
+- A row's label lists every setting other than concurrency. The driver is node-postgres unless it says otherwise. "Bare" rows are baselines without a queue. "2 ms away" means that a proxy adds that latency to each round trip.
 - A drizzle-queue worker runs once before the queue is filled, to apply the jobs table's [storage settings](../../docs/schema.md#storage-settings) as in a deployed app. "Full pages" rows omit these settings, as when the workers do not own the table.
 - The libraries give different guarantees. See [the contenders](#the-contenders) before comparing.`;
-
-/** Renders the goals and their measurements as a table. */
-export function goalsTable(goals: readonly Goal[]): string {
-  const rows = goals.map((goal) => [
-    goal.what,
-    formatTarget(goal),
-    goal.measured === undefined ? "not measured" : withUnit(formatCell(goal.measured), goal.unit),
-    { true: "yes", false: "**no**", undefined: "" }[String(isReached(goal))] ?? "",
-  ]);
-  return markdownTable(["metric", "goal", "measured", "reached"], rows);
-}
-
-function goalsSection(records: readonly BenchRecord[], mainRun: readonly BenchRecord[]): string {
-  const mainRunGoals = evaluateGoals(mainRun);
-  const goals = evaluateGoals(records).map((goal, index) =>
-    goal.measured !== undefined && mainRunGoals[index]?.measured === undefined
-      ? { ...goal, what: `${goal.what} (**from another run**)` }
-      : goal,
-  );
-  return `## Goals
-
-The goals were set before measuring. Ratios are computed round by round.
-
-${goalsTable(goals)}`;
-}
-
-function formatTarget({ atLeast, atMost, unit }: Goal): string {
-  return atLeast === undefined
-    ? withUnit(`≤ ${formatNumber(atMost ?? null)}`, unit)
-    : withUnit(`≥ ${formatNumber(atLeast)}`, unit);
-}
-
-const withUnit = (text: string, unit: string): string =>
-  unit === "×" ? text.replace(/^([^ (]* ?[\d.,]+)/, "$1×") : `${text} ${unit}`.trim();
 
 function resultSection({ title, run, result }: BenchRecord, isMainRun: boolean): string {
   const mark = isMainRun
@@ -134,5 +103,5 @@ function runSection(mainRun: readonly BenchRecord[]): string {
 
 function missingSection(missing: readonly string[]): string {
   if (missing.length === 0) return "";
-  return `## Not measured\n\n${missing.map((title) => `- ${title}`).join("\n")}`;
+  return `## Not measured\n\nRun these with \`npm run bench -- --only <name>\`.\n\n${missing.map((title) => `- ${title}`).join("\n")}`;
 }

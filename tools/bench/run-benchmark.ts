@@ -2,7 +2,7 @@ import process from "node:process";
 import type { BenchContext, Benchmark, ResultTable } from "./benchmark.js";
 import type { BenchEntry } from "./contender.js";
 import { measureAddedMs, startDelayProxy } from "./delay.js";
-import { ENTRIES, OUR_MODULE, onRelease, REDIS_ENTRY } from "./entries.js";
+import { ENTRIES, REDIS_ENTRY } from "./entries.js";
 import { createTemplateCache, installAndSeed, type TemplateCache } from "./seeds.js";
 import { type BenchServer, connectTo } from "./server.js";
 import type { DelayProxy, Store } from "./store.js";
@@ -53,10 +53,14 @@ const progress = (text: string): void =>
   void process.stderr.write(`${new Date().toISOString().slice(11, 19)}  ${text}\n`);
 
 function openBench(setup: Setup, delay?: DelayProxy): BenchContext {
-  const { server, redis, seeds, only, release } = setup;
+  const { server, redis, seeds, only } = setup;
   const all = [...ENTRIES, ...(redis === undefined ? [] : [REDIS_ENTRY])];
-  const storeOf = (entry: BenchEntry): Store =>
-    entry.database === "redis" && redis !== undefined ? redis : server;
+  const storeOf = ({ name, database, settings }: BenchEntry): Store => {
+    if (database === "redis" && redis !== undefined) return redis;
+    if (settings["isProxied"] !== true) return server;
+    if (delay === undefined) throw new Error(`${name} requires a --delay above 0.`);
+    return { ...server, urlOf: delay.hiddenPidUrlOf };
+  };
   const isChosen = ({ name }: BenchEntry): boolean => only.test(name);
   return {
     ...setup,
@@ -74,20 +78,11 @@ function openBench(setup: Setup, delay?: DelayProxy): BenchContext {
         await own.dispose();
       }
     },
-    entries(pattern = /./) {
-      const matching = all.filter((entry) => pattern.test(entry.name) && isChosen(entry));
-      if (release === undefined) return matching;
-      // 0.1.0 has no journal.
-      const ours = matching.filter(
-        ({ module, settings }) =>
-          module === OUR_MODULE && (settings["done"] !== "journal" || release !== "0.1.0"),
-      );
-      return ours.flatMap((entry) => [entry, onRelease(entry, release)]);
-    },
+    entries: (pattern = /./) => all.filter((entry) => pattern.test(entry.name) && isChosen(entry)),
     async seed(entry, database, jobs) {
       const store = storeOf(entry);
       await store.drop(database);
-      if (store === server) await server.create(database, await seeds(entry, jobs));
+      if (store !== redis) await server.create(database, await seeds(entry, jobs));
       else await installAndSeed(store, entry, database, jobs);
     },
   };

@@ -8,7 +8,7 @@ import {
   withDeployment,
 } from "./deployment.js";
 import { holdSnapshot } from "./drain.js";
-import { type JobWorkload, withRelease, workloadEntry } from "./entries.js";
+import { type JobWorkload, workloadEntry } from "./entries.js";
 
 const WINDOWS = 6;
 const KEYS = 200;
@@ -27,15 +27,12 @@ const PER_KEY_WORKLOAD: JobWorkload = {
   limit: { running: 50, perKey: { running: 3 } },
 };
 
-export const LIMITED_QUEUE: Scenario = {
+const LIMITED_QUEUE: Scenario = {
   entry: workloadEntry("limited queue", { limit: { running: 24 } }),
 };
 
-export const KEYED_QUEUE: Scenario = { entry: workloadEntry("limit keys", PER_KEY_WORKLOAD) };
-
-export const LIMIT_KEYS: readonly Scenario[] = [
-  KEYED_QUEUE,
-  { entry: workloadEntry("limit keys, beside one long job", PER_KEY_WORKLOAD), slow: [1, -1] },
+const LIMIT_KEYS: readonly Scenario[] = [
+  { entry: workloadEntry("limit keys", PER_KEY_WORKLOAD) },
   {
     entry: workloadEntry("limit keys, beside one key's old backlog", PER_KEY_WORKLOAD),
     slow: [10_000, -10_001],
@@ -50,8 +47,8 @@ export const snapshotBenchmark: Benchmark = {
   title: "Limits and ordering keys while a snapshot is held",
   async run(bench): Promise<ResultTable> {
     const rows: ResultTable["rows"][number][] = [];
-    for (const { entry: ours, slow } of [LIMITED_QUEUE, ...LIMIT_KEYS, ORDERING_KEYS])
-      for (const entry of withRelease(ours, bench.release).filter(bench.isChosen)) {
+    for (const { entry, slow } of [LIMITED_QUEUE, ...LIMIT_KEYS, ORDERING_KEYS])
+      if (bench.isChosen(entry)) {
         const rates = await withDeployment(bench, entry, 0, (deployment) =>
           measureRates(bench, deployment, slow),
         );
@@ -68,7 +65,7 @@ export const snapshotBenchmark: Benchmark = {
       rows,
       notes: [
         `One process enqueues in bulk and keeps the worker busy; handlers do nothing, concurrency ${bench.concurrency}. Another session keeps a repeatable-read transaction open. Measured once.`,
-        `The limited queue runs 24 jobs at a time. There are ${KEYS} keys, with limits of 3 running jobs per limit key and 50 in total. The long job never finishes. The old backlog has 10,000 jobs of 100 ms, which are not counted.`,
+        `The limited queue runs 24 jobs at a time. There are ${KEYS} keys, with limits of 3 running jobs per limit key and 50 in total. The old backlog has 10,000 jobs of 100 ms, which are not counted.`,
       ],
     };
   },

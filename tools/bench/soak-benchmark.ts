@@ -14,8 +14,8 @@ import {
 import { holdSnapshot } from "./drain.js";
 import { DEFAULT_ENTRY } from "./entries.js";
 
-export const SOAK_PER_SECOND = 800;
-export const SOAK_WINDOWS = 6;
+const SOAK_PER_SECOND = 800;
+const SOAK_WINDOWS = 6;
 
 /** Enqueueing one job per call would use most of two cores for a single library. */
 const JOBS_PER_CALL = 20;

@@ -3,9 +3,7 @@ import { type Child, startChild } from "./child.js";
 import type { BenchEntry } from "./contender.js";
 import { untilHandled } from "./deployment.js";
 import { DEFAULT_ENTRY } from "./entries.js";
-import type { Goal } from "./goal.js";
 import { prepareDatabase } from "./prepare.js";
-import { asMeasurement, type BenchRecord, findCell } from "./records.js";
 
 const PER_SECOND = 10;
 const WINDOWS = 6;
@@ -38,21 +36,6 @@ export const steadyMemory: Benchmark = {
     }
   },
 };
-
-/** The heap growth goal skips the first two windows, in which the JIT is still compiling. */
-export function steadyMemoryGoal(records: readonly BenchRecord[]): Goal {
-  const seconds = records.find(({ name }) => name === steadyMemory.name)?.run.seconds ?? 3_600;
-  const [early, last] = [2, WINDOWS].map(
-    (window) =>
-      asMeasurement(findCell(records, steadyMemory.name, windowLabel(window), "heap, MiB"))?.median,
-  );
-  return {
-    what: `growth of a worker's heap over the last two thirds of ${seconds} s of steps and commits`,
-    unit: "MiB",
-    atMost: 1,
-    measured: early === undefined || last === undefined ? undefined : summarize([last - early]),
-  };
-}
 
 const windowLabel = (window: number): string => `window ${window} of ${WINDOWS}`;
 

@@ -18,8 +18,8 @@ export interface Store {
 export interface DelayProxy {
   /** Returns the URL that reaches a database through the proxy. */
   readonly urlOf: (database: string) => string;
-  /** Counts the round trips so far. Pipelined requests count as one. */
-  roundTrips(): Promise<number>;
+  /** The same, but the proxy hides the backend's process id, as hosts' proxies and poolers do. */
+  readonly hiddenPidUrlOf: (database: string) => string;
   /**
    * Counts how often a client wrote after a response, except on a worker's dedicated connections.
    */

@@ -15,7 +15,7 @@ import {
   withDeployment,
 } from "./deployment.js";
 import { type DrainRun, drainOnce } from "./drain.js";
-import { withRelease, workloadEntry } from "./entries.js";
+import { workloadEntry } from "./entries.js";
 
 /** Derives an entry whose jobs are spread over `tenants` limit keys. */
 const tenantsEntry = (entry: BenchEntry, tenants: number, running: number): BenchEntry =>
@@ -49,7 +49,7 @@ interface PrefilledEntry extends BenchEntry {
   readonly fill?: string;
 }
 
-/** Returns the entries with per-tenant rate limits, which 0.2.0 does not support. */
+/** Returns the entries with per-tenant rate limits. */
 function rateLimitedEntries(entry: BenchEntry): readonly PrefilledEntry[] {
   const name = `${entry.name}, 1,000 tenants with a rate`;
   const kind = { limitKeys: 1_000, limit: RATE_LIMIT };
@@ -75,9 +75,9 @@ export const drainTenants: Benchmark = {
     if (entry === undefined)
       throw new Error("--entries must include the drizzle-queue entry with done: 0.");
     const entries: readonly PrefilledEntry[] = [
-      ...withRelease(tenantsEntry(entry, 1_000, 3), bench.release),
+      tenantsEntry(entry, 1_000, 3),
       ...rateLimitedEntries(entry),
-      ...withRelease(tenantsEntry(entry, 10, 3), bench.release),
+      tenantsEntry(entry, 10, 3),
     ];
     const runs = new Map<BenchEntry, DrainRun[]>(entries.map((scenario) => [scenario, []]));
     await interleave(entries, bench.rounds, async (scenario, round) => {
@@ -107,20 +107,13 @@ export const drainTenants: Benchmark = {
 };
 
 const BACKLOG_SIZE = 1_000_000;
-const SECONDS = 30;
+const SECONDS = 20;
 
 /** Inserts the backlog of one large tenant, in the form that an enqueue writes. */
 const BACKLOG_SQL = `
   insert into queue_jobs (queue, name, payload, fair_key, line_checked_at, available_at)
   select 'default', 'bench', '{"n": 1000, "note": "a small payload"}', 'big', now(),
     now() - interval '1 hour' + number * interval '1 microsecond'
-  from generate_series(1, ${BACKLOG_SIZE}) as number`;
-
-/** The large tenant's backlog in the format of 0.2.0, which shifts `available_at` by 500 years. */
-const LEGACY_BACKLOG_SQL = `
-  insert into queue_jobs (queue, name, payload, limit_key, available_at)
-  select 'default', 'bench', '{"n": 1000, "note": "a small payload"}', 'big',
-    now() - interval '1 hour' + 5 * interval '876576 hours' + number * interval '1 microsecond'
   from generate_series(1, ${BACKLOG_SIZE}) as number`;
 
 /**
@@ -133,22 +126,12 @@ export const tenantFairness: Benchmark = {
     const [kept] = bench.entries(/^drizzle-queue, rows kept \(default\)$/);
     if (kept === undefined)
       throw new Error("--entries must include the default drizzle-queue entry.");
-    const ours = tenantsEntry(kept, 9, 3);
-    const scenarios = withRelease(ours, bench.release).flatMap((entry) => {
-      const of = entry === ours ? "" : `, ${bench.release}`;
-      const backlogSql =
-        entry !== ours && bench.release === "0.2.0" ? LEGACY_BACKLOG_SQL : BACKLOG_SQL;
-      return [
-        { label: `alone${of}`, entry, fill: "", runs: [] as LatencyStats[] },
-        {
-          label: `beside 1,000,000 waiting jobs${of}`,
-          entry,
-          fill: backlogSql,
-          runs: [] as LatencyStats[],
-        },
-      ];
-    });
-    await interleave(scenarios, bench.rounds, async ({ label, entry, fill, runs }, round) => {
+    const entry = tenantsEntry(kept, 9, 3);
+    const scenarios = [
+      { label: "alone", fill: "", runs: [] as LatencyStats[] },
+      { label: "beside 1,000,000 waiting jobs", fill: BACKLOG_SQL, runs: [] as LatencyStats[] },
+    ];
+    await interleave(scenarios, bench.rounds, async ({ label, fill, runs }, round) => {
       const measured = await measure(bench, entry, fill);
       runs.push(measured);
       const { p50, p99 } = measured;

@@ -13,8 +13,7 @@ const queue = createQueue({
 });
 const CONCURRENT_WAITS = 1_000;
 
-/** The label of the result row that the performance goals read. */
-export const ONE_SECOND_LABEL = "1,000 jobs finish within a second";
+const ONE_SECOND_LABEL = "1,000 jobs finish within a second";
 
 /** The period over which job completions are spread, in milliseconds, by row label. */
 const CASES = { [ONE_SECOND_LABEL]: 1_000, "1,000 jobs finish within five seconds": 5_000 };

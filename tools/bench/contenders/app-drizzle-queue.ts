@@ -6,7 +6,6 @@ import { BATCH_SIZE, FLEET_DELAYED_JOBS } from "../app-entries.js";
 import type { Contender, ContenderOptions } from "../contender.js";
 import {
   type App,
-  type Database,
   effects,
   type Job,
   type Library,
@@ -16,6 +15,7 @@ import {
   tenantOf,
   writeEffect,
 } from "./app.js";
+import type { Database } from "./database.js";
 import { open as openPlain } from "./drizzle-queue.js";
 
 const payload = z.object({ n: z.int() });
@@ -44,7 +44,7 @@ export function open(options: ContenderOptions): Contender {
   );
 }
 
-function createAppQueue({ names, settings: { queues } }: App) {
+function createAppQueue({ names, settings: { queues, alwaysPrepares } }: App) {
   const limits: Record<string, QueueLimit> = {};
   const define = (index: number) => {
     if (queues === undefined) return defineJob({ payload });
@@ -59,7 +59,11 @@ function createAppQueue({ names, settings: { queues } }: App) {
     });
   };
   const jobs = Object.fromEntries(names.map((name, index) => [name, define(index)]));
-  return createQueue({ jobs, ...(queues !== undefined && { limits }) });
+  return createQueue({
+    jobs,
+    ...(queues !== undefined && { limits }),
+    ...(alwaysPrepares && { preparedStatements: "always" }),
+  });
 }
 
 function createAdapter(app: App, migrate: Library["install"]): Library {
@@ -101,9 +105,7 @@ function createAdapter(app: App, migrate: Library["install"]): Library {
       };
       const handler = settings.batch === undefined ? single : batch;
       const handlers = Object.fromEntries(names.map((name) => [name, handler]));
-      const slots = Object.values(queue.jobs).map((job) => [job.queue, settings.slotsPerQueue]);
-      const perQueue = settings.slotsPerQueue && { queueConcurrency: Object.fromEntries(slots) };
-      return createWorker({ queue, db, concurrency, handlers, ...perQueue }).start();
+      return createWorker({ queue, db, concurrency, handlers }).start();
     },
   };
 }

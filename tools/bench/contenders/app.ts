@@ -4,22 +4,13 @@
  */
 import { randomUUID } from "node:crypto";
 import { sql } from "drizzle-orm";
-import { drizzle } from "drizzle-orm/node-postgres";
-import {
-  integer,
-  type PgDatabase,
-  type PgQueryResultHKT,
-  pgTable,
-  text,
-} from "drizzle-orm/pg-core";
-import { drizzle as drizzleOnPostgresJs } from "drizzle-orm/postgres-js";
+import { integer, pgTable, text } from "drizzle-orm/pg-core";
 import type { TxOf } from "drizzle-queue";
-import pg from "pg";
-import postgres from "postgres";
+import type pg from "pg";
 import { type AppSettings, FLEET_JOB_NAMES, POOL_SIZE } from "../app-entries.js";
 import type { Contender, ContenderOptions } from "../contender.js";
+import { type Database, openDatabase } from "./database.js";
 
-export type Database = PgDatabase<PgQueryResultHKT>;
 export type Transaction = TxOf<Database>;
 
 export interface Job {
@@ -34,6 +25,7 @@ export interface App extends Pick<ContenderOptions, "url" | "concurrency"> {
   readonly pool: pg.Pool;
   readonly names: readonly string[];
   readonly settings: AppSettings;
+  end(): Promise<void>;
 }
 
 /** Calls `write`, and reports the jobs with these numbers to the benchmark. */
@@ -74,12 +66,11 @@ export async function setTenant(tx: Transaction, tenant: string): Promise<void> 
 
 function connect({ url, concurrency, settings: rawSettings }: ContenderOptions): App {
   const settings: AppSettings = rawSettings;
-  const { driver, queues, poolSize: max = POOL_SIZE, idleTimeoutMillis = 0 } = settings;
-  const pool = new pg.Pool({ connectionString: url, max, idleTimeoutMillis });
-  const db = driver === "postgres.js" ? drizzleOnPostgresJs(postgres(url, { max })) : drizzle(pool);
+  const { queues, poolSize = POOL_SIZE } = settings;
+  const database = openDatabase(url, poolSize, settings);
   const length = queues === undefined ? 1 : FLEET_JOB_NAMES;
   const names = Array.from({ length }, (_, index) => `area.some-job-${index}`);
-  return { url, concurrency: settings.concurrency ?? concurrency, db, pool, names, settings };
+  return { ...database, url, concurrency: settings.concurrency ?? concurrency, names, settings };
 }
 
 /** Opens the app on a library. Its worker runs until the process is killed. */
@@ -119,6 +110,6 @@ export function openApp(options: ContenderOptions, create: (app: App) => Library
       });
     },
     isUnfinished: async () => (await db.$count(effects)) < started,
-    stop: () => pool.end(),
+    stop: () => app.end(),
   };
 }

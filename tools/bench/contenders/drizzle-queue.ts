@@ -1,17 +1,11 @@
 import { sql } from "drizzle-orm";
-import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
+import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
-import {
-  type BatchHandlerFor,
-  createWorker,
-  type Duration,
-  type HandlerFor,
-  type Worker,
-} from "drizzle-queue/worker";
-import pg from "pg";
+import { createWorker, type Duration, type HandlerFor, type Worker } from "drizzle-queue/worker";
 import { z } from "zod";
 import type { Contender, ContenderOptions } from "../contender.js";
+import { type Database, openDatabase } from "./database.js";
 
 /** Relative to the project root, the working directory of the measured processes. */
 const MIGRATIONS = "drizzle";
@@ -22,8 +16,7 @@ export const queue = createQueue({ jobs: defineJobs({ bench: defineJob({ payload
 
 export type BenchQueue = typeof queue;
 
-type BenchHandler = HandlerFor<typeof queue, "bench", NodePgDatabase>;
-type BenchBatchHandler = BatchHandlerFor<typeof queue, "bench", NodePgDatabase>;
+type BenchHandler = HandlerFor<typeof queue, "bench", Database>;
 
 /** Returns `settings.queues` queue names, or just the default queue. */
 const queueNames = (settings: ContenderOptions["settings"]): readonly string[] =>
@@ -36,7 +29,7 @@ const SEED_BATCH_SIZE = 10_000;
 /**
  * Runs a worker until it has applied the jobs table's storage settings, as on a first deployment.
  */
-async function startFirstWorker(queue: BenchQueue, db: NodePgDatabase): Promise<void> {
+async function startFirstWorker(queue: BenchQueue, db: Database): Promise<void> {
   await new Promise<void>((resolve, reject) => {
     const worker = createWorker({
       queue,
@@ -61,15 +54,14 @@ export function openQueue(
   queue: BenchQueue,
   { url, concurrency, settings }: ContenderOptions,
 ): Contender {
-  const pool = new pg.Pool({ connectionString: url, max: concurrency + 2, idleTimeoutMillis: 0 });
-  const db = drizzle(pool);
+  const { db, pool, end } = openDatabase(url, concurrency + 2, settings);
   const queues = queueNames(settings);
   let worker: Worker | undefined;
   return {
     async install() {
       const { migrations } = settings;
       const migrationsFolder = typeof migrations === "string" ? migrations : MIGRATIONS;
-      await migrate(db, { migrationsFolder });
+      await migrate(drizzle(pool), { migrationsFolder });
       await db.execute(sql`create table effects (n integer)`);
       if (typeof settings["fillfactor"] === "number")
         await db.execute(
@@ -108,23 +100,12 @@ export function openQueue(
               await handler(n);
             })
           : handler(n);
-      const batch: BenchBatchHandler = {
-        batch: { max: Number(settings["batch"]) },
-        run: ({ commit }) =>
-          commit(async (tx, leased) => {
-            const numbers = leased.map(({ payload }) => payload.n);
-            await tx.execute(
-              sql`insert into effects (n) select unnest(${sql.param(numbers)}::integer[])`,
-            );
-            for (const n of numbers) await handler(n);
-          }),
-      };
       worker = createWorker({
         queue,
         db,
         concurrency,
         queues,
-        handlers: { bench: settings["batch"] === undefined ? single : batch },
+        handlers: { bench: single },
         ...(settings["done"] === 0 && { retention: { done: 0 } }),
         ...(settings["done"] === "journal" && { retention: { done: "journal" } }),
         ...(settings["letDatabaseSleep"] !== undefined && {
@@ -142,7 +123,7 @@ export function openQueue(
     },
     async stop() {
       await worker?.stop({ gracePeriodMs: 2_000 });
-      await pool.end();
+      await end();
     },
   };
 }

@@ -1,12 +1,10 @@
 import { setTimeout as sleep } from "node:timers/promises";
-import { sql } from "drizzle-orm";
-import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs, type Instrumentation } from "drizzle-queue";
 import { createWorker, defineHandlers, type Worker } from "drizzle-queue/worker";
-import pg from "pg";
 import { z } from "zod";
 import type { Contender, ContenderOptions } from "../contender.js";
 import type { JobWorkload } from "../entries.js";
+import { openDatabase } from "./database.js";
 import { type BenchQueue, openQueue, payload } from "./drizzle-queue.js";
 
 /** The app's pool size, independent of the worker's concurrency. */
@@ -41,8 +39,7 @@ export function open(options: ContenderOptions): Contender {
   const kind: JobWorkload = settings;
   const queue = createWorkloadQueue(kind);
   const plain = openQueue(queue as unknown as BenchQueue, options);
-  const pool = new pg.Pool({ connectionString: url, max: POOL_SIZE, idleTimeoutMillis: 0 });
-  const db = drizzle(pool);
+  const { db, pool, end } = openDatabase(url, POOL_SIZE, settings);
   const checkOrder =
     kind.orderingKeys === undefined ? undefined : createOrderCheck(kind.orderingKeys);
   let worker: Worker | undefined;
@@ -59,18 +56,14 @@ export function open(options: ContenderOptions): Contender {
     defineHandlers(queue, db, {
       async bench(context) {
         const { n } = context.payload;
-        // Job -1 runs longer than the benchmark. Lower numbers form a backlog that also outlasts
-        // it.
-        if (n < 0) return sleep(n === -1 ? 86_400_000 : 100);
+        // Negative numbers form a backlog that outlasts the benchmark.
+        if (n < 0) return sleep(100);
         checkOrder?.(n);
-        const write = sql`insert into effects (n) values (${n})`;
         if (kind.does === "three steps")
           for (const name of ["a", "b", "c"]) await context.step(name, () => ({ n }));
         if (kind.does === "sleep") await context.step.sleep("nap", { seconds: 0.01 });
         if (kind.does === "message") await context.step.waitFor("go", String(context.job.id));
         if (kind.does === "child") await context.step.job("child", {});
-        if (kind.does === "step.commit")
-          await context.step.commit("write", async (tx) => void (await tx.execute(write)));
         return handler(n);
       },
       child: () => undefined,
@@ -94,7 +87,7 @@ export function open(options: ContenderOptions): Contender {
     },
     async stop() {
       await worker?.stop({ gracePeriodMs: 2_000 });
-      await pool.end();
+      await end();
       await plain.stop();
     },
   };

@@ -20,8 +20,9 @@ function library({ db, pool: pgPool, names, concurrency, settings }) {
   pgPool.on("connect", (client) => client.on("error", report));
   const inTransaction = ({ n, key }) =>
     db.transaction(async (tx) => {
-      const { rowCount } = await tx.insert(seen).values({ key }).onConflictDoNothing();
-      if (rowCount === 1) await writeEffect(tx, n);
+      const result = await tx.insert(seen).values({ key }).onConflictDoNothing();
+      // node-postgres and postgres.js name the number of rows differently.
+      if ((result.rowCount ?? result.count) === 1) await writeEffect(tx, n);
     });
   const inOneStatement = ({ n, key }) =>
     db.execute(sql`

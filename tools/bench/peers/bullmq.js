@@ -1,5 +1,4 @@
 import { createPostgresBackend, Queue, Worker } from "bullmq";
-import pg from "pg";
 
 const BATCH = 1_000;
 const QUEUE = "bench";
@@ -13,14 +12,10 @@ export function open({ url, concurrency, settings }) {
     : { host: "127.0.0.1", port: Number(new URL(url).port), maxRetriesPerRequest: null };
   let queue;
   let worker;
-  let pool;
-  /** The app's pool, for the handlers' inserts. */
-  const rows = () => (pool ??= new pg.Pool({ connectionString: url, max: concurrency }));
   const open = () => (queue ??= new Queue(QUEUE, { connection }, backend));
   return {
     async install() {
       await open().waitUntilReady();
-      if (settings.writes) await rows().query("create table effects (n integer)");
     },
     async seed(count, from = 0) {
       for (let first = 0; first < count; first += BATCH) {
@@ -44,11 +39,7 @@ export function open({ url, concurrency, settings }) {
       const keep = settings.removeOnComplete === true ? { removeOnComplete: { count: 0 } } : {};
       worker = new Worker(
         QUEUE,
-        async (job) => {
-          if (settings.writes)
-            await rows().query("insert into effects (n) values ($1)", [job.data.n]);
-          return handler(job.data.n);
-        },
+        async (job) => handler(job.data.n),
         { connection, concurrency, ...keep },
         backend,
       );
@@ -62,7 +53,6 @@ export function open({ url, concurrency, settings }) {
     async stop() {
       await worker?.close(true);
       await queue?.close();
-      await pool?.end();
     },
   };
 }

@@ -15,7 +15,6 @@ export function open({ url, concurrency, settings }) {
     async install() {
       await begin();
       await boss.createQueue(QUEUE);
-      if (settings.writes) await asking.query("create table effects (n integer)");
     },
     async seed(count, from = 0) {
       await begin();
@@ -40,15 +39,6 @@ export function open({ url, concurrency, settings }) {
     async start(handler) {
       await begin();
       const work = settings.work ?? { localConcurrency: concurrency };
-      if (settings.writes) {
-        // pg-boss opens the transaction, and completes the jobs in it.
-        await boss.work(QUEUE, { ...work, transactional: true }, async (jobs, tx) => {
-          const numbers = jobs.map((job) => job.data.n);
-          await tx.executeSql("insert into effects (n) select unnest($1::integer[])", [numbers]);
-          for (const number of numbers) await handler(number);
-        });
-        return;
-      }
       // pg-boss passes a whole batch to one handler call. Limit the parallelism within each batch,
       // so that total concurrency matches the other libraries.
       const lanes = Math.ceil(concurrency / work.localConcurrency);

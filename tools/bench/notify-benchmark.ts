@@ -9,65 +9,8 @@ import {
 import { startChild } from "./child.js";
 import type { BenchEntry } from "./contender.js";
 import { sleep } from "./deployment.js";
-import { type DrainRun, drainOnce } from "./drain.js";
-import { withRelease } from "./entries.js";
+import { DEFAULT_ENTRY } from "./entries.js";
 import { prepareDatabase } from "./prepare.js";
-
-function defaultEntry(bench: BenchContext): BenchEntry {
-  const [entry] = bench.entries(/^drizzle-queue, rows kept \(default\)$/);
-  if (entry === undefined)
-    throw new Error("--entries must include the default drizzle-queue entry.");
-  return entry;
-}
-
-/** The label of the baseline row for `commit`. */
-export const BARE_TRANSACTION = "no queue: a transaction that writes the row and updates another";
-export const COMMIT_LABEL = "completed by commit, one row written in each";
-
-/** Measures the throughput of jobs that complete inside the app's transaction through `commit`. */
-export const commitBenchmark: Benchmark = {
-  name: "commit",
-  title: "Jobs completed by `commit`",
-  async run(bench): Promise<ResultTable> {
-    const jobs = Math.min(bench.jobs, 20_000);
-    const plain = defaultEntry(bench);
-    const scenarios = [
-      ...withRelease(
-        { ...plain, name: COMMIT_LABEL, family: "ours_commit", settings: { commit: true } },
-        bench.release ?? "0.2.0",
-      ).map((entry) => ({ label: entry.name, entry, runs: [] as DrainRun[] })),
-      {
-        label: BARE_TRANSACTION,
-        entry: { ...plain, family: "bare_commit", module: "contenders/bare-commit.ts" },
-        runs: [] as DrainRun[],
-      },
-    ];
-    await interleave(scenarios, bench.rounds, async ({ label, entry, runs }, round) => {
-      const run = await drainOnce(bench, entry, { jobs, handlerMs: 0, capMs: 30_000 });
-      runs.push(run);
-      bench.progress(
-        `round ${round + 1}/${bench.rounds}  ${label}: ${Math.round(run.jobsPerSecond)} jobs/s`,
-      );
-    });
-    const keys = ["jobsPerSecond", "serverCpuUs", "nodeCpuUs", "walBytes", "transactions"] as const;
-    return {
-      columns: [
-        "jobs/s",
-        "server CPU, µs/job",
-        "node CPU, µs/job",
-        "WAL, bytes/job",
-        "transactions per 1,000 jobs",
-      ],
-      rows: scenarios.map(({ label, runs }) => ({
-        label,
-        cells: keys.map((key) => summarize(runs.map((run) => run[key]))),
-      })),
-      notes: [
-        `${jobs} jobs, concurrency ${bench.concurrency}, rows kept. One transaction contains the insert, the lease check and the job's completion.`,
-      ],
-    };
-  },
-};
 
 const CASES = [
   "no worker, no notifications",
@@ -80,10 +23,9 @@ export const notifyCost: Benchmark = {
   name: "notify",
   title: "Enqueue from 24 callers, by worker state",
   async run(bench): Promise<ResultTable> {
-    const entry = defaultEntry(bench);
     const rates = new Map(CASES.map((label) => [label, [] as number[]]));
     await interleave(CASES, bench.rounds, async (label, round) => {
-      const rate = await measureEnqueueRate(bench, entry, CASES.indexOf(label));
+      const rate = await measureEnqueueRate(bench, DEFAULT_ENTRY, CASES.indexOf(label));
       rates.get(label)?.push(rate);
       bench.progress(`round ${round + 1}/${bench.rounds}  ${label}: ${Math.round(rate)} commits/s`);
     });
