@@ -36,8 +36,9 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
   if (name === "--version") return print(version(), 0);
   const entry = findCommand(name);
   const command = await entry.load();
-  const { values, positionals } = parseCommandArgs(name, command, rest);
+  const { values, positionals, tokens } = parseCommandArgs(name, command, rest);
   if (values["help"] === true) return print(formatCommandHelp(name, command), 0);
+  assertOneTarget(tokens, values);
   if (command.usage === "" && positionals.length > 0)
     throw new UsageError(
       `${name} takes no arguments, got "${positionals[0]}". See drizzle-queue ${name} --help`,
@@ -82,8 +83,9 @@ type ParsedOptions = Readonly<Record<string, string | string[] | boolean | undef
 function parseCommandArgs(name: string, command: Command, args: string[]) {
   const options = { ...command.options, ...COMMON_OPTIONS, help: { type: "boolean", short: "h" } };
   try {
-    const parsed = parseArgs({ args, options: options as never, allowPositionals: true });
-    return { values: parsed.values as ParsedOptions, positionals: parsed.positionals };
+    const config = { args, options: options as never, allowPositionals: true };
+    const parsed = parseArgs({ ...config, tokens: true });
+    return { ...parsed, values: parsed.values as ParsedOptions };
   } catch (error) {
     const message = error instanceof Error ? error.message : String(error);
     // Keep only the first sentence of Node's message. The rest explains positional arguments that
@@ -91,6 +93,24 @@ function parseCommandArgs(name: string, command: Command, args: string[]) {
     throw new UsageError(
       `${message.split(". ")[0]}.\nFor usage, run: drizzle-queue ${name} --help`,
     );
+  }
+}
+
+/** Options that select what a command acts on. For any other option, the last value wins. */
+const TARGET_OPTION_PATTERN =
+  /^(url|schema|prefix|queue|name|status|error|id|(ordering-|limit-)?key)$/;
+
+/** @throws {UsageError} If a target would be ignored. A URL may hold a password, so none is shown. */
+function assertOneTarget(
+  tokens: ReturnType<typeof parseCommandArgs>["tokens"],
+  values: ParsedOptions,
+): void {
+  for (const token of tokens) {
+    if (token.kind !== "option" || !TARGET_OPTION_PATTERN.test(token.name)) continue;
+    if (token.value !== undefined && token.value !== values[token.name])
+      throw new UsageError(
+        `--${token.name} was given different values. Run the command once for each.`,
+      );
   }
 }
 

@@ -45,6 +45,23 @@ test.each(["canceled", "Cancelled", " CANCELLED "])(
   },
 );
 
+describe("repeated options", () => {
+  test("two different URLs are rejected without printing them", async () => {
+    const args = ["status", "--url", urlWith("password", "geheim"), "--url", database.url];
+    const { code, errors } = await runCommand(args, {});
+    expect(code).toBe(2);
+    expect(errors).toContain("--url was given different values. Run the command once for each.");
+    expect(errors).not.toContain("geheim");
+  });
+
+  test("the same URL, a switch, tags and an overridden limit are accepted", async () => {
+    const repeated = ["--url", database.url, "--json"];
+    const others = ["--tag", "a=1", "--tag", "b=2", "--limit", "0", "--limit", "5"];
+    const { code, errors } = await runCommand(["jobs", ...repeated, ...repeated, ...others], {});
+    expect({ code, errors }).toEqual({ code: 0, errors: "" });
+  });
+});
+
 describe("usage errors", () => {
   test.each([
     [["pause"], 'Unknown command "pause". Did you mean pause-queue or pause-schedule?'],
@@ -63,6 +80,9 @@ describe("usage errors", () => {
     [["cancel", "1", "9007199254740992"], "The job id must be at most 9007199254740991"],
     [["status"], "No database specified. Set DATABASE_URL"],
     [["status", "--url", "mysql://u:geheim@host/app"], "Invalid connection URL"],
+    [["status", "--schema", "a", "--schema=b"], "--schema was given different values"],
+    [["status", "--prefix", "", "--prefix", "b_"], "--prefix was given different values"],
+    [["cancel", "--queue", "a", "--queue", "b"], "--queue was given different values"],
     [["status", "--env", "nowhere"], "Cannot read the env file nowhere: ENOENT"],
   ])("exits with 2 and explains how to fix the arguments %j", async (args, message) => {
     const { code, output, errors } = await runCommand(args, {});
