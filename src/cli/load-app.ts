@@ -92,10 +92,13 @@ export async function loadWorker(file: string, context: CommandContext): Promise
   const all = findWorkers(exports);
   const workers = all.filter((each): each is WorkerApi.Worker => typeof each !== "function");
   const [found, ...others] = workers.length > 0 ? workers : all;
-  if (found === undefined || others.length > 0)
-    throw new UsageError(
-      `${file} must export exactly one worker or drain: export const worker = createWorker({ queue, db, handlers })`,
-    );
+  if (found === undefined || others.length > 0) {
+    const remedy =
+      found === undefined
+        ? "export const worker = createWorker({ queue, db, handlers })"
+        : "run one process for each, or start them in a script of your own: await Promise.all(workers.map((worker) => runUntilSignal(worker)))";
+    throw new UsageError(`${file} must export exactly one worker or drain: ${remedy}`);
+  }
   const [worker] = workers;
   if (worker !== undefined && worker.health().status !== "new")
     throw new UsageError(`${file} starts its worker. ${DO_NOT_START}`);

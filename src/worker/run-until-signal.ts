@@ -18,6 +18,7 @@ const STATUS_POLL_MS = 250;
 const CLEANUP_MS = 1_000;
 
 const workers = new Set<Worker>();
+const signalCallbacks = new Set<(signal: NodeJS.Signals) => void>();
 let mustExit = false;
 let exiting: Promise<never> | undefined;
 
@@ -54,8 +55,7 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
     afterDuplicateSignal(() => void (isSecond = true));
     stopRequested.resolve();
   };
-  const removeListeners = (): unknown => process.off("SIGINT", onSignal).off("SIGTERM", onSignal);
-  process.on("SIGINT", onSignal).on("SIGTERM", onSignal);
+  const removeListeners = listenForSignals(onSignal);
   workers.add(worker);
   let poll: NodeJS.Timeout | undefined;
   try {
@@ -78,6 +78,22 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
     else removeListeners();
   }
   if (mustExit && workers.size === 0) unrefTimer(setTimeout(() => process.exit(1), CLEANUP_MS));
+}
+
+/** All workers share one listener, because Node warns of more than ten. */
+function listenForSignals(callback: (signal: NodeJS.Signals) => void): () => void {
+  signalCallbacks.add(callback);
+  for (const signal of ["SIGINT", "SIGTERM"] as const)
+    if (!process.listeners(signal).includes(dispatchSignal)) process.on(signal, dispatchSignal);
+  return () => {
+    signalCallbacks.delete(callback);
+    if (signalCallbacks.size === 0)
+      process.off("SIGINT", dispatchSignal).off("SIGTERM", dispatchSignal);
+  };
+}
+
+function dispatchSignal(signal: NodeJS.Signals): void {
+  for (const callback of signalCallbacks) callback(signal);
 }
 
 /** Also lets pending I/O run, because a handler that blocks the event loop delays the duplicate. */

@@ -209,8 +209,31 @@ describe("worker", () => {
     expect(cli.output()).toContain("Wedged.");
   });
 
+  test("one signal is not counted twice if the app calls runUntilSignal for another worker", async () => {
+    const other = `import { runUntilSignal } from "drizzle-queue/worker";
+      import { createQueue } from "drizzle-queue";
+      const idle = createQueue({ jobs: { idle: queue.jobs.greet } });
+      void runUntilSignal(createWorker({ queue: idle, db, handlers: { idle() {} } }));`;
+    const slow = `console.log("running"); await new Promise((end) => process.once("SIGTERM", () => setTimeout(end, 400)));`;
+    writeAppFiles(folder, {
+      "db.ts": dbFile("node-postgres").replace("process.exit(0);", ""),
+      "handlers.ts": handlersFile(slow),
+      "worker.ts": workerFile("createWorker(options)") + other,
+    });
+    await insertJob();
+    const cli = await startCli(folder, ["worker"]);
+    await sees(cli, "running");
+    expect(await cli.stop("SIGTERM")).toBe(0);
+    expect(await jobs()).toEqual([{ status: "done", attempts: 1 }]);
+  });
+
   test.each([
     ["queue.ts", {}, "must export exactly one worker or drain"],
+    [
+      "worker.ts",
+      { "worker.ts": workerFile("createWorker(options), other = createWorker(options)") },
+      "run one process for each, or start them in a script",
+    ],
     [
       "worker.ts",
       { "worker.ts": `${workerFile("createWorker(options)")} await worker.start();` },

@@ -66,6 +66,32 @@ test("the first signal says what the worker waits for, and lets its jobs finish"
   expect(await jobs()).toMatchObject([{ status: "done" }, { status: "done" }]);
 });
 
+test("one signal stops eleven workers, without a warning about listeners", async () => {
+  const child = await runJobs(["handler", "commit", "step"], Array(11).fill("600"));
+  const lines = (): string[] => child.stderr().trimEnd().split("\n");
+  child.kill("SIGTERM");
+  await waitUntil("all workers are stopping", () => lines().length >= 11);
+  child.kill("SIGUSR2");
+  expect(await child.exit).toEqual({ code: 0, signal: null });
+  expect(lines()).toEqual(Array(11).fill(expect.stringMatching(/^Stopping the worker\./)));
+  expect(await jobs()).toMatchObject(Array(3).fill({ status: "done" }));
+});
+
+test("a worker still stops on a signal after another has ended", async () => {
+  const before = listeners();
+  vi.spyOn(console, "warn").mockImplementation(() => {});
+  const [first, second] = [idleWorker(), idleWorker()];
+  const [firstRun, secondRun] = [runUntilSignal(first), runUntilSignal(second)];
+  await waitUntil("both are ready", () => first.health().isReady && second.health().isReady);
+  await first.stop();
+  await firstRun;
+  for (const listener of process.listeners("SIGTERM"))
+    if (!before.flat().includes(listener)) listener("SIGTERM");
+  await secondRun;
+  expect(second.health().status).toBe("stopped");
+  await expect.poll(listeners).toEqual(before);
+});
+
 test("a second signal releases the jobs of all workers, runs deferred functions and exits", async () => {
   const child = await runJobs(["handler", "commit", "step", "step.commit"], ["600", "600"]);
   await signalTwice(child, "SIGINT");

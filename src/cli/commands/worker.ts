@@ -50,6 +50,8 @@ Exit codes:
     if (problem !== null) process.stderr.write(`${problem}\n`);
     const cleanups = app.signalListeners
       .filter((each) => each.signal === signal)
+      // If the app calls runUntilSignal too, that listener is attached again and has had the signal.
+      .filter(({ listener }) => !process.listeners(signal).includes(listener))
       .map(async ({ listener }) => listener(signal));
     await awaitAtMost(APP_CLEANUP_MS, Promise.all(cleanups).catch(reportCleanupError));
     const pool = getClient(options.db) as { end?: () => Promise<void> } | undefined;
