@@ -2,7 +2,7 @@ import { readFileSync } from "node:fs";
 import { describe, expect, inject, test } from "vitest";
 import { startProgram } from "./run-program.js";
 
-/** What each example prints below the line that names the database. */
+/** What each example prints below the lines that name its databases. */
 const expectedOutputs: Readonly<Record<string, string>> = {
   "transactional-enqueue": `
 Committed: orders 1, jobs 1
@@ -79,6 +79,12 @@ One worker has stopped.
 A job for each of 4 seconds: true
 First second enqueued again: duplicate
 `,
+  shards: `
+Without ranges: job ids 1, 1
+Customers: 2, charges: 1, receipts: 1
+With ranges: job ids 1000000000001, 2000000000001
+Customers: 2, charges: 2, receipts: 2
+`,
   otel: `
 POST /sign-up
   enqueue welcome
@@ -102,11 +108,10 @@ describe("example programs", () => {
     "%s prints the expected output",
     async (name, expected) => {
       const { code, output } = await startProgram(`${name}/main.ts`, inject("databaseUrl")).exit;
-      const [database, ...lines] = output.split("\n");
-      expect(lines.join("\n"), output).toBe(expected.trimStart());
-      expect(database).toMatch(
-        /^Database: PostgreSQL [\d.]+ at \S+ \(DATABASE_URL\), database \w+, dropped at the end$/,
-      );
+      const databases =
+        /^(Database: PostgreSQL [\d.]+ at \S+ \(DATABASE_URL\), database \w+, dropped at the end\n)+/;
+      expect(output.replace(databases, ""), output).toBe(expected.trimStart());
+      expect(output).toMatch(databases);
       expect(code).toBe(0);
     },
   );
