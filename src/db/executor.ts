@@ -56,10 +56,15 @@ export interface PgExecutor {
  * is sent inside the intended transaction.
  *
  * @param wakesWorkers Whether the statements wake this process's workers from idle mode.
+ * @param sender Executes the statements, if that is not `target` itself.
  */
-export function drizzleExecutor(target: PgExecutor, wakesWorkers = true): Executor {
+export function drizzleExecutor(
+  target: PgExecutor,
+  wakesWorkers = true,
+  sender: PgExecutor = target,
+): Executor {
   warnOfLowMaxPipeline(getClient(target));
-  const plain = createBaseExecutor(target, wakesWorkers);
+  const plain = createBaseExecutor(target, wakesWorkers, sender);
   return (isTransaction(target) && roleRestorerStore.get()?.(plain, target)) || plain;
 }
 
@@ -82,7 +87,11 @@ async function loadGrantHints(): Promise<void> {
   suggestGrants = (await import("./missing-grants.js")).missingGrantsHint;
 }
 
-function createBaseExecutor(target: PgExecutor, wakesWorkers: boolean): Executor {
+function createBaseExecutor(
+  target: PgExecutor,
+  wakesWorkers: boolean,
+  sender: PgExecutor,
+): Executor {
   return {
     async run(statement) {
       if (wakesWorkers) notifyDbActivity(target);
@@ -90,7 +99,7 @@ function createBaseExecutor(target: PgExecutor, wakesWorkers: boolean): Executor
         // Call `then` directly, so that Drizzle sends the statement now. `await` would delay it
         // until a later microtask.
         const result = await new Promise<unknown>((resolve, reject) => {
-          target.execute(new PrerenderedSql(statement) as never).then(resolve, reject);
+          sender.execute(new PrerenderedSql(statement) as never).then(resolve, reject);
         });
         return Array.isArray(result) ? result : (result as { rows: readonly Row[] }).rows;
       } catch (error) {

@@ -18,6 +18,9 @@ interface ServerError extends Error {
 export const SET_ROLE_HINT =
   ". If the transaction sets a role, call the queue before `set local role` or after `reset role`, or grant that role the minimum privileges: see docs/tenants.md#enqueue-under-a-tenants-role in drizzle-queue.";
 
+const MISSING_STATEMENT_HINT =
+  ". A pooler or a command such as `deallocate all` has dropped it. Retry the transaction, and pass `preparedStatements: false` to createQueue().";
+
 /**
  * Makes a statement's error safe to log by removing the payload and the SQL text.
  *
@@ -51,6 +54,7 @@ export function toLoggableError(
   if (driverError.where) return wrap(code);
   if (code === "42501")
     addPermissionHints(driverError, statement, driverError !== error, suggestGrants);
+  if (code === "26000" && driverError !== error) driverError.message += MISSING_STATEMENT_HINT;
   return toQueueError(driverError, code) ?? wrap(driverError.message || code);
 }
 

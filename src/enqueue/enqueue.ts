@@ -9,6 +9,7 @@ import {
 import { invalidOption } from "../base/options.js";
 import { notifyDbActivity } from "../db/destination.js";
 import { preparedExecutor } from "../db/drivers/prepared-executor.js";
+import type { PrepareMode } from "../db/drivers/statement-cache.js";
 import {
   drizzleExecutor,
   isTransaction,
@@ -37,7 +38,7 @@ import type { BatchDatabase, Enqueue, Enqueued, EnqueueItem } from "./types.js";
 
 export interface EnqueueDeps extends PrepareJobConfig, InsertDeps {
   readonly idleWorkerCacheFor: (db: PgExecutor) => IdleWorkerCache;
-  readonly preparedStatements: boolean;
+  readonly prepareMode: PrepareMode;
 }
 
 /**
@@ -83,8 +84,8 @@ async function insertOne(
   // must notify in a second statement. So use the cache only in a transaction, where the second
   // statement needs no new pool connection.
   const idleWorkers = isTransaction(db) ? deps.idleWorkerCacheFor(db) : undefined;
-  const createExecutor = deps.preparedStatements ? preparedExecutor : drizzleExecutor;
-  const insert = () => insertOrFind(createExecutor(db), deps.tables, job, idleWorkers);
+  const insert = () =>
+    insertOrFind(preparedExecutor(db, deps.prepareMode), deps.tables, job, idleWorkers);
   const inserted = await (deps.backlogs?.insertOne(db, job, insert) ?? insert());
   if (!inserted.conflict) return reportEnqueued(deps, job, inserted, inserted.created);
   if (job.keepKeyMs !== null)

@@ -202,7 +202,7 @@ export function createInternalWorker<
       errorClasses: queue.errorClasses,
       handlers,
       db,
-      driver: { ...driver, mayPrepareOnAppPool: queue.preparedStatements },
+      driver: { ...driver, prepareMode: queue.prepareMode ?? queue.preparedStatements },
       isSingleVersion: purpose === "test",
       drainEndsAtMs,
       emit,

@@ -14,10 +14,18 @@ export interface PgBouncer {
   stop(): Promise<void>;
 }
 
-const PGBOUNCER_PATH = "/usr/sbin/pgbouncer";
+const PGBOUNCER_PATH = process.env["TEST_PGBOUNCER"] ?? "/usr/sbin/pgbouncer";
 
 /** True if PgBouncer is installed (`apt-get install pgbouncer`). */
 export const hasPgBouncer = (): boolean => spawnSync(PGBOUNCER_PATH, ["--version"]).status === 0;
+
+/** PgBouncer supports prepared statements in transaction mode from version 1.21. */
+export const pgBouncerTracksStatements = (): boolean =>
+  Number(/ 1\.(\d+)/.exec(String(spawnSync(PGBOUNCER_PATH, ["--version"]).stdout))?.[1]) >= 21;
+
+/** Settings without support for prepared statements, which newer versions turn on by default. */
+export const withoutPreparedStatements = (): readonly string[] =>
+  pgBouncerTracksStatements() ? ["max_prepared_statements = 0"] : [];
 
 interface PgBouncerOptions {
   readonly mode?: "transaction" | "session";

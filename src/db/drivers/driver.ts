@@ -1,6 +1,7 @@
 /** The interface that each driver adapter implements. */
 import { timing, withDeadline } from "../../base/time.js";
 import type { Executor, Row, Statement } from "../executor.js";
+import type { PrepareMode } from "./statement-cache.js";
 
 /** Opens dedicated worker connections outside the app's pool. */
 export interface Driver {
@@ -10,11 +11,8 @@ export interface Driver {
    * connection, and for Bun's SQL, where the app's pool is used.
    */
   readonly hasDedicatedConnections: boolean;
-  /**
-   * Whether we may create prepared statements on connections of the app's pool. Set from the
-   * queue's `preparedStatements` option.
-   */
-  readonly mayPrepareOnAppPool?: boolean | undefined;
+  /** When we may prepare statements on connections of the app's pool. @default true */
+  readonly prepareMode?: PrepareMode | undefined;
   connect(options: ConnectOptions): Promise<DriverConnection>;
 }
 

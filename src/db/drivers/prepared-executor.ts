@@ -1,31 +1,45 @@
-/** Runs a statement as a prepared statement on a node-postgres connection of the app (ADR 0064). */
+/** Runs an enqueue as a prepared statement on a connection of the app (ADR 0064). */
 import { isUnmodifiedClient } from "../destination.js";
 import { drizzleExecutor, type Executor, type PgExecutor, type Statement } from "../executor.js";
 import { type Client, supportsPipelining, type WireProtocol } from "./pipeline.js";
-import { StatementCache } from "./statement-cache.js";
+import { prepareOnPostgresJs } from "./prepare-postgres-js.js";
+import { discardOldPlans, type PrepareMode, StatementCache } from "./statement-cache.js";
+import { getSession } from "./wrappers.js";
 
 /**
  * A select-list item for the backend PID. If it differs from the PID reported at login, the
- * connection goes through a pooler and preparing is unsafe. So only statements that select this
- * column are ever prepared.
+ * connection goes through a proxy. So only enqueues that select this column are ever prepared.
  */
 export const BACKEND_PID_COLUMN = "pg_catalog.pg_backend_pid()::text as backend";
 
-/**
- * Like `drizzleExecutor`, but caches query plans on frequently used connections that are not behind
- * a pooler.
- */
-export function preparedExecutor(db: PgExecutor): Executor {
-  const executor = drizzleExecutor(db);
-  const client = (db as { readonly session?: { readonly client?: Client } }).session?.client;
-  if (!client || !supportsPipelining(client) || !isUnmodifiedClient(client)) return executor;
+/** Like `drizzleExecutor`, but caches query plans on busy connections, where that is safe. */
+export function preparedExecutor(db: PgExecutor, mode: PrepareMode): Executor {
+  const plain = drizzleExecutor(db);
+  const prepared =
+    mode && (prepareOnPostgresJs(db, plain, mode) ?? prepareOnNodePostgres(db, plain, mode));
+  if (!prepared) return plain;
+  return {
+    run: (statement) =>
+      (statement.text.includes(BACKEND_PID_COLUMN) ? prepared : plain).run(statement),
+  };
+}
+
+function prepareOnNodePostgres(
+  db: PgExecutor,
+  plain: Executor,
+  mode: PrepareMode,
+): Executor | undefined {
+  const { client } = getSession<Client | undefined>(db);
+  if (!client || !supportsPipelining(client) || !isUnmodifiedClient(client)) return undefined;
   return {
     async run(statement) {
-      if (!statement.text.includes(BACKEND_PID_COLUMN)) return executor.run(statement);
       const cache = StatementCache.forClient(client);
+      const { shouldPrepare } = cache;
       const wire = client.connection as WireProtocol;
-      const rows = await withStatementName(wire, cache, statement, () => executor.run(statement));
-      if (rows[0]) cache.recordHasNoPooler(Number(rows[0]["backend"]) === client.processID);
+      const rows = await withStatementName(wire, cache, statement, () => plain.run(statement));
+      if (rows[0] === undefined) return rows;
+      cache.recordBackend(rows[0], client.processID, mode);
+      if (shouldPrepare && mode === "always") await discardOldPlans(plain, rows[0], mode);
       return rows;
     },
   };

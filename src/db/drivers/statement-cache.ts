@@ -1,7 +1,14 @@
-/** Tracks the statements that we have prepared on a node-postgres connection of the app. */
+/**
+ * Decides which statements are prepared on the app's connections, and how long their plans are used
+ * (ADR 0064).
+ */
 import { monotonicMs } from "../../base/time.js";
-import { isMissingPreparedStatement } from "../sql-errors.js";
-import type { Sql } from "../statement.js";
+import type { Executor, Row, Statement } from "../executor.js";
+import { isMissingPreparedStatement, isServerError, sqlState } from "../sql-errors.js";
+import { type Sql, serverStatement } from "../statement.js";
+
+/** The `preparedStatements` option of `createQueue`. */
+export type PrepareMode = boolean | "always";
 
 /** The protocol messages that concern prepared statements. */
 export interface PrepareProtocol {
@@ -27,14 +34,11 @@ const DEALLOCATING_COMMANDS = /^(DISCARD ALL|DEALLOCATE|DO$|CALL)/;
  */
 const MAX_CACHED_STATEMENTS = 32;
 
-const MISSING_STATEMENT_HINT =
-  ". A function or a pooler has dropped it. Retry the transaction, and pass `preparedStatements: false` to createQueue().";
-
 const cacheByConnection = new WeakMap<object, StatementCache>();
 
 /**
- * Tracks our prepared statements on one of the app's connections. Statements are prepared only if
- * the connection is used more than once within `PLAN_TTL_MS`, and never behind a pooler.
+ * Tracks our prepared statements on one node-postgres connection, or on a whole postgres.js pool.
+ * Statements are prepared only if it is used more than once within `PLAN_TTL_MS`.
  */
 export class StatementCache {
   /** Statement names by SQL text. */
@@ -64,11 +68,7 @@ export class StatementCache {
     wire?.on?.("commandComplete", ({ text }) => {
       if (DEALLOCATING_COMMANDS.test(text)) this.#preparedNames.clear();
     });
-    wire?.on?.("errorMessage", (error) => {
-      this.recordError(error);
-      if (isMissingPreparedStatement(error) && error.message.includes("drizzle_queue_"))
-        error.message += MISSING_STATEMENT_HINT;
-    });
+    wire?.on?.("errorMessage", (error) => this.recordError(error));
   }
 
   /**
@@ -80,33 +80,43 @@ export class StatementCache {
   }
 
   /**
-   * Records whether the client reaches the server without a pooler. Once a pooler has been seen,
-   * this connection never prepares statements again.
+   * Compares the `backend` column of a result with the PID that the client received at login. A
+   * proxy reports a PID of its own, and may lose prepared statements.
    */
-  recordHasNoPooler(isDirect: boolean): void {
-    this.#isSafeToPrepare = isDirect && this.#isSafeToPrepare !== false;
+  recordBackend(row: Row | undefined, loginPid: unknown, mode: PrepareMode | undefined): void {
+    if (mode === "always" || Number(row?.["backend"]) === loginPid) this.#isSafeToPrepare ??= true;
+    else this.stopPreparing();
+  }
+
+  stopPreparing(): void {
+    this.#isSafeToPrepare = false;
   }
 
   /** After an error all statements are prepared again, since the server may have skipped some. */
-  recordError(error: Error): void {
+  recordError(error: unknown): void {
     this.#preparedNames.clear();
-    if (isMissingPreparedStatement(error)) this.#isSafeToPrepare = false;
+    if (isMissingPreparedStatement(error)) this.stopPreparing();
+  }
+
+  /** Returns the name under which to prepare a statement, or undefined to send it unprepared. */
+  nameOf({ name, text }: Statement): string | undefined {
+    if (!this.shouldPrepare) return undefined;
+    // The random suffix avoids clashes with another copy of this library on the same pool.
+    // PostgreSQL truncates names to 63 bytes.
+    if (!this.#namesBySql.has(text) && this.#namesBySql.size < MAX_CACHED_STATEMENTS)
+      this.#namesBySql.set(text, `${name.slice(0, 54)}_${crypto.randomUUID().slice(0, 8)}`);
+    return this.#namesBySql.get(text);
   }
 
   /** Sends Parse unless the statement is prepared, and returns the name to bind. */
   parse(wire: PrepareProtocol, sql: Sql): string {
     const text = typeof sql === "string" ? sql : sql.text;
-    const fits = this.#namesBySql.size < MAX_CACHED_STATEMENTS || this.#namesBySql.has(text);
-    if (typeof sql === "string" || !this.shouldPrepare || !fits) {
+    const name = typeof sql === "string" ? undefined : this.nameOf(sql);
+    if (name === undefined) {
       wire.parse({ name: "", text });
       return "";
     }
-    // The random suffix avoids clashes with another copy of this library on the same pool.
-    // PostgreSQL truncates names to 63 bytes.
-    const name =
-      this.#namesBySql.get(text) ?? `${sql.name.slice(0, 54)}_${crypto.randomUUID().slice(0, 8)}`;
     if (this.#preparedNames.has(name)) return name;
-    this.#namesBySql.set(text, name);
     this.#preparedNames.add(name);
     // Close any earlier statement with this name, to discard its plan. This is a no-op if none
     // exists.
@@ -114,4 +124,35 @@ export class StatementCache {
     wire.parse({ name, text });
     return name;
   }
+}
+
+const DISCARD_PLANS: Statement = serverStatement("discard_plans", "discard plans")();
+
+/** When each backend's plans expire, by PID. Two servers with the same PID take turns. */
+const planExpiries = new Map<number, number>();
+const MAX_TRACKED_BACKENDS = 1_000;
+
+/**
+ * Makes the backend that returned `row` plan its prepared statements again, once per `PLAN_TTL_MS`.
+ * This replaces closing them, which postgres.js does not offer and a pooler does not pass on.
+ *
+ * @param executor Runs in the same transaction as the statement that returned `row`.
+ */
+export async function discardOldPlans(
+  executor: Executor,
+  row: Row,
+  mode: PrepareMode,
+): Promise<void> {
+  const backend = Number(row["backend"]);
+  const nowMs = monotonicMs();
+  const expiresAtMs = planExpiries.get(backend);
+  if (expiresAtMs !== undefined && nowMs < expiresAtMs) return;
+  if (planExpiries.size >= MAX_TRACKED_BACKENDS) planExpiries.clear();
+  planExpiries.set(backend, nowMs + PLAN_TTL_MS);
+  // Behind a pooler, a backend that is new to us may have the plans of an earlier client.
+  if (expiresAtMs === undefined && mode !== "always") return;
+  await executor.run(DISCARD_PLANS).catch((error: unknown) => {
+    // The app may have ended or aborted its transaction without waiting for us.
+    if (isServerError(error) && sqlState(error) !== "25P02") throw error;
+  });
 }

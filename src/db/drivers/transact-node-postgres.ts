@@ -2,7 +2,7 @@ import { drizzleExecutor, type PgTransaction } from "../executor.js";
 import { isMissingPreparedStatement } from "../sql-errors.js";
 import type { Driver } from "./driver.js";
 import { type Client, supportsPipelining } from "./pipeline.js";
-import { StatementCache } from "./statement-cache.js";
+import { discardOldPlans, StatementCache } from "./statement-cache.js";
 import {
   createAborter,
   preventCommit,
@@ -46,8 +46,7 @@ export async function transactOnNodePostgres(
   const poolMethods = (pool: { connect(): Promise<Client> }): object => ({
     async connect(): Promise<Client> {
       const raw = await pool.connect();
-      if (driver.mayPrepareOnAppPool === false)
-        StatementCache.forClient(raw).recordHasNoPooler(false);
+      if (driver.prepareMode === false) StatementCache.forClient(raw).stopPreparing();
       const client = new TransactionClient(
         raw,
         !isWrapped && canPipeline(raw) ? opening : undefined,
@@ -62,6 +61,9 @@ export async function transactOnNodePostgres(
     isLost: () => boolean,
   ): Promise<unknown> => {
     const beginRow = await (client.beginRow ?? limitSetup(runSetupStatements(tx, opening())));
+    const mayHaveOldPlans = driver.prepareMode === "always" && client.cache?.shouldPrepare;
+    if (mayHaveOldPlans && beginRow) await limitSetup(discardOldPlans(client, beginRow, "always"));
+    client.cache?.recordBackend(beginRow, client.proxy.processID, driver.prepareMode);
     hasWorkStarted = true;
     const methods = client.beginRow
       ? { executor: client, runBeforeCommit: client.runBeforeCommit }

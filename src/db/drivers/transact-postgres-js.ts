@@ -1,9 +1,14 @@
 import { sleep } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
-import { drizzleExecutor, type PgTransaction } from "../executor.js";
-import { abortedTransactionError, isConnectionLoss } from "../sql-errors.js";
-import { toInlinedSql } from "../statement.js";
+import { drizzleExecutor, type PgTransaction, type Row, type Statement } from "../executor.js";
+import {
+  abortedTransactionError,
+  isConnectionLoss,
+  isMissingPreparedStatement,
+} from "../sql-errors.js";
+import { type Sql, toInlinedSql } from "../statement.js";
 import type { Driver } from "./driver.js";
+import { type PreparingExecutor, prepareOnPostgresJs } from "./prepare-postgres-js.js";
 import {
   createAborter,
   PREVENT_COMMIT,
@@ -93,32 +98,59 @@ async function withLossGuard(
   }
 }
 
+/** Runs the opening statements in one round trip, and returns their first row. */
+async function runOpening(
+  tx: PgTransaction,
+  statements: readonly Sql[],
+  preparing: PreparingExecutor | undefined,
+): Promise<Row> {
+  const [first, second] = statements;
+  if (preparing?.isPreparing && typeof first === "object" && second === undefined)
+    return (await preparing.run(first))[0] ?? {};
+  const executor = preparing && { run: (statement: Statement) => preparing.run(statement, false) };
+  return runSetupStatements(tx, [statements.map(toInlinedSql).join("; ")], executor);
+}
+
 /** Bun's SQL has the same interface. */
 export async function transactOnPostgresJs(
-  { kind }: Driver,
+  driver: Driver,
   ...[db, opening, work, config]: Parameters<TransactionRunner>
 ): Promise<TransactionEnd> {
+  const { kind, prepareMode = true } = driver;
   const { abort, race, limitSetup } = createAborter();
   // The object of `withReplicas` counts too, since no pipeline would notice what it hides.
   const isWrapped =
     Object.hasOwn(db, "transaction") ||
     isDatabaseWrapped(db) ||
     !isDeclaredAs(Object(getSession(db).client).begin, "begin");
+  // Drizzle's `isolationLevel` option costs a round trip that the loss guard cannot protect.
+  const isolation = config === undefined || isWrapped ? [] : [SET_READ_COMMITTED];
   const ended = withResolvers<void>();
   let hasEnded = false;
-  const run = (tx: PgTransaction): Promise<unknown> =>
-    withLossGuard(tx, ended.promise, async () => {
-      // Drizzle's `isolationLevel` option costs a round trip that the loss guard cannot protect.
-      const texts = [...(isWrapped ? [] : [SET_READ_COMMITTED]), ...opening().map(toInlinedSql)];
-      const beginRow = await limitSetup(runSetupStatements(tx, [texts.join("; ")]));
+  let hasWorkStarted = false;
+  const run = (tx: PgTransaction): Promise<unknown> => {
+    const plain = drizzleExecutor(tx);
+    const preparing = prepareMode ? prepareOnPostgresJs(tx, plain, prepareMode) : undefined;
+    return withLossGuard(tx, ended.promise, async () => {
+      const beginRow = await limitSetup(runOpening(tx, [...isolation, ...opening()], preparing));
       const pipelinesQueries = kind === "postgres.js" && !isWrapped;
-      const methods = { isLost: () => hasEnded, abort, executor: drizzleExecutor(tx) };
+      const methods = { isLost: () => hasEnded, abort, executor: preparing ?? plain };
+      hasWorkStarted = true;
       return work(tx, { beginRow, isWrapped, pipelinesQueries, ...methods });
     });
+  };
   try {
-    return { value: await race(db.transaction(run, config)), isCommitCertain: !isWrapped };
+    const value = await race(db.transaction(run, isWrapped ? config : undefined));
+    return { value, isCommitCertain: !isWrapped };
+  } catch (error) {
+    if (hasWorkStarted || !prepareMode || !isMissingPreparedStatement(error)) throw error;
   } finally {
     hasEnded = true;
     ended.resolve();
   }
+  // The session has lost its prepared statements. If version 3.4 had prepared COMMIT too, it now
+  // rolls back without an error.
+  const unprepared = { ...driver, prepareMode: false };
+  const { value } = await transactOnPostgresJs(unprepared, db, opening, work, config);
+  return { value, isCommitCertain: false };
 }

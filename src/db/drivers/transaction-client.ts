@@ -38,9 +38,10 @@ export class TransactionClient implements Executor {
   hasCommitted = false;
   /** Set if the work has thrown, so that a wrapper that catches its error cannot commit. */
   hasFailed = false;
+  /** Set once a pipeline has been sent. */
+  cache: StatementCache | undefined;
   readonly #client: Client;
   readonly #opening: (() => readonly Sql[]) | undefined;
-  #cache: StatementCache | undefined;
   #last: Promise<unknown> | undefined;
   #inFlight = 0;
   #isRolledBack = false;
@@ -48,8 +49,8 @@ export class TransactionClient implements Executor {
   #destroyReason: Error | undefined;
 
   /**
-   * @param opening Returns the statements to pipeline with BEGIN. Their first row must contain the
-   * backend PID as `backend`. If omitted, nothing is pipelined.
+   * @param opening Returns the statements to pipeline with BEGIN. If omitted, nothing is
+   * pipelined.
    */
   constructor(client: Client, opening?: () => readonly Sql[]) {
     this.#client = client;
@@ -147,9 +148,7 @@ export class TransactionClient implements Executor {
   async #open(statements: readonly Sql[]): Promise<Row | undefined> {
     const { rows, error } = await this.#send([], statements);
     if (error !== undefined) throw error;
-    const row = rows.find((each) => each.length > 0)?.[0];
-    this.#cache?.recordHasNoPooler(Number(row?.["backend"]) === this.#client.processID);
-    return row;
+    return rows.find((each) => each.length > 0)?.[0];
   }
 
   /** Sends a pipeline. The error of one of `statements` is thrown, and that of `more` returned. */
@@ -157,7 +156,7 @@ export class TransactionClient implements Executor {
     statements: readonly Statement[],
     more: readonly Sql[] = [],
   ): Promise<PipelineResult> {
-    const cache = (this.#cache ??= StatementCache.forClient(this.#client));
+    const cache = (this.cache ??= StatementCache.forClient(this.#client));
     const all = [...statements, ...more];
     const result = await this.#sendInOrder(() => sendPipeline(this.#client, cache, all));
     const failed = statements[result.rows.length];

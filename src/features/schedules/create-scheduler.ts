@@ -38,6 +38,7 @@ export interface SchedulerQueue<M extends JobMap> {
   readonly tables: TableNames;
   readonly maxPayloadBytes: number;
   readonly preparedStatements?: boolean | undefined;
+  readonly prepareMode?: boolean | "always" | undefined;
   readonly jobContext?: JobContext | undefined;
   readonly instrumentation: Listeners | undefined;
   readonly enqueue: (
@@ -220,7 +221,7 @@ export function prepareScheduler(caller: string, options: UncheckedOptions): () 
     const onPoolEnd = (): void => void stop();
     const loop = createScheduleLoop({
       db,
-      driver: { ...driver, mayPrepareOnAppPool: queue.preparedStatements },
+      driver: { ...driver, prepareMode: queue.prepareMode ?? queue.preparedStatements },
       tables: queue.tables,
       schedules,
       userScheduleQueue,

@@ -379,7 +379,7 @@ test.each([true, false])(
   },
 );
 
-test("preparedStatements must be a boolean", () => {
+test('preparedStatements must be a boolean or "always"', () => {
   expect(() => createQueue({ jobs, preparedStatements: "false" as never })).toThrow(
     "createQueue(): preparedStatements",
   );

@@ -61,7 +61,7 @@ describe.for(DRIVERS)("Drizzle on $driver", ({ open }) => {
     expect(getSession(db).client).toBe(db.$client);
   });
 
-  test("tx.session.client gets the queries of that transaction alone: transact-*.ts, prepared-executor.ts", async () => {
+  test("tx.session.client gets the queries of that transaction alone: transact-*.ts, prepare*.ts", async () => {
     const db = openDb();
     await db.transaction(async (tx) => {
       const session = getSession<object>(tx);
