@@ -5,7 +5,7 @@ import type { TableNames } from "../db/table-names.js";
 /**
  * The severity of a finding:
  *
- * - `error`: jobs are not running, or will soon stop.
+ * - `error`: jobs are not running, will soon stop, or can be lost.
  * - `warning`: many jobs fail or run late, performance is degrading, or untrusted roles have
  *   access.
  * - `hint`: the condition may be intentional.
@@ -15,6 +15,7 @@ export type FindingLevel = "error" | "warning" | "hint";
 /** Identifies a `doctor` check. docs/cli.md describes each check. */
 export type DoctorCheckName =
   | "tables"
+  | "citus"
   | "indexes"
   | "sequences"
   | "row_security"

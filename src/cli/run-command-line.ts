@@ -380,7 +380,7 @@ export const COMMANDS: readonly CommandEntry[] = [
   },
   {
     name: "sql",
-    summary: "Print SQL for the storage settings or the enqueue functions",
+    summary: "Print SQL for the storage settings, the enqueue functions or Citus",
     isReadOnly: true,
     load: async () => (await import("./commands/sql.js")).sql,
   },

@@ -26,6 +26,8 @@ export interface MissingObjects {
   readonly lacksSchemaUsage: boolean;
   /** The role's name, quoted as an SQL identifier. */
   readonly role: string;
+  /** Whether the database has the Citus extension, which needs checks of its own. */
+  readonly hasCitus: boolean;
 }
 
 const expectedTablesCache = new WeakMap<TableNames, readonly TableStructure[]>();
@@ -64,6 +66,7 @@ const FIND_MISSING_OBJECTS = statement(
   )
   select json_build_object(
     'role', quote_ident(role.name),
+    'hasCitus', to_regclass('pg_catalog.pg_dist_node') is not null,
     'hasSchemaUsage', has_schema_privilege(role.name, (select oid from namespace), 'usage'),
     'tables', array(
       select json_build_object(
@@ -86,6 +89,7 @@ const FIND_MISSING_OBJECTS = statement(
 /** The result of {@link FIND_MISSING_OBJECTS}. */
 interface CatalogQueryResult {
   readonly role: string;
+  readonly hasCitus: boolean;
   /** Null if there is no such schema. */
   readonly hasSchemaUsage: boolean | null;
   readonly tables: readonly TableStructure[];
@@ -136,6 +140,7 @@ export async function findMissingObjects(
     grants: grants.filter((_, nth) => installed.denied.includes(nth)),
     lacksSchemaUsage: installed.hasSchemaUsage === false,
     role: installed.role,
+    hasCitus: installed.hasCitus,
   };
 }
 
@@ -176,7 +181,7 @@ export async function requireInstalled(
   executor: Executor,
   tables: TableNames,
   uses: readonly PrivilegedOperation[],
-): Promise<void> {
+): Promise<Pick<MissingObjects, "hasCitus">> {
   const missing = await findMissingObjects(executor, tables, requiredGrants(uses));
   const absent = [
     ...missing.tables.map((name) => `"${tables.schema}"."${name}"`),
@@ -186,7 +191,7 @@ export async function requireInstalled(
   ];
   if (absent.length > 0) throw tablesMissingError(`This database lacks ${absent.join(", ")}`);
   const denial = describeMissingGrants(missing, tables, uses);
-  if (denial === undefined) return;
+  if (denial === undefined) return missing;
   const message = `This role may not ${denial.uses}. ${denial.remedy}`;
   const cause = Object.assign(new Error(message), { code: "42501" });
   throw new QueueError("TABLES_MISSING", message, { cause });

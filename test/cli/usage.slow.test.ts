@@ -1,6 +1,8 @@
 import { queueExtrasSql } from "drizzle-queue/schema";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { COMMANDS, formatCommandHelp, formatMainHelp } from "../../src/cli/run-command-line.js";
+import { citusSql } from "../../src/db/citus.js";
+import { tableNames } from "../../src/db/table-names.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { runCommand } from "./command-line.js";
 
@@ -149,4 +151,13 @@ test("the sql command prints the storage settings for any schema and prefix, wit
     code: 0,
     output: `${queueExtrasSql({ schema: "queue", prefix: "" })}\n`,
   });
+});
+
+test("sql --citus prints the triggers for any schema and prefix, and excludes --enqueue", async () => {
+  const { code, output } = await runCommand(["sql", "--citus", "--schema=q", "--prefix=p_"], {});
+  expect({ code, output }).toEqual({
+    code: 0,
+    output: `${citusSql(tableNames({ schema: "q", prefix: "p_" }))}\n`,
+  });
+  expect(await runCommand(["sql", "--citus", "--enqueue"], {})).toMatchObject({ code: 2 });
 });

@@ -1,6 +1,7 @@
 /** Runs the health checks of `drizzle-queue doctor`. */
 
 import type { DoctorCheck, Finding, FindingLevel } from "../../admin-shared/finding.js";
+import { type CitusProblem, findCitusProblem } from "../../db/citus.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { expectedTables, findMissingObjects, requiredGrants } from "../../row/installed.js";
@@ -62,6 +63,9 @@ export async function runDoctorChecks(
   const roleFindings = await checkGrants(queue);
   const grantErrors = reportMissingGrants("error", missing, tables, ["examine the queue"]);
   if (grantErrors.length > 0) return toReport([...grantErrors, ...roleFindings]);
+  const citus = missing.hasCitus ? await findCitusProblem(executor, tables) : undefined;
+  // Citus would reject the queries of the other checks.
+  if (citus?.kind === "managed") return toReport([toCitusFinding(citus), ...roleFindings]);
   const counts = await admin.countJobs(db);
   const workers = await admin.listWorkers(db);
   const snapshot = {
@@ -74,6 +78,7 @@ export async function runDoctorChecks(
     blockedKeys: await admin.listHeldUpKeys(db),
   };
   const findings = [...checkStuckWork(snapshot, isPooled), ...roleFindings];
+  if (citus !== undefined) findings.push(toCitusFinding(citus));
   for (const check of DOCTOR_CHECKS) findings.push(...(await check(queue)));
   const names = expectedTables(tables).map(({ name }) => name);
   const found = await readTableInfo(executor, tables, names);
@@ -82,6 +87,13 @@ export async function runDoctorChecks(
   if (jobs !== undefined) findings.push(...checkVacuum(jobs, server, tables));
   return toReport(findings);
 }
+
+const toCitusFinding = ({ kind, fact, remedy }: CitusProblem): Finding => ({
+  level: kind === "remote" ? "warning" : "error",
+  check: "citus",
+  fact,
+  remedy,
+});
 
 const sortBySeverity = (findings: readonly Finding[]): readonly Finding[] =>
   findings.toSorted((a, b) => SEVERITY_ORDER.indexOf(a.level) - SEVERITY_ORDER.indexOf(b.level));

@@ -10,7 +10,7 @@ export const doctor = defineCommand({
   usage: "",
   about: `Diagnose common problems and suggest fixes. The command is read-only.
 
-  error    Jobs are not running, or will soon stop running
+  error    Jobs are not running, will soon stop running, or can be lost
   warning  Jobs are delayed, performance is degrading, or untrusted roles have access
   hint     May be intentional; the exit code is 0 if there are only hints`,
   options: {},

@@ -1,4 +1,5 @@
 /** The `sql` command, which prints optional migration SQL without connecting to a database. */
+import { citusSql } from "../../db/citus.js";
 import { enqueueFunctionSql } from "../../enqueue/sql-function.js";
 import { queueExtrasSql } from "../../schema/create-queue-tables.js";
 import { defineCommand, parseIntegerOption, stringOption, UsageError } from "../command.js";
@@ -16,6 +17,10 @@ The command does not connect to a database. The SQL is safe to run more than onc
       type: "boolean",
       about: "Print functions for enqueuing from triggers or other languages instead",
     },
+    citus: {
+      type: "boolean",
+      about: "Print the triggers that Citus needs for atomic commits instead",
+    },
     "max-payload-bytes": stringOption(
       "n",
       `Maximum payload size that these functions accept (default: ${DEFAULT_MAX_PAYLOAD_BYTES})`,
@@ -25,8 +30,11 @@ The command does not connect to a database. The SQL is safe to run more than onc
     "sql | psql $DATABASE_URL",
     "sql > drizzle/0001_queue_extras.sql   # after: npx drizzle-kit generate --custom --name queue_extras",
     "sql --enqueue | psql $DATABASE_URL",
+    "sql --citus > drizzle/0002_queue_citus.sql",
   ],
-  async run({ tables, options: { enqueue, "max-payload-bytes": maxBytesOption } }) {
+  async run({ tables, options: { enqueue, citus, "max-payload-bytes": maxBytesOption } }) {
+    if (enqueue && citus)
+      throw new UsageError("--enqueue and --citus print different SQL. Run the command for each.");
     if (maxBytesOption !== undefined && !enqueue)
       throw new UsageError("--max-payload-bytes requires --enqueue.");
     const maxBytes =
@@ -36,7 +44,9 @@ The command does not connect to a database. The SQL is safe to run more than onc
         `--max-payload-bytes must be from 1 to ${PAYLOAD_BYTES_CEILING}, got ${maxBytes}.`,
       );
     const { schema, prefix } = tables;
-    const ddl = enqueue ? enqueueFunctionSql(tables, maxBytes) : queueExtrasSql({ schema, prefix });
+    let ddl = queueExtrasSql({ schema, prefix });
+    if (enqueue) ddl = enqueueFunctionSql(tables, maxBytes);
+    if (citus) ddl = citusSql(tables);
     return { data: { sql: ddl }, text: () => ddl };
   },
 });
