@@ -36,7 +36,7 @@ export const FASTEST_PEER = "the fastest peer";
 
 const WORKLOADS: readonly Workload[] = [
   { label: NO_OP_JOBS, ours: DEFAULT_ENTRY, peer: GRAPHILE_TUNED, share: 1 },
-  { label: BUSY_JOBS, ours: DEFAULT_ENTRY, peer: GRAPHILE_TUNED, share: 0.05, handlerMs: 5 },
+  { label: BUSY_JOBS, ours: DEFAULT_ENTRY, peer: GRAPHILE_TUNED, share: 0.1, handlerMs: 5 },
   {
     label: FUNCTIONS,
     ours: STEPS_ENTRY,

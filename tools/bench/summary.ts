@@ -129,7 +129,7 @@ function formatRatio(
   row: string | undefined,
 ): string {
   const cell = row === undefined ? undefined : findCell(records, benchmark.name, row, column);
-  if (typeof cell !== "object") return "";
+  if (typeof cell !== "object" || !Number.isFinite(cell.median)) return "";
   const text = cell.median.toFixed(cell.median < 10 ? 2 : 1);
   return (isCost ? Number(text) < 1 : Number(text) > 1) ? `**${text}**` : text;
 }
