@@ -65,6 +65,56 @@ set_config(
   true
 ) as idle
 
+-- citus_layout
+with queue_table as (
+  select name,
+  nth,
+  relid,
+  (
+    select tgfoid
+    from pg_trigger
+    where tgrelid = relid and tgname = 'drizzle_queue_two_phase' and tgenabled in ('O', 'A')
+  ) as function
+  from unnest($tables::text::text[]) with ordinality as listed (name, nth),
+  cast(to_regclass(name) as oid) as relid
+  where relid is not null
+),
+source as (select prosrc from pg_proc where oid in (select function from queue_table)),
+target as (
+  select logicalrelid
+  from pg_dist_partition
+  join pg_class on pg_class.oid = logicalrelid
+  where relnamespace = (select oid from pg_namespace where nspname = 'drizzle_queue_citus')
+  and relname = case (select groupid from pg_dist_local_group)
+  when 0 then 'on_coordinator'
+  else 'on_nodes' end
+  and exists (select from source where strpos(prosrc, relname) > 0)
+),
+shard as materialized (
+  select shardid,
+  int8range(shardminvalue::int, shardmaxvalue::int, '[]') as hashes,
+  groupid = (select groupid from pg_dist_local_group) as is_local
+  from pg_dist_shard
+  join pg_dist_placement using (shardid)
+  where logicalrelid = (select logicalrelid from target)
+)
+select json_build_object(
+  'managed',
+  array(select name from queue_table join pg_dist_partition on logicalrelid = relid order by nth),
+  'unguarded',
+  array(select name from queue_table where function is null or not exists (select from target) order by nth),
+  'hasOtherServers',
+  exists (select from pg_dist_node where groupid <> (select groupid from pg_dist_local_group)),
+  'isNode',
+  (select groupid from pg_dist_local_group) <> 0,
+  'shards',
+  count(distinct shardid),
+  'isRemote',
+  bool_or(not is_local)
+)::text as layout
+from source, regexp_matches(prosrc, '[0-9]+', 'g') as key
+join shard on hashes @> hashint4(key[1]::int)::bigint
+
 -- complete_keys_claim_successors
 with complete_item as materialized (
   select ctid
@@ -576,6 +626,9 @@ from successor_job
 union all
 select tagged_row
 from successors
+
+-- discard_plans
+discard plans
 
 -- end_on_standby
 select pg_terminate_backend(pg_backend_pid())

@@ -9,6 +9,8 @@ found as materialized (
 select json_build_object(
   'role',
   quote_ident(role.name),
+  'hasCitus',
+  to_regclass('pg_catalog.pg_dist_node') is not null,
   'hasSchemaUsage',
   has_schema_privilege(role.name, (select oid from namespace), 'usage'),
   'tables',
