@@ -1,5 +1,6 @@
 import { createAroundHook, createEmitter, type Listeners } from "./base/instrumentation.js";
-import { assertKnownOptions, checkInteger, checkListeners, invalidOption } from "./base/options.js";
+import { assertKnownOptions, checkBoolean, checkInteger, checkListeners } from "./base/options.js";
+import { getPrepareMode } from "./db/drivers/statement-cache.js";
 import { type TableNames, type TablePlace, tableNames } from "./db/table-names.js";
 import { defineJobs, type WithFollowUps } from "./define/define-jobs.js";
 import { type ContextOptions, checkJobContext, type JobContext } from "./define/job-context.js";
@@ -85,18 +86,17 @@ export interface QueueOptions<
    */
   readonly errorClasses?: ErrorClasses | undefined;
   /**
-   * Whether `enqueue` and `commit` prepare statements on your node-postgres or postgres.js
-   * connections, which makes them faster.
-   *
-   * - `true`: on direct connections. Poolers and proxies are detected automatically.
-   * - `"always"`: also behind a proxy. It must support prepared statements, as Neon does, and
-   *   PgBouncer with `max_prepared_statements`.
-   * - `false`: never. Use it if your app drops prepared statements: in a function, or on postgres.js
-   *   with `discard all` or `deallocate all`.
-   *
-   * @default true
+   * Whether `enqueue` and `commit` may prepare statements on your direct node-postgres or
+   * postgres.js connections. Turn this off if your app drops prepared statements: in a function, or
+   * on postgres.js with `discard all` or `deallocate all`. @default true
    */
-  readonly preparedStatements?: boolean | "always" | undefined;
+  readonly preparedStatements?: boolean | undefined;
+  /**
+   * Prepares statements behind a pooler or proxy too, which makes `enqueue` and `commit` faster. It
+   * must support prepared statements, as Neon does, and PgBouncer with `max_prepared_statements`.
+   * Has no effect with `preparedStatements: false`. @default false
+   */
+  readonly prepareBehindProxy?: boolean | undefined;
   /**
    * One or more event listeners, such as `logEvents(console)`. They receive enqueue events, and the
    * events of workers and schedulers that have no instrumentation of their own.
@@ -129,8 +129,7 @@ export interface Queue<
   readonly jobContext?: JobContext<C> | undefined;
   readonly errorClasses: ErrorClasses;
   readonly preparedStatements?: boolean | undefined;
-  /** The `preparedStatements` option as it was given, which may be `"always"`. */
-  readonly prepareMode?: boolean | "always" | undefined;
+  readonly prepareBehindProxy?: boolean | undefined;
   readonly instrumentation: Listeners | undefined;
 }
 
@@ -167,19 +166,13 @@ export function createQueue<
     "context",
     "errorClasses",
     "preparedStatements",
+    "prepareBehindProxy",
     "instrumentation",
   ]);
-  const {
-    maxPayloadBytes = 1_048_576,
-    preparedStatements: prepareMode = true,
-    instrumentation,
-  } = options;
-  if (typeof prepareMode !== "boolean" && prepareMode !== "always")
-    throw invalidOption(
-      "createQueue(): preparedStatements",
-      'true, false or "always"',
-      prepareMode,
-    );
+  const { maxPayloadBytes = 1_048_576, instrumentation } = options;
+  const { preparedStatements = true, prepareBehindProxy = false } = options;
+  checkBoolean("createQueue(): preparedStatements", preparedStatements);
+  checkBoolean("createQueue(): prepareBehindProxy", prepareBehindProxy);
   checkInteger("createQueue(): maxPayloadBytes", maxPayloadBytes, 1, MAX_PAYLOAD_BYTES);
   const { maxStepBytes = Math.max(1_048_576, maxPayloadBytes) } = options;
   checkInteger("createQueue(): maxStepBytes", maxStepBytes, 1, MAX_PAYLOAD_BYTES);
@@ -196,6 +189,7 @@ export function createQueue<
   const backlogs = hasBacklogLimits ? createBacklogGuard(limits, tables, emit) : undefined;
   const config = { jobs, tables, maxPayloadBytes, limits, messages, jobContext, instrumentation };
   const idleWorkerCacheFor = createIdleWorkerCaches(limits);
+  const prepareMode = getPrepareMode(options);
   const deps = { ...config, backlogs, idleWorkerCacheFor, prepareMode, emit, aroundHook };
   const enqueueMethods = createEnqueue<M, SchemaInput<C>>(deps);
   const send = createSend<S, SchemaInput<C>>(deps, messages);
@@ -206,8 +200,8 @@ export function createQueue<
     maxStepBytes,
     maxTotalStepBytes: maxTotalValueBytes(options.maxPayloadBytes),
     errorClasses,
-    preparedStatements: prepareMode !== false,
-    prepareMode,
+    preparedStatements,
+    prepareBehindProxy,
     ...enqueueMethods,
     send,
     ...resultMethods,

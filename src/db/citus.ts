@@ -49,7 +49,8 @@ declare
   name text;
 begin
   if to_regclass('pg_catalog.pg_dist_node') is null then
-    raise 'drizzle-queue: this database does not have the citus extension.';
+    raise notice 'drizzle-queue: this database does not have the citus extension, so it needs no triggers.';
+    return;
   end if;
 
   if ${LOCAL_GROUP_SQL} = 0 then

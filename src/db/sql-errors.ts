@@ -80,8 +80,9 @@ export const isQueryCanceled = (error: unknown): boolean => sqlState(error) === 
 
 export const isLockTimeout = (error: unknown): boolean => sqlState(error) === "55P03";
 
-/** Whether a prepared statement is gone, as after `discard all`. */
-export const isMissingPreparedStatement = (error: unknown): boolean => sqlState(error) === "26000";
+/** Whether a prepared statement is gone, as after `discard all`, or a pooler has left it on another session. */
+export const isMissingPreparedStatement = (error: unknown): boolean =>
+  /^(26000|42P05)$/.test(sqlState(error) ?? "");
 
 export const isPermissionDenied = (error: unknown): boolean => sqlState(error) === "42501";
 

@@ -4,7 +4,7 @@ import { errorCode, isQueueError, QueueError, redactQuotedValue } from "../error
 import type { FailedStatement, missingGrantsHint } from "./missing-grants.js";
 import { DrizzleQueryError } from "./query-error.js";
 import { assertionReason } from "./sql-assert.js";
-import { sqlState } from "./sql-errors.js";
+import { isMissingPreparedStatement, sqlState } from "./sql-errors.js";
 
 /** The subset of a driver's error that we use. */
 interface ServerError extends Error {
@@ -19,7 +19,7 @@ export const SET_ROLE_HINT =
   ". If the transaction sets a role, call the queue before `set local role` or after `reset role`, or grant that role the minimum privileges: see docs/tenants.md#enqueue-under-a-tenants-role in drizzle-queue.";
 
 const MISSING_STATEMENT_HINT =
-  ". A pooler or a command such as `deallocate all` has dropped it. Retry the transaction, and pass `preparedStatements: false` to createQueue().";
+  ". Retry the transaction. If your pooler does not support prepared statements, remove `prepareBehindProxy` from createQueue(), and give postgres.js `prepare: false`. If your app drops them, pass `preparedStatements: false`.";
 
 /**
  * Makes a statement's error safe to log by removing the payload and the SQL text.
@@ -54,7 +54,8 @@ export function toLoggableError(
   if (driverError.where) return wrap(code);
   if (code === "42501")
     addPermissionHints(driverError, statement, driverError !== error, suggestGrants);
-  if (code === "26000" && driverError !== error) driverError.message += MISSING_STATEMENT_HINT;
+  if (isMissingPreparedStatement(error) && driverError !== error)
+    driverError.message += MISSING_STATEMENT_HINT;
   return toQueueError(driverError, code) ?? wrap(driverError.message || code);
 }
 

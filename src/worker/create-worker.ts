@@ -11,6 +11,7 @@ import {
 import { assertKnownOptions, invalidOption } from "../base/options.js";
 import { getClient } from "../db/destination.js";
 import { detectDriver } from "../db/drivers/detect-driver.js";
+import { getPrepareMode } from "../db/drivers/statement-cache.js";
 import type { PgDatabase } from "../db/executor.js";
 import { allJobNames, jobsByAllNames, withFormerNames } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
@@ -202,7 +203,7 @@ export function createInternalWorker<
       errorClasses: queue.errorClasses,
       handlers,
       db,
-      driver: { ...driver, prepareMode: queue.prepareMode ?? queue.preparedStatements },
+      driver: { ...driver, prepareMode: getPrepareMode(queue) },
       isSingleVersion: purpose === "test",
       drainEndsAtMs,
       emit,

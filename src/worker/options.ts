@@ -121,7 +121,7 @@ export interface WorkerQueue<M extends JobMap, S extends MessageMap = NoMessages
   readonly maxTotalStepBytes?: number | undefined;
   readonly errorClasses: ErrorClasses;
   readonly preparedStatements?: boolean | undefined;
-  readonly prepareMode?: boolean | "always" | undefined;
+  readonly prepareBehindProxy?: boolean | undefined;
   readonly limits: QueueLimits;
   readonly messages: S;
   readonly jobContext?: JobContext<C> | undefined;

@@ -18,6 +18,7 @@ import {
 import { installQueue } from "../../tools/citus/layouts.js";
 import { type AppDatabase, DRIVERS } from "../support/drivers.js";
 import { createEventSpy } from "../support/events.js";
+import { queryRows } from "../support/roles.js";
 import { createAppTables, insertWrite, LAYOUTS, runDoctor } from "./app.js";
 
 const payload = z.string();
@@ -179,6 +180,19 @@ describe.skipIf(CITUS_PROGRAMS === undefined)(
             await inner.execute(sql`set local lock_timeout = 1000`);
             expect(await queue.enqueue(inner, "plain", "inner")).toMatchObject({ created: true });
           });
+        });
+      });
+
+      test("a tenant that is set as the manual says reaches the nodes", async () => {
+        const tenant = "o'brien \\ sons";
+        await app.db.transaction(async (tx) => {
+          await tx.execute(sql`set local citus.propagate_set_commands = 'local'`);
+          await tx.execute(sql`set local app.tenant = ${tenant}`.inlineParams());
+          for (const key of tenants) await tx.execute(insertWrite(key, "setting"));
+          const read =
+            "select current_setting('app.tenant', true) as tenant from writes where item = 'setting'";
+          expect(await queryRows(tx, read)).toEqual([{ tenant }, { tenant }]);
+          await tx.execute(sql`delete from writes where item = 'setting'`);
         });
       });
 

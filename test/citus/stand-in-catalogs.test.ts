@@ -78,10 +78,13 @@ test("the SQL quotes any schema and prefix, and skips a missing optional table",
   await expect(run(`delete from ${tables.jobs}`)).rejects.toThrow("two-phase");
 });
 
-test("the SQL fails if the jobs table or the extension is missing", async () => {
+test("the SQL fails if the jobs table is missing, and does nothing without the extension", async () => {
   await expect(run(citusSql(tableNames({ prefix: "typo_" })))).rejects.toThrow("typo_jobs");
   await run("set local allow_system_table_mods = on; drop table pg_dist_node");
-  await expect(addTriggers()).rejects.toThrow("does not have the citus extension");
+  await addTriggers();
+  expect(
+    await fixture.rows("select from pg_trigger where tgrelid = 'queue_jobs'::regclass"),
+  ).toEqual([]);
   expect(await diagnose()).toEqual([]);
 });
 

@@ -10,7 +10,7 @@ export interface AppSettings {
   readonly driver?: "node-postgres" | "postgres.js";
   /** Connects through a proxy that hides the backend's process id. */
   readonly isProxied?: boolean;
-  /** Passes `preparedStatements: "always"` to `createQueue`. */
+  /** Passes `prepareBehindProxy: true` to `createQueue`. */
   readonly alwaysPrepares?: boolean;
   /** The option of postgres.js. */
   readonly prepare?: boolean;

@@ -63,7 +63,7 @@ function pairsOnAllSetups(bench: BenchContext, graphile: BenchEntry): readonly P
 }
 
 const SETUP_NOTES = [
-  'Behind a proxy, the backend\'s process id is hidden and prepared statements work. drizzle-queue then has `preparedStatements: "always"`. With "no option" it has its defaults, and postgres.js has `prepare: false`.',
+  'Behind a proxy, the backend\'s process id is hidden and prepared statements work. drizzle-queue then has `prepareBehindProxy: true`. With "no option" it has its defaults, and postgres.js has `prepare: false`.',
   "graphile-worker's app uses the same driver and proxy through Drizzle, which prepares no statements.",
 ];
 

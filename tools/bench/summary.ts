@@ -121,7 +121,7 @@ export function renderSummary(records: readonly BenchRecord[]): string {
 
 const EXPLANATION = `Each figure is ours divided by the peer's: the median of the rounds' ratios. More is better for rates, and less for time, CPU and memory. Bold marks where we are ahead. An empty cell was not measured.
 
-The proxy supports prepared statements, but hides the backend's process id. The option is \`createQueue({ preparedStatements: "always" })\`.`;
+The proxy supports prepared statements, but hides the backend's process id. The option is \`createQueue({ prepareBehindProxy: true })\`.`;
 
 function formatRatio(
   records: readonly BenchRecord[],

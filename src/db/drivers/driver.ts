@@ -11,7 +11,7 @@ export interface Driver {
    * connection, and for Bun's SQL, where the app's pool is used.
    */
   readonly hasDedicatedConnections: boolean;
-  /** When we may prepare statements on connections of the app's pool. @default true */
+  /** When we may prepare statements on connections of the app's pool. @default "direct" */
   readonly prepareMode?: PrepareMode | undefined;
   connect(options: ConnectOptions): Promise<DriverConnection>;
 }

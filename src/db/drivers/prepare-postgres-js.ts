@@ -12,7 +12,7 @@ import { discardOldPlans, type PrepareMode, StatementCache } from "./statement-c
 import { getSession, hasOriginalMethod } from "./wrappers.js";
 
 interface ScopedSql {
-  unsafe(text: string, values?: unknown, options?: object): unknown;
+  unsafe(text: string, values?: readonly unknown[], options?: object): unknown;
 }
 
 /** The result of a query. Drivers that imitate postgres.js have neither property. */
@@ -20,6 +20,17 @@ interface Result extends ReadonlyArray<Row> {
   readonly state?: { readonly pid?: number | null } | null;
   readonly statement?: { readonly name?: string; readonly string?: string } | null;
 }
+
+/**
+ * If a prepared statement is missing, version 3.4 sends it again, after whatever it has pipelined
+ * since. That could be a ROLLBACK, and the job would then autocommit. So a statement with parameters
+ * holds back later ones, as it does when unprepared. `onexecute` does that by returning false.
+ */
+const prepareOptions = (values: readonly unknown[]): object => ({
+  prepare: true,
+  simple: false,
+  onexecute: () => values.length === 0,
+});
 
 export interface PreparingExecutor extends Executor {
   /** False while statements are sent unprepared, which costs a round trip for their parameters. */
@@ -40,19 +51,21 @@ export function prepareOnPostgresJs(
   mode: PrepareMode,
 ): PreparingExecutor | undefined {
   const session = getSession<ScopedSql | undefined>(tx);
-  if (typeof session.client !== "function" || !isTransaction(tx)) return undefined;
+  if (mode === "never" || typeof session.client !== "function" || !isTransaction(tx))
+    return undefined;
   if (!hasOriginalMethod(tx, "execute") || !hasOriginalMethod(session, "prepareQuery"))
     return undefined;
   const cache = StatementCache.forClient(getDrizzleIdentity(tx));
   const client: ScopedSql = {
-    unsafe: (text, values, options) =>
-      session.client?.unsafe(text, values, { ...options, prepare: true, simple: false }),
+    unsafe: (text, values = [], options) =>
+      session.client?.unsafe(text, values, { ...options, ...prepareOptions(values) }),
   };
   // Drizzle has no option for this. A copy of `tx` keeps its logger, and leaves the original alone.
   const copy = copyWith(tx, { session: copyWith(session, { client }) });
   const prepared = drizzleExecutor(tx, true, copy);
+  const isPreparing = cache.shouldPrepare === true;
   return {
-    isPreparing: cache.shouldPrepare === true,
+    isPreparing,
     async run(statement, mayPrepare = true) {
       const isPrepared = mayPrepare && cache.nameOf(statement) !== undefined;
       const rows: Result = await (isPrepared ? prepared : plain).run(statement).catch((error) => {
@@ -60,10 +73,11 @@ export function prepareOnPostgresJs(
         throw error;
       });
       if (isPrepared && !wasPreparedAsSent(rows, statement)) cache.stopPreparing();
-      const [row] = rows;
+      const [row] = rows.flat();
       if (row?.["backend"] === undefined) return rows;
-      if (rows.state) cache.recordBackend(row, rows.state.pid, mode);
-      if (isPrepared && cache.shouldPrepare) await discardOldPlans(plain, row, mode);
+      const loginPid = getLoginPid(rows);
+      if (loginPid !== undefined) cache.recordBackend(row, loginPid, mode);
+      if (isPreparing && cache.shouldPrepare) await discardOldPlans(plain, row, mode);
       return rows;
     },
   };
@@ -75,6 +89,10 @@ export function prepareOnPostgresJs(
  */
 const wasPreparedAsSent = ({ statement }: Result, { text }: Statement): boolean =>
   Boolean(statement?.name) && statement?.string === text;
+
+/** The PID that the connection received at login. Several statements yield an array of results. */
+export const getLoginPid = (rows: Result): number | null | undefined =>
+  (rows.state ?? (rows.at(-1) as Result | undefined)?.state)?.pid;
 
 const copyWith = <T extends object>(original: T, properties: object): T =>
   Object.assign(Object.create(Object.getPrototypeOf(original)), original, properties);

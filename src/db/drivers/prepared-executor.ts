@@ -15,8 +15,7 @@ export const BACKEND_PID_COLUMN = "pg_catalog.pg_backend_pid()::text as backend"
 /** Like `drizzleExecutor`, but caches query plans on busy connections, where that is safe. */
 export function preparedExecutor(db: PgExecutor, mode: PrepareMode): Executor {
   const plain = drizzleExecutor(db);
-  const prepared =
-    mode && (prepareOnPostgresJs(db, plain, mode) ?? prepareOnNodePostgres(db, plain, mode));
+  const prepared = prepareOnPostgresJs(db, plain, mode) ?? prepareOnNodePostgres(db, plain, mode);
   if (!prepared) return plain;
   return {
     run: (statement) =>
@@ -30,7 +29,8 @@ function prepareOnNodePostgres(
   mode: PrepareMode,
 ): Executor | undefined {
   const { client } = getSession<Client | undefined>(db);
-  if (!client || !supportsPipelining(client) || !isUnmodifiedClient(client)) return undefined;
+  if (mode === "never" || !client || !supportsPipelining(client) || !isUnmodifiedClient(client))
+    return undefined;
   return {
     async run(statement) {
       const cache = StatementCache.forClient(client);

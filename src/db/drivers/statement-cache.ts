@@ -2,13 +2,22 @@
  * Decides which statements are prepared on the app's connections, and how long their plans are used
  * (ADR 0064).
  */
-import { monotonicMs } from "../../base/time.js";
+import { awaitAtMost, monotonicMs } from "../../base/time.js";
+import { errorCode } from "../../errors.js";
 import type { Executor, Row, Statement } from "../executor.js";
-import { isMissingPreparedStatement, isServerError, sqlState } from "../sql-errors.js";
+import { isMissingPreparedStatement } from "../sql-errors.js";
 import { type Sql, serverStatement } from "../statement.js";
 
-/** The `preparedStatements` option of `createQueue`. */
-export type PrepareMode = boolean | "always";
+/** On which of the app's connections we prepare statements. */
+export type PrepareMode = "never" | "direct" | "always";
+
+export function getPrepareMode(queue: {
+  readonly preparedStatements?: boolean | undefined;
+  readonly prepareBehindProxy?: boolean | undefined;
+}): PrepareMode {
+  if (queue.preparedStatements === false) return "never";
+  return queue.prepareBehindProxy ? "always" : "direct";
+}
 
 /** The protocol messages that concern prepared statements. */
 export interface PrepareProtocol {
@@ -128,6 +137,12 @@ export class StatementCache {
 
 const DISCARD_PLANS: Statement = serverStatement("discard_plans", "discard plans")();
 
+/** The app has aborted or ended its transaction without waiting for us. */
+const ENDED_TRANSACTION_CODES = /^(25P02|UNSAFE_TRANSACTION|TRANSACTION_ROLLED_BACK)$/;
+
+/** In that case, postgres.js 3.4 may never send the statement, nor reject it. */
+const DISCARD_WAIT_MS = 1_000;
+
 /** When each backend's plans expire, by PID. Two servers with the same PID take turns. */
 const planExpiries = new Map<number, number>();
 const MAX_TRACKED_BACKENDS = 1_000;
@@ -151,8 +166,7 @@ export async function discardOldPlans(
   planExpiries.set(backend, nowMs + PLAN_TTL_MS);
   // Behind a pooler, a backend that is new to us may have the plans of an earlier client.
   if (expiresAtMs === undefined && mode !== "always") return;
-  await executor.run(DISCARD_PLANS).catch((error: unknown) => {
-    // The app may have ended or aborted its transaction without waiting for us.
-    if (isServerError(error) && sqlState(error) !== "25P02") throw error;
+  await awaitAtMost(DISCARD_WAIT_MS, executor.run(DISCARD_PLANS)).catch((error: unknown) => {
+    if (!ENDED_TRANSACTION_CODES.test(String(errorCode(Object(error).cause)))) throw error;
   });
 }

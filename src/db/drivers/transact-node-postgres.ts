@@ -46,7 +46,7 @@ export async function transactOnNodePostgres(
   const poolMethods = (pool: { connect(): Promise<Client> }): object => ({
     async connect(): Promise<Client> {
       const raw = await pool.connect();
-      if (driver.prepareMode === false) StatementCache.forClient(raw).stopPreparing();
+      if (driver.prepareMode === "never") StatementCache.forClient(raw).stopPreparing();
       const client = new TransactionClient(
         raw,
         !isWrapped && canPipeline(raw) ? opening : undefined,

@@ -1,6 +1,6 @@
 import { sleep } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
-import { drizzleExecutor, type PgTransaction, type Row, type Statement } from "../executor.js";
+import { drizzleExecutor, type PgTransaction, type Row } from "../executor.js";
 import {
   abortedTransactionError,
   isConnectionLoss,
@@ -8,11 +8,10 @@ import {
 } from "../sql-errors.js";
 import { type Sql, toInlinedSql } from "../statement.js";
 import type { Driver } from "./driver.js";
-import { type PreparingExecutor, prepareOnPostgresJs } from "./prepare-postgres-js.js";
+import { getLoginPid, type PreparingExecutor, prepareOnPostgresJs } from "./prepare-postgres-js.js";
 import {
   createAborter,
   PREVENT_COMMIT,
-  runSetupStatements,
   type TransactionEnd,
   type TransactionRunner,
 } from "./transact.js";
@@ -24,6 +23,15 @@ const SET_READ_COMMITTED = "set transaction isolation level read committed";
 interface ScopedSql {
   unsafe(text: string, values?: unknown, options?: object): unknown;
   savepoint(...args: unknown[]): unknown;
+}
+
+interface QueryOptions {
+  /** Version 3.4 calls this when it has sent the query. False stops pipelining behind it. */
+  readonly onexecute?: () => boolean;
+}
+
+interface Connection {
+  readonly reserved: unknown;
 }
 
 /** How long to wait after a connection error for the driver to report the disconnect. */
@@ -53,7 +61,7 @@ async function withLossGuard(
   /** A wrapper can settle sooner or later than the driver, so ask the connection once it is known. */
   let isReleased: (() => boolean) | undefined;
   const isLost = (): boolean => isUnsafe && (isReleased?.() ?? hasEnded);
-  const onexecute = (connection: { readonly reserved: unknown }): true => {
+  const onexecute = (connection: Connection): true => {
     const { reserved } = connection;
     isReleased ??= () => !reserved || connection.reserved !== reserved;
     return true;
@@ -76,8 +84,12 @@ async function withLossGuard(
       return sql;
     };
     return withMethods(sql, {
-      unsafe: (text: string, values?: unknown, options?: object) =>
-        open(text).unsafe(text, values, { ...options, onexecute }),
+      unsafe: (text: string, values?: unknown, options?: QueryOptions) =>
+        open(text).unsafe(text, values, {
+          ...options,
+          onexecute: (connection: Connection) =>
+            onexecute(connection) && options?.onexecute?.() !== false,
+        }),
       savepoint(...args: unknown[]): unknown {
         const nested = args.pop() as (inner: ScopedSql) => unknown;
         return open().savepoint(...args, (inner: ScopedSql) =>
@@ -98,17 +110,27 @@ async function withLossGuard(
   }
 }
 
-/** Runs the opening statements in one round trip, and returns their first row. */
-async function runOpening(
+/** Runs the opening statements in one round trip. */
+function runOpening(
   tx: PgTransaction,
   statements: readonly Sql[],
   preparing: PreparingExecutor | undefined,
-): Promise<Row> {
+): Promise<readonly Row[]> {
   const [first, second] = statements;
   if (preparing?.isPreparing && typeof first === "object" && second === undefined)
-    return (await preparing.run(first))[0] ?? {};
-  const executor = preparing && { run: (statement: Statement) => preparing.run(statement, false) };
-  return runSetupStatements(tx, [statements.map(toInlinedSql).join("; ")], executor);
+    return preparing.run(first);
+  const text = statements.map(toInlinedSql).join("; ");
+  const inlined = { name: "drizzle_queue_begin", text, values: [] };
+  return preparing?.run(inlined, false) ?? drizzleExecutor(tx, false).run(inlined);
+}
+
+/**
+ * Whether the driver prepares its COMMIT, as version 3.4 does by default. If a pooler or the app has
+ * dropped that statement, the transaction rolls back and still resolves.
+ */
+function preparesCommit(db: object, tx: PgTransaction): boolean {
+  const { options } = Object(getSession(db).client);
+  return options?.prepare === true && !("rollback" in Object(getSession(tx).client));
 }
 
 /** Bun's SQL has the same interface. */
@@ -116,7 +138,7 @@ export async function transactOnPostgresJs(
   driver: Driver,
   ...[db, opening, work, config]: Parameters<TransactionRunner>
 ): Promise<TransactionEnd> {
-  const { kind, prepareMode = true } = driver;
+  const { kind, prepareMode = "direct" } = driver;
   const { abort, race, limitSetup } = createAborter();
   // The object of `withReplicas` counts too, since no pipeline would notice what it hides.
   const isWrapped =
@@ -128,11 +150,17 @@ export async function transactOnPostgresJs(
   const ended = withResolvers<void>();
   let hasEnded = false;
   let hasWorkStarted = false;
+  let isCommitCertain = !isWrapped;
   const run = (tx: PgTransaction): Promise<unknown> => {
     const plain = drizzleExecutor(tx);
-    const preparing = prepareMode ? prepareOnPostgresJs(tx, plain, prepareMode) : undefined;
+    const preparing = prepareOnPostgresJs(tx, plain, prepareMode);
+    const mayHideRollback = kind === "postgres.js" && preparesCommit(db, tx);
     return withLossGuard(tx, ended.promise, async () => {
-      const beginRow = await limitSetup(runOpening(tx, [...isolation, ...opening()], preparing));
+      const rows = await limitSetup(runOpening(tx, [...isolation, ...opening()], preparing));
+      const [beginRow = {}] = rows.flat();
+      // On a direct connection, our own prepared statement shows that none were dropped.
+      const isDirect = Number(beginRow["backend"]) === getLoginPid(rows);
+      if (mayHideRollback && !(isDirect && preparing?.isPreparing)) isCommitCertain = false;
       const pipelinesQueries = kind === "postgres.js" && !isWrapped;
       const methods = { isLost: () => hasEnded, abort, executor: preparing ?? plain };
       hasWorkStarted = true;
@@ -141,16 +169,14 @@ export async function transactOnPostgresJs(
   };
   try {
     const value = await race(db.transaction(run, isWrapped ? config : undefined));
-    return { value, isCommitCertain: !isWrapped };
+    return { value, isCommitCertain };
   } catch (error) {
-    if (hasWorkStarted || !prepareMode || !isMissingPreparedStatement(error)) throw error;
+    if (hasWorkStarted || prepareMode === "never" || !isMissingPreparedStatement(error))
+      throw error;
   } finally {
     hasEnded = true;
     ended.resolve();
   }
-  // The session has lost its prepared statements. If version 3.4 had prepared COMMIT too, it now
-  // rolls back without an error.
-  const unprepared = { ...driver, prepareMode: false };
-  const { value } = await transactOnPostgresJs(unprepared, db, opening, work, config);
-  return { value, isCommitCertain: false };
+  // The session has lost our prepared statements.
+  return transactOnPostgresJs({ ...driver, prepareMode: "never" }, db, opening, work, config);
 }

@@ -61,9 +61,9 @@ export type TransactionRunner = (
 export async function runSetupStatements(
   tx: PgTransaction,
   statements: readonly Sql[],
-  executor: Executor = drizzleExecutor(tx, false),
 ): Promise<Row> {
   const results: unknown[] = [];
+  const executor = drizzleExecutor(tx, false);
   for (const text of statements.map(toInlinedSql))
     results.push(await executor.run({ name: "drizzle_queue_begin", text, values: [] }));
   // A query with several statements returns an array of results.

@@ -19,6 +19,7 @@ import { eventError } from "../../base/sanitize-error.js";
 import { getClient } from "../../db/destination.js";
 import { detectSchedulerDriver } from "../../db/drivers/detect-driver.js";
 import { watchPoolDisconnects } from "../../db/drivers/node-postgres.js";
+import { getPrepareMode } from "../../db/drivers/statement-cache.js";
 import type { PgDatabase } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { JobContext } from "../../define/job-context.js";
@@ -38,7 +39,7 @@ export interface SchedulerQueue<M extends JobMap> {
   readonly tables: TableNames;
   readonly maxPayloadBytes: number;
   readonly preparedStatements?: boolean | undefined;
-  readonly prepareMode?: boolean | "always" | undefined;
+  readonly prepareBehindProxy?: boolean | undefined;
   readonly jobContext?: JobContext | undefined;
   readonly instrumentation: Listeners | undefined;
   readonly enqueue: (
@@ -221,7 +222,7 @@ export function prepareScheduler(caller: string, options: UncheckedOptions): () 
     const onPoolEnd = (): void => void stop();
     const loop = createScheduleLoop({
       db,
-      driver: { ...driver, prepareMode: queue.prepareMode ?? queue.preparedStatements },
+      driver: { ...driver, prepareMode: getPrepareMode(queue) },
       tables: queue.tables,
       schedules,
       userScheduleQueue,

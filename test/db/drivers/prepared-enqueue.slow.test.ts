@@ -379,8 +379,6 @@ test.each([true, false])(
   },
 );
 
-test('preparedStatements must be a boolean or "always"', () => {
-  expect(() => createQueue({ jobs, preparedStatements: "false" as never })).toThrow(
-    "createQueue(): preparedStatements",
-  );
+test.each(["preparedStatements", "prepareBehindProxy"])("%s must be a boolean", (option) => {
+  expect(() => createQueue({ jobs, [option]: "false" })).toThrow(`createQueue(): ${option}`);
 });

@@ -13,6 +13,7 @@ import {
   vi,
 } from "vitest";
 import { z } from "zod";
+import { sqlState } from "../../../src/db/sql-errors.js";
 import { createDatabase, type TestDatabase } from "../../support/database.js";
 import { createEventSpy } from "../../support/events.js";
 import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
@@ -58,18 +59,22 @@ interface AppOptions {
   readonly url?: string;
   readonly driver?: object;
   readonly logger?: Logger;
-  readonly preparedStatements?: boolean | "always";
+  readonly preparedStatements?: boolean;
+  readonly prepareBehindProxy?: boolean;
+  /** Server settings, in the form `-c name=value`. */
+  readonly settings?: string;
 }
 
 /** Creates an app whose pool has one connection. */
 async function createApp(stack: Stack, { url = database.url, ...options }: AppOptions = {}) {
+  const { preparedStatements, prepareBehindProxy, settings } = options;
   const driverOptions = { max: 1, ...options.driver };
-  const connection = { url, pglite: undefined, appName: "app", options: driverOptions };
+  const connection = { url, pglite: undefined, appName: "app", options: driverOptions, settings };
   const { pool, end } = await stack.connect(connection);
   onTestFinished(async () => void (await end()));
   const config = { client: pool as never, logger: options.logger ?? false };
   const db = stack.drizzle(config) as Db;
-  const queue = createQueue({ jobs, preparedStatements: options.preparedStatements });
+  const queue = createQueue({ jobs, preparedStatements, prepareBehindProxy });
   const enqueueIn = (tx: Tx, enqueueOptions: EnqueueOptions = withUniqueKey()) =>
     queue.enqueue(tx, "job", {}, enqueueOptions);
   const enqueue = async (times = 1, enqueueOptions?: EnqueueOptions) => {
@@ -209,7 +214,7 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
     freezeClocks();
     const logQuery = vi.fn<Logger["logQuery"]>();
     const options = { driver: { prepare: false }, logger: { logQuery } };
-    const { enqueue, runs } = await createApp(stack, { ...options, preparedStatements: "always" });
+    const { enqueue, runs } = await createApp(stack, { ...options, prepareBehindProxy: true });
     await enqueue(5);
     expect(logQuery).toHaveBeenCalledTimes(5);
     expect(await runs()).toBe(0);
@@ -263,17 +268,78 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
     ]);
   });
 
-  test("commit never resolves without its row after `discard all`, and later commits succeed", async () => {
-    const app = await createApp(stack);
-    const runJobs = await startWorker(app);
-    await runJobs(5);
-    await queryRows(app.db, "discard all");
-    const [result] = await runJobs(1);
-    // Version 3.4 has prepared its own COMMIT, and rolls back when that is missing.
-    expect(await count("effects")).toBe(result === "committed" ? 6 : 5);
-    expect(result === "committed").toBe(stack.driver === "postgres.js 4");
-    expect(await runJobs(2)).toEqual(["committed"]);
+  test("an enqueue whose statement was dropped does not outlive a rollback that follows at once", async () => {
+    freezeClocks();
+    const { db, enqueue, enqueueIn } = await createApp(stack);
+    await enqueue(5);
+    await queryRows(db, "deallocate all");
+    let pending: Promise<unknown> | undefined;
+    const rolledBack = db.transaction(async (tx) => {
+      pending = enqueueIn(tx).catch(sqlState);
+      await Promise.resolve();
+      tx.rollback();
+    });
+    await expect(rolledBack).rejects.toThrow("Rollback");
+    expect([await pending, await count("queue_jobs")]).toEqual(["26000", 5]);
   });
+
+  test("an enqueue rejects if its connection is lost while its plan is discarded", async () => {
+    freezeClocks();
+    const lost = { code: "CONNECTION_CLOSED" };
+    const logQuery = (query: string): void => {
+      if (query === "discard plans") throw Object.assign(new Error("lost"), lost);
+    };
+    const { enqueue } = await createApp(stack, { logger: { logQuery } });
+    await enqueue(3);
+    skippedMs += 3_000;
+    await enqueue();
+    await expect(enqueue()).rejects.toThrow("lost");
+  });
+
+  test.each(["read\\ committed", "serializable"])(
+    "commit's plans expire under a default of %s",
+    async (level) => {
+      const logQuery = vi.fn<Logger["logQuery"]>();
+      const settings = `-c default_transaction_isolation=${level}`;
+      const runJobs = await startWorker(await createApp(stack, { settings, logger: { logQuery } }));
+      await runJobs(4);
+      const now = performance.now.bind(performance);
+      vi.spyOn(performance, "now").mockImplementation(() => now() + 3_000);
+      logQuery.mockClear();
+      expect(await runJobs(3)).toEqual(["committed"]);
+      expect(logQuery).toHaveBeenCalledWith("discard plans", []);
+    },
+  );
+
+  test.each([true, false])(
+    "commit never resolves without its row after `discard all`, with preparedStatements: %s",
+    async (preparedStatements) => {
+      const app = await createApp(stack, { preparedStatements });
+      const runJobs = await startWorker(app);
+      await runJobs(5);
+      await queryRows(app.db, "discard all");
+      const [result] = await runJobs(1);
+      // Version 3.4 has prepared its own COMMIT, and rolls back when that is missing.
+      expect(await count("effects")).toBe(result === "committed" ? 6 : 5);
+      expect(result === "committed").toBe(stack.driver === "postgres.js 4");
+      expect(await runJobs(2)).toEqual(["committed"]);
+    },
+  );
+
+  test.runIf(hasPgBouncer())(
+    "commit never resolves without its row behind a pooler that drops statements",
+    async () => {
+      const settings = [...withoutPreparedStatements(), "server_reset_query_always = 1"];
+      const runJobs = await startWorker(
+        await createApp(stack, { url: await behindPgBouncer(1, { settings }) }),
+      );
+      let resolved = 0;
+      for (let n = 0; n < 3; n += 1) if ((await runJobs(1))[0] === "committed") resolved += 1;
+      expect([resolved, await count("effects")]).toEqual(
+        stack.driver === "postgres.js 4" ? [3, 3] : [1, 1],
+      );
+    },
+  );
 
   test.runIf(hasPgBouncer())(
     "with default options, nothing is prepared behind a pooler in transaction mode",
@@ -288,20 +354,21 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
 });
 
 const POOL_MODES = [
-  ...(hasPgBouncer() ? (["session"] as const) : []),
-  ...(pgBouncerTracksStatements() ? (["transaction"] as const) : []),
-];
+  { mode: "session", isAvailable: hasPgBouncer() },
+  { mode: "transaction", isAvailable: pgBouncerTracksStatements() },
+] as const;
 
-describe.each(stacksOf(/^(pg|postgres\.js)/))('preparedStatements: "always" on %s', (_, stack) => {
-  const always = { preparedStatements: "always" } as const;
+describe.each(stacksOf(/^(pg|postgres\.js)/))("prepareBehindProxy on %s", (_, stack) => {
+  const always = { prepareBehindProxy: true } as const;
   const supporting = (mode: "session" | "transaction") => ({
     mode,
     settings: mode === "session" ? [] : ["max_prepared_statements = 100"],
   });
 
-  test.each(POOL_MODES)(
-    "prepares enqueues behind PgBouncer in %s mode, and replans them",
-    async (mode) => {
+  test.for(POOL_MODES)(
+    "prepares enqueues behind PgBouncer in $mode mode, and replans them",
+    async ({ mode, isAvailable }, { skip }) => {
+      skip(!isAvailable, "needs PgBouncer, from version 1.21 for transaction mode");
       const url = await behindPgBouncer(1, supporting(mode));
       freezeClocks();
       const { enqueue, runs, countSeqScans } = await createApp(stack, { url, ...always });
@@ -315,15 +382,19 @@ describe.each(stacksOf(/^(pg|postgres\.js)/))('preparedStatements: "always" on %
     },
   );
 
-  test.each(POOL_MODES)("prepares commit behind PgBouncer in %s mode", async (mode) => {
-    const app = await createApp(stack, {
-      url: await behindPgBouncer(mode === "session" ? 6 : 1, supporting(mode)),
-      ...always,
-    });
-    expect(await (await startWorker(app))(20)).toEqual(["committed"]);
-    expect(await count("effects")).toBe(20);
-    expect(await app.runs(GUARD)).toBeGreaterThan(0);
-  });
+  test.for(POOL_MODES)(
+    "prepares commit behind PgBouncer in $mode mode",
+    async ({ mode, isAvailable }, { skip }) => {
+      skip(!isAvailable, "needs PgBouncer, from version 1.21 for transaction mode");
+      const app = await createApp(stack, {
+        url: await behindPgBouncer(mode === "session" ? 6 : 1, supporting(mode)),
+        ...always,
+      });
+      expect(await (await startWorker(app))(20)).toEqual(["committed"]);
+      expect(await count("effects")).toBe(20);
+      expect(await app.runs(GUARD)).toBeGreaterThan(0);
+    },
+  );
 
   // Version 3.4 prepares its own COMMIT, so it does not work behind such a pooler at all.
   test.runIf(hasPgBouncer() && stack.driver !== "postgres.js 3")(
@@ -335,7 +406,7 @@ describe.each(stacksOf(/^(pg|postgres\.js)/))('preparedStatements: "always" on %
       freezeClocks();
       const { enqueue } = await createApp(stack, { url, ...always });
       await enqueue(2);
-      await expect(enqueue()).rejects.toThrow("preparedStatements: false");
+      await expect(enqueue()).rejects.toThrow("remove `prepareBehindProxy`");
       await enqueue(3);
       expect(await count("queue_jobs")).toBe(5);
     },

@@ -247,7 +247,7 @@ describe.for(["installed", "3.4.12"])("postgres.js, %s", (version) => {
   });
 });
 
-test("postgres.js 3.4's onexecute option and connection.reserved: transact-postgres-js.ts", async () => {
+test("postgres.js 3.4's onexecute option and connection.reserved: *-postgres-js.ts", async () => {
   const client = (await load("postgres-js-3.4.12", "postgres/src/index.js")).default(database.url);
   onTestFinished(() => client.end());
   const seen: { reserved: unknown }[] = [];

@@ -62,7 +62,7 @@ function createAppQueue({ names, settings: { queues, alwaysPrepares } }: App) {
   return createQueue({
     jobs,
     ...(queues !== undefined && { limits }),
-    ...(alwaysPrepares && { preparedStatements: "always" }),
+    ...(alwaysPrepares && { prepareBehindProxy: true }),
   });
 }
 
