@@ -21,66 +21,28 @@ const otherDrizzle = DRIZZLE_ORM
 /** Set by tools/test-matrix.ts to the folder of an older drizzle-orm 0.x or zod. */
 const { REPLACED_PACKAGE } = process.env;
 
+/**
+ * A version such as 0.4.0. The tests then import that release instead of `src/`, which checks that
+ * the programs in test/compatibility/programs/0.4.0 describe it correctly.
+ */
+const { FROZEN_RELEASE } = process.env;
+const frozenPackage = FROZEN_RELEASE ? `drizzle-queue-${FROZEN_RELEASE}` : undefined;
+
 type Settings = NonNullable<TestProjectInlineConfiguration["test"]>;
 
-function project(
-  name: string,
-  include: string[],
-  settings: Settings,
-): TestProjectInlineConfiguration {
-  return { extends: true, test: { name, include, ...settings } };
+function project(name: string, settings: Settings): TestProjectInlineConfiguration {
+  return { extends: true, test: { name, include: [`test/**/*.${name}.test.ts`], ...settings } };
 }
 
-/** Negates patterns for `include`. A project's `exclude` would override the `--exclude` flag. */
-const except = (...patterns: string[]): string[] => patterns.map((pattern) => `!${pattern}`);
-
-const QUICK: Settings = {
-  testTimeout: 30_000,
-  // Importing the source takes longer than running most test files, so files share a process.
-  isolate: false,
-  // More workers than cores, because these tests often wait for leases and polls.
-  maxWorkers: 4,
-  sequence: { groupOrder: 1 },
-  // In short tests, optimising JavaScript and PGlite's WebAssembly costs more than it saves.
-  execArgv: ["--no-opt", "--liftoff-only"],
-};
-
-/** Slow tests that mostly wait run after the others, with more workers. */
+/** Tests that often wait for leases and polls run after the others, with more workers than cores. */
 const MOSTLY_WAITING: Settings = { maxWorkers: 4, sequence: { groupOrder: 2 } };
-
-/** Slow tests that mostly wait, and need one process per file. */
-const ISOLATED = ["test/**/*.isolated.slow.test.ts", "test/db/network/*.slow.test.ts"];
-
-/** CPU-heavy or timing-sensitive: two workers, and one process per file. */
-const HEAVY = [
-  "test/**/*.heavy.slow.test.ts",
-  "test/{cli,compile-errors,docs,examples,guarantees,migrations}/**/*.slow.test.ts",
-];
-
-/** Like `HEAVY`, but a single test may take minutes. */
-const LONG = ["test/{crash,model,package}/**/*.slow.test.ts"];
-
-/** These load earlier releases, so they share processes only with each other. */
-const COMPATIBILITY = ["test/compatibility/**/*.slow.test.ts"];
-
-/** Runs a release's frozen programs against that release, to check that they describe it correctly. */
-function frozenRelease(version: string): TestProjectInlineConfiguration {
-  const installed = `drizzle-queue-${version}`;
-  return {
-    ...project(`release/${version}`, [`test/compatibility/programs/${version}/*.test.ts`], {
-      env: { COMMAND_LINE_PROGRAM: `node_modules/${installed}/dist/cli/main.js` },
-      testTimeout: 30_000,
-      isolate: false,
-    }),
-    resolve: { alias: [{ find: /^drizzle-queue(?=\/|$)/, replacement: installed }] },
-  };
-}
 
 export default defineConfig({
   plugins: REPLACED_PACKAGE ? [replacePackage(REPLACED_PACKAGE)] : [],
   resolve: {
     // Tests import the public entry points, as an app does, without a build.
     alias: [
+      ...(frozenPackage ? [{ find: /^drizzle-queue(?=\/|$)/, replacement: frozenPackage }] : []),
       { find: /^drizzle-queue$/, replacement: source("index.ts") },
       { find: /^drizzle-queue\/schema$/, replacement: source("schema/index.ts") },
       { find: /^drizzle-queue\/worker$/, replacement: entry("worker.ts") },
@@ -104,26 +66,34 @@ export default defineConfig({
     maxWorkers: 2,
     pool: "forks",
     coverage: { provider: "v8", include: ["src/**"] },
+    env: frozenPackage
+      ? { COMMAND_LINE_PROGRAM: `node_modules/${frozenPackage}/dist/cli/main.js` }
+      : {},
+    // The suffix of a file decides its project. CONTRIBUTING.md says which one to choose.
     projects: [
-      project("unit", ["test/**/*.unit.test.ts"], {
-        ...QUICK,
+      project("quick", {
+        // A negated pattern, because a project's `exclude` would override the `--exclude` flag.
+        include: ["test/**/*.test.ts", "!test/**/*.{slow,isolated,heavy,release}.test.ts"],
         setupFiles: ["test/support/seed.ts", "test/support/seed-jitter.ts"],
+        testTimeout: 30_000,
+        // Importing the source takes longer than running most test files, so files share a process.
+        isolate: false,
+        maxWorkers: 4,
+        sequence: { groupOrder: 1 },
+        // In short tests, optimising JavaScript and PGlite's WebAssembly costs more than it saves.
+        execArgv: ["--no-opt", "--liftoff-only"],
       }),
-      project("database", ["test/**/*.test.ts", "!test/**/*.{unit,slow,release}.test.ts"], QUICK),
-      project(
-        "slow/shared",
-        ["test/**/*.slow.test.ts", ...except(...ISOLATED, ...HEAVY, ...LONG, ...COMPATIBILITY)],
-        { ...MOSTLY_WAITING, testTimeout: 60_000, isolate: false, execArgv: ["--liftoff-only"] },
-      ),
-      project("slow/isolated", ISOLATED, { ...MOSTLY_WAITING, testTimeout: 60_000 }),
-      project("slow/heavy", HEAVY, { testTimeout: 120_000 }),
-      project("slow/long", LONG, { testTimeout: 600_000 }),
-      project("slow/compatibility", COMPATIBILITY, {
+      project("slow", {
         ...MOSTLY_WAITING,
         testTimeout: 120_000,
         isolate: false,
+        execArgv: ["--liftoff-only"],
       }),
-      project("slow/types", [], {
+      project("isolated", { ...MOSTLY_WAITING, testTimeout: 120_000 }),
+      project("heavy", { testTimeout: 600_000 }),
+      project("release", { testTimeout: 600_000 }),
+      project("types", {
+        include: [],
         typecheck: {
           enabled: true,
           only: true,
@@ -131,11 +101,6 @@ export default defineConfig({
           tsconfig: "test/types/tsconfig.json",
         },
       }),
-      project("release/current", ["test/**/*.release.test.ts"], { testTimeout: 600_000 }),
-      frozenRelease("0.1.0"),
-      frozenRelease("0.2.0"),
-      frozenRelease("0.3.0"),
-      frozenRelease("0.4.0"),
     ],
   },
 });

@@ -3,7 +3,7 @@
  * Node and PostgreSQL come from conda-forge if micromamba is installed and has the version,
  * otherwise from npm.
  *
- * `npm run test:matrix` runs every row. `npm run test:matrix -- postgres-14 node-26 --project unit`
+ * `npm run test:matrix` runs every row. `npm run test:matrix -- postgres-14 node-26 --project quick`
  * runs two rows, and passes the other arguments to vitest.
  */
 import { spawnSync } from "node:child_process";
@@ -68,12 +68,14 @@ const rows: readonly MatrixRow[] = [
 
 /** The tests that depend most on the versions of PostgreSQL, Node and the drivers. */
 const DEFAULT_SELECTION = [
-  "--project=database",
-  "--project=slow/shared",
-  "--project=slow/isolated",
-  "--project=slow/heavy",
-  "--exclude=test/{cli,compile-errors,docs,examples}/**",
-  "--exclude=test/**/*.{isolated,heavy}.slow.test.ts",
+  "--project=quick",
+  "--project=slow",
+  "--project=isolated",
+  "--project=heavy",
+  "--exclude=test/{cli,compatibility,compile-errors,crash,docs,examples,model,package}/**",
+  "--exclude=test/!(db)/**/*.isolated.test.ts",
+  "--exclude=test/db/drivers/**/*.isolated.test.ts",
+  "--exclude=test/!(guarantees|migrations)/**/*.heavy.test.ts",
 ];
 
 /** Returns the `bin` folder. The fixtures name the package for Linux on x64. */

@@ -365,7 +365,7 @@ test("the Hono example runs from the Dockerfile's output, and finishes a request
   expect(codes).toEqual({ server: 0, worker: 0 });
 });
 
-// saas.slow.test.ts tests this app's behaviour, using this project's dependencies.
+// saas.heavy.test.ts tests this app's behaviour, using this project's dependencies.
 test("the multi-tenant example installs, migrates and builds with its own configuration", () => {
   const app = install("saas");
   npm(app, "run", "migrate");

@@ -43,9 +43,7 @@ export async function createDatabaseOn(serverUrl: string): Promise<TestDatabase>
 function getSharedServerUrl(): string {
   const url: string | undefined = inject("databaseUrl");
   if (url !== undefined) return url;
-  throw new Error(
-    "This run has no server. A test that needs a database must not be named *.unit.test.ts.",
-  );
+  throw new Error("This run has no server, because test/support/global-setup.ts did not run.");
 }
 
 async function createFromTemplate(serverUrl: string, template: string): Promise<TestDatabase> {

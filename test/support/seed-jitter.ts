@@ -1,4 +1,4 @@
-/** Seeds `Math.random` in unit tests, so that the library's jitter is the same in every run. */
+/** Seeds `Math.random` in quick tests, so that the library's jitter is the same in every run. */
 import { beforeEach } from "vitest";
 import { createRandom } from "../../tools/crash/plan/random.js";
 import { SEED } from "./seed.js";

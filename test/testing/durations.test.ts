@@ -1,6 +1,6 @@
 /**
  * Tests the duration options that need a database. The others are in
- * test/base/duration.unit.test.ts.
+ * test/base/duration.test.ts.
  */
 import { createQueue, defineJob, defineJobs, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";

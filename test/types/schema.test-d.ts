@@ -28,7 +28,7 @@ import {
   plainWorkers,
 } from "../migrations/fixtures/app/plain-tables.js";
 
-// test/migrations/app-schema.slow.test.ts runs the same checks against the built declarations, on
+// test/migrations/app-schema.heavy.test.ts runs the same checks against the built declarations, on
 // both major versions of Drizzle.
 
 describe("inferred select and insert types", () => {

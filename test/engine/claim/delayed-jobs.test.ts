@@ -29,7 +29,7 @@ async function readStartDelays(): Promise<readonly number[]> {
   return rows.map(({ late }) => late);
 }
 
-// The `punctuality` benchmark measures the actual delay. strategy.unit.test.ts covers when claims
+// The `punctuality` benchmark measures the actual delay. strategy.test.ts covers when claims
 // are sent.
 test("an idle worker starts delayed jobs when they are due, without polling", async () => {
   const { spy } = fixture;

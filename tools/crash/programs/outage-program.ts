@@ -1,5 +1,5 @@
 /**
- * The worker of the scenarios in `test/crash/outages.slow.test.ts`. It prints one line of JSON for
+ * The worker of the scenarios in `test/crash/outages.heavy.test.ts`. It prints one line of JSON for
  * each event.
  */
 import { once } from "node:events";

@@ -3,7 +3,7 @@
  * Each case runs the same callbacks through both, on separate pools, and compares the results.
  *
  * On Drizzle 1.0:
- * `npm run test:matrix -- drizzle-1.0 drizzle-1.0-pg --project slow/isolated drivers/wrappers`
+ * `npm run test:matrix -- drizzle-1.0 drizzle-1.0-pg --project isolated drivers/wrappers`
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { isDeepStrictEqual } from "node:util";

@@ -92,7 +92,7 @@ describe("a step error restored on replay", () => {
   test("restores a class listed in errorClasses, with its methods and getter values", () => {
     const { error, onMiss } = replay(new CardDeclined("no"), { CardDeclined });
     expect(error instanceof CardDeclined && error.isStolen() && error.isFinal()).toBe(true);
-    expect(error.stack).toContain("error-copy.unit.test.ts");
+    expect(error.stack).toContain("error-copy.test.ts");
     expect(onMiss).not.toHaveBeenCalled();
   });
 

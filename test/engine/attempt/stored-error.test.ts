@@ -55,7 +55,7 @@ test.each<[Error, string]>([
 ])("keeps the name and stack of an error without a message: %s", (error, line) => {
   const stored = toStoredError(error);
   expect(stored).toMatchObject({ name: error.name, message: "" });
-  expect(stored.stack).toContain("stored-error.unit.test.ts");
+  expect(stored.stack).toContain("stored-error.test.ts");
   expect(formatErrorSummary(stored)).toBe(line);
 });
 
@@ -104,7 +104,7 @@ describe("error causes", () => {
       message: "No rates today",
       cause: {
         name: "TypeError",
-        stack: expect.stringContaining("stored-error.unit.test.ts") as string,
+        stack: expect.stringContaining("stored-error.test.ts") as string,
         cause: { code: "ECONNREFUSED", message: "connect ECONNREFUSED ::1:80" },
       },
     });
@@ -174,7 +174,7 @@ test("an event's stack trace omits its first line, which could reveal a message 
   error.message = "redacted";
   const reported = eventErrorWithStack(error);
   expect(reported).toMatchObject({ name: "TypeError", message: "redacted" });
-  expect(reported.stack).toMatch(/^\s+at .*stored-error\.unit\.test\.ts/);
+  expect(reported.stack).toMatch(/^\s+at .*stored-error\.test\.ts/);
   expect(JSON.stringify(reported)).not.toContain("secret-marker");
   const sourceError = Object.assign(new Error('invalid input syntax: "secret-marker"'), {
     code: "22P02",
@@ -183,7 +183,7 @@ test("an event's stack trace omits its first line, which could reveal a message 
     name: "Error",
     code: "22P02",
     message: "invalid input syntax",
-    stack: expect.stringMatching(/^\s+at .*stored-error\.unit\.test\.ts/),
+    stack: expect.stringMatching(/^\s+at .*stored-error\.test\.ts/),
   });
 });
 
@@ -192,7 +192,7 @@ test("keeps the frames of an error whose value is redacted, even if the value lo
     code: "22P02",
   });
   const { stack } = toStoredError(error);
-  expect(stack).toMatch(/^invalid input\n\s+at .*stored-error\.unit\.test\.ts/);
+  expect(stack).toMatch(/^invalid input\n\s+at .*stored-error\.test\.ts/);
   expect(stack).not.toContain("secret-marker");
 });
 

@@ -1,4 +1,4 @@
-// Covers the rows that 0.3.0 added. `database-0.2.0.slow.test.ts` covers the others.
+// Covers the rows that 0.3.0 added. `database-0.2.0.isolated.test.ts` covers the others.
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { createEventSpy } from "../support/events.js";
 import {
