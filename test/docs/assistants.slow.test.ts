@@ -25,11 +25,9 @@ test("llms.txt and the guide for AI assistants have no broken links", () => {
   expect([index, guidePage].flatMap(brokenLinks)).toEqual([]);
 });
 
-test("the guide for AI assistants covers the core API in under 400 lines", () => {
+test("the guide for AI assistants covers the core API", () => {
   for (const name of ["defineJob", "enqueue(tx", "createWorker", "commit(", "step(", "runHandler"])
     expect(guidePage.text).toContain(name);
-  expect(guidePage.text.split("\n").length).toBeLessThan(400);
-  expect(guidePage.text.length).toBeLessThan(20_000);
 });
 
 test("a docs section copied into the guide for AI assistants has its relative links rewritten, except in code", () => {

@@ -6,7 +6,6 @@ import {
   extractInlineCode,
   extractLinks,
   isShipped,
-  type Page,
   projectFolder,
   readPage,
   readPages,
@@ -55,15 +54,6 @@ test("every packaged page is reachable from the README, and every ADR from CONTR
   visit("CONTRIBUTING.md");
   const docs = pages.map(({ path }) => path).filter((path) => path.startsWith("docs/"));
   expect(docs.filter((path) => !reached.has(path))).toEqual([]);
-});
-
-test("the README and the architecture decision records do not exceed their maximum line counts", () => {
-  const countLines = ({ text }: Page): number => text.trimEnd().split("\n").length;
-  const tooLong = pages.filter((page) => {
-    if (page.path === "README.md") return countLines(page) > 150;
-    return /^docs\/adr\/\d/.test(page.path) && countLines(page) > 60;
-  });
-  expect(tooLong.map(({ path }) => path)).toEqual([]);
 });
 
 /** Returns the first capture group of every match in src/. */

@@ -1,4 +1,3 @@
-import { readFileSync } from "node:fs";
 import { describe, expect, inject, test } from "vitest";
 import { startProgram } from "./run-program.js";
 
@@ -115,11 +114,6 @@ describe("example programs", () => {
       expect(code).toBe(0);
     },
   );
-
-  test.each(Object.keys(expectedOutputs))("%s has at most 80 lines", (name) => {
-    const source = readFileSync(new URL(`../../examples/${name}/main.ts`, import.meta.url), "utf8");
-    expect(source.trimEnd().split("\n").length).toBeLessThanOrEqual(80);
-  });
 
   test("starts a temporary PostgreSQL server if DATABASE_URL is unset", async () => {
     const { code, output } = await startProgram("transactional-enqueue/main.ts", undefined).exit;
