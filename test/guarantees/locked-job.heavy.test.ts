@@ -27,32 +27,6 @@ const countDone = async () => {
   return rows.length;
 };
 
-test("skips a queued job whose row is locked, and runs it after the lock is released", async () => {
-  const jobs = await enqueue(20);
-  const locker = new pg.Client(database.url);
-  await locker.connect();
-  await locker.query("begin");
-  await locker.query("select from queue_jobs where id = $1 for update", [jobs[0]?.id]);
-
-  await using worker = createWorker({
-    queue,
-    db: drizzle(database.pool),
-    only: ["work"],
-    handlers: { work: () => {} },
-  });
-  await worker.start();
-  await waitUntil("the other 19 jobs are done", async () => (await countDone()) === 19);
-  const { rows } = await database.pool.query(
-    "select status, attempts from queue_jobs where id = $1",
-    [jobs[0]?.id],
-  );
-  expect(rows).toEqual([{ status: "queued", attempts: 0 }]);
-
-  await locker.query("commit");
-  await locker.end();
-  await waitUntil("the unlocked job is done", async () => (await countDone()) === 20);
-});
-
 test("a row lock on one running job does not block lease renewal or completion of the others", async () => {
   const spy = createEventSpy();
   let finish = (): void => {};

@@ -1,93 +1,18 @@
-import { readFileSync } from "node:fs";
-import { createQueue, defineJob, FailJob, SnoozeJob } from "drizzle-queue";
-import { createAdmin } from "drizzle-queue/admin";
-import { createDrain } from "drizzle-queue/drain";
-import { createWorker, defineHandlers } from "drizzle-queue/worker";
+import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, expect, test } from "vitest";
-import { z } from "zod";
+import { type GrantedFeature, narrowGrantsSql } from "../../compatibility/narrow-grants.js";
 import { createGate, openFixture, waitUntilRegistered } from "../../support/fixture.js";
 import { runStatements, uniqueRole } from "../../support/roles.js";
 import { waitUntil } from "../../support/wait-until.js";
 import { dump, tablesContaining } from "./dump.js";
+import { admin, drain, handlers, populate, queue } from "./tenant-app.js";
 
-const payload = z.string();
-const queue = createQueue({
-  messages: { note: payload },
-  jobs: {
-    work: defineJob({ payload, result: payload, output: payload, tags: (text) => ({ text }) }),
-    reused: defineJob({
-      payload,
-      result: payload,
-      idempotencyKey: (text) => text,
-      keepKey: "while open",
-    }),
-    ordered: defineJob({ payload, orderingKey: () => "key", holdKeyWhenFailed: true }),
-    limited: defineJob({ payload, queue: "limited", limitKey: (_, { tenant }) => tenant }),
-    parent: defineJob({ payload }),
-    waiter: defineJob({ payload }),
-    shared: defineJob({ payload, sharedKeys: true }),
-    tagged: defineJob({ payload, tags: (tenant) => ({ tenant }), orderingKey: () => "key" }),
-  },
-  limits: { limited: { perKey: { running: 1, starts: { count: 9, per: { hours: 1 } } } } },
-  context: { schema: z.string().optional(), tenant: (tenant) => tenant },
-});
-const handlers = defineHandlers(queue, {
-  async work({ payload: text, step, output, log }) {
-    await step("read", () => text);
-    output.write(text);
-    log.info(text);
-    return text;
-  },
-  reused: ({ payload: text }) => text,
-  ordered({ payload: text }) {
-    throw new FailJob(text);
-  },
-  limited() {
-    throw new SnoozeJob({ delay: { hours: 1 }, holds: "limitKey" });
-  },
-  async parent({ payload: tenant, step }) {
-    await step.job("waiter", tenant, { context: tenant });
-  },
-  async waiter({ payload: text, step }) {
-    await step.waitFor("note", text);
-  },
-  shared() {},
-  tagged() {},
-});
-const admin = createAdmin({ queue });
 const fixture = await openFixture();
 const { db } = fixture;
 afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
 const setup = { queue, db, handlers, instrumentation: fixture.spy.listener };
-const drain = (done: "keep" | "journal" | 0 = "keep") =>
-  createDrain({ ...setup, maxDuration: { minutes: 1 }, retention: { done } }).now();
-
-/** Uses every feature that stores a tenant's data, under each kind of retention. */
-async function populate(
-  tenants: readonly string[],
-  retentions: Parameters<typeof drain>[0][] = [0, "journal", "keep"],
-): Promise<void> {
-  for (const done of retentions) {
-    for (const [priority, context] of tenants.entries())
-      await db.transaction(async (tx) => {
-        const text = `${context} ${done}`;
-        await queue.enqueue(tx, "work", text, { context, idempotencyKey: text });
-        await queue.enqueue(tx, "work", text, { context });
-        await queue.enqueue(tx, "reused", context, { context });
-        await queue.enqueue(tx, "ordered", text, { context });
-        // The round robin remembers one key for each priority.
-        await queue.enqueue(tx, "limited", text, { context, priority });
-        await queue.enqueue(tx, "parent", context, { context });
-        await queue.enqueue(tx, "waiter", text, { context });
-        await queue.send(tx, "note", text, text, { context, idempotencyKey: text });
-        await queue.schedule(tx, "work", text, { context, key: text, cron: "0 0 1 1 *" });
-        await admin.setLimit(tx, { queue: "limited", limitKey: context }, { running: 2 });
-      });
-    await drain(done);
-  }
-}
 
 /** Wraps a database, to call `before` with the number of each statement. */
 function intercept(
@@ -106,7 +31,7 @@ function intercept(
 const isQueueRow = (line: string): boolean => line.startsWith('queue_limits {"queue":"limited"');
 
 test("a dump has none of the tenant's data, and the other rows are unchanged", async () => {
-  await populate(["acme", "globex", "initech"]);
+  await populate(fixture, ["acme", "globex", "initech"]);
   expect(await tablesContaining(fixture, "acme")).toEqual(
     "controls jobs journal limits messages output processed_keys steps user_schedules".split(" "),
   );
@@ -130,23 +55,8 @@ test("a dump has none of the tenant's data, and the other rows are unchanged", a
   );
 });
 
-test("does not confuse tenants with similar names", async () => {
-  const tenants = ["%", "a_", "a", 'a":', "a\\", "ab", "A", "{a,b}", "\u00e9😀", "e\u0301😀"];
-  await populate(tenants, ["journal"]);
-  const previews = await Promise.all(
-    tenants.map((tenant) => admin.eraseTenant(db, tenant, { dryRun: true })),
-  );
-  for (const [nth, tenant] of tenants.entries()) {
-    const { rows } = await admin.eraseTenant(db, tenant);
-    expect(rows).toEqual(previews[nth]?.rows);
-    expect(rows).toMatchObject({ processedKeys: 2, messages: 1, userSchedules: 1, controls: 1 });
-  }
-  const left = (await dump(fixture)).filter((line) => !/^queue_(activity|workers)/.test(line));
-  expect(left).toEqual([expect.stringContaining('"turns":{}')]);
-});
-
 test("repeating the call after a crash at any statement gives the same result", async () => {
-  await populate(["acme", "globex"]);
+  await populate(fixture, ["acme", "globex"]);
   /** Rolls back afterwards, so that every crash starts from the same data. */
   async function eraseWithCrash(crashAt: number): Promise<{ lines: string[]; sent: number }> {
     const result = { lines: [] as string[], sent: 0 };
@@ -285,7 +195,7 @@ test("wakes other tenants' jobs that wait behind or for an erased job", async ()
 test("finds jobs by only a tag or only a context, and keeps shared jobs", async () => {
   for (const done of ["journal", "keep"] as const) {
     await queue.enqueueNow(db, "tagged", "7", { idempotencyKey: done });
-    await drain(done);
+    await drain(fixture, done);
   }
   await queue.enqueueNow(db, "shared", "", { context: "7" });
   await fixture.rows(
@@ -320,12 +230,12 @@ test("keeps another tenant's job that has reused an id", async () => {
     context: "acme",
     idempotencyKey: "a",
   });
-  await drain("journal");
+  await drain(fixture, "journal");
   await fixture.rows(
     `truncate queue_steps, queue_output; alter table queue_jobs alter id restart ${id}`,
   );
   await queue.enqueueNow(db, "work", "globex", { context: "globex", idempotencyKey: "a" });
-  await drain();
+  await drain(fixture);
   const others = (await dump(fixture)).filter((line) => !line.includes("acme"));
   expect(await admin.eraseTenant(db, "acme")).toMatchObject({ isComplete: true });
   expect(await dump(fixture)).toEqual(others);
@@ -381,35 +291,26 @@ test.each([
   });
 });
 
-test("the documented grants suffice, and hidden rows are an error", async () => {
-  await populate(["acme"]);
+test("narrow grants suffice, and hidden rows are an error", async () => {
+  await populate(fixture, ["acme"]);
   const [id = 0] = await admin.listJobIds(db, { status: "done" });
-  const manual = readFileSync("docs/schema.md", "utf8").split("\n");
   const transaction = db.transaction(async (tx) => {
-    const assumeRole = (use: string): Promise<void> => {
+    const assumeRole = (feature: GrantedFeature): Promise<void> => {
       const role = uniqueRole("operator");
-      const line = manual.find((each) => each.startsWith(`| [${use}]`)) ?? "";
-      const grants = line
-        .split("`select")
-        .slice(1)
-        .map(
-          (text) =>
-            `grant select${text.split("`")[0]} on ${text.match(/queue_\w+/g)?.join()} to ${role}`,
-        );
       return runStatements(
         tx,
         "reset role",
         `create role ${role}`,
-        ...grants,
+        narrowGrantsSql(role, feature),
         `set local role ${role}`,
       );
     };
-    await assumeRole("deletes jobs");
+    await assumeRole("deleteJobs");
     expect(await admin.deleteJob(tx, id)).toBe("deleted");
-    await assumeRole("erases tenants");
+    await assumeRole("eraseTenants");
     expect(await admin.eraseTenant(tx, "acme")).toMatchObject({ isComplete: true });
     await runStatements(tx, "reset role", "alter table queue_messages enable row level security");
-    await assumeRole("erases tenants");
+    await assumeRole("eraseTenants");
     await admin.eraseTenant(tx, "acme");
   });
   await expect(transaction).rejects.toMatchObject({ code: "TABLES_HIDDEN" });

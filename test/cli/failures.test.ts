@@ -1,6 +1,6 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { type Fixture, openFixture } from "../support/fixture.js";
-import { type CommandResult, runCommand } from "./command-line.js";
+import { runInProcess } from "./in-process.js";
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -9,8 +9,7 @@ beforeAll(async () => {
 afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
-const run = (...args: string[]): Promise<CommandResult> =>
-  runCommand(args, { databaseUrl: fixture.url });
+const run = (...args: string[]) => runInProcess(args, fixture.url);
 
 const insertFailed = (name: string, errors: readonly string[]) =>
   fixture.rows(

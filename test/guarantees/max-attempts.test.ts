@@ -69,7 +69,7 @@ test("a job that always crashes its worker fails after exactly maxAttempts attem
   const last = spawnWorkerProcess(script, { env });
   await last.waitFor("started");
   await queue.enqueueNow(drizzle(database.pool), "innocent", {});
-  await expect.poll(isFailed, { timeout: 5_000, interval: 50 }).toBe(true);
+  await expect.poll(isFailed).toBe(true);
 
   expect(attempts).toEqual([1, 2, 3]);
   const { rows } = await database.pool.query(

@@ -19,7 +19,7 @@ const outcomeKinds = ["return", "throw", "FailJob", "SnoozeJob", "commit"] as co
 const queue = createQueue({
   jobs: defineJobs({
     patient: defineJob({ payload: z.object({ ending: z.enum(outcomeKinds) }), leaseMs: 60_000 }),
-    brief: defineJob({ payload: z.object({ ending: z.enum(outcomeKinds) }), leaseMs: 1_500 }),
+    brief: defineJob({ payload: z.object({ ending: z.enum(outcomeKinds) }), leaseMs: 6_000 }),
   }),
 });
 type Handler = HandlerFor<typeof queue, "patient" | "brief", NodePgDatabase>;

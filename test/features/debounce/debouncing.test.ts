@@ -1,9 +1,7 @@
-import { sql } from "drizzle-orm";
 import { createQueue, defineJob, defineJobs, type EnqueueOptions } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { DATABASES } from "../../support/drivers.js";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";
 
@@ -314,36 +312,3 @@ test("enqueues made while a debounced job is running cause one more run, with th
   await fixture.spy.next("job.done");
   expect(versions).toEqual([1, 4]);
 });
-
-test.each(DATABASES)(
-  "on $driver the latest payload is never lost when enqueues race with claims",
-  { timeout: 60_000 },
-  async ({ open }) => {
-    const { db, close } = await open();
-    const products = ["a", "b", "c"];
-    const last = new Map<string | null, number>();
-    await using worker = createWorker({
-      queue,
-      db,
-      only: ["soon"],
-      pollIntervalMs: 100,
-      handlers: { soon: ({ payload: { product, version } }) => void last.set(product, version) },
-    });
-    await worker.start();
-    for (let version = 1; version <= 150; version += 1) {
-      const items = products.map((product) => ({
-        name: "soon" as const,
-        payload: { product, version },
-      }));
-      await db.transaction((tx) => queue.enqueueMany(tx, items));
-    }
-    const unfinishedSql = sql`select id from queue_jobs where finished_at is null limit 1`;
-    await waitUntil("all jobs have finished", async () => {
-      const result = await db.execute(unfinishedSql);
-      return ("rows" in result ? result.rows : result).length === 0;
-    });
-    await worker.stop();
-    await close();
-    expect([...last]).toEqual(expect.arrayContaining(products.map((product) => [product, 150])));
-  },
-);

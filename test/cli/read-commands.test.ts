@@ -4,7 +4,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
 import { keyAtLimitSql } from "../support/key-at-limit.js";
-import { type CommandResult, runCommand } from "./command-line.js";
+import { runInProcess } from "./in-process.js";
 
 const payload = z.object({ password: z.string() });
 const queue = createQueue({
@@ -21,8 +21,7 @@ beforeAll(async () => {
 afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
-const run = (...args: string[]): Promise<CommandResult> =>
-  runCommand(args, { databaseUrl: fixture.url });
+const run = (...args: string[]) => runInProcess(args, fixture.url);
 const runJson = async (...args: string[]) => {
   const { output, errors } = await run(...args, "--json");
   expect(errors).toBe("");

@@ -252,8 +252,8 @@ describe("setLimit", () => {
 });
 
 describe("throttles set by SnoozeJob", () => {
-  const throwThrottle = (holds: "limitKey" | "queue", delayMs = HOUR_MS): never => {
-    throw new SnoozeJob({ delayMs, holds });
+  const throwThrottle = (throttle: "limitKey" | "queue", delayMs = HOUR_MS): never => {
+    throw new SnoozeJob({ delayMs, throttle });
   };
 
   test("throttling an unlimited queue also delays its prefetched jobs until the throttle ends", async () => {
@@ -282,8 +282,8 @@ describe("throttles set by SnoozeJob", () => {
     await admin.resumeQueue(fixture.db, "default");
     expect(await explainReasons(second)).toContain("held");
     await admin.pauseQueue(fixture.db, "default");
-    expect(await admin.endHold(fixture.db, { queue: "default" })).toBe(true);
-    expect(await admin.endHold(fixture.db, { queue: "default" })).toBe(false);
+    expect(await admin.clearThrottle(fixture.db, { queue: "default" })).toBe(true);
+    expect(await admin.clearThrottle(fixture.db, { queue: "default" })).toBe(false);
     expect(await explainReasons(second)).toContain("paused");
     await admin.resumeQueue(fixture.db, "default");
     await waitForDone(1);
@@ -329,6 +329,6 @@ describe("throttles set by SnoozeJob", () => {
       kind: "retry",
       error: { code: "INVALID_OPTION", message: expect.stringContaining("has no limitKey") },
     });
-    expect(() => throwThrottle("key" as never)).toThrow('holds must be "limitKey" or "queue"');
+    expect(() => throwThrottle("key" as never)).toThrow('throttle must be "limitKey" or "queue"');
   });
 });

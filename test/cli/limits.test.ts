@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { browse } from "../dashboard/fixture.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
-import { type CommandResult, runCommand } from "./command-line.js";
+import { runInProcess } from "./in-process.js";
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -10,8 +10,7 @@ beforeAll(async () => {
 });
 afterAll(() => fixture.close());
 
-const run = (...args: string[]): Promise<CommandResult> =>
-  runCommand(args, { databaseUrl: fixture.url });
+const run = (...args: string[]) => runInProcess(args, fixture.url);
 const insertThrottle = (key: string) =>
   fixture.rows(
     `insert into queue_limits (queue, of_queue, limit_key, held_until)
@@ -26,9 +25,9 @@ test("the CLI can set, list and reset limit overrides, and list and remove throt
   const { output } = await run("limits");
   expect(output).toContain('"acme" in queue llm: 20 at once, 9 starts per 1 s');
   expect(output).toContain("queue llm is throttled until");
-  expect((await run("resume-queue", "llm")).output).toContain("drizzle-queue end-hold llm");
+  expect((await run("resume-queue", "llm")).output).toContain("drizzle-queue clear-throttle llm");
   expect((await run("doctor")).output).toContain("Throttled by snoozed jobs: queue llm");
-  expect((await run("end-hold", "llm")).output).toContain("no longer throttled");
+  expect((await run("clear-throttle", "llm")).output).toContain("no longer throttled");
   expect((await run("reset-limit", "llm", "--limit-key", "acme")).output).toContain("reset");
   expect(await fixture.rows("select from queue_controls")).toEqual([]);
 });
@@ -55,7 +54,7 @@ test("the dashboard lets an operator remove a queue's limit override and a key's
   const { text, body } = await browser.get();
   expect(text).toContain("whole queue llm llm override: per key: 7 at once Reset");
   expect(body).not.toContain("<i>");
-  const ended = await browser.post("", { action: "end-hold", name: "llm", key: "<i>" });
+  const ended = await browser.post("", { action: "clear-throttle", name: "llm", key: "<i>" });
   expect(ended.text).toContain("No longer throttled.");
   const reset = await browser.post("", { action: "reset-limit", name: "llm" });
   expect(reset.text).not.toContain("Limit key");

@@ -1,6 +1,6 @@
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { type Fixture, openFixture } from "../support/fixture.js";
-import { type CommandResult, runCommand } from "./command-line.js";
+import { runInProcess } from "./in-process.js";
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -9,8 +9,7 @@ beforeAll(async () => {
 afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
-const run = (...args: string[]): Promise<CommandResult> =>
-  runCommand(args, { databaseUrl: fixture.url });
+const run = (...args: string[]) => runInProcess(args, fixture.url);
 
 /** Inserts jobs with the given status, and returns their ids. */
 async function insert(status: string, count = 1, name = "report"): Promise<number[]> {
@@ -123,12 +122,12 @@ describe("changing jobs by filter", () => {
     expect(await statuses()).toEqual(["failed"]);
   });
 
-  test("rejects --anew with a filter, because matching child jobs would run twice", async () => {
+  test("rejects --from-start with a filter, because matching child jobs would run twice", async () => {
     await insert("failed");
-    const { code, errors } = await run("requeue", "--name", "report", "--anew");
+    const { code, errors } = await run("requeue", "--name", "report", "--from-start");
     expect({ code, errors }).toEqual({
       code: 2,
-      errors: expect.stringContaining("--anew requires job ids and cannot be used with a filter"),
+      errors: expect.stringContaining("--from-start requires job ids and cannot be used with a filter"),
     });
     expect(await statuses()).toEqual(["failed"]);
   });
@@ -212,10 +211,10 @@ describe("a job with steps", () => {
     expect((await run("cancel", String(parent))).code).toBe(1);
   });
 
-  test("requeue --anew discards the stored steps", async () => {
+  test("requeue --from-start discards the stored steps", async () => {
     const [parent] = await insertFamily();
     await run("cancel", String(parent), "--with-children");
-    expect((await run("requeue", String(parent), "--anew")).code).toBe(0);
+    expect((await run("requeue", String(parent), "--from-start")).code).toBe(0);
     expect(await fixture.rows("select kind from queue_steps")).toEqual([{ kind: "start" }]);
   });
 });
