@@ -1,6 +1,6 @@
 /**
  * Sums the vitest JSON reports in a folder and lists the slowest files. A step that fails without a
- * failed test counts as one failure.
+ * failed test counts as one failure. A run without reports counts its steps instead.
  */
 import { readdirSync, readFileSync } from "node:fs";
 import { join, relative } from "node:path";
@@ -10,11 +10,12 @@ const SLOWEST = 20;
 
 const [folder] = process.argv.slice(2);
 const read = (file) => readFileSync(join(folder, file), "utf8");
-const failedSteps = [...read("steps.txt").matchAll(/ FAILED +(.+)/g)].map(([, name]) => name);
+const steps = [...read("steps.txt").matchAll(/ s +(ok|FAILED) +(.+)/g)];
+const failedSteps = steps.filter(([, result]) => result === "FAILED").map(([, , name]) => name);
 const reports = readdirSync(folder)
   .filter((file) => file.endsWith(".json"))
   .map((file) => ({ step: file.replace(/\.json$/, ""), report: JSON.parse(read(file)) }));
-let passed = 0;
+let passed = reports.length > 0 ? 0 : steps.length - failedSteps.length;
 let failed = 0;
 let skipped = 0;
 const explained = new Set();
@@ -45,7 +46,7 @@ function printSlowest() {
   console.log();
 }
 
-printSlowest();
+if (reports.length > 0) printSlowest();
 for (const { step, report } of reports) {
   report.testResults.forEach(printFailures);
   passed += report.numPassedTests;

@@ -4,18 +4,14 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
 
 jobs:
-  check:
-    runs-on: ubuntu-latest
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
-        with:
-          node-version: "20.19"
-          cache: npm
-      - run: .ci/run
+  ci:
+    uses: ./.github/workflows/parts.yml
+    with:
+      script: .ci/run
+      node-version: "20.19"

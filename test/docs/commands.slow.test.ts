@@ -3,7 +3,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import process from "node:process";
 import { expect, test } from "vitest";
-import { projectFolder, readPage } from "./pages.js";
+import { projectFolder } from "./pages.js";
 
 const read = (path: string): string => readFileSync(join(projectFolder, path), "utf8");
 const { scripts } = JSON.parse(read("package.json")) as {
@@ -22,9 +22,9 @@ function filesRunBy(...commands: readonly (string | undefined)[]): ReadonlySet<s
 }
 
 test("every test file is run by CI or by the release checks", () => {
-  expect(read(".ci/run")).toMatch(/^tests .* npm test --$/m);
-  expect(read(".ci/run")).toMatch(/^tests .* npm run test:slow --$/m);
-  const [forReleases] = /^tests .* npx vitest run --project \S+$/m.exec(read(".ci/release")) ?? [];
+  expect(read(".ci/run")).toMatch(/^ +tests .* npm test --$/m);
+  expect(read(".ci/run")).toMatch(/^ +tests .* npm run test:slow --$/m);
+  const [forReleases] = /^ +tests .* npx vitest run --project \S+$/m.exec(read(".ci/release")) ?? [];
   const run = filesRunBy(scripts["test"], scripts["test:slow"], forReleases);
   const files = readdirSync(join(projectFolder, "test"), { recursive: true, encoding: "utf8" })
     .filter((file) => /\.test(-d)?\.\w+$/.test(file))
@@ -33,9 +33,8 @@ test("every test file is run by CI or by the release checks", () => {
   expect(files.filter((file) => !run.has(file))).toEqual([]);
 });
 
-test("GitHub workflows run the CI and release scripts, and the README mentions npm test", () => {
-  expect(read(".github/workflows/ci.yml")).toContain("run: .ci/run");
-  expect(read(".github/workflows/release.yml")).toContain(".ci/release");
-  expect(scripts["test:release"]).toBe(".ci/release");
-  expect(readPage("README.md").text).toMatch(/^npm test /m);
+test.for([".ci/run", ".ci/release"])("%s lists every part, for GitHub to run as jobs", (script) => {
+  const listed = execFileSync(join(projectFolder, script), ["--list"], { encoding: "utf8" });
+  const defined = read(script).match(/(?<=^part_)\w+/gm);
+  expect(new Set(listed.match(/^\w+/gm))).toEqual(new Set(defined));
 });

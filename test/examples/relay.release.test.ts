@@ -5,12 +5,13 @@ import { afterAll, afterEach, beforeAll, describe, expect, inject, test, vi } fr
 import { type Broker, createBroker } from "../../examples/relay/broker.js";
 import { outbox, relayTo } from "../../examples/relay/outbox.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
+import { requireInCi } from "../support/programs.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";
 import { hasRabbitMq, type RabbitMqServer, startRabbitMq } from "./rabbitmq-server.js";
 import { startProgram } from "./run-program.js";
 
-if (!hasRabbitMq)
+if (!requireInCi("rabbitmq-server", hasRabbitMq))
   process.stderr.write("The relay's tests are skipped: apt-get install rabbitmq-server\n");
 
 const LONG_TIMEOUT = { timeoutMs: 60_000 };

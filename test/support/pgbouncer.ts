@@ -6,7 +6,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import process from "node:process";
 import pg from "pg";
-import { waitUntil } from "../support/wait-until.js";
+import { findProgram, pathsOf, requireInCi } from "./programs.js";
+import { waitUntil } from "./wait-until.js";
 
 /** A PgBouncer in front of a test's database. */
 export interface PgBouncer {
@@ -14,10 +15,13 @@ export interface PgBouncer {
   stop(): Promise<void>;
 }
 
-const PGBOUNCER_PATH = process.env["TEST_PGBOUNCER"] ?? "/usr/sbin/pgbouncer";
+/** Debian installs PgBouncer in a folder that is only on root's PATH. */
+const PGBOUNCER_PATH =
+  process.env["TEST_PGBOUNCER"] ?? findProgram(pathsOf("pgbouncer")) ?? "/usr/sbin/pgbouncer";
 
-/** True if PgBouncer is installed (`apt-get install pgbouncer`). */
-export const hasPgBouncer = (): boolean => spawnSync(PGBOUNCER_PATH, ["--version"]).status === 0;
+/** True if PgBouncer is installed (`apt-get install pgbouncer`). In CI, throws if it is not. */
+export const hasPgBouncer = (): boolean =>
+  requireInCi("pgbouncer", spawnSync(PGBOUNCER_PATH, ["--version"]).status === 0);
 
 /** PgBouncer supports prepared statements in transaction mode from version 1.21. */
 export const pgBouncerTracksStatements = (): boolean =>
@@ -81,7 +85,8 @@ export async function startPgBouncer(
     url: url.href,
     async stop() {
       const exited = once(bouncer, "exit");
-      bouncer.kill("SIGTERM");
+      // From version 1.23, SIGTERM waits for every client to disconnect.
+      bouncer.kill("SIGKILL");
       await exited;
       rmSync(folder, { recursive: true, force: true });
     },

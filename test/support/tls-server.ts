@@ -4,6 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { unprivilegedUser } from "../../examples/support/postgres-binaries.js";
 import { startPostgresServer } from "./postgres-server.js";
+import { requireInCi } from "./programs.js";
 
 /** A server that requires TLS, except for the database `in_clear`, which rejects TLS. */
 export interface TlsServer {
@@ -17,7 +18,8 @@ export interface TlsServer {
   dispose(): Promise<void>;
 }
 
-export const hasOpenSsl = (): boolean => spawnSync("openssl", ["version"]).status === 0;
+export const hasOpenSsl = (): boolean =>
+  requireInCi("openssl", spawnSync("openssl", ["version"]).status === 0);
 
 /** The role `certified` must also present a client certificate. */
 const PG_HBA_RULES = `
