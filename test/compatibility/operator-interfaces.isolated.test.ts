@@ -1,4 +1,4 @@
-import { readFileSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { TransactionRollbackError } from "drizzle-orm";
@@ -6,6 +6,7 @@ import type { PgExecutor } from "drizzle-queue";
 import type { Dashboard } from "drizzle-queue/dashboard";
 import { expect, test } from "vitest";
 import { COMMANDS, COMMON_OPTIONS } from "../../src/cli/run-command-line.js";
+import { listOptions } from "./command-options.js";
 import { createDatabase010 } from "./database-0.1.0.js";
 import { createDatabase020 } from "./database-0.2.0.js";
 import { createDatabase030 } from "./database-0.3.0.js";
@@ -68,25 +69,10 @@ const DASHBOARDS = {
   "0.4.0": { queueOn: createShop, fill: createDatabase040, actions: ACTIONS_0_3 },
 };
 
-/** Returns each command's option names and types, keyed by command name. */
-async function listOptions(commands: typeof COMMANDS, common: object): Promise<object> {
-  const entries = commands.map(async ({ name, load }) => {
-    const { options } = await load();
-    const types = Object.entries({ ...options, ...common }).map(([option, { type }]) => [
-      option,
-      type,
-    ]);
-    return [name, Object.fromEntries(types)];
-  });
-  return Object.fromEntries(await Promise.all(entries));
-}
-
 async function listReleasedOptions(version: Version): Promise<object> {
-  // The CLI of 0.4.0 is bundled and exports no commands, so their list is a fixture.
-  if (version === "0.4.0")
-    return JSON.parse(
-      readFileSync(new URL("fixtures/0.4.0/commands.json", import.meta.url), "utf8"),
-    );
+  // From 0.4.0 the CLI is bundled and exports no commands, so their list is a fixture.
+  const fixture = new URL(`fixtures/${version}/commands.json`, import.meta.url);
+  if (existsSync(fixture)) return JSON.parse(readFileSync(fixture, "utf8"));
   const file = (name: string) =>
     pathToFileURL(join(getReleaseFolder(version), "dist/cli", name)).href;
   const list = await import(file(version === "0.3.0" ? "run-command-line.js" : "command-list.js"));

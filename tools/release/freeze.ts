@@ -1,0 +1,92 @@
+/**
+ * Freezes the checked-out commit as the compatibility fixture of the version in package.json, and
+ * prints what remains to be written by hand.
+ *
+ *     npm run release:freeze
+ */
+import { execFileSync } from "node:child_process";
+import { readFileSync, writeFileSync } from "node:fs";
+import process from "node:process";
+import manifest from "../../package.json" with { type: "json" };
+import { COMMANDS, COMMON_OPTIONS } from "../../src/cli/run-command-line.js";
+import { listOptions } from "../../test/compatibility/command-options.js";
+import { compareAddedTypes } from "./type-comparisons.js";
+
+const { version } = manifest;
+const FIXTURES = "test/compatibility/fixtures";
+const RELEASES_FILE = "test/compatibility/releases.ts";
+const VERSIONS_PATTERN = /(?<=^export const VERSIONS = \[)[^\]]+/m;
+const folder = `${FIXTURES}/${version}`;
+const packageName = `drizzle-queue-${version}`;
+
+const read = (path: string): string => readFileSync(path, "utf8");
+const writeJson = (path: string, value: unknown): void =>
+  writeFileSync(path, `${JSON.stringify(value, null, 2)}\n`);
+const run = (command: string, ...args: readonly string[]): void =>
+  void execFileSync(command, args, { stdio: "inherit" });
+
+function refuse(reason: string): never {
+  process.stderr.write(`Nothing was frozen. ${reason}\n`);
+  process.exit(1);
+}
+
+/** Packs the release, and installs it under its own name without running its build script. */
+function freezePackage(): void {
+  const spec = `file:${FIXTURES}/${packageName}.tgz`;
+  run("npm", "pack", "--loglevel=warn", "--pack-destination", FIXTURES);
+  run("npm", "pkg", "set", "--json", `allowScripts[${spec}]=false`);
+  const flags = ["--save-dev", "--ignore-scripts", "--omit-lockfile-registry-resolved"];
+  run("npm", "install", ...flags, `${packageName}@${spec}`);
+}
+
+/**
+ * Generates the migration of an app that starts on this release. It gets the timestamp of the last
+ * migration in drizzle/, so that Drizzle applies only later ones on top of it.
+ */
+function freezeTables(): void {
+  const out = `${folder}/drizzle`;
+  const schema = ["--dialect=postgresql", "--schema=src/schema/index.ts"];
+  run("npx", "drizzle-kit", "generate", ...schema, "--name=queue", `--out=${out}`);
+  const journal = JSON.parse(read(`${out}/meta/_journal.json`));
+  journal.entries[0].when = JSON.parse(read("drizzle/meta/_journal.json")).entries.at(-1).when;
+  writeJson(`${out}/meta/_journal.json`, journal);
+}
+
+function describeRemainingWork(previous: string, omittedTypes: readonly string[]): string {
+  return `
+Froze ${version}. What remains is in test/compatibility, unless a path is given.
+Follow the files of ${previous}, and cover only what ${version} added.
+
+1. Write programs/${version}/, which uses every new function, option and event.
+2. Write database-${version}.ts, which stores every new kind of row, and a test that reads them.
+3. In fixtures/${version}/fits.ts, compare generic types with realistic arguments.
+   These have no default arguments and are still missing: ${omittedTypes.join(", ") || "none"}.
+4. Add ${version} to each table of versions that \`npm run typecheck\` reports.
+5. Move the tests that run beside the previous release to ${version}. This lists them:
+   git grep -nF ${previous} -- test tools ':!*.json' ':!*.md' ':!test/compatibility/programs'
+6. Run these, and commit:
+   npx vitest run test/compatibility/
+   FROZEN_RELEASE=${version} npx vitest run test/compatibility/programs/${version}/
+`;
+}
+
+const releases = read(RELEASES_FILE);
+const frozen: readonly string[] = VERSIONS_PATTERN.exec(releases)?.[0].match(/[^\s",]+/g) ?? [];
+const previous = frozen.at(-1) ?? refuse(`${RELEASES_FILE} has no list named VERSIONS.`);
+if (frozen.includes(version))
+  refuse(`${version} is already frozen. Check out the release that you want to freeze.`);
+if (execFileSync("git", ["status", "--porcelain"]).length > 0)
+  refuse("There are uncommitted changes, and the fixture must equal the release.");
+
+freezePackage();
+freezeTables();
+writeJson(`${folder}/commands.json`, await listOptions(COMMANDS, COMMON_OPTIONS));
+const types = compareAddedTypes(
+  `node_modules/${packageName}`,
+  `node_modules/drizzle-queue-${previous}`,
+);
+writeFileSync(`${folder}/fits.ts`, types.source);
+const versions = [...frozen, version].map((each) => `"${each}"`).join(", ");
+writeFileSync(RELEASES_FILE, releases.replace(VERSIONS_PATTERN, versions));
+run("npx", "biome", "check", "--write", "package.json", RELEASES_FILE, folder);
+process.stdout.write(describeRemainingWork(previous, types.omitted));

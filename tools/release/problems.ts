@@ -1,0 +1,44 @@
+import type { Page } from "../../test/docs/pages.js";
+
+/** What is about to be published, and from where. */
+export interface Candidate {
+  readonly tag: string;
+  readonly manifest: { readonly version: string; readonly repository?: { readonly url?: string } };
+  /** The Markdown pages in the package. */
+  readonly pages: readonly Page[];
+  /** `owner/name` of the repository whose workflow publishes. Undefined outside GitHub Actions. */
+  readonly githubRepository: string | undefined;
+}
+
+/** Returns what must be corrected before publishing, each with its remedy. */
+export const findProblems = (candidate: Candidate): readonly string[] =>
+  [checkTag, checkRepository, checkChangelog, checkPages].flatMap((check) => check(candidate));
+
+function checkTag({ tag, manifest: { version } }: Candidate): readonly string[] {
+  if (tag === `v${version}`) return [];
+  return [`The tag is ${tag}, but package.json has version ${version}. Correct one of them.`];
+}
+
+/** npm rejects provenance whose repository differs from the one in package.json, even in case. */
+function checkRepository({ manifest, githubRepository }: Candidate): readonly string[] {
+  const url = manifest.repository?.url ?? "";
+  const named = /^git\+https:\/\/github\.com\/(.+)\.git$/.exec(url)?.[1];
+  if (named !== undefined && named === (githubRepository ?? named)) return [];
+  const expected = `git+https://github.com/${githubRepository ?? "OWNER/REPO"}.git`;
+  return [
+    `Provenance needs this repository in package.json. Run: npm pkg set repository.type=git repository.url=${expected}`,
+  ];
+}
+
+function checkChangelog({ manifest: { version }, pages }: Candidate): readonly string[] {
+  const changelog = pages.find(({ path }) => path === "CHANGELOG.md")?.text ?? "";
+  const newest = /^## (.*)$/m.exec(changelog)?.[1] ?? "";
+  if (/^(\S+) \(\d{4}-\d\d-\d\d\)$/.exec(newest)?.[1] === version) return [];
+  return [`The first section of CHANGELOG.md is "${newest}". Name it "${version} (YYYY-MM-DD)".`];
+}
+
+function checkPages({ pages }: Candidate): readonly string[] {
+  return pages
+    .filter(({ text }) => text.includes("not on npm yet"))
+    .map(({ path }) => `${path} says "not on npm yet". Make it install the package from npm.`);
+}
