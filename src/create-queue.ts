@@ -1,7 +1,7 @@
 import { createAroundHook, createEmitter, type Listeners } from "./base/instrumentation.js";
 import { assertKnownOptions, checkBoolean, checkInteger, checkListeners } from "./base/options.js";
 import { getPrepareMode } from "./db/drivers/statement-cache.js";
-import { type TableNames, type TablePlace, tableNames } from "./db/table-names.js";
+import { type TableNames, type TableOptions, tableNames } from "./db/table-names.js";
 import { defineJobs, type WithFollowUps } from "./define/define-jobs.js";
 import { type ContextOptions, checkJobContext, type JobContext } from "./define/job-context.js";
 import type { JobMap } from "./define/job-definition.js";
@@ -41,7 +41,7 @@ export interface QueueOptions<
    * schema may have 1 to 63 bytes, the prefix up to 33.
    * @default { schema: "public", prefix: "queue_" }
    */
-  readonly tables?: TablePlace | undefined;
+  readonly tables?: TableOptions | undefined;
   /**
    * The maximum JSON size of a payload or result, in bytes: 1 to 33,554,432.
    * @default 1_048_576

@@ -26,17 +26,18 @@ export type {
   RequireTx,
   TxOf,
 } from "./db/executor.js";
-export type { TableNames, TablePlace } from "./db/table-names.js";
+export type { TableNames, TableOptions, TablePlace } from "./db/table-names.js";
 export {
   type Backoff,
   type BackoffOption,
+  type ExponentialBackoff,
   type ExponentialOptions,
   exponential,
   type FixedOptions,
   fixed,
   type GrowingBackoff,
 } from "./define/backoff.js";
-export { changedShape, type ShapeChange } from "./define/changed-shape.js";
+export { changedShape, migratePayload, type ShapeChange } from "./define/migrate-payload.js";
 export { type Combined, combine } from "./define/combine.js";
 export {
   type DebounceKey,
@@ -116,7 +117,9 @@ export type {
 } from "./features/results/define.js";
 export type {
   PauseScheduleAnswer,
+  PauseScheduleResult,
   ResumeScheduleAnswer,
+  ResumeScheduleResult,
   Scheduled,
   UserScheduleOptions,
   UserSchedules,

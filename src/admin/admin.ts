@@ -1,39 +1,61 @@
-/** The `Admin` type. Methods for schedules, limits and so on are in `features/<name>/admin.ts`. */
+/** The `QueueAdmin` type. Features declare their own methods in `features/<name>/admin.ts`. */
 
 import type { ByIdempotencyKey, ByOrderingKey } from "../admin-shared/arguments.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { KeyInput, TagFilter } from "../define/job-definition.js";
+import type { LimitStateAdmin } from "../features/limits/admin.js";
+import type { OrderingAdmin } from "../features/ordering/admin.js";
 import type { StoredJobDetails } from "../row/read.js";
 import type { JobState } from "../row/types.js";
-import type { JobAnswer } from "./change-jobs.js";
+import type { JobResult } from "./change-jobs.js";
+import type { DeleteAdmin } from "./delete/admin.js";
+import type { DeprecatedMethods } from "./deprecated.js";
 import type { FeatureAdmin } from "./features.js";
 import type { FailuresFilter, JobFilter, JobPage, JobSelection, NamedFilter } from "./job-pages.js";
 import type { KeyLookup } from "./key-lookup.js";
 import type { JobReason } from "./report/explain-job.js";
 import type { RequeueOneOptions, RequeueOptions } from "./requeue/options.js";
-import type { RequeueAnswer } from "./requeue/sql.js";
-import type { CancelAnswer, RunNowAnswer, SkipAnswer } from "./sql/change-jobs.js";
+import type { RequeueResult } from "./requeue/sql.js";
+import type { RescheduleAdmin } from "./reschedule.js";
+import type { CancelResult, RunNowResult, SkipResult } from "./sql/change-jobs.js";
 import type { JobCounts } from "./sql/count-jobs.js";
 import type { FailureGroups } from "./sql/list-failures.js";
-import type { PauseAnswer, PausedQueue, StoredWorker } from "./sql/queue-controls.js";
+import type { PauseResult, PausedQueue, StoredWorker } from "./sql/queue-controls.js";
 import type { ByTags } from "./tag-lookup.js";
 
 /**
- * Operations for inspecting and managing jobs, queues and schedules.
+ * What `createAdmin` returns: operations for inspecting and managing jobs, queues and schedules.
+ * Later releases add methods, so type a mock with only those that you use, such as
+ * `Pick<QueueAdmin, "cancel">`.
  *
  * Each method takes the app's database or a transaction. In a transaction, its changes commit
  * together with yours. Methods do not use `this`, so you can destructure them.
  *
  * `N` is the union of job names, and `T` is the type of tag filters. Functions that take ids or
- * tags use method syntax, so that every admin is assignable to plain `Admin`.
+ * tags use method syntax, so that every admin is assignable to plain `QueueAdmin`.
  *
  * A plain id matches a job of any tenant. If the queue has a context or a `tenant` tag, `Ref` is
  * `ById`: you can then pass `{ id, tenant }`, which treats another tenant's job as missing.
  */
+export type QueueAdmin<N extends string = string, T = TagFilter, Ref = never> = Admin<N, T, Ref> &
+  DeleteAdmin<N, Ref> &
+  RescheduleAdmin<N, Ref> &
+  LimitStateAdmin &
+  OrderingAdmin &
+  // This gives each method a second overload, without `{ id, tenant }` arguments. `Parameters` and
+  // mock types see only the last overload, so wrappers and mocks may take plain ids.
+  Admin<N, T>;
+
+/**
+ * A subset of the admin's methods. Apps implement it in their mocks, so it never gains a method.
+ *
+ * @deprecated Use {@link QueueAdmin}, which has all methods.
+ */
 export interface Admin<N extends string = string, T = TagFilter, Ref = never>
   extends KeyLookup<N, T>,
     JobChanges<N, T, Ref>,
-    FeatureAdmin<T, Ref> {
+    FeatureAdmin<T, Ref>,
+    DeprecatedMethods {
   /** Reads a job with its payload, result and errors. Undefined if there is no such job. */
   getJob(db: PgExecutor, id: number | Ref): Promise<StoredJobDetails | undefined>;
 
@@ -153,11 +175,12 @@ export interface Admin<N extends string = string, T = TagFilter, Ref = never>
    * @throws {QueueError} `INVALID_OPTION` if `queue` is not a name of 1 to 128 bytes. Database
    * errors propagate.
    */
-  readonly pauseQueue: (db: PgExecutor, queue: string) => Promise<PauseAnswer>;
+  readonly pauseQueue: (db: PgExecutor, queue: string) => Promise<PauseResult>;
 
   /**
    * Resumes a paused queue and wakes workers. A queue that a handler has throttled, by throwing
-   * `SnoozeJob` with the `hold` option, stays throttled: see `listHolds` and `endHold`.
+   * `SnoozeJob` with the `throttle` option, stays throttled: see `listThrottles` and
+   * `clearThrottle`.
    *
    * @returns Whether the queue was paused.
    * @throws {QueueError} `INVALID_OPTION` if `queue` is not a name of 1 to 128 bytes. Database
@@ -176,7 +199,7 @@ export interface Admin<N extends string = string, T = TagFilter, Ref = never>
 }
 
 /**
- * The `Admin` methods that modify jobs. Single-job methods take a job id or
+ * The `QueueAdmin` methods that modify jobs. Single-job methods take a job id or
  * `{ name, idempotencyKey }`. Bulk methods take a list of ids, `{ tags }` or
  * `{ queue, orderingKey }`.
  */
@@ -208,7 +231,7 @@ export interface JobChanges<N extends string, T, Ref = never> {
   cancel(
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey<KeyInput> & NamedFilter<N>),
-  ): Promise<CancelAnswer>;
+  ): Promise<CancelResult>;
 
   /**
    * Cancels multiple jobs, and returns the results in input order. A job that cannot be cancelled
@@ -224,14 +247,14 @@ export interface JobChanges<N extends string, T, Ref = never> {
   cancelMany(
     db: PgExecutor,
     jobs: readonly (number | Ref)[] | ByOrderingKey<KeyInput> | (ByTags<T> & NamedFilter<N>),
-  ): Promise<readonly JobAnswer<CancelAnswer>[]>;
+  ): Promise<readonly JobResult<CancelResult>[]>;
 
   /**
    * Requeues a failed or cancelled job. It becomes due immediately, with its attempts reset.
    *
    * The job keeps its error history, idempotency key and successful steps. Timed-out waits restart,
    * failed steps are retried, and failed children are requeued, unless the function has already
-   * handled the failure and continued. `{ anew: true }` discards all steps, and cancels and
+   * handled the failure and continued. `{ fromStart: true }` discards all steps, and cancels and
    * replaces the children that have not succeeded. `{ from: "charge" }` does the same from that
    * step onward. `{ payload }` corrects the payload in the same statement.
    *
@@ -274,7 +297,7 @@ export interface JobChanges<N extends string, T, Ref = never> {
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey<KeyInput> & NamedFilter<N>),
     options?: RequeueOneOptions,
-  ): Promise<RequeueAnswer>;
+  ): Promise<RequeueResult>;
 
   /**
    * Requeues multiple jobs in their original enqueue order, and returns the results in input order.
@@ -300,7 +323,7 @@ export interface JobChanges<N extends string, T, Ref = never> {
     db: PgExecutor,
     jobs: readonly (number | Ref)[] | ByOrderingKey<KeyInput> | (ByTags<T> & NamedFilter<N>),
     options?: RequeueOptions,
-  ): Promise<readonly JobAnswer<RequeueAnswer>[]>;
+  ): Promise<readonly JobResult<RequeueResult>[]>;
 
   /**
    * Makes a job due immediately, skipping the rest of its `runAt`, delay, retry backoff or sleep.
@@ -313,7 +336,7 @@ export interface JobChanges<N extends string, T, Ref = never> {
   runNow(
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey<KeyInput> & NamedFilter<N>),
-  ): Promise<RunNowAnswer>;
+  ): Promise<RunNowResult>;
 
   /**
    * Makes multiple jobs due immediately, and returns the results in input order. If you pass an
@@ -322,7 +345,7 @@ export interface JobChanges<N extends string, T, Ref = never> {
   runNowMany(
     db: PgExecutor,
     jobs: readonly (number | Ref)[] | ByOrderingKey<KeyInput> | (ByTags<T> & NamedFilter<N>),
-  ): Promise<readonly JobAnswer<RunNowAnswer>[]>;
+  ): Promise<readonly JobResult<RunNowResult>[]>;
 
   /**
    * Unblocks the ordering key that a failed job is blocking because of `holdKeyWhenFailed`. The job
@@ -335,7 +358,7 @@ export interface JobChanges<N extends string, T, Ref = never> {
   skip(
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey<KeyInput> & NamedFilter<N>),
-  ): Promise<SkipAnswer>;
+  ): Promise<SkipResult>;
 
   /**
    * Like `skip` for multiple failed jobs: each stays failed, but stops blocking later jobs with its
@@ -344,5 +367,5 @@ export interface JobChanges<N extends string, T, Ref = never> {
   skipMany(
     db: PgExecutor,
     jobs: readonly (number | Ref)[] | ByOrderingKey<KeyInput> | (ByTags<T> & NamedFilter<N>),
-  ): Promise<readonly JobAnswer<SkipAnswer>[]>;
+  ): Promise<readonly JobResult<SkipResult>[]>;
 }

@@ -41,12 +41,12 @@ import {
 } from "./tag-lookup.js";
 
 /** The result of a bulk operation for one job. */
-export interface JobAnswer<A> extends Remark<A> {
+export interface JobResult<A> extends Remark<A> {
   readonly id: number;
   readonly answer: A;
 }
 
-type JobResults<A> = readonly JobAnswer<A | "busy">[];
+type JobResults<A> = readonly JobResult<A | "busy">[];
 
 /** The database context shared by all statements of one admin call. */
 export interface CallContext {
@@ -140,7 +140,7 @@ async function changeJobsByTags<A>(
   maxSearches: number,
 ): Promise<JobResults<A>> {
   const { executor, tables, isInTransaction } = call;
-  const results = new Map<number, JobAnswer<A | "busy">>();
+  const results = new Map<number, JobResult<A | "busy">>();
   const isByTenant = "tenant" in JSON.parse(request.tags);
   let transaction: string | null = null;
   for (let search = 0; search < maxSearches; search += 1) {
@@ -173,7 +173,7 @@ export async function changeJobs<A>(
   { executor, tables, isInTransaction, transaction: knownTransaction = null }: CallContext,
   ids: readonly number[],
 ): Promise<JobResults<A>> {
-  const results = new Map<number, JobAnswer<A | "busy">>();
+  const results = new Map<number, JobResult<A | "busy">>();
   let remaining: readonly number[] = [...new Set(ids)].toSorted((a, b) => a - b);
   // Look up which jobs share an ordering key, so that one statement can change them atomically.
   // Skip the lookup inside a transaction: it is atomic already, and it could end during the lookup,

@@ -230,7 +230,7 @@ export interface CheckedName {
   /** The number of queued and running jobs. */
   readonly jobs: number;
   /**
-   * The number of jobs with an outdated payload that the job's `changedShape` schema can upgrade.
+   * The number of jobs with an outdated payload that the job's `migratePayload` schema can upgrade.
    */
   readonly lifted: number;
   /**

@@ -1,4 +1,4 @@
-/** Implements `Admin`: each method validates its arguments and delegates to a query. */
+/** Implements `QueueAdmin`: each method validates its arguments and delegates to a query. */
 
 import { type AnyJobDefinitions, toExecutor } from "../admin-shared/arguments.js";
 import { type ById, scopeIdToTenant } from "../admin-shared/job-tenants.js";
@@ -12,11 +12,11 @@ import {
 import type { TableNames } from "../db/table-names.js";
 import type { JobContext } from "../define/job-context.js";
 import type { TagFilter } from "../define/job-definition.js";
-import type { Admin } from "./admin.js";
+import type { QueueAdmin } from "./admin.js";
 import { createOneAndManyMethods } from "./change-jobs.js";
-import type { DeleteAdmin } from "./delete/admin.js";
 import { deleteJob } from "./delete/delete-job.js";
 import { eraseTenant } from "./delete/erase-tenant.js";
+import { aliasDeprecatedMethods } from "./deprecated.js";
 import { createFeatureAdmin } from "./features.js";
 import {
   checkFailuresFilter,
@@ -29,7 +29,7 @@ import { createFindJobMethods } from "./key-lookup.js";
 import { explainJob } from "./report/explain-job.js";
 import type { RequeueOneOptions } from "./requeue/options.js";
 import { getRequeueWarnings, requeueJobs } from "./requeue/requeue.js";
-import { type RescheduleAdmin, rescheduleJobs } from "./reschedule.js";
+import { rescheduleJobs } from "./reschedule.js";
 import { cancelJobs, runJobsNow, skipBlockingJobs } from "./sql/change-jobs.js";
 import { countJobs } from "./sql/count-jobs.js";
 import { readJobDiagnostics } from "./sql/job-diagnostics.js";
@@ -74,17 +74,11 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
     readonly tables: TableNames;
     readonly jobContext?: JobContext<C> | undefined;
   };
-}): Admin<
+}): QueueAdmin<
   keyof M & string,
   TagFilter<TagNames<M, C>>,
   "tenant" extends TagNames<M, C> ? ById : never
-> &
-  RescheduleAdmin<keyof M & string, "tenant" extends TagNames<M, C> ? ById : never> &
-  DeleteAdmin<keyof M & string, "tenant" extends TagNames<M, C> ? ById : never> &
-  // The intersection gives each method a second overload, without `{ id, tenant }` arguments.
-  // `Parameters` and mock types see only the last overload, so they stay compatible with plain
-  // `Admin`.
-  Admin<keyof M & string, TagFilter<TagNames<M, C>>> {
+> {
   assertKnownOptions("createAdmin()", options, ["queue"], QUEUE_OPTION_HINT);
   const { queue } = options;
   if (!isObject(queue) || !isObject(queue.jobs) || !isObject(queue.tables))
@@ -96,9 +90,8 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
     createOneAndManyMethods(queue, "requeue", requeueJobs(queue, method, options));
   const skip = createOneAndManyMethods(queue, "skip", skipBlockingJobs);
   const runNow = createOneAndManyMethods(queue, "runNow", runJobsNow);
-  return Object.freeze<
-    Admin<string, TagFilter, ById> & RescheduleAdmin<string, ById> & DeleteAdmin<string, ById>
-  >({
+  const features = createFeatureAdmin(queue);
+  return Object.freeze<QueueAdmin<string, TagFilter, ById>>({
     async getJob(db, job) {
       const id = await scopeIdToTenant("getJob", db, queue, job);
       return getJob(toExecutor("getJob", db), tables, id);
@@ -136,7 +129,8 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
       const request = checkFailuresFilter(filter);
       return listFailures(toExecutor("listFailures", db), tables, request);
     },
-    ...createFeatureAdmin(queue),
+    ...features,
+    ...aliasDeprecatedMethods(features),
     ...createFindJobMethods(queue),
     deleteJob: (db, job, options) => deleteJob(queue, db, job, options),
     eraseTenant: (db, tenant, options) => eraseTenant(queue, db, tenant, options),

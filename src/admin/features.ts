@@ -8,7 +8,7 @@ import { type ActivityAdmin, activityAdmin } from "../features/activity/admin.js
 import { type BacklogAdmin, backlogAdmin, checkBacklogs } from "../features/backlog/admin.js";
 import { type JournalAdmin, journalAdmin } from "../features/journal/admin.js";
 import { checkLegacyRows } from "../features/legacy-rows/admin.js";
-import { checkThrottles, type LimitsAdmin, limitsAdmin } from "../features/limits/admin.js";
+import { checkThrottles, type LimitStateAdmin, type LimitsAdmin, limitsAdmin } from "../features/limits/admin.js";
 import { type OrderingAdmin, orderingAdmin } from "../features/ordering/admin.js";
 import { type OutputAdmin, outputAdmin } from "../features/output/admin.js";
 import {
@@ -18,18 +18,19 @@ import {
 } from "../features/schedules/admin.js";
 import { type StepsAdmin, stepsAdmin } from "../features/steps/admin.js";
 
-/** The `Admin` methods that modules in `src/features` add, such as for schedules and limits. */
+/** The features' part of `Admin`, which cannot grow. Add new methods to `QueueAdmin` instead. */
 export interface FeatureAdmin<T = TagFilter, Ref = never>
   extends ActivityAdmin,
     BacklogAdmin,
     JournalAdmin<T>,
     LimitsAdmin,
-    OrderingAdmin,
     OutputAdmin<Ref>,
     SchedulesAdmin,
     StepsAdmin<Ref> {}
 
-export const createFeatureAdmin = (queue: AdminQueueConfig): FeatureAdmin<TagFilter, ById> => ({
+export const createFeatureAdmin = (
+  queue: AdminQueueConfig,
+): FeatureAdmin<TagFilter, ById> & LimitStateAdmin & OrderingAdmin => ({
   ...activityAdmin(queue),
   ...backlogAdmin(queue),
   ...journalAdmin(queue),

@@ -19,7 +19,12 @@ export type {
   StoredUserSchedule,
   UserScheduleFilter,
 } from "../features/schedules/admin.js";
-export type { PauseScheduleAnswer, ResumeScheduleAnswer } from "../features/schedules/define.js";
+export type {
+  PauseScheduleAnswer,
+  PauseScheduleResult,
+  ResumeScheduleAnswer,
+  ResumeScheduleResult,
+} from "../features/schedules/define.js";
 export type {
   ChildDetails,
   StepDetails,
@@ -30,23 +35,33 @@ export type {
 } from "../features/steps/admin.js";
 export type { StoredJob, StoredJobDetails } from "../row/read.js";
 export type { StoredCause, StoredError, WaitsFor } from "../row/types.js";
-export type { Admin } from "./admin.js";
-export type { JobAnswer } from "./change-jobs.js";
+export type { Admin, QueueAdmin } from "./admin.js";
+export type { JobResult } from "./change-jobs.js";
 export type { CheckedName, CheckedWaits, JobsCheck, PayloadProblem } from "./check-jobs.js";
 export { type CheckJobsOptions, checkJobs } from "./check-jobs.js";
 export { createAdmin } from "./create-admin.js";
 export type { DeleteAdmin, DeleteOptions } from "./delete/admin.js";
-export type { DeleteAnswer } from "./delete/delete-sql.js";
+export type { DeleteResult } from "./delete/delete-sql.js";
 export type { TenantTable } from "./delete/erase-sql.js";
 export type { EraseOptions, EraseReport } from "./delete/erase-tenant.js";
+export type {
+  CancelAnswer,
+  DeleteAnswer,
+  JobAnswer,
+  PauseAnswer,
+  RequeueAnswer,
+  RescheduleAnswer,
+  RunNowAnswer,
+  SkipAnswer,
+} from "./deprecated.js";
 export type { FailuresFilter, JobFilter, JobPage, JobSelection, NamedFilter } from "./job-pages.js";
 export type { FoundPage } from "./key-lookup.js";
 export type { JobReason, JobReasonCode } from "./report/explain-job.js";
 export type { RequeueOneOptions, RequeueOptions } from "./requeue/options.js";
-export type { RequeueAnswer } from "./requeue/sql.js";
-export type { RescheduleAdmin, RescheduleAnswer, RescheduleOptions } from "./reschedule.js";
-export type { CancelAnswer, RunNowAnswer, SkipAnswer } from "./sql/change-jobs.js";
+export type { RequeueResult } from "./requeue/sql.js";
+export type { RescheduleAdmin, RescheduleResult, RescheduleOptions } from "./reschedule.js";
+export type { CancelResult, RunNowResult, SkipResult } from "./sql/change-jobs.js";
 export type { JobCounts } from "./sql/count-jobs.js";
 export type { FailureGroup, FailureGroups } from "./sql/list-failures.js";
-export type { PauseAnswer, PausedQueue, StoredWorker } from "./sql/queue-controls.js";
+export type { PauseResult, PausedQueue, StoredWorker } from "./sql/queue-controls.js";
 export type { ByTags, TaggedJob } from "./tag-lookup.js";

@@ -1,5 +1,5 @@
 /** Filters and pagination cursors for job lists, and their validation. */
-import { assertKnownOptions, checkInteger, checkString, invalidOption } from "../base/options.js";
+import { assertKnownOptions, checkInteger, checkString, invalidOption, resolveRenamedOption } from "../base/options.js";
 import type { JobKey, KeyInput } from "../define/job-definition.js";
 import { parseRequiredKey } from "../enqueue/options.js";
 import { usageError } from "../errors.js";
@@ -199,17 +199,20 @@ export interface FailuresFilter {
    * queue and job name are used.
    * @default 10_000
    */
+  readonly scanLimit?: number | undefined;
+  /** @deprecated Use `scanLimit`. */
   readonly reach?: number | undefined;
 }
 
 /** @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range. */
 export function checkFailuresFilter(filter: FailuresFilter = {}): FailuresRequest {
-  assertKnownOptions("listFailures()", filter, ["name", "queue", "error", "limit", "reach"]);
-  const { name, queue, error, limit = 20, reach = 10_000 } = filter;
+  assertKnownOptions("listFailures()", filter, ["name", "queue", "error", "limit", "scanLimit", "reach"]);
+  const { name, queue, error, limit = 20 } = filter;
+  const { scanLimit = 10_000 } = resolveRenamedOption("listFailures(): ", filter, "scanLimit", "reach");
   if (name !== undefined) checkString("listFailures(): name", name);
   if (queue !== undefined) checkString("listFailures(): queue", queue);
   checkInteger("listFailures(): limit", limit, 1, 1_000);
-  checkInteger("listFailures(): reach", reach, 1, 1_000_000);
+  checkInteger("listFailures(): scanLimit", scanLimit, 1, 1_000_000);
   const errorHash = error === undefined ? null : parseErrorHash("listFailures(): error", error);
-  return { name: name ?? null, queue: queue ?? null, errorHash, limit, reach };
+  return { name: name ?? null, queue: queue ?? null, errorHash, limit, scanLimit };
 }

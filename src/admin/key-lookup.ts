@@ -29,7 +29,7 @@ import {
   type TaggedJob,
 } from "./tag-lookup.js";
 
-/** The functions of `Admin` that find jobs by their keys or tags. */
+/** The functions of `QueueAdmin` that find jobs by their keys or tags. */
 export interface KeyLookup<N extends string, T = TagFilter> {
   /**
    * Finds a job by its idempotency key, in any state. If several jobs have used the key, as

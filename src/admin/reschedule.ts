@@ -49,9 +49,13 @@ export interface RescheduleOptions {
  * - `busy`: another transaction has locked the job's row.
  * - `missing`: the job does not exist.
  */
-export type RescheduleAnswer = "rescheduled" | "started" | "ended" | "busy" | "missing";
+export type RescheduleResult = "rescheduled" | "started" | "ended" | "busy" | "missing";
 
-/** The `reschedule` method of the object that `createAdmin` returns. */
+/**
+ * The `reschedule` method.
+ *
+ * @deprecated Use `QueueAdmin`, which has all methods.
+ */
 export interface RescheduleAdmin<N extends string = string, Ref = never> {
   /**
    * Moves a job that has not started to an earlier or later time. To end a retry backoff, snooze or
@@ -74,7 +78,7 @@ export interface RescheduleAdmin<N extends string = string, Ref = never> {
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey<KeyInput> & NamedFilter<N>),
     options: RescheduleOptions,
-  ): Promise<RescheduleAnswer>;
+  ): Promise<RescheduleResult>;
 }
 
 /**
@@ -103,10 +107,10 @@ const RESCHEDULE_SQL = `
   )} as woken, ${TRANSACTION_ID_COLUMN}
   from item`;
 
-const runStatement = defineJobOperation<RescheduleAnswer>("reschedule_jobs", RESCHEDULE_SQL);
+const runStatement = defineJobOperation<RescheduleResult>("reschedule_jobs", RESCHEDULE_SQL);
 
 /** @throws {QueueError} `INVALID_OPTION` unless `options` has either a valid `runAt` or `delay`. */
-export function rescheduleJobs(options: RescheduleOptions = {}): JobOperation<RescheduleAnswer> {
+export function rescheduleJobs(options: RescheduleOptions = {}): JobOperation<RescheduleResult> {
   assertKnownOptions("reschedule(): options", options, ["runAt", "delay"]);
   if (options.runAt === undefined && options.delay === undefined)
     throw usageError("reschedule(): pass the new time as { runAt: date } or { delay: duration }.");

@@ -1,6 +1,7 @@
 /** The error that a handler throws to run its job again later. */
 import { BRAND, MAX_DELAY_MS, usageError } from "../errors.js";
 import { type Duration, requireTimeOption } from "./duration.js";
+import { resolveRenamedOption } from "./options.js";
 
 /** Which other jobs a snooze throttles: those with the same limit key, or the whole queue. */
 export type SnoozeHold = "limitKey" | "queue";
@@ -18,11 +19,13 @@ export interface SnoozeOptions {
    *
    * @default only this job
    */
+  readonly throttle?: SnoozeHold | undefined;
+  /** @deprecated Use `throttle`. */
   readonly holds?: SnoozeHold | undefined;
 }
 
 /** The options of {@link SnoozeJob} with the deprecated `delayMs`. */
-interface SnoozeOptionsInMs extends Pick<SnoozeOptions, "holds"> {
+interface SnoozeOptionsInMs extends Pick<SnoozeOptions, "throttle" | "holds"> {
   readonly delay?: undefined;
   /** @deprecated Use `delay`, which takes a duration instead of milliseconds. */
   readonly delayMs: number;
@@ -36,12 +39,12 @@ interface SnoozeOptionsInMs extends Pick<SnoozeOptions, "holds"> {
  * the step. Any other step rethrows the snooze and ends the run: `catch` and `finally` blocks
  * execute, but cannot run a step, commit, or prevent the snooze.
  *
- * With `holds`, the job's limit key or queue is throttled too: none of its jobs are claimed until
- * the delay ends. Running jobs and jobs that another worker has prefetched are unaffected.
+ * With `throttle`, none of the jobs with the same limit key, or in the same queue, are claimed
+ * until the delay ends. Running jobs and jobs that another worker has prefetched are unaffected.
  * `"queue"` applies to all job names, so give such a job a dedicated queue.
  *
  * The throttle starts after the job's deferred callbacks have run. It is independent of pausing:
- * its expiry does not resume a paused queue, and resuming does not lift it. Thrown from a batch
+ * its expiry does not resume a paused queue, and resuming does not clear it. Thrown from a batch
  * handler, the snooze throttles the limit keys of all jobs in the batch; passed to `job.reject`,
  * only that job's key.
  *
@@ -52,22 +55,22 @@ export class SnoozeJob extends Error {
   override readonly name: string = "SnoozeJob";
   /** The delay in milliseconds. */
   readonly delayMs: number;
-  /** Which other jobs are throttled for the delay. Absent if only this job is delayed. */
+  /** The value of the `throttle` option. Absent if only this job is delayed. */
   declare readonly holds?: SnoozeHold;
   declare readonly [BRAND]: "SnoozeJob";
 
   /**
    * @throws {QueueError} `INVALID_OPTION` when `delay` is not a duration from 0 to ten years, or
-   * `holds` is neither `"limitKey"` nor `"queue"`.
+   * `throttle` is neither `"limitKey"` nor `"queue"`.
    */
   constructor(options: SnoozeOptions | SnoozeOptionsInMs) {
     const delayMs = readDelayMs(Object(options));
-    const { holds } = options;
-    if (![undefined, "limitKey", "queue"].includes(holds))
-      throw usageError('SnoozeJob: holds must be "limitKey" or "queue".');
+    const { throttle } = resolveRenamedOption("SnoozeJob: ", options, "throttle", "holds");
+    if (![undefined, "limitKey", "queue"].includes(throttle))
+      throw usageError('SnoozeJob: throttle must be "limitKey" or "queue".');
     super(`Run again in ${delayMs} ms.`);
     this.delayMs = delayMs;
-    if (holds) this.holds = holds;
+    if (throttle) this.holds = throttle;
     this[BRAND] = "SnoozeJob";
   }
 }

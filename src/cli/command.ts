@@ -1,6 +1,6 @@
 /** Types for defining CLI commands, and parsers for numeric and time arguments. */
 
-import type { Admin } from "../admin/index.js";
+import type { QueueAdmin } from "../admin/index.js";
 import type { Duration } from "../base/duration.js";
 import type { PgDatabase, PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
@@ -60,7 +60,7 @@ export type TransactionRunner = <T>(
 
 /** The CLI's connection to the queue tables. The app's job definitions are not available. */
 export interface QueueConnection {
-  readonly admin: Admin;
+  readonly admin: QueueAdmin;
   /** The host and port in the URL. Empty if the URL has no single host. */
   readonly host: string;
   /**

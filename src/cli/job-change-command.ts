@@ -1,6 +1,6 @@
 /** Builds a command that changes jobs: selects them by id or filter, and reports each result. */
 
-import { type Admin, createAdmin, type JobAnswer, type JobSelection } from "../admin/index.js";
+import { type QueueAdmin, createAdmin, type JobResult, type JobSelection } from "../admin/index.js";
 import { type ResultMessages } from "../admin/report/result-messages.js";
 import { type ByIdempotencyKey, type StateFilter } from "../admin-shared/arguments.js";
 import type { UnknownRecord } from "../base/options.js";
@@ -32,7 +32,7 @@ import {
 import { formatTable, joinParagraphs, type Terminal, toPrintable } from "./output.js";
 
 interface JobCommandRequest {
-  readonly admin: Admin;
+  readonly admin: QueueAdmin;
   readonly db: PgDatabase;
   readonly tables: TableNames;
   readonly ids: readonly number[];
@@ -73,7 +73,7 @@ interface JobChangeCommand<A extends string> extends Pick<Command, "about" | "ex
     request: Omit<JobCommandRequest, "ids">,
     key: ByIdempotencyKey,
   ) => Promise<readonly number[]>;
-  readonly change: (request: JobCommandRequest) => Promise<readonly JobAnswer<A>[]>;
+  readonly change: (request: JobCommandRequest) => Promise<readonly JobResult<A>[]>;
   readonly messages: ResultMessages<A>;
   /**
    * Overrides whether a job's result causes exit code 1. For example, an already finished job is no
@@ -83,7 +83,7 @@ interface JobChangeCommand<A extends string> extends Pick<Command, "about" | "ex
   /** Returns notes about what the command did not affect, such as child jobs or keys. */
   readonly describeRelatedJobs?: (
     request: JobCommandRequest,
-    results: readonly JobAnswer<A>[],
+    results: readonly JobResult<A>[],
   ) => Promise<readonly string[]>;
   /**
    * Returns notes about jobs that the filter missed, and how to include them.
@@ -245,12 +245,12 @@ function getFlagValue(options: UnknownRecord, { name }: CommandFlag): string | u
 const MAX_LISTED_JOBS = 20;
 
 function buildCommandResult<A extends string>(
-  results: readonly JobAnswer<A>[],
+  results: readonly JobResult<A>[],
   { messages, isFailure: overrideFailure }: JobChangeCommand<A>,
   commandNotes: readonly string[],
   request: JobCommandRequest,
 ): CommandResult {
-  const isFailure = ({ answer }: JobAnswer<A>): boolean =>
+  const isFailure = ({ answer }: JobResult<A>): boolean =>
     overrideFailure?.(answer, request) ?? messages[answer].isFailure === true;
   const notable = results.filter(
     (job) => isFailure(job) || (job.note ?? messages[job.answer].advice) !== undefined,
@@ -286,7 +286,7 @@ function buildCommandResult<A extends string>(
 }
 
 /** Counts the jobs per result code. Each count is formatted for display, such as "1,204". */
-function countByResult<A extends string>(results: readonly JobAnswer<A>[]): ReadonlyMap<A, string> {
+function countByResult<A extends string>(results: readonly JobResult<A>[]): ReadonlyMap<A, string> {
   const counts = new Map<A, number>();
   for (const { answer } of results) counts.set(answer, (counts.get(answer) ?? 0) + 1);
   return new Map([...counts].map(([answer, count]) => [answer, count.toLocaleString("en")]));

@@ -36,7 +36,8 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
   if (name === "--version") return print(version(), 0);
   const entry = findCommand(name);
   const command = await entry.load();
-  const { values, positionals, tokens } = parseCommandArgs(name, command, rest);
+  const args = rest.map((arg) => RENAMED_FLAGS.get(`${name} ${arg}`) ?? arg);
+  const { values, positionals, tokens } = parseCommandArgs(name, command, args);
   if (values["help"] === true) return print(formatCommandHelp(name, command), 0);
   assertOneTarget(tokens, values);
   if (command.usage === "" && positionals.length > 0)
@@ -47,11 +48,11 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
   const environment = toEnvironmentOptions(entry, values, positionals);
   const result = await executeCommand(command, values, positionals, environment);
   const { isFailure = false, data, text } = result;
-  const rendered =
-    values["json"] === true
-      ? toSanitizedJson(data)
-      : isolateRtlText(text(detectTerminal(process.stdout)));
-  return print(rendered, isFailure ? 1 : 0);
+  const exitCode = isFailure ? 1 : 0;
+  if (values["json"] === true) return print(toSanitizedJson(data), exitCode);
+  const rendered = text(detectTerminal(process.stdout));
+  // The isolating characters would become part of the names in SQL.
+  return print(name === "sql" ? rendered : isolateRtlText(rendered), exitCode);
 }
 
 const toEnvironmentOptions = (
@@ -98,7 +99,7 @@ function parseCommandArgs(name: string, command: Command, args: string[]) {
 
 /** Options that select what a command acts on. For any other option, the last value wins. */
 const TARGET_OPTION_PATTERN =
-  /^(url|schema|prefix|queue|name|status|error|id|(ordering-|limit-)?key)$/;
+  /^(url|schema|prefix|queue|name|status|error|id|grants|to|(ordering-|limit-)?key)$/;
 
 /** @throws {UsageError} If a target would be ignored. A URL may hold a password, so none is shown. */
 function assertOneTarget(
@@ -225,7 +226,7 @@ interface CommandEntry {
   readonly load: () => Promise<Command>;
 }
 
-/** All CLI commands. Their names follow the methods of `Admin`. */
+/** All CLI commands. Their names follow the methods of `QueueAdmin`. */
 export const COMMANDS: readonly CommandEntry[] = [
   {
     name: "init",
@@ -342,9 +343,9 @@ export const COMMANDS: readonly CommandEntry[] = [
     load: async () => (await import("./commands/limits.js")).resetLimit,
   },
   {
-    name: "end-hold",
-    summary: "End the throttle (hold) on a queue or limit key",
-    load: async () => (await import("./commands/limits.js")).endHold,
+    name: "clear-throttle",
+    summary: "Clear the throttle on a queue or limit key",
+    load: async () => (await import("./commands/limits.js")).clearThrottle,
   },
   {
     name: "schedules",
@@ -380,17 +381,25 @@ export const COMMANDS: readonly CommandEntry[] = [
   },
   {
     name: "sql",
-    summary: "Print SQL for the storage settings, the enqueue functions or Citus",
+    summary: "Print SQL for grants, storage settings, the enqueue functions or Citus",
     isReadOnly: true,
     load: async () => (await import("./commands/sql.js")).sql,
   },
 ];
 
+/** Deprecated names, which still work but appear in no help text (docs/deprecated.md). */
+export const RENAMED_COMMANDS: ReadonlyMap<string, string> = new Map([
+  ["end-hold", "clear-throttle"],
+]);
+export const RENAMED_FLAGS: ReadonlyMap<string, string> = new Map([
+  ["requeue --anew", "--from-start"],
+]);
+
 /** @throws {UsageError} When there is no such command. The message suggests similar names. */
 function findCommand(name: string): CommandEntry {
   if (name.startsWith("-"))
     throw new UsageError(`Put the command before its options: drizzle-queue status ${name} …`);
-  const found = COMMANDS.find((command) => command.name === name);
+  const found = COMMANDS.find((command) => command.name === (RENAMED_COMMANDS.get(name) ?? name));
   if (found !== undefined) return found;
   const names = COMMANDS.map((command) => command.name);
   const similar = names.filter((other) => other.includes(name) || name.includes(other));

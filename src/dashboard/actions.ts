@@ -1,6 +1,6 @@
 /** Performs the action of a submitted dashboard form, such as cancel, requeue or pause. */
 
-import type { Admin, JobAnswer, LimitTarget, RequeueOptions } from "../admin/index.js";
+import type { QueueAdmin, JobResult, LimitTarget, RequeueOptions } from "../admin/index.js";
 import { getFailureHookWarning } from "../admin/requeue/requeue.js";
 import { toExecutor } from "../admin-shared/arguments.js";
 import { parseTimestamp } from "../admin-shared/parse-timestamp.js";
@@ -24,9 +24,9 @@ import { confirmationPage, messagePage } from "./widgets.js";
 /** What an action did to each job, queue or schedule, such as "requeued" or "paused". */
 type ResultCodes = readonly string[];
 
-type JobAction = (admin: Admin, db: PgExecutor, ids: readonly number[]) => Promise<ResultCodes>;
+type JobAction = (admin: QueueAdmin, db: PgExecutor, ids: readonly number[]) => Promise<ResultCodes>;
 
-const toResultCodes = (changed: readonly JobAnswer<string>[]): ResultCodes =>
+const toResultCodes = (changed: readonly JobResult<string>[]): ResultCodes =>
   changed.map(({ answer, despite }) => (despite === undefined ? answer : `despite_${despite}`));
 
 type GetRequeueOptions = (step: string) => RequeueOptions;
@@ -34,7 +34,7 @@ type GetRequeueOptions = (step: string) => RequeueOptions;
 const REQUEUE_ACTIONS: ReadonlyMap<string, GetRequeueOptions> = new Map<string, GetRequeueOptions>([
   ["requeue", () => ({})],
   ["requeue-force", () => ({ force: true })],
-  ["requeue-anew", () => ({ anew: true })],
+  ["requeue-from-start", () => ({ fromStart: true })],
   ["requeue-from", (from) => ({ from })],
 ]);
 
@@ -51,13 +51,13 @@ async function requeue(
   }
   const results = await admin.requeueMany(db, ids, options);
   // The "Requeue anyway" button for skipped jobs never repeats completed steps. So offer it only if
-  // the user did not ask to repeat steps with `anew` or `from`.
-  const resumes = options.anew === undefined && options.from === undefined;
+  // the user did not ask to repeat steps with `fromStart` or `from`.
+  const resumes = options.fromStart === undefined && options.from === undefined;
   return encodeResults(toResultCodes(results)) + (resumes ? encodeSkippedIds(results) : "");
 }
 
 /** Cancels jobs. Returns one result code per job, plus "child" for each unfinished child job. */
-async function cancel(admin: Admin, db: PgExecutor, ids: readonly number[]): Promise<ResultCodes> {
+async function cancel(admin: QueueAdmin, db: PgExecutor, ids: readonly number[]): Promise<ResultCodes> {
   const results = toResultCodes(await admin.cancelMany(db, ids));
   const requestedIds = new Set(ids);
   const children = await admin.listOpenChildren(db, ids);
@@ -133,7 +133,7 @@ async function actOnQueueOrSchedule(
   const actions = new Map<string, () => Promise<string>>([
     ["pause-queue", () => admin.pauseQueue(db, name)],
     ["resume-queue", () => resultIfChanged("resumed", admin.resumeQueue(db, name))],
-    ["end-hold", () => resultIfChanged("hold_ended", admin.endHold(db, target))],
+    ["clear-throttle", () => resultIfChanged("hold_ended", admin.clearThrottle(db, target))],
     ["reset-limit", () => resultIfChanged("limit_reset", admin.setLimit(db, target, null))],
     [
       "pause-schedule",
@@ -156,6 +156,12 @@ async function actOnQueueOrSchedule(
 const resultIfChanged = async (code: string, hasChanged: Promise<boolean>): Promise<string> =>
   (await hasChanged) ? code : "unchanged";
 
+/** Deprecated names, which pages rendered by an earlier release still submit. */
+const RENAMED_ACTIONS: ReadonlyMap<string, string> = new Map([
+  ["end-hold", "clear-throttle"],
+  ["requeue-anew", "requeue-from-start"],
+]);
+
 /**
  * Performs the action named in a form.
  *
@@ -168,7 +174,8 @@ export async function performAction(
   route: Route,
 ): Promise<string | Page> {
   const { admin, db } = request;
-  const [action = "", scope] = (form.get("action") ?? "").split(":");
+  const [submitted = "", scope] = (form.get("action") ?? "").split(":");
+  const action = RENAMED_ACTIONS.get(submitted) ?? submitted;
   if (["reschedule", "delete", "free-key", "run-schedule"].includes(action))
     return performOptInAction(request, form, action);
   const jobAction = JOB_ACTIONS.get(action);

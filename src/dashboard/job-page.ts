@@ -192,7 +192,7 @@ function actionButtons(
     actions.push(["cancel-with-children", "Cancel with children"]);
   const buttons = actions.map(([action, text]) => button(action, text));
   const canRestart = steps.length > 0 && mayBeRequeued(status) && !hasReason(reasons, "replaced");
-  const submit = button("requeue-anew", "Repeat all steps");
+  const submit = button("requeue-from-start", "Repeat all steps");
   const restartForm = canRestart && rerunStepsForm(id, "Requeue from start", "All steps", submit);
   return html`${buttons.length > 0 && jobActionForm(id, [buttons, editLink])}${restartForm}`;
 }

@@ -160,7 +160,7 @@ async function errorGroupsSection(
     name: filter.name,
     error: filter.error,
     limit: MAX_ERROR_GROUPS,
-    reach: countsAll ? MAX_JOBS_PER_ACTION : MAX_FAILURES_TO_GROUP,
+    scanLimit: countsAll ? MAX_JOBS_PER_ACTION : MAX_FAILURES_TO_GROUP,
   });
   if (failures.groups.length === 0) return undefined;
   return html`<h2 id="errors">${isSingleError ? "This error" : "By error"}</h2>

@@ -20,7 +20,7 @@ const MAX_ROWS_PER_QUERY = 10;
 interface LimitRow extends Partial<Omit<StoredHold & StoredOverride, "queue" | "limitKey">> {
   readonly queue: string;
   readonly limitKey: string | null;
-  readonly full?: FullKey;
+  readonly saturated?: FullKey;
 }
 
 /** Loads and renders the limits table. Returns false if it would be empty. */
@@ -31,10 +31,10 @@ export async function limitTable(
   const { admin, db, tables } = request;
   const hasLimitKeys = counts.some(({ limited }) => limited > 0);
   const listOptions = { limit: MAX_ROWS_PER_QUERY + 1 };
-  const fullKeys = hasLimitKeys ? await admin.listFullKeys(db, listOptions) : [];
+  const saturatedKeys = hasLimitKeys ? await admin.listSaturatedKeys(db, listOptions) : [];
   const lists: readonly (readonly LimitRow[])[] = [
-    fullKeys.map((full) => ({ queue: full.queue, limitKey: full.key, full })),
-    await admin.listHolds(db, listOptions),
+    saturatedKeys.map((saturated) => ({ queue: saturated.queue, limitKey: saturated.key, saturated })),
+    await admin.listThrottles(db, listOptions),
     await admin.listOverrides(db, listOptions),
   ];
   const rows = new Map<string, LimitRow>();
@@ -58,23 +58,23 @@ ${lists.some((list) => list.length > MAX_ROWS_PER_QUERY) && html`<p class="none"
 }
 
 function renderLimitRow(request: PageRequest, entry: LimitRow, waiting: number): Markup {
-  const { queue, limitKey, full } = entry;
+  const { queue, limitKey, saturated } = entry;
   const link = (status: "queued" | "running", text: string): Markup =>
     html`<a href="${request.paths.jobsUrl({ status, queue, limitKey: limitKey ?? undefined })}">${text}</a>`;
   return html`<tr>
 <th scope="row"${limitKey === null && html` class="of-queue"`}>${link("queued", limitKey ?? "whole queue")}<small class="narrow">${queue}</small></th>
 <td class="wide">${queue}</td>
 <td>${renderOverrideAndThrottle(request, entry)}</td>
-<td class="end">${full && link("running", `${full.running} of ${full.maxRunning}`)}</td>
+<td class="end">${saturated && link("running", `${saturated.running} of ${saturated.maxRunning}`)}</td>
 <td class="end">${link("queued", formatCount(waiting, waiting >= MAX_COUNTED_JOBS))}</td>
 </tr>`;
 }
 
 /** Renders a row's limit override and throttle, each with a button that removes it. */
 function renderOverrideAndThrottle({ mayAct, now }: PageRequest, entry: LimitRow): Markup {
-  const { queue, limitKey, full, until, limit } = entry;
+  const { queue, limitKey, saturated, until, limit } = entry;
   const undoable = (text: Markup, action: string, label: string): Markup =>
     html`<div>${text} ${mayAct && html`<form method="post"><input type="hidden" name="name" value="${queue}">${limitKey !== null && html`<input type="hidden" name="key" value="${limitKey}">`}${button(action, label, `${label}: ${formatLimitTarget(entry)}`)}</form>`}</div>`;
-  return html`${limit ? undoable(html`<span>override: ${formatLimit(limit)}</span>`, "reset-limit", "Reset") : full && html`<div>${full.maxRunning} at once</div>`}
-${until && undoable(html`<span><span class="badge paused">throttled</span> ends ${relativeTime(until, now)}</span>`, "end-hold", "End throttle")}`;
+  return html`${limit ? undoable(html`<span>override: ${formatLimit(limit)}</span>`, "reset-limit", "Reset") : saturated && html`<div>${saturated.maxRunning} at once</div>`}
+${until && undoable(html`<span><span class="badge paused">throttled</span> ends ${relativeTime(until, now)}</span>`, "clear-throttle", "Clear throttle")}`;
 }

@@ -46,7 +46,7 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
   const schedules = await admin.listSchedules(db);
   const mayHaveBlockedKeys = counts.some(({ blocked, failed }) => blocked + failed > 0);
   const blockedKeys = mayHaveBlockedKeys
-    ? await admin.listHeldUpKeys(db, { limit: MAX_BLOCKED_KEYS })
+    ? await admin.listBlockedKeys(db, { limit: MAX_BLOCKED_KEYS })
     : [];
   const input = { counts, waiting: survey.counts, paused, workers, failedLimit };
   const unserved = findJobsWithoutWorker(evidence);
@@ -56,7 +56,7 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
     limit: JOB_COUNT_CAP,
   });
   const limits = await limitTable(request, counts);
-  const failureLimits = { limit: MAX_ERROR_GROUPS, reach: MAX_FAILURES_TO_GROUP };
+  const failureLimits = { limit: MAX_ERROR_GROUPS, scanLimit: MAX_FAILURES_TO_GROUP };
   const failures = await admin.listFailures(db, failureLimits);
   const period = parsePeriod(query);
   const activity = await loadActivity(request, period);

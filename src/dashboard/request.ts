@@ -1,11 +1,9 @@
 /** Request and page types, routing, link building and query parameter parsing. */
 import type {
   ActivityPeriod,
-  Admin,
+  QueueAdmin,
   ByTags,
-  DeleteAdmin,
   JobSelection,
-  RescheduleAdmin,
 } from "../admin/index.js";
 import { parseTagPairs } from "../admin-shared/format.js";
 import { checkString, invalidOption } from "../base/options.js";
@@ -53,7 +51,7 @@ export interface AppQueue {
 
 /** Dependencies and settings shared by all requests. */
 export interface DashboardDeps {
-  readonly admin: Admin & DeleteAdmin & RescheduleAdmin;
+  readonly admin: QueueAdmin;
   readonly db: PgExecutor;
   readonly tables: TableNames;
   readonly getPaths: (url: URL) => Paths;

@@ -1,10 +1,10 @@
 /** The "Requeue anyway" form for jobs that a requeue skipped. */
-import type { JobAnswer, RequeueAnswer } from "../admin/index.js";
+import type { JobResult, RequeueResult } from "../admin/index.js";
 import { type HtmlValue, html } from "./html.js";
 import type { Paths } from "./request.js";
 import { button } from "./widgets.js";
 
-const OVERRIDABLE_REASONS: readonly RequeueAnswer[] = ["handled", "gave_up", "unknown"];
+const OVERRIDABLE_REASONS: readonly RequeueResult[] = ["handled", "gave_up", "unknown"];
 
 /**
  * How many skipped jobs the "Requeue anyway" button covers. Their ids are sent in a redirect URL,
@@ -14,7 +14,7 @@ const MAX_JOB_IDS_IN_URL = 200;
 const MAX_JOB_LINKS = 10;
 
 /** Encodes the ids of jobs that a requeue skipped, so the next page can offer "Requeue anyway". */
-export function encodeSkippedIds(results: readonly JobAnswer<RequeueAnswer>[]): string {
+export function encodeSkippedIds(results: readonly JobResult<RequeueResult>[]): string {
   const ids = results
     .filter(({ answer }) => OVERRIDABLE_REASONS.includes(answer))
     .map(({ id }) => id);

@@ -6,12 +6,15 @@ import { usageError } from "../errors.js";
  * The schema and name prefix of the queue's tables. Pass the same values to `createQueueTables` and
  * `createQueue`.
  */
-export interface TablePlace {
+export interface TableOptions {
   /** The PostgreSQL schema, 1 to 63 bytes. @default "public" */
   readonly schema?: string | undefined;
   /** The prefix of every table name, up to 33 bytes. @default "queue_" */
   readonly prefix?: string | undefined;
 }
+
+/** @deprecated Use {@link TableOptions}. */
+export type TablePlace = TableOptions;
 
 /** The names of the queue's tables, and names that are derived from them. */
 export interface TableNames {
@@ -40,7 +43,7 @@ export interface TableNames {
 }
 
 /** PostgreSQL silently truncates longer identifiers. */
-const MAX_IDENTIFIER_BYTES = 63;
+export const MAX_IDENTIFIER_BYTES = 63;
 /** The length of the longest name that is appended to the prefix. */
 const MAX_UNPREFIXED_LENGTH = "processed_keys_name_key_unique".length;
 
@@ -50,10 +53,10 @@ const MAX_UNPREFIXED_LENGTH = "processed_keys_name_key_unique".length;
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown, or a name is empty, too long, or
  * contains a NUL, a double quote or a backslash.
  */
-export function tableNames(location: TablePlace = {}): TableNames {
+export function tableNames(options: TableOptions = {}): TableNames {
   // A misspelled option would silently select the default tables.
-  assertKnownOptions("tables", location, ["schema", "prefix"]);
-  const { schema = "public", prefix = "queue_" } = location;
+  assertKnownOptions("tables", options, ["schema", "prefix"]);
+  const { schema = "public", prefix = "queue_" } = options;
   checkIdentifier("tables.schema", schema, MAX_IDENTIFIER_BYTES);
   if (prefix !== "")
     checkIdentifier("tables.prefix", prefix, MAX_IDENTIFIER_BYTES - MAX_UNPREFIXED_LENGTH);

@@ -23,7 +23,7 @@ export type Backoff = (attempt: number) => number;
  *   milliseconds. The delay is capped at ten years. If the function throws, is async or returns
  *   anything else, the default backoff is used and `option.errored` is emitted.
  */
-export type BackoffOption = Duration | GrowingBackoff | ((attempt: number) => Duration | number);
+export type BackoffOption = Duration | ExponentialBackoff | ((attempt: number) => Duration | number);
 
 /**
  * Exponential backoff: the delay grows by a factor after each attempt, from `base` up to `max`.
@@ -31,7 +31,7 @@ export type BackoffOption = Duration | GrowingBackoff | ((attempt: number) => Du
  * @example
  * defineJob({ payload: z.object({}), backoff: { base: { seconds: 30 }, max: { hours: 1 } } });
  */
-export interface GrowingBackoff {
+export interface ExponentialBackoff {
   /** The delay after the first attempt: from 0 to ten years. */
   readonly base: Duration;
   /** The longest delay: from `base` to ten years. */
@@ -41,6 +41,9 @@ export interface GrowingBackoff {
   /** The maximum fraction by which a delay is randomly shortened: 0 to 1. @default 0.25 */
   readonly jitter?: number | undefined;
 }
+
+/** @deprecated Use {@link ExponentialBackoff}. */
+export type GrowingBackoff = ExponentialBackoff;
 
 /** Jitter keeps jobs that errored together from all retrying at the same moment. */
 const DEFAULT_JITTER = 0.25;
@@ -63,7 +66,7 @@ export function parseBackoff(option: string, value: BackoffOption): Backoff {
     const delayMs = readDuration(option, value);
     return () => delayMs;
   }
-  const growth = value as GrowingBackoff;
+  const growth = value as ExponentialBackoff;
   assertKnownOptions(option, growth, EXPONENTIAL_OPTIONS);
   const baseMs = readDuration(`${option}.base`, growth.base);
   const maxMs = readDuration(`${option}.max`, growth.max, baseMs);
@@ -74,7 +77,7 @@ function createExponential(
   optionPrefix: string,
   baseMs: number,
   maxMs: number,
-  { factor = 2, jitter = DEFAULT_JITTER }: Pick<GrowingBackoff, "factor" | "jitter">,
+  { factor = 2, jitter = DEFAULT_JITTER }: Pick<ExponentialBackoff, "factor" | "jitter">,
 ): Backoff {
   checkNumber(`${optionPrefix}factor`, factor, 1, 100);
   checkNumber(`${optionPrefix}jitter`, jitter, 0, 1);
@@ -86,7 +89,7 @@ function createExponential(
 /**
  * The options of {@link exponential}.
  *
- * @deprecated Use {@link GrowingBackoff}.
+ * @deprecated Use {@link ExponentialBackoff}.
  */
 export interface ExponentialOptions {
   /** The delay after the first attempt, in milliseconds: 0 to 315,576,000,000, ten years. */

@@ -45,7 +45,7 @@ export interface JobSpec<
    * nondeterministic or contains class instances without `toJSON`. Outside zod 4, they may
    * also be kept if the input omits every declared field and a default is transformed.
    *
-   * To change the schema while jobs are still queued, use `changedShape`.
+   * To change the schema while jobs are still queued, use `migratePayload`.
    */
   readonly payload: CheckedSchema<S>;
   /**

@@ -8,7 +8,8 @@ import { DEFINITION, type JobDefinition, type JobMap } from "./job-definition.js
 export type { WithFollowUps };
 
 /**
- * Lists the jobs of an app: each key is the name of a job.
+ * Validates an object of job definitions, in which each key is the name of a job. `createQueue`
+ * does this too, so you can pass it a plain object instead.
  *
  * The result is frozen and has no prototype, so a job may have any name, even `constructor`.
  *

@@ -14,7 +14,7 @@ const ZOD_CHILD_KEYS =
 /** Bounds the traversal, since a recursive schema may generate new nodes indefinitely. */
 const MAX_SCHEMA_NODES = 10_000;
 
-/** Lists all field names, at any depth, in a schema and its previous versions (`changedShape`). */
+/** Lists the field names, at any depth, of a schema and its predecessors (`migratePayload`). */
 export function collectFieldNames(schema: Schema): ReadonlySet<string> {
   const names = new Set<string>();
   const nodes = new Set<object>([schema]);

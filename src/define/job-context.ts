@@ -15,7 +15,7 @@ import { NO_TENANT, resolveTenant, type Tenancy } from "./tenant.js";
 export interface ContextOptions<C extends Schema> {
   /**
    * Validates the context at enqueue, and again before the handler runs. The context is limited to
-   * 8,192 bytes of JSON. To change the schema while jobs are still stored, use `changedShape`.
+   * 8,192 bytes of JSON. To change the schema while jobs are still stored, use `migratePayload`.
    *
    * Idempotency checks ignore the context, except for its tenant: a repeated enqueue returns the
    * first job, which keeps its original context.

@@ -111,7 +111,7 @@ export function parseStoredValue(schema: Schema, stored: unknown): StoredParseRe
 }
 
 /**
- * Parses a stored value with the current schema, falling back to its `changedShape` predecessors.
+ * Parses a stored value with the current schema, falling back to its `migratePayload` predecessors.
  */
 export function parseAnyVersion(schema: Schema, stored: unknown): StoredParseResult {
   const read = parseCurrentVersion(schema, stored);
@@ -229,12 +229,12 @@ export function readResult(
 export type StoredParseResult =
   | { readonly ok: true; readonly output: unknown; readonly lifted?: UpgradedPayload }
   /**
-   * `isLiftFault`: the value matched a previous schema, but converting it with `lift` failed.
+   * `isLiftFault`: the value matched a previous schema, but converting it with `migrate` failed.
    * Other installed versions of this package read this key, so do not rename it.
    */
   | { readonly ok: false; readonly issues: readonly Issue[]; readonly isLiftFault?: true };
 
-/** A payload that `changedShape` converted from a previous schema. */
+/** A payload that `migratePayload` converted from a previous schema. */
 interface UpgradedPayload {
   /** The payload as parsed by the previous schema. */
   readonly original: unknown;
@@ -242,7 +242,7 @@ interface UpgradedPayload {
   readonly input: unknown;
 }
 
-/** The previous version of a schema, which `changedShape` attaches to parse old stored values. */
+/** The previous version of a schema, which `migratePayload` attaches to parse old stored values. */
 export interface PreviousSchema {
   readonly from: Schema;
   /**
@@ -256,7 +256,7 @@ export interface PreviousSchema {
   ) => StoredParseResult | undefined;
 }
 
-/** Returns the older payload schema that `changedShape` attached to `schema`, if any. */
+/** Returns the older payload schema that `migratePayload` attached to `schema`, if any. */
 export const getPreviousSchema = (schema: object): PreviousSchema | undefined =>
   ((isZod(schema) ? schema._zod.def : schema) as { readonly earlierShape?: PreviousSchema })
     .earlierShape;

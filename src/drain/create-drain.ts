@@ -108,7 +108,7 @@ export interface CreateDrainOptions<
 }
 
 /** The result of a drain call. HTTP responses contain it as JSON, with `nextDueAt` as a string. */
-export interface DrainAnswer {
+export interface DrainResult {
   /** The number of jobs that completed successfully. */
   readonly done: number;
   /** The number of jobs that failed permanently. */
@@ -132,6 +132,9 @@ export interface DrainAnswer {
   readonly advice?: readonly string[];
 }
 
+/** @deprecated Use {@link DrainResult}. */
+export type DrainAnswer = DrainResult;
+
 /** Runs due jobs and schedules when called, and does nothing between calls. */
 export interface Drain {
   /** Handles an HTTP request. Mount it as a GET or POST route. */
@@ -145,7 +148,7 @@ export interface Drain {
    * @throws {QueueError} `TABLES_MISSING` or `UNSUPPORTED_DRIVER`.
    * @throws database errors, or a timeout if the database does not respond.
    */
-  now(): Promise<DrainAnswer>;
+  now(): Promise<DrainResult>;
 }
 
 const OPTION_NAMES = [
@@ -217,7 +220,7 @@ export function createDrain<
   // and its errors to the first call.
   let components = getClient(options.db) === undefined ? undefined : createComponents();
 
-  const drain = async (): Promise<DrainAnswer> => {
+  const drain = async (): Promise<DrainResult> => {
     components ??= createComponents();
     // Concurrent calls normally share one worker. Cloudflare would kill that worker when the first
     // request ends, and the other calls would wait forever, so there each call gets its own.
@@ -237,7 +240,7 @@ export function createDrain<
 
   const inContext = captureContext();
   const around = createAroundHook(resolveListeners(options));
-  const now = (): Promise<DrainAnswer> =>
+  const now = (): Promise<DrainResult> =>
     inContext(() => runTracedInBackground(around, "drain", drain));
   const emit = bindToContext(inContext, createEmitter(resolveListeners(options)));
   const onError = (error: EventError): void =>

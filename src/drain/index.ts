@@ -11,4 +11,5 @@ export {
   type Drain,
   type DrainAnswer,
   type DrainConfig,
+  type DrainResult,
 } from "./create-drain.js";

@@ -163,8 +163,8 @@ export interface WorkerFeature {
    */
   getBatchKey?(leased: LeasedJob): string | undefined;
   /**
-   * Called when a handler snoozes with `holds` to throttle its queue or limit key, before its slot
-   * is freed and its outcome is written.
+   * Called when a handler snoozes with `throttle` to throttle its queue or limit key, before its
+   * slot is freed and its outcome is written.
    */
   onThrottle?(leased: LeasedJob, snooze: Extract<Outcome, { kind: "snooze" }>): void;
   /**

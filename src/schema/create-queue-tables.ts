@@ -1,5 +1,5 @@
 import { pgSchema, pgTable } from "drizzle-orm/pg-core";
-import { type TablePlace, tableNames } from "../db/table-names.js";
+import { type TableOptions, tableNames } from "../db/table-names.js";
 import { STORAGE_SETTINGS } from "../row/storage.js";
 import { defineActivityTable, type QueueActivityTable } from "./activity.js";
 import { defineJobsTable, type QueueJobsTable } from "./jobs.js";
@@ -62,9 +62,9 @@ const isQueueTable = (value: unknown): boolean => createdTables.has(value as obj
  *   queueUserSchedules, queueLimits, queueSteps, queueMessages, queueActivity, queueJournal, queueOutput } = createQueueTables({ schema: "queue", prefix: "" });
  */
 export function createQueueTables<const Prefix extends string = "queue_">(
-  place: TablePlace & { readonly prefix?: Prefix | undefined } = {},
+  options: TableOptions & { readonly prefix?: Prefix | undefined } = {},
 ): QueueTables<Prefix> {
-  const names = tableNames(place);
+  const names = tableNames(options);
   const prefix = names.prefix as Prefix;
   // Drizzle rejects `pgSchema("public")`, because that is the default schema.
   const queueSchema = names.schema === "public" ? undefined : pgSchema(names.schema);
@@ -113,6 +113,6 @@ export function withoutQueueTables<S extends object>(schema: S): Omit<S, keyof Q
  * @example
  * await writeFile("drizzle/0001_queue_extras.sql", queueExtrasSql());
  */
-export function queueExtrasSql(place: TablePlace = {}): string {
-  return `alter table ${tableNames(place).jobs} set (${STORAGE_SETTINGS.join(", ")});`;
+export function queueExtrasSql(options: TableOptions = {}): string {
+  return `alter table ${tableNames(options).jobs} set (${STORAGE_SETTINGS.join(", ")});`;
 }

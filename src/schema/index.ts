@@ -1,6 +1,6 @@
 import { createQueueTables, type QueueTables } from "./create-queue-tables.js";
 
-export type { TablePlace } from "../db/table-names.js";
+export type { TableOptions, TablePlace } from "../db/table-names.js";
 export type { StepChildren } from "../row/steps.js";
 export type {
   JobOutcome,

@@ -107,8 +107,8 @@ const RETAIN_FOREVER = {
  * jobs. It does not wait for jobs leased by other workers, nor for jobs that are due later unless
  * `runsScheduled` is set. Concurrent calls on one database share its jobs.
  *
- * Concurrency and rate limits are ignored, but a snooze's `holds` option still applies. A job with
- * an invalid payload fails immediately.
+ * Concurrency and rate limits are ignored, but a snooze's `throttle` option still applies. A job
+ * with an invalid payload fails immediately.
  *
  * Real time passes during the call, so short delays may expire. If your test counts attempts, use
  * delays of a minute or longer, or `runsScheduled`. A call takes about 0.1 s, plus 8 to 20 ms for

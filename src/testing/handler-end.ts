@@ -124,6 +124,10 @@ function toHandlerResult(
     const { error, delayMs } = outcome;
     return { kind: "retry", error, ...stepField, delayMs, ...details };
   }
+  if (outcome.kind === "snooze") {
+    const { delayMs, throttle } = outcome;
+    return { kind: "snooze", delayMs, ...(throttle && { holds: throttle }), ...details };
+  }
   if (outcome.kind === "release") return { kind: "release", ...details };
   if (!isDone(outcome)) return { ...outcome, ...followUpJobProp(followUp), ...details };
   const isCommitted = outcome.kind === "committed";

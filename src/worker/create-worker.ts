@@ -63,8 +63,8 @@ export interface Worker {
    * Resolves at most three seconds after the grace period, even if the database does not respond. A
    * second call waits for the same shutdown. Your pool stays open.
    *
-   * `stop` works without `this` and ignores arguments that are not objects, so you can use it as a
-   * signal handler: `process.on("SIGTERM", worker.stop)`.
+   * `stop` works without `this` and ignores arguments that are not objects, so you can pass it as a
+   * callback. To stop on SIGINT or SIGTERM, use `drizzle-queue worker` or `runUntilSignal`.
    *
    * @throws {QueueError} `INVALID_OPTION`, as a rejection. The worker then keeps running.
    */
@@ -94,8 +94,8 @@ export interface Worker {
  * The message names the option.
  * @throws any error that a schedule's payload function throws.
  * @example
- * const worker = createWorker({ queue, db, concurrency: 10, handlers });
- * await runUntilSignal(worker);
+ * // `drizzle-queue worker` runs the worker that a module exports.
+ * export const worker = createWorker({ queue, db, concurrency: 10, handlers });
  */
 export function createWorker<
   M extends JobMap,

@@ -36,7 +36,7 @@ test("findJob, runNow, cancel and requeue accept a job name and idempotency key"
   expect(await admin.runNow(db, key)).toBe("due");
   expect(await db.transaction((tx) => admin.cancel(tx, key))).toBe("cancelled");
   expect(await admin.findJob(db, key)).toMatchObject({ id, status: "cancelled" });
-  expect(await admin.requeue(db, key, { anew: true })).toBe("requeued");
+  expect(await admin.requeue(db, key, { fromStart: true })).toBe("requeued");
 });
 
 test("an unawaited cancel by key has no effect after its transaction rolls back", async () => {

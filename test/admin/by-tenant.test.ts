@@ -1,5 +1,5 @@
 import { createQueue, defineJob, FailJob } from "drizzle-queue";
-import { type Admin, createAdmin } from "drizzle-queue/admin";
+import { type QueueAdmin, createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
@@ -95,7 +95,7 @@ test.each([
   { id: 1, tenant: "" },
   { id: "1", tenant: "a" },
 ])("cancel and getJob throw if the job is identified by the invalid value %o", async (job) => {
-  const plain: Admin = admin;
+  const plain: QueueAdmin = admin;
   for (const call of [plain.cancel, plain.getJob])
     await expect(call(fixture.db, job as never)).rejects.toMatchObject({ code: "INVALID_OPTION" });
 });

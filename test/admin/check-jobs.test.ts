@@ -1,5 +1,5 @@
 import { drizzle } from "drizzle-orm/node-postgres";
-import { changedShape, createQueue, defineJob } from "drizzle-queue";
+import { migratePayload, createQueue, defineJob } from "drizzle-queue";
 import { checkJobs } from "drizzle-queue/admin";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
@@ -8,10 +8,10 @@ import { drizzleExecutor } from "../../src/db/executor.js";
 import { openFixture } from "../support/fixture.js";
 import { insertJobsSql } from "./fixture.js";
 
-const payload = changedShape({
+const payload = migratePayload({
   from: z.object({ email: z.string() }),
   to: z.object({ to: z.record(z.string(), z.array(z.object({ n: z.number() }))) }),
-  lift: ({ email }) => ({ to: { [email]: [] } }),
+  migrate: ({ email }) => ({ to: { [email]: [] } }),
 });
 const jobs = { mail: defineJob({ payload, earlierNames: ["sendMail"] }) };
 const queue = createQueue({ jobs });

@@ -175,8 +175,8 @@ test("requeueing a job removes it from its failure group", async () => {
 test("listFailures includes a job name with few failures even if another name has very many", async () => {
   await insertFailed(["Error: no ink", "Error: no ink"], { queue: "mails", name: "letter" });
   await insertFailed(Array.from({ length: 30 }, () => "Error: no paper"));
-  const count = async (reach: number) => {
-    const { groups, isAtLeast } = await admin.listFailures(fixture.db, { reach });
+  const count = async (scanLimit: number) => {
+    const { groups, isAtLeast } = await admin.listFailures(fixture.db, { scanLimit });
     return { groups: groups.map((group) => [group.jobs, group.isAtLeast]), isAtLeast };
   };
   expect(await count(10)).toEqual({
@@ -198,8 +198,8 @@ test("listFailures includes a job name with few failures even if another name ha
 test("marks an error group's job count as a lower bound if not all failed jobs were scanned", async () => {
   await insertFailed([...Array.from({ length: 30 }, () => "Error: no paper"), "Error: no ink"]);
   await insertFailed(["Error: no ink"], { queue: "mails", name: "letter" });
-  const countInkFailures = async (reach: number) => {
-    const { groups } = await admin.listFailures(fixture.db, { reach });
+  const countInkFailures = async (scanLimit: number) => {
+    const { groups } = await admin.listFailures(fixture.db, { scanLimit });
     const ink = groups.find(({ latest }) => latest.lastError === "Error: no ink");
     const ids = await admin.listJobIds(fixture.db, { status: "failed", error: ink?.error });
     return { told: ink?.jobs, isAtLeast: ink?.isAtLeast, changed: ids.length };
@@ -224,7 +224,7 @@ test("combines the job name filter with the failure group filter", async () => {
   };
   expect(await queryLists()).toEqual([ids, [ids[0], ids[2]], [ids[0], ids[2]]]);
   expect(
-    (await admin.listFailures(fixture.db, { reach: 2 })).groups.map(({ isAtLeast }) => isAtLeast),
+    (await admin.listFailures(fixture.db, { scanLimit: 2 })).groups.map(({ isAtLeast }) => isAtLeast),
   ).toEqual([true, true]);
 });
 
@@ -241,9 +241,9 @@ test.each<[string, () => Promise<unknown>, RegExp]>([
   ],
   ["a limit of 0", () => admin.listFailures(fixture.db, { limit: 0 }), /limit must be/],
   [
-    "a reach above the maximum",
-    () => admin.listFailures(fixture.db, { reach: 1_000_001 }),
-    /reach must be/,
+    "a scanLimit above the maximum",
+    () => admin.listFailures(fixture.db, { scanLimit: 1_000_001 }),
+    /scanLimit must be/,
   ],
   ["an empty name", () => admin.listFailures(fixture.db, { name: "" }), /name must be/],
   [

@@ -32,7 +32,7 @@ test("finds and changes jobs by idempotency key or ordering key", {
   expect(await runJson("cancel --queue q --ordering-key ada")).toEqual({
     jobs: [1, 2].map((id) => ({ id, answer: "cancelled" })),
   });
-  expect(await runJson("requeue --name pay --key b --anew")).toEqual({
+  expect(await runJson("requeue --name pay --key b --from-start")).toEqual({
     jobs: [{ id: 2, answer: "requeued" }],
   });
   await fixture.rows(

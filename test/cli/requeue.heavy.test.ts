@@ -39,8 +39,8 @@ test("requeue --from prints the steps that will rerun, or all of the job's steps
   const shop = openShop(fixture, "flight");
   const trip = await shop.run(shop.saga());
   const getStderr = async (...args: (string | number)[]) => (await requeue(...args)).errors;
-  expect(await getStderr(trip, "--from", "hotel", "--anew")).toContain(
-    "--from cannot be combined with --anew",
+  expect(await getStderr(trip, "--from", "hotel", "--from-start")).toContain(
+    "--from cannot be combined with --from-start",
   );
   expect(await getStderr("--name", "flow", "--from", "hotel")).toContain("--from requires job ids");
   expect(await requeue(trip, "--from", "hostel")).toMatchObject({
@@ -57,13 +57,13 @@ test("requeue --from prints the steps that will rerun, or all of the job's steps
   expect(output).toContain("Those steps may have undone or replaced earlier work.");
 });
 
-test("requeue --anew requires --reuse-results if idempotency keys prevent completed children from rerunning", async () => {
+test("requeue --from-start requires --reuse-results if idempotency keys prevent completed children from rerunning", async () => {
   const shop = openShop(fixture, "flight");
   const trip = await shop.run(shop.saga("keyed"));
   const output = expect.stringContaining(`not run again: job ${await shop.idOf("hotel")}`);
-  expect(await requeue(trip, "--anew")).toMatchObject({ code: 1, output });
-  expect((await requeue(trip, "--reuse-results")).errors).toContain("requires --anew");
-  expect(await requeue(trip, "--anew", "--reuse-results")).toMatchObject({ code: 0, output });
+  expect(await requeue(trip, "--from-start")).toMatchObject({ code: 1, output });
+  expect((await requeue(trip, "--reuse-results")).errors).toContain("requires --from-start");
+  expect(await requeue(trip, "--from-start", "--reuse-results")).toMatchObject({ code: 0, output });
   expect(await requeue(await shop.idOf("flight"))).toMatchObject({
     code: 1,
     output: expect.stringContaining("replaced"),

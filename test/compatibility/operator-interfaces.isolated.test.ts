@@ -5,7 +5,7 @@ import { TransactionRollbackError } from "drizzle-orm";
 import type { PgExecutor } from "drizzle-queue";
 import type { Dashboard } from "drizzle-queue/dashboard";
 import { expect, test } from "vitest";
-import { COMMANDS, COMMON_OPTIONS } from "../../src/cli/run-command-line.js";
+import { COMMANDS, COMMON_OPTIONS, RENAMED_COMMANDS, RENAMED_FLAGS } from "../../src/cli/run-command-line.js";
 import { listOptions } from "./command-options.js";
 import { createDatabase010 } from "./database-0.1.0.js";
 import { createDatabase020 } from "./database-0.2.0.js";
@@ -80,10 +80,22 @@ async function listReleasedOptions(version: Version): Promise<object> {
   return listOptions(list.COMMANDS, help.COMMON_OPTIONS);
 }
 
+/** The current commands and options, also under their deprecated names. */
+async function listAcceptedOptions(): Promise<object> {
+  type Options = Readonly<Record<string, unknown>> | undefined;
+  const commands = (await listOptions(COMMANDS, COMMON_OPTIONS)) as Record<string, Options>;
+  for (const [deprecated, name] of RENAMED_COMMANDS) commands[deprecated] = commands[name];
+  for (const [usage, flag] of RENAMED_FLAGS) {
+    const [name = "", deprecated = ""] = usage.split(" --");
+    commands[name] = { ...commands[name], [deprecated]: commands[name]?.[flag.slice(2)] };
+  }
+  return commands;
+}
+
 test.for(VERSIONS)("the CLI still has every command and option of version %s", async (version) => {
   const releasedOptions = await listReleasedOptions(version);
   expect(Object.keys(releasedOptions).length).toBeGreaterThan(10);
-  expect(await listOptions(COMMANDS, COMMON_OPTIONS)).toMatchObject(releasedOptions);
+  expect(await listAcceptedOptions()).toMatchObject(releasedOptions);
 });
 
 /** Crawls a dashboard and collects every link and form. */

@@ -1,4 +1,4 @@
-import { changedShape, createQueue, defineJob, keepLatest } from "drizzle-queue";
+import { migratePayload, createQueue, defineJob, keepLatest } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDashboard, type DashboardOptions } from "drizzle-queue/dashboard";
 import { drainJobs } from "drizzle-queue/testing";
@@ -28,10 +28,10 @@ const queue = createQueue({
     }),
     renamed: defineJob({
       earlierNames: ["old"],
-      payload: changedShape({
+      payload: migratePayload({
         from: z.string(),
         to: z.object({ id: z.string() }),
-        lift: (id) => ({ id }),
+        migrate: (id) => ({ id }),
       }),
     }),
     latest: defineJob({

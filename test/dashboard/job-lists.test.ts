@@ -79,7 +79,7 @@ test("the queued list sends as many statements for 40 jobs as for one", async ()
 test.each([
   ["limitKey", "Limit key &quot;acme&quot; is throttled until"],
   ["queue", "Queue &quot;default&quot; is throttled until"],
-] as const)("a throttled %s shows how many due jobs wait, and why", async (holds, reason) => {
+] as const)("a throttled %s shows how many due jobs wait, and why", async (throttle, reason) => {
   const { db } = fixture;
   const limited = createQueue({
     jobs: { sync: defineJob({ payload: z.string(), limitKey: (customer) => customer }) },
@@ -87,7 +87,7 @@ test.each([
   });
   for (let count = 0; count < 4; count++) await limited.enqueueNow(db, "sync", "acme");
   const sync = (): never => {
-    throw new SnoozeJob({ delay: { minutes: 30 }, holds });
+    throw new SnoozeJob({ delay: { minutes: 30 }, throttle });
   };
   const worker = createWorker({ queue: limited, db, handlers: { sync } });
   await worker.start();
@@ -96,6 +96,6 @@ test.each([
   // The count is the same whether or not a worker has parked the jobs.
   for (const checkedAt of ["now()", "'infinity'"]) {
     await fixture.rows(`update queue_jobs set line_checked_at = ${checkedAt}`);
-    expect((await browse(fixture).get()).text).toContain("End throttle 3 ");
+    expect((await browse(fixture).get()).text).toContain("Clear throttle 3 ");
   }
 });

@@ -267,7 +267,7 @@ test("buttons that rerun steps are in a collapsed section with a warning", async
   const confirmSection =
     /<details class="asks"><summary>[^<]*<\/summary><p>[^<]*may happen twice.*?<\/details>/gs;
   expect(body.match(confirmSection)).toHaveLength(4);
-  expect(body.replaceAll(confirmSection, "")).not.toMatch(/requeue-(from|anew)/);
+  expect(body.replaceAll(confirmSection, "")).not.toMatch(/requeue-from/);
 });
 
 test("shows a step's attempt number as a lower bound if the error history is truncated", async () => {

@@ -1,4 +1,4 @@
-import { changedShape, createQueue, defineJob, FailJob, failedJob } from "drizzle-queue";
+import { migratePayload, createQueue, defineJob, FailJob, failedJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
@@ -12,12 +12,12 @@ const parent = defineJob({ payload: z.object({}), result: z.string() });
 const oldQueue = createQueue({
   jobs: { parent, sendMail: defineJob({ payload: email, result: sent }) },
 });
-const payload = changedShape({
+const payload = migratePayload({
   from: email,
   to: z.object({ to: z.string() }),
-  lift: ({ email }) => ({ to: email }),
+  migrate: ({ email }) => ({ to: email }),
 });
-const result = changedShape({ from: sent, to: z.object({ sent }), lift: (sent) => ({ sent }) });
+const result = migratePayload({ from: sent, to: z.object({ sent }), migrate: (sent) => ({ sent }) });
 const newQueue = createQueue({
   jobs: {
     parent,

@@ -1,7 +1,7 @@
 import { runInNewContext } from "node:vm";
 import { type } from "arktype";
 import {
-  changedShape,
+  migratePayload,
   createQueue,
   defineJob,
   failedJob,
@@ -110,18 +110,18 @@ describe.each(LIBRARIES)("$library schemas", (schemas) => {
 
   test("collectFieldNames lists declared object fields, but not the dynamic keys of a record", () => {
     expect(collectFieldNames(schemas.scores)).toEqual(new Set(["scores", "points"]));
-    const changed = changedShape({
+    const changed = migratePayload({
       from: schemas.mail,
       to: schemas.first,
-      lift: () => ({ id: "" }),
+      migrate: () => ({ id: "" }),
     });
     expect(collectFieldNames(changed)).toEqual(new Set(["id", "to", "email"]));
   });
 
-  test("changedShape upgrades only payloads that were written for the previous schema", () => {
+  test("migratePayload upgrades only payloads that were written for the previous schema", () => {
     const { first, second } = schemas;
-    const lift = ({ id }: { id: string }) => ({ id, format: "text" as const });
-    const changed = changedShape({ from: first, to: second, lift });
+    const migrate = ({ id }: { id: string }) => ({ id, format: "text" as const });
+    const changed = migratePayload({ from: first, to: second, migrate });
     const output = { id: "a", format: "text" };
     expect(parseStoredValue(changed, { id: "a" })).toMatchObject({ output });
     expect(
@@ -132,25 +132,25 @@ describe.each(LIBRARIES)("$library schemas", (schemas) => {
     expect(getParseError(changed, { id: "a" }).code).toBe("INVALID_PAYLOAD");
   });
 
-  test("changedShape upgrades a payload field whose old schema accepted any value", () => {
+  test("migratePayload upgrades a payload field whose old schema accepted any value", () => {
     const [from, to] = schemas.wrapped;
-    const changed = changedShape({ from, to, lift: ({ data }) => ({ data: [data] }) });
+    const changed = migratePayload({ from, to, migrate: ({ data }) => ({ data: [data] }) });
     expect(parseStoredValue(changed, { data: 1 })).toMatchObject({ output: { data: [1] } });
   });
 
-  test("changedShape can migrate from zod to this library and back", () => {
-    const fromZod = changedShape({ from: z.string(), to: schemas.first, lift: (id) => ({ id }) });
-    const backToZod = changedShape({
+  test("migratePayload can migrate from zod to this library and back", () => {
+    const fromZod = migratePayload({ from: z.string(), to: schemas.first, migrate: (id) => ({ id }) });
+    const backToZod = migratePayload({
       from: fromZod,
       to: z.array(z.string()),
-      lift: ({ id }) => [id],
+      migrate: ({ id }) => [id],
     });
     expect(parseStoredValue(backToZod, "a")).toMatchObject({ output: ["a"] });
   });
 });
 
-test("an arktype schema is still callable after changedShape", () => {
-  const changed = changedShape({ from: type("number"), to: type("string"), lift: String });
+test("an arktype schema is still callable after migratePayload", () => {
+  const changed = migratePayload({ from: type("number"), to: type("string"), migrate: String });
   expect([changed("a"), changed.allows(1)]).toEqual(["a", false]);
 });
 

@@ -1,4 +1,4 @@
-import { changedShape, failedJob, type Schema } from "drizzle-queue";
+import { migratePayload, failedJob, type Schema } from "drizzle-queue";
 import { expect, test } from "vitest";
 import { z } from "zod/v3";
 import { collectFieldNames } from "../../src/define/field-names.js";
@@ -73,11 +73,11 @@ test("collectFieldNames finds fields inside wrappers and recursive schemas", () 
   );
 });
 
-test("changedShape upgrades old payloads, but not those of a newer version", () => {
-  const schema = changedShape({
+test("migratePayload upgrades old payloads, but not those of a newer version", () => {
+  const schema = migratePayload({
     from: z.object({ data: z.unknown() }),
     to: z.object({ data: z.array(z.unknown()), format: z.enum(["text"]) }),
-    lift: ({ data }) => ({ data: [data], format: "text" as const }),
+    migrate: ({ data }) => ({ data: [data], format: "text" as const }),
   });
   const output = { data: [1], format: "text" };
   expect(parseStoredValue(schema, { data: 1 })).toMatchObject({ output });

@@ -1,5 +1,5 @@
 import { createAdmin } from "drizzle-queue/admin";
-import type { DrainAnswer } from "drizzle-queue/drain";
+import type { DrainResult } from "drizzle-queue/drain";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
@@ -146,7 +146,7 @@ describe("due jobs that cannot start", () => {
   /**
    * True if the drain ran no jobs and `nextDueAt` is between 20 seconds and about 5 minutes away.
    */
-  const hasBackedOff = (result: DrainAnswer): boolean =>
+  const hasBackedOff = (result: DrainResult): boolean =>
     result.done + result.cutOff === 0 &&
     msUntilDue(result) > 20_000 &&
     msUntilDue(result) < 310_000;

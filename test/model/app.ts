@@ -241,6 +241,7 @@ export function createApp(
     if (throttledCalls.has(call) || signal.aborted) return;
     throttledCalls.add(call);
     observer.recordThrottle(tenant, 2 * SHORT_DELAY_MS);
+    // The deprecated names, because this also runs on earlier releases.
     throw new release.queue.SnoozeJob({ delayMs: 2 * SHORT_DELAY_MS, holds: "limitKey" });
   };
 

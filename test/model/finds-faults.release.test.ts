@@ -5,7 +5,7 @@ import { runScenario } from "./scenario.js";
 
 /** The invariants that known bugs in 0.2.0 violate. */
 const KNOWN_VIOLATIONS: readonly Invariant[] = [
-  // A child runs twice: after `--anew` has taken its key, or after it was requeued alone and
+  // A child runs twice: after `--from-start` has taken its key, or after it was requeued alone and
   // pruned.
   "an effect happens at most once",
   // A drain returns although an ordering key's next job or a waiting parent could be unblocked.

@@ -67,14 +67,14 @@ export class Ledger {
     { readonly id: number; readonly byId: number; readonly effects: number }
   >();
 
-  /** The number of requeues with `anew: true`, by job ref. */
+  /** The number of requeues with `fromStart: true`, by job ref. */
   readonly restartCounts = new Map<string, number>();
   /** The refs of jobs that the operator requeued individually rather than in bulk. */
   readonly requeuedIndividually = new Set<string>();
   readonly requeued = new Set<number>();
   /** The jobs that were requeued and have not started since. */
   readonly restarting = new Set<number>();
-  /** Children that were failed or cancelled when their parent was requeued with `anew: true`. */
+  /** Children that were failed or cancelled when their parent was requeued with `fromStart: true`. */
   readonly replaced = new Set<number>();
   /** The failed job that blocks each ordering key. */
   readonly blockingJobs = new Map<string, number>();

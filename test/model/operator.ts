@@ -63,13 +63,14 @@ export function createOperator(app: App, random: Random) {
     return answer;
   };
 
-  const requeueAnew = async ({ id, payload: { ref } }: ListedJob) => {
+  const requeueFromStart = async ({ id, payload: { ref } }: ListedJob) => {
     const children = (await list()).filter(
       (job) => isFailedOrCancelled(job) && /^\/[^/]+$/.test(job.payload.ref.replace(ref, "")),
     );
     const [root = ref] = ref.split("/");
     ledger.restartCounts.set(root, (ledger.restartCounts.get(root) ?? 0) + 1);
     expectRequeue(id);
+    // The deprecated name, because this also runs on earlier releases.
     const answer = await admin.requeue(db, id, { anew: true });
     if (answer !== "requeued") return answer;
     ledger.approved.delete(ref);
@@ -131,9 +132,9 @@ export function createOperator(app: App, random: Random) {
   const actions = {
     "requeue a job": onRandomJob((job) => isFailedOrCancelled(job) && !job.isChild, requeue),
     "requeue a child": onRandomJob((job) => isFailedOrCancelled(job) && job.isChild, requeue),
-    "requeue anew": onRandomJob(
+    "requeue from the start": onRandomJob(
       (job) => isFailedOrCancelled(job) && PARENT_JOB_NAMES.includes(job.name),
-      requeueAnew,
+      requeueFromStart,
     ),
     "requeue all failed": requeueAll("failed"),
     "requeue all cancelled": requeueAll("cancelled"),

@@ -15,7 +15,7 @@ import {
   queueSteps,
   queueUserSchedules,
   queueWorkers,
-  type TablePlace,
+  type TableOptions,
   withoutQueueTables,
 } from "drizzle-queue/schema";
 import { describe, expect, test } from "vitest";
@@ -87,7 +87,7 @@ describe("createQueueTables", () => {
     ]);
   });
 
-  test.each<TablePlace>([
+  test.each<TableOptions>([
     {},
     { schema: "public", prefix: "app_" },
     { schema: "queue", prefix: "" },
@@ -144,7 +144,7 @@ describe("createQueueTables", () => {
     expect(new Set(names).size).toBe(names.length);
   });
 
-  test.each<[string, TablePlace]>([
+  test.each<[string, TableOptions]>([
     ["an empty schema", { schema: "" }],
     ["a schema name that PostgreSQL would truncate", { schema: "s".repeat(64) }],
     ["a prefix that makes identifiers too long", { prefix: "p".repeat(34) }],
@@ -164,7 +164,7 @@ test.each([[{ schemas: "queue" }], [{ schema: "queue", Prefix: "" }], [null], ["
     const unknown =
       Object.keys(options ?? {}).find((key) => /schemas|Prefix/.test(key)) ?? "tables";
     for (const make of [createQueueTables, queueExtrasSql, tableNames]) {
-      expect(() => make(options as unknown as TablePlace)).toThrow(
+      expect(() => make(options as unknown as TableOptions)).toThrow(
         expect.objectContaining({
           code: "INVALID_OPTION",
           message: expect.stringContaining(unknown),

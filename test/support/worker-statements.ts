@@ -140,7 +140,7 @@ export const WORKER_STATEMENTS: readonly (readonly [
   [
     "settle: snooze with a throttle",
     (executor, ids) =>
-      settle(executor, buildSettleItems(ids, { ...RETRY_SETTLEMENT, holds: "queue" })),
+      settle(executor, buildSettleItems(ids, { ...RETRY_SETTLEMENT, throttle: "queue" })),
   ],
   ["cursor scan", (executor) => computeKeyCursors(executor, tables, "default")],
   [

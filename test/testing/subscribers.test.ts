@@ -1,4 +1,4 @@
-import { changedShape, createQueue, defineJob, fixed } from "drizzle-queue";
+import { migratePayload, createQueue, defineJob, fixed } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
@@ -58,10 +58,10 @@ test("a subscriber with a new name and payload shape handles messages sent by th
     messages: { joined: from },
     jobs: { greet: defineJob({ on: "joined", payload: from }) },
   });
-  const joined = changedShape({
+  const joined = migratePayload({
     from,
     to: z.object({ names: z.array(z.string()) }),
-    lift: ({ name }) => ({ names: [name] }),
+    migrate: ({ name }) => ({ names: [name] }),
   });
   const queue = createQueue({
     messages: { joined },

@@ -1,6 +1,6 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
-import { createDrain, type DrainAnswer, nodeListener } from "drizzle-queue/drain";
+import { createDrain, type DrainResult, nodeListener } from "drizzle-queue/drain";
 import pg from "pg";
 import { expectTypeOf, test } from "vitest";
 import { z } from "zod";
@@ -16,7 +16,7 @@ const handlers = { report: () => undefined, mail: () => undefined };
 test("a drain is a fetch handler, works with nodeListener, and has a now() method", () => {
   const drain = createDrain({ queue, db, handlers, maxDurationMs });
   expectTypeOf(drain).toExtend<(request: Request) => Promise<Response>>();
-  expectTypeOf(drain.now).toEqualTypeOf<() => Promise<DrainAnswer>>();
+  expectTypeOf(drain.now).toEqualTypeOf<() => Promise<DrainResult>>();
   expectTypeOf(nodeListener(drain)).toBeFunction();
 });
 

@@ -47,7 +47,7 @@ test("every time option accepts a Duration", async () => {
     handlers: { report: (job) => void expectTypeOf(job.payload).toEqualTypeOf<{ n: number }>() },
     schedules: { daily: { job: "report", cron: "@daily", payload: { n: 1 }, maxLate: time } },
   });
-  throw new SnoozeJob({ delay: time, holds: "queue" });
+  throw new SnoozeJob({ delay: time, throttle: "queue" });
 });
 
 test("a bare number, a misspelt unit and a missing duration do not compile", () => {
@@ -72,7 +72,7 @@ test("a bare number, a misspelt unit and a missing duration do not compile", () 
   // @ts-expect-error the two forms of the option are mutually exclusive
   createDrain({ queue, db, handlers, maxDuration: time, maxDurationMs: 5_000 });
   // @ts-expect-error a snooze needs a delay
-  throw new SnoozeJob({ holds: "queue" });
+  throw new SnoozeJob({ throttle: "queue" });
 });
 
 test("definitions and limits expose their durations in milliseconds", async () => {

@@ -24,10 +24,10 @@ test("setLimit accepts concurrency and rate limits or null, but no backlog limit
   await admin.setLimit(db, { queue: "llm" }, undefined);
 });
 
-test("the holds option of SnoozeJob accepts only 'limitKey' or 'queue'", () => {
-  expectTypeOf(new SnoozeJob({ delayMs: 1, holds: "limitKey" }).holds).toEqualTypeOf<
+test("the throttle option of SnoozeJob accepts only 'limitKey' or 'queue'", () => {
+  expectTypeOf(new SnoozeJob({ delayMs: 1, throttle: "limitKey" }).holds).toEqualTypeOf<
     "limitKey" | "queue" | undefined
   >();
   // @ts-expect-error There are several kinds of keys.
-  void new SnoozeJob({ delayMs: 1, holds: "key" });
+  void new SnoozeJob({ delayMs: 1, throttle: "key" });
 });

@@ -1,5 +1,5 @@
 import { createQueue, defineJob, defineJobs, type PgExecutor } from "drizzle-queue";
-import { type Admin, createAdmin, type StoredJob, type TaggedJob } from "drizzle-queue/admin";
+import { type QueueAdmin, createAdmin, type StoredJob, type TaggedJob } from "drizzle-queue/admin";
 import { expectTypeOf, test } from "vitest";
 import { z } from "zod";
 
@@ -59,11 +59,11 @@ test("the tags function receives the payload, and must return strings or numbers
   defineJob({ payload, tags: ({ customer }) => ({ customer }) });
 });
 
-test("every admin is assignable to the default Admin type, which accepts any tag", async () => {
-  const all: readonly Admin[] = [admin, untagged];
-  const named: Admin<"plain"> = untagged;
+test("every admin is assignable to the default QueueAdmin type, which accepts any tag", async () => {
+  const all: readonly QueueAdmin[] = [admin, untagged];
+  const named: QueueAdmin<"plain"> = untagged;
   expectTypeOf(await all[0]?.listJobIds(db, { tags: { any: 1 } })).toExtend<
     readonly number[] | undefined
   >();
-  expectTypeOf(named).toExtend<Admin>();
+  expectTypeOf(named).toExtend<QueueAdmin>();
 });

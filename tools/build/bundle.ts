@@ -59,7 +59,7 @@ const CHUNKS: Readonly<Record<string, ChunkRule>> = {
 const DEFINITION_MODULES = [
   "define/define-job",
   "define/define-jobs",
-  "define/changed-shape",
+  "define/migrate-payload",
   "define/combine",
   "define/follow-ups",
   "features/limits/define",

@@ -8,7 +8,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
 import { createQueueTables } from "drizzle-queue/schema";
 import { citusSql } from "../../src/db/citus.js";
-import { type TablePlace, tableNames } from "../../src/db/table-names.js";
+import { type TableOptions, tableNames } from "../../src/db/table-names.js";
 import type { CitusCluster, CitusServer } from "./cluster.js";
 
 // The ES module build of drizzle-kit's API cannot load Node's built-in modules.
@@ -46,7 +46,7 @@ export interface InstallOptions {
 export async function installQueue(
   { coordinator, servers }: CitusCluster,
   server: CitusServer,
-  place: TablePlace & { readonly schema: string },
+  place: TableOptions & { readonly schema: string },
   { hasTriggers = true, before = [], after = [] }: InstallOptions = {},
 ): Promise<void> {
   const tables = await kit.generateMigration(

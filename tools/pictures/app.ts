@@ -128,7 +128,7 @@ export const createHandlers = (
       await sleep(150 + ((n * 53) % 400));
       if (n < 1_000) return;
       if (context.tenant === "initech")
-        throw new SnoozeJob({ delay: { minutes: 10 }, holds: "limitKey" });
+        throw new SnoozeJob({ delay: { minutes: 10 }, throttle: "limitKey" });
       await screenshotsDone;
     },
   });

@@ -10,9 +10,7 @@ export const INSTANCE_NAMES: Readonly<Record<string, string>> = {
   Worker: "worker",
   Step: "step",
   Output: "output",
-  Admin: "admin",
-  DeleteAdmin: "admin",
-  RescheduleAdmin: "admin",
+  QueueAdmin: "admin",
   Scheduler: "scheduler",
   Drain: "drain",
   Dashboard: "dashboard",
@@ -21,7 +19,7 @@ export const INSTANCE_NAMES: Readonly<Record<string, string>> = {
 
 /** Matches the names of option types. */
 const OPTION_TYPE =
-  /(Options?|Config|Spec|Settings|Filter|Selection)$|^(Duration|FoundPage|GrowingBackoff|Hooks|(Key|Queue)Limit|StartRate|LimitOverride|Retention|ScheduleOf|ShapeChange|StepName|TablePlace|WaitTime|WorkerSetup)$/;
+  /(Options?|Config|Spec|Settings|Filter|Selection)$|^(Duration|ExponentialBackoff|FoundPage|Hooks|(Key|Queue)Limit|StartRate|LimitOverride|Retention|ScheduleOf|StepName|WaitTime|WorkerSetup)$/;
 
 /**
  * Matches types whose members are not listed: third-party objects, handles that an app only passes

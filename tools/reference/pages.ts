@@ -12,7 +12,7 @@ import {
 } from "./kinds.js";
 import { addHeadings, type LinkContext, links } from "./links.js";
 import { type Api, ENTRY_POINTS, isExported } from "./read-api.js";
-import { isDeprecated, sourcePosition } from "./shapes.js";
+import { isDeprecated, membersOfType, sourcePosition } from "./shapes.js";
 import { COMPUTED_PLACEHOLDER, referencedUnexportedTypes } from "./type-text.js";
 
 /** Relative to the project root. */
@@ -131,11 +131,11 @@ function footerBlocks(all: readonly DeclarationReflection[], site: LinkContext):
   const deprecated = all.flatMap((item) => {
     if (!isDeclaredHere(item)) return [];
     if (isDeprecated(item)) return `\`${item.name}\``;
-    const members = isOpaque(item) ? [] : (item.children ?? []).filter(isDeprecated);
-    return members.map(({ name }) => `\`${name}\``);
+    const members = isOpaque(item) ? [] : (item.children ?? membersOfType(item.type));
+    return members.filter(isDeprecated).map(({ name }) => `\`${name}\``);
   });
   const advice =
-    "These names still work. [Upgrading](../upgrading-older.md#renamed-options) lists their replacements.";
+    "These names still work. [Deprecated names](../deprecated.md) lists their replacements.";
   return [
     ...(shared.length === 0 ? [] : ["## Also exported here", links(shared.sort(), site)]),
     ...(deprecated.length === 0

@@ -202,7 +202,7 @@ export function callsText(name: string, signatures: readonly SignatureReflection
   const simplify = (parameter: string): string =>
     returnTypesDiffer || name.includes(".")
       ? parameter
-      : parameter.replace(/(\w+(?:Options|Spec|Place))(?: \| \1)? & \{.*\}$/, "$1");
+      : parameter.replace(/(\w+(?:Options|Spec))(?: \| \1)? & \{.*\}$/, "$1");
   const calls = signatures.map((signature) => {
     const parameters = parametersText(signature).map(simplify);
     const result = name.startsWith("new ") ? "" : `: ${typeText(signature.type)}`;

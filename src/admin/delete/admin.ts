@@ -3,7 +3,7 @@ import type { ByIdempotencyKey } from "../../admin-shared/arguments.js";
 import type { PgExecutor } from "../../db/executor.js";
 import type { KeyInput } from "../../define/job-definition.js";
 import type { NamedFilter } from "../job-pages.js";
-import type { DeleteAnswer } from "./delete-sql.js";
+import type { DeleteResult } from "./delete-sql.js";
 import type { EraseOptions, EraseReport } from "./erase-tenant.js";
 
 /** The options of `deleteJob`. */
@@ -17,7 +17,11 @@ export interface DeleteOptions {
   readonly freeKey?: boolean | undefined;
 }
 
-/** The methods that delete data. `createAdmin` returns them together with those of `Admin`. */
+/**
+ * The methods that delete data.
+ *
+ * @deprecated Use `QueueAdmin`, which has all methods.
+ */
 export interface DeleteAdmin<N extends string = string, Ref = never> {
   /**
    * Atomically deletes a done, failed or cancelled job with its steps, output, logs and result. If
@@ -40,7 +44,7 @@ export interface DeleteAdmin<N extends string = string, Ref = never> {
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey<KeyInput> & NamedFilter<N>),
     options?: DeleteOptions,
-  ): Promise<DeleteAnswer>;
+  ): Promise<DeleteResult>;
 
   /**
    * Deletes a tenant's jobs with their steps and output, and its journal entries, idempotency keys,

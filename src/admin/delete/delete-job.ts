@@ -16,10 +16,10 @@ import { isTransaction, type PgExecutor } from "../../db/executor.js";
 import type { KeyInput } from "../../define/job-definition.js";
 import { hasTenantPrefix } from "../../define/tenant.js";
 import { debouncedJobNames } from "../../features/debounce/superseded-sql.js";
-import { changeJobs, type JobAnswer } from "../change-jobs.js";
+import { changeJobs, type JobResult } from "../change-jobs.js";
 import { findLatestKeyUse } from "../key-match.js";
 import type { DeleteOptions } from "./admin.js";
-import { type DeleteAnswer, deleteOperation } from "./delete-sql.js";
+import { type DeleteResult, deleteOperation } from "./delete-sql.js";
 import { type DeleteContext, prepareDelete } from "./sql.js";
 
 export async function deleteJob(
@@ -27,7 +27,7 @@ export async function deleteJob(
   db: PgExecutor,
   job: number | ById | ByIdempotencyKey<KeyInput>,
   options: DeleteOptions = {},
-): Promise<DeleteAnswer> {
+): Promise<DeleteResult> {
   assertKnownOptions("deleteJob()", options, ["freeKey"]);
   const { freeKey = false } = options;
   checkBoolean("deleteJob(): freeKey", freeKey);
@@ -55,5 +55,5 @@ export const deleteJobs = (
   ids: readonly number[],
   { freeKey = false }: DeleteOptions = {},
   jobs: AdminQueueConfig["jobs"] = {},
-): Promise<readonly JobAnswer<DeleteAnswer>[]> =>
+): Promise<readonly JobResult<DeleteResult>[]> =>
   changeJobs(deleteOperation(call.hasOutput, freeKey, debouncedJobNames(jobs)), call, ids);

@@ -34,7 +34,7 @@ import { belongsToTargetSql, LOCK_UNCHANGED_JOB_SQL, requestedJobsSql } from "./
  *   earlier failed or cancelled job with its key.
  * - `missing`: the job does not exist.
  */
-export type DeleteAnswer =
+export type DeleteResult =
   | "deleted"
   | "unfinished"
   | "blocks_key"
@@ -111,15 +111,15 @@ const deleteJobsSql = (hasOutput: boolean): string => `
   end) as verdict
   from item`;
 
-const WITH_OUTPUT = defineJobOperation<DeleteAnswer>("delete_jobs_and_output", deleteJobsSql(true));
-const WITHOUT_OUTPUT = defineJobOperation<DeleteAnswer>("delete_jobs", deleteJobsSql(false));
+const WITH_OUTPUT = defineJobOperation<DeleteResult>("delete_jobs_and_output", deleteJobsSql(true));
+const WITHOUT_OUTPUT = defineJobOperation<DeleteResult>("delete_jobs", deleteJobsSql(false));
 
 export const deleteOperation =
   (
     hasOutput: boolean,
     freeKey: boolean,
     debounced: readonly string[],
-  ): JobOperation<DeleteAnswer> =>
+  ): JobOperation<DeleteResult> =>
   (executor, tables, request) =>
     (hasOutput ? WITH_OUTPUT : WITHOUT_OUTPUT)(executor, tables, {
       ...request,

@@ -5,7 +5,7 @@ import { type CitusProblem, findCitusProblem } from "../../db/citus.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { expectedTables, findMissingObjects, requiredGrants } from "../../row/installed.js";
-import type { Admin } from "../admin.js";
+import type { QueueAdmin } from "../admin.js";
 import { FEATURE_DOCTOR_CHECKS } from "../features.js";
 import { checkStuckWork } from "../report/stuck-work.js";
 import { readUnregisteredRuns } from "../report/worker-coverage.js";
@@ -18,7 +18,7 @@ import { checkIndexes, checkMigration } from "./check-tables.js";
 import { checkVacuum, readTableInfo } from "./check-vacuum.js";
 
 interface DoctorOptions {
-  readonly admin: Admin;
+  readonly admin: QueueAdmin;
   readonly tables: TableNames;
   /** Whether the connection goes through a pooler that shares sessions between clients. */
   readonly isPooled: boolean;
@@ -75,7 +75,7 @@ export async function runDoctorChecks(
     unregisteredRuns: await readUnregisteredRuns(executor, tables, { counts, workers }),
     pausedQueues: await admin.listPausedQueues(db),
     schedules: await admin.listSchedules(db),
-    blockedKeys: await admin.listHeldUpKeys(db),
+    blockedKeys: await admin.listBlockedKeys(db),
   };
   const findings = [...checkStuckWork(snapshot, isPooled), ...roleFindings];
   if (citus !== undefined) findings.push(toCitusFinding(citus));

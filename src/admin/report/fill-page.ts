@@ -2,7 +2,7 @@
  * Fills a page of jobs by calling `listJobs` repeatedly, since one call may return a short page.
  */
 import type { PgExecutor } from "../../db/executor.js";
-import type { Admin } from "../admin.js";
+import type { QueueAdmin } from "../admin.js";
 import type { JobFilter, JobPage } from "../job-pages.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import { MAX_SCANNED_ROWS } from "../sql/list-jobs.js";
@@ -37,7 +37,7 @@ export interface ScannedJobPage extends Pick<JobPage, "next"> {
  * delegated to `findJobs`.
  */
 export function listFullJobPage(
-  admin: Admin,
+  admin: QueueAdmin,
   db: PgExecutor,
   { fillMs = 0, ...filter }: PageScanOptions | TaggedPageOptions,
 ): Promise<ScannedJobPage> {
@@ -49,7 +49,7 @@ export function listFullJobPage(
 }
 
 async function listTaggedPage(
-  admin: Admin,
+  admin: QueueAdmin,
   db: PgExecutor,
   { limit, after = "0", ...filter }: Omit<TaggedPageOptions, "fillMs">,
 ): Promise<ScannedJobPage> {
@@ -58,7 +58,7 @@ async function listTaggedPage(
 }
 
 async function scanUntilPageFull(
-  admin: Admin,
+  admin: QueueAdmin,
   db: PgExecutor,
   { limit, after, ...filter }: PageScanOptions,
   deadlineMs: number,
@@ -84,7 +84,7 @@ const MAX_COUNTED_JOBS = 10_000;
  * all its running jobs are found, since a million queued jobs may follow them in the index.
  */
 async function fillPageOfRunningJobs(
-  admin: Admin,
+  admin: QueueAdmin,
   db: PgExecutor,
   { after, limit, ...filter }: PageScanOptions,
   deadlineMs: number,

@@ -1,9 +1,9 @@
 /** The CLI and dashboard messages for each result of an operation on jobs, such as cancel. */
 
-import type { DeleteAnswer } from "../delete/delete-sql.js";
-import type { RequeueAnswer } from "../requeue/sql.js";
-import type { RescheduleAnswer } from "../reschedule.js";
-import type { CancelAnswer, RunNowAnswer, SkipAnswer } from "../sql/change-jobs.js";
+import type { DeleteResult } from "../delete/delete-sql.js";
+import type { RequeueResult } from "../requeue/sql.js";
+import type { RescheduleResult } from "../reschedule.js";
+import type { CancelResult, RunNowResult, SkipResult } from "../sql/change-jobs.js";
 
 export interface ResultMessage {
   /** The message shown after a single job's id, such as "will not run". */
@@ -27,7 +27,7 @@ const busy: ResultMessage = {
 };
 const missing: ResultMessage = { text: "job not found", summary: "not found", isFailure: true };
 
-export const CANCEL_MESSAGES: ResultMessages<CancelAnswer> = {
+export const CANCEL_MESSAGES: ResultMessages<CancelResult> = {
   cancelled: { text: "will not run", summary: "cancelled" },
   requested: {
     text: "still running; its handler is being signalled to stop",
@@ -44,7 +44,7 @@ const notDeleted = (reason: string): ResultMessage => ({
   isFailure: true,
 });
 
-export const DELETE_MESSAGES: ResultMessages<DeleteAnswer> = {
+export const DELETE_MESSAGES: ResultMessages<DeleteResult> = {
   deleted: { text: "with its steps, output and result", summary: "deleted" },
   unfinished: notDeleted("queued or running; cancel it first"),
   blocks_key: notDeleted("blocks its ordering key; skip it first"),
@@ -54,7 +54,7 @@ export const DELETE_MESSAGES: ResultMessages<DeleteAnswer> = {
   missing,
 };
 
-export const REQUEUE_MESSAGES: ResultMessages<RequeueAnswer> = {
+export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
   requeued: { text: "will start when a worker has a free slot", summary: "requeued" },
   open: { text: "nothing to do: already queued or running", summary: "already queued or running" },
   done: {
@@ -75,7 +75,7 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueAnswer> = {
     summary: "skipped: expired, or possibly undone by later steps or a follow-up",
     summaryIfForced: "requeued, although expired, or possibly undone by later steps or a follow-up",
     advice:
-      "skipped, because they would run too late, or as if nothing had been undone. To requeue them anyway, pass their ids or --force. Use an id with --anew to repeat undone steps.",
+      "skipped, because they would run too late, or as if nothing had been undone. To requeue them anyway, pass their ids or --force. Use an id with --from-start to repeat undone steps.",
   },
   replaced: {
     text: "not changed: replaced when its parent restarted",
@@ -85,7 +85,7 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueAnswer> = {
   keys_taken: {
     text: "not changed: it may have undone child jobs that would not run again",
     summary:
-      "not changed: the job may have undone children that completed under an idempotency key and would not run again. Run drizzle-queue requeue --anew to list them",
+      "not changed: the job may have undone children that completed under an idempotency key and would not run again. Run drizzle-queue requeue --from-start to list them",
     summaryIfForced:
       "requeued; children that completed under an idempotency key will not run again",
     advice:
@@ -117,7 +117,7 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueAnswer> = {
   missing,
 };
 
-export const RUN_NOW_MESSAGES: ResultMessages<RunNowAnswer> = {
+export const RUN_NOW_MESSAGES: ResultMessages<RunNowResult> = {
   due: { text: "will start when a worker has a free slot", summary: "due now" },
   blocked: {
     text: "due, but waiting for an earlier job with the same ordering key",
@@ -138,7 +138,7 @@ export const RUN_NOW_MESSAGES: ResultMessages<RunNowAnswer> = {
   missing,
 };
 
-export const RESCHEDULE_MESSAGES: ResultMessages<RescheduleAnswer> = {
+export const RESCHEDULE_MESSAGES: ResultMessages<RescheduleResult> = {
   rescheduled: { text: "due at the new time", summary: "rescheduled" },
   started: {
     text: "not changed: already started",
@@ -151,7 +151,7 @@ export const RESCHEDULE_MESSAGES: ResultMessages<RescheduleAnswer> = {
   missing,
 };
 
-export const SKIP_MESSAGES: ResultMessages<SkipAnswer> = {
+export const SKIP_MESSAGES: ResultMessages<SkipResult> = {
   skipped: {
     text: "stays failed; its ordering key is unblocked",
     summary: "skipped: the ordering key is unblocked",

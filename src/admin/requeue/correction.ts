@@ -117,7 +117,7 @@ function correctJob(job: JobToCorrect, correction: Correction): CorrectedJob {
   }
   if (job.hasSteps && !hasStepsChoice)
     throw usageError(
-      `Job ${job.id} may have run steps with its old payload. Choose keepSteps (--keep-steps) to keep their results, anew (--anew) to run them all again, or from (--from) to run some again.`,
+      `Job ${job.id} may have run steps with its old payload. Choose keepSteps (--keep-steps) to keep their results, fromStart (--from-start) to run them all again, or from (--from) to run some again.`,
     );
   return {
     id: job.id,

@@ -74,8 +74,8 @@ export interface JobForRequeue {
   readonly parents: readonly ParentLink[];
   /**
    * The job's stored steps that a requeue may reset or delete. By default these are the steps that
-   * are pending, have failed, await a retry or lost a `step.race`. The `anew` option also loads
-   * every step that has child jobs. The `from` option loads all steps.
+   * are pending, have failed, await a retry or lost a `step.race`. The `fromStart` option also
+   * loads every step that has child jobs. The `from` option loads all steps.
    */
   readonly steps: readonly StepForRequeue[];
 }
@@ -167,13 +167,13 @@ const KEEPS_IDEMPOTENCY_KEY_SQL = "(listed.key is not null and keep_key_ms is di
 const stepChildrenSql = (readsJournal: boolean): string => `
   select json_build_object(
     'name', step.children ->> 'name',
-    'ids', coalesce(json_agg(listed.id) filter (where ${STATUS_IS_FAILED_OR_CANCELLED} or $anew::boolean and (
+    'ids', coalesce(json_agg(listed.id) filter (where ${STATUS_IS_FAILED_OR_CANCELLED} or $from_start::boolean and (
       not ${hasStatus("done")} or not ${KEEPS_IDEMPOTENCY_KEY_SQL} and (
         select id from {steps} where job_id = child.id and kind = 'jobs' limit 1
       ) is not null
     )), '[]'),
     'doneWithKey', coalesce(json_agg(listed.id) filter (
-      where $anew::boolean and ${KEEPS_IDEMPOTENCY_KEY_SQL} and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
+      where $from_start::boolean and ${KEEPS_IDEMPOTENCY_KEY_SQL} and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
     ), '[]'),
     'areAllDeleted', bool_or(child.id is not null or listed.recorded ->> 'status' = 'done'${readsJournal ? ` or ${CHILD_DONE_IN_JOURNAL_SQL}` : ""}) is not true
   )
@@ -252,7 +252,7 @@ const jobStepsSql = (readsJournal: boolean): string => `
   ) as step
   where case kind when 'start' then false when 'retry' then not has_succeeded else
     ended_at is null or has_failed or has_lost_race or $from::text is not null
-      or ($anew::boolean and $with_children::boolean and children is not null)
+      or ($from_start::boolean and $with_children::boolean and children is not null)
   end`;
 
 const sharedChildStepsSql = (condition: string): string =>
@@ -320,7 +320,7 @@ const READ_RELATED_JOBS = statementByShape<boolean>(
 interface RelatedJobsRequest {
   readonly ids: readonly number[];
   /** Whether the requeue discards all steps and starts the jobs over. */
-  readonly anew: boolean;
+  readonly fromStart: boolean;
   /** The name of the step to rerun from. */
   readonly from?: string | undefined;
   /** Whether to also return the caller's transaction id. */
@@ -351,11 +351,11 @@ const getParentIds = (job: JobForRequeue): readonly number[] =>
 export async function readRelatedJobs(
   executor: Executor,
   tables: TableNames,
-  { ids, anew, from, isInTransaction }: RelatedJobsRequest,
+  { ids, fromStart, from, isInTransaction }: RelatedJobsRequest,
 ): Promise<RelatedJobsResult> {
   const jobsById = new Map<number, JobForRequeue>();
-  // Restarting at one step (`from`) discards stored steps, as a full restart (`anew`) does.
-  const discardsSteps = anew || from !== undefined;
+  // Restarting at one step (`from`) discards stored steps, as a full restart (`fromStart`) does.
+  const discardsSteps = fromStart || from !== undefined;
   let transaction: string | null = null;
 
   const read = async (
@@ -367,7 +367,7 @@ export async function readRelatedJobs(
     if (unread.length === 0) return [];
     const values = {
       ids: pgIntArray(unread),
-      anew: discardsSteps,
+      from_start: discardsSteps,
       from: step,
       with_children: withChildren,
       in_transaction: isInTransaction,
@@ -377,7 +377,7 @@ export async function readRelatedJobs(
     let jobs = parseJobs(row);
     // A child job missing from the jobs table may have been archived in the journal table. Query
     // the journal only if a child is missing and the role may read it.
-    if (!anew && jobs.some(hasDeletedChildren) && (await canReadTable(executor, tables, "journal")))
+    if (!fromStart && jobs.some(hasDeletedChildren) && (await canReadTable(executor, tables, "journal")))
       jobs = parseJobs((await executor.run(READ_RELATED_JOBS(tables, true, values)))[0]);
     for (const job of jobs) jobsById.set(job.id, job);
     return jobs;

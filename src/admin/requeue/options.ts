@@ -1,5 +1,5 @@
 /** The options of a requeue, and their validation. */
-import { assertKnownOptions, checkBoolean, checkString, optionError } from "../../base/options.js";
+import { assertKnownOptions, checkBoolean, checkString, optionError, resolveRenamedOption } from "../../base/options.js";
 import type { ResolvedRequeueOptions } from "./rule.js";
 
 /** The options of `requeue` and `requeueMany`. */
@@ -23,16 +23,18 @@ export interface RequeueOptions {
    *
    * @default false
    */
+  readonly fromStart?: boolean | undefined;
+  /** @deprecated Use `fromStart`. */
   readonly anew?: boolean | undefined;
   /**
    * The name of the step to rerun from, as returned by `listSteps`. That step and all steps that
    * started after it finished run again with new step keys. Earlier and concurrent steps are kept.
-   * Cannot be combined with `anew`.
+   * Cannot be combined with `fromStart`.
    *
    * - If steps of several kinds have this name, all of them run again.
    * - A step that has only thrown so far also gets a new key.
    * - A restarted wait needs a message that the job has not consumed yet.
-   * - The children of discarded steps are treated as with `anew`.
+   * - The children of discarded steps are treated as with `fromStart`.
    *
    * @default the job resumes where it failed
    */
@@ -55,8 +57,8 @@ export interface RequeueOptions {
    */
   readonly force?: boolean | undefined;
   /**
-   * With `anew` or `from`, requeues the job even if the result would be `keys_taken`. The new steps
-   * then reuse the results of children that completed under an idempotency key.
+   * With `fromStart` or `from`, requeues the job even if the result would be `keys_taken`. The new
+   * steps then reuse the results of children that completed under an idempotency key.
    *
    * The result is `keys_taken` if such a child exists and its work may have been undone, because:
    *
@@ -82,7 +84,7 @@ export interface RequeueOneOptions extends RequeueOptions {
    * From then on, an enqueue with the job's idempotency key is a duplicate whatever its payload, so
    * that both the original and the corrected request can be repeated.
    *
-   * A job that may have run steps also needs `keepSteps`, `anew` or `from`.
+   * A job that may have run steps also needs `keepSteps`, `fromStart` or `from`.
    * @default the stored payload
    */
   readonly payload?: unknown;
@@ -94,6 +96,7 @@ export interface RequeueOneOptions extends RequeueOptions {
 }
 
 export const REQUEUE_OPTION_NAMES = [
+  "fromStart",
   "anew",
   "from",
   "evenIfHandled",
@@ -113,9 +116,10 @@ export function resolveRequeueOptions(
   options: RequeueOptions = {},
 ): ResolvedRequeueOptions {
   assertKnownOptions(`${method}()`, options, REQUEUE_OPTION_NAMES);
-  const { anew = false, from, reuseResults = false } = options;
+  const { from, reuseResults = false } = options;
+  const { fromStart = false } = resolveRenamedOption(`${method}(): `, options, "fromStart", "anew");
   const { evenIfHandled = method === "requeue", force = false } = options;
-  const switches = { anew, evenIfHandled, force, reuseResults };
+  const switches = { fromStart, evenIfHandled, force, reuseResults };
   for (const [name, value] of Object.entries(switches)) checkBoolean(`${method}(): ${name}`, value);
   const resolved = { ...switches, evenIfHandled: evenIfHandled || force, from };
   checkOptionConflicts(method, resolved);
@@ -123,15 +127,15 @@ export function resolveRequeueOptions(
 }
 
 function checkOptionConflicts(method: string, options: ResolvedRequeueOptions): void {
-  const { anew, from, reuseResults } = options;
+  const { fromStart, from, reuseResults } = options;
   if (from !== undefined) checkString(`${method}(): from`, from, MAX_STEP_NAME_BYTES);
-  if (from !== undefined && anew)
-    throw optionError(`${method}(): from`, "omitted with anew: true, which reruns all steps");
+  if (from !== undefined && fromStart)
+    throw optionError(`${method}(): from`, "omitted with fromStart: true, which reruns all steps");
   if (reuseResults && !discardsSteps(options))
-    throw optionError(`${method}(): reuseResults`, "combined with anew: true or from");
+    throw optionError(`${method}(): reuseResults`, "combined with fromStart: true or from");
 }
 
 const MAX_STEP_NAME_BYTES = 1_024;
 
-export const discardsSteps = ({ anew, from }: ResolvedRequeueOptions): boolean =>
-  anew || from !== undefined;
+export const discardsSteps = ({ fromStart, from }: ResolvedRequeueOptions): boolean =>
+  fromStart || from !== undefined;

@@ -43,7 +43,7 @@ import {
 import {
   applyRequeues,
   type RequeueAction,
-  type RequeueAnswer,
+  type RequeueResult,
   type RequeueChanges,
 } from "./sql.js";
 
@@ -52,7 +52,7 @@ export function requeueJobs(
   queue: AdminQueueConfig,
   method: "requeue" | "requeueMany",
   options: RequeueOneOptions = {},
-): JobOperation<RequeueAnswer> {
+): JobOperation<RequeueResult> {
   if (method === "requeueMany")
     return createRequeueOperation(queue, resolveRequeueOptions(method, options));
   assertKnownOptions("requeue()", options, [...REQUEUE_OPTION_NAMES, "payload", "keepSteps"]);
@@ -67,11 +67,11 @@ export function requeueCorrected(
   queue: AdminQueueConfig,
   payload: unknown,
   { keepSteps = false, ...rest }: Omit<RequeueOneOptions, "payload">,
-): JobOperation<RequeueAnswer> {
+): JobOperation<RequeueResult> {
   const options = resolveRequeueOptions("requeue", rest);
   checkBoolean("requeue(): keepSteps", keepSteps);
   if (keepSteps && discardsSteps(options))
-    throw optionError("requeue(): keepSteps", "omitted with anew or from, which discard steps");
+    throw optionError("requeue(): keepSteps", "omitted with fromStart or from, which discard steps");
   if (!isQueue(queue))
     throw usageError("requeue(): payload needs the job's schema. Pass a queue from createQueue().");
   const hasStepsChoice = keepSteps || discardsSteps(options);
@@ -87,15 +87,15 @@ function createRequeueOperation(
   { jobs }: AdminQueueConfig,
   options: ResolvedRequeueOptions,
   correction?: Correction,
-): JobOperation<RequeueAnswer> {
-  const { anew, from, force } = options;
+): JobOperation<RequeueResult> {
+  const { fromStart, from, force } = options;
   const debounced = debouncedJobNames(jobs);
   return async (executor, tables, request) => {
-    const results = new Map<number, RequeueAnswer>();
-    const notesById = new Map<number, Remark<RequeueAnswer>>();
+    const results = new Map<number, RequeueResult>();
+    const notesById = new Map<number, Remark<RequeueResult>>();
     let { ids, transaction } = request;
     while (ids.length > 0) {
-      const found = await readRelatedJobs(executor, tables, { ...request, ids, anew, from });
+      const found = await readRelatedJobs(executor, tables, { ...request, ids, fromStart, from });
       transaction ??= found.transaction;
       const candidates = getIdsAwaitingCleanup(found.jobsById, ids, options);
       const awaiting = await findAwaitingFollowUp(executor, tables, candidates);
@@ -162,16 +162,16 @@ export async function getFailureHookWarning(
 }
 
 /** A job's expected requeue result, before the changes are written. */
-interface RequeueResult extends Remark<RequeueAnswer> {
-  readonly answer: RequeueAnswer;
+interface PlannedResult extends Remark<RequeueResult> {
+  readonly answer: RequeueResult;
   /**
    * The id of the planned changes (`RequeueChanges`) that must be written for this result to apply.
    */
   readonly changeSetId?: number;
 }
 
-const JOB_MISSING_RESULT: RequeueResult = { answer: "missing" };
-const CLEANUP_PENDING_RESULT: RequeueResult = {
+const JOB_MISSING_RESULT: PlannedResult = { answer: "missing" };
+const CLEANUP_PENDING_RESULT: PlannedResult = {
   answer: "busy",
   note: "Its whenCancelled follow-up needs its steps and has not been enqueued yet. Try again after a worker has enqueued it.",
 };
@@ -211,7 +211,7 @@ function planNextBatch(
   awaiting: readonly number[],
 ): {
   readonly changeSets: readonly RequeueChanges[];
-  readonly plannedResults: ReadonlyMap<number, RequeueResult>;
+  readonly plannedResults: ReadonlyMap<number, PlannedResult>;
 } {
   const changeSets: RequeueChanges[] = [];
   const plannedResults = new Map(awaiting.map((id) => [id, CLEANUP_PENDING_RESULT]));
@@ -240,7 +240,7 @@ function planNextBatch(
   return { changeSets, plannedResults };
 }
 
-const RESULT_BY_ACTION: Readonly<Partial<Record<RequeueAction, RequeueAnswer>>> = {
+const RESULT_BY_ACTION: Readonly<Partial<Record<RequeueAction, RequeueResult>>> = {
   resume: "requeued",
   replace: "replaced",
 };
@@ -249,7 +249,7 @@ function toRequeueResult(
   job: JobForRequeue,
   decision: RequeueDecision,
   { from }: ResolvedRequeueOptions,
-): RequeueResult {
+): PlannedResult {
   if (decision.answer === "no_such_step") return { ...decision, note: describeAvailableSteps(job) };
   if (decision.answer === "rejected") {
     const { objection } = decision;
@@ -279,7 +279,7 @@ const REQUEUE_ADVICE = {
   handled:
     "A bulk requeue skips it. You can requeue it by id, but that may duplicate a side effect.",
   gave_up:
-    "A bulk requeue skips it. If its earlier steps were undone, requeue it from the start (--anew).",
+    "A bulk requeue skips it. If its earlier steps were undone, requeue it from the start (--from-start).",
   expired: "A bulk requeue skips it, unless a requeued parent needs it.",
 } as const;
 
@@ -290,7 +290,7 @@ export async function getRequeueWarnings(
   { job: { id, status } }: JobDiagnostics,
 ): Promise<readonly JobReason[]> {
   if (status !== "failed" && status !== "cancelled") return [];
-  const request = { ids: [id], anew: false, isInTransaction: false };
+  const request = { ids: [id], fromStart: false, isInTransaction: false };
   const { jobsById } = await readRelatedJobs(executor, tables, request);
   const job = jobsById.get(id);
   if (job === undefined) return [];

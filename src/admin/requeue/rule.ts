@@ -17,7 +17,7 @@ import type { PlannedJobChange, RequeueAction, RequeueChanges, StepAction } from
 
 /** `RequeueOptions` with defaults applied. */
 export interface ResolvedRequeueOptions {
-  readonly anew: boolean;
+  readonly fromStart: boolean;
   readonly from: string | undefined;
   readonly evenIfHandled: boolean;
   readonly force: boolean;
@@ -72,7 +72,8 @@ type ActionsById = ReadonlyMap<number, RequeueAction>;
 /**
  * Decides whether a job can be requeued, and which related jobs and steps must change with it.
  *
- * @param restartedIds Jobs that the same call has already decided to requeue with `anew` or `from`.
+ * @param restartedIds Jobs that the same call has already decided to requeue with `fromStart` or
+ * `from`.
  */
 export function decideRequeue(
   families: RelatedJobs,
@@ -124,13 +125,13 @@ const keepsStepResults = (action?: RequeueAction): boolean =>
   action === "resume" || action === "rewind";
 
 const rerunsJob = (action?: RequeueAction): boolean =>
-  keepsStepResults(action) || action === "anew";
+  keepsStepResults(action) || action === "from_start";
 
 /** Whether this requeue action drops the step's stored result, so that it cannot be replayed. */
 const discardsStep = (action?: RequeueAction, step?: StepForRequeue): boolean =>
   action === "rewind"
     ? step?.isRewound === true
-    : action === "anew" || action === "replace" || action === "repeat";
+    : action === "from_start" || action === "replace" || action === "repeat";
 
 const getDiscardedSteps = (job: JobForRequeue, members: ActionsById): readonly StepForRequeue[] =>
   job.steps.filter((step) => discardsStep(members.get(job.id), step));
@@ -197,10 +198,10 @@ const findRollbackCauses = (job: JobForRequeue): readonly string[] => [
 function planJobActions(
   families: RelatedJobs,
   root: JobForRequeue,
-  { anew, from }: ResolvedRequeueOptions,
+  { fromStart, from }: ResolvedRequeueOptions,
   restartedIds: ReadonlySet<number>,
 ): ActionsById {
-  const rootAction = anew ? "anew" : from === undefined ? "resume" : "rewind";
+  const rootAction = fromStart ? "from_start" : from === undefined ? "resume" : "rewind";
   const members = new Map<number, RequeueAction>([[root.id, rootAction]]);
 
   /** Decides what happens to a child job when the requeue deletes the step that enqueued it. */

@@ -53,7 +53,7 @@ import type { CorrectedJob } from "./correction.js";
  *   requeue would discard steps before the `whenCancelled` follow-up has been enqueued.
  * - `missing`: the job does not exist.
  */
-export type RequeueAnswer =
+export type RequeueResult =
   | "requeued"
   | "open"
   | "done"
@@ -71,7 +71,7 @@ export type RequeueAnswer =
  * What a requeue does to a job:
  *
  * - `resume`: requeue it and keep its steps.
- * - `anew`: requeue it and delete its steps. New steps get new keys and receive no earlier
+ * - `from_start`: requeue it and delete its steps. New steps get new keys and receive no earlier
  *   messages, except that after `step.restart` they receive those that earlier rounds did not
  *   consume.
  * - `rewind`: requeue it and delete only the steps listed in the change set. New steps get new
@@ -85,7 +85,7 @@ export type RequeueAnswer =
  */
 export type RequeueAction =
   | "resume"
-  | "anew"
+  | "from_start"
   | "rewind"
   | "replace"
   | "keep"
@@ -124,7 +124,7 @@ export interface RequeueChanges {
   readonly ancestorIds: readonly number[];
 }
 
-const RERUN_ACTION_NAMES_SQL = "'resume', 'anew', 'rewind'";
+const RERUN_ACTION_NAMES_SQL = "'resume', 'from_start', 'rewind'";
 
 /**
  * Two CTEs: `planned` lists every job that the requeues involve, and `unchanged` locks those whose
@@ -258,7 +258,7 @@ const UPDATE_STEPS_CTES = `
   ),
   reset_jobs as materialized (
     select distinct id, action = 'rewind' as is_rewound, ${hasRestartedSql("job_actions.id")} as has_restarted
-    from job_actions where action in ('anew', 'rewind')
+    from job_actions where action in ('from_start', 'rewind')
   ),
   discarded_steps as materialized (
     select id from step_actions where action = 'delete'
@@ -353,7 +353,7 @@ export async function applyRequeues(
   tables: TableNames,
   changeSets: readonly RequeueChanges[],
   { readsJournal, debounced, corrected, ...request }: ApplyRequeuesOptions,
-): Promise<ReadonlyMap<number, RequeueAnswer>> {
+): Promise<ReadonlyMap<number, RequeueResult>> {
   if (changeSets.length === 0) return new Map();
   const values = { ...toQueryParams(changeSets), ...request, debounced: pgTextArray(debounced) };
   const rows = await executor.run(
@@ -361,7 +361,7 @@ export async function applyRequeues(
       ? REQUEUE_JOBS(tables, readsJournal, values)
       : REQUEUE_CORRECTED_JOB(tables, readsJournal, { ...values, ...corrected }),
   );
-  return new Map(rows.map((row) => [Number(row["id"]), row["verdict"] as RequeueAnswer]));
+  return new Map(rows.map((row) => [Number(row["id"]), row["verdict"] as RequeueResult]));
 }
 
 function toQueryParams(changeSets: readonly RequeueChanges[]): Record<string, Value> {

@@ -118,7 +118,7 @@ export function defineJobOperation<A extends string>(name: string, text: string)
  * - `busy`: another transaction has locked the job's row.
  * - `missing`: the job does not exist.
  */
-export type CancelAnswer = "cancelled" | "requested" | "ended" | "busy" | "missing";
+export type CancelResult = "cancelled" | "requested" | "ended" | "busy" | "missing";
 
 /**
  * Notifies workers if the query `children` finds a job, so that they wake its parents. They
@@ -158,7 +158,7 @@ const CANCEL_JOBS_SQL = `
     ) end as parents
   from item`;
 
-const runCancelStatement = defineJobOperation<CancelAnswer>("cancel_jobs", CANCEL_JOBS_SQL);
+const runCancelStatement = defineJobOperation<CancelResult>("cancel_jobs", CANCEL_JOBS_SQL);
 
 /**
  * Cancels queued jobs, and requests cancellation of running jobs. Never waits for a lock.
@@ -169,7 +169,7 @@ const runCancelStatement = defineJobOperation<CancelAnswer>("cancel_jobs", CANCE
  * Parents waiting for a cancelled job are woken. That must happen after the commit, so inside a
  * caller's transaction it is left to the notified workers.
  */
-export const cancelJobs: JobOperation<CancelAnswer> = async (executor, tables, request) => {
+export const cancelJobs: JobOperation<CancelResult> = async (executor, tables, request) => {
   const result = await runCancelStatement(executor, tables, request);
   if (!request.isInTransaction && result.parents.length > 0)
     // Wake the parent jobs that wait for the cancelled jobs. Errors are ignored: the cancellation
@@ -190,7 +190,7 @@ export const cancelJobs: JobOperation<CancelAnswer> = async (executor, tables, r
  * - `busy`: another transaction has locked the job's row.
  * - `missing`: the job does not exist.
  */
-export type RunNowAnswer = "due" | "blocked" | "waits" | "running" | "ended" | "busy" | "missing";
+export type RunNowResult = "due" | "blocked" | "waits" | "running" | "ended" | "busy" | "missing";
 
 /**
  * The CTE `waiting`: jobs that `runNow` cannot advance, because they wait for a message or child
@@ -232,7 +232,7 @@ const RUN_NOW_SQL = `
  * Makes queued jobs due now, ends their sleeps and step retry backoffs, and wakes idle workers.
  * Never waits for a lock.
  */
-export const runJobsNow = defineJobOperation<RunNowAnswer>("run_jobs_now", RUN_NOW_SQL);
+export const runJobsNow = defineJobOperation<RunNowResult>("run_jobs_now", RUN_NOW_SQL);
 
 /**
  * The result of `skip`:
@@ -242,7 +242,7 @@ export const runJobsNow = defineJobOperation<RunNowAnswer>("run_jobs_now", RUN_N
  * - `busy`: another transaction has locked the job's row.
  * - `missing`: the job does not exist.
  */
-export type SkipAnswer = "skipped" | "not_holding" | "busy" | "missing";
+export type SkipResult = "skipped" | "not_holding" | "busy" | "missing";
 
 const SKIP_BLOCKING_JOBS_SQL = `
   with ${lockRequestedJobsCte(isFailedAndBlocksKey())},
@@ -261,7 +261,7 @@ const SKIP_BLOCKING_JOBS_SQL = `
   from item`;
 
 /** Unblocks the ordering keys of failed jobs, and wakes idle workers. Never waits for a lock. */
-export const skipBlockingJobs = defineJobOperation<SkipAnswer>("skip_jobs", SKIP_BLOCKING_JOBS_SQL);
+export const skipBlockingJobs = defineJobOperation<SkipResult>("skip_jobs", SKIP_BLOCKING_JOBS_SQL);
 
 const GROUP_BY_ORDERING_KEY = statement(
   "find_key_mates",

@@ -76,7 +76,7 @@ export interface FailuresRequest {
   /** Maximum number of groups to return. */
   readonly limit: number;
   /** Maximum number of failed jobs to examine. */
-  readonly reach: number;
+  readonly scanLimit: number;
 }
 
 /**
@@ -85,10 +85,10 @@ export interface FailuresRequest {
 const latestFailuresSql = (limit: string): string => `
         source cross join lateral (select id from {jobs} where ${FAILED_JOB_FILTER} ${ORDER_BY_LATEST_SQL} limit ${limit}) as job`;
 
-const SAMPLES_PER_JOB_NAME_SQL = "$reach::int / greatest(1, (select count(*) from source))";
+const SAMPLES_PER_JOB_NAME_SQL = "$scan_limit::int / greatest(1, (select count(*) from source))";
 
 /**
- * Samples up to `$reach` failed jobs and groups them by error hash.
+ * Samples up to `$scan_limit` failed jobs and groups them by error hash.
  *
  * 1. Give each (queue, job name) pair an equal quota of the sample, and count its failed jobs.
  * 2. If not all jobs fit in the sample, redistribute unused quota to the pairs that exceed theirs.
@@ -101,13 +101,13 @@ const LIST_FAILURES_SQL = `
     select count(*) as jobs from ${latestFailuresSql(`${SAMPLES_PER_JOB_NAME_SQL} + 1`)} group by source.queue, source.name
   ),
   share as materialized (
-    select total.exceeds_reach as is_sampled, case when not total.exceeds_reach then $reach::int else (
+    select total.exceeds_scan_limit as is_sampled, case when not total.exceeds_scan_limit then $scan_limit::int else (
       select greatest(1, ${SAMPLES_PER_JOB_NAME_SQL} + sum(greatest(0, ${SAMPLES_PER_JOB_NAME_SQL} - jobs)) / greatest(1, count(*) filter (where jobs > ${SAMPLES_PER_JOB_NAME_SQL})))
       from size
     ) end as max_rows
     from (
-      select count(*) > $reach::int as exceeds_reach
-      from (select from ${latestFailuresSql("$reach::int + 1")} limit $reach::int + 1) as job
+      select count(*) > $scan_limit::int as exceeds_scan_limit
+      from (select from ${latestFailuresSql("$scan_limit::int + 1")} limit $scan_limit::int + 1) as job
     ) as total
   ),
   sampled as (
@@ -151,13 +151,13 @@ interface FailureGroupJson extends Pick<FailureGroup, "error" | "jobs" | "of"> {
   readonly latest: (Omit<FailureGroup["latest"], "finishedAt"> & { readonly ms: number }) | null;
 }
 
-/** Groups failed jobs by error, reading at most `reach` jobs through an index. Takes no locks. */
+/** Groups failed jobs by error, reading at most `scanLimit` through an index. Takes no locks. */
 export async function listFailures(
   executor: Executor,
   tables: TableNames,
-  request: FailuresRequest,
+  { scanLimit, ...request }: FailuresRequest,
 ): Promise<FailureGroups> {
-  const [row] = await executor.run(LIST_FAILURES(tables, { ...request }));
+  const [row] = await executor.run(LIST_FAILURES(tables, { ...request, scan_limit: scanLimit }));
   const { groups, count, isAtLeast }: FailuresJson = JSON.parse(String(row?.["failures"]));
   // Unexamined jobs could belong to any group, so truncation makes every count a lower bound.
   return { groups: groups.flatMap((group) => toFailureGroup(group, isAtLeast)), count, isAtLeast };

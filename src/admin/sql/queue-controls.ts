@@ -22,7 +22,7 @@ export interface PausedQueue {
  *   definition, unfinished job or worker uses it.
  * - `unchanged`: the queue was already paused.
  */
-export type PauseAnswer = "paused" | "paused_unknown" | "unchanged";
+export type PauseResult = "paused" | "paused_unknown" | "unchanged";
 
 /**
  * Selects one unfinished, unblocked job, to test whether a queue is in use. ORDER BY with LIMIT
@@ -69,7 +69,7 @@ export async function pauseQueue(
   tables: TableNames,
   queue: string,
   isDefined: boolean,
-): Promise<PauseAnswer> {
+): Promise<PauseResult> {
   const [row] = await executor.run(PAUSE_QUEUE(tables, { queue, is_defined: isDefined }));
   if (row === undefined) return "unchanged";
   return row["known"] === true ? "paused" : "paused_unknown";

@@ -82,9 +82,9 @@ export const requeue = defineJobChangeCommand({
 Completed steps are kept, and failed child jobs are requeued too.
 A filter skips and reports jobs that could duplicate a side effect. Pass their ids to run them.
 In a terminal, the command asks for confirmation if a whenFailed follow-up has run.
---anew and --from repeat completed steps, so they require ids instead of a filter.
+--from-start and --from repeat completed steps, so they require ids instead of a filter.
 --payload corrects one job's payload, and imports your app to validate it. If the job has run
-steps, add --keep-steps, --anew or --from.`,
+steps, add --keep-steps, --from-start or --from.`,
   examples: [
     "requeue 4711",
     "requeue --status failed --name report",
@@ -94,18 +94,18 @@ steps, add --keep-steps, --anew or --from.`,
   flags: [
     { name: "force", about: "Also requeue jobs reported as handled, gave_up or unknown" },
     { name: "yes", about: "Do not ask for confirmation" },
-    { name: "anew", about: "Rerun all steps with new step keys", requiresIds: true },
+    { name: "from-start", about: "Rerun all steps with new step keys", requiresIds: true },
     {
       name: "from",
       value: "step",
       about: "Rerun this step and all later steps with new step keys",
       requiresIds: true,
-      conflictsWith: "anew",
+      conflictsWith: "from-start",
     },
     {
       name: "reuse-results",
-      about: "With --anew or --from, reuse results of children with idempotency keys",
-      requiresOneOf: ["anew", "from"],
+      about: "With --from-start or --from, reuse results of children with idempotency keys",
+      requiresOneOf: ["from-start", "from"],
     },
     {
       name: "payload",
@@ -117,7 +117,7 @@ steps, add --keep-steps, --anew or --from.`,
       name: "keep-steps",
       about: "With --payload, keep the completed steps",
       requiresOneOf: ["payload"],
-      conflictsWith: "anew",
+      conflictsWith: "from-start",
     },
     {
       name: "app",
@@ -130,7 +130,7 @@ steps, add --keep-steps, --anew or --from.`,
   async change({ admin, db, tables, ids, isExplicitSelection, flags, correction }) {
     const options = {
       force: flags.has("force"),
-      anew: flags.has("anew"),
+      fromStart: flags.has("from-start"),
       from: flags.get("from"),
       evenIfHandled: isExplicitSelection,
       reuseResults: flags.has("reuse-results"),

@@ -114,13 +114,13 @@ const getCheckAdvice = (
       ? "No queued or running jobs."
       : ok && "All jobs are valid and have a handler.",
     names.some(({ unfit }) => unfit > 0) &&
-      "Invalid jobs would fail after a day. Migrate their payloads with changedShape(), or cancel them.",
+      "Invalid jobs would fail after a day. Migrate their payloads with migratePayload(), or cancel them.",
     names.some(({ hasHandler }) => !hasHandler) &&
       "Jobs without a handler would wait forever. Keep the handler, set earlierNames, or cancel them.",
     userSchedules === null
       ? "User schedules were not checked: their table is missing, or this role cannot read it."
       : userSchedules.some(({ unfit, hasHandler }) => unfit > 0 || !hasHandler) &&
-        "Some user schedules would stop running. Fix their job definitions, for example with changedShape() or earlierNames, or unschedule them.",
+        "Some user schedules would stop running. Fix their job definitions, for example with migratePayload() or earlierNames, or unschedule them.",
     unserved.length > 0 &&
       `No job definition uses these queues, so their jobs would wait forever: ${unserved.join(", ")}. Add them to a worker's "queues" option, and pass them to --served.`,
   ].filter((remark) => remark !== false);

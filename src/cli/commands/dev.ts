@@ -25,7 +25,7 @@ attempt, and start again with the new code. After an error, dev waits for the ne
       const { runApp } = await import("../dev/app-process.js");
       return runApp(file, token, context);
     }
-    // Each child reads the env files anew. Loading them here rejects files that disagree.
+    // Each child reads the env files again. Loading them here rejects files that disagree.
     const shell = { ...process.env };
     context.loadAppEnvironment();
     const url = await superviseApp(file, { envFiles: context.envFiles, port, shell });

@@ -1,7 +1,7 @@
 /** The `init` command, which adds a queue to a Drizzle app without connecting to its database. */
 import { existsSync, mkdirSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
-import type { TablePlace } from "../../db/table-names.js";
+import type { TableOptions } from "../../db/table-names.js";
 import { type CommandResult, defineCommand, stringOption } from "../command.js";
 import { type InitPlan, planInit } from "../init/plan.js";
 import { joinParagraphs, wrapText } from "../output.js";
@@ -32,7 +32,7 @@ The command does not connect to a database, and overwrites nothing. A second run
     }
     context.loadAppEnvironment();
     // `context.tables` cannot tell a default from a choice.
-    const { schema = settings.schema, prefix = settings.prefix } = context.options as TablePlace;
+    const { schema = settings.schema, prefix = settings.prefix } = context.options as TableOptions;
     const plan = await planInit(context.options, { schema, prefix });
     for (const { path, text } of isDryRun ? [] : plan.changes) {
       mkdirSync(dirname(path), { recursive: true });

@@ -1,7 +1,7 @@
 /** The commands that list jobs: `jobs`, `failures` and `journal`. */
 
 import type {
-  Admin,
+  QueueAdmin,
   FailureGroup,
   FoundPage,
   JournalEntry,
@@ -168,7 +168,7 @@ async function addPreviews(
 }
 
 async function findByKeyOrTags(
-  admin: Admin,
+  admin: QueueAdmin,
   tx: PgExecutor,
   key: JobSelector,
   page: FoundPage,
@@ -293,7 +293,7 @@ Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to
     const limit = parseIntegerOption("--limit", options.limit);
     const { admin, readTransaction } = await open();
     const { found, now } = await readTransaction(async (tx, session) => ({
-      found: await admin.listFailures(tx, { name, queue, limit, reach: MAX_SCANNED_FAILURES }),
+      found: await admin.listFailures(tx, { name, queue, limit, scanLimit: MAX_SCANNED_FAILURES }),
       now: session.now,
     }));
     const { groups, count, isAtLeast } = found;

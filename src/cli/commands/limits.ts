@@ -84,20 +84,20 @@ Limits defined in your code are not listed.`,
     const limit = parseIntegerOption("--limit", options.limit);
     const filter = { queue, limit, ...(limitKey !== undefined && { limitKey }) };
     const { admin, readTransaction } = await open();
-    const { overrides, holds, now } = await readTransaction(async (tx, session) => ({
+    const { overrides, throttles, now } = await readTransaction(async (tx, session) => ({
       overrides: await admin.listOverrides(tx, filter),
-      holds: await admin.listHolds(tx, filter),
+      throttles: await admin.listThrottles(tx, filter),
       now: session.now,
     }));
-    const throttleLines = holds.map((hold) => formatThrottle(hold, now));
+    const throttleLines = throttles.map((throttle) => formatThrottle(throttle, now));
     return {
-      data: { overrides, holds },
+      data: { overrides, holds: throttles },
       text: () =>
         joinParagraphs([
           overrides.length === 0
             ? "No limit overrides."
             : formatSection("Limit overrides:", overrides.map(formatOverride)),
-          holds.length === 0 ? "No active throttles." : formatSection("Throttles:", throttleLines),
+          throttles.length === 0 ? "No active throttles." : formatSection("Throttles:", throttleLines),
         ]),
     };
   },
@@ -150,16 +150,16 @@ Without --limit-key, overrides for individual limit keys are kept.`,
   },
 });
 
-export const endHold = defineCommand({
+export const clearThrottle = defineCommand({
   usage: "<queue>",
-  about: `End the throttle (hold) that a snoozed job put on its queue or limit key, and wake the workers.
+  about: `Clear the throttle that a snoozed job put on its queue or limit key, and wake the workers.
 A paused queue stays paused. The snoozed job keeps its due time; use run-now to run it earlier.`,
   options: LIMIT_KEY_OPTION,
-  examples: ["end-hold llm", "end-hold llm --limit-key acme"],
+  examples: ["clear-throttle llm", "clear-throttle llm --limit-key acme"],
   async run({ args, options, open }) {
     const target = parseLimitTarget(args, options["limit-key"]);
     const { admin, writeTransaction } = await open();
-    const isChanged = await writeTransaction((tx) => admin.endHold(tx, target));
+    const isChanged = await writeTransaction((tx) => admin.clearThrottle(tx, target));
     const text = isChanged ? "no longer throttled" : "not throttled";
     return buildCommandResult(target, isChanged, text);
   },

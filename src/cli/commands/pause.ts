@@ -1,6 +1,6 @@
 /** The commands that pause and resume queues and schedules. */
 
-import type { Admin } from "../../admin/index.js";
+import type { QueueAdmin } from "../../admin/index.js";
 import { formatUtc, shellQuote } from "../../admin-shared/format.js";
 import type { PgExecutor } from "../../db/executor.js";
 import { type Command, defineCommand, stringOption, UsageError } from "../command.js";
@@ -8,14 +8,14 @@ import { tenantKeyHint } from "../job-options.js";
 import { toPrintable } from "../output.js";
 
 /** The result of pausing or resuming one queue or schedule. */
-interface PauseResult {
+interface PauseChange {
   readonly answer: string;
   readonly text: string;
   readonly isFailure?: boolean;
 }
 
 /** Pauses or resumes one queue or schedule. `key` is the value of `--key`, if given. */
-type SetPaused = (admin: Admin, tx: PgExecutor, name: string, key?: string) => Promise<PauseResult>;
+type SetPaused = (admin: QueueAdmin, tx: PgExecutor, name: string, key?: string) => Promise<PauseChange>;
 
 /** A command that pauses or resumes queues or schedules by name. */
 interface PauseCommand extends Pick<Command, "about" | "examples"> {
@@ -34,7 +34,7 @@ const definePauseCommand = ({ kind, options = {}, change, ...help }: PauseComman
       if (args.length === 0)
         throw new UsageError(`Specify a ${kind}. Example: drizzle-queue ${help.examples[0]}`);
       const queue = await open();
-      const results: (PauseResult & { readonly name: string })[] = [];
+      const results: (PauseChange & { readonly name: string })[] = [];
       // Use one transaction, so that an error leaves no partial changes.
       await queue.writeTransaction(async (tx) => {
         for (const name of args)
@@ -66,14 +66,14 @@ Jobs can still be enqueued, and running jobs are not interrupted.`,
 
 export const resumeQueue = definePauseCommand({
   kind: "queue",
-  about: "Resume a paused queue and wake the workers. To end a throttle, use end-hold.",
+  about: "Resume a paused queue and wake the workers. To clear a throttle, use clear-throttle.",
   examples: ["resume-queue mails"],
   async change(admin, tx, name) {
     const isResumed = await admin.resumeQueue(tx, name);
-    const [hold] = await admin.listHolds(tx, { queue: name, limit: 1 });
+    const [throttle] = await admin.listThrottles(tx, { queue: name, limit: 1 });
     const throttleNote =
-      hold?.limitKey === null
-        ? `, but throttled until ${formatUtc(hold.until)}. To end the throttle: drizzle-queue end-hold ${shellQuote(name)}`
+      throttle?.limitKey === null
+        ? `, but throttled until ${formatUtc(throttle.until)}. To clear the throttle: drizzle-queue clear-throttle ${shellQuote(name)}`
         : "";
     return isResumed
       ? { answer: "resumed", text: `resumed${throttleNote}` }

@@ -30,7 +30,7 @@ import {
 import { drizzleExecutor } from "../../db/executor.js";
 import { parseActivityPeriod, REPORT_DELAY_NOTICE } from "../../features/activity/admin.js";
 import { formatBacklog } from "../../features/backlog/admin.js";
-import { formatKeyAtLimit, formatThrottle } from "../../features/limits/admin.js";
+import { formatSaturatedKey, formatThrottle } from "../../features/limits/admin.js";
 import {
   defineCommand,
   parseIntegerOption,
@@ -105,8 +105,8 @@ percentile (p99) of the wait time and run time of an attempt.`,
       const backlogs = await admin.listBacklogs(tx, { limit });
       const pausedQueues = await admin.listPausedQueues(tx);
       const hasLimitKeys = counts.some(({ limited }) => limited > 0);
-      const fullKeys = hasLimitKeys ? await admin.listFullKeys(tx) : [];
-      const holds = await admin.listHolds(tx, { limit: MAX_LISTED_THROTTLES });
+      const saturatedKeys = hasLimitKeys ? await admin.listSaturatedKeys(tx) : [];
+      const throttles = await admin.listThrottles(tx, { limit: MAX_LISTED_THROTTLES });
       const workers = await admin.listWorkers(tx);
       const executor = drizzleExecutor(tx);
       const unregisteredRuns = await readUnregisteredRuns(executor, tables, { counts, workers });
@@ -125,8 +125,8 @@ percentile (p99) of the wait time and run time of an attempt.`,
         backlogs,
         unserved,
         pausedQueues,
-        fullKeys,
-        holds,
+        fullKeys: saturatedKeys,
+        holds: throttles,
         period,
         activity,
         workers,
@@ -165,9 +165,9 @@ function formatStatus(
     backlogs.length > 0 && backlogs.join("\n"),
     paused.length > 0 && `Paused queues: ${paused.join("; ")}`,
     holds.length > 0 &&
-      `Throttles: ${holds.map((hold) => toPrintable(formatThrottle(hold, now))).join("; ")}`,
+      `Throttles: ${holds.map((throttle) => toPrintable(formatThrottle(throttle, now))).join("; ")}`,
     fullKeys.length > 0 &&
-      `Limit keys at their concurrency limit: ${fullKeys.map((key) => toPrintable(formatKeyAtLimit(key))).join("; ")}`,
+      `Limit keys at their concurrency limit: ${fullKeys.map((key) => toPrintable(formatSaturatedKey(key))).join("; ")}`,
     activity.length > 0 && formatActivityTable(output, report),
     hasLiveWorker && output.applyStyle("dim", REPORT_DELAY_NOTICE),
     (!hasLiveWorker && workerNote) || formatWorkersTable(output, report),

@@ -18,13 +18,13 @@ import { stripVTControlCharacters } from "node:util";
 import { UsageError } from "../command.js";
 import { type FileChange, toAppPath } from "./app-files.js";
 import { type KitConfig, toList } from "./kit-config.js";
-import { type Place, TABLES } from "./table-place.js";
+import { type ResolvedTableOptions, TABLES } from "./table-options.js";
 import type { TablesCode } from "./templates.js";
 
 export interface MigrationRequest {
   readonly config: KitConfig;
   readonly kitBin: string;
-  readonly place: Place;
+  readonly tableOptions: ResolvedTableOptions;
   readonly tables: TablesCode;
   /** Whether the app's schema already exports the queue's tables. */
   readonly isInSchema: boolean;
@@ -52,8 +52,8 @@ export const hasMigrations = (config: KitConfig): boolean =>
  * @throws {UsageError} If drizzle-kit fails, or the app has schema changes without a migration.
  */
 export function planMigration(request: MigrationRequest): FileChange[] {
-  const { config, place, isInSchema, generateCommand } = request;
-  const jobsTable = `"${place.prefix}jobs"`;
+  const { config, tableOptions, isInSchema, generateCommand } = request;
+  const jobsTable = `"${tableOptions.prefix}jobs"`;
   const isMigrated = (path: string): boolean => readFileSync(path, "utf8").includes(jobsTable);
   if (isInSchema && listFiles(outFolder(config), /\.sql$/).some(isMigrated)) return [];
   const { changes, output } = generateInCopy(request);
@@ -64,7 +64,7 @@ export function planMigration(request: MigrationRequest): FileChange[] {
     throw new UsageError(
       `drizzle-kit did not generate the migration, so nothing was changed. It printed:\n\n${output}\n\n${advice}`,
     );
-  const ours = [...TABLES.map((name) => `"${place.prefix}${name}"`), `SCHEMA "${place.schema}";`];
+  const ours = [...TABLES.map((name) => `"${tableOptions.prefix}${name}"`), `SCHEMA "${tableOptions.schema}";`];
   const pending = sql
     .replaceAll("--> statement-breakpoint", "")
     .split(/(?<=;)\s*\n/)

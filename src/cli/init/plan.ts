@@ -1,6 +1,6 @@
 /** Works out everything that `init` will change, so that any doubt stops it before it writes. */
 import { posix } from "node:path";
-import type { TablePlace } from "../../db/table-names.js";
+import type { TableOptions } from "../../db/table-names.js";
 import { type FileChange, readSources, type Sources } from "./app-files.js";
 import { type AppPackage, formatKitCommand, planSettings, readAppPackage } from "./app-package.js";
 import { findDbModule } from "./db-module.js";
@@ -16,12 +16,12 @@ import {
 import { hasMigrations, planMigration } from "./migration.js";
 import { assertNamesAreFree, planSchemaFile } from "./schema-file.js";
 import {
-  choosePlace,
+  chooseTableOptions,
   findExistingTables,
-  type Place,
+  type ResolvedTableOptions,
   widenFilters,
   withoutDefaults,
-} from "./table-place.js";
+} from "./table-options.js";
 import { chooseQueueFolder, formatTables, planQueueFiles } from "./templates.js";
 
 export interface InitFlags {
@@ -40,27 +40,27 @@ export interface InitPlan {
 }
 
 /** @throws {UsageError} If something is unclear, or would fail later. */
-export async function planInit(flags: InitFlags, chosen: TablePlace): Promise<InitPlan> {
+export async function planInit(flags: InitFlags, chosen: TableOptions): Promise<InitPlan> {
   const configFile = findConfigFile(flags.config);
   const app = readAppPackage();
   const config = await readKitConfig(configFile);
   const sources = readSources([...toList(config.schema), flags["schema-file"], flags.db]);
   const db = findDbModule(sources, flags.db);
   const existing = findExistingTables(sources, config, chosen);
-  const place = existing ?? choosePlace(config, chosen);
-  if (existing === undefined) assertNamesAreFree(sources, place);
-  const filters = widenFilters(config, place, app.kit.isV1);
-  const tables = formatTables(place, definesSchema(sources, place));
+  const tableOptions = existing ?? chooseTableOptions(config, chosen);
+  if (existing === undefined) assertNamesAreFree(sources, tableOptions);
+  const filters = widenFilters(config, tableOptions, app.kit.isV1);
+  const tables = formatTables(tableOptions, definesSchema(sources, tableOptions));
   const folder = chooseQueueFolder(db, flags.dir);
   const code = [
     ...(existing ? [] : [planSchemaFile(sources, config, tables, flags["schema-file"])]),
     ...planFilters(configFile, config, filters),
-    ...planQueueFiles(folder, db, place),
+    ...planQueueFiles(folder, db, tableOptions),
   ];
   const request = {
     config: { ...config, ...filters },
     kitBin: app.kit.bin,
-    place,
+    tableOptions,
     tables,
     isInSchema: existing !== undefined,
     generateCommand: formatKitCommand(app, "generate", configFile),
@@ -70,8 +70,8 @@ export async function planInit(flags: InitFlags, chosen: TablePlace): Promise<In
   const isFirstMigration = !flags.push && !hasMigrations(config);
   const apply = flags.push || isFirstMigration || onlyPushes(app) ? "push" : "migrate";
   return {
-    changes: [...code, ...migration, planSettings({ worker, ...withoutDefaults(place) })],
-    notes: [...describePlace(place, config, filters), ...(isFirstMigration ? [PUSH_NOTE] : [])],
+    changes: [...code, ...migration, planSettings({ worker, ...withoutDefaults(tableOptions) })],
+    notes: [...describeTableOptions(tableOptions, config, filters), ...(isFirstMigration ? [PUSH_NOTE] : [])],
     next: [formatKitCommand(app, apply, configFile), `${app.exec} drizzle-queue dev`],
   };
 }
@@ -81,14 +81,14 @@ function onlyPushes({ scripts }: AppPackage): boolean {
   return text.includes("drizzle-kit push") && !text.includes("migrat");
 }
 
-const definesSchema = (sources: Sources, { schema }: Place): boolean =>
+const definesSchema = (sources: Sources, { schema }: ResolvedTableOptions): boolean =>
   [...sources.values()].some((code) => code.replaceAll("'", '"').includes(`pgSchema("${schema}")`));
 
 const PUSH_NOTE =
   "This app had no migrations, so the next step is push. If you prefer migrate, run that instead: the new migration creates only the queue's tables, and leaves yours alone.";
 
-function describePlace(place: Place, config: KitConfig, filters: Filters): string[] {
-  const { schema, prefix } = place;
+function describeTableOptions(tableOptions: ResolvedTableOptions, config: KitConfig, filters: Filters): string[] {
+  const { schema, prefix } = tableOptions;
   return [
     `The queue's tables are named ${prefix}*, in the schema ${schema}.`,
     isSupabase(config) &&

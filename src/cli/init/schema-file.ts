@@ -11,7 +11,7 @@ import {
 } from "./app-files.js";
 import { restyleLike } from "./db-module.js";
 import { type KitConfig, toList } from "./kit-config.js";
-import { type Place, TABLES } from "./table-place.js";
+import { type ResolvedTableOptions, TABLES } from "./table-options.js";
 import { TABLE_EXPORTS, type TablesCode } from "./templates.js";
 
 /** The files in a folder count too, but not those in its subfolders. */
@@ -21,7 +21,7 @@ const isSchemaFile = (config: KitConfig, path: string): boolean =>
     .some((glob) => matchesGlob(path, glob) || matchesGlob(posix.dirname(path), glob));
 
 /** @throws {UsageError} If one of the app's own tables has the name or export of a queue table. */
-export function assertNamesAreFree(sources: Sources, { schema, prefix }: Place): void {
+export function assertNamesAreFree(sources: Sources, { schema, prefix }: ResolvedTableOptions): void {
   const tables = TABLES.map((table) => prefix + table);
   for (const [path, code] of sources) {
     for (const [, name = "", table = ""] of code.matchAll(

@@ -4,7 +4,7 @@ import { posix } from "node:path";
 import { UsageError } from "../command.js";
 import { type FileChange, toAppPath } from "./app-files.js";
 import type { DbModule } from "./db-module.js";
-import { type Place, TABLES, withoutDefaults } from "./table-place.js";
+import { type ResolvedTableOptions, TABLES, withoutDefaults } from "./table-options.js";
 
 /** Returns `queue` beside the db module, or beside its folder if that has a name such as `db`. */
 export function chooseQueueFolder(db: DbModule, option: string | undefined): string {
@@ -13,8 +13,8 @@ export function chooseQueueFolder(db: DbModule, option: string | undefined): str
   return toAppPath(option ?? posix.join(folder, isDbFolder ? ".." : ".", "queue"));
 }
 
-function formatOptions(place: Place): string | undefined {
-  const options = Object.entries(withoutDefaults(place)).map(
+function formatOptions(tableOptions: ResolvedTableOptions): string | undefined {
+  const options = Object.entries(withoutDefaults(tableOptions)).map(
     ([key, value]) => `${key}: "${String(value).replaceAll("'", "\\'")}"`,
   );
   return options.length === 0 ? undefined : `{ ${options.join(", ")} }`;
@@ -30,11 +30,11 @@ export interface TablesCode {
   readonly exports: string;
 }
 
-export function formatTables(place: Place, appDefinesSchema: boolean): TablesCode {
-  const options = formatOptions(place);
+export function formatTables(tableOptions: ResolvedTableOptions, appDefinesSchema: boolean): TablesCode {
+  const options = formatOptions(tableOptions);
   if (options === undefined)
     return { imports: "", exports: 'export * from "drizzle-queue/schema";\n' };
-  const needsSchema = place.schema !== "public" && !appDefinesSchema;
+  const needsSchema = tableOptions.schema !== "public" && !appDefinesSchema;
   const names = [...(needsSchema ? ["queueSchema"] : []), ...TABLE_EXPORTS];
   return {
     imports: 'import { createQueueTables } from "drizzle-queue/schema";\n',
@@ -43,9 +43,9 @@ export function formatTables(place: Place, appDefinesSchema: boolean): TablesCod
 }
 
 /** @throws {UsageError} If a file would be overwritten or shadowed. */
-export function planQueueFiles(folder: string, db: DbModule, place: Place): FileChange[] {
+export function planQueueFiles(folder: string, db: DbModule, tableOptions: ResolvedTableOptions): FileChange[] {
   const file = (name: string): string => posix.join(folder, name + db.extension);
-  const options = formatOptions(place);
+  const options = formatOptions(tableOptions);
   const importDb = `import ${db.importClause} from "${db.specifier(folder, db.path)}";`;
   const importQueue = `import { queue } from "${db.specifier(folder, file("index"))}";`;
   const files = {

@@ -57,7 +57,7 @@ async function requeue(
   texts: URLSearchParams,
 ): Promise<string | Rejection> {
   const steps = texts.get("steps");
-  const options = { anew: steps === "discard", evenIfHandled: true };
+  const options = { fromStart: steps === "discard", evenIfHandled: true };
   const warning = texts.has("confirmed")
     ? undefined
     : await getFailureHookWarning(toExecutor("requeue", db), tables, [id], options);

@@ -58,7 +58,7 @@ export async function showForm(form: JsonForm): Promise<Page> {
   return renderForm(form, texts);
 }
 
-/** Stored JSON is already an input, unless it predates `changedShape` or stands for undefined. */
+/** Stored JSON is already an input, unless it predates `migratePayload` or stands for undefined. */
 export function toCurrentInput(schema: Schema, stored: unknown): unknown {
   const read = parseStoredValue(schema, stored);
   if (read.ok && read.lifted) return read.lifted.input;

@@ -42,7 +42,7 @@ export type Outcome =
     }
   /** The job fails permanently. `isWritten` means that its row already contains the error. */
   | { readonly kind: "fail"; readonly error: unknown; readonly isWritten?: true }
-  | { readonly kind: "snooze"; readonly delayMs: number; readonly holds?: SnoozeHold }
+  | { readonly kind: "snooze"; readonly delayMs: number; readonly throttle?: SnoozeHold }
   /**
    * The handler is suspended, waiting for a time, a message or child jobs. `dueInMs` is the time
    * until its earliest sleep or timeout ends.
@@ -96,10 +96,10 @@ export function classifyError(thrown: unknown, leased: LeasedJob): Outcome {
  * Converts a thrown `SnoozeJob` to an outcome. If it asks to throttle the job's limit key but the
  * job defines none, the attempt errors instead, so that the mistake is noticed.
  */
-function toSnoozeOutcome({ delayMs, holds }: SnoozeJob, leased: LeasedJob): Outcome {
-  if (holds === undefined) return { kind: "snooze", delayMs };
-  if (holds === "queue" || leased.definition.limitKey) return { kind: "snooze", delayMs, holds };
-  const message = `Job "${leased.job.name}" threw SnoozeJob with holds: "limitKey", but has no limitKey. Add one to its defineJob(), or use holds: "queue".`;
+function toSnoozeOutcome({ delayMs, holds: throttle }: SnoozeJob, leased: LeasedJob): Outcome {
+  if (throttle === undefined) return { kind: "snooze", delayMs };
+  if (throttle === "queue" || leased.definition.limitKey) return { kind: "snooze", delayMs, throttle };
+  const message = `Job "${leased.job.name}" threw SnoozeJob with throttle: "limitKey", but has no limitKey. Add one to its defineJob(), or use throttle: "queue".`;
   return retryOrFail(usageError(message), leased);
 }
 

@@ -260,7 +260,7 @@ export class AttemptLifecycle {
   #setOutcome(leased: LeasedJob, outcome: Outcome): void {
     if (!leased.end(outcome.kind === "committed")) return;
     if (outcome.kind === "lost") this.#abortForLostLease(leased, "commit");
-    if (outcome.kind === "snooze" && outcome.holds !== undefined)
+    if (outcome.kind === "snooze" && outcome.throttle !== undefined)
       for (const feature of this.#features) feature.onThrottle?.(leased, outcome);
     if (leased.output === undefined) this.#queueOutcome(leased, outcome);
     else this.#flushAndQueueOutcome(leased, outcome);

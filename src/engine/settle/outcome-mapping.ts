@@ -109,10 +109,10 @@ export const OUTCOME_MAPPINGS: { readonly [O in Outcome as O["kind"]]: OutcomeMa
       error === undefined ? {} : { error: toEventError(leased, error) },
   },
   snooze: {
-    settlement: (_, { delayMs, holds }) =>
-      buildStatusChange("queued", { delayMs, isUncounted: true, ...(holds && { holds }) }),
+    settlement: (_, { delayMs, throttle }) =>
+      buildStatusChange("queued", { delayMs, isUncounted: true, ...(throttle && { throttle }) }),
     event: "job.snoozed",
-    eventFields: (_, { delayMs, holds }) => ({ delayMs, ...(holds && { holds }) }),
+    eventFields: (_, { delayMs, throttle }) => ({ delayMs, ...(throttle && { holds: throttle }) }),
   },
   wait: {
     settlement: (_, { dueInMs }) => ({ kind: "wait", dueInMs }),

@@ -66,7 +66,7 @@ export type Settlement =
       /** Increments the job's count of expired leases, which identifies suspected poison jobs. */
       readonly hasLostLease?: true;
       /** Throttles the job's queue or limit key until the job is due again. */
-      readonly holds?: SnoozeHold;
+      readonly throttle?: SnoozeHold;
       /** The attempt's error as JSON. `errorLine` is its one-line summary. */
       readonly error: string | null;
       readonly errorLine: string | null;
@@ -251,7 +251,7 @@ export function buildSettleFragment(
       kinds.length > 1 ||
       items.some(({ settlement, progress }) => "result" in settlement || progress !== undefined),
     followUps,
-    hasThrottles: kinds.includes("end") && items.some(({ settlement }) => "holds" in settlement),
+    hasThrottles: kinds.includes("end") && items.some(({ settlement }) => "throttle" in settlement),
     keepsJournal: items[0]?.journalWorkerId !== undefined,
   };
   return {
@@ -259,7 +259,7 @@ export function buildSettleFragment(
       ...(shape.keepsJournal ? ["journal"] : []),
       ...kinds,
       ...(followUps ? [followUps.name] : []),
-      ...(shape.hasThrottles ? ["holds"] : []),
+      ...(shape.hasThrottles ? ["throttle"] : []),
       ...(shape.recordsIdempotencyKeys ? ["keys"] : []),
       ...(shape.hasResultOrProgress ? ["details"] : []),
     ].join("_"),
@@ -358,7 +358,7 @@ function buildSettleCtes(shape: SettleVariant): string {
     ctes.push(`recorded as (${insertProcessedKeysSql(`(${done.join(" union all ")}) as job`)})`);
   }
   if (followUps) ctes.push(followUps.ctes(kinds.filter(mayFail).map((kind) => `${kind}_job`)));
-  if (shape.hasThrottles) ctes.push(insertThrottlesCte(OUTCOME_FIELD_SQL.text("holds")));
+  if (shape.hasThrottles) ctes.push(insertThrottlesCte(OUTCOME_FIELD_SQL.text("throttle")));
   const notifyQueries = getNotifyQueries(shape);
   if (notifyQueries.length > 0) ctes.push(notifyWorkersCte(notifyQueries));
   return [...ctes, unwrittenOutcomesCte(kinds)].join(",");
@@ -516,12 +516,12 @@ function serializeSettlement(settlement: Settlement): string | undefined {
  * Serializes a failure, cancellation or requeue as JSON, omitting fields that are null or false.
  */
 function serializeStatusChange(end: StatusChange): string {
-  const { status, delayMs, isUncounted, hasLostLease, holds, error, errorLine } = end;
+  const { status, delayMs, isUncounted, hasLostLease, throttle, error, errorLine } = end;
   let text = `{"status":"${status}"`;
   if (delayMs !== null) text += `,"delayMs":${Math.round(delayMs)}`;
   if (isUncounted) text += `,"isUncounted":true`;
   if (hasLostLease === true) text += `,"hasLostLease":true`;
-  if (holds !== undefined) text += `,"holds":"${holds}"`;
+  if (throttle !== undefined) text += `,"throttle":"${throttle}"`;
   if (error !== null) text += `,"error":${error}`;
   if (errorLine !== null) text += `,"errorLine":${JSON.stringify(errorLine)}`;
   return `${text}}`;

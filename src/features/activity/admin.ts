@@ -83,7 +83,7 @@ export interface JobActivity extends Activity {
   readonly slices: readonly ActivitySlice[];
 }
 
-/** The `Admin` method for activity statistics. */
+/** The `QueueAdmin` method for activity statistics. */
 export interface ActivityAdmin {
   /**
    * Returns statistics for the last hour, day or week, per queue and job name: job counts, wait
@@ -96,8 +96,8 @@ export interface ActivityAdmin {
    * - An attempt whose idempotency key was already processed counts as done.
    * - An attempt is not counted if it snoozes, waits in a step, restarts, is cancelled, is
    *   interrupted by a shutdown, or has an unreadable payload.
-   * - `step.restart`, and a requeue with `anew` or `from`, reset a durable function's run time. After
-   *   any other requeue, it includes the time that the job spent failed.
+   * - `step.restart`, and a requeue with `fromStart` or `from`, reset a durable function's run
+   *   time. After any other requeue, it includes the time that the job spent failed.
    * - Minutes are retained for 75 minutes, hours for 25 hours, and days for 8 days.
    *
    * @throws {QueueError} `INVALID_OPTION` if `period` is invalid, `TABLES_MISSING` if the database

@@ -64,7 +64,7 @@ async function listBacklogs(
   return rows.map((row): Backlog => JSON.parse(String(row["backlog"])));
 }
 
-/** The `Admin` method for inspecting backlogs. */
+/** The `QueueAdmin` method for inspecting backlogs. */
 export interface BacklogAdmin {
   /**
    * Returns the number of queued jobs, their payload size and the age of the oldest, for each queue

@@ -73,7 +73,7 @@ interface TaggedFilter<T = TagFilter> extends JournalFilter<KeyInput> {
 
 const METHOD_NAME = "listJournal()";
 
-/** The part of `Admin` that reads the journal. */
+/** The part of `QueueAdmin` that reads the journal. */
 export interface JournalAdmin<T = TagFilter> {
   /**
    * Lists finished jobs, newest first. Includes jobs that workers with

@@ -23,9 +23,9 @@ import { usageError } from "../../errors.js";
 import { checkKeyLimit, checkRunningAndStarts } from "./define.js";
 import {
   type CheckedLimitFilter,
-  endHold,
+  clearThrottle,
   type LimitKinds,
-  listHolds,
+  listThrottles,
   listOverrides,
   readLimitKinds,
   type StoredHold,
@@ -37,7 +37,7 @@ import {
   type FullKey,
   type LimitKeyState,
   type LimitState,
-  listFullKeys,
+  listSaturatedKeys,
   MAX_COUNTED_JOBS,
 } from "./state-sql.js";
 
@@ -53,7 +53,7 @@ export interface LimitTarget<K extends KeyInput = JobKey> {
   readonly limitKey?: K;
 }
 
-/** The filter for `listOverrides` and `listHolds`. */
+/** The filter for `listOverrides` and `listThrottles`. */
 export interface LimitFilter<K extends KeyInput = JobKey> {
   /** Filters by queue. @default any queue */
   readonly queue?: string | undefined;
@@ -67,7 +67,7 @@ export interface LimitFilter<K extends KeyInput = JobKey> {
   readonly limit?: number | undefined;
 }
 
-/** The `Admin` methods for limits and throttles. */
+/** The `QueueAdmin` methods for limit overrides. */
 export interface LimitsAdmin {
   /**
    * Overrides the limit of a queue or limit key. The override survives restarts and deploys. It
@@ -108,38 +108,44 @@ export interface LimitsAdmin {
     db: PgExecutor,
     filter?: LimitFilter<KeyInput>,
   ): Promise<readonly StoredOverride[]>;
+}
+
+/** The `QueueAdmin` methods for throttles and saturated limit keys. */
+export interface LimitStateAdmin {
   /**
    * Lists the queues and limit keys that are currently throttled by a `SnoozeJob`, queues first.
    *
    * @throws {QueueError} `INVALID_OPTION` if an option is unknown or out of range.
    * @example
-   * for (const { queue, limitKey, until } of await admin.listHolds(db)) console.log(queue, limitKey, until);
+   * for (const { queue, limitKey, until } of await admin.listThrottles(db))
+   *   console.log(queue, limitKey, until);
    */
-  listHolds(
+  listThrottles(
     this: void,
     db: PgExecutor,
     filter?: LimitFilter<KeyInput>,
   ): Promise<readonly StoredHold[]>;
   /**
-   * Lifts the throttle on a queue or limit key early. It does not resume a paused queue or affect
+   * Clears the throttle on a queue or limit key early. It does not resume a paused queue or affect
    * the throttles of other limit keys. The snoozed job keeps its due time, which `runNow` can
    * change.
    *
    * @returns Whether the queue or key was throttled.
    * @throws {QueueError} `INVALID_OPTION` if the queue or limit key is invalid.
    * @example
-   * await admin.endHold(db, { queue: "sync", limitKey: "acme" });
+   * await admin.clearThrottle(db, { queue: "sync", limitKey: "acme" });
    */
-  endHold(this: void, db: PgExecutor, target: LimitTarget<KeyInput>): Promise<boolean>;
+  clearThrottle(this: void, db: PgExecutor, target: LimitTarget<KeyInput>): Promise<boolean>;
   /**
    * Lists the limit keys that are at their concurrency limit and have waiting jobs, largest backlog
    * first.
    *
    * @throws {QueueError} `INVALID_OPTION` if an option is unknown or out of range.
    * @example
-   * for (const { key, running, waiting } of await admin.listFullKeys(db)) console.log(key, running, waiting);
+   * for (const { key, running, waiting } of await admin.listSaturatedKeys(db))
+   *   console.log(key, running, waiting);
    */
-  readonly listFullKeys: (
+  readonly listSaturatedKeys: (
     db: PgExecutor,
     options?: {
       /** The maximum number of keys, from 1 to 1,000. @default 10 */
@@ -148,7 +154,7 @@ export interface LimitsAdmin {
   ) => Promise<readonly FullKey[]>;
 }
 
-export const limitsAdmin = (queue: AdminQueueConfig): LimitsAdmin => ({
+export const limitsAdmin = (queue: AdminQueueConfig): LimitsAdmin & LimitStateAdmin => ({
   async setLimit(db, target, limit) {
     const executor = toExecutor("setLimit", db);
     const subject = parseTarget("setLimit()", target);
@@ -160,15 +166,15 @@ export const limitsAdmin = (queue: AdminQueueConfig): LimitsAdmin => ({
     const executor = toExecutor("listOverrides", db);
     return listOverrides(executor, queue.tables, parseFilter("listOverrides()", filter));
   },
-  listHolds: async (db, filter) =>
-    listHolds(toExecutor("listHolds", db), queue.tables, parseFilter("listHolds()", filter)),
-  endHold: async (db, target) =>
-    endHold(toExecutor("endHold", db), queue.tables, parseTarget("endHold()", target)),
-  async listFullKeys(db, options = {}) {
-    assertKnownOptions("listFullKeys()", options, ["limit"]);
+  listThrottles: async (db, filter) =>
+    listThrottles(toExecutor("listThrottles", db), queue.tables, parseFilter("listThrottles()", filter)),
+  clearThrottle: async (db, target) =>
+    clearThrottle(toExecutor("clearThrottle", db), queue.tables, parseTarget("clearThrottle()", target)),
+  async listSaturatedKeys(db, options = {}) {
+    assertKnownOptions("listSaturatedKeys()", options, ["limit"]);
     const { limit = 10 } = options;
-    checkInteger("listFullKeys(): limit", limit, 1, 1_000);
-    return listFullKeys(toExecutor("listFullKeys", db), queue.tables, limit);
+    checkInteger("listSaturatedKeys(): limit", limit, 1, 1_000);
+    return listSaturatedKeys(toExecutor("listSaturatedKeys", db), queue.tables, limit);
   },
 });
 
@@ -273,12 +279,12 @@ export const formatOverride = (override: StoredOverride): string =>
 /** The `doctor` check that lists active throttles. */
 export const checkThrottles: DoctorCheck = async ({ executor, tables }) => {
   const filter = { queue: null, limitKey: null, limit: 1_000 };
-  const throttles = await listHolds(executor, tables, filter);
+  const throttles = await listThrottles(executor, tables, filter);
   if (throttles.length === 0) return [];
   const items = throttles.map((row) => `${formatLimitTarget(row)} until ${formatUtc(row.until)}`);
   const fact = `Throttled by snoozed jobs: ${formatList(items)}.`;
   const remedy =
-    "A throttle expires automatically; resuming the queue does not end it. To end it now: drizzle-queue end-hold";
+    "A throttle expires automatically; resuming the queue does not clear it. To clear it now: drizzle-queue clear-throttle";
   return [{ level: "hint", check: "holds", fact, remedy }];
 };
 
@@ -287,8 +293,8 @@ const formatWaitingCount = ({ waiting }: FullKey, suffix: string): string =>
   `${waiting.toLocaleString("en")}${waiting >= MAX_COUNTED_JOBS ? suffix : ""}`;
 
 /** Formats a key's usage, as in `"acme" in queue sync: 3 of 3 running, 120 waiting`. */
-export const formatKeyAtLimit = (full: FullKey): string =>
-  `"${full.key}" in queue ${full.queue}: ${full.running} of ${full.maxRunning} running, ${formatWaitingCount(full, " or more")} waiting`;
+export const formatSaturatedKey = (saturated: FullKey): string =>
+  `"${saturated.key}" in queue ${saturated.queue}: ${saturated.running} of ${saturated.maxRunning} running, ${formatWaitingCount(saturated, " or more")} waiting`;
 
 /** The state needed to explain whether a limit delays a job. */
 interface JobLimitState {

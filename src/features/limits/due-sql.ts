@@ -49,8 +49,8 @@ const DEFAULT_KEY_LIMIT_SQL = defaultKeyLimitSql({
 });
 
 /** One jsonb map from each (queue, key) without capacity to when it may start another job. */
-const KEYS_AT_LIMIT_CTE = `
-  full_keys as materialized (
+const SATURATED_KEYS_CTE = `
+  saturated_keys as materialized (
     select jsonb_object_agg(name, opens_at) filter (where opens_at is not null) as opens_at from (
       select array[queue_limit.queue, active_key.key]::text as name,
         greatest(${toTimestampSql("key_usage.available_us")}, case when active_key.running >= key_usage.max_running then active_key.lease_until end) as opens_at
@@ -73,12 +73,12 @@ const KEYS_AT_LIMIT_CTE = `
  * a limit key can never start if no `perKey` limit is known for its queue.
  */
 export const limitsDueFragment = (limits: readonly ClaimLimit[]): NextDueFragment => ({
-  ctes: `${QUEUE_LIMIT_CTE}, ${KEYS_AT_LIMIT_CTE}`,
+  ctes: `${QUEUE_LIMIT_CTE}, ${SATURATED_KEYS_CTE}`,
   queueAvailableAt: "(select opens_at from queue_limit where queue = served.queue)",
   jobAvailableAt: `case
     when fair_key is null then null
     when queue in (select queue from queue_limit where per_key is null) then ${NEVER_DUE}
-    else ((select opens_at from full_keys) ->> array[queue, fair_key]::text)::timestamptz
+    else ((select opens_at from saturated_keys) ->> array[queue, fair_key]::text)::timestamptz
   end`,
   values: { limits: JSON.stringify(limits.map(limitValues)) },
 });

@@ -119,13 +119,13 @@ export async function listOverrides(
 const IS_ACTIVE_THROTTLE = "limit_key is not null and held_until > statement_timestamp()";
 
 const LIST_THROTTLES = statement(
-  "list_holds",
+  "list_throttles",
   `
   select json_build_object(${TARGET_JSON_FIELDS}, 'until', date_part('epoch', max(held_until)) * 1000)::text as found
   from {limits} where ${IS_ACTIVE_THROTTLE} and ${MATCHES_FILTER} group by limit_key, of_queue ${ORDER_AND_LIMIT}`,
 );
 
-export async function listHolds(
+export async function listThrottles(
   executor: Executor,
   tables: TableNames,
   { queue, limitKey, limit }: CheckedLimitFilter,
@@ -138,12 +138,12 @@ export async function listHolds(
 }
 
 const END_THROTTLE = statement(
-  "end_hold",
+  "clear_throttle",
   `delete from {limits} where limit_key = ${LIMIT_KEY_SQL} and of_queue = $queue::text and ${IS_ACTIVE_THROTTLE} returning ${NOTIFY_WORKERS_SQL} as notified`,
 );
 
 /** Ends the throttles of a queue or key and wakes the workers. Returns whether there were any. */
-export const endHold = async (
+export const clearThrottle = async (
   executor: Executor,
   tables: TableNames,
   { queue, limitKey }: Subject,

@@ -168,13 +168,13 @@ export interface FullKey {
   readonly waiting: number;
 }
 
-const KEYS_AT_LIMIT_SQL = `
-  select to_json(full_key)::text as key from (
+const SATURATED_KEYS_SQL = `
+  select to_json(saturated_key)::text as key from (
     select queue, fair_key as key, running, max_running as "maxRunning", (
       select count(*) from (
         select from generate_series(0, 9) as level(priority) cross join lateral (
           select from {jobs}
-          where ${inKeyBacklog("full_key.queue", "level.priority::smallint", "full_key.fair_key")} and ${hasNoLease()}
+          where ${inKeyBacklog("saturated_key.queue", "level.priority::smallint", "saturated_key.fair_key")} and ${hasNoLease()}
           order by name limit ${MAX_COUNTED_JOBS}
         ) as waiting limit ${MAX_COUNTED_JOBS}
       ) as waiting
@@ -185,18 +185,18 @@ const KEYS_AT_LIMIT_SQL = `
       cross join lateral (select fair_key, count(*) as running from (${RUNNING_JOBS_SQL}) as job group by fair_key) as started
       ${joinKeyUsage("started.fair_key")}
       where queue_row.max_per_key is not null and started.running >= key_usage.max_running
-    ) as full_key
-  ) as full_key
+    ) as saturated_key
+  ) as saturated_key
   where waiting > 0 order by waiting desc, queue, key limit $limit::int`;
 
-const LIST_KEYS_AT_LIMIT = statement("full_keys", withoutJit(KEYS_AT_LIMIT_SQL, "key"));
+const LIST_SATURATED_KEYS = statement("saturated_keys", withoutJit(SATURATED_KEYS_SQL, "key"));
 
 /** Lists limit keys at their concurrency limit, most waiting jobs first. Takes no locks. */
-export async function listFullKeys(
+export async function listSaturatedKeys(
   executor: Executor,
   tables: TableNames,
   limit: number,
 ): Promise<readonly FullKey[]> {
-  const rows = await executor.run(LIST_KEYS_AT_LIMIT(tables, { limit }));
+  const rows = await executor.run(LIST_SATURATED_KEYS(tables, { limit }));
   return rows.map(({ key }): FullKey => JSON.parse(String(key)));
 }

@@ -48,8 +48,8 @@ export function createThrottleHooks({ leasedJobs }: WorkerContext): ThrottleHook
   };
 
   return {
-    onThrottle(leased, { holds, delayMs }) {
-      const limitKey = holds === "queue" ? "" : leased.job.limitKey;
+    onThrottle(leased, { throttle, delayMs }) {
+      const limitKey = throttle === "queue" ? "" : leased.job.limitKey;
       if (limitKey === null) return;
       const name = throttleId(leased.job.queue, limitKey);
       unsettledThrottles.set(leased, name);

@@ -1,4 +1,4 @@
-/** The admin API that lists stalled ordering keys. */
+/** The admin API that lists blocked ordering keys. */
 import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
 import { assertKnownOptions, checkInteger } from "../../base/options.js";
 import type { PgExecutor, Row } from "../../db/executor.js";
@@ -40,17 +40,17 @@ export interface HeldUpKey {
 const MAX_SCANNED_KEYS = 2_000;
 const MAX_COUNTED_JOBS = 1_000;
 /**
- * An ordering key is reported as stalled if its next job has been due for this long behind a
+ * An ordering key is reported as blocked if its next job has been due for this long behind a
  * delayed job, or one that has run this long. Shorter waits are normal.
  */
-const STALL_THRESHOLD = "interval '1 minute'";
+const MIN_REPORTED_WAIT = "interval '1 minute'";
 
 const BLOCKING_JOB_COLUMNS = `id, name, status, attempts, started_at, ${displayDueAtSql()} as due_at, last_error, lease_until, created_at`;
 
 const FAILED_THEN_OLDEST = `${hasStatus("failed")} desc, created_at, id`;
 
-const LIST_STALLED_KEYS = statement(
-  "list_held_up_keys",
+const LIST_BLOCKED_KEYS = statement(
+  "list_blocked_keys",
   withoutJit(
     `
   with recursive key as (
@@ -73,12 +73,12 @@ const LIST_STALLED_KEYS = statement(
     from (select * from key limit ${MAX_SCANNED_KEYS}) as key
     cross join lateral (${firstJobOfKeySql("key.queue", "key.ordering_key", 0, BLOCKING_JOB_COLUMNS)}) as head
     cross join lateral (${firstJobOfKeySql("key.queue", "key.ordering_key", BLOCKED, `${displayDueAtSql()} as next_due_at`)}) as next
-    where next_due_at < statement_timestamp() - ${STALL_THRESHOLD}
-      -- The first job is delayed or long-running. A due job only needs a worker, so it is not stalled.
-      and case when ${hasNoLease()} then due_at > statement_timestamp() else started_at < statement_timestamp() - ${STALL_THRESHOLD} end
+    where next_due_at < statement_timestamp() - ${MIN_REPORTED_WAIT}
+      -- The first job is delayed or long-running. A due job only needs a worker, so it is not reported.
+      and case when ${hasNoLease()} then due_at > statement_timestamp() else started_at < statement_timestamp() - ${MIN_REPORTED_WAIT} end
       and (${blockingFailedJobSql("key.queue", "key.ordering_key")}) is null
   ),
-  stalled_keys as (
+  blocked_keys as (
     select * from (select * from failed_heads union all select * from slow_heads) as key order by ${FAILED_THEN_OLDEST} limit $limit::int
   )
   select json_build_object(
@@ -91,7 +91,7 @@ const LIST_STALLED_KEYS = statement(
     'head', json_build_object('id', id, 'name', name, 'status', status, 'attempts', attempts, 'lastError', last_error,
       'availableAt', date_part('epoch', due_at) * 1000, 'startedAt', date_part('epoch', started_at) * 1000)
   )::text as found
-  from stalled_keys as key order by ${FAILED_THEN_OLDEST}`,
+  from blocked_keys as key order by ${FAILED_THEN_OLDEST}`,
     "found",
   ),
 );
@@ -101,24 +101,24 @@ type BlockingJobJson = Omit<HeldUpKey["head"], "availableAt" | "startedAt"> & {
   readonly startedAt: number | null;
 };
 
-function parseStalledKey({ found }: Row): HeldUpKey {
+function parseBlockedKey({ found }: Row): HeldUpKey {
   const key: Omit<HeldUpKey, "head"> & { head: BlockingJobJson } = JSON.parse(String(found));
   const availableAt = epochMsToDate(key.head.availableAt);
   const startedAt = epochMsToDateOrNull(key.head.startedAt);
   return { ...key, head: { ...key.head, availableAt, startedAt } };
 }
 
-/** The `Admin` methods for ordering keys. */
+/** The `QueueAdmin` methods for ordering keys. */
 export interface OrderingAdmin {
   /**
-   * Lists stalled ordering keys. Keys blocked by a failed job with `holdKeyWhenFailed` come first.
+   * Lists blocked ordering keys. Keys blocked by a failed job with `holdKeyWhenFailed` come first.
    * They are followed, oldest first, by keys whose next job has been due for over a minute while
    * the first job is delayed, is waiting for a retry, or has been running for over a minute.
    * Examines up to 2,000 keys of each kind.
    *
    * @throws {QueueError} `INVALID_OPTION` if an option is unknown or out of range.
    */
-  readonly listHeldUpKeys: (
+  readonly listBlockedKeys: (
     db: PgExecutor,
     options?: {
       /** The maximum number of keys, from 1 to 1,000. @default 20 */
@@ -128,11 +128,11 @@ export interface OrderingAdmin {
 }
 
 export const orderingAdmin = ({ tables }: AdminQueueConfig): OrderingAdmin => ({
-  async listHeldUpKeys(db, options = {}) {
-    assertKnownOptions("listHeldUpKeys()", options, ["limit"]);
+  async listBlockedKeys(db, options = {}) {
+    assertKnownOptions("listBlockedKeys()", options, ["limit"]);
     const { limit = 20 } = options;
-    checkInteger("listHeldUpKeys(): limit", limit, 1, 1_000);
-    const rows = await toExecutor("listHeldUpKeys", db).run(LIST_STALLED_KEYS(tables, { limit }));
-    return rows.map(parseStalledKey);
+    checkInteger("listBlockedKeys(): limit", limit, 1, 1_000);
+    const rows = await toExecutor("listBlockedKeys", db).run(LIST_BLOCKED_KEYS(tables, { limit }));
+    return rows.map(parseBlockedKey);
   },
 });

@@ -31,7 +31,7 @@ export interface StoredOutput {
   readonly earlierLines: number;
 }
 
-/** The `Admin` method for reading a job's output and log. */
+/** The `QueueAdmin` method for reading a job's output and log. */
 export interface OutputAdmin<Ref = never> {
   /**
    * Reads what a job has written to `output` and `log` so far. Both are empty if the `queueOutput`

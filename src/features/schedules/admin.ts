@@ -17,10 +17,10 @@ import { parseRequiredKey } from "../../enqueue/options.js";
 import { isQueueError, usageError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
 import { epochMsToDate, epochMsToDateOrNull } from "../../row/read.js";
-import type { PauseScheduleAnswer, ResumeScheduleAnswer } from "./define.js";
+import type { PauseScheduleResult, ResumeScheduleResult } from "./define.js";
 import { pauseUserSchedule, resumeUserSchedule, type UserScheduleRef } from "./pause.js";
 
-/** The `Admin` methods for schedules. */
+/** The `QueueAdmin` methods for schedules. */
 export interface SchedulesAdmin {
   /**
    * Pauses a schedule. It enqueues nothing until resumed, even across restarts. Jobs already
@@ -32,7 +32,7 @@ export interface SchedulesAdmin {
    * @throws {QueueError} `INVALID_OPTION` unless `name` is a string of 1 to 128 bytes. Database
    * errors pass through.
    */
-  readonly pauseSchedule: (db: PgExecutor, name: string) => Promise<PauseScheduleAnswer>;
+  readonly pauseSchedule: (db: PgExecutor, name: string) => Promise<PauseScheduleResult>;
 
   /**
    * Resumes a paused schedule. Occurrences during the pause are skipped.
@@ -40,7 +40,7 @@ export interface SchedulesAdmin {
    * @throws {QueueError} `INVALID_OPTION` unless `name` is a string of 1 to 128 bytes. Database
    * errors pass through.
    */
-  readonly resumeSchedule: (db: PgExecutor, name: string) => Promise<ResumeScheduleAnswer>;
+  readonly resumeSchedule: (db: PgExecutor, name: string) => Promise<ResumeScheduleResult>;
 
   /**
    * Lists every code-defined schedule that a scheduler has run, sorted by name, with its pattern
@@ -74,7 +74,7 @@ export interface SchedulesAdmin {
     this: void,
     db: PgExecutor,
     schedule: ByScheduleKey,
-  ): Promise<PauseScheduleAnswer>;
+  ): Promise<PauseScheduleResult>;
 
   /**
    * Resumes a user schedule, like `queue.resumeSchedule`.
@@ -85,7 +85,7 @@ export interface SchedulesAdmin {
     this: void,
     db: PgExecutor,
     schedule: ByScheduleKey,
-  ): Promise<ResumeScheduleAnswer>;
+  ): Promise<ResumeScheduleResult>;
 }
 
 /** Identifies a user schedule by its job name and key. */

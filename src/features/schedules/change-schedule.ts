@@ -20,8 +20,8 @@ import { prepareJob } from "../../enqueue/prepare-job.js";
 import { QueueError, usageError } from "../../errors.js";
 import type { NewJob } from "../../row/insert.js";
 import type {
-  PauseScheduleAnswer,
-  ResumeScheduleAnswer,
+  PauseScheduleResult,
+  ResumeScheduleResult,
   Scheduled,
   TransactionInfo,
   UserScheduleDeps,
@@ -115,7 +115,7 @@ export async function pauseSchedule(
   call: ScheduleTxContext,
   name: string,
   options: ScheduleKeyOptions,
-): Promise<PauseScheduleAnswer> {
+): Promise<PauseScheduleResult> {
   const target = toScheduleRef("pauseSchedule()", call, name, options);
   return throwIfInaccessible("pauseSchedule()", call, await pauseUserSchedule(target));
 }
@@ -125,7 +125,7 @@ export async function resumeSchedule(
   call: ScheduleTxContext,
   name: string,
   options: ScheduleKeyOptions,
-): Promise<ResumeScheduleAnswer> {
+): Promise<ResumeScheduleResult> {
   const target = toScheduleRef("resumeSchedule()", call, name, options);
   return throwIfInaccessible("resumeSchedule()", call, await resumeUserSchedule(target));
 }

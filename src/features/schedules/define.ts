@@ -364,7 +364,10 @@ export interface Scheduled {
  * - `missing`: there is no such user schedule, or no scheduler has ever run a schedule of this
  *   name.
  */
-export type PauseScheduleAnswer = "paused" | "unchanged" | "missing";
+export type PauseScheduleResult = "paused" | "unchanged" | "missing";
+
+/** @deprecated Use {@link PauseScheduleResult}. */
+export type PauseScheduleAnswer = PauseScheduleResult;
 
 /**
  * The result of resuming a schedule:
@@ -374,7 +377,10 @@ export type PauseScheduleAnswer = "paused" | "unchanged" | "missing";
  * - `missing`: there is no such user schedule, or no scheduler has ever run a schedule of this
  *   name.
  */
-export type ResumeScheduleAnswer = "resumed" | "unchanged" | "missing";
+export type ResumeScheduleResult = "resumed" | "unchanged" | "missing";
+
+/** @deprecated Use {@link ResumeScheduleResult}. */
+export type ResumeScheduleAnswer = ResumeScheduleResult;
 
 /** The names of the payload fields that accept any string. */
 type StringFieldName<P> = { [F in keyof P & string]: string extends P[F] ? F : never }[keyof P &
@@ -447,7 +453,7 @@ export interface UserSchedules<M extends JobMap> {
     tx: T & RequireTx<T>,
     name: N,
     options: Pick<UserScheduleOptions<never, KeyInput>, "key" | "context">,
-  ): Promise<PauseScheduleAnswer>;
+  ): Promise<PauseScheduleResult>;
   /**
    * Resumes a schedule in the caller's transaction. Occurrences during the pause are skipped,
    * regardless of `missed`.
@@ -461,7 +467,7 @@ export interface UserSchedules<M extends JobMap> {
     tx: T & RequireTx<T>,
     name: N,
     options: Pick<UserScheduleOptions<never, KeyInput>, "key" | "context">,
-  ): Promise<ResumeScheduleAnswer>;
+  ): Promise<ResumeScheduleResult>;
 }
 
 export interface UserScheduleDeps extends PrepareJobConfig {

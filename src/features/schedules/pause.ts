@@ -7,7 +7,7 @@
 import type { Executor } from "../../db/executor.js";
 import { pgTextArray, readJson, statement, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import type { PauseScheduleAnswer, ResumeScheduleAnswer } from "./define.js";
+import type { PauseScheduleResult, ResumeScheduleResult } from "./define.js";
 import { createCachedCronParser } from "./occurrences.js";
 import { clampTimestampSql, fromEpochMsSql, IS_SAME_TRANSACTION_SQL, toEpochMsSql } from "./sql.js";
 
@@ -78,24 +78,24 @@ const RESUME_USER_SCHEDULE = statement(
 /** Pauses a user schedule. Returns undefined if the caller's transaction has already ended. */
 export async function pauseUserSchedule(
   target: UserScheduleRef,
-): Promise<PauseScheduleAnswer | undefined> {
+): Promise<PauseScheduleResult | undefined> {
   const { executor, tables, key, transactionId } = target;
   const names = pgTextArray(target.names);
   const [row] = await executor.run(PAUSE_USER_SCHEDULE(tables, { names, key, transactionId }));
-  return row?.["result"] as PauseScheduleAnswer | undefined;
+  return row?.["result"] as PauseScheduleResult | undefined;
 }
 
 /** Resumes a user schedule. Returns undefined if the caller's transaction has already ended. */
 export async function resumeUserSchedule(
   target: UserScheduleRef,
-): Promise<ResumeScheduleAnswer | undefined> {
+): Promise<ResumeScheduleResult | undefined> {
   const { executor, tables, key, transactionId } = target;
   const names = pgTextArray(target.names);
   const [patternRow] = await executor.run(READ_CRON_PATTERN(tables, { names, key }));
   const next = nextOccurrenceParams(readJson<StoredCronPattern>(patternRow?.["pattern"]));
   const values = { names, key, transactionId, ...next };
   const [row] = await executor.run(RESUME_USER_SCHEDULE(tables, values));
-  return row?.["result"] as ResumeScheduleAnswer | undefined;
+  return row?.["result"] as ResumeScheduleResult | undefined;
 }
 
 /** The result of {@link READ_CRON_PATTERN}. */

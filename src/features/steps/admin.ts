@@ -126,7 +126,7 @@ export interface StoredSteps {
   } | null;
 }
 
-/** The part of `Admin` that reads steps. */
+/** The part of `QueueAdmin` that reads steps. */
 export interface StepsAdmin<Ref = never> {
   /**
    * Lists a job's finished steps and open waits, and returns its parent job. The list is empty for

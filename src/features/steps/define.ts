@@ -284,10 +284,12 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
    * @throws {QueueError} `INVALID_PAYLOAD` if the payload does not match the job's schema. The job
    * is left unchanged.
    * @example
-   * const report: HandlerFor<typeof queue, "report", typeof db> = async ({ payload, step }) => {
-   *   await step.sleep("month", { days: 30 });
-   *   return step.restart(payload);
-   * };
+   * defineHandlers(queue, db, {
+   *   report: async ({ payload, step }) => {
+   *     await step.sleep("month", { days: 30 });
+   *     return step.restart(payload);
+   *   },
+   * });
    */
   restart(payload: P): Promise<never>;
 }

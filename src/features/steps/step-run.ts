@@ -576,18 +576,18 @@ export class StepRun {
 
   /**
    * Several steps may have thrown `SnoozeJob`. This picks the one whose delay applies to the whole
-   * job. A snooze with the `holds` option, which delays other jobs too, always wins. Otherwise the
-   * longest wins.
+   * job. A snooze with the `throttle` option, which delays other jobs too, always wins. Otherwise
+   * the longest wins.
    *
-   * Without `holds`, returns undefined if another wait may end sooner. The job then wakes for that
-   * wait, and each snooze delays only its own step.
+   * Without `throttle`, returns undefined if another wait may end sooner. The job then wakes for
+   * that wait, and each snooze delays only its own step.
    */
   #pickSnooze(): Snooze | undefined {
     const ids = this.waits.pendingWaitIds().filter((id) => this.snoozes.has(id));
     const all = ids.flatMap((id) => this.snoozes.get(id) ?? []);
     all.sort((a, b) => b.delayMs - a.delayMs);
-    const snooze = all.find(({ holds }) => holds !== undefined) ?? all[0];
-    if (snooze === undefined || snooze.holds !== undefined) return snooze;
+    const snooze = all.find(({ throttle }) => throttle !== undefined) ?? all[0];
+    if (snooze === undefined || snooze.throttle !== undefined) return snooze;
     const areStored = ids.every((id) => this.waits.hasStoredWait(id));
     return areStored && this.waits.mayEndWithin(snooze.delayMs, ids) ? undefined : snooze;
   }

@@ -170,7 +170,7 @@ test("derives keys and tags with the job's own tenant", async () => {
 
 test.for([
   [{ keepSteps: true }, -1],
-  [{ anew: true }, 19],
+  [{ fromStart: true }, 19],
   [{ from: "read" }, 19],
 ] as const)("a function with steps needs a choice, such as %o", async ([choice, stepValue]) => {
   const { id } = await queue.enqueueNow(db, "flow", BAD);
@@ -245,7 +245,7 @@ test("rejects options that cannot be followed", async () => {
   await expect(bare.requeue(db, 1, options)).rejects.toThrow("needs the job's schema");
   await expect(admin.requeueMany(db, [1], options)).rejects.toThrow("payload");
   await expect(admin.requeue(db, 1, { keepSteps: true })).rejects.toThrow("with payload");
-  const both = { ...options, keepSteps: true, anew: true };
+  const both = { ...options, keepSteps: true, fromStart: true };
   await expect(admin.requeue(db, 1, both)).rejects.toThrow("keepSteps");
 });
 

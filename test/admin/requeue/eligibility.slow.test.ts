@@ -310,12 +310,12 @@ describe("a failed child job whose parent still needs its result", () => {
 });
 
 describe("a saga that has compensated its steps", () => {
-  test("a bulk requeue skips the saga, but anew: true runs it again from the first step", async () => {
+  test("a bulk requeue skips the saga, but fromStart: true runs it again from the first step", async () => {
     const shop = openShop(fixture, "flight");
     const id = await shop.run(shop.saga());
     expect(await getReasons(id)).toEqual(["failed", "gave_up"]);
     expect(toResults(await shop.requeueAll())).toEqual(["gave_up", "handled"]);
-    expect(await admin.requeue(fixture.db, id, { anew: true })).toBe("requeued");
+    expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("requeued");
     await shop.drain();
     expect(shop.effects).toEqual(["hotel", "cancel hotel", "hotel", "flight"]);
   });
@@ -335,36 +335,36 @@ describe("a saga that has compensated its steps", () => {
       const hotel = await shop.idOf("hotel");
       if (rows === "pruned") await pruneDoneChildren();
       const note = `Already completed under an idempotency key and will not run again: job ${hotel} ("keyed").`;
-      expect(await admin.requeue(fixture.db, id, { anew: true })).toBe("keys_taken");
-      expect(await admin.requeueMany(fixture.db, [id], { anew: true, reuseResults: true })).toEqual(
+      expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("keys_taken");
+      expect(await admin.requeueMany(fixture.db, [id], { fromStart: true, reuseResults: true })).toEqual(
         [{ id, answer: "requeued", despite: "keys_taken", note }],
       );
     },
   );
 
-  test("requeue with anew: true is rejected if an idempotency key would stop a rolled-back child from rerunning", async () => {
+  test("requeue with fromStart: true is rejected if an idempotency key would stop a rolled-back child from rerunning", async () => {
     const shop = openShop(fixture);
     const id = await shop.run(async ({ step }) => {
       await step.job("keyed", "hotel");
       await step("cancel hotel", () => null);
       throw new FailJob("Too dear.");
     });
-    expect(await admin.requeue(fixture.db, id, { anew: true })).toBe("keys_taken");
+    expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("keys_taken");
   });
 });
 
-describe("restarting a job with anew: true", () => {
+describe("restarting a job with fromStart: true", () => {
   test.for(["effect", "keyed", "holding"] as const)(
     "cancels the failed child permanently and runs a new one (child job: %s)",
     async (name) => {
       const shop = openShop(fixture, "charge");
       const parent = await shop.run(({ step }) => step.job(name as "effect", "charge"));
       const id = await shop.idOf("charge");
-      expect(await admin.requeue(fixture.db, parent, { anew: true })).toBe("requeued");
+      expect(await admin.requeue(fixture.db, parent, { fromStart: true })).toBe("requeued");
       expect(await shop.requeueAll()).toEqual([]);
       expect(await shop.requeueAll("cancelled")).toEqual([{ id, answer: "replaced" }]);
-      for (const anew of [false, true])
-        expect(await admin.requeue(fixture.db, id, { anew })).toBe("replaced");
+      for (const fromStart of [false, true])
+        expect(await admin.requeue(fixture.db, id, { fromStart })).toBe("replaced");
       expect(await getReasons(id)).toEqual(["cancelled", "replaced"]);
       expect([shop.effects, await shop.statusOf(parent)]).toEqual([["charge"], "done"]);
     },
@@ -375,7 +375,7 @@ describe("restarting a job with anew: true", () => {
     const ids = [await shop.run(({ step }) => step.job("effect", "charge"))];
     ids.push(await shop.idOf("charge"));
     shop.down.clear();
-    const answers = await admin.requeueMany(fixture.db, ids, { anew: true });
+    const answers = await admin.requeueMany(fixture.db, ids, { fromStart: true });
     await shop.drain();
     expect([toResults(answers), shop.effects]).toEqual([["requeued", "replaced"], ["charge"]]);
   });
@@ -398,7 +398,7 @@ describe("restarting a job with anew: true", () => {
         step.job(name as "effect", "charge", { delayMs: 3_600_000 }),
       );
       await admin.cancel(fixture.db, parent);
-      await admin.requeue(fixture.db, parent, { anew: true });
+      await admin.requeue(fixture.db, parent, { fromStart: true });
       await shop.drain();
       await admin.runNowMany(fixture.db, await admin.listJobIds(fixture.db, { status: "queued" }));
       await shop.drain();
@@ -412,7 +412,7 @@ describe("restarting a job with anew: true", () => {
     const first = await shop.run(({ step }) => step.job("keyed", "charge"));
     const second = await shop.run(({ step }) => step.job("keyed", "charge"));
     shop.down.clear();
-    await admin.requeue(fixture.db, first, { anew: true });
+    await admin.requeue(fixture.db, first, { fromStart: true });
     await shop.drain();
     expect(await shop.requeueAll()).toEqual([{ id: second, answer: "requeued" }]);
     expect(await Promise.all([first, second].map(shop.statusOf))).toEqual(["done", "done"]);
@@ -426,7 +426,7 @@ describe("restarting a job with anew: true", () => {
       await step.job("effect", "parcel");
     });
     shop.down.clear();
-    expect(await admin.requeueMany(fixture.db, [id], { anew: true })).toMatchObject([
+    expect(await admin.requeueMany(fixture.db, [id], { fromStart: true })).toMatchObject([
       { answer: "requeued", note: expect.stringContaining(`job ${await shop.idOf("charge")}`) },
     ]);
     await shop.drain();

@@ -60,16 +60,16 @@ test.each([
   ["a parent", "trip", ["flight", "flight", "trip"]],
   ["a grandparent", "tour", ["flight", "flight", "tour", "trip", "trip"]],
 ] as const)(
-  "restarting %s with anew: true enqueues new child jobs in place of failed ones that have idempotency keys",
+  "restarting %s with fromStart: true enqueues new child jobs in place of failed ones that have idempotency keys",
   async (_, name, jobs) => {
     await using travelWorker = await startTravelWorker();
     const id = await createFailedTrip("Rome", name);
     travelWorker.state.hasSeats = true;
     await fixture.db.transaction(async (tx) => {
       await tx.execute("select from queue_jobs where idempotency_key = 'Rome' for update");
-      expect(await admin.requeue(fixture.db, id, { anew: true })).toBe("busy");
+      expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("busy");
     });
-    expect(await admin.requeue(fixture.db, id, { anew: true })).toBe("requeued");
+    expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("requeued");
     expect(await waitForResult(id)).toBe("flight to Rome");
     const rows = await fixture.rows<{ name: string }>("select name from queue_jobs order by name");
     expect(rows.map((row) => row.name)).toEqual(jobs);

@@ -146,7 +146,7 @@ describe.skipIf(!hasPgBouncer()).each(DRIVERS)(
         handlers: {
           ask({ payload: tenant }) {
             if (tenant === "held" && shouldSnooze)
-              throw new SnoozeJob({ delayMs: HOUR_MS, holds: "limitKey" });
+              throw new SnoozeJob({ delayMs: HOUR_MS, throttle: "limitKey" });
           },
         },
       });
@@ -164,7 +164,7 @@ describe.skipIf(!hasPgBouncer()).each(DRIVERS)(
       );
       await expectCounts("rated", 0, 3);
       await expectCounts("held", 2, 0);
-      expect(await admin.endHold(db, { queue: "default", limitKey: "held" })).toBe(true);
+      expect(await admin.clearThrottle(db, { queue: "default", limitKey: "held" })).toBe(true);
       await expectCounts("held", 1, 1);
       expect(await admin.findJobs(db, { tags: { tenant: "held" } })).toHaveLength(2);
       await worker.stop();

@@ -128,7 +128,7 @@ test("a job with steps records one duration, from its first step until it finish
   ).toEqual([{ timed: 1 }]);
 });
 
-test.each([{ anew: true }, { from: "second" }])(
+test.each([{ fromStart: true }, { from: "second" }])(
   "the time that a job spent failed is not run time after a requeue with %o",
   async (options) => {
     isBroken = true;

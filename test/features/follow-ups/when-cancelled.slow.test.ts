@@ -219,7 +219,7 @@ describe("whenCancelled", () => {
     const [first, second] = [parent + 1, parent + 2];
     await admin.cancelMany(fixture.db, [parent, first]);
     await drain();
-    expect(await admin.requeue(fixture.db, parent, { anew: true })).toBe("requeued");
+    expect(await admin.requeue(fixture.db, parent, { fromStart: true })).toBe("requeued");
     await drain();
     expect(undone).toMatchObject([
       { id: first, isReplaced: false },
@@ -325,7 +325,7 @@ describe("requeueing a cancelled job", () => {
       { answer: "gave_up", note },
       { answer: "requeued" },
     ]);
-    expect(await admin.requeueMany(fixture.db, [alone], { anew: true })).toMatchObject([
+    expect(await admin.requeueMany(fixture.db, [alone], { fromStart: true })).toMatchObject([
       { answer: "requeued" },
     ]);
   });
@@ -339,10 +339,10 @@ describe("requeueing a cancelled job", () => {
 
   test("a requeue from scratch returns busy until the whenCancelled job has been enqueued", async () => {
     const id = await cancelSleeper();
-    expect(await admin.requeue(fixture.db, id, { anew: true })).toBe("busy");
+    expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("busy");
     expect(await admin.requeue(fixture.db, id, { from: "mail" })).toBe("busy");
     await drain();
-    expect(await admin.requeue(fixture.db, id, { anew: true })).toBe("requeued");
+    expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("requeued");
     expect(undone).toMatchObject([{ id, steps: [{ name: "hotel" }, { name: "mail" }] }]);
   });
 
@@ -355,7 +355,7 @@ describe("requeueing a cancelled job", () => {
     await drain();
     await admin.cancel(fixture.db, id);
     await drain();
-    expect(await admin.requeue(fixture.db, id, { anew: true })).toBe("keys_taken");
+    expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("keys_taken");
   });
 });
 

@@ -232,14 +232,14 @@ test("explainJob names the running jobs that fill a key's limit, and the job sta
       text: `Limit key "acme" has reached its concurrency limit: 2 of 2 jobs running (ids: ${first?.id}, ${second?.id}).`,
     },
   ]);
-  expect(await admin.listFullKeys(fixture.db)).toEqual([
+  expect(await admin.listSaturatedKeys(fixture.db)).toEqual([
     { queue: "sync", key: "acme", running: 2, maxRunning: 2, waiting: 1 },
   ]);
   expect(await admin.getJob(fixture.db, third?.id ?? 0)).toMatchObject({ limitKey: "acme" });
   gate.open();
   await fixture.spy.next("job.done", ({ jobId }) => jobId === third?.id);
   await workers.stop();
-  expect(await admin.listFullKeys(fixture.db)).toEqual([]);
+  expect(await admin.listSaturatedKeys(fixture.db)).toEqual([]);
 });
 
 test("drainJobs runs all jobs of a limit key, regardless of the limit", async () => {

@@ -86,8 +86,8 @@ test("claims up to each key's limit, and no more until one of the key's jobs fin
   await seed("c", { count: 5 });
   const first = await claim();
   expect((await claimedKeys(first)).split(" ").toSorted().join(" ")).toBe("a a b c c");
-  expect(first.limit).toMatchObject({ isFull: false, hasFullKeys: true });
-  expect(await claim()).toMatchObject({ jobs: [], limit: { hasFullKeys: true, hasMore: false } });
+  expect(first.limit).toMatchObject({ isFull: false, hasSaturatedKeys: true });
+  expect(await claim()).toMatchObject({ jobs: [], limit: { hasSaturatedKeys: true, hasMore: false } });
   await run(
     "delete from queue_jobs where id = (select min(id) from queue_jobs where fair_key = 'a')",
   );
@@ -152,7 +152,7 @@ describe("jobs without a limit key", () => {
     await seed(null, { count: 20 });
     const first = await claim({ running: 15 });
     expect(first.jobs).toHaveLength(10);
-    expect(first.limit).toMatchObject({ hasFullKeys: false, hasMore: false });
+    expect(first.limit).toMatchObject({ hasSaturatedKeys: false, hasMore: false });
     expect((await claim({ running: 15 })).jobs).toHaveLength(5);
   });
 });

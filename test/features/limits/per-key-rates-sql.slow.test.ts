@@ -11,7 +11,7 @@ import {
   type StartConfirmation,
   withConfirmedStarts,
 } from "../../../src/features/limits/confirm-sql.js";
-import { endHold, setOverride } from "../../../src/features/limits/overrides-sql.js";
+import { clearThrottle, setOverride } from "../../../src/features/limits/overrides-sql.js";
 import type {
   BacklogCursor,
   KeyBacklogId,
@@ -142,7 +142,7 @@ describe("per-key rate limits", () => {
     for (const key of ["'a'", "'b'", "null"]) await seed(key, 3);
     const first = await claim();
     expect(claimedKeys(first)).toBe("- - - a a b b");
-    expect(first.limit).toMatchObject({ keyPerMs: HOUR_MS, hasFullKeys: false });
+    expect(first.limit).toMatchObject({ keyPerMs: HOUR_MS, hasSaturatedKeys: false });
     await deleteRunning();
     expect(claimedKeys(await claim())).toBe("");
     expect(await confirm(fullConfirmation(first))).toBe(true);
@@ -211,7 +211,7 @@ describe("limit overrides", () => {
     expect(outdated.jobs).toEqual([]);
     const result = await claim({ override: outdated.limit?.override });
     expect(claimedKeys(result)).toBe("a b b b b");
-    expect(result.limit).toMatchObject({ hasFullKeys: true });
+    expect(result.limit).toMatchObject({ hasSaturatedKeys: true });
   });
 
   test("an uncommitted override blocks no claim, and applies once committed", async () => {
@@ -234,12 +234,12 @@ describe("limit overrides", () => {
 });
 
 describe("throttles set by a snooze", () => {
-  const snooze = async (holds: "limitKey" | "queue", versions: readonly number[]) => {
+  const snooze = async (throttle: "limitKey" | "queue", versions: readonly number[]) => {
     await seed("'a'", 1);
     const [job] = (await claim()).jobs;
     if (job === undefined) throw new Error("No job was claimed.");
     const defaults = { error: null, errorLine: null, isUncounted: true, delayMs: 600_000 };
-    const settlement = { kind: "end", status: "queued", ...defaults, holds } as const;
+    const settlement = { kind: "end", status: "queued", ...defaults, throttle } as const;
     const { id, claimedUs } = job;
     for (const leaseVersion of versions)
       await createOutcomeWriter(tables, FEATURE_SQL)(executor, [
@@ -382,15 +382,15 @@ test("in random scenarios, claims start exactly the oldest jobs that rates, over
     const added = random.integer(1, 3);
     await seed(`'${key.name}'`, added);
     for (let job = 0; job < added; job += 1) key.waiting.push(++lastId);
-    const change = random.pick(["time", "time", "hold", "end hold", "override"]);
+    const change = random.pick(["time", "time", "throttle", "clear throttle", "override"]);
     if (change === "time") {
       await advanceMinutes(25);
       minute += 25;
-    } else if (change === "hold") {
+    } else if (change === "throttle") {
       await throttleKey(key.name, 40);
       key.heldUntil = minute + 40;
-    } else if (change === "end hold") {
-      await endHold(executor, tables, subject);
+    } else if (change === "clear throttle") {
+      await clearThrottle(executor, tables, subject);
       key.heldUntil = 0;
     } else {
       key.count = random.integer(1, 4);

@@ -33,14 +33,14 @@ function createWorker() {
 
 test("throttling a queue releases all its prefetched jobs", () => {
   const { hooks, releasedFlags } = createWorker();
-  hooks.onThrottle(leasedJob("a"), { kind: "snooze", delayMs: 1, holds: "queue" });
+  hooks.onThrottle(leasedJob("a"), { kind: "snooze", delayMs: 1, throttle: "queue" });
   expect(releasedFlags()).toEqual([true, true, true, false]);
 });
 
 test("a worker that throttles a limit key does not start that key's jobs from a claim already in flight", () => {
   const { hooks, releasedFlags, mayStart } = createWorker();
   const snoozingJob = leasedJob("a");
-  hooks.onThrottle(snoozingJob, { kind: "snooze", delayMs: 3_600_000, holds: "limitKey" });
+  hooks.onThrottle(snoozingJob, { kind: "snooze", delayMs: 3_600_000, throttle: "limitKey" });
   expect(releasedFlags()).toEqual([true, false, false, false]);
   expect(mayStart(monotonicMs() + 1_000)).toBe(false);
   const beforeMs = monotonicMs() - 1;

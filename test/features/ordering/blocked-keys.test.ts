@@ -33,7 +33,7 @@ test("lists each key's blocking job and the number of waiting jobs, oldest first
     "bob",
     "status = 'running', lease_until = now() + interval '1 minute', started_at = now() - interval '1 hour'",
   );
-  const found = await admin.listHeldUpKeys(fixture.db);
+  const found = await admin.listBlockedKeys(fixture.db);
   expect(found).toMatchObject([
     {
       queue: "payouts",
@@ -50,29 +50,29 @@ test("lists each key's blocking job and the number of waiting jobs, oldest first
     { orderingKey: "bob", waiting: 3, head: { id: running, status: "running" } },
   ]);
   expect(Number(found[0]?.head.availableAt)).toBeGreaterThan(Date.now());
-  expect(await admin.listHeldUpKeys(fixture.db, { limit: 1 })).toHaveLength(1);
+  expect(await admin.listBlockedKeys(fixture.db, { limit: 1 })).toHaveLength(1);
 });
 
-test("listHeldUpKeys omits an ordering key whose first job is due or whose jobs were blocked only briefly", async () => {
+test("listBlockedKeys omits an ordering key whose first job is due or whose jobs were blocked only briefly", async () => {
   await insertKey("due", "attempts = 0");
   await insertKey(
     "running",
     "status = 'running', lease_until = now() + interval '1 minute', started_at = now() - interval '5 seconds'",
   );
   await insertKey("fresh", "available_at = now() + interval '5 minutes'", "10 seconds");
-  expect(await admin.listHeldUpKeys(fixture.db)).toEqual([]);
+  expect(await admin.listBlockedKeys(fixture.db)).toEqual([]);
 });
 
 test("a job sleeping in a step blocks its key until it wakes", async () => {
   await insertKey("step", "available_at = now() + interval '3 days'");
-  const [key] = await admin.listHeldUpKeys(fixture.db);
+  const [key] = await admin.listBlockedKeys(fixture.db);
   const days = (Number(key?.head.availableAt) - Date.now()) / 86_400_000;
   expect(days).toBeGreaterThan(2.9);
   expect(days).toBeLessThan(3.1);
 });
 
 test.each([{ limit: 0 }, { queue: "a" }])("rejects the invalid options %j", async (options) => {
-  await expect(admin.listHeldUpKeys(fixture.db, options as never)).rejects.toMatchObject({
+  await expect(admin.listBlockedKeys(fixture.db, options as never)).rejects.toMatchObject({
     code: "INVALID_OPTION",
   });
 });

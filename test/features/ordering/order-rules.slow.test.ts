@@ -55,7 +55,7 @@ describe("a failed job with holdKeyWhenFailed", () => {
       expect(await reasons(blockingId)).toEqual(["failed", "holds_key"]);
       expect(await reasons(next)).toContain("key_held");
       expect(await admin[decide](fixture.db, blockingId)).toBe(answer);
-      expect(await admin.listHeldUpKeys(fixture.db)).toEqual([]);
+      expect(await admin.listBlockedKeys(fixture.db)).toEqual([]);
       expect(await drain()).toEqual(ran);
       expect(await fixture.job(blockingId)).toMatchObject({ status });
     },
@@ -71,7 +71,7 @@ describe("a failed job with holdKeyWhenFailed", () => {
       expect(await drain()).toEqual([]);
       const later = await add("plain", 2);
       await queue.enqueueNow(fixture.db, "holding", { key: "b", n: 3 });
-      expect(await admin.listHeldUpKeys(fixture.db)).toMatchObject([
+      expect(await admin.listBlockedKeys(fixture.db)).toMatchObject([
         { orderingKey: "a", waiting: 1, head: { id, status: "failed" } },
       ]);
       expect(await drain()).toEqual([3]);
@@ -226,7 +226,7 @@ test("no job overtakes a failed job while workers, producers and an operator rac
     }
   };
   const decide = async () => {
-    for (const { head } of await admin.listHeldUpKeys(fixture.db))
+    for (const { head } of await admin.listBlockedKeys(fixture.db))
       await admin.requeue(fixture.db, head.id);
     return fixture.spy.all("job.done").length === 24;
   };

@@ -427,7 +427,7 @@ test("step.restart trims old log lines even if the restarting run logs nothing",
 test.for([
   [{}, "a 1,between,b 1"],
   [{ from: "b" }, "a 1,between,b 2"],
-  [{ anew: true }, "a 2,between,b 2"],
+  [{ fromStart: true }, "a 2,between,b 2"],
 ] as const)(
   "a requeue with %j replaces the chunks of the steps that run again",
   async ([how, all]) => {

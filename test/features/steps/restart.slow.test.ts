@@ -239,11 +239,11 @@ test("a job in a tight restart loop can be cancelled, and is requeued with its l
     async () => (await app.fixture.job(id))?.status === "cancelled",
   );
   isEndless = false;
-  await admin.requeue(app.fixture.db, id, { anew: true });
+  await admin.requeue(app.fixture.db, id, { fromStart: true });
   expect(await app.result(id)).toBe("ben");
 });
 
-test("a requeue with `anew: true` replays only the messages received since the last step.restart", async () => {
+test("a requeue with `fromStart: true` replays only the messages received since the last step.restart", async () => {
   const received: unknown[] = [];
   let failures = 0;
   const id = await app.enqueue();
@@ -256,7 +256,7 @@ test("a requeue with `anew: true` replays only the messages received since the l
   });
   for (const times of [1, 2]) {
     await waitUntil("the job has failed", () => app.fixture.spy.all("job.failed").length === times);
-    expect(await admin.requeue(app.fixture.db, id, { anew: true })).toBe("requeued");
+    expect(await admin.requeue(app.fixture.db, id, { fromStart: true })).toBe("requeued");
   }
   expect(await app.result(id)).toBe("end");
   expect(received).toEqual(["1", "2", "3", "."]);

@@ -144,7 +144,7 @@ test.for([undefined, RETRY_OPTIONS])(
 
 test.for([
   ["FailJob", new FailJob("Declined."), { kind: "fail" }],
-  ["a snooze", new SnoozeJob({ delayMs: 1, holds: "queue" }), { kind: "snooze", holds: "queue" }],
+  ["a snooze", new SnoozeJob({ delayMs: 1, throttle: "queue" }), { kind: "snooze", holds: "queue" }],
 ] as const)(
   "the first parallel step to throw (%s) decides the outcome, even if another snoozes later",
   async ([, error, expected]) => {
@@ -171,15 +171,15 @@ test("a snooze rolls back the writes of step.commit", async () => {
 });
 
 test("a step's SnoozeJob can pause the whole queue while the job also waits for a message", async () => {
-  const call = snoozeOnce(new SnoozeJob({ delay: { hours: 1 }, holds: "queue" }));
+  const call = snoozeOnce(new SnoozeJob({ delay: { hours: 1 }, throttle: "queue" }));
   const outcome = await runOnce(({ step }) =>
     Promise.all([step("call", call, RETRY_OPTIONS), step.waitFor("approved", "ada")]),
   );
   expect(outcome).toEqual({ kind: "snooze", delayMs: HOUR_MS, holds: "queue" });
 });
 
-test("a snooze with holds: 'limitKey' fails a job that has no limit key", async () => {
-  const call = snoozeOnce(new SnoozeJob({ delay: { hours: 1 }, holds: "limitKey" }));
+test("a snooze with throttle: 'limitKey' fails a job that has no limit key", async () => {
+  const call = snoozeOnce(new SnoozeJob({ delay: { hours: 1 }, throttle: "limitKey" }));
   const outcome = await runOnce(({ step }) => step("call", call).catch(() => "caught"));
   expect(outcome).toMatchObject({ kind: "fail", error: { code: "INVALID_OPTION" } });
 });

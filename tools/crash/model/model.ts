@@ -1,5 +1,5 @@
-import type { RequeueAnswer } from "../../../src/admin/requeue/sql.js";
-import type { CancelAnswer } from "../../../src/admin/sql/change-jobs.js";
+import type { RequeueResult } from "../../../src/admin/requeue/sql.js";
+import type { CancelResult } from "../../../src/admin/sql/change-jobs.js";
 import type { UnsettledReason } from "../../../src/engine/settle/sql.js";
 import type { Claim, EnqueueItem, ModelOutcome } from "./commands.js";
 
@@ -160,7 +160,7 @@ export class QueueModel {
     return ids[index % (ids.length + 1)] ?? 1_000_000;
   }
 
-  cancel(id: number): CancelAnswer {
+  cancel(id: number): CancelResult {
     const job = this.jobs.get(id);
     if (job === undefined) return "missing";
     if (!UNFINISHED_STATUSES.has(job.status)) return "ended";
@@ -172,7 +172,7 @@ export class QueueModel {
     return "cancelled";
   }
 
-  requeue(id: number): RequeueAnswer {
+  requeue(id: number): RequeueResult {
     const job = this.jobs.get(id);
     if (job === undefined) return "missing";
     if (UNFINISHED_STATUSES.has(job.status)) return "open";

@@ -1,6 +1,6 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs, isQueueError } from "drizzle-queue";
-import { type CancelAnswer, createAdmin, type RequeueAnswer } from "drizzle-queue/admin";
+import { type CancelResult, createAdmin, type RequeueResult } from "drizzle-queue/admin";
 import type pg from "pg";
 import { z } from "zod";
 import type { Executor, Row } from "../../../src/db/executor.js";
@@ -70,8 +70,8 @@ export interface RealQueue {
   settle(hold: ModelLease, end: ModelOutcome): Promise<UnsettledReason | undefined>;
   renew(hold: ModelLease): Promise<"renewed" | RenewalResult>;
   commit(hold: ModelLease): Promise<LeaseCheckResult>;
-  cancel(id: number): Promise<CancelAnswer>;
-  requeue(id: number): Promise<RequeueAnswer>;
+  cancel(id: number): Promise<CancelResult>;
+  requeue(id: number): Promise<RequeueResult>;
   /** Requests cancellation with plain SQL instead of the admin API. */
   cancelByHand(id: number): Promise<void>;
   /** Simulates the passage of time by moving due times and leases into the past. */

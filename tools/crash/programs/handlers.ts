@@ -167,6 +167,7 @@ async function runLoggedAttempt(
 
 /**
  * A key's throttle outlasts its rate window. Otherwise the rate limit would mask a broken throttle.
+ * The options have their deprecated names, because `--beside` runs this on an earlier release.
  */
 const createThrottlingSnooze = ({ payload, tools }: Attempt): SnoozeJob =>
   payload.no % THROTTLE_QUEUE_EVERY === 0

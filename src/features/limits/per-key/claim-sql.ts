@@ -17,8 +17,8 @@
  * - Admit: add a due job to its key's backlog in the index, by setting `line_checked_at`.
  * - Suspected poison job: one whose lease has expired twice or more, so it may be crashing workers.
  *
- * Stored names: `fair_key` is the limit key, `line_*` refers to a key's backlog, `holds` and
- * `held_until` refer to throttles, and `turns` is the last key served at each priority.
+ * Stored names: `fair_key` is the limit key, `line_*` refers to a key's backlog, `held_until`
+ * is the end of a throttle, and `turns` is the last key served at each priority.
  *
  * The stages, each with the CTEs that it reads from earlier stages and produces for later ones:
  *
@@ -152,7 +152,7 @@ const PER_KEY_SET_CLAUSES = `,
 /** The fields that a per-key claim adds to `limit_summary`. */
 export interface PerKeyClaimSummary {
   /** True if some key is at its concurrency limit, so a finishing job may let another start. */
-  readonly hasFullKeys: boolean;
+  readonly hasSaturatedKeys: boolean;
   /** True if another claim may find jobs that this one could not see. */
   readonly hasMore: boolean;
   /**
@@ -181,7 +181,7 @@ export interface PerKeyClaimSummary {
 export const MAX_SKIPPED_KEYS = 20;
 
 const PER_KEY_RESULT_FIELDS = `,
-  'hasFullKeys', exists (select from visited_keys where running >= max_running)
+  'hasSaturatedKeys', exists (select from visited_keys where running >= max_running)
     or exists (select from candidate_jobs where nth_of_key >= running_left),
   'hasMore', exists (select from admitted_jobs)
     or (select count(*) from locked_jobs) > (select count(*) from candidate_jobs),

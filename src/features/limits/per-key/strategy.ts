@@ -58,7 +58,7 @@ export function createPerKeyStrategy(
   /** True if more jobs could start than the last claim took. */
   let hasBacklog = false;
   /** True if some key is at its concurrency limit. */
-  let hasFullKeys = false;
+  let hasSaturatedKeys = false;
   /**
    * True if a job finished after the last claim was sent. That claim may still have counted the job
    * against the concurrency limit.
@@ -107,11 +107,11 @@ export function createPerKeyStrategy(
       const limit: Partial<LimitResult> = result.limit ?? {};
       sweep?.onResult(result, nowMs);
       cursorScanner.onClaim(tookMs);
-      hasFullKeys = limit.hasFullKeys === true;
+      hasSaturatedKeys = limit.hasSaturatedKeys === true;
       needsAnotherClaim = result.needsAnotherClaim;
       passedOverPriority = result.passedOver?.priority;
       const gotAllRequested = isFull && jobs.length + ended.length > 0;
-      hasBacklog = limit.hasMore === true || (hasJobFinished && hasFullKeys) || gotAllRequested;
+      hasBacklog = limit.hasMore === true || (hasJobFinished && hasSaturatedKeys) || gotAllRequested;
       cooldownEndMs = nowMs + Math.min(tookMs * CLAIM_COOLDOWN_FACTOR, MAX_CLAIM_COOLDOWN_MS);
       const keyWaitMs = (limit.keyWaitUs ?? NEVER) / 1_000 + 1;
       const keyAvailableInMs = Math.max(keyWaitMs, MIN_KEY_WAIT_MS, tookMs * CLAIM_COOLDOWN_FACTOR);
@@ -141,7 +141,7 @@ export function createPerKeyStrategy(
     starvedPriority: () => passedOverPriority,
     onCapacityFreed() {
       hasJobFinished = true;
-      hasBacklog ||= hasFullKeys;
+      hasBacklog ||= hasSaturatedKeys;
     },
   };
 }

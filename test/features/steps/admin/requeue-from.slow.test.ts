@@ -163,7 +163,7 @@ test("returns no_such_step and changes nothing if the job lacks the named step",
   expect(await shop.statusOf(id)).toBe("failed");
 });
 
-test.each([{ from: "" }, { from: 7 }, { from: "a\0" }, { from: "pay", anew: true }])(
+test.each([{ from: "" }, { from: 7 }, { from: "a\0" }, { from: "pay", fromStart: true }])(
   "rejects the requeue options %j",
   async (options) => {
     await expect(admin.requeue(fixture.db, 1, options as never)).rejects.toMatchObject({

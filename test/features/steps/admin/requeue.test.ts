@@ -94,13 +94,13 @@ describe("requeueing a job with steps", () => {
     expect((await admin.getJob(app.fixture.db, id))?.result).toEqual({ by: "bob" });
   });
 
-  test("reruns all steps with new idempotency keys given anew: true", async () => {
+  test("reruns all steps with new idempotency keys given fromStart: true", async () => {
     const { calls, state, handlers } = createFixableJob();
     await using _worker = await app.start(handlers);
     const id = await app.enqueue();
     await app.waitUntilFinished(id, "job.failed");
     state.isFixed = true;
-    expect(await admin.requeue(app.fixture.db, id, { anew: true })).toBe("requeued");
+    expect(await admin.requeue(app.fixture.db, id, { fromStart: true })).toBe("requeued");
     await app.waitUntilFinished(id);
     const [first, second, again, last] = calls;
     expect([second, last]).toEqual(["inner", "inner"]);
@@ -133,7 +133,7 @@ describe("requeueing a job with steps", () => {
     await expect(admin.requeue(app.fixture.db, 1, { anwe: true } as object)).rejects.toMatchObject({
       code: "INVALID_OPTION",
     });
-    await expect(admin.requeue(app.fixture.db, 1, { anew: "yes" } as object)).rejects.toMatchObject(
+    await expect(admin.requeue(app.fixture.db, 1, { fromStart: "yes" } as object)).rejects.toMatchObject(
       {
         code: "INVALID_OPTION",
       },

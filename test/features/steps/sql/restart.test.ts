@@ -219,7 +219,7 @@ test("step.restart drops pruned messages from the job's record of messages it ha
   expect(Object.keys((await readStartStep()).value.taken)).toEqual(['["mail", "ben"]']);
 });
 
-test("a job requeued with `anew` ignores messages sent before the requeue, even after step.restart", async () => {
+test("a job requeued with `fromStart` ignores messages sent before the requeue, even after step.restart", async () => {
   await send("before");
   await rows(
     "insert into queue_steps (job_id, kind, name, ended_at) values ($1, 'start', 'anew', now())",

@@ -20,7 +20,7 @@ export const handlers = handlersFor(setup, {
     if (answer.status === 429) {
       const seconds = Number(answer.headers.get("retry-after")) || 60;
       const delay = { seconds: Math.min(Math.max(seconds, 1), 3_600) };
-      throw new SnoozeJob({ delay, holds: "limitKey" }); // this tenant's other webhooks wait too
+      throw new SnoozeJob({ delay, throttle: "limitKey" }); // this tenant's other webhooks wait too
     }
     if (!answer.ok) throw new Error(`HTTP ${answer.status}`);
   },

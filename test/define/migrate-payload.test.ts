@@ -1,4 +1,4 @@
-import { changedShape, createQueue, defineJob, defineJobs, failedJob } from "drizzle-queue";
+import { migratePayload, createQueue, defineJob, defineJobs, failedJob } from "drizzle-queue";
 import fc from "fast-check";
 import { expect, expectTypeOf, test } from "vitest";
 import { z } from "zod";
@@ -8,15 +8,15 @@ import { parseStoredValue } from "../../src/define/parse-payload.js";
 import { prepareJob } from "../../src/enqueue/prepare-job.js";
 
 const shapeV1 = z.object({ email: z.string() });
-const shapeV2 = changedShape({
+const shapeV2 = migratePayload({
   from: shapeV1,
   to: z.object({ to: z.array(z.string()) }),
-  lift: ({ email }) => ({ to: [email] }),
+  migrate: ({ email }) => ({ to: [email] }),
 });
-const shapeV3 = changedShape({
+const shapeV3 = migratePayload({
   from: shapeV2,
   to: shapeV2.extend({ format: z.enum(["text", "html"]), copies: z.number().default(1) }),
-  lift: ({ to }) => ({ to, format: "text" as const }),
+  migrate: ({ to }) => ({ to, format: "text" as const }),
 });
 
 test("an old payload is upgraded through each later schema version in turn", () => {
@@ -42,31 +42,31 @@ test("a stored payload with an invalid field of the new schema is rejected, not 
   );
 });
 
-test("changedShape upgrades an old payload even if a field was removed and later re-added with another type", () => {
-  const again = changedShape({
+test("migratePayload upgrades an old payload even if a field was removed and later re-added with another type", () => {
+  const again = migratePayload({
     from: shapeV2,
     to: z.object({ email: z.array(z.string()) }),
-    lift: ({ to }) => ({ email: to }),
+    migrate: ({ to }) => ({ email: to }),
   });
   expect(parseStoredValue(again, { email: "ada" })).toMatchObject({ output: { email: ["ada"] } });
 });
 
 test.each([
-  ["lift threw an error", (): unknown => JSON.parse("secret")],
-  ["lift must not be async", () => Promise.reject(new Error("secret"))],
-  ["invalid_type after lift", () => "secret"],
-])("a failed payload upgrade is reported as '%s', without payload values", (message, lift) => {
-  const faulty = changedShape({ from: shapeV1, to: z.number(), lift: lift as never });
-  const later = changedShape({ from: faulty, to: z.boolean(), lift: Boolean });
+  ["migrate threw an error", (): unknown => JSON.parse("secret")],
+  ["migrate must not be async", () => Promise.reject(new Error("secret"))],
+  ["invalid_type after migrate", () => "secret"],
+])("a failed payload upgrade is reported as '%s', without payload values", (message, migrate) => {
+  const faulty = migratePayload({ from: shapeV1, to: z.number(), migrate: migrate as never });
+  const later = migratePayload({ from: faulty, to: z.boolean(), migrate: Boolean });
   for (const schema of [faulty, later])
     expect(parseStoredValue(schema, { email: "" })).toMatchObject({
       issues: [{ path: [], message }],
     });
 });
 
-test("changedShape upgrades old payloads for zod/mini, void, refined and failedJob schemas", () => {
+test("migratePayload upgrades old payloads for zod/mini, void, refined and failedJob schemas", () => {
   const to = mini.object({ n: mini.number() });
-  const schema = changedShape({ from: mini.void(), to, lift: () => ({ n: 1 }) });
+  const schema = migratePayload({ from: mini.void(), to, migrate: () => ({ n: 1 }) });
   expect(parseStoredValue(schema, null)).toMatchObject({ output: { n: 1 } });
   expect(parseStoredValue(to, null).ok).toBe(false);
   const refined = shapeV2.describe("a mail").refine(({ to }) => to[0] !== "");
@@ -80,14 +80,14 @@ test("changedShape upgrades old payloads for zod/mini, void, refined and failedJ
   });
 });
 
-test("a changedShape schema accepts only the current payload format as input", () => {
+test("a migratePayload schema accepts only the current payload format as input", () => {
   const queue = createQueue({ jobs: { mail: defineJob({ payload: shapeV2 }) } });
   expect(() => prepareJob(queue, "mail", { email: "ada" })).toThrow("is invalid: to");
   expectTypeOf<z.input<typeof shapeV2>>().toEqualTypeOf<{ to: string[] }>();
   // @ts-expect-error The current shape has an array.
-  changedShape({ from: shapeV1, to: shapeV2, lift: ({ email }) => ({ to: email }) });
+  migratePayload({ from: shapeV1, to: shapeV2, migrate: ({ email }) => ({ to: email }) });
   // @ts-expect-error The earlier shape has no such field.
-  changedShape({ from: shapeV1, to: shapeV2, lift: ({ to }) => ({ to }) });
+  migratePayload({ from: shapeV1, to: shapeV2, migrate: ({ to }) => ({ to }) });
 });
 
 test("collects the field names of a recursive schema", () => {
@@ -102,8 +102,8 @@ const jobWithEarlierNames = (earlierNames: unknown) =>
   defineJob({ payload: shapeV1, earlierNames: earlierNames as string[] });
 
 test.each([
-  ["from must be a zod schema", () => changedShape({ to: shapeV1 } as never)],
-  ["lift must be a function", () => changedShape({ from: shapeV1, to: shapeV1 } as never)],
+  ["from must be a zod schema", () => migratePayload({ to: shapeV1 } as never)],
+  ["migrate must be a function", () => migratePayload({ from: shapeV1, to: shapeV1 } as never)],
   ["earlierNames must be a list", () => jobWithEarlierNames("a")],
   ["earlierNames must be 1 to 128", () => jobWithEarlierNames([""])],
   [

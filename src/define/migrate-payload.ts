@@ -19,19 +19,6 @@ import {
   valueAtPath,
 } from "./schema.js";
 
-/** The options of {@link changedShape}. */
-export interface ShapeChange<From extends Schema, To extends Schema> {
-  /** The previous schema. It may itself be a `changedShape`. */
-  readonly from: From;
-  /** The current schema. It must reject values of the previous shape. */
-  readonly to: To;
-  /**
-   * Converts the parsed output of `from` to an input of `to`. It runs on every attempt, and must be
-   * deterministic and synchronous.
-   */
-  readonly lift: (earlier: SchemaOutput<From>) => SchemaInput<To>;
-}
-
 /**
  * Returns the schema `to`, extended to read values that were stored in a previous shape. Use it as
  * the top-level schema of a payload, result or message. Nested in another schema, it converts
@@ -51,21 +38,31 @@ export interface ShapeChange<From extends Schema, To extends Schema> {
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown or missing.
  * @example
  * const mail = defineJob({
- *   payload: changedShape({
+ *   payload: migratePayload({
  *     from: z.object({ email: z.email() }),
  *     to: z.object({ recipients: z.array(z.email()) }),
- *     lift: ({ email }) => ({ recipients: [email] }),
+ *     migrate: ({ email }) => ({ recipients: [email] }),
  *   }),
  * });
  */
-export function changedShape<From extends Schema, To extends Schema>(
-  change: ShapeChange<From, To>,
+export function migratePayload<From extends Schema, To extends Schema>(
+  options: {
+    /** The previous schema. It may itself come from `migratePayload`. */
+    readonly from: From;
+    /** The current schema. It must reject values of the previous shape. */
+    readonly to: To;
+    /**
+     * Converts the parsed output of `from` to an input of `to`. It runs on every attempt, and must
+     * be deterministic and synchronous.
+     */
+    readonly migrate: (earlier: SchemaOutput<From>) => SchemaInput<To>;
+  },
 ): To {
-  assertKnownOptions("changedShape()", change, ["from", "to", "lift"]);
-  const { from, to, lift } = change;
-  checkSchema("changedShape(): from", from);
-  checkSchema("changedShape(): to", to);
-  checkFunction("changedShape(): lift", lift);
+  assertKnownOptions("migratePayload()", options, ["from", "to", "migrate"]);
+  const { from, to, migrate } = options;
+  checkSchema("migratePayload(): from", from);
+  checkSchema("migratePayload(): to", to);
+  checkFunction("migratePayload(): migrate", migrate);
   const earlierShape: PreviousSchema = {
     read(schema, stored, currentIssues) {
       const earlier = parseStoredValue(from, stored);
@@ -75,11 +72,27 @@ export function changedShape<From extends Schema, To extends Schema>(
         isFieldStripped(path, stored, original) ||
         (!isZod(from) && !isZod3(from) && isFieldPassedThrough(path, stored, from));
       if (currentIssues.some(isUndeclaredField)) return undefined;
-      return upgradeAndParse(schema, original, () => lift(earlier.output as SchemaOutput<From>));
+      return upgradeAndParse(schema, original, () => migrate(earlier.output as SchemaOutput<From>));
     },
     from,
   };
   return withPreviousSchema(to, earlierShape) as To;
+}
+
+/** @deprecated Use {@link migratePayload}, and rename `lift` to `migrate`. */
+export interface ShapeChange<From extends Schema, To extends Schema> {
+  readonly from: From;
+  readonly to: To;
+  readonly lift: (earlier: SchemaOutput<From>) => SchemaInput<To>;
+}
+
+/** @deprecated Use {@link migratePayload}, and rename `lift` to `migrate`. */
+export function changedShape<From extends Schema, To extends Schema>(
+  change: ShapeChange<From, To>,
+): To {
+  assertKnownOptions("changedShape()", change, ["from", "to", "lift"]);
+  checkFunction("changedShape(): lift", change.lift);
+  return migratePayload({ from: change.from, to: change.to, migrate: change.lift });
 }
 
 /** Returns a copy of the schema with its previous version attached, for parsing old values. */
@@ -103,7 +116,7 @@ function withPreviousSchema(schema: Schema, earlierShape: PreviousSchema): Schem
  * Whether parsing stripped a field of the stored value, as zod does with unknown keys.
  *
  * If the previous schema strips the very field that the current schema rejects, the value is
- * corrupt or from a newer version. It only appears to have the previous shape, and `lift` would
+ * corrupt or from a newer version. It only appears to have the previous shape, and `migrate` would
  * overwrite the field.
  */
 function isFieldStripped([key, ...rest]: Path, stored: unknown, parsed: unknown): boolean {
@@ -134,18 +147,18 @@ function replaceAtPath(value: unknown, [key, ...rest]: Path, replacement: unknow
   return Array.isArray(value) ? kept.map(([, each]) => each) : Object.fromEntries(kept);
 }
 
-function upgradeAndParse(to: Schema, original: unknown, lift: () => unknown): StoredParseResult {
+function upgradeAndParse(to: Schema, original: unknown, migrate: () => unknown): StoredParseResult {
   let input: unknown;
   try {
-    input = lift();
-    assertNotPromise("lift", input);
+    input = migrate();
+    assertNotPromise("migrate", input);
   } catch {
     // Omit the error's own message, which may contain payload data.
-    const message = input instanceof Promise ? "lift must not be async" : "lift threw an error";
+    const message = input instanceof Promise ? "migrate must not be async" : "migrate threw an error";
     return { ok: false, isLiftFault: true, issues: [{ path: [], message }] };
   }
   const result = parseCurrentVersion(to, input);
   if (result.ok) return { ...result, lifted: { original, input } };
-  const issues = result.issues.map((each) => ({ ...each, message: `${each.message} after lift` }));
+  const issues = result.issues.map((each) => ({ ...each, message: `${each.message} after migrate` }));
   return { ok: false, isLiftFault: true, issues };
 }

@@ -1,15 +1,15 @@
 /** Chooses a schema and prefix for the queue's tables that `drizzle-kit push` can see. */
-import { type TablePlace, tableNames } from "../../db/table-names.js";
+import { type TableOptions, tableNames } from "../../db/table-names.js";
 import { UsageError } from "../command.js";
 import type { Sources } from "./app-files.js";
 import { type Filters, isSupabase, type KitConfig, passesFilter, toList } from "./kit-config.js";
 
-export interface Place {
+export interface ResolvedTableOptions {
   readonly schema: string;
   readonly prefix: string;
 }
 
-const DEFAULT_PLACE: Place = { schema: "public", prefix: "queue_" };
+const DEFAULTS: ResolvedTableOptions = { schema: "public", prefix: "queue_" };
 /** `push` drops unknown tables in a schema that it manages, so the name must be ours alone. */
 const OWN_SCHEMA = "drizzle_queue";
 const MAX_PREFIX_BYTES = 33;
@@ -20,41 +20,41 @@ export const TABLES: readonly string[] = Object.values(tableNames({ prefix: "" }
 );
 
 /** Omits the options that have their default value. */
-export const withoutDefaults = ({ schema, prefix }: Place): TablePlace => ({
-  ...(schema !== DEFAULT_PLACE.schema && { schema }),
-  ...(prefix !== DEFAULT_PLACE.prefix && { prefix }),
+export const withoutDefaults = ({ schema, prefix }: ResolvedTableOptions): TableOptions => ({
+  ...(schema !== DEFAULTS.schema && { schema }),
+  ...(prefix !== DEFAULTS.prefix && { prefix }),
 });
 
 /**
- * Returns the place of the queue tables that the app already defines, if any.
+ * Returns the schema and prefix of the queue tables that the app already defines, if any.
  *
- * @throws {UsageError} If the place is computed and no flag names it, or it contradicts a flag.
+ * @throws {UsageError} If they are computed and no flag names them, or they contradict a flag.
  */
 export function findExistingTables(
   sources: Sources,
   config: KitConfig,
-  flags: TablePlace,
-): Place | undefined {
+  flags: TableOptions,
+): ResolvedTableOptions | undefined {
   const code = [...sources.values()].filter((text) => text.includes("drizzle-queue/")).join("\n");
   const call = /\bcreateQueueTables\(([^)]*)\)/.exec(code)?.[1];
   const hasDefaults =
     /export\s*(\*|\{[^}]*\bqueueJobs\b[^}]*\})\s*from\s*["']drizzle-queue\/schema/.test(code) ||
     toList(config.schema).some((path) => path.includes("drizzle-queue/dist/"));
   if (call === undefined && !hasDefaults) return undefined;
-  const place = readPlace(call ?? "", flags);
+  const tableOptions = readTableOptions(call ?? "", flags);
   for (const key of ["schema", "prefix"] as const)
-    if ((flags[key] ?? place[key]) !== place[key])
+    if ((flags[key] ?? tableOptions[key]) !== tableOptions[key])
       throw new UsageError(
-        `Your schema already has the queue's tables with the ${key} "${place[key]}". Omit --${key}.`,
+        `Your schema already has the queue's tables with the ${key} "${tableOptions[key]}". Omit --${key}.`,
       );
-  return place;
+  return tableOptions;
 }
 
-function readPlace(options: string, { schema, prefix }: TablePlace): Place {
+function readTableOptions(options: string, { schema, prefix }: TableOptions): ResolvedTableOptions {
   const literal = /(schema|prefix)\s*:\s*["']([^"']*)["']/g;
   const written = [...options.matchAll(literal)].map(([, key, value]) => [key, value]);
   const isComputed = /\w/.test(options.replaceAll(literal, ""));
-  if (!isComputed) return { ...DEFAULT_PLACE, ...Object.fromEntries(written) };
+  if (!isComputed) return { ...DEFAULTS, ...Object.fromEntries(written) };
   if (schema !== undefined && prefix !== undefined) return { schema, prefix };
   throw new UsageError(
     `Cannot read the options of createQueueTables(${options}). Pass them as --schema and --prefix.`,
@@ -62,18 +62,18 @@ function readPlace(options: string, { schema, prefix }: TablePlace): Place {
 }
 
 /** Prefers a prefix that `tablesFilter` already matches: such apps may share their database. */
-export function choosePlace(config: KitConfig, flags: TablePlace): Place {
+export function chooseTableOptions(config: KitConfig, flags: TableOptions): ResolvedTableOptions {
   const filter = toList(config.tablesFilter);
   const prefixes = filter.flatMap(
     (glob) => /^[\w-]+(?=\*$)/.exec(glob)?.[0].concat("queue_") ?? [],
   );
-  const prefix = [DEFAULT_PLACE.prefix, ...prefixes].find(
+  const prefix = [DEFAULTS.prefix, ...prefixes].find(
     (candidate) => candidate.length <= MAX_PREFIX_BYTES && passesAll(candidate, filter),
   );
   const canUsePublic = !isSupabase(config) && passesFilter("public", toList(config.schemaFilter));
   return {
     schema: flags.schema ?? (canUsePublic ? "public" : OWN_SCHEMA),
-    prefix: flags.prefix ?? prefix ?? DEFAULT_PLACE.prefix,
+    prefix: flags.prefix ?? prefix ?? DEFAULTS.prefix,
   };
 }
 
@@ -86,8 +86,8 @@ const passesAll = (prefix: string, filter: readonly string[]): boolean =>
  *
  * @throws {UsageError} If that is not possible.
  */
-export function widenFilters(config: KitConfig, place: Place, isKitV1: boolean): Filters {
-  const { schema, prefix } = place;
+export function widenFilters(config: KitConfig, tableOptions: ResolvedTableOptions, isKitV1: boolean): Filters {
+  const { schema, prefix } = tableOptions;
   const tables = toList(config.tablesFilter);
   // Without a filter, drizzle-kit 0.x manages `public`, and 1.0 manages every schema.
   const schemas = toList(config.schemaFilter ?? (isKitV1 ? [] : "public"));
