@@ -1,5 +1,5 @@
 import { APICallError, type UIMessageChunk } from "ai";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { z } from "zod";
 
@@ -18,7 +18,7 @@ const answer = defineJob({
 const savePartialAnswer = defineJob({ payload: z.object({ id: z.number() }) });
 
 export const queue = createQueue({
-  jobs: defineJobs({ answer, savePartialAnswer }),
+  jobs: { answer, savePartialAnswer },
   messages: { decided: z.object({ isApproved: z.boolean() }) },
 });
 export const admin = createAdmin({ queue });

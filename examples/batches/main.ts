@@ -7,7 +7,7 @@
  */
 
 import { integer, pgTable, text } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -24,7 +24,7 @@ const translate = defineJob({
   backoff: { milliseconds: 50 },
   maxAttempts: 2,
 });
-const queue = createQueue({ jobs: defineJobs({ translate }) });
+const queue = createQueue({ jobs: { translate } });
 
 /** Simulates a service that rejects the whole request if any text is invalid. */
 async function callService(texts: readonly string[]): Promise<string[]> {

@@ -8,7 +8,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import process from "node:process";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { createDashboard, nodeListener } from "drizzle-queue/dashboard";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
@@ -17,7 +17,7 @@ import { nextEvent } from "../support/next-event.js";
 import { openExample } from "../support/open-example.js";
 
 const letter = defineJob({ payload: z.object({ to: z.string() }), maxAttempts: 1 });
-const queue = createQueue({ jobs: defineJobs({ letter }) });
+const queue = createQueue({ jobs: { letter } });
 
 await using example = await openExample(queueSchema);
 const { db } = example;

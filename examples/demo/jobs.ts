@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { z } from "zod";
 
 export const REPORT_KINDS = ["delay-by-hour", "routes", "punctuality", "week"] as const;
@@ -18,7 +18,7 @@ export const publication = z.object({
   endedBy: z.string(),
 });
 
-export const jobs = defineJobs({
+export const jobs = {
   report: defineJob({
     payload: reportRequest,
     // Two people who ask for the same report get one job.
@@ -35,7 +35,7 @@ export const jobs = defineJobs({
     priority: 0,
     lease: { seconds: 3 },
   }),
-});
+};
 
 export const queue = createQueue({
   jobs,

@@ -1,5 +1,5 @@
 import { integer, pgTable, text, uuid } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { z } from "zod";
 
 export const orders = pgTable("orders", { id: integer().primaryKey(), status: text().notNull() });
@@ -19,6 +19,6 @@ const settings = {
 };
 
 export const queue = createQueue({
-  jobs: defineJobs({ order: defineJob(settings), invoice: defineJob(settings) }),
+  jobs: { order: defineJob(settings), invoice: defineJob(settings) },
   messages: { collected: z.object({ by: z.string() }) },
 });

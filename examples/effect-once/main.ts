@@ -7,7 +7,7 @@
 
 import { eq, sql } from "drizzle-orm";
 import { integer, pgTable, text } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -19,13 +19,13 @@ const accounts = pgTable("accounts", {
   balance: integer("balance").notNull(),
 });
 
-const jobs = defineJobs({
+const jobs = {
   pay: defineJob({
     payload: z.object({ invoice: z.string(), to: z.string(), amount: z.number().int() }),
     idempotencyKey: ({ invoice }) => invoice,
     backoff: { milliseconds: 50 },
   }),
-});
+};
 const queue = createQueue({ jobs });
 
 await using example = await openExample({ ...queueSchema, accounts });

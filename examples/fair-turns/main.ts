@@ -5,7 +5,7 @@
  * Acme is limited to two of the worker's five slots, so their jobs run immediately.
  */
 
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
@@ -19,7 +19,7 @@ const sync = defineJob({
   limitKey: ({ tenant }) => tenant,
 });
 const queue = createQueue({
-  jobs: defineJobs({ sync }),
+  jobs: { sync },
   limits: { sync: { perKey: { running: 2 } } },
 });
 
@@ -58,6 +58,6 @@ for (const tenant of ["bakery", "florist"]) {
   await events.next("job.done");
 }
 
-for (const { key, running, waiting } of await createAdmin({ queue }).listFullKeys(db))
+for (const { key, running, waiting } of await createAdmin({ queue }).listSaturatedKeys(db))
   console.log(`${key}: ${running} jobs running, ${waiting} waiting`);
 await worker.stop({ gracePeriod: { seconds: 0 } });

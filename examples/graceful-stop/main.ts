@@ -5,17 +5,17 @@
  * Avoid `process.once`: with no listener left, a second signal would kill the process.
  */
 import { once } from "node:events";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
 import { nextEvent } from "../support/next-event.js";
 import { openExample } from "../support/open-example.js";
 
-const jobs = defineJobs({
+const jobs = {
   polite: defineJob({ payload: z.object({}) }),
   stubborn: defineJob({ payload: z.object({}), maxAttempts: 2 }),
-});
+};
 const queue = createQueue({ jobs });
 
 await using example = await openExample(queueSchema);

@@ -7,7 +7,7 @@
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -29,13 +29,13 @@ service.listen(0, "127.0.0.1");
 await once(service, "listening");
 const url = `http://127.0.0.1:${(service.address() as AddressInfo).port}`;
 
-const jobs = defineJobs({
+const jobs = {
   charge: defineJob({
     payload: z.object({ invoice: z.string() }),
     idempotencyKey: ({ invoice }) => invoice,
     backoff: { milliseconds: 50 },
   }),
-});
+};
 const queue = createQueue({ jobs });
 
 await using example = await openExample(queueSchema);

@@ -1,6 +1,6 @@
 /** Handling an incident: pause the queue, fix the cause, requeue the failed jobs and resume. */
 
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
@@ -13,7 +13,7 @@ const letter = defineJob({
   queue: "letters",
   maxAttempts: 1,
 });
-const queue = createQueue({ jobs: defineJobs({ letter }) });
+const queue = createQueue({ jobs: { letter } });
 const admin = createAdmin({ queue });
 
 await using example = await openExample(queueSchema);

@@ -8,7 +8,7 @@ import {
   InMemorySpanExporter,
   SimpleSpanProcessor,
 } from "@opentelemetry/sdk-trace-base";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { openTelemetry } from "drizzle-queue/otel";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
@@ -30,7 +30,7 @@ const welcome = defineJob({
 });
 const events = nextEvent();
 const queue = createQueue({
-  jobs: defineJobs({ welcome }),
+  jobs: { welcome },
   instrumentation: [openTelemetry(), events.instrumentation],
 });
 

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { defineHandlers } from "drizzle-queue/worker";
 import { z } from "zod";
 import type { Broker } from "./broker.js";
@@ -24,7 +24,7 @@ const relay = defineJob({
 });
 
 /** Enqueue each event in the same transaction as the change it describes. */
-export const outbox = createQueue({ jobs: defineJobs({ relay }) });
+export const outbox = createQueue({ jobs: { relay } });
 
 /** A job completes once the broker confirms. Only then does its key's next job start. */
 export const relayTo = (broker: Broker) =>

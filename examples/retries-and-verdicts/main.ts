@@ -1,7 +1,7 @@
 /** Attempt outcomes: success, retry, non-retryable error, FailJob, snooze and timeout. */
 
 import { asc } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, FailJob, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, FailJob, SnoozeJob } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -14,7 +14,7 @@ const payload = z.object({});
 const backoff = { base: { milliseconds: 20 }, max: { milliseconds: 200 } };
 const retry = { payload, backoff, maxAttempts: 3 };
 
-const jobs = defineJobs({
+const jobs = {
   succeedsAtTheThird: defineJob(retry),
   neverSucceeds: defineJob(retry),
   isNotWorthARetry: defineJob({
@@ -24,7 +24,7 @@ const jobs = defineJobs({
   failsForGood: defineJob(retry),
   waitsForItsTurn: defineJob(retry),
   takesTooLong: defineJob({ ...retry, timeout: { milliseconds: 50 }, maxAttempts: 1 }),
-});
+};
 const queue = createQueue({ jobs });
 
 await using example = await openExample(queueSchema);

@@ -1,7 +1,7 @@
 /** Two workers share a schedule and one stops. Every second still gets exactly one job. */
 
 import { asc } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -13,7 +13,7 @@ const measure = defineJob({
   // Deduplicates scheduled and manually enqueued measurements.
   idempotencyKey: ({ second }) => second,
 });
-const queue = createQueue({ jobs: defineJobs({ measure }) });
+const queue = createQueue({ jobs: { measure } });
 
 await using example = await openExample(queueSchema);
 const { db } = example;

@@ -1,7 +1,7 @@
 /** `enqueue` joins the app's transaction, so a job commits or rolls back with the app's rows. */
 
 import { bigint, pgTable, text } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs, isQueueError } from "drizzle-queue";
+import { createQueue, defineJob, isQueueError } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { z } from "zod";
 import { openExample } from "../support/open-example.js";
@@ -11,12 +11,12 @@ const orders = pgTable("orders", {
   item: text("item").notNull(),
 });
 
-const jobs = defineJobs({
+const jobs = {
   confirmOrder: defineJob({
     payload: z.object({ orderId: z.number().int() }),
     idempotencyKey: ({ orderId }) => String(orderId),
   }),
-});
+};
 const { enqueue } = createQueue({ jobs });
 
 await using example = await openExample({ ...queueSchema, orders });

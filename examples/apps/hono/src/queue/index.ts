@@ -1,6 +1,6 @@
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { z } from "zod";
 
 const welcome = defineJob({ payload: z.object({ userId: z.uuid() }) });
 
-export const queue = createQueue({ jobs: defineJobs({ welcome }) });
+export const queue = createQueue({ jobs: { welcome } });

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { z } from "zod";
 
 const welcome = defineJob({
@@ -7,4 +7,4 @@ const welcome = defineJob({
 });
 const countUsers = defineJob({ payload: z.object({}) });
 
-export const queue = createQueue({ jobs: defineJobs({ welcome, countUsers }) });
+export const queue = createQueue({ jobs: { welcome, countUsers } });
