@@ -1,5 +1,9 @@
+import { drizzle } from "drizzle-orm/node-postgres";
+import { createQueue, defineJob } from "drizzle-queue";
 import { queueExtrasSql } from "drizzle-queue/schema";
+import { createWorker } from "drizzle-queue/worker";
 import { afterEach, beforeEach, expect, test } from "vitest";
+import { z } from "zod";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { hasPgBouncer, startPgBouncer } from "../support/pgbouncer.js";
 import { runCommand } from "./command-line.js";
@@ -34,6 +38,23 @@ test("reports no problems for a healthy installation", async () => {
     code: 0,
     output: expect.stringMatching(/\nNo problems found\.\n$/),
   });
+});
+
+test("jobs run and doctor finds no problem without the unused index line_idx", async () => {
+  await applyExtras();
+  await sql("drop index queue_jobs_line_idx");
+  const db = drizzle(database.pool);
+  const sync = defineJob({ payload: z.string(), limitKey: (tenant) => tenant });
+  const queue = createQueue({ jobs: { sync }, limits: { default: { perKey: { running: 1 } } } });
+  const worker = createWorker({ queue, db, handlers: { sync: () => undefined } });
+  await worker.start();
+  const job = await queue.enqueueNow(db, "sync", "acme");
+  expect(await queue.waitForJob(db, job)).toMatchObject({ status: "done" });
+  await worker.stop();
+  expect(await runDoctor(database.url)).toMatchObject({ code: 0, found: [] });
+
+  await sql("drop index queue_jobs_in_line_idx");
+  expect((await runDoctor(database.url)).text).toContain("is missing queue_jobs_in_line_idx.");
 });
 
 test("doctor gives a hint and exits with 0 if the recommended table storage settings are missing", async () => {
