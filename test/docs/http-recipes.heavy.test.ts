@@ -23,9 +23,14 @@ afterEach(() => void vi.useRealTimers());
 
 describe("the recipe for an API's rate limit", () => {
   function callWith(response: Response): Promise<void> {
-    const bindings = { SnoozeJob, fetch: async () => response };
-    const handler = evaluateDocsBlock("docs/recipes.md", "retry-after", "handler", bindings);
-    return (handler as (context: object) => Promise<void>)({ payload: {} });
+    const { report } = evaluateDocsBlock("docs/concurrency.md", "retry-after", "handlers", {
+      SnoozeJob,
+      queue,
+      db: {},
+      defineHandlers: (_queue: object, _db: object, handlers: object) => handlers,
+      fetch: async () => response,
+    }) as { report: (context: object) => Promise<void> };
+    return report({ payload: {} });
   }
 
   test.each([

@@ -59,8 +59,9 @@ function findExample(marker: string): string {
 function run(source: string, app: object = {}): Promise<Example> {
   const library = { createQueue, defineHandlers, defineJob, defineJobs, StepFailedError, z };
   const bindings = { ...library, db: fixture.db, ...app };
-  const names = source.match(/(?<=^const )\w+/gm) ?? [];
-  const { code } = transformSync(source, { loader: "ts" });
+  const plain = source.replaceAll(/^export /gm, "");
+  const names = plain.match(/(?<=^const )\w+/gm) ?? [];
+  const { code } = transformSync(plain, { loader: "ts" });
   const body = `return (async () => { ${code}; return { ${names.join()} }; })();`;
   // oxlint-disable-next-line typescript/no-implied-eval -- The manual's own text is what is tested.
   return new Function(...Object.keys(bindings), body)(...Object.values(bindings));
@@ -190,6 +191,7 @@ describe("the BullMQ example", () => {
         return worker;
       },
     });
+    await worker?.start();
     const enqueue = (name: "welcome" | "encode", length: number) =>
       database.db.transaction((tx) =>
         queue.enqueueMany(

@@ -19,7 +19,7 @@ import {
   removeBuiltPackage,
 } from "./fixture-app.js";
 
-const { path, text } = readPage("docs/upgrading-older.md");
+const { path, text } = readPage("docs/upgrading.md");
 const [, busyDatabaseSection = ""] = text.split("\n## Migrate a busy database\n");
 /** The code blocks of the upgrade guide, in page order. */
 const [lockTimeoutSql, retryCommand, createIndexSql, customMigrationCommand, indexMigrationSql] =
