@@ -23,7 +23,7 @@ const nodeShardsSql = (table: string): string => `
     from pg_dist_shard join pg_dist_placement using (shardid) where logicalrelid = ${table}`;
 
 /** Quotes text as a SQL string, whatever it contains. */
-function dollarQuote(text: string): string {
+export function dollarQuote(text: string): string {
   let tag = "q";
   while (`${text}$`.includes(`$${tag}$`)) tag += "q";
   return `$${tag}$${text}$${tag}$`;

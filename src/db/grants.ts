@@ -3,7 +3,7 @@
  * operators.
  */
 
-/** An unprefixed table name, and privileges on that table in GRANT syntax. */
+/** The unprefixed name of a table or sequence, and privileges on it in GRANT syntax. */
 export type Grant = readonly [table: string, privileges: string];
 
 /**

@@ -2,7 +2,7 @@
 import { getTableConfig } from "drizzle-orm/pg-core";
 import type { Executor } from "../db/executor.js";
 import { formatGrantHint, type Grant } from "../db/grants.js";
-import { GRANTS, type PrivilegedOperation } from "../db/required-grants.js";
+import { GRANTS, type PrivilegedOperation, splitPrivileges } from "../db/required-grants.js";
 import { pgTextArray, statement } from "../db/statement.js";
 import { tablesMissingError } from "../db/statement-error.js";
 import type { TableNames } from "../db/table-names.js";
@@ -44,7 +44,10 @@ export function expectedTables(tables: TableNames): readonly TableStructure[] {
       name,
       columns: columns.map((column) => column.name),
       // The primary key index has PostgreSQL's default name.
-      indexes: [`${name}_pkey`, ...indexes.flatMap(({ config }) => config.name ?? [])],
+      indexes: [`${name}_pkey`, ...indexes.flatMap(({ config }) => config.name ?? [])].filter(
+        // No query uses `line_idx`, so a later release may drop it while this one runs (ADR 0048).
+        (index) => index !== `${prefix}jobs_line_idx`,
+      ),
     };
   });
   expectedTablesCache.set(tables, expected);
@@ -96,12 +99,6 @@ interface CatalogQueryResult {
   /** The array indexes of the requested grants that the role lacks. */
   readonly denied: readonly number[];
 }
-
-/** Splits `insert, select (id, name)` into single privileges, on the table or on one column. */
-const splitPrivileges = (privileges: string): { privilege: unknown; attname: unknown }[] =>
-  [...privileges.matchAll(/(\w+)(?: \((.*?)\))?/g)].flatMap(([, privilege, columns]) =>
-    (columns?.split(", ") ?? [null]).map((attname) => ({ privilege, attname })),
-  );
 
 /**
  * Finds missing tables, columns, indexes and grants in one query.

@@ -1,5 +1,6 @@
 import pg from "pg";
 import { afterAll, beforeAll, expect, inject, test } from "vitest";
+import { narrowGrantsSql } from "../compatibility/narrow-grants.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { runCommand } from "./command-line.js";
 
@@ -7,13 +8,10 @@ import { runCommand } from "./command-line.js";
 const role = `operator_${crypto.randomUUID().slice(0, 8)}`;
 let database: TestDatabase;
 
-// The grants that docs/schema.md lists for an app that cancels, requeues and pauses.
 beforeAll(async () => {
   database = await createDatabase();
   await database.pool.query(`create role ${role} login password 'secret';
-    grant select, update on queue_jobs, queue_schedules to ${role};
-    grant select, insert, update, delete on queue_controls, queue_steps to ${role};
-    grant select on queue_workers, queue_limits, queue_activity to ${role}`);
+    ${narrowGrantsSql(role, "operate")}`);
 });
 afterAll(async () => {
   await database.drop();
