@@ -65,7 +65,12 @@ export default defineConfig({
     // PostgreSQL and the child processes of tests need CPU time too.
     maxWorkers: 2,
     pool: "forks",
-    coverage: { provider: "v8", include: ["src/**"] },
+    coverage: {
+      provider: "v8",
+      include: ["src/**/*.ts"],
+      reporter: ["text-summary", "html", "json-summary"],
+      reportOnFailure: true,
+    },
     env: frozenPackage
       ? { COMMAND_LINE_PROGRAM: `node_modules/${frozenPackage}/dist/cli/main.js` }
       : {},
