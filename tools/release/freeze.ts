@@ -64,7 +64,9 @@ Follow the files of ${previous}, and cover only what ${version} added.
 4. Add ${version} to each table of versions that \`npm run typecheck\` reports.
 5. Move the tests that run beside the previous release to ${version}. This lists them:
    git grep -nF ${previous} -- test tools ':!*.json' ':!*.md' ':!test/compatibility/programs'
-6. Run these, and commit:
+6. Test roles that have the grants of ${version}, which its \`sql --grants\` prints, in
+   mixed-version-features.
+7. Run these, and commit:
    npx vitest run test/compatibility/
    FROZEN_RELEASE=${version} npx vitest run test/compatibility/programs/${version}/
 `;
