@@ -5,13 +5,14 @@ import { runCommandLine } from "../../src/cli/run-command-line.js";
 import type { CommandResult } from "./command-line.js";
 
 /**
- * Runs a command in the test's process, which is ten times as fast as `runCommand`. Calls must not
+ * Runs a command in the test's process, which is much faster than `runCommand`. Calls must not
  * overlap, since each one captures the standard streams. Use `runCommand` to test prompts, the
  * environment, or a command that loads an app.
  */
-export async function runInProcess(args: readonly string[], url: string): Promise<CommandResult> {
+export async function runInProcess(args: readonly string[], url?: string): Promise<CommandResult> {
+  const argv = url === undefined ? args : [...args, "--url", url];
   const [output, errors] = [capture(process.stdout), capture(process.stderr)];
-  const code = await runCommandLine([...args, "--url", url]).catch((error: unknown) => {
+  const code = await runCommandLine(argv).catch((error: unknown) => {
     process.stderr.write(`${formatCliError(error)}\n`);
     return 2;
   });

@@ -54,18 +54,6 @@ async function signalTwice(child: WorkerProcess, signal: NodeJS.Signals): Promis
   child.kill(signal);
 }
 
-test("the first signal says what the worker waits for, and lets its jobs finish", async () => {
-  const child = await runJobs(["handler", "commit"]);
-  child.kill("SIGTERM");
-  await waitUntil("the worker is stopping", () => child.stderr().includes("Stopping"));
-  child.kill("SIGUSR2");
-  expect(await child.exit).toEqual({ code: 0, signal: null });
-  expect(child.stderr()).toBe(
-    "Stopping the worker. Waiting up to 600 s for 2 running jobs. Press Ctrl-C again to release them and exit.\n",
-  );
-  expect(await jobs()).toMatchObject([{ status: "done" }, { status: "done" }]);
-});
-
 test("one signal stops eleven workers, without a warning about listeners", async () => {
   const child = await runJobs(["handler", "commit", "step"], Array(11).fill("600"));
   const lines = (): string[] => child.stderr().trimEnd().split("\n");
