@@ -37,7 +37,6 @@ export {
   fixed,
   type GrowingBackoff,
 } from "./define/backoff.js";
-export { changedShape, migratePayload, type ShapeChange } from "./define/migrate-payload.js";
 export { type Combined, combine } from "./define/combine.js";
 export {
   type DebounceKey,
@@ -75,6 +74,7 @@ export type {
 } from "./define/job-definition.js";
 export type { KeepKey } from "./define/keep-key.js";
 export type { MessageInput, MessageMap, MessageOutput, NoMessages } from "./define/messages.js";
+export { changedShape, migratePayload, type ShapeChange } from "./define/migrate-payload.js";
 export type { ChunkInput, ChunkOutput, LogLevel, LogLine } from "./define/output.js";
 export type {
   BacklogLimit,

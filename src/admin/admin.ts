@@ -20,7 +20,7 @@ import type { RescheduleAdmin } from "./reschedule.js";
 import type { CancelResult, RunNowResult, SkipResult } from "./sql/change-jobs.js";
 import type { JobCounts } from "./sql/count-jobs.js";
 import type { FailureGroups } from "./sql/list-failures.js";
-import type { PauseResult, PausedQueue, StoredWorker } from "./sql/queue-controls.js";
+import type { PausedQueue, PauseResult, StoredWorker } from "./sql/queue-controls.js";
 import type { ByTags } from "./tag-lookup.js";
 
 /**

@@ -8,7 +8,12 @@ import { type ActivityAdmin, activityAdmin } from "../features/activity/admin.js
 import { type BacklogAdmin, backlogAdmin, checkBacklogs } from "../features/backlog/admin.js";
 import { type JournalAdmin, journalAdmin } from "../features/journal/admin.js";
 import { checkLegacyRows } from "../features/legacy-rows/admin.js";
-import { checkThrottles, type LimitStateAdmin, type LimitsAdmin, limitsAdmin } from "../features/limits/admin.js";
+import {
+  checkThrottles,
+  type LimitStateAdmin,
+  type LimitsAdmin,
+  limitsAdmin,
+} from "../features/limits/admin.js";
 import { type OrderingAdmin, orderingAdmin } from "../features/ordering/admin.js";
 import { type OutputAdmin, outputAdmin } from "../features/output/admin.js";
 import {

@@ -1,5 +1,11 @@
 /** Filters and pagination cursors for job lists, and their validation. */
-import { assertKnownOptions, checkInteger, checkString, invalidOption, resolveRenamedOption } from "../base/options.js";
+import {
+  assertKnownOptions,
+  checkInteger,
+  checkString,
+  invalidOption,
+  resolveRenamedOption,
+} from "../base/options.js";
 import type { JobKey, KeyInput } from "../define/job-definition.js";
 import { parseRequiredKey } from "../enqueue/options.js";
 import { usageError } from "../errors.js";
@@ -206,9 +212,21 @@ export interface FailuresFilter {
 
 /** @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range. */
 export function checkFailuresFilter(filter: FailuresFilter = {}): FailuresRequest {
-  assertKnownOptions("listFailures()", filter, ["name", "queue", "error", "limit", "scanLimit", "reach"]);
+  assertKnownOptions("listFailures()", filter, [
+    "name",
+    "queue",
+    "error",
+    "limit",
+    "scanLimit",
+    "reach",
+  ]);
   const { name, queue, error, limit = 20 } = filter;
-  const { scanLimit = 10_000 } = resolveRenamedOption("listFailures(): ", filter, "scanLimit", "reach");
+  const { scanLimit = 10_000 } = resolveRenamedOption(
+    "listFailures(): ",
+    filter,
+    "scanLimit",
+    "reach",
+  );
   if (name !== undefined) checkString("listFailures(): name", name);
   if (queue !== undefined) checkString("listFailures(): queue", queue);
   checkInteger("listFailures(): limit", limit, 1, 1_000);

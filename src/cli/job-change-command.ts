@@ -1,6 +1,6 @@
 /** Builds a command that changes jobs: selects them by id or filter, and reports each result. */
 
-import { type QueueAdmin, createAdmin, type JobResult, type JobSelection } from "../admin/index.js";
+import { createAdmin, type JobResult, type JobSelection, type QueueAdmin } from "../admin/index.js";
 import { type ResultMessages } from "../admin/report/result-messages.js";
 import { type ByIdempotencyKey, type StateFilter } from "../admin-shared/arguments.js";
 import type { UnknownRecord } from "../base/options.js";

@@ -1,6 +1,6 @@
 /** Performs the action of a submitted dashboard form, such as cancel, requeue or pause. */
 
-import type { QueueAdmin, JobResult, LimitTarget, RequeueOptions } from "../admin/index.js";
+import type { JobResult, LimitTarget, QueueAdmin, RequeueOptions } from "../admin/index.js";
 import { getFailureHookWarning } from "../admin/requeue/requeue.js";
 import { toExecutor } from "../admin-shared/arguments.js";
 import { parseTimestamp } from "../admin-shared/parse-timestamp.js";
@@ -24,7 +24,11 @@ import { confirmationPage, messagePage } from "./widgets.js";
 /** What an action did to each job, queue or schedule, such as "requeued" or "paused". */
 type ResultCodes = readonly string[];
 
-type JobAction = (admin: QueueAdmin, db: PgExecutor, ids: readonly number[]) => Promise<ResultCodes>;
+type JobAction = (
+  admin: QueueAdmin,
+  db: PgExecutor,
+  ids: readonly number[],
+) => Promise<ResultCodes>;
 
 const toResultCodes = (changed: readonly JobResult<string>[]): ResultCodes =>
   changed.map(({ answer, despite }) => (despite === undefined ? answer : `despite_${despite}`));
@@ -57,7 +61,11 @@ async function requeue(
 }
 
 /** Cancels jobs. Returns one result code per job, plus "child" for each unfinished child job. */
-async function cancel(admin: QueueAdmin, db: PgExecutor, ids: readonly number[]): Promise<ResultCodes> {
+async function cancel(
+  admin: QueueAdmin,
+  db: PgExecutor,
+  ids: readonly number[],
+): Promise<ResultCodes> {
   const results = toResultCodes(await admin.cancelMany(db, ids));
   const requestedIds = new Set(ids);
   const children = await admin.listOpenChildren(db, ids);

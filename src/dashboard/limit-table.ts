@@ -33,7 +33,11 @@ export async function limitTable(
   const listOptions = { limit: MAX_ROWS_PER_QUERY + 1 };
   const saturatedKeys = hasLimitKeys ? await admin.listSaturatedKeys(db, listOptions) : [];
   const lists: readonly (readonly LimitRow[])[] = [
-    saturatedKeys.map((saturated) => ({ queue: saturated.queue, limitKey: saturated.key, saturated })),
+    saturatedKeys.map((saturated) => ({
+      queue: saturated.queue,
+      limitKey: saturated.key,
+      saturated,
+    })),
     await admin.listThrottles(db, listOptions),
     await admin.listOverrides(db, listOptions),
   ];

@@ -1,10 +1,5 @@
 /** Request and page types, routing, link building and query parameter parsing. */
-import type {
-  ActivityPeriod,
-  QueueAdmin,
-  ByTags,
-  JobSelection,
-} from "../admin/index.js";
+import type { ActivityPeriod, ByTags, JobSelection, QueueAdmin } from "../admin/index.js";
 import { parseTagPairs } from "../admin-shared/format.js";
 import { checkString, invalidOption } from "../base/options.js";
 import type { PgExecutor } from "../db/executor.js";

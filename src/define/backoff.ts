@@ -23,7 +23,10 @@ export type Backoff = (attempt: number) => number;
  *   milliseconds. The delay is capped at ten years. If the function throws, is async or returns
  *   anything else, the default backoff is used and `option.errored` is emitted.
  */
-export type BackoffOption = Duration | ExponentialBackoff | ((attempt: number) => Duration | number);
+export type BackoffOption =
+  | Duration
+  | ExponentialBackoff
+  | ((attempt: number) => Duration | number);
 
 /**
  * Exponential backoff: the delay grows by a factor after each attempt, from `base` up to `max`.

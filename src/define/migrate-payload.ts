@@ -45,19 +45,17 @@ import {
  *   }),
  * });
  */
-export function migratePayload<From extends Schema, To extends Schema>(
-  options: {
-    /** The previous schema. It may itself come from `migratePayload`. */
-    readonly from: From;
-    /** The current schema. It must reject values of the previous shape. */
-    readonly to: To;
-    /**
-     * Converts the parsed output of `from` to an input of `to`. It runs on every attempt, and must
-     * be deterministic and synchronous.
-     */
-    readonly migrate: (earlier: SchemaOutput<From>) => SchemaInput<To>;
-  },
-): To {
+export function migratePayload<From extends Schema, To extends Schema>(options: {
+  /** The previous schema. It may itself come from `migratePayload`. */
+  readonly from: From;
+  /** The current schema. It must reject values of the previous shape. */
+  readonly to: To;
+  /**
+   * Converts the parsed output of `from` to an input of `to`. It runs on every attempt, and must
+   * be deterministic and synchronous.
+   */
+  readonly migrate: (earlier: SchemaOutput<From>) => SchemaInput<To>;
+}): To {
   assertKnownOptions("migratePayload()", options, ["from", "to", "migrate"]);
   const { from, to, migrate } = options;
   checkSchema("migratePayload(): from", from);
@@ -154,11 +152,15 @@ function upgradeAndParse(to: Schema, original: unknown, migrate: () => unknown):
     assertNotPromise("migrate", input);
   } catch {
     // Omit the error's own message, which may contain payload data.
-    const message = input instanceof Promise ? "migrate must not be async" : "migrate threw an error";
+    const message =
+      input instanceof Promise ? "migrate must not be async" : "migrate threw an error";
     return { ok: false, isLiftFault: true, issues: [{ path: [], message }] };
   }
   const result = parseCurrentVersion(to, input);
   if (result.ok) return { ...result, lifted: { original, input } };
-  const issues = result.issues.map((each) => ({ ...each, message: `${each.message} after migrate` }));
+  const issues = result.issues.map((each) => ({
+    ...each,
+    message: `${each.message} after migrate`,
+  }));
   return { ok: false, isLiftFault: true, issues };
 }

@@ -1,5 +1,5 @@
 import { createQueue, defineJob, FailJob } from "drizzle-queue";
-import { type QueueAdmin, createAdmin } from "drizzle-queue/admin";
+import { createAdmin, type QueueAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";

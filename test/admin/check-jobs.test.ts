@@ -1,5 +1,5 @@
 import { drizzle } from "drizzle-orm/node-postgres";
-import { migratePayload, createQueue, defineJob } from "drizzle-queue";
+import { createQueue, defineJob, migratePayload } from "drizzle-queue";
 import { checkJobs } from "drizzle-queue/admin";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";

@@ -121,7 +121,9 @@ test.each(DATABASES)(
     expect(await db.transaction((tx) => admin.runNow(tx, id))).toBe("waits");
     expect(await admin.cancel(db, id)).toBe("cancelled");
     expect(await admin.listOpenChildren(db, [id])).toEqual([]);
-    expect(await db.transaction((tx) => admin.requeue(tx, id, { fromStart: true }))).toBe("requeued");
+    expect(await db.transaction((tx) => admin.requeue(tx, id, { fromStart: true }))).toBe(
+      "requeued",
+    );
     expect(await admin.listSteps(db, id)).toEqual({ steps: [], parent: null });
 
     expect(await admin.pauseSchedule(db, "nightly")).toBe("missing");

@@ -224,7 +224,9 @@ test("combines the job name filter with the failure group filter", async () => {
   };
   expect(await queryLists()).toEqual([ids, [ids[0], ids[2]], [ids[0], ids[2]]]);
   expect(
-    (await admin.listFailures(fixture.db, { scanLimit: 2 })).groups.map(({ isAtLeast }) => isAtLeast),
+    (await admin.listFailures(fixture.db, { scanLimit: 2 })).groups.map(
+      ({ isAtLeast }) => isAtLeast,
+    ),
   ).toEqual([true, true]);
 });
 

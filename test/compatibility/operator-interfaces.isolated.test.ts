@@ -5,7 +5,12 @@ import { TransactionRollbackError } from "drizzle-orm";
 import type { PgExecutor } from "drizzle-queue";
 import type { Dashboard } from "drizzle-queue/dashboard";
 import { expect, test } from "vitest";
-import { COMMANDS, COMMON_OPTIONS, RENAMED_COMMANDS, RENAMED_FLAGS } from "../../src/cli/run-command-line.js";
+import {
+  COMMANDS,
+  COMMON_OPTIONS,
+  RENAMED_COMMANDS,
+  RENAMED_FLAGS,
+} from "../../src/cli/run-command-line.js";
 import { listOptions } from "./command-options.js";
 import { createDatabase010 } from "./database-0.1.0.js";
 import { createDatabase020 } from "./database-0.2.0.js";

@@ -1,4 +1,4 @@
-import { migratePayload, createQueue, defineJob, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, keepLatest, migratePayload } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDashboard, type DashboardOptions } from "drizzle-queue/dashboard";
 import { drainJobs } from "drizzle-queue/testing";

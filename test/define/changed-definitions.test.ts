@@ -1,4 +1,4 @@
-import { migratePayload, createQueue, defineJob, FailJob, failedJob } from "drizzle-queue";
+import { createQueue, defineJob, FailJob, failedJob, migratePayload } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
@@ -17,7 +17,11 @@ const payload = migratePayload({
   to: z.object({ to: z.string() }),
   migrate: ({ email }) => ({ to: email }),
 });
-const result = migratePayload({ from: sent, to: z.object({ sent }), migrate: (sent) => ({ sent }) });
+const result = migratePayload({
+  from: sent,
+  to: z.object({ sent }),
+  migrate: (sent) => ({ sent }),
+});
 const newQueue = createQueue({
   jobs: {
     parent,

@@ -1,4 +1,4 @@
-import { migratePayload, createQueue, defineJob, defineJobs, failedJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, failedJob, migratePayload } from "drizzle-queue";
 import fc from "fast-check";
 import { expect, expectTypeOf, test } from "vitest";
 import { z } from "zod";

@@ -1,10 +1,10 @@
 import { runInNewContext } from "node:vm";
 import { type } from "arktype";
 import {
-  migratePayload,
   createQueue,
   defineJob,
   failedJob,
+  migratePayload,
   type QueueError,
   type Schema,
 } from "drizzle-queue";
@@ -139,7 +139,11 @@ describe.each(LIBRARIES)("$library schemas", (schemas) => {
   });
 
   test("migratePayload can migrate from zod to this library and back", () => {
-    const fromZod = migratePayload({ from: z.string(), to: schemas.first, migrate: (id) => ({ id }) });
+    const fromZod = migratePayload({
+      from: z.string(),
+      to: schemas.first,
+      migrate: (id) => ({ id }),
+    });
     const backToZod = migratePayload({
       from: fromZod,
       to: z.array(z.string()),

@@ -1,4 +1,4 @@
-import { migratePayload, failedJob, type Schema } from "drizzle-queue";
+import { failedJob, migratePayload, type Schema } from "drizzle-queue";
 import { expect, test } from "vitest";
 import { z } from "zod/v3";
 import { collectFieldNames } from "../../src/define/field-names.js";

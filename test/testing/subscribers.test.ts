@@ -1,4 +1,4 @@
-import { migratePayload, createQueue, defineJob, fixed } from "drizzle-queue";
+import { createQueue, defineJob, fixed, migratePayload } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";

@@ -1,5 +1,5 @@
 import { createQueue, defineJob, defineJobs, type PgExecutor } from "drizzle-queue";
-import { type QueueAdmin, createAdmin, type StoredJob, type TaggedJob } from "drizzle-queue/admin";
+import { createAdmin, type QueueAdmin, type StoredJob, type TaggedJob } from "drizzle-queue/admin";
 import { expectTypeOf, test } from "vitest";
 import { z } from "zod";
 

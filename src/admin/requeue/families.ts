@@ -377,7 +377,11 @@ export async function readRelatedJobs(
     let jobs = parseJobs(row);
     // A child job missing from the jobs table may have been archived in the journal table. Query
     // the journal only if a child is missing and the role may read it.
-    if (!fromStart && jobs.some(hasDeletedChildren) && (await canReadTable(executor, tables, "journal")))
+    if (
+      !fromStart &&
+      jobs.some(hasDeletedChildren) &&
+      (await canReadTable(executor, tables, "journal"))
+    )
       jobs = parseJobs((await executor.run(READ_RELATED_JOBS(tables, true, values)))[0]);
     for (const job of jobs) jobsById.set(job.id, job);
     return jobs;

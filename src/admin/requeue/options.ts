@@ -1,5 +1,11 @@
 /** The options of a requeue, and their validation. */
-import { assertKnownOptions, checkBoolean, checkString, optionError, resolveRenamedOption } from "../../base/options.js";
+import {
+  assertKnownOptions,
+  checkBoolean,
+  checkString,
+  optionError,
+  resolveRenamedOption,
+} from "../../base/options.js";
 import type { ResolvedRequeueOptions } from "./rule.js";
 
 /** The options of `requeue` and `requeueMany`. */

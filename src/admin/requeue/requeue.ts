@@ -43,8 +43,8 @@ import {
 import {
   applyRequeues,
   type RequeueAction,
-  type RequeueResult,
   type RequeueChanges,
+  type RequeueResult,
 } from "./sql.js";
 
 /** Creates the operation behind `requeue` or `requeueMany`. */
@@ -71,7 +71,10 @@ export function requeueCorrected(
   const options = resolveRequeueOptions("requeue", rest);
   checkBoolean("requeue(): keepSteps", keepSteps);
   if (keepSteps && discardsSteps(options))
-    throw optionError("requeue(): keepSteps", "omitted with fromStart or from, which discard steps");
+    throw optionError(
+      "requeue(): keepSteps",
+      "omitted with fromStart or from, which discard steps",
+    );
   if (!isQueue(queue))
     throw usageError("requeue(): payload needs the job's schema. Pass a queue from createQueue().");
   const hasStepsChoice = keepSteps || discardsSteps(options);

@@ -1,11 +1,11 @@
 /** The commands that list jobs: `jobs`, `failures` and `journal`. */
 
 import type {
-  QueueAdmin,
   FailureGroup,
   FoundPage,
   JournalEntry,
   JournalPage,
+  QueueAdmin,
   StoredJob,
   StoredJobDetails,
   TaggedJob,

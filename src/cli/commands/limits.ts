@@ -97,7 +97,9 @@ Limits defined in your code are not listed.`,
           overrides.length === 0
             ? "No limit overrides."
             : formatSection("Limit overrides:", overrides.map(formatOverride)),
-          throttles.length === 0 ? "No active throttles." : formatSection("Throttles:", throttleLines),
+          throttles.length === 0
+            ? "No active throttles."
+            : formatSection("Throttles:", throttleLines),
         ]),
     };
   },

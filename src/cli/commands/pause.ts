@@ -15,7 +15,12 @@ interface PauseChange {
 }
 
 /** Pauses or resumes one queue or schedule. `key` is the value of `--key`, if given. */
-type SetPaused = (admin: QueueAdmin, tx: PgExecutor, name: string, key?: string) => Promise<PauseChange>;
+type SetPaused = (
+  admin: QueueAdmin,
+  tx: PgExecutor,
+  name: string,
+  key?: string,
+) => Promise<PauseChange>;
 
 /** A command that pauses or resumes queues or schedules by name. */
 interface PauseCommand extends Pick<Command, "about" | "examples"> {

@@ -64,7 +64,10 @@ export function planMigration(request: MigrationRequest): FileChange[] {
     throw new UsageError(
       `drizzle-kit did not generate the migration, so nothing was changed. It printed:\n\n${output}\n\n${advice}`,
     );
-  const ours = [...TABLES.map((name) => `"${tableOptions.prefix}${name}"`), `SCHEMA "${tableOptions.schema}";`];
+  const ours = [
+    ...TABLES.map((name) => `"${tableOptions.prefix}${name}"`),
+    `SCHEMA "${tableOptions.schema}";`,
+  ];
   const pending = sql
     .replaceAll("--> statement-breakpoint", "")
     .split(/(?<=;)\s*\n/)

@@ -71,7 +71,10 @@ export async function planInit(flags: InitFlags, chosen: TableOptions): Promise<
   const apply = flags.push || isFirstMigration || onlyPushes(app) ? "push" : "migrate";
   return {
     changes: [...code, ...migration, planSettings({ worker, ...withoutDefaults(tableOptions) })],
-    notes: [...describeTableOptions(tableOptions, config, filters), ...(isFirstMigration ? [PUSH_NOTE] : [])],
+    notes: [
+      ...describeTableOptions(tableOptions, config, filters),
+      ...(isFirstMigration ? [PUSH_NOTE] : []),
+    ],
     next: [formatKitCommand(app, apply, configFile), `${app.exec} drizzle-queue dev`],
   };
 }
@@ -87,7 +90,11 @@ const definesSchema = (sources: Sources, { schema }: ResolvedTableOptions): bool
 const PUSH_NOTE =
   "This app had no migrations, so the next step is push. If you prefer migrate, run that instead: the new migration creates only the queue's tables, and leaves yours alone.";
 
-function describeTableOptions(tableOptions: ResolvedTableOptions, config: KitConfig, filters: Filters): string[] {
+function describeTableOptions(
+  tableOptions: ResolvedTableOptions,
+  config: KitConfig,
+  filters: Filters,
+): string[] {
   const { schema, prefix } = tableOptions;
   return [
     `The queue's tables are named ${prefix}*, in the schema ${schema}.`,

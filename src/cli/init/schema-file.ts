@@ -21,7 +21,10 @@ const isSchemaFile = (config: KitConfig, path: string): boolean =>
     .some((glob) => matchesGlob(path, glob) || matchesGlob(posix.dirname(path), glob));
 
 /** @throws {UsageError} If one of the app's own tables has the name or export of a queue table. */
-export function assertNamesAreFree(sources: Sources, { schema, prefix }: ResolvedTableOptions): void {
+export function assertNamesAreFree(
+  sources: Sources,
+  { schema, prefix }: ResolvedTableOptions,
+): void {
   const tables = TABLES.map((table) => prefix + table);
   for (const [path, code] of sources) {
     for (const [, name = "", table = ""] of code.matchAll(

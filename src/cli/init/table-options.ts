@@ -86,7 +86,11 @@ const passesAll = (prefix: string, filter: readonly string[]): boolean =>
  *
  * @throws {UsageError} If that is not possible.
  */
-export function widenFilters(config: KitConfig, tableOptions: ResolvedTableOptions, isKitV1: boolean): Filters {
+export function widenFilters(
+  config: KitConfig,
+  tableOptions: ResolvedTableOptions,
+  isKitV1: boolean,
+): Filters {
   const { schema, prefix } = tableOptions;
   const tables = toList(config.tablesFilter);
   // Without a filter, drizzle-kit 0.x manages `public`, and 1.0 manages every schema.

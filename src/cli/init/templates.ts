@@ -30,7 +30,10 @@ export interface TablesCode {
   readonly exports: string;
 }
 
-export function formatTables(tableOptions: ResolvedTableOptions, appDefinesSchema: boolean): TablesCode {
+export function formatTables(
+  tableOptions: ResolvedTableOptions,
+  appDefinesSchema: boolean,
+): TablesCode {
   const options = formatOptions(tableOptions);
   if (options === undefined)
     return { imports: "", exports: 'export * from "drizzle-queue/schema";\n' };
@@ -43,7 +46,11 @@ export function formatTables(tableOptions: ResolvedTableOptions, appDefinesSchem
 }
 
 /** @throws {UsageError} If a file would be overwritten or shadowed. */
-export function planQueueFiles(folder: string, db: DbModule, tableOptions: ResolvedTableOptions): FileChange[] {
+export function planQueueFiles(
+  folder: string,
+  db: DbModule,
+  tableOptions: ResolvedTableOptions,
+): FileChange[] {
   const file = (name: string): string => posix.join(folder, name + db.extension);
   const options = formatOptions(tableOptions);
   const importDb = `import ${db.importClause} from "${db.specifier(folder, db.path)}";`;

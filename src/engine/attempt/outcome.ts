@@ -98,7 +98,8 @@ export function classifyError(thrown: unknown, leased: LeasedJob): Outcome {
  */
 function toSnoozeOutcome({ delayMs, holds: throttle }: SnoozeJob, leased: LeasedJob): Outcome {
   if (throttle === undefined) return { kind: "snooze", delayMs };
-  if (throttle === "queue" || leased.definition.limitKey) return { kind: "snooze", delayMs, throttle };
+  if (throttle === "queue" || leased.definition.limitKey)
+    return { kind: "snooze", delayMs, throttle };
   const message = `Job "${leased.job.name}" threw SnoozeJob with throttle: "limitKey", but has no limitKey. Add one to its defineJob(), or use throttle: "queue".`;
   return retryOrFail(usageError(message), leased);
 }

@@ -25,8 +25,8 @@ import {
   type CheckedLimitFilter,
   clearThrottle,
   type LimitKinds,
-  listThrottles,
   listOverrides,
+  listThrottles,
   readLimitKinds,
   type StoredHold,
   type StoredOverride,
@@ -167,9 +167,17 @@ export const limitsAdmin = (queue: AdminQueueConfig): LimitsAdmin & LimitStateAd
     return listOverrides(executor, queue.tables, parseFilter("listOverrides()", filter));
   },
   listThrottles: async (db, filter) =>
-    listThrottles(toExecutor("listThrottles", db), queue.tables, parseFilter("listThrottles()", filter)),
+    listThrottles(
+      toExecutor("listThrottles", db),
+      queue.tables,
+      parseFilter("listThrottles()", filter),
+    ),
   clearThrottle: async (db, target) =>
-    clearThrottle(toExecutor("clearThrottle", db), queue.tables, parseTarget("clearThrottle()", target)),
+    clearThrottle(
+      toExecutor("clearThrottle", db),
+      queue.tables,
+      parseTarget("clearThrottle()", target),
+    ),
   async listSaturatedKeys(db, options = {}) {
     assertKnownOptions("listSaturatedKeys()", options, ["limit"]);
     const { limit = 10 } = options;

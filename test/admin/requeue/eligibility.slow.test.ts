@@ -336,9 +336,9 @@ describe("a saga that has compensated its steps", () => {
       if (rows === "pruned") await pruneDoneChildren();
       const note = `Already completed under an idempotency key and will not run again: job ${hotel} ("keyed").`;
       expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("keys_taken");
-      expect(await admin.requeueMany(fixture.db, [id], { fromStart: true, reuseResults: true })).toEqual(
-        [{ id, answer: "requeued", despite: "keys_taken", note }],
-      );
+      expect(
+        await admin.requeueMany(fixture.db, [id], { fromStart: true, reuseResults: true }),
+      ).toEqual([{ id, answer: "requeued", despite: "keys_taken", note }]);
     },
   );
 

@@ -87,7 +87,10 @@ test("claims up to each key's limit, and no more until one of the key's jobs fin
   const first = await claim();
   expect((await claimedKeys(first)).split(" ").toSorted().join(" ")).toBe("a a b c c");
   expect(first.limit).toMatchObject({ isFull: false, hasSaturatedKeys: true });
-  expect(await claim()).toMatchObject({ jobs: [], limit: { hasSaturatedKeys: true, hasMore: false } });
+  expect(await claim()).toMatchObject({
+    jobs: [],
+    limit: { hasSaturatedKeys: true, hasMore: false },
+  });
   await run(
     "delete from queue_jobs where id = (select min(id) from queue_jobs where fair_key = 'a')",
   );

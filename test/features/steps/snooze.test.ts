@@ -144,7 +144,11 @@ test.for([undefined, RETRY_OPTIONS])(
 
 test.for([
   ["FailJob", new FailJob("Declined."), { kind: "fail" }],
-  ["a snooze", new SnoozeJob({ delayMs: 1, throttle: "queue" }), { kind: "snooze", holds: "queue" }],
+  [
+    "a snooze",
+    new SnoozeJob({ delayMs: 1, throttle: "queue" }),
+    { kind: "snooze", holds: "queue" },
+  ],
 ] as const)(
   "the first parallel step to throw (%s) decides the outcome, even if another snoozes later",
   async ([, error, expected]) => {

@@ -111,7 +111,8 @@ export function createPerKeyStrategy(
       needsAnotherClaim = result.needsAnotherClaim;
       passedOverPriority = result.passedOver?.priority;
       const gotAllRequested = isFull && jobs.length + ended.length > 0;
-      hasBacklog = limit.hasMore === true || (hasJobFinished && hasSaturatedKeys) || gotAllRequested;
+      hasBacklog =
+        limit.hasMore === true || (hasJobFinished && hasSaturatedKeys) || gotAllRequested;
       cooldownEndMs = nowMs + Math.min(tookMs * CLAIM_COOLDOWN_FACTOR, MAX_CLAIM_COOLDOWN_MS);
       const keyWaitMs = (limit.keyWaitUs ?? NEVER) / 1_000 + 1;
       const keyAvailableInMs = Math.max(keyWaitMs, MIN_KEY_WAIT_MS, tookMs * CLAIM_COOLDOWN_FACTOR);

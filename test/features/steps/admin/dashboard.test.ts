@@ -100,7 +100,10 @@ test("the 'Requeue from start' button requeues the job and clears its steps", as
   expect((await browser.get(path)).text).not.toContain("Requeue from start");
   const cancelPage = await browser.post(path, { action: "cancel", job: String(parent) });
   expect(cancelPage.text).toContain("Requeue from start");
-  const requeuePage = await browser.post(path, { action: "requeue-from-start", job: String(parent) });
+  const requeuePage = await browser.post(path, {
+    action: "requeue-from-start",
+    job: String(parent),
+  });
   expect(requeuePage.text).toContain("Requeued.");
   expect(requeuePage.text).not.toContain("letters");
 });

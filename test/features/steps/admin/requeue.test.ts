@@ -133,10 +133,10 @@ describe("requeueing a job with steps", () => {
     await expect(admin.requeue(app.fixture.db, 1, { anwe: true } as object)).rejects.toMatchObject({
       code: "INVALID_OPTION",
     });
-    await expect(admin.requeue(app.fixture.db, 1, { fromStart: "yes" } as object)).rejects.toMatchObject(
-      {
-        code: "INVALID_OPTION",
-      },
-    );
+    await expect(
+      admin.requeue(app.fixture.db, 1, { fromStart: "yes" } as object),
+    ).rejects.toMatchObject({
+      code: "INVALID_OPTION",
+    });
   });
 });
