@@ -24,7 +24,8 @@ function filesRunBy(...commands: readonly (string | undefined)[]): ReadonlySet<s
 test("every test file is run by CI or by the release checks", () => {
   expect(read(".ci/run")).toMatch(/^ +tests .* npm test --$/m);
   expect(read(".ci/run")).toMatch(/^ +tests .* npm run test:slow --$/m);
-  const [forReleases] = /^ +tests .* npx vitest run --project \S+$/m.exec(read(".ci/release")) ?? [];
+  const [forReleases] =
+    /^ +tests .* npx vitest run --project \S+$/m.exec(read(".ci/release")) ?? [];
   const run = filesRunBy(scripts["test"], scripts["test:slow"], forReleases);
   const files = readdirSync(join(projectFolder, "test"), { recursive: true, encoding: "utf8" })
     .filter((file) => /\.test(-d)?\.\w+$/.test(file))
