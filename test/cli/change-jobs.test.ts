@@ -127,7 +127,9 @@ describe("changing jobs by filter", () => {
     const { code, errors } = await run("requeue", "--name", "report", "--from-start");
     expect({ code, errors }).toEqual({
       code: 2,
-      errors: expect.stringContaining("--from-start requires job ids and cannot be used with a filter"),
+      errors: expect.stringContaining(
+        "--from-start requires job ids and cannot be used with a filter",
+      ),
     });
     expect(await statuses()).toEqual(["failed"]);
   });

@@ -99,7 +99,8 @@ test("journal lists finished jobs, including those that have left the jobs table
 
 test("user-schedules lists the schedules with a key", async () => {
   await fixture.db.transaction(async (tx) => {
-    for (const key of ["ada", "ben"]) await queue.schedule(tx, "pay", key, { key, cron: "0 9 * * *" });
+    for (const key of ["ada", "ben"])
+      await queue.schedule(tx, "pay", key, { key, cron: "0 9 * * *" });
   });
   const { output } = await run("user-schedules --key ada");
   expect(output).toMatch(/pay +ada +0 9 \* \* \* UTC +in /);

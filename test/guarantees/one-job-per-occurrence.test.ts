@@ -12,7 +12,9 @@ const schedules = {
 
 test("schedulers that find the same occurrences due create one job for each", async () => {
   const { pool } = fixture.database;
-  await pool.query("insert into queue_schedules (name, last_due_at) values ('yearly', '2019-06-01')");
+  await pool.query(
+    "insert into queue_schedules (name, last_due_at) values ('yearly', '2019-06-01')",
+  );
   // No scheduler can insert a job yet, so all of them read the schedule before it advances.
   const schedulers = [1, 2, 3].map(() => fixture.create(schedules));
   const [starting] = await fixture.db.transaction(async (tx) => {

@@ -19,7 +19,9 @@ test("drainJobs runs a job with a step and a commit on PGlite", async () => {
     handlers: {
       async greet({ payload: name, step, commit }) {
         const text = await step("write", () => `Hello, ${name}`);
-        await commit(async (tx) => void (await tx.execute(`insert into greetings values ('${text}')`)));
+        await commit(
+          async (tx) => void (await tx.execute(`insert into greetings values ('${text}')`)),
+        );
       },
     },
   });
