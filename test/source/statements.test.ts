@@ -9,7 +9,7 @@ import type * as Statements from "../../src/db/statement.js";
 import { preparedName } from "../../src/db/statement.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
-import { compactSql, createSqlFormatter } from "../support/format-sql.js";
+import { compactSql, formatSql } from "../support/format-sql.js";
 import { STATEMENT_CALLS, STATEMENT_SHAPES } from "../support/statement-shapes.js";
 
 const { texts, shaped, caller } = vi.hoisted(() => {
@@ -92,7 +92,10 @@ texts.push(
 );
 
 const byName = new Map(texts.map((each) => [each.name, each] as const).reverse());
-const getFolder = (file: string): string => /^(?:features\/)?([\w-]+)/.exec(file)?.[1] ?? file;
+
+/** Names the snapshot after the module or feature. Each folder of the engine has its own. */
+const getFolder = (file: string): string =>
+  /^(?:features\/)?(engine\/\w+(?=\/)|[\w-]+)/.exec(file)?.[1]?.replace("/", "-") ?? file;
 const folders = [...new Set([...byName.values()].map(({ file }) => getFolder(file)))].sort();
 
 test("every dynamically built statement has a sample in test/support/statement-shapes.ts", () => {
@@ -117,11 +120,10 @@ test("different statements have different names, even after truncation to 63 byt
 });
 
 test.for(folders)("the SQL statements of %s match the snapshot", async (folder) => {
-  const layOut = createSqlFormatter();
   const sql = [...byName.values()]
     .filter(({ file }) => getFolder(file) === folder)
     .sort((a, b) => (a.name < b.name ? -1 : 1))
-    .map(({ name, text }) => `-- ${name}\n${layOut(name, text)}\n`);
+    .map(({ name, text }) => `-- ${name}\n${formatSql(text)}\n`);
   await expect(sql.join("\n")).toMatchFileSnapshot(`__snapshots__/statements/${folder}.sql`);
 });
 

@@ -29,35 +29,23 @@ function extractGroups(sql: string): { readonly frame: string; readonly parts: r
   return { frame: frame + part, parts };
 }
 
-/**
- * Creates a formatter for one snapshot file. A repeated multi-line subexpression is printed as a
- * reference to its first occurrence.
- */
-export function createSqlFormatter(): (name: string, sql: string) => string {
-  const printedIn = new Map<string, string>();
-
-  const formatGroup = (name: string, part: string, indent: string): string => {
-    if (part.length <= MAX_LINE_WIDTH || part.startsWith("'")) return part;
-    const inner = part.slice(1, -1).trim();
-    const first = printedIn.get(inner);
-    if (first !== undefined)
-      return `(${inner.slice(0, 40)} … ${inner.length} characters as in ${first})`;
-    printedIn.set(inner, name);
-    return `(\n${layOut(name, inner, `${indent}  `)}\n${indent})`;
-  };
-
-  const layOut = (name: string, sql: string, indent: string): string => {
-    const { frame, parts } = extractGroups(sql);
-    const expand = (line: string, print = (part: string): string => part): string =>
-      line.replaceAll(/‹(\d+)›/g, (_, index: string) => print(parts[Number(index)] ?? ""));
-    return frame
-      .split(BEFORE_CLAUSE)
-      .flatMap((clause) =>
-        expand(clause).length > MAX_LINE_WIDTH ? clause.split(BEFORE_TERM) : clause,
-      )
-      .map((line) => indent + expand(line, (part) => formatGroup(name, part, indent)))
-      .join("\n");
-  };
-
-  return (name, sql) => layOut(name, compactSql(sql), "");
+function formatGroup(part: string, indent: string): string {
+  if (part.length <= MAX_LINE_WIDTH || part.startsWith("'")) return part;
+  return `(\n${layOut(part.slice(1, -1).trim(), `${indent}  `)}\n${indent})`;
 }
+
+function layOut(sql: string, indent: string): string {
+  const { frame, parts } = extractGroups(sql);
+  const expand = (line: string, print = (part: string): string => part): string =>
+    line.replaceAll(/‹(\d+)›/g, (_, index: string) => print(parts[Number(index)] ?? ""));
+  return frame
+    .split(BEFORE_CLAUSE)
+    .flatMap((clause) =>
+      expand(clause).length > MAX_LINE_WIDTH ? clause.split(BEFORE_TERM) : clause,
+    )
+    .map((line) => indent + expand(line, (part) => formatGroup(part, indent)))
+    .join("\n");
+}
+
+/** Prints one clause per line, and indents long parenthesized groups. */
+export const formatSql = (sql: string): string => layOut(compactSql(sql), "");

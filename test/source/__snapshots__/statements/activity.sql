@@ -227,5 +227,11 @@ on conflict (minutes, begins_at, queue, name) do update
 set done = activity.done + excluded.done,
 failed = activity.failed + excluded.failed,
 retried = activity.retried + excluded.retried,
-waited = array(select least(coalesce(one, 0)::bigint +  … 142 characters as in add_activity),
-took = array(select least(coalesce(one, 0)::bigint +  … 138 characters as in add_activity)
+waited = array(
+  select least(coalesce(one, 0)::bigint + coalesce(other, 0), 2147483647)::int
+  from unnest(activity.waited, excluded.waited) as pair(one, other)
+),
+took = array(
+  select least(coalesce(one, 0)::bigint + coalesce(other, 0), 2147483647)::int
+  from unnest(activity.took, excluded.took) as pair(one, other)
+)

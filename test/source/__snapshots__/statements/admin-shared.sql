@@ -36,7 +36,18 @@ where source_id <> chain.id or follows is not null
 
 -- read_owners
 select id::text as id,
-json_build_object('name', name, 'keys', array[idempotency_ … 115 characters as in read_context_sources)::text as evidence,
+json_build_object(
+  'name',
+  name,
+  'keys',
+  array[idempotency_key,
+  freed_key,
+  ordering_key],
+  'tag',
+  tags ->> 'tenant',
+  'context',
+  context
+)::text as evidence,
 case
 when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
 from {jobs}
@@ -69,14 +80,29 @@ from unnest($ids::text::bigint[]) as requested(id)
 -- read_pruned_owners_and_output
 select requested.id::text as id,
 json_build_array(
-  (select json_build_object('recorded', ten … 116 characters as in read_pruned_owners),
+  (
+    select json_build_object('recorded', tenant)
+    from {steps}
+    where job_id = requested.id and tenant is not null
+    limit 1
+  ),
   (
     select json_build_object('recorded', notes::json -> 'tenant')
     from {output}
     where job_id = requested.id and pg_catalog.starts_with(notes, '{"tenant":')
     limit 1
   ),
-  (select json_build_object('name', name, ' … 182 characters as in read_pruned_owners),
-  (select json_build_object('name', name, ' … 157 characters as in read_pruned_owners)
+  (
+    select json_build_object('name', name, 'keys', array[idempotency_key])
+    from (select * from {processedKeys} where job_id = requested.id offset 0) as processed
+    order by id desc
+    limit 1
+  ),
+  (
+    select json_build_object('name', name, 'keys', array[idempotency_key, ordering_key], 'tag', tags ->> 'tenant')
+    from {journal}
+    where id = requested.id
+    limit 1
+  )
 )::text as evidence
 from unnest($ids::text::bigint[]) as requested(id)

@@ -204,7 +204,11 @@ from (
         coalesce(
           lease_until,
           case
-          when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
           when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
           when lease_version > 0
           and available_at - case
@@ -401,13 +405,25 @@ from (
     ),
     'done'
   ) as outcome,
-  coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null as "isDeleted",
+  coalesce(
+    case deleted_job_id
+    when job_id then deleted_outcome end,
+    case
+    when pg_column_size(result) > 99 then null
+    when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+  ) is not null as "isDeleted",
   date_part('epoch', processed_at) * 1000 as "finishedMs",
   coalesce(expires_at > statement_timestamp(), true)
   and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
   from {processedKeys}
   where job_id = any($ids::text::bigint[])
-  and coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null
+  and coalesce(
+    case deleted_job_id
+    when job_id then deleted_outcome end,
+    case
+    when pg_column_size(result) > 99 then null
+    when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+  ) is not null
 ) as record
 where "isKeyInUse"
 
@@ -458,7 +474,12 @@ from (
                   from pg_policy
                   where polrelid = tagged.oid
                   and polcmd::text in ('*', 'r')
-                  and exists (select from unnest(polroles) as policy_r … 170 characters as in count_tagged_jobs)
+                  and exists (
+                    select
+                    from unnest(polroles) as policy_role
+                    where policy_role = 0
+                    or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                  )
                   and not polpermissive
                   and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
                 )
@@ -571,7 +592,12 @@ with item as materialized (
       ) - interval '1 hour'
       and (
         candidate.lease_version = 0
-        or candidate.finished_at >= (select processed_at from {processedKeys} … 137 characters as in delete_jobs)
+        or candidate.finished_at >= (
+          select processed_at
+          from {processedKeys} as registered
+          where registered.name = candidate.name and registered.idempotency_key = ''
+          limit 1
+        )
       ) then 'follow_up_pending'
       when parent_id is not null
       and not (
@@ -622,7 +648,10 @@ predecessors as materialized (
   and case
   when (queue, ordering_key) in (select queue, ordering_key from successors) then ordering_key is not null
   and idempotency_key is null
-  and (input_hash = ''::bytea or (name = any($d … 127 characters as in delete_jobs)
+  and (
+    input_hash = ''::bytea
+    or (name = any($debounced::text::text[]) or strpos(ordering_key, '[' || to_json(name)::text || ',') > 0)
+  )
   and id < (select max(id) from successors where queue = earlier.queue and ordering_key = earlier.ordering_key) end
 ),
 target as materialized (
@@ -690,13 +719,31 @@ deleted_steps as (
 deleted_entries as ( delete from {journal} where id = any(array(select id from target where version is null)) returning id ),
 deleted_results as (
   update {processedKeys}
-  set deleted_outcome = coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use),
+  set deleted_outcome = coalesce(
+    coalesce(
+      case deleted_job_id
+      when job_id then deleted_outcome end,
+      case
+      when pg_column_size(result) > 99 then null
+      when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+    ),
+    'done'
+  ),
   deleted_job_id = job_id,
   result = jsonb_build_object(
     'tombstone',
     9007199254740993,
     'outcome',
-    coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use)
+    coalesce(
+      coalesce(
+        case deleted_job_id
+        when job_id then deleted_outcome end,
+        case
+        when pg_column_size(result) > 99 then null
+        when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+      ),
+      'done'
+    )
   ),
   expires_at = least(expires_at, case when $free_key::boolean then statement_timestamp() end)
   where id = any(
@@ -714,7 +761,13 @@ deleted_results as (
     )
   )
   and (
-    coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is null
+    coalesce(
+      case deleted_job_id
+      when job_id then deleted_outcome end,
+      case
+      when pg_column_size(result) > 99 then null
+      when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+    ) is null
     or ($free_key::boolean and coalesce(expires_at > statement_timestamp(), true))
   )
   returning job_id
@@ -773,13 +826,167 @@ coalesce(
 from item
 
 -- delete_jobs_and_output
-with item as materialized (select id, version, name, key, coalesce( … 1605 characters as in delete_jobs),
-successors as materialized (select id, queue, ordering_key from {job … 562 characters as in delete_jobs),
-predecessors as materialized (select id, queue, ordering_key, ( select … 707 characters as in delete_jobs),
-target as materialized (select * from item where case when keep_ … 348 characters as in delete_jobs),
-superseded as (update {jobs} set superseded_at = statem … 497 characters as in delete_jobs),
-deleted_jobs as (delete from {jobs} where id = any(array( … 201 characters as in delete_jobs),
-deleted_steps as (delete from {steps} where id = any(array … 186 characters as in delete_jobs),
+with item as materialized (
+  select id,
+  version,
+  name,
+  key,
+  coalesce(
+    keep_reason,
+    case
+    when (key is not null or version is null)
+    and id in (
+      select unnest((step.children ->> 'ids')::bigint[])
+      from {steps} as step
+      where children is not null and ended_at is null and children -> 'keys' is not null
+    ) then 'awaited' end
+  ) as keep_reason
+  from (
+    select requested.id, job.*
+    from unnest($ids::text::bigint[]) as requested(id)
+    left join lateral (
+      select xmin as version,
+      name,
+      coalesce(idempotency_key, freed_key) as key,
+      case
+      when finished_at is null then 'unfinished'
+      when holds_key
+      and outcome = 'failed'
+      and blockers = 0 then 'blocks_key'
+      when candidate.outcome = 'cancelled'
+      and (candidate.followed_up_at is null or candidate.followed_up_at < candidate.cancel_requested_at)
+      and candidate.finished_at >= (
+        select processed_at
+        from {processedKeys} as registered
+        where registered.name = candidate.name and registered.idempotency_key = ''
+        limit 1
+      ) - interval '1 hour'
+      and (
+        candidate.lease_version = 0
+        or candidate.finished_at >= (
+          select processed_at
+          from {processedKeys} as registered
+          where registered.name = candidate.name and registered.idempotency_key = ''
+          limit 1
+        )
+      ) then 'follow_up_pending'
+      when parent_id is not null
+      and not (
+        parent_id is not null
+        and true
+        and (
+          select id
+          from {steps} as step
+          where step.id = parent_id and (step.position is null or (step.has_failed and step.ended_at < finished_at))
+          limit 1
+        ) is null
+      ) then 'awaited' end as keep_reason
+      from {jobs} as candidate
+      where id = requested.id
+      limit 1
+    ) as job on true
+  ) as job
+  where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
+),
+successors as materialized (
+  select id, queue, ordering_key
+  from {jobs}
+  where id = any(array(select id from item where keep_reason is null))
+  and ordering_key is not null
+  and idempotency_key is null
+  and (
+    input_hash = ''::bytea
+    or (name = any($debounced::text::text[]) or strpos(ordering_key, '[' || to_json(name)::text || ',') > 0)
+  )
+  union all
+  select id, queue, ordering_key
+  from {journal}
+  where id = any(array(select id from item where keep_reason is null))
+  and ordering_key is not null
+  and (name = any($debounced::text::text[]) or strpos(ordering_key, '[' || to_json(name)::text || ',') > 0)
+),
+predecessors as materialized (
+  select id,
+  queue,
+  ordering_key,
+  ( select id from {jobs} where id = earlier.id for no key update skip locked ) is not null as is_locked
+  from {jobs} as earlier
+  where exists (select from successors)
+  and finished_at is not null
+  and outcome in ('failed', 'cancelled')
+  and ordering_key is not null
+  and superseded_at is null
+  and case
+  when (queue, ordering_key) in (select queue, ordering_key from successors) then ordering_key is not null
+  and idempotency_key is null
+  and (
+    input_hash = ''::bytea
+    or (name = any($debounced::text::text[]) or strpos(ordering_key, '[' || to_json(name)::text || ',') > 0)
+  )
+  and id < (select max(id) from successors where queue = earlier.queue and ordering_key = earlier.ordering_key) end
+),
+target as materialized (
+  select *
+  from item
+  where case
+  when keep_reason is null
+  and item.id not in (
+    select successors.id
+    from successors
+    join predecessors using (queue, ordering_key)
+    where not is_locked and predecessors.id < successors.id
+  ) then version is null
+  or ( select id from {jobs} where id = item.id and xmin = item.version for update skip locked ) is not null end
+),
+superseded as (
+  update {jobs}
+  set superseded_at = statement_timestamp()
+  where id = any(
+    array(
+      select id
+      from (
+        select id,
+        is_deleted,
+        max(id) filter (where is_deleted) over (partition by queue, ordering_key) as last_deleted_id
+        from (
+          select id, queue, ordering_key, false as is_deleted
+          from predecessors
+          where is_locked
+          union all
+          select id, queue, ordering_key, true
+          from successors
+          where (id in (select id from target)) is true
+        ) as involved
+      ) as ranked
+      where id < last_deleted_id except
+      select id
+      from target
+    )
+  )
+),
+deleted_jobs as (
+  delete from {jobs}
+  where id = any(array(select id from target))
+  returning id,
+  name,
+  idempotency_key,
+  input_hash,
+  outcome,
+  finished_at,
+  finished_at + keep_key_ms * interval '1 millisecond' as expires_at
+),
+deleted_steps as (
+  delete from {steps}
+  where id = any(
+    array(
+      select owned.id
+      from target
+      cross join lateral (select * from {steps} where job_id = target.id offset 0) as owned
+      where true
+    )
+  )
+  returning job_id
+),
 deleted_output as (
   delete from {output}
   where id = any(
@@ -793,8 +1000,97 @@ deleted_output as (
   returning job_id
 ),
 deleted_entries as ( delete from {journal} where id = any(array(select id from target where version is null)) returning id ),
-deleted_results as (update {processedKeys} set deleted_outco … 1275 characters as in delete_jobs),
-kept_keys as (insert into {processedKeys} as processed … 1108 characters as in delete_jobs)
+deleted_results as (
+  update {processedKeys}
+  set deleted_outcome = coalesce(
+    coalesce(
+      case deleted_job_id
+      when job_id then deleted_outcome end,
+      case
+      when pg_column_size(result) > 99 then null
+      when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+    ),
+    'done'
+  ),
+  deleted_job_id = job_id,
+  result = jsonb_build_object(
+    'tombstone',
+    9007199254740993,
+    'outcome',
+    coalesce(
+      coalesce(
+        case deleted_job_id
+        when job_id then deleted_outcome end,
+        case
+        when pg_column_size(result) > 99 then null
+        when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+      ),
+      'done'
+    )
+  ),
+  expires_at = least(expires_at, case when $free_key::boolean then statement_timestamp() end)
+  where id = any(
+    array(
+      select owned.id
+      from target
+      cross join lateral (select * from {processedKeys} where job_id = target.id offset 0) as owned
+      where (
+        target.version is null
+        or (
+          owned.name = target.name
+          and (idempotency_key = target.key or pg_catalog.starts_with(idempotency_key, (target.key) || ' freed '))
+        )
+      )
+    )
+  )
+  and (
+    coalesce(
+      case deleted_job_id
+      when job_id then deleted_outcome end,
+      case
+      when pg_column_size(result) > 99 then null
+      when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+    ) is null
+    or ($free_key::boolean and coalesce(expires_at > statement_timestamp(), true))
+  )
+  returning job_id
+),
+kept_keys as (
+  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, deleted_outcome, deleted_job_id, result, processed_at, expires_at)
+  select name,
+  idempotency_key,
+  id,
+  input_hash,
+  outcome,
+  id,
+  jsonb_build_object('tombstone', 9007199254740993, 'outcome', outcome),
+  finished_at,
+  expires_at
+  from deleted_jobs
+  where not $free_key::boolean
+  and idempotency_key is not null
+  and outcome in ('failed', 'cancelled')
+  and coalesce(expires_at > statement_timestamp(), true)
+  on conflict (name, idempotency_key) do update
+  set job_id = excluded.job_id,
+  input_hash = excluded.input_hash,
+  result = excluded.result,
+  processed_at = excluded.processed_at,
+  expires_at = excluded.expires_at,
+  deleted_outcome = excluded.deleted_outcome,
+  deleted_job_id = excluded.deleted_job_id
+  where processed.expires_at <= statement_timestamp()
+  or coalesce(
+    coalesce(
+      case processed.deleted_job_id
+      when processed.job_id then processed.deleted_outcome end,
+      case
+      when pg_column_size(processed.result) > 99 then null
+      when processed.result -> 'tombstone' = '9007199254740993' then processed.result ->> 'outcome' end
+    ),
+    'done'
+  ) <> 'done'
+)
 select id::text as id,
 coalesce(
   keep_reason,
@@ -819,7 +1115,19 @@ with target as materialized (
   case
   when $owns_jobs::boolean
   and not is_running then ( select id from {jobs} where id = item.id and xmin = item.version for update skip locked ) is not null end as is_erased
-  from (select requested.id, job.* from unnest($ … 306 characters as in count_jobs_of_tenant) as item
+  from (
+    select requested.id, job.*
+    from unnest($ids::text::bigint[]) as requested(id)
+    left join lateral (
+      select xmin as version,
+      name,
+      coalesce(idempotency_key, freed_key) as key,
+      (lease_until > statement_timestamp()) is true as is_running
+      from {jobs} as candidate
+      where id = requested.id
+      limit 1
+    ) as job on true
+  ) as item
   where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
 ),
 erased_jobs as (
@@ -837,17 +1145,47 @@ erased_jobs as (
 erased_journal as (
   delete from {journal}
   where id = any(array(select id from target))
-  and coalesce(tags ->> 'tenant' = $tenant::text, pg_ca … 144 characters as in count_jobs_of_tenant)
+  and coalesce(
+    tags ->> 'tenant' = $tenant::text,
+    pg_catalog.starts_with(idempotency_key, $prefix::text)
+    or pg_catalog.starts_with(ordering_key, $prefix::text)
+  )
   returning id, name, idempotency_key as key
 ),
 erased_keys as (
   delete from {processedKeys}
-  where id = any(array( select owned.id from target cross … 555 characters as in count_jobs_of_tenant)
+  where id = any(
+    array(
+      select owned.id
+      from target
+      cross join lateral (select * from {processedKeys} where job_id = target.id offset 0) as owned
+      where pg_catalog.starts_with(idempotency_key, $prefix::text)
+      or (
+        target.is_erased
+        and owned.name = target.name
+        and (idempotency_key = target.key or pg_catalog.starts_with(idempotency_key, (target.key) || ' freed '))
+      )
+      or exists (
+        select
+        from erased_journal as entry
+        where entry.id = target.id
+        and entry.name = owned.name
+        and (idempotency_key = entry.key or pg_catalog.starts_with(idempotency_key, (entry.key) || ' freed '))
+      )
+    )
+  )
   returning id
 ),
 erased_steps as (
   delete from {steps}
-  where id = any(array( select owned.id from target cross … 171 characters as in count_jobs_of_tenant)
+  where id = any(
+    array(
+      select owned.id
+      from target
+      cross join lateral (select * from {steps} where job_id = target.id offset 0) as owned
+      where target.is_erased or target.version is null
+    )
+  )
   returning id
 ),
 erased_output as (
@@ -862,7 +1200,18 @@ erased_output as (
   )
   returning id
 )
-select json_build_object('jobs', (select count(*) from erased_job … 239 characters as in count_jobs_of_tenant)::text as counts,
+select json_build_object(
+  'jobs',
+  (select count(*) from erased_jobs),
+  'journal',
+  (select count(*) from erased_journal),
+  'processedKeys',
+  (select count(*) from erased_keys),
+  'steps',
+  (select count(*) from erased_steps),
+  'output',
+  (select count(*) from erased_output)
+)::text as counts,
 (select string_agg(id::text, ',') from target where $owns_jobs::boolean and is_running) as running,
 (
   select count(pg_notify('{channel}', worker.id))
@@ -871,11 +1220,33 @@ select json_build_object('jobs', (select count(*) from erased_job … 239 charac
     from (
       select job.queue, served.name, count(*) as jobs
       from (select * from erased_jobs where is_awaited) as job
-      cross join lateral (select job.name union ( select name from … 279 characters as in cancel_jobs) as served
+      cross join lateral (
+        select job.name
+        union (
+          select name
+          from {jobs}
+          where finished_at is null
+          and blockers = 1
+          and ordering_key is not null
+          and (queue, ordering_key) >= (job.queue, job.ordering_key)
+          and (queue, ordering_key) <= (job.queue, job.ordering_key)
+          order by queue, ordering_key, id
+          limit 1
+        )
+      ) as served
       where job.ordering_key is not null
       group by job.queue, served.name
     ) job_group
-    cross join lateral (select id from {workers} where waiting a … 207 characters as in cancel_jobs) chosen
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
   ) worker
 ) + (
   select count(pg_notify('{channel}', 'children'))
@@ -902,7 +1273,10 @@ returning 0 as notified
 delete from {controls}
 where queue = any($ids::text::text[])
 and ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
-returning (select count(pg_notify('{channel}', 'con … 157 characters as in erase_tenant_key_usage) as notified
+returning (
+  select count(pg_notify('{channel}', 'controls'))
+  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified
 
 -- erase_tenant_queue_usage
 update {limits}
@@ -914,7 +1288,10 @@ pending_key_starts = (
 )
 where queue = any($ids::text::text[])
 and ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
-returning (select count(pg_notify('{channel}', 'con … 157 characters as in erase_tenant_key_usage) as notified
+returning (
+  select count(pg_notify('{channel}', 'controls'))
+  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified
 
 -- erase_tenant_user_schedules
 delete from {userSchedules}
@@ -967,7 +1344,11 @@ select json_build_object(
           from pg_policy
           where polrelid = relation.oid
           and polcmd::text in ('*', letter)
-          and exists (select from unnest(polroles) as policy_r … 128 characters as in exposed_objects)
+          and exists (
+            select
+            from unnest(polroles) as policy_role
+            where policy_role = 0 or pg_has_role(untrusted.oid, nullif(policy_role, 0), 'usage')
+          )
           and not polpermissive
           and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
         )
@@ -1032,7 +1413,22 @@ order by role, name
 -- failure_facts
 with latest as materialized (
   select *,
-  hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) as fingerprint
+  hashtextextended(
+    left(
+      regexp_replace(
+        split_part(coalesce(last_error, ''), ' (in step "', 1),
+        '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+        '',
+        'g'
+      ),
+      200
+    ) || case
+    when last_error like '%status%'
+    or last_error like '%code%'
+    or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+    else '' end,
+    0
+  ) as fingerprint
   from (
     select queue,
     name,
@@ -1173,7 +1569,15 @@ from (
 ) as found
 
 -- find_jobs_by_idempotency_key
-with found as materialized (select used_by as id from ( select id as … 200 characters as in find_ids_by_idempotency_key)
+with found as materialized (
+  select used_by as id
+  from (
+    select id as used_by, status
+    from {jobs}
+    where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
+  ) as job
+  where status = any($states::text::text[])
+)
 select to_json(row)::text as job
 from (
   select case
@@ -1207,7 +1611,11 @@ from (
   date_part(
     'epoch',
     case
-    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
     when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
     when lease_version > 0
     and available_at - case
@@ -1238,7 +1646,11 @@ from (
   case
   when status = 'queued'
   and not case
-  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when not (
+    available_at >= '2110-01-01 00:00+00'
+    and available_at < '2640-01-01 00:00+00'
+    and available_at is distinct from unshifted_at
+  ) then available_at
   when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
   when lease_version > 0
   and available_at - case
@@ -1276,9 +1688,166 @@ from (
 order by row.id
 
 -- find_jobs_by_ordering_key
-with found as materialized (select id from {jobs} where finished_at  … 1262 characters as in find_ids_by_ordering_key)
+with found as materialized (
+  select id
+  from {jobs}
+  where finished_at is null
+  and blockers = 0
+  and queue = any($scope::text::text[])
+  and ordering_key = $key::text
+  and status = any($states::text::text[])
+  union all
+  select id
+  from {jobs}
+  where finished_at is null
+  and blockers = 1
+  and queue = any($scope::text::text[])
+  and ordering_key = $key::text
+  and status = any($states::text::text[])
+  union all
+  select id
+  from {jobs}
+  where finished_at is not null
+  and outcome = 'failed'
+  and 'failed' = any($states::text::text[])
+  and queue = any($scope::text::text[])
+  and ordering_key = $key::text
+  and status = any($states::text::text[])
+  union all
+  select id
+  from {jobs}
+  where finished_at is not null
+  and outcome = 'cancelled'
+  and 'cancelled' = any($states::text::text[])
+  and queue = any($scope::text::text[])
+  and ordering_key = $key::text
+  and status = any($states::text::text[])
+  union all
+  select id
+  from {jobs}
+  where finished_at is not null
+  and outcome = 'done'
+  and 'done' = any($states::text::text[])
+  and queue = any($scope::text::text[])
+  and ordering_key = $key::text
+  and status = any($states::text::text[])
+  union all
+  select id
+  from {jobs}
+  where holds_key
+  and outcome = 'failed'
+  and blockers = 0
+  and queue = any($scope::text::text[])
+  and ordering_key = $key::text
+  and 'blocking' = any($states::text::text[])
+)
 select to_json(row)::text as job
-from (select case when started_at is not null  … 4130 characters as in find_jobs_by_idempotency_key) as row
+from (
+  select case
+  when started_at is not null
+  and (
+    progress -> 'run' = to_jsonb(lease_version)
+    or (
+      progress -> 'isDurable' = 'true'
+      or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+    )
+  ) then progress end as progress,
+  case
+  when status = 'queued' then lease_version > 0
+  when status = 'running' then lease_version > 1
+  else false end as may_wait_for_children,
+  id,
+  name,
+  queue,
+  status,
+  priority,
+  attempts,
+  max_attempts,
+  expired_leases,
+  coalesce(idempotency_key, freed_key) as idempotency_key,
+  ordering_key,
+  tags,
+  finished_at is null
+  and blockers = 1 as is_blocked,
+  locked_by,
+  last_error,
+  date_part(
+    'epoch',
+    case
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end
+  ) * 1000 as available_at,
+  case
+  when status = 'queued'
+  and not case
+  when not (
+    available_at >= '2110-01-01 00:00+00'
+    and available_at < '2640-01-01 00:00+00'
+    and available_at is distinct from unshifted_at
+  ) then available_at
+  when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+  when lease_version > 0
+  and available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+  else available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+  date_part('epoch', created_at) * 1000 as created_at,
+  date_part('epoch', started_at) * 1000 as started_at,
+  date_part('epoch', finished_at) * 1000 as finished_at,
+  date_part('epoch', lease_until) * 1000 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at
+  from {jobs}
+  where id = any(array(select id from found where id > $afterId::bigint order by id limit $limit::int))
+) as row
 order by row.id
 
 -- find_journal_by_id
@@ -1335,8 +1904,23 @@ from (
   select $id::bigint as used_by,
   name,
   regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
-  coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use) as outcome,
-  coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null as "isDeleted",
+  coalesce(
+    coalesce(
+      case deleted_job_id
+      when job_id then deleted_outcome end,
+      case
+      when pg_column_size(result) > 99 then null
+      when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+    ),
+    'done'
+  ) as outcome,
+  coalesce(
+    case deleted_job_id
+    when job_id then deleted_outcome end,
+    case
+    when pg_column_size(result) > 99 then null
+    when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+  ) is not null as "isDeleted",
   date_part('epoch', processed_at) * 1000 as "finishedMs",
   coalesce(expires_at > statement_timestamp(), true)
   and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
@@ -1351,8 +1935,23 @@ from (
   select job_id as used_by,
   name,
   regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
-  coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use) as outcome,
-  coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null as "isDeleted",
+  coalesce(
+    coalesce(
+      case deleted_job_id
+      when job_id then deleted_outcome end,
+      case
+      when pg_column_size(result) > 99 then null
+      when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+    ),
+    'done'
+  ) as outcome,
+  coalesce(
+    case deleted_job_id
+    when job_id then deleted_outcome end,
+    case
+    when pg_column_size(result) > 99 then null
+    when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+  ) is not null as "isDeleted",
   date_part('epoch', processed_at) * 1000 as "finishedMs",
   coalesce(expires_at > statement_timestamp(), true)
   and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
@@ -1385,7 +1984,119 @@ from (
   select string_agg(id::text, ',' order by id) as ids,
   case
   when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
-  from (select job.* from ( select is_indexed, n … 2873 characters as in count_tagged_jobs) as found
+  from (
+    select job.*
+    from (
+      select is_indexed,
+      newest,
+      case
+      when is_indexed then greatest((select min(id) from {jobs}) >> 15, newest - 1023)
+      else newest end as oldest
+      from (
+        select exists (
+          select
+          from pg_class as tagged
+          join pg_index on indrelid = tagged.oid
+          where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs}))
+          and indisvalid
+          and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'
+          and (
+            not row_security_active(tagged.oid)
+            or (
+              exists (
+                select
+                from pg_policy
+                where polrelid = tagged.oid
+                and polcmd::text in ('*', 'r')
+                and exists (
+                  select
+                  from unnest(polroles) as policy_role
+                  where policy_role = 0
+                  or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                )
+                and polpermissive
+                and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
+              )
+              and not exists (
+                select
+                from pg_policy
+                where polrelid = tagged.oid
+                and polcmd::text in ('*', 'r')
+                and exists (
+                  select
+                  from unnest(polroles) as policy_role
+                  where policy_role = 0
+                  or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                )
+                and not polpermissive
+                and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
+              )
+            )
+          )
+        ) as is_indexed,
+        max(id) >> 15 as newest
+        from {jobs}
+        where id < $beforeId::bigint offset 0
+      ) as latest
+    ) as sections,
+    generate_series(oldest, newest) as section,
+    lateral (
+      select *
+      from (
+        select *
+        from {jobs}
+        where is_indexed
+        and tag_hashes operator(pg_catalog.@>) (
+          select array_agg(
+            ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+          )
+          from jsonb_each_text(((select $tags::text::jsonb))::jsonb)
+        )
+        and array[(id >> 15 & 1023) * 256 + coalesce(ascii(outcome), 0)] && array(
+          select (section & 1023) * 256 + coalesce(ascii(wanted.outcome), 0)
+          from unnest($outcomes::text::text[]) as wanted (outcome)
+        )
+        union all
+        select *
+        from {jobs}
+        where not is_indexed
+        and tags @> (select $tags::text::jsonb)
+        and array_position((select $outcomes::text::text[]), outcome) is not null offset 0
+      ) as job
+      where job.tags @> (select $tags::text::jsonb)
+      and job.id < $beforeId::bigint
+      and (
+        status = any((select $states::text::text[])::text[])
+        or (
+          'blocking' = any((select $states::text::text[])::text[]) and holds_key and outcome = 'failed' and blockers = 0
+        )
+      )
+      and ($names::text is null or name = any((select $names::text::text[])::text[]))
+      and ($queue::text is null or queue = $queue::text)
+      and (
+        $errorHash::bigint is null
+        or (
+          status = 'failed'
+          and hashtextextended(
+            left(
+              regexp_replace(
+                split_part(coalesce(last_error, ''), ' (in step "', 1),
+                '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+                '',
+                'g'
+              ),
+              200
+            ) || case
+            when last_error like '%status%'
+            or last_error like '%code%'
+            or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+            else '' end,
+            0
+          ) = $errorHash::bigint
+        )
+      )
+    ) as job
+  ) as found
 ) as uncompiled
 limit 1000000
 
@@ -1402,7 +2113,59 @@ from (
       array(
         with recursive walk as (
           select is_indexed, newest as section, oldest, '{}'::bigint[] as ids, 0::bigint as confirmed
-          from (select is_indexed, newest, case when is_ … 1278 characters as in count_tagged_jobs) as sections
+          from (
+            select is_indexed,
+            newest,
+            case
+            when is_indexed then greatest((select min(id) from {jobs}) >> 15, newest - 1023)
+            else newest end as oldest
+            from (
+              select exists (
+                select
+                from pg_class as tagged
+                join pg_index on indrelid = tagged.oid
+                where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs}))
+                and indisvalid
+                and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'
+                and (
+                  not row_security_active(tagged.oid)
+                  or (
+                    exists (
+                      select
+                      from pg_policy
+                      where polrelid = tagged.oid
+                      and polcmd::text in ('*', 'r')
+                      and exists (
+                        select
+                        from unnest(polroles) as policy_role
+                        where policy_role = 0
+                        or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                      )
+                      and polpermissive
+                      and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
+                    )
+                    and not exists (
+                      select
+                      from pg_policy
+                      where polrelid = tagged.oid
+                      and polcmd::text in ('*', 'r')
+                      and exists (
+                        select
+                        from unnest(polroles) as policy_role
+                        where policy_role = 0
+                        or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                      )
+                      and not polpermissive
+                      and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
+                    )
+                  )
+                )
+              ) as is_indexed,
+              max(id) >> 15 as newest
+              from {jobs}
+              where id < $beforeId::bigint offset 0
+            ) as latest
+          ) as sections
           union all
           select walk.is_indexed, walk.section - 1, walk.oldest, found.ids, walk.confirmed + found.confirmed
           from walk
@@ -1416,7 +2179,12 @@ from (
                   select *
                   from {jobs}
                   where is_indexed
-                  and tag_hashes operator(pg_catalog.@>) (select array_agg(('x' || encode(pg_catal … 192 characters as in count_tagged_jobs)
+                  and tag_hashes operator(pg_catalog.@>) (
+                    select array_agg(
+                      ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+                    )
+                    from jsonb_each_text(((select $tags::text::jsonb))::jsonb)
+                  )
                   and array[(id >> 15 & 1023) * 256 + coalesce(ascii(outcome), 0)] && array(
                     select (walk.section & 1023) * 256 + coalesce(ascii(wanted.outcome), 0)
                     from unnest($outcomes::text::text[]) as wanted (outcome)
@@ -1430,10 +2198,36 @@ from (
                 ) as job
                 where job.tags @> (select $tags::text::jsonb)
                 and job.id < $beforeId::bigint
-                and (status = any((select $states::text::text … 168 characters as in count_tagged_jobs)
+                and (
+                  status = any((select $states::text::text[])::text[])
+                  or (
+                    'blocking' = any((select $states::text::text[])::text[]) and holds_key and outcome = 'failed' and blockers = 0
+                  )
+                )
                 and ($names::text is null or name = any((select $names::text::text[])::text[]))
                 and ($queue::text is null or queue = $queue::text)
-                and ($errorHash::bigint is null or (status =  … 436 characters as in count_tagged_jobs)
+                and (
+                  $errorHash::bigint is null
+                  or (
+                    status = 'failed'
+                    and hashtextextended(
+                      left(
+                        regexp_replace(
+                          split_part(coalesce(last_error, ''), ' (in step "', 1),
+                          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+                          '',
+                          'g'
+                        ),
+                        200
+                      ) || case
+                      when last_error like '%status%'
+                      or last_error like '%code%'
+                      or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+                      else '' end,
+                      0
+                    ) = $errorHash::bigint
+                  )
+                )
               ) as job
               order by id desc
               limit $limit::int
@@ -1581,7 +2375,11 @@ from (
       when finished_at is null
       and blockers = 1 then 'order'
       when case
-      when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
       when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
       when lease_version > 0
       and available_at - case
@@ -1615,7 +2413,13 @@ from (
   from (
     select case
     when started_at is not null
-    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    and (
+      progress -> 'run' = to_jsonb(lease_version)
+      or (
+        progress -> 'isDurable' = 'true'
+        or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+      )
+    ) then progress end as progress,
     case
     when status = 'queued' then lease_version > 0
     when status = 'running' then lease_version > 1
@@ -1635,11 +2439,49 @@ from (
     and blockers = 1 as is_blocked,
     locked_by,
     last_error,
-    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    date_part(
+      'epoch',
+      case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end
+    ) * 1000 as available_at,
     case
     when status = 'queued'
     and not case
-    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
     when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
     when lease_version > 0
     and available_at - case
@@ -1676,7 +2518,11 @@ from (
     when finished_at is null
     and blockers = 1 then 'order'
     when case
-    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
     when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
     when lease_version > 0
     and available_at - case
@@ -1756,11 +2602,33 @@ select case
 when count(*) = 2000 then max(id)::text end as next,
 (
   json_agg(
-    json_build_object('id', id::text , 'queue', queue, 'name', … 148 characters as in find_tenant_blocked_jobs)
+    json_build_object(
+      'id',
+      id::text ,
+      'queue',
+      queue,
+      'name',
+      name,
+      'keys',
+      array[idempotency_key,
+      freed_key,
+      ordering_key],
+      'tag',
+      tags ->> 'tenant',
+      'context',
+      context
+    )
     order by id asc
   ) filter (
     where true
-    and (coalesce(tags ->> 'tenant' = $tenant::te … 255 characters as in find_tenant_blocked_jobs)
+    and (
+      coalesce(
+        tags ->> 'tenant' = $tenant::text,
+        pg_catalog.starts_with(coalesce(idempotency_key, freed_key), $prefix::text)
+        or pg_catalog.starts_with(ordering_key, $prefix::text)
+      )
+      or ($reads_context::boolean and tags -> 'tenant' is null and context <> 'null')
+    )
   )
 )::text as candidates
 from ( select * from {jobs} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
@@ -1770,7 +2638,11 @@ select case
 when count(*) = 2000 then max(id)::text end as next,
 (
   json_agg(json_build_object( 'id', id::text ) order by id asc) filter (
-    where coalesce(tags ->> 'tenant' = $tenant::text, pg_ca … 144 characters as in count_jobs_of_tenant)
+    where coalesce(
+      tags ->> 'tenant' = $tenant::text,
+      pg_catalog.starts_with(idempotency_key, $prefix::text)
+      or pg_catalog.starts_with(ordering_key, $prefix::text)
+    )
   )
 )::text as candidates
 from ( select * from {journal} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
@@ -1824,7 +2696,25 @@ from (
 select case
 when count(*) = 2000 then max(id)::text end as next,
 (
-  json_agg(json_build_object( 'id', id::text , 'que … 185 characters as in find_tenant_jobs) filter (where coalesce(fair_key, limit_key) = $tenant::text)
+  json_agg(
+    json_build_object(
+      'id',
+      id::text ,
+      'queue',
+      queue,
+      'name',
+      name,
+      'keys',
+      array[idempotency_key,
+      freed_key,
+      ordering_key],
+      'tag',
+      tags ->> 'tenant',
+      'context',
+      context
+    )
+    order by id asc
+  ) filter (where coalesce(fair_key, limit_key) = $tenant::text)
 )::text as candidates
 from ( select * from {jobs} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
 
@@ -1851,7 +2741,9 @@ from ( select * from {output} where $after::text is null or id > $after::text::b
 -- find_tenant_overrides
 select case
 when count(*) = 2000 then max(queue)::text end as next,
-(json_agg(json_build_object( 'id', queue: … 150 characters as in find_tenant_key_usage)::text as candidates
+(
+  json_agg(json_build_object( 'id', queue::text ) order by queue asc) filter (where limit_key = $tenant::text and of_queue = any($queues::text::text[]))
+)::text as candidates
 from (
   select *
   from {controls}
@@ -1872,12 +2764,20 @@ when count(*) = 2000 then max(queue)::text end as next,
     )
   )
 )::text as candidates
-from (select * from {limits} where $after::tex … 109 characters as in find_tenant_key_usage) as page
+from (
+  select *
+  from {limits}
+  where $after::text is null or queue > $after::text::text
+  order by queue asc
+  limit 2000
+) as page
 
 -- find_tenant_steps
 select case
 when count(*) = 2000 then max(id)::text end as next,
-(json_agg(json_build_object( 'id', job_id … 143 characters as in find_tenant_output)::text as candidates
+(
+  json_agg(json_build_object( 'id', job_id::text ) order by id asc) filter (where (select id from {jobs} where id = page.job_id limit 1) is null)
+)::text as candidates
 from ( select * from {steps} where $after::text is null or id > $after::text::bigint order by id asc limit 2000 ) as page
 
 -- find_tenant_user_schedules
@@ -1899,7 +2799,13 @@ select to_json(row)::text as job
 from (
   select case
   when started_at is not null
-  and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+  and (
+    progress -> 'run' = to_jsonb(lease_version)
+    or (
+      progress -> 'isDurable' = 'true'
+      or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+    )
+  ) then progress end as progress,
   case
   when status = 'queued' then lease_version > 0
   when status = 'running' then lease_version > 1
@@ -1919,11 +2825,49 @@ from (
   and blockers = 1 as is_blocked,
   locked_by,
   last_error,
-  date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+  date_part(
+    'epoch',
+    case
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end
+  ) * 1000 as available_at,
   case
   when status = 'queued'
   and not case
-  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when not (
+    available_at >= '2110-01-01 00:00+00'
+    and available_at < '2640-01-01 00:00+00'
+    and available_at is distinct from unshifted_at
+  ) then available_at
   when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
   when lease_version > 0
   and available_at - case
@@ -1965,7 +2909,13 @@ select to_json(row)::text as job
 from (
   select case
   when started_at is not null
-  and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+  and (
+    progress -> 'run' = to_jsonb(lease_version)
+    or (
+      progress -> 'isDurable' = 'true'
+      or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+    )
+  ) then progress end as progress,
   case
   when status = 'queued' then lease_version > 0
   when status = 'running' then lease_version > 1
@@ -1985,11 +2935,49 @@ from (
   and blockers = 1 as is_blocked,
   locked_by,
   last_error,
-  date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+  date_part(
+    'epoch',
+    case
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end
+  ) * 1000 as available_at,
   case
   when status = 'queued'
   and not case
-  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when not (
+    available_at >= '2110-01-01 00:00+00'
+    and available_at < '2640-01-01 00:00+00'
+    and available_at is distinct from unshifted_at
+  ) then available_at
   when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
   when lease_version > 0
   and available_at - case
@@ -2076,7 +3064,11 @@ where id = $id::bigint
 -- has_later_debounced_job_with_journal
 select case
 when superseded_at is not null then true
-when input_hash = ''::bytea then exists (select from {jobs} where id > job.id and … 120 characters as in has_later_debounced_job)
+when input_hash = ''::bytea then exists (
+  select
+  from {jobs}
+  where id > job.id and id <= job.id + 100000 and queue = job.queue and ordering_key = job.ordering_key
+)
 or exists (
   select
   from {journal}
@@ -2095,7 +3087,13 @@ from (
   from (
     select case
     when started_at is not null
-    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    and (
+      progress -> 'run' = to_jsonb(lease_version)
+      or (
+        progress -> 'isDurable' = 'true'
+        or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+      )
+    ) then progress end as progress,
     case
     when status = 'queued' then lease_version > 0
     when status = 'running' then lease_version > 1
@@ -2115,11 +3113,49 @@ from (
     and blockers = 1 as is_blocked,
     locked_by,
     last_error,
-    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    date_part(
+      'epoch',
+      case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end
+    ) * 1000 as available_at,
     case
     when status = 'queued'
     and not case
-    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
     when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
     when lease_version > 0
     and available_at - case
@@ -2158,7 +3194,11 @@ from (
     (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
     (
       select date_part('epoch', max(held_until)) * 1000
-      from (select of_queue as queue, held_until fro … 110 characters as in find_tagged_jobs) as throttle
+      from (
+        select of_queue as queue, held_until
+        from {limits}
+        where limit_key = '' and held_until > statement_timestamp()
+      ) as throttle
       where throttle.queue = job.queue
     ) as throttled_until,
     exists (
@@ -2221,21 +3261,65 @@ from (
         'perMs',
         effective.per_ms,
         'running',
-        (select count(*) from {jobs} where id = a … 150 characters as in find_tagged_jobs),
+        (
+          select count(*)
+          from {jobs}
+          where id = any(array(select jsonb_array_elements_text(queue_row.running)::bigint))
+          and lease_until > statement_timestamp()
+        ),
         'nextStartAt',
-        (select counts_from + effective.per_ms *  … 380 characters as in find_tagged_jobs) / 1000
+        (
+          select counts_from + effective.per_ms * 1000
+          from (
+            select at,
+            greatest(
+              at,
+              least(
+                (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+                coalesce((queue_row.pending_starts ->> at::text)::bigint, at)
+              )
+            ) as counts_from
+            from (select jsonb_array_elements_text(queue_row.starts)::bigint as at) as start
+          ) as start
+          order by counts_from desc offset effective.max_starts - 1
+          limit 1
+        ) / 1000
       )
       from {limits} as queue_row
-      cross join lateral (select coalesce(((override.limits - case … 611 characters as in find_tagged_jobs) as effective
+      cross join lateral (
+        select coalesce(
+          ((override.limits - case when queue_row.max_running is null then 'running' else '' end) ->> 'running')::int,
+          queue_row.max_running
+        ) as max_running,
+        coalesce(
+          (
+            (override.limits - case when queue_row.max_running is null then 'running' else '' end) -> 'starts' ->> 'count'
+          )::int,
+          queue_row.max_starts
+        ) as max_starts,
+        coalesce(
+          (
+            (override.limits - case when queue_row.max_running is null then 'running' else '' end) -> 'starts' ->> 'perMs'
+          )::bigint,
+          queue_row.per_ms
+        ) as per_ms
+        from (select (select limits from {controls} where queue = array[queue_row.queue, '']::text) as limits offset 0) as override
+      ) as effective
       where queue_row.queue = job.queue
     ) as queue_limit,
     case
-    when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in count_jobs) then json_build_object(
+    when (
+      last_error like 'STORED_PAYLOAD_INVALID%'
+      and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+    ) then json_build_object(
       'since',
       date_part(
         'epoch',
         case
-        when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in count_jobs) then ((error_history -> -1) ->> 'at')::timestamptz end
+        when (
+          last_error like 'STORED_PAYLOAD_INVALID%'
+          and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+        ) then ((error_history -> -1) ->> 'at')::timestamptz end
       ) * 1000,
       'workers',
       jsonb_array_length((error_history -> -1) -> 'triedBy')
@@ -2304,7 +3388,20 @@ from (
       where $is_detailed::boolean
     ) as ahead,
     $is_detailed::boolean
-    and (parent_id is not null or (select id from … 248 characters as in get_job) as has_steps,
+    and (
+      parent_id is not null
+      or (
+        select id
+        from {steps} as step
+        where job_id = job.id
+        and not (
+          (
+            coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+          ) is true
+        )
+        limit 1
+      ) is not null
+    ) as has_steps,
     fair_key is not null as has_fair_key
     from {jobs} as job
     where id = any($ids::text::bigint[])
@@ -2327,7 +3424,22 @@ from (
   and ($name::text is null or name = $name::text)
   and (
     $errorHash::bigint is null
-    or hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) = $errorHash::bigint
+    or hashtextextended(
+      left(
+        regexp_replace(
+          split_part(coalesce(last_error, ''), ' (in step "', 1),
+          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+          '',
+          'g'
+        ),
+        200
+      ) || case
+      when last_error like '%status%'
+      or last_error like '%code%'
+      or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      else '' end,
+      0
+    ) = $errorHash::bigint
   )
   and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
 ) as job
@@ -2341,7 +3453,13 @@ from (
   with page as materialized (
     select case
     when started_at is not null
-    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    and (
+      progress -> 'run' = to_jsonb(lease_version)
+      or (
+        progress -> 'isDurable' = 'true'
+        or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+      )
+    ) then progress end as progress,
     case
     when status = 'queued' then lease_version > 0
     when status = 'running' then lease_version > 1
@@ -2361,11 +3479,49 @@ from (
     and blockers = 1 as is_blocked,
     locked_by,
     last_error,
-    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    date_part(
+      'epoch',
+      case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end
+    ) * 1000 as available_at,
     case
     when status = 'queued'
     and not case
-    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
     when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
     when lease_version > 0
     and available_at - case
@@ -2409,7 +3565,25 @@ from (
     ) as scanned
     where status = $status::text
     and ($name::text is null or name = $name::text)
-    and ($errorHash::bigint is null or hashtextex … 412 characters as in list_ended_job_ids)
+    and (
+      $errorHash::bigint is null
+      or hashtextextended(
+        left(
+          regexp_replace(
+            split_part(coalesce(last_error, ''), ' (in step "', 1),
+            '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+            '',
+            'g'
+          ),
+          200
+        ) || case
+        when last_error like '%status%'
+        or last_error like '%code%'
+        or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+        else '' end,
+        0
+      ) = $errorHash::bigint
+    )
     and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
     and ($queue::text is null or queue = $queue::text)
     limit $limit::int
@@ -2466,7 +3640,13 @@ first_sources as materialized (select * from source limit 100 + 1),
 page as materialized (
   select case
   when started_at is not null
-  and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+  and (
+    progress -> 'run' = to_jsonb(lease_version)
+    or (
+      progress -> 'isDurable' = 'true'
+      or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+    )
+  ) then progress end as progress,
   case
   when status = 'queued' then lease_version > 0
   when status = 'running' then lease_version > 1
@@ -2486,11 +3666,49 @@ page as materialized (
   and blockers = 1 as is_blocked,
   locked_by,
   last_error,
-  date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+  date_part(
+    'epoch',
+    case
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end
+  ) * 1000 as available_at,
   case
   when status = 'queued'
   and not case
-  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when not (
+    available_at >= '2110-01-01 00:00+00'
+    and available_at < '2640-01-01 00:00+00'
+    and available_at is distinct from unshifted_at
+  ) then available_at
   when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
   when lease_version > 0
   and available_at - case
@@ -2550,8 +3768,24 @@ from (select generate_series(1, 1000000000000000) where (select false)) as nothi
 union all
 select *
 from (
-  with recursive all_sources as ((select queue, name from {jobs} where ou … 316 characters as in list_failed_jobs),
-  source as (select queue, name from all_sources wher … 136 characters as in list_failed_jobs),
+  with recursive all_sources as (
+    (select queue, name from {jobs} where outcome = 'failed' order by queue, name limit 1)
+    union all
+    select next.queue, next.name
+    from all_sources as source
+    cross join lateral (
+      select queue, name
+      from {jobs}
+      where outcome = 'failed' and (queue, name) > (source.queue, source.name)
+      order by queue, name
+      limit 1
+    ) as next
+  ),
+  source as (
+    select queue, name
+    from all_sources
+    where ($queue::text is null or queue = $queue::text) and ($name::text is null or name = $name::text)
+  ),
   size as materialized (
     select count(*) as jobs
     from source
@@ -2560,23 +3794,23 @@ from (
       from {jobs}
       where outcome = 'failed' and queue = source.queue and name = source.name
       order by finished_at desc, id desc
-      limit $reach::int / greatest(1, (select count(*) from source)) + 1
+      limit $scan_limit::int / greatest(1, (select count(*) from source)) + 1
     ) as job
     group by source.queue, source.name
   ),
   share as materialized (
-    select total.exceeds_reach as is_sampled,
+    select total.exceeds_scan_limit as is_sampled,
     case
-    when not total.exceeds_reach then $reach::int
+    when not total.exceeds_scan_limit then $scan_limit::int
     else (
       select greatest(
         1,
-        $reach::int / greatest(1, (select count(*) from source)) + sum(greatest(0, $reach::int / greatest(1, (select count(*) from source)) - jobs)) / greatest(1, count(*) filter (where jobs > $reach::int / greatest(1, (select count(*) from source))))
+        $scan_limit::int / greatest(1, (select count(*) from source)) + sum(greatest(0, $scan_limit::int / greatest(1, (select count(*) from source)) - jobs)) / greatest(1, count(*) filter (where jobs > $scan_limit::int / greatest(1, (select count(*) from source))))
       )
       from size
     ) end as max_rows
     from (
-      select count(*) > $reach::int as exceeds_reach
+      select count(*) > $scan_limit::int as exceeds_scan_limit
       from (
         select
         from source
@@ -2585,9 +3819,9 @@ from (
           from {jobs}
           where outcome = 'failed' and queue = source.queue and name = source.name
           order by finished_at desc, id desc
-          limit $reach::int + 1
+          limit $scan_limit::int + 1
         ) as job
-        limit $reach::int + 1
+        limit $scan_limit::int + 1
       ) as job
     ) as total
   ),
@@ -2595,7 +3829,22 @@ from (
     select job.queue,
     job.name,
     finished_at,
-    hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) as error_hash
+    hashtextextended(
+      left(
+        regexp_replace(
+          split_part(coalesce(last_error, ''), ' (in step "', 1),
+          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+          '',
+          'g'
+        ),
+        200
+      ) || case
+      when last_error like '%status%'
+      or last_error like '%code%'
+      or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      else '' end,
+      0
+    ) as error_hash
     from source
     cross join lateral (
       select queue, name, finished_at, last_error
@@ -2651,7 +3900,22 @@ from (
               where outcome = 'failed'
               and finished_at is not null
               and finished_at = found.last_at
-              and hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) = found.error_hash
+              and hashtextextended(
+                left(
+                  regexp_replace(
+                    split_part(coalesce(last_error, ''), ' (in step "', 1),
+                    '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+                    '',
+                    'g'
+                  ),
+                  200
+                ) || case
+                when last_error like '%status%'
+                or last_error like '%code%'
+                or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+                else '' end,
+                0
+              ) = found.error_hash
               order by id desc
               limit 1
             )
@@ -2675,7 +3939,13 @@ from (
   with page as materialized (
     select case
     when started_at is not null
-    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    and (
+      progress -> 'run' = to_jsonb(lease_version)
+      or (
+        progress -> 'isDurable' = 'true'
+        or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+      )
+    ) then progress end as progress,
     case
     when status = 'queued' then lease_version > 0
     when status = 'running' then lease_version > 1
@@ -2695,11 +3965,49 @@ from (
     and blockers = 1 as is_blocked,
     locked_by,
     last_error,
-    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    date_part(
+      'epoch',
+      case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end
+    ) * 1000 as available_at,
     case
     when status = 'queued'
     and not case
-    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
     when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
     when lease_version > 0
     and available_at - case
@@ -2746,7 +4054,25 @@ from (
     ) as scanned
     where status = $status::text
     and ($name::text is null or name = $name::text)
-    and ($errorHash::bigint is null or hashtextex … 412 characters as in list_ended_job_ids)
+    and (
+      $errorHash::bigint is null
+      or hashtextextended(
+        left(
+          regexp_replace(
+            split_part(coalesce(last_error, ''), ' (in step "', 1),
+            '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+            '',
+            'g'
+          ),
+          200
+        ) || case
+        when last_error like '%status%'
+        or last_error like '%code%'
+        or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+        else '' end,
+        0
+      ) = $errorHash::bigint
+    )
     and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
     and ($queue::text is null or queue = $queue::text)
     limit $limit::int
@@ -2784,13 +4110,35 @@ from (
 limit 1000000
 
 -- list_further_failed_jobs
-with recursive all_sources as ((select queue, name from {jobs} where ou … 316 characters as in list_failed_jobs),
-source as (select queue, name from all_sources wher … 136 characters as in list_failed_jobs),
+with recursive all_sources as (
+  (select queue, name from {jobs} where outcome = 'failed' order by queue, name limit 1)
+  union all
+  select next.queue, next.name
+  from all_sources as source
+  cross join lateral (
+    select queue, name
+    from {jobs}
+    where outcome = 'failed' and (queue, name) > (source.queue, source.name)
+    order by queue, name
+    limit 1
+  ) as next
+),
+source as (
+  select queue, name
+  from all_sources
+  where ($queue::text is null or queue = $queue::text) and ($name::text is null or name = $name::text)
+),
 first_sources as materialized (select * from source limit 100 + 1),
 page as materialized (
   select case
   when started_at is not null
-  and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+  and (
+    progress -> 'run' = to_jsonb(lease_version)
+    or (
+      progress -> 'isDurable' = 'true'
+      or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+    )
+  ) then progress end as progress,
   case
   when status = 'queued' then lease_version > 0
   when status = 'running' then lease_version > 1
@@ -2810,11 +4158,49 @@ page as materialized (
   and blockers = 1 as is_blocked,
   locked_by,
   last_error,
-  date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+  date_part(
+    'epoch',
+    case
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end
+  ) * 1000 as available_at,
   case
   when status = 'queued'
   and not case
-  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when not (
+    available_at >= '2110-01-01 00:00+00'
+    and available_at < '2640-01-01 00:00+00'
+    and available_at is distinct from unshifted_at
+  ) then available_at
   when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
   when lease_version > 0
   and available_at - case
@@ -2907,7 +4293,25 @@ from (
   and queue = $queue::text
   and status = $status::text
   and ($name::text is null or name = $name::text)
-  and ($errorHash::bigint is null or hashtextex … 412 characters as in list_ended_job_ids)
+  and (
+    $errorHash::bigint is null
+    or hashtextextended(
+      left(
+        regexp_replace(
+          split_part(coalesce(last_error, ''), ' (in step "', 1),
+          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+          '',
+          'g'
+        ),
+        200
+      ) || case
+      when last_error like '%status%'
+      or last_error like '%code%'
+      or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      else '' end,
+      0
+    ) = $errorHash::bigint
+  )
   and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
   union all
   select id
@@ -2917,7 +4321,25 @@ from (
   and queue = $queue::text
   and status = $status::text
   and ($name::text is null or name = $name::text)
-  and ($errorHash::bigint is null or hashtextex … 412 characters as in list_ended_job_ids)
+  and (
+    $errorHash::bigint is null
+    or hashtextextended(
+      left(
+        regexp_replace(
+          split_part(coalesce(last_error, ''), ' (in step "', 1),
+          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+          '',
+          'g'
+        ),
+        200
+      ) || case
+      when last_error like '%status%'
+      or last_error like '%code%'
+      or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      else '' end,
+      0
+    ) = $errorHash::bigint
+  )
   and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
 ) as job
 
@@ -2930,7 +4352,13 @@ from (
   with page as materialized (
     select case
     when started_at is not null
-    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    and (
+      progress -> 'run' = to_jsonb(lease_version)
+      or (
+        progress -> 'isDurable' = 'true'
+        or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+      )
+    ) then progress end as progress,
     case
     when status = 'queued' then lease_version > 0
     when status = 'running' then lease_version > 1
@@ -2950,11 +4378,49 @@ from (
     and blockers = 1 as is_blocked,
     locked_by,
     last_error,
-    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    date_part(
+      'epoch',
+      case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end
+    ) * 1000 as available_at,
     case
     when status = 'queued'
     and not case
-    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
     when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
     when lease_version > 0
     and available_at - case
@@ -2998,7 +4464,25 @@ from (
     ) as scanned
     where status = $status::text
     and ($name::text is null or name = $name::text)
-    and ($errorHash::bigint is null or hashtextex … 412 characters as in list_ended_job_ids)
+    and (
+      $errorHash::bigint is null
+      or hashtextextended(
+        left(
+          regexp_replace(
+            split_part(coalesce(last_error, ''), ' (in step "', 1),
+            '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+            '',
+            'g'
+          ),
+          200
+        ) || case
+        when last_error like '%status%'
+        or last_error like '%code%'
+        or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+        else '' end,
+        0
+      ) = $errorHash::bigint
+    )
     and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
     and ($queue::text is null or queue = $queue::text)
     limit $limit::int
@@ -3047,7 +4531,13 @@ from (
   with page as materialized (
     select case
     when started_at is not null
-    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    and (
+      progress -> 'run' = to_jsonb(lease_version)
+      or (
+        progress -> 'isDurable' = 'true'
+        or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+      )
+    ) then progress end as progress,
     case
     when status = 'queued' then lease_version > 0
     when status = 'running' then lease_version > 1
@@ -3067,11 +4557,49 @@ from (
     and blockers = 1 as is_blocked,
     locked_by,
     last_error,
-    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    date_part(
+      'epoch',
+      case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end
+    ) * 1000 as available_at,
     case
     when status = 'queued'
     and not case
-    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
     when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
     when lease_version > 0
     and available_at - case
@@ -3107,7 +4635,25 @@ from (
     where ($status::text is null or status = $status::text)
     and ($queue::text is null or queue = $queue::text)
     and ($name::text is null or name = $name::text)
-    and ($errorHash::bigint is null or hashtextex … 412 characters as in list_ended_job_ids)
+    and (
+      $errorHash::bigint is null
+      or hashtextextended(
+        left(
+          regexp_replace(
+            split_part(coalesce(last_error, ''), ' (in step "', 1),
+            '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+            '',
+            'g'
+          ),
+          200
+        ) || case
+        when last_error like '%status%'
+        or last_error like '%code%'
+        or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+        else '' end,
+        0
+      ) = $errorHash::bigint
+    )
     and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
     limit $limit::int + 1
   )
@@ -3154,7 +4700,10 @@ or (
   limit 1
 ) is not null
 or exists (select from {workers} where $queue::text = any(queues)) as known,
-(select count(pg_notify('{channel}', 'con … 157 characters as in erase_tenant_key_usage) as notified
+(
+  select count(pg_notify('{channel}', 'controls'))
+  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified
 
 -- prepare_delete
 select to_regclass($output::text) is not null as has_output,
@@ -3240,7 +4789,11 @@ from (
             from {steps} as step
             cross join lateral (select id from {jobs} where id = step.job_id limit 1) as parent
             where step.id = link.step_id
-            and not (( coalesce(step.job_created_at, step.end … 138 characters as in get_job)
+            and not (
+              (
+                coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+              ) is true
+            )
             limit 1
           )
         )
@@ -3300,7 +4853,11 @@ from (
             when after_position is null then started_at end as fallback_start
             from {steps} as step
             where job_id = job.id
-            and not (( coalesce(step.job_created_at, step.end … 138 characters as in get_job)
+            and not (
+              (
+                coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+              ) is true
+            )
           ),
           marked as (
             select job_step.*,
@@ -3353,7 +4910,7 @@ from (
                     coalesce(
                       json_agg(listed.id) filter (
                         where status in ('failed', 'cancelled')
-                        or $anew::boolean
+                        or $from_start::boolean
                         and (
                           not status = 'done'
                           or not (listed.key is not null and keep_key_ms is distinct from 0)
@@ -3365,7 +4922,7 @@ from (
                     'doneWithKey',
                     coalesce(
                       json_agg(listed.id) filter (
-                        where $anew::boolean
+                        where $from_start::boolean
                         and (listed.key is not null and keep_key_ms is distinct from 0)
                         and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
                       ),
@@ -3392,7 +4949,14 @@ from (
                         and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
                       )
                     ) is true
-                    and not ((replaced_at is not null and idempotency … 283 characters as in read_families)
+                    and not (
+                      (replaced_at is not null and idempotency_key is null and (parent_id is not null or length(input_hash) > 0)) is true
+                      or case
+                      when freed_key is not null then status in ('failed', 'cancelled')
+                      else parent_id is not null
+                      and idempotency_key is null
+                      and length(input_hash) > 0 end is true
+                    )
                     limit 1
                   ) as child on true
                 ) end
@@ -3422,7 +4986,7 @@ from (
           or has_failed
           or has_lost_race
           or $from::text is not null
-          or ($anew::boolean and $with_children::boolean and children is not null) end
+          or ($from_start::boolean and $with_children::boolean and children is not null) end
         ),
         'whenFailed',
         when_failed,
@@ -3448,10 +5012,93 @@ from (select generate_series(1, 1000000000000000) where (select false)) as nothi
 union all
 select *
 from (
-  with job as materialized (select found.* from unnest($ids::text::b … 1226 characters as in read_families),
+  with job as materialized (
+    select found.*
+    from unnest($ids::text::bigint[]) as requested(id)
+    cross join lateral (
+      select id,
+      name,
+      status,
+      xmin::text as version,
+      lease_until,
+      parent_id,
+      idempotency_key,
+      freed_key,
+      ordering_key,
+      (
+        (replaced_at is not null and idempotency_key is null and (parent_id is not null or length(input_hash) > 0)) is true
+        or case
+        when freed_key is not null then status in ('failed', 'cancelled')
+        else parent_id is not null
+        and idempotency_key is null
+        and length(input_hash) > 0 end is true
+      ) as is_replaced,
+      (holds_key and outcome = 'failed' and blockers = 0) is true as blocks_key,
+      status = 'cancelled'
+      and (
+        listed.outcome = 'cancelled'
+        and (listed.followed_up_at is null or listed.followed_up_at < listed.cancel_requested_at)
+      ) is not true as has_cancel_follow_up,
+      case
+      when status in ('failed', 'cancelled') then error_history -> -1 -> 'whenFailed' end as when_failed,
+      (start_by <= statement_timestamp() and not (payload_version = 0 and trace_context is null)) is true as is_expired,
+      case
+      when status = 'failed' then error_history -> -1
+      when status = 'cancelled'
+      and holds_key then jsonb_build_object('afterStep', error_history -> -1 -> 'afterStep') end as error
+      from {jobs} as listed
+      where id = requested.id
+      limit 1
+    ) as found
+  ),
   sharable as materialized (select id, idempotency_key from job where idempotency_key is not null and status in ('failed', 'cancelled')),
-  link as materialized (select id, parent_id as step_id from job … 624 characters as in read_families),
-  parents as materialized (select json_object_agg(id, steps) as by_ … 500 characters as in read_families)
+  link as materialized (
+    select id, parent_id as step_id
+    from job
+    where parent_id is not null
+    union
+    select listed.id, step.id
+    from (
+      select id, children
+      from {steps}
+      where children is not null and ended_at is null and children -> 'keys' is not null
+      union all
+      select id, children
+      from {steps}
+      where children is not null and has_failed and children -> 'keys' is not null
+    ) as step
+    cross join lateral rows
+    from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, ordinal)
+    where exists (select from sharable) and ((listed.id, listed.key) in (select * from sharable)) is true
+  ),
+  parents as materialized (
+    select json_object_agg(id, steps) as by_job
+    from (
+      select link.id,
+      json_agg(
+        json_build_object(
+          'stepId',
+          step_id,
+          'jobId',
+          (
+            select parent.id
+            from {steps} as step
+            cross join lateral (select id from {jobs} where id = step.job_id limit 1) as parent
+            where step.id = link.step_id
+            and not (
+              (
+                coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+              ) is true
+            )
+            limit 1
+          )
+        )
+        order by step_id
+      ) as steps
+      from link
+      group by link.id
+    ) as linked
+  )
   select coalesce(
     json_agg(
       json_build_object(
@@ -3481,8 +5128,43 @@ from (
         parent_id,
         'steps',
         (
-          with job_step as (select id, kind, case when kind = 'error … 608 characters as in read_families),
-          marked as (select job_step.*, ( name = $from::text  … 297 characters as in read_families)
+          with job_step as (
+            select id,
+            kind,
+            case
+            when kind = 'error' then substr(name, strpos(name, ' ') + 1)
+            else name end as name,
+            message,
+            children,
+            value,
+            position,
+            after_position,
+            started_at,
+            due_at,
+            ended_at,
+            has_failed,
+            (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) as has_lost_race,
+            case
+            when kind = 'start' then ended_at
+            when after_position is null then started_at end as fallback_start
+            from {steps} as step
+            where job_id = job.id
+            and not (
+              (
+                coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+              ) is true
+            )
+          ),
+          marked as (
+            select job_step.*,
+            ( name = $from::text or coalesce(after_position >= from_step.position, started_at > from_step.ended_at) ) is true as is_rewound
+            from job_step,
+            (
+              select min(position) as position, min(ended_at) as ended_at
+              from job_step
+              where name = $from::text and kind <> 'retry'
+            ) as from_step
+          )
           select coalesce(
             json_agg(
               json_build_object(
@@ -3521,9 +5203,27 @@ from (
                     'name',
                     step.children ->> 'name',
                     'ids',
-                    coalesce(json_agg(listed.id) filter (where status … 280 characters as in read_families),
+                    coalesce(
+                      json_agg(listed.id) filter (
+                        where status in ('failed', 'cancelled')
+                        or $from_start::boolean
+                        and (
+                          not status = 'done'
+                          or not (listed.key is not null and keep_key_ms is distinct from 0)
+                          and ( select id from {steps} where job_id = child.id and kind = 'jobs' limit 1 ) is not null
+                        )
+                      ),
+                      '[]'
+                    ),
                     'doneWithKey',
-                    coalesce(json_agg(listed.id) filter ( where $anew … 189 characters as in read_families),
+                    coalesce(
+                      json_agg(listed.id) filter (
+                        where $from_start::boolean
+                        and (listed.key is not null and keep_key_ms is distinct from 0)
+                        and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
+                      ),
+                      '[]'
+                    ),
                     'areAllDeleted',
                     bool_or(
                       child.id is not null
@@ -3532,15 +5232,53 @@ from (
                     ) is not true
                   )
                   from rows
-                  from (unnest((step.children ->> 'ids')::bigint … 147 characters as in read_families) as listed(id, key, recorded)
-                  left join lateral (select id, status, keep_key_ms from {job … 543 characters as in read_families) as child on true
+                  from (
+                    unnest((step.children ->> 'ids')::bigint[]),
+                    jsonb_array_elements_text(step.children -> 'keys'),
+                    jsonb_array_elements((step.value #>> '{}')::jsonb)
+                  ) as listed(id, key, recorded)
+                  left join lateral (
+                    select id, status, keep_key_ms
+                    from {jobs}
+                    where id = listed.id
+                    and (
+                      parent_id = step.id
+                      or (
+                        name = (select step.children ->> 'name')
+                        and listed.key is not null
+                        and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+                      )
+                    ) is true
+                    and not (
+                      (replaced_at is not null and idempotency_key is null and (parent_id is not null or length(input_hash) > 0)) is true
+                      or case
+                      when freed_key is not null then status in ('failed', 'cancelled')
+                      else parent_id is not null
+                      and idempotency_key is null
+                      and length(input_hash) > 0 end is true
+                    )
+                    limit 1
+                  ) as child on true
                 ) end
               )
               order by id
             ),
             '[]'
           )
-          from (select *, ( position <= max(after_positi … 641 characters as in read_families) as step
+          from (
+            select *,
+            (
+              position <= max(after_position) filter (where true) over ()
+              or ended_at < max(fallback_start) filter (where true) over ()
+            ) is true as has_later_step,
+            (
+              position <= max(after_position) filter (where position is not null and not has_failed and kind not in ('error', 'retry')) over ()
+              or ended_at < max(fallback_start) filter (where position is not null and not has_failed and kind not in ('error', 'retry')) over ()
+            ) is true as has_later_success,
+            max(coalesce(ended_at, 'infinity')) filter (where has_failed) over () as last_failure,
+            bool_or(kind = 'step' and not is_rewound) over (partition by name) as has_succeeded
+            from marked
+          ) as step
           where case kind
           when 'start' then false
           when 'retry' then not has_succeeded
@@ -3548,7 +5286,7 @@ from (
           or has_failed
           or has_lost_race
           or $from::text is not null
-          or ($anew::boolean and $with_children::boolean and children is not null) end
+          or ($from_start::boolean and $with_children::boolean and children is not null) end
         ),
         'whenFailed',
         when_failed,
@@ -3654,7 +5392,11 @@ select json_build_object(
     from {steps} as step
     where job_id = job.id
     and kind <> 'start'
-    and not (( coalesce(step.job_created_at, step.end … 138 characters as in get_job)
+    and not (
+      (
+        coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+      ) is true
+    )
     limit 1
   ) is not null
 )::text as job
@@ -3672,8 +5414,39 @@ with candidates as materialized (
   order by queue, priority, available_at, id
   limit $limit::int
 )
-select json_build_object('id', id, 'name', name, 'queue', queue,  … 250 characters as in read_further_blocked_queue_payloads)::text as job
-from (select * from candidates limit ( select  … 344 characters as in read_further_blocked_queue_payloads) as page
+select json_build_object(
+  'id',
+  id,
+  'name',
+  name,
+  'queue',
+  queue,
+  'priority',
+  priority,
+  'key',
+  ordering_key,
+  'at',
+  case
+  when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+  else available_at::text end,
+  'payload',
+  payload,
+  'context',
+  context
+)::text as job
+from (
+  select *
+  from candidates
+  limit (
+    select max_jobs
+    from (
+      select row_number() over so_far as max_jobs, sum(pg_column_size(large_payload #> '{}')) over so_far as bytes
+      from candidates window so_far as (rows unbounded preceding)
+    ) as running_total
+    where exists (select from candidates where large_payload is not null) and bytes >= 16777216
+    limit 1
+  )
+) as page
 order by queue, priority, available_at, id
 
 -- read_payload_previews
@@ -3753,7 +5526,21 @@ from (select generate_series(1, 1000000000000000) where (select false)) as nothi
 union all
 select *
 from (
-  with finished as (select job.*, max(finished_at) over ( pa … 585 characters as in recent_runs),
+  with finished as (
+    select job.*,
+    max(finished_at) over ( partition by queue order by started_at rows between unbounded preceding and 1 preceding ) as idle_since
+    from unnest('{done, failed}'::text[]) as wanted(outcome)
+    cross join lateral (
+      select queue, name, greatest(available_at, created_at) as due_at, available_at, started_at, finished_at
+      from {jobs}
+      where finished_at is not null
+      and outcome = wanted.outcome
+      and finished_at > statement_timestamp() - interval '1 day'
+      order by finished_at desc, id desc
+      limit 1000
+    ) as job
+    where started_at is not null and isfinite(due_at) and isfinite(available_at)
+  ),
   run as (
     select queue,
     name,
@@ -3762,9 +5549,31 @@ from (
     started_at - greatest(due_at, coalesce(idle_since, started_at - interval '5 minutes')) as gap
     from finished
   ),
-  usual as (select queue, greatest( (array_agg(gap o … 269 characters as in recent_runs)
+  usual as (
+    select queue,
+    greatest(
+      (array_agg(gap order by gap desc))[2],
+      max(least(gap, case when (select count(*) from finished) < 1000 then interval '5 minutes' end)) filter (where ran_at + 2 * gap > statement_timestamp())
+    ) as gap
+    from run
+    where gap is not null
+    group by queue
+  )
   select to_json(runs)::text as runs
-  from (select queue, name, date_part('epoch', c … 422 characters as in recent_runs) as runs
+  from (
+    select queue,
+    name,
+    date_part(
+      'epoch',
+      case
+      when max(ran_at) filter (where gap is not null) >= max(ran_at) - interval '1 minute' then max(ran_at) filter (where gap is not null)
+      else max(ran_at) end
+    ) * 1000 as "lastRunMs",
+    date_part('epoch', max(available_at)) * 1000 as "reachedMs",
+    greatest(0, date_part('epoch', (select gap from usual where usual.queue = run.queue)) * 1000) as "usualGapMs"
+    from run
+    group by queue, name
+  ) as runs
 ) as uncompiled
 limit 1000000
 
@@ -3865,7 +5674,7 @@ ordered as materialized (
   select *
   from unchanged
   where ordering_key is not null
-  and (id in (select id from planned where action in ('resume', 'anew', 'rewind'))) is true
+  and (id in (select id from planned where action in ('resume', 'from_start', 'rewind'))) is true
 ),
 later_heads as materialized (
   select ordered.id,
@@ -3924,7 +5733,7 @@ job_actions as materialized ( select id, action, parent_id from planned where (r
 new_parents as materialized (
   select jsonb_object_agg(id, parent_id) as by_id
   from job_actions
-  where action in ('resume', 'anew', 'rewind', 'keep')
+  where action in ('resume', 'from_start', 'rewind', 'keep')
 ),
 requeued as (
   update {jobs} as job
@@ -3965,11 +5774,13 @@ requeued as (
   else tags end,
   tag_hashes = case
   when id = $id::bigint then (
-    select array_agg(('x' || encode(pg_catalog.sha256(pg_cata … 115 characters as in count_tagged_jobs)
+    select array_agg(
+      ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+    )
     from jsonb_each_text(($tags::text)::jsonb)
   )
   else tag_hashes end
-  where id = any(array(select id from job_actions where action in ('resume', 'anew', 'rewind')))
+  where id = any(array(select id from job_actions where action in ('resume', 'from_start', 'rewind')))
   returning queue, name
 ),
 replaced as (
@@ -3978,7 +5789,15 @@ replaced as (
   status = case
   when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
   else status end,
-  outcome = nullif(nullif(case when (status <> 'running' or … 133 characters as in cancel_jobs),
+  outcome = nullif(
+    nullif(
+      case
+      when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+      else status end,
+      'queued'
+    ),
+    'running'
+  ),
   finished_at = case
   when case
   when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
@@ -3999,7 +5818,8 @@ replaced as (
 reblocked_heads as materialized (
   select head_id as id
   from later_heads
-  where is_locked and (id in (select id from job_actions where action in ('resume', 'anew', 'rewind'))) is true
+  where is_locked
+  and (id in (select id from job_actions where action in ('resume', 'from_start', 'rewind'))) is true
 ),
 updated_unfinished as (
   update {jobs} as job
@@ -4022,7 +5842,11 @@ updated_unfinished as (
     when parent_id is not null
     and (
       length(limit_key) > 0
-      or (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs)
+      or (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      )
     ) then 0 end
   )
   else parent_id end
@@ -4052,7 +5876,7 @@ reset_jobs as materialized (
   action = 'rewind' as is_rewound,
   ((select value from {steps} where job_id = job_actions.id and kind = 'start') ? 'mark') is true as has_restarted
   from job_actions
-  where action in ('anew', 'rewind')
+  where action in ('from_start', 'rewind')
 ),
 discarded_steps as materialized (
   select id
@@ -4161,7 +5985,16 @@ else 'busy' end as verdict,
       ) as changed
       group by queue, name
     ) job_group
-    cross join lateral (select id from {workers} where waiting a … 207 characters as in cancel_jobs) chosen
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
   ) worker
 ) as woken,
 (
@@ -4181,7 +6014,17 @@ else 'busy' end as verdict,
 from item
 
 -- requeue_corrected_job_by_journal
-with item as materialized (select requested.id, job.id as job_id fr … 366 characters as in requeue_corrected_job),
+with item as materialized (
+  select requested.id, job.id as job_id
+  from unnest($ids::text::bigint[]) as requested(id)
+  left join lateral (
+    select id
+    from {jobs}
+    where id = requested.id and finished_at is not null and outcome in ('failed', 'cancelled')
+    for no key update skip locked
+  ) as job on true
+  where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
+),
 debounced as materialized (
   select id,
   queue,
@@ -4216,71 +6059,577 @@ gapless as materialized (
   select min(id) as from_id
   from (
     select id, row_number() over (order by id desc) as nth
-    from (select id, queue, name, ordering_key, ou … 154 characters as in requeue_corrected_job_by_journal) as known
+    from (
+      select id, queue, name, ordering_key, outcome, finished_at
+      from {jobs}
+      union all
+      select id, queue, name, ordering_key, outcome, finished_at
+      from {journal}
+    ) as known
     order by id desc
     limit 1000
   ) as latest
   where exists (select from debounced)
-  and id + nth = (select case when has_sequence_privilege( … 211 characters as in requeue_corrected_job) + 1
+  and id + nth = (
+    select case when has_sequence_privilege(sequence, 'usage, select') then pg_sequence_last_value(sequence) end
+    from (select pg_get_serial_sequence(pg_typeof(null::{jobs})::text, 'id')::regclass as sequence) as own
+  ) + 1
 ),
 oldest_done as materialized (
   select name,
   (
     select finished_at
-    from (select id, queue, name, ordering_key, ou … 154 characters as in requeue_corrected_job_by_journal) as done
+    from (
+      select id, queue, name, ordering_key, outcome, finished_at
+      from {jobs}
+      union all
+      select id, queue, name, ordering_key, outcome, finished_at
+      from {journal}
+    ) as done
     where outcome = 'done' and finished_at is not null and done.name = named.name
     order by finished_at
     limit 1
   ) as since
   from (select distinct name from debounced) as named
 ),
-rejected as materialized (select debounced.id, case when is_supers … 444 characters as in requeue_corrected_job),
+rejected as materialized (
+  select debounced.id,
+  case
+  when is_superseded
+  or newest.id > debounced.id then 'outdated'
+  else 'unknown' end as verdict
+  from debounced
+  left join newest using (queue, ordering_key)
+  join oldest_done using (name)
+  cross join gapless
+  where is_key_locked
+  and (
+    is_superseded
+    or newest.id > debounced.id
+    or (
+      $force::boolean
+      or debounced.id >= gapless.from_id
+      or coalesce(age_ms < retention_ms, debounced.finished_at >= oldest_done.since)
+    ) is not true
+  )
+),
 sources as materialized ( select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint) ),
-planned as materialized (select * from jsonb_to_recordset($jobs:: … 207 characters as in requeue_corrected_job),
-unchanged as materialized (select job.* from (select distinct id, v … 254 characters as in requeue_corrected_job),
-ordered as materialized (select * from unchanged where ordering_k … 144 characters as in requeue_corrected_job),
-later_heads as materialized (select ordered.id, head.id as head_id, h … 733 characters as in requeue_corrected_job),
-order_conflicts as materialized (select id from later_heads where not is_ … 515 characters as in requeue_corrected_job),
-applicable as materialized (select root from planned except select r … 271 characters as in requeue_corrected_job),
+planned as materialized (
+  select *
+  from jsonb_to_recordset($jobs::text::jsonb) as planned(root bigint, id bigint, version text, action text, parent_id bigint)
+  where (root in (select job_id from item where job_id is not null)) is true
+),
+unchanged as materialized (
+  select job.*
+  from (select distinct id, version from planned) as wanted
+  cross join lateral (
+    select id, queue, ordering_key, sequence_number, holds_key
+    from {jobs}
+    where id = wanted.id and xmin::text = wanted.version
+    for no key update skip locked
+  ) as job
+),
+ordered as materialized (
+  select *
+  from unchanged
+  where ordering_key is not null
+  and (id in (select id from planned where action in ('resume', 'from_start', 'rewind'))) is true
+),
+later_heads as materialized (
+  select ordered.id,
+  head.id as head_id,
+  head.is_due,
+  (
+    select id
+    from {jobs}
+    where id = head.id and finished_at is null and started_at is null
+    limit 1
+    for no key update skip locked
+  ) is not null as is_locked
+  from ordered
+  cross join lateral (
+    select id, sequence_number, started_at, available_at <= statement_timestamp() as is_due
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and ordering_key is not null
+    and (queue, ordering_key) >= (ordered.queue, ordered.ordering_key)
+    and (queue, ordering_key) <= (ordered.queue, ordered.ordering_key)
+    order by queue, ordering_key
+    limit 1
+  ) as head
+  where head.started_at is null
+  and coalesce( (ordered.sequence_number, ordered.id) < (head.sequence_number, head.id), ordered.id < head.id )
+),
+order_conflicts as materialized (
+  select id
+  from later_heads
+  where not is_locked and not is_due
+  union all
+  select id
+  from ordered
+  where case
+  when holds_key then not case
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then true
+  else pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key))
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null end end
+),
+applicable as materialized (
+  select root
+  from planned except
+  select root
+  from planned
+  where id not in (select id from unchanged) or id in (select id from order_conflicts) except
+  select root
+  from sources
+  where id in (select id from rejected) or id in (select id from debounced where not is_key_locked)
+),
 job_actions as materialized ( select id, action, parent_id from planned where (root in (select root from applicable)) is true ),
-new_parents as materialized (select jsonb_object_agg(id, parent_id) a … 117 characters as in requeue_corrected_job),
-requeued as (update {jobs} as job set status = 'queue … 1293 characters as in requeue_corrected_job),
-replaced as (update {jobs} as job set cancel_requeste … 1137 characters as in requeue_corrected_job),
-reblocked_heads as materialized (select head_id as id from later_heads wh … 147 characters as in requeue_corrected_job),
-updated_unfinished as (update {jobs} as job set blockers = case … 1083 characters as in requeue_corrected_job),
-step_actions as materialized (select id, action from jsonb_to_recordse … 161 characters as in requeue_corrected_job),
-reset_jobs as materialized (select distinct id, action = 'rewind' as … 217 characters as in requeue_corrected_job),
-discarded_steps as materialized (select id from step_actions where action … 219 characters as in requeue_corrected_job),
+new_parents as materialized (
+  select jsonb_object_agg(id, parent_id) as by_id
+  from job_actions
+  where action in ('resume', 'from_start', 'rewind', 'keep')
+),
+requeued as (
+  update {jobs} as job
+  set status = 'queued',
+  outcome = null,
+  finished_at = null,
+  available_at = statement_timestamp(),
+  waits_for = null,
+  unshifted_at = null,
+  blockers = case
+  when ordering_key is null then 0
+  else 1 end,
+  attempts = 0,
+  expired_leases = 0,
+  cancel_requested_at = null,
+  followed_up_at = null,
+  started_at = null,
+  locked_by = null,
+  start_by = null,
+  replaced_at = null,
+  parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint,
+  payload = case
+  when id = $id::bigint then $payload::text::jsonb
+  else payload end,
+  payload_version = case
+  when id = $id::bigint then 1
+  else payload_version end,
+  payload_edited_at = case
+  when id = $id::bigint then statement_timestamp()
+  else payload_edited_at end,
+  input_hash = case
+  when id = $id::bigint then case
+  when idempotency_key is null
+  or keep_key_ms is not null then input_hash end
+  else input_hash end,
+  tags = case
+  when id = $id::bigint then ($tags::text)::jsonb
+  else tags end,
+  tag_hashes = case
+  when id = $id::bigint then (
+    select array_agg(
+      ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+    )
+    from jsonb_each_text(($tags::text)::jsonb)
+  )
+  else tag_hashes end
+  where id = any(array(select id from job_actions where action in ('resume', 'from_start', 'rewind')))
+  returning queue, name
+),
+replaced as (
+  update {jobs} as job
+  set cancel_requested_at = coalesce(cancel_requested_at, statement_timestamp()),
+  status = case
+  when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+  else status end,
+  outcome = nullif(
+    nullif(
+      case
+      when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+      else status end,
+      'queued'
+    ),
+    'running'
+  ),
+  finished_at = case
+  when case
+  when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+  else status end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = case
+  when not (status <> 'running' or lease_until <= statement_timestamp()) then lease_until end,
+  lease_version = lease_version + ((status <> 'running' or lease_until <= statement_timestamp()) and status = 'running')::int,
+  replaced_at = statement_timestamp(),
+  idempotency_key = null,
+  input_hash = coalesce(
+    input_hash,
+    case
+    when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8')) end
+  )
+  where id = any(array(select id from job_actions where action in ('replace')))
+  returning queue, name, ordering_key, status, locked_by
+),
+reblocked_heads as materialized (
+  select head_id as id
+  from later_heads
+  where is_locked
+  and (id in (select id from job_actions where action in ('resume', 'from_start', 'rewind'))) is true
+),
+updated_unfinished as (
+  update {jobs} as job
+  set blockers = case
+  when id in (select id from reblocked_heads) then 1
+  else blockers end,
+  available_at = case
+  when id in (select id from job_actions where action in ('wake')) then statement_timestamp()
+  else available_at end,
+  waits_for = case
+  when id in (select id from job_actions where action in ('wake')) then null
+  else waits_for end,
+  unshifted_at = case
+  when id in (select id from job_actions where action in ('wake')) then null
+  else unshifted_at end,
+  parent_id = case
+  when id in (select id from job_actions where action in ('keep')) then coalesce(
+    ((select by_id from new_parents) ->> job.id::text)::bigint,
+    case
+    when parent_id is not null
+    and (
+      length(limit_key) > 0
+      or (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      )
+    ) then 0 end
+  )
+  else parent_id end
+  where finished_at is null
+  and id = any(
+    array(
+      select id
+      from reblocked_heads
+      union
+      select id
+      from job_actions
+      where action in ('wake', 'keep') except
+      select id
+      from job_actions
+      where action in ('replace')
+    )
+  )
+  returning queue, name
+),
+step_actions as materialized (
+  select id, action
+  from jsonb_to_recordset($steps::text::jsonb) as step(root bigint, id bigint, action text)
+  where (root in (select root from applicable)) is true
+),
+reset_jobs as materialized (
+  select distinct id,
+  action = 'rewind' as is_rewound,
+  ((select value from {steps} where job_id = job_actions.id and kind = 'start') ? 'mark') is true as has_restarted
+  from job_actions
+  where action in ('from_start', 'rewind')
+),
+discarded_steps as materialized (
+  select id
+  from step_actions
+  where action = 'delete'
+  union
+  select step.id
+  from reset_jobs
+  cross join lateral ( select id from {steps} where job_id = reset_jobs.id and (kind = 'start' or not is_rewound) offset 0 ) as step
+),
 deleted as ( delete from {steps} where id = any(array(select id from discarded_steps)) ),
-restarted_waits as (update {steps} set ended_at = null, posi … 277 characters as in requeue_corrected_job),
-reopened_waits as (update {steps} set ended_at = null, posi … 226 characters as in requeue_corrected_job),
-start_rows as (insert into {steps} (job_id, job_created … 1365 characters as in requeue_corrected_job)
+restarted_waits as (
+  update {steps}
+  set ended_at = null,
+  position = null,
+  has_failed = false,
+  started_at = statement_timestamp(),
+  due_at = statement_timestamp() + (due_at - started_at)
+  where id = any(array(select id from step_actions where action = 'restart' except select id from discarded_steps))
+),
+reopened_waits as (
+  update {steps}
+  set ended_at = null, position = null
+  where id = any(
+    array(
+      select id
+      from step_actions
+      where action = 'reopen' except
+      select id
+      from step_actions
+      where action = 'restart' except
+      select id
+      from discarded_steps
+    )
+  )
+),
+start_rows as (
+  insert into {steps} (job_id, job_created_at, kind, name, started_at, ended_at, value)
+  select id,
+  (select created_at from {jobs} where id = reset_jobs.id limit 1),
+  'start',
+  statement_timestamp()::text,
+  case
+  when is_rewound
+  or has_restarted then greatest(
+    (select created_at from {jobs} where id = reset_jobs.id),
+    (select started_at from {steps} where job_id = reset_jobs.id and kind = 'start')
+  )
+  else statement_timestamp() end,
+  statement_timestamp(),
+  case
+  when is_rewound then (
+    select current_start.value || jsonb_build_object(
+      'taken',
+      coalesce(current_start.value -> 'taken', '{}') || (
+        select coalesce(
+          jsonb_object_agg(
+            name,
+            coalesce(current_start.value -> 'taken' -> name, '{}') || jsonb_build_object(
+              'ids',
+              array(
+                select unnest(ids)
+                union
+                select jsonb_array_elements_text(current_start.value -> 'taken' -> name -> 'ids')::bigint
+                order by 1
+              )
+            )
+          ),
+          '{}'
+        )
+        from (
+          select jsonb_build_array(step.message, step.key)::text as name, array_agg(message_id) as ids
+          from {steps} as step
+          where job_id = reset_jobs.id and message_id is not null and (id in (select id from discarded_steps)) is true
+          group by 1
+        ) as deleted
+      )
+    )
+    from (select coalesce((select value from {steps} where job_id = reset_jobs.id and kind = 'start'), '{}') as value) as current_start
+  )
+  when has_restarted then (select value from {steps} where job_id = reset_jobs.id and kind = 'start') end
+  from reset_jobs
+)
 select id::text as id,
 case
 when id in (select root from applicable) then 'requeued'
 when id in (select root from sources where id in (select id from rejected where verdict = 'outdated')) then 'outdated'
 when id in (select root from sources where id in (select id from rejected)) then 'unknown'
 else 'busy' end as verdict,
-(select count(pg_notify('{channel}', work … 563 characters as in requeue_corrected_job) as woken,
-(select count(pg_notify('{channel}', 'can … 247 characters as in requeue_corrected_job) + (select count(pg_notify('{channel}', 'can … 156 characters as in requeue_corrected_job) as notified
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs
+      from (
+        select *
+        from requeued
+        union all
+        select *
+        from updated_unfinished
+        union all
+        select queue, name
+        from replaced
+        where ordering_key is not null
+      ) as changed
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken,
+(
+  select count(pg_notify('{channel}', 'cancelled'))
+  from (
+    select
+    from {workers}
+    where seen_at > statement_timestamp() - interval '30 seconds'
+    and cancel_names && array(select distinct name from replaced where status = 'cancelled')
+    limit 1
+  ) as worker
+) + (
+  select count(pg_notify('{channel}', 'cancel ' || id))
+  from {workers}
+  where id = any(array(select distinct locked_by from replaced where status = 'running'))
+) as notified
 from item
 
 -- requeue_jobs
-with item as materialized (select requested.id, job.id as job_id fr … 366 characters as in requeue_corrected_job),
-debounced as materialized (select id, queue, name, ordering_key, fi … 549 characters as in requeue_corrected_job),
-newest as materialized (select queue, ordering_key, max(id) as i … 265 characters as in requeue_corrected_job),
-gapless as materialized (select min(id) as from_id from ( select  … 420 characters as in requeue_corrected_job),
-oldest_done as materialized (select name, ( select finished_at from { … 223 characters as in requeue_corrected_job),
-rejected as materialized (select debounced.id, case when is_supers … 444 characters as in requeue_corrected_job),
+with item as materialized (
+  select requested.id, job.id as job_id
+  from unnest($ids::text::bigint[]) as requested(id)
+  left join lateral (
+    select id
+    from {jobs}
+    where id = requested.id and finished_at is not null and outcome in ('failed', 'cancelled')
+    for no key update skip locked
+  ) as job on true
+  where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
+),
+debounced as materialized (
+  select id,
+  queue,
+  name,
+  ordering_key,
+  finished_at,
+  superseded_at is not null as is_superseded,
+  pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_key_locked,
+  extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
+  (error_history -> -1 -> 'doneMs')::float8 as retention_ms
+  from {jobs}
+  where id = any(array(select job_id from item where job_id is not null))
+  and ordering_key is not null
+  and (input_hash = ''::bytea or name = any($debounced::text::text[]))
+),
+newest as materialized (
+  select queue, ordering_key, max(id) as id
+  from {jobs} as known
+  where exists (select from debounced)
+  and id > (select min(id) from debounced)
+  and ordering_key is not null
+  and (ordering_key in (select ordering_key from debounced)) is true
+  group by queue, ordering_key
+),
+gapless as materialized (
+  select min(id) as from_id
+  from ( select id, row_number() over (order by id desc) as nth from {jobs} as known order by id desc limit 1000 ) as latest
+  where exists (select from debounced)
+  and id + nth = (
+    select case when has_sequence_privilege(sequence, 'usage, select') then pg_sequence_last_value(sequence) end
+    from (select pg_get_serial_sequence(pg_typeof(null::{jobs})::text, 'id')::regclass as sequence) as own
+  ) + 1
+),
+oldest_done as materialized (
+  select name,
+  (
+    select finished_at
+    from {jobs} as done
+    where outcome = 'done' and finished_at is not null and done.name = named.name
+    order by finished_at
+    limit 1
+  ) as since
+  from (select distinct name from debounced) as named
+),
+rejected as materialized (
+  select debounced.id,
+  case
+  when is_superseded
+  or newest.id > debounced.id then 'outdated'
+  else 'unknown' end as verdict
+  from debounced
+  left join newest using (queue, ordering_key)
+  join oldest_done using (name)
+  cross join gapless
+  where is_key_locked
+  and (
+    is_superseded
+    or newest.id > debounced.id
+    or (
+      $force::boolean
+      or debounced.id >= gapless.from_id
+      or coalesce(age_ms < retention_ms, debounced.finished_at >= oldest_done.since)
+    ) is not true
+  )
+),
 sources as materialized ( select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint) ),
-planned as materialized (select * from jsonb_to_recordset($jobs:: … 207 characters as in requeue_corrected_job),
-unchanged as materialized (select job.* from (select distinct id, v … 254 characters as in requeue_corrected_job),
-ordered as materialized (select * from unchanged where ordering_k … 144 characters as in requeue_corrected_job),
-later_heads as materialized (select ordered.id, head.id as head_id, h … 733 characters as in requeue_corrected_job),
-order_conflicts as materialized (select id from later_heads where not is_ … 515 characters as in requeue_corrected_job),
-applicable as materialized (select root from planned except select r … 271 characters as in requeue_corrected_job),
+planned as materialized (
+  select *
+  from jsonb_to_recordset($jobs::text::jsonb) as planned(root bigint, id bigint, version text, action text, parent_id bigint)
+  where (root in (select job_id from item where job_id is not null)) is true
+),
+unchanged as materialized (
+  select job.*
+  from (select distinct id, version from planned) as wanted
+  cross join lateral (
+    select id, queue, ordering_key, sequence_number, holds_key
+    from {jobs}
+    where id = wanted.id and xmin::text = wanted.version
+    for no key update skip locked
+  ) as job
+),
+ordered as materialized (
+  select *
+  from unchanged
+  where ordering_key is not null
+  and (id in (select id from planned where action in ('resume', 'from_start', 'rewind'))) is true
+),
+later_heads as materialized (
+  select ordered.id,
+  head.id as head_id,
+  head.is_due,
+  (
+    select id
+    from {jobs}
+    where id = head.id and finished_at is null and started_at is null
+    limit 1
+    for no key update skip locked
+  ) is not null as is_locked
+  from ordered
+  cross join lateral (
+    select id, sequence_number, started_at, available_at <= statement_timestamp() as is_due
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and ordering_key is not null
+    and (queue, ordering_key) >= (ordered.queue, ordered.ordering_key)
+    and (queue, ordering_key) <= (ordered.queue, ordered.ordering_key)
+    order by queue, ordering_key
+    limit 1
+  ) as head
+  where head.started_at is null
+  and coalesce( (ordered.sequence_number, ordered.id) < (head.sequence_number, head.id), ordered.id < head.id )
+),
+order_conflicts as materialized (
+  select id
+  from later_heads
+  where not is_locked and not is_due
+  union all
+  select id
+  from ordered
+  where case
+  when holds_key then not case
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then true
+  else pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key))
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null end end
+),
+applicable as materialized (
+  select root
+  from planned except
+  select root
+  from planned
+  where id not in (select id from unchanged) or id in (select id from order_conflicts) except
+  select root
+  from sources
+  where id in (select id from rejected) or id in (select id from debounced where not is_key_locked)
+),
 job_actions as materialized ( select id, action, parent_id from planned where (root in (select root from applicable)) is true ),
-new_parents as materialized (select jsonb_object_agg(id, parent_id) a … 117 characters as in requeue_corrected_job),
+new_parents as materialized (
+  select jsonb_object_agg(id, parent_id) as by_id
+  from job_actions
+  where action in ('resume', 'from_start', 'rewind', 'keep')
+),
 requeued as (
   update {jobs} as job
   set status = 'queued',
@@ -4301,64 +6650,671 @@ requeued as (
   start_by = null,
   replaced_at = null,
   parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint
-  where id = any(array(select id from job_actions where action in ('resume', 'anew', 'rewind')))
+  where id = any(array(select id from job_actions where action in ('resume', 'from_start', 'rewind')))
   returning queue, name
 ),
-replaced as (update {jobs} as job set cancel_requeste … 1137 characters as in requeue_corrected_job),
-reblocked_heads as materialized (select head_id as id from later_heads wh … 147 characters as in requeue_corrected_job),
-updated_unfinished as (update {jobs} as job set blockers = case … 1083 characters as in requeue_corrected_job),
-step_actions as materialized (select id, action from jsonb_to_recordse … 161 characters as in requeue_corrected_job),
-reset_jobs as materialized (select distinct id, action = 'rewind' as … 217 characters as in requeue_corrected_job),
-discarded_steps as materialized (select id from step_actions where action … 219 characters as in requeue_corrected_job),
+replaced as (
+  update {jobs} as job
+  set cancel_requested_at = coalesce(cancel_requested_at, statement_timestamp()),
+  status = case
+  when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+  else status end,
+  outcome = nullif(
+    nullif(
+      case
+      when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+      else status end,
+      'queued'
+    ),
+    'running'
+  ),
+  finished_at = case
+  when case
+  when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+  else status end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = case
+  when not (status <> 'running' or lease_until <= statement_timestamp()) then lease_until end,
+  lease_version = lease_version + ((status <> 'running' or lease_until <= statement_timestamp()) and status = 'running')::int,
+  replaced_at = statement_timestamp(),
+  idempotency_key = null,
+  input_hash = coalesce(
+    input_hash,
+    case
+    when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8')) end
+  )
+  where id = any(array(select id from job_actions where action in ('replace')))
+  returning queue, name, ordering_key, status, locked_by
+),
+reblocked_heads as materialized (
+  select head_id as id
+  from later_heads
+  where is_locked
+  and (id in (select id from job_actions where action in ('resume', 'from_start', 'rewind'))) is true
+),
+updated_unfinished as (
+  update {jobs} as job
+  set blockers = case
+  when id in (select id from reblocked_heads) then 1
+  else blockers end,
+  available_at = case
+  when id in (select id from job_actions where action in ('wake')) then statement_timestamp()
+  else available_at end,
+  waits_for = case
+  when id in (select id from job_actions where action in ('wake')) then null
+  else waits_for end,
+  unshifted_at = case
+  when id in (select id from job_actions where action in ('wake')) then null
+  else unshifted_at end,
+  parent_id = case
+  when id in (select id from job_actions where action in ('keep')) then coalesce(
+    ((select by_id from new_parents) ->> job.id::text)::bigint,
+    case
+    when parent_id is not null
+    and (
+      length(limit_key) > 0
+      or (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      )
+    ) then 0 end
+  )
+  else parent_id end
+  where finished_at is null
+  and id = any(
+    array(
+      select id
+      from reblocked_heads
+      union
+      select id
+      from job_actions
+      where action in ('wake', 'keep') except
+      select id
+      from job_actions
+      where action in ('replace')
+    )
+  )
+  returning queue, name
+),
+step_actions as materialized (
+  select id, action
+  from jsonb_to_recordset($steps::text::jsonb) as step(root bigint, id bigint, action text)
+  where (root in (select root from applicable)) is true
+),
+reset_jobs as materialized (
+  select distinct id,
+  action = 'rewind' as is_rewound,
+  ((select value from {steps} where job_id = job_actions.id and kind = 'start') ? 'mark') is true as has_restarted
+  from job_actions
+  where action in ('from_start', 'rewind')
+),
+discarded_steps as materialized (
+  select id
+  from step_actions
+  where action = 'delete'
+  union
+  select step.id
+  from reset_jobs
+  cross join lateral ( select id from {steps} where job_id = reset_jobs.id and (kind = 'start' or not is_rewound) offset 0 ) as step
+),
 deleted as ( delete from {steps} where id = any(array(select id from discarded_steps)) ),
-restarted_waits as (update {steps} set ended_at = null, posi … 277 characters as in requeue_corrected_job),
-reopened_waits as (update {steps} set ended_at = null, posi … 226 characters as in requeue_corrected_job),
-start_rows as (insert into {steps} (job_id, job_created … 1365 characters as in requeue_corrected_job)
+restarted_waits as (
+  update {steps}
+  set ended_at = null,
+  position = null,
+  has_failed = false,
+  started_at = statement_timestamp(),
+  due_at = statement_timestamp() + (due_at - started_at)
+  where id = any(array(select id from step_actions where action = 'restart' except select id from discarded_steps))
+),
+reopened_waits as (
+  update {steps}
+  set ended_at = null, position = null
+  where id = any(
+    array(
+      select id
+      from step_actions
+      where action = 'reopen' except
+      select id
+      from step_actions
+      where action = 'restart' except
+      select id
+      from discarded_steps
+    )
+  )
+),
+start_rows as (
+  insert into {steps} (job_id, job_created_at, kind, name, started_at, ended_at, value)
+  select id,
+  (select created_at from {jobs} where id = reset_jobs.id limit 1),
+  'start',
+  statement_timestamp()::text,
+  case
+  when is_rewound
+  or has_restarted then greatest(
+    (select created_at from {jobs} where id = reset_jobs.id),
+    (select started_at from {steps} where job_id = reset_jobs.id and kind = 'start')
+  )
+  else statement_timestamp() end,
+  statement_timestamp(),
+  case
+  when is_rewound then (
+    select current_start.value || jsonb_build_object(
+      'taken',
+      coalesce(current_start.value -> 'taken', '{}') || (
+        select coalesce(
+          jsonb_object_agg(
+            name,
+            coalesce(current_start.value -> 'taken' -> name, '{}') || jsonb_build_object(
+              'ids',
+              array(
+                select unnest(ids)
+                union
+                select jsonb_array_elements_text(current_start.value -> 'taken' -> name -> 'ids')::bigint
+                order by 1
+              )
+            )
+          ),
+          '{}'
+        )
+        from (
+          select jsonb_build_array(step.message, step.key)::text as name, array_agg(message_id) as ids
+          from {steps} as step
+          where job_id = reset_jobs.id and message_id is not null and (id in (select id from discarded_steps)) is true
+          group by 1
+        ) as deleted
+      )
+    )
+    from (select coalesce((select value from {steps} where job_id = reset_jobs.id and kind = 'start'), '{}') as value) as current_start
+  )
+  when has_restarted then (select value from {steps} where job_id = reset_jobs.id and kind = 'start') end
+  from reset_jobs
+)
 select id::text as id,
 case
 when id in (select root from applicable) then 'requeued'
 when id in (select root from sources where id in (select id from rejected where verdict = 'outdated')) then 'outdated'
 when id in (select root from sources where id in (select id from rejected)) then 'unknown'
 else 'busy' end as verdict,
-(select count(pg_notify('{channel}', work … 563 characters as in requeue_corrected_job) as woken,
-(select count(pg_notify('{channel}', 'can … 247 characters as in requeue_corrected_job) + (select count(pg_notify('{channel}', 'can … 156 characters as in requeue_corrected_job) as notified
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs
+      from (
+        select *
+        from requeued
+        union all
+        select *
+        from updated_unfinished
+        union all
+        select queue, name
+        from replaced
+        where ordering_key is not null
+      ) as changed
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken,
+(
+  select count(pg_notify('{channel}', 'cancelled'))
+  from (
+    select
+    from {workers}
+    where seen_at > statement_timestamp() - interval '30 seconds'
+    and cancel_names && array(select distinct name from replaced where status = 'cancelled')
+    limit 1
+  ) as worker
+) + (
+  select count(pg_notify('{channel}', 'cancel ' || id))
+  from {workers}
+  where id = any(array(select distinct locked_by from replaced where status = 'running'))
+) as notified
 from item
 
 -- requeue_jobs_by_journal
-with item as materialized (select requested.id, job.id as job_id fr … 366 characters as in requeue_corrected_job),
-debounced as materialized (select id, queue, name, ordering_key, fi … 552 characters as in requeue_corrected_job_by_journal),
-newest as materialized (select queue, ordering_key, max(id) as i … 415 characters as in requeue_corrected_job_by_journal),
-gapless as materialized (select min(id) as from_id from ( select  … 570 characters as in requeue_corrected_job_by_journal),
-oldest_done as materialized (select name, ( select finished_at from ( … 373 characters as in requeue_corrected_job_by_journal),
-rejected as materialized (select debounced.id, case when is_supers … 444 characters as in requeue_corrected_job),
+with item as materialized (
+  select requested.id, job.id as job_id
+  from unnest($ids::text::bigint[]) as requested(id)
+  left join lateral (
+    select id
+    from {jobs}
+    where id = requested.id and finished_at is not null and outcome in ('failed', 'cancelled')
+    for no key update skip locked
+  ) as job on true
+  where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
+),
+debounced as materialized (
+  select id,
+  queue,
+  name,
+  ordering_key,
+  finished_at,
+  superseded_at is not null as is_superseded,
+  pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_key_locked,
+  extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
+  (error_history -> -1 -> 'historyMs')::float8 as retention_ms
+  from {jobs}
+  where id = any(array(select job_id from item where job_id is not null))
+  and ordering_key is not null
+  and (input_hash = ''::bytea or name = any($debounced::text::text[]))
+),
+newest as materialized (
+  select queue, ordering_key, max(id) as id
+  from (
+    select id, queue, name, ordering_key, outcome, finished_at
+    from {jobs}
+    union all
+    select id, queue, name, ordering_key, outcome, finished_at
+    from {journal}
+  ) as known
+  where exists (select from debounced)
+  and id > (select min(id) from debounced)
+  and ordering_key is not null
+  and (ordering_key in (select ordering_key from debounced)) is true
+  group by queue, ordering_key
+),
+gapless as materialized (
+  select min(id) as from_id
+  from (
+    select id, row_number() over (order by id desc) as nth
+    from (
+      select id, queue, name, ordering_key, outcome, finished_at
+      from {jobs}
+      union all
+      select id, queue, name, ordering_key, outcome, finished_at
+      from {journal}
+    ) as known
+    order by id desc
+    limit 1000
+  ) as latest
+  where exists (select from debounced)
+  and id + nth = (
+    select case when has_sequence_privilege(sequence, 'usage, select') then pg_sequence_last_value(sequence) end
+    from (select pg_get_serial_sequence(pg_typeof(null::{jobs})::text, 'id')::regclass as sequence) as own
+  ) + 1
+),
+oldest_done as materialized (
+  select name,
+  (
+    select finished_at
+    from (
+      select id, queue, name, ordering_key, outcome, finished_at
+      from {jobs}
+      union all
+      select id, queue, name, ordering_key, outcome, finished_at
+      from {journal}
+    ) as done
+    where outcome = 'done' and finished_at is not null and done.name = named.name
+    order by finished_at
+    limit 1
+  ) as since
+  from (select distinct name from debounced) as named
+),
+rejected as materialized (
+  select debounced.id,
+  case
+  when is_superseded
+  or newest.id > debounced.id then 'outdated'
+  else 'unknown' end as verdict
+  from debounced
+  left join newest using (queue, ordering_key)
+  join oldest_done using (name)
+  cross join gapless
+  where is_key_locked
+  and (
+    is_superseded
+    or newest.id > debounced.id
+    or (
+      $force::boolean
+      or debounced.id >= gapless.from_id
+      or coalesce(age_ms < retention_ms, debounced.finished_at >= oldest_done.since)
+    ) is not true
+  )
+),
 sources as materialized ( select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint) ),
-planned as materialized (select * from jsonb_to_recordset($jobs:: … 207 characters as in requeue_corrected_job),
-unchanged as materialized (select job.* from (select distinct id, v … 254 characters as in requeue_corrected_job),
-ordered as materialized (select * from unchanged where ordering_k … 144 characters as in requeue_corrected_job),
-later_heads as materialized (select ordered.id, head.id as head_id, h … 733 characters as in requeue_corrected_job),
-order_conflicts as materialized (select id from later_heads where not is_ … 515 characters as in requeue_corrected_job),
-applicable as materialized (select root from planned except select r … 271 characters as in requeue_corrected_job),
+planned as materialized (
+  select *
+  from jsonb_to_recordset($jobs::text::jsonb) as planned(root bigint, id bigint, version text, action text, parent_id bigint)
+  where (root in (select job_id from item where job_id is not null)) is true
+),
+unchanged as materialized (
+  select job.*
+  from (select distinct id, version from planned) as wanted
+  cross join lateral (
+    select id, queue, ordering_key, sequence_number, holds_key
+    from {jobs}
+    where id = wanted.id and xmin::text = wanted.version
+    for no key update skip locked
+  ) as job
+),
+ordered as materialized (
+  select *
+  from unchanged
+  where ordering_key is not null
+  and (id in (select id from planned where action in ('resume', 'from_start', 'rewind'))) is true
+),
+later_heads as materialized (
+  select ordered.id,
+  head.id as head_id,
+  head.is_due,
+  (
+    select id
+    from {jobs}
+    where id = head.id and finished_at is null and started_at is null
+    limit 1
+    for no key update skip locked
+  ) is not null as is_locked
+  from ordered
+  cross join lateral (
+    select id, sequence_number, started_at, available_at <= statement_timestamp() as is_due
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and ordering_key is not null
+    and (queue, ordering_key) >= (ordered.queue, ordered.ordering_key)
+    and (queue, ordering_key) <= (ordered.queue, ordered.ordering_key)
+    order by queue, ordering_key
+    limit 1
+  ) as head
+  where head.started_at is null
+  and coalesce( (ordered.sequence_number, ordered.id) < (head.sequence_number, head.id), ordered.id < head.id )
+),
+order_conflicts as materialized (
+  select id
+  from later_heads
+  where not is_locked and not is_due
+  union all
+  select id
+  from ordered
+  where case
+  when holds_key then not case
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then true
+  else pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key))
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null end end
+),
+applicable as materialized (
+  select root
+  from planned except
+  select root
+  from planned
+  where id not in (select id from unchanged) or id in (select id from order_conflicts) except
+  select root
+  from sources
+  where id in (select id from rejected) or id in (select id from debounced where not is_key_locked)
+),
 job_actions as materialized ( select id, action, parent_id from planned where (root in (select root from applicable)) is true ),
-new_parents as materialized (select jsonb_object_agg(id, parent_id) a … 117 characters as in requeue_corrected_job),
-requeued as (update {jobs} as job set status = 'queue … 564 characters as in requeue_jobs),
-replaced as (update {jobs} as job set cancel_requeste … 1137 characters as in requeue_corrected_job),
-reblocked_heads as materialized (select head_id as id from later_heads wh … 147 characters as in requeue_corrected_job),
-updated_unfinished as (update {jobs} as job set blockers = case … 1083 characters as in requeue_corrected_job),
-step_actions as materialized (select id, action from jsonb_to_recordse … 161 characters as in requeue_corrected_job),
-reset_jobs as materialized (select distinct id, action = 'rewind' as … 217 characters as in requeue_corrected_job),
-discarded_steps as materialized (select id from step_actions where action … 219 characters as in requeue_corrected_job),
+new_parents as materialized (
+  select jsonb_object_agg(id, parent_id) as by_id
+  from job_actions
+  where action in ('resume', 'from_start', 'rewind', 'keep')
+),
+requeued as (
+  update {jobs} as job
+  set status = 'queued',
+  outcome = null,
+  finished_at = null,
+  available_at = statement_timestamp(),
+  waits_for = null,
+  unshifted_at = null,
+  blockers = case
+  when ordering_key is null then 0
+  else 1 end,
+  attempts = 0,
+  expired_leases = 0,
+  cancel_requested_at = null,
+  followed_up_at = null,
+  started_at = null,
+  locked_by = null,
+  start_by = null,
+  replaced_at = null,
+  parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint
+  where id = any(array(select id from job_actions where action in ('resume', 'from_start', 'rewind')))
+  returning queue, name
+),
+replaced as (
+  update {jobs} as job
+  set cancel_requested_at = coalesce(cancel_requested_at, statement_timestamp()),
+  status = case
+  when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+  else status end,
+  outcome = nullif(
+    nullif(
+      case
+      when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+      else status end,
+      'queued'
+    ),
+    'running'
+  ),
+  finished_at = case
+  when case
+  when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+  else status end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = case
+  when not (status <> 'running' or lease_until <= statement_timestamp()) then lease_until end,
+  lease_version = lease_version + ((status <> 'running' or lease_until <= statement_timestamp()) and status = 'running')::int,
+  replaced_at = statement_timestamp(),
+  idempotency_key = null,
+  input_hash = coalesce(
+    input_hash,
+    case
+    when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8')) end
+  )
+  where id = any(array(select id from job_actions where action in ('replace')))
+  returning queue, name, ordering_key, status, locked_by
+),
+reblocked_heads as materialized (
+  select head_id as id
+  from later_heads
+  where is_locked
+  and (id in (select id from job_actions where action in ('resume', 'from_start', 'rewind'))) is true
+),
+updated_unfinished as (
+  update {jobs} as job
+  set blockers = case
+  when id in (select id from reblocked_heads) then 1
+  else blockers end,
+  available_at = case
+  when id in (select id from job_actions where action in ('wake')) then statement_timestamp()
+  else available_at end,
+  waits_for = case
+  when id in (select id from job_actions where action in ('wake')) then null
+  else waits_for end,
+  unshifted_at = case
+  when id in (select id from job_actions where action in ('wake')) then null
+  else unshifted_at end,
+  parent_id = case
+  when id in (select id from job_actions where action in ('keep')) then coalesce(
+    ((select by_id from new_parents) ->> job.id::text)::bigint,
+    case
+    when parent_id is not null
+    and (
+      length(limit_key) > 0
+      or (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      )
+    ) then 0 end
+  )
+  else parent_id end
+  where finished_at is null
+  and id = any(
+    array(
+      select id
+      from reblocked_heads
+      union
+      select id
+      from job_actions
+      where action in ('wake', 'keep') except
+      select id
+      from job_actions
+      where action in ('replace')
+    )
+  )
+  returning queue, name
+),
+step_actions as materialized (
+  select id, action
+  from jsonb_to_recordset($steps::text::jsonb) as step(root bigint, id bigint, action text)
+  where (root in (select root from applicable)) is true
+),
+reset_jobs as materialized (
+  select distinct id,
+  action = 'rewind' as is_rewound,
+  ((select value from {steps} where job_id = job_actions.id and kind = 'start') ? 'mark') is true as has_restarted
+  from job_actions
+  where action in ('from_start', 'rewind')
+),
+discarded_steps as materialized (
+  select id
+  from step_actions
+  where action = 'delete'
+  union
+  select step.id
+  from reset_jobs
+  cross join lateral ( select id from {steps} where job_id = reset_jobs.id and (kind = 'start' or not is_rewound) offset 0 ) as step
+),
 deleted as ( delete from {steps} where id = any(array(select id from discarded_steps)) ),
-restarted_waits as (update {steps} set ended_at = null, posi … 277 characters as in requeue_corrected_job),
-reopened_waits as (update {steps} set ended_at = null, posi … 226 characters as in requeue_corrected_job),
-start_rows as (insert into {steps} (job_id, job_created … 1365 characters as in requeue_corrected_job)
+restarted_waits as (
+  update {steps}
+  set ended_at = null,
+  position = null,
+  has_failed = false,
+  started_at = statement_timestamp(),
+  due_at = statement_timestamp() + (due_at - started_at)
+  where id = any(array(select id from step_actions where action = 'restart' except select id from discarded_steps))
+),
+reopened_waits as (
+  update {steps}
+  set ended_at = null, position = null
+  where id = any(
+    array(
+      select id
+      from step_actions
+      where action = 'reopen' except
+      select id
+      from step_actions
+      where action = 'restart' except
+      select id
+      from discarded_steps
+    )
+  )
+),
+start_rows as (
+  insert into {steps} (job_id, job_created_at, kind, name, started_at, ended_at, value)
+  select id,
+  (select created_at from {jobs} where id = reset_jobs.id limit 1),
+  'start',
+  statement_timestamp()::text,
+  case
+  when is_rewound
+  or has_restarted then greatest(
+    (select created_at from {jobs} where id = reset_jobs.id),
+    (select started_at from {steps} where job_id = reset_jobs.id and kind = 'start')
+  )
+  else statement_timestamp() end,
+  statement_timestamp(),
+  case
+  when is_rewound then (
+    select current_start.value || jsonb_build_object(
+      'taken',
+      coalesce(current_start.value -> 'taken', '{}') || (
+        select coalesce(
+          jsonb_object_agg(
+            name,
+            coalesce(current_start.value -> 'taken' -> name, '{}') || jsonb_build_object(
+              'ids',
+              array(
+                select unnest(ids)
+                union
+                select jsonb_array_elements_text(current_start.value -> 'taken' -> name -> 'ids')::bigint
+                order by 1
+              )
+            )
+          ),
+          '{}'
+        )
+        from (
+          select jsonb_build_array(step.message, step.key)::text as name, array_agg(message_id) as ids
+          from {steps} as step
+          where job_id = reset_jobs.id and message_id is not null and (id in (select id from discarded_steps)) is true
+          group by 1
+        ) as deleted
+      )
+    )
+    from (select coalesce((select value from {steps} where job_id = reset_jobs.id and kind = 'start'), '{}') as value) as current_start
+  )
+  when has_restarted then (select value from {steps} where job_id = reset_jobs.id and kind = 'start') end
+  from reset_jobs
+)
 select id::text as id,
 case
 when id in (select root from applicable) then 'requeued'
 when id in (select root from sources where id in (select id from rejected where verdict = 'outdated')) then 'outdated'
 when id in (select root from sources where id in (select id from rejected)) then 'unknown'
 else 'busy' end as verdict,
-(select count(pg_notify('{channel}', work … 563 characters as in requeue_corrected_job) as woken,
-(select count(pg_notify('{channel}', 'can … 247 characters as in requeue_corrected_job) + (select count(pg_notify('{channel}', 'can … 156 characters as in requeue_corrected_job) as notified
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs
+      from (
+        select *
+        from requeued
+        union all
+        select *
+        from updated_unfinished
+        union all
+        select queue, name
+        from replaced
+        where ordering_key is not null
+      ) as changed
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken,
+(
+  select count(pg_notify('{channel}', 'cancelled'))
+  from (
+    select
+    from {workers}
+    where seen_at > statement_timestamp() - interval '30 seconds'
+    and cancel_names && array(select distinct name from replaced where status = 'cancelled')
+    limit 1
+  ) as worker
+) + (
+  select count(pg_notify('{channel}', 'cancel ' || id))
+  from {workers}
+  where id = any(array(select distinct locked_by from replaced where status = 'running'))
+) as notified
 from item
 
 -- reschedule_jobs
@@ -4460,7 +7416,10 @@ from item
 delete from {controls}
 where queue = $queue::text and paused_at is not null
 returning true as changed,
-(select count(pg_notify('{channel}', 'con … 157 characters as in erase_tenant_key_usage) as notified
+(
+  select count(pg_notify('{channel}', 'controls'))
+  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified
 
 -- run_jobs_now
 with item as materialized (
@@ -4507,7 +7466,10 @@ ended_sleeps as (
 changed as (
   update {jobs} as job
   set available_at = case
-  when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in count_jobs) then statement_timestamp()
+  when (
+    last_error like 'STORED_PAYLOAD_INVALID%'
+    and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+  ) then statement_timestamp()
   else least(available_at, statement_timestamp()) end,
   waits_for = null,
   unshifted_at = null
@@ -4534,7 +7496,16 @@ coalesce(
   from (
     select distinct chosen.id
     from (select queue, name, count(*) as jobs from changed group by queue, name) job_group
-    cross join lateral (select id from {workers} where waiting a … 207 characters as in cancel_jobs) chosen
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
   ) worker
 ) as woken,
 case
@@ -4755,8 +7726,19 @@ from (
     from (select scope, key, substring(key from $tenant_pattern::text) as prefix from tenant_keys offset 0) as visited
     where prefix is not null
   ),
-  tenants as materialized (select scope, substring(key from $tenant … 165 characters as in search_heads_keys),
-  wanted as (select scope, key from scopes, unnest($s … 155 characters as in search_heads_keys)
+  tenants as materialized (
+    select scope, substring(key from $tenant_pattern::text) as prefix
+    from tenant_keys
+    where $prefix::text is null and pg_catalog.starts_with(key, 'tenant:"')
+    limit 2000
+  ),
+  wanted as (
+    select scope, key
+    from scopes, unnest($stored_keys::text::text[]) as key
+    union
+    select scope, prefix || key
+    from tenants, unnest($keys::text::text[]) as key
+  )
   select json_build_object(
     'hasTenants',
     exists (select from tenants),
@@ -4771,8 +7753,23 @@ from (
             select job_id as used_by,
             name,
             regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
-            coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use) as outcome,
-            coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null as "isDeleted",
+            coalesce(
+              coalesce(
+                case deleted_job_id
+                when job_id then deleted_outcome end,
+                case
+                when pg_column_size(result) > 99 then null
+                when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+              ),
+              'done'
+            ) as outcome,
+            coalesce(
+              case deleted_job_id
+              when job_id then deleted_outcome end,
+              case
+              when pg_column_size(result) > 99 then null
+              when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+            ) is not null as "isDeleted",
             date_part('epoch', processed_at) * 1000 as "finishedMs",
             coalesce(expires_at > statement_timestamp(), true)
             and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
@@ -4783,8 +7780,23 @@ from (
             select job_id as used_by,
             name,
             regexp_replace(idempotency_key, ' freed ' || '[0-9a-f-]{36}$', '') as key,
-            coalesce(coalesce(case deleted_job_id when job_id … 201 characters as in count_keys_in_use) as outcome,
-            coalesce(case deleted_job_id when job_id then del … 183 characters as in count_keys_in_use) is not null as "isDeleted",
+            coalesce(
+              coalesce(
+                case deleted_job_id
+                when job_id then deleted_outcome end,
+                case
+                when pg_column_size(result) > 99 then null
+                when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+              ),
+              'done'
+            ) as outcome,
+            coalesce(
+              case deleted_job_id
+              when job_id then deleted_outcome end,
+              case
+              when pg_column_size(result) > 99 then null
+              when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+            ) is not null as "isDeleted",
             date_part('epoch', processed_at) * 1000 as "finishedMs",
             coalesce(expires_at > statement_timestamp(), true)
             and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
@@ -4884,11 +7896,33 @@ coalesce(
     from (
       select job.queue, served.name, count(*) as jobs
       from (select * from changed) as job
-      cross join lateral (select job.name union ( select name from … 279 characters as in cancel_jobs) as served
+      cross join lateral (
+        select job.name
+        union (
+          select name
+          from {jobs}
+          where finished_at is null
+          and blockers = 1
+          and ordering_key is not null
+          and (queue, ordering_key) >= (job.queue, job.ordering_key)
+          and (queue, ordering_key) <= (job.queue, job.ordering_key)
+          order by queue, ordering_key, id
+          limit 1
+        )
+      ) as served
       where job.ordering_key is not null
       group by job.queue, served.name
     ) job_group
-    cross join lateral (select id from {workers} where waiting a … 207 characters as in cancel_jobs) chosen
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
   ) worker
 ) as woken,
 case
@@ -4949,7 +7983,25 @@ from (select generate_series(1, 1000000000000000) where (select false)) as nothi
 union all
 select *
 from (
-  with recursive pair as ((select queue, priority from {jobs} wher … 359 characters as in count_jobs),
+  with recursive pair as (
+    (
+      select queue, priority
+      from {jobs}
+      where finished_at is null and blockers = 0
+      order by queue, priority
+      limit 1
+    )
+    union all
+    select next.queue, next.priority
+    from pair
+    cross join lateral (
+      select queue, priority
+      from {jobs}
+      where finished_at is null and blockers = 0 and (queue, priority) > (pair.queue, pair.priority)
+      order by queue, priority
+      limit 1
+    ) as next
+  ),
   examined as materialized (
     select pair.queue,
     job.*,
@@ -4974,7 +8026,11 @@ from (
           when lease_until <= statement_timestamp() then 'lost'
           when lease_until > statement_timestamp() then 'running'
           when case
-          when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
           when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
           when lease_version > 0
           and available_at - case
@@ -5027,7 +8083,11 @@ from (
           when lease_until <= statement_timestamp() then 'lost'
           when lease_until > statement_timestamp() then 'running'
           when case
-          when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
           when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
           when lease_version > 0
           and available_at - case
@@ -5104,7 +8164,22 @@ from (
     min(available_at) over alike as next_due_at
     from (
       select *,
-      hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) as error_hash
+      hashtextextended(
+        left(
+          regexp_replace(
+            split_part(coalesce(last_error, ''), ' (in step "', 1),
+            '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+            '',
+            'g'
+          ),
+          200
+        ) || case
+        when last_error like '%status%'
+        or last_error like '%code%'
+        or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+        else '' end,
+        0
+      ) as error_hash
       from retry
     ) as hashed window alike as (partition by queue, name, error_hash)
     order by queue, name, error_hash, started_at desc nulls last, id desc

@@ -109,9 +109,31 @@ from outdated
 -- is_outdated
 select head.*
 from (select $queue::text as queue, $key::text as key) as target
-cross join lateral (select id, name, cancel_requested_at fro … 269 characters as in cancel_outdated) as head
+cross join lateral (
+  select id, name, cancel_requested_at
+  from {jobs}
+  where finished_at is null
+  and blockers = 0
+  and ordering_key is not null
+  and (queue, ordering_key) >= (target.queue, target.key)
+  and (queue, ordering_key) <= (target.queue, target.key)
+  order by queue, ordering_key
+  limit 1
+) as head
 where case
-when ((select $cancelling::text::jsonb) ->> head.name) is not null then (select true from {jobs} where finished_a … 463 characters as in cancel_outdated) end
+when ((select $cancelling::text::jsonb) ->> head.name) is not null then (
+  select true
+  from {jobs}
+  where finished_at is null
+  and blockers = 1
+  and ordering_key is not null
+  and (queue, ordering_key) >= (target.queue, target.key)
+  and (queue, ordering_key) <= (target.queue, target.key)
+  and ((select $cancelling::text::jsonb) ->> name) = ((select $cancelling::text::jsonb) ->> head.name)
+  and id <> all(string_to_array(coalesce(current_setting('drizzle_queue.debounced_ids', true), ''), ',')::bigint[])
+  order by queue, ordering_key, id
+  limit 1
+) end
 and head.id = $id::bigint
 
 -- lock_alone

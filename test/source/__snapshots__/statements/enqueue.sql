@@ -367,7 +367,15 @@ if "queue_enqueue_unique".payload::text ~ '[0-9][.][0-9]' then new_hash := pg_ca
   pg_catalog.convert_to(
     (
       (
-        select string_agg(case when token[2] is null then token[1] … 191 characters as in (SQL function))
+        select string_agg(
+          case
+          when token[2] is null then token[1]
+          when token[2]::numeric between 1e-307
+          and 9007199254740991 then token[2]::float8::text
+          else trim_scale(token[2]::numeric)::text end,
+          ''
+          order by place
+        )
         from regexp_matches("queue_enqueue_unique".payload::text, E'("(?:[^"\\\\]|\\\\.)*"|([0-9]+[.][0-9]+)|[0-9]+|[^"0-9]+)', 'g') with ordinality as tokens (token, place)
       )::jsonb
     )::text,
@@ -443,7 +451,11 @@ when pg_catalog.pg_try_advisory_xact_lock(
   pg_catalog.hashtext('drizzle_queue_d80036cf9206c450'),
   pg_catalog.hashtext("queue_enqueue_unique".queue || ' ' || "queue_enqueue_unique".ordering_key)
 )
-and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+and set_config(
+  'drizzle_queue.heads',
+  (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+  true
+) is not null then 0
 else 1 end;
 end if;
 insert into "public"."queue_jobs" as job (
@@ -644,8 +656,58 @@ replaced as (
 )
 select id into found_id
 from replaced;
-else with listed as (select 1 as place, "queue_debounce".queu … 366 characters as in (SQL function)),
-waiting as materialized (select given.*, job.id as job_id from (s … 962 characters as in (SQL function)),
+else with listed as (
+  select 1 as place,
+  "queue_debounce".queue as queue,
+  "queue_debounce".name as name,
+  "queue_debounce".payload as payload,
+  "queue_debounce".priority as priority,
+  "queue_debounce".max_attempts as max_attempts,
+  "queue_debounce".ordering_key as ordering_key,
+  is_per_key,
+  "queue_debounce".limit_key as fair_key,
+  new_due_at as due_at,
+  "queue_debounce".max_delay as max_delay
+),
+waiting as materialized (
+  select given.*, job.id as job_id
+  from (select *, row_number() over (partition by queue, ordering_key order by place) as nth from listed) as given
+  cross join lateral (
+    select id
+    from "public"."queue_jobs"
+    where id = coalesce(
+      (
+        select id
+        from "public"."queue_jobs"
+        where finished_at is null
+        and blockers = 1
+        and queue = given.queue
+        and ordering_key >= given.ordering_key
+        and ordering_key <= given.ordering_key
+        order by ordering_key desc, id desc
+        limit 1
+      ),
+      (
+        select id
+        from "public"."queue_jobs"
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (given.queue, given.ordering_key)
+        and (queue, ordering_key) <= (given.queue, given.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      )
+    )
+    and name = given.name
+    and status = 'queued'
+    and lease_version = 0
+    for no key update skip locked
+  ) as job
+  where max_delay is not null
+  and nth = 1
+  and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+),
 replaced as (
   update "public"."queue_jobs" as job
   set payload = waiting.payload,
@@ -716,14 +778,28 @@ when (
   order by ordering_key desc, id desc
   limit 1
 ) is not null then 1
-when (select id from "public"."queue_jobs" whe … 249 characters as in (SQL function)) is not null then 1
+when (
+  select id
+  from "public"."queue_jobs"
+  where finished_at is null
+  and blockers = 0
+  and queue = "queue_debounce".queue
+  and ordering_key >= "queue_debounce".ordering_key
+  and ordering_key <= "queue_debounce".ordering_key
+  order by ordering_key desc
+  limit 1
+) is not null then 1
 when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
 when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
 when pg_catalog.pg_try_advisory_xact_lock(
   pg_catalog.hashtext('drizzle_queue_d80036cf9206c450'),
   pg_catalog.hashtext("queue_debounce".queue || ' ' || "queue_debounce".ordering_key)
 )
-and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+and set_config(
+  'drizzle_queue.heads',
+  (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+  true
+) is not null then 0
 else 1 end;
 insert into "public"."queue_jobs" as job (
   queue,
@@ -767,7 +843,17 @@ perform set_config(
   true
 )
 from "public"."queue_jobs"
-where id = (select id from "public"."queue_jobs" whe … 249 characters as in (SQL function))
+where id = (
+  select id
+  from "public"."queue_jobs"
+  where finished_at is null
+  and blockers = 0
+  and queue = "queue_debounce".queue
+  and ordering_key >= "queue_debounce".ordering_key
+  and ordering_key <= "queue_debounce".ordering_key
+  order by ordering_key desc
+  limit 1
+)
 and status = 'running';
 end if;
 continue when found_id is null;
@@ -893,7 +979,10 @@ with listed as (
     coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
     (override->>'orderingKey')::text as ordering_key,
     (override->>'idempotencyKey')::text as idempotency_key,
-    coalesce((override->>'runAt')::timestamptz, state … 144 characters as in insert_child_jobs) as due_at,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
     (override->>'input')::jsonb as input,
     (override->>'maxDelayMs')::float8 * interval '1 millisecond' as max_delay,
     override ? 'cancelsRunning' as cancels_running
@@ -984,7 +1073,11 @@ added as (
   when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
   when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
   when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(added.queue || ' ' || added.ordering_key))
-  and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null then 0
   else 1 end end as blockers
   from (
     select *, row_number() over (partition by queue, ordering_key order by id) as nth
@@ -1126,7 +1219,33 @@ select (
   and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
   else true end
 )::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_debounced_ordered_job_of_driver_batch
 with listed as (
@@ -1136,7 +1255,10 @@ with listed as (
   known.id as found_id,
   known.status as known_status,
   case
-  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end as is_conflict
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
   from (
     select place,
     coalesce((override->>'queue')::text, $queue::text) as queue,
@@ -1146,18 +1268,135 @@ with listed as (
     coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
     (override->>'orderingKey')::text as ordering_key,
     (override->>'idempotencyKey')::text as idempotency_key,
-    coalesce((override->>'runAt')::timestamptz, state … 144 characters as in insert_child_jobs) as due_at,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
     (override->>'input')::jsonb as input,
     (override->>'maxDelayMs')::float8 * interval '1 millisecond' as max_delay
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
 ),
-waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
-added as (select added.*, case when ordering_key i … 1444 characters as in insert_debounced_cancelling_ordered_jobs),
+waiting as materialized (
+  select given.*, job.id as job_id
+  from (select *, row_number() over (partition by queue, ordering_key order by place) as nth from listed) as given
+  cross join lateral (
+    select id
+    from {jobs}
+    where id = coalesce(
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 1
+        and queue = given.queue
+        and ordering_key >= given.ordering_key
+        and ordering_key <= given.ordering_key
+        order by ordering_key desc, id desc
+        limit 1
+      ),
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (given.queue, given.ordering_key)
+        and (queue, ordering_key) <= (given.queue, given.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      )
+    )
+    and name = given.name
+    and status = 'queued'
+    and lease_version = 0
+    for no key update skip locked
+  ) as job
+  where max_delay is not null
+  and nth = 1
+  and not exists (select from listed where is_conflict)
+  and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+),
+added as (
+  select added.*,
+  case
+  when ordering_key is null then 0
+  when nth > 1 then 1
+  else case
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc, id desc
+    limit 1
+  ) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc
+    limit 1
+  ) is not null then 1
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+  when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(added.queue || ' ' || added.ordering_key))
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null then 0
+  else 1 end end as blockers
+  from (
+    select *, row_number() over (partition by queue, ordering_key order by id) as nth
+    from (
+      select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+      from (
+        select *
+        from listed
+        where found_id is null
+        and place not in (select place from waiting)
+        and not exists (select from listed where is_conflict)
+        order by place
+      ) ordered
+    ) with_ids
+  ) added
+),
 inserted as (
-  insert into {jobs} as job (queue, name, payload, priority, max_atte … 127 characters as in insert_debounced_cancelling_ordered_jobs) overriding system value
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    ordering_key,
+    idempotency_key,
+    available_at,
+    created_at,
+    blockers,
+    input_hash,
+    id
+  ) overriding system value
   select queue,
   name,
   payload,
@@ -1177,7 +1416,21 @@ inserted as (
   on conflict do nothing
   returning id, queue, name, ordering_key, available_at as due_at
 ),
-replaced as (update {jobs} as job set payload = waiti … 559 characters as in insert_debounced_cancelling_ordered_jobs),
+replaced as (
+  update {jobs} as job
+  set payload = waiting.payload,
+  priority = waiting.priority,
+  max_attempts = waiting.max_attempts,
+  trace_context = 'null',
+  available_at = case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
+  from waiting
+  where job.id = job_id and job.id = any(array(select job_id from waiting))
+  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+),
 item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
 select case
@@ -1193,7 +1446,33 @@ else coalesce(
 ) end as id,
 known_id is null as created
 from item
-where (select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) >= 0
+where (
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) >= 0
 and case
 when known_id is not null
 and current_setting('synchronous_standby_names') <> ''
@@ -1203,22 +1482,404 @@ and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to
 else true end
 
 -- insert_debounced_ordered_jobs
-with listed as (select given.*, case when idempotency_ke … 1668 characters as in insert_debounced_ordered_job_of_driver_batch),
-waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
-added as (select added.*, case when ordering_key i … 1444 characters as in insert_debounced_cancelling_ordered_jobs),
-inserted as (insert into {jobs} as job (queue, name,  … 607 characters as in insert_debounced_ordered_job_of_driver_batch),
-replaced as (update {jobs} as job set payload = waiti … 559 characters as in insert_debounced_cancelling_ordered_jobs),
+with listed as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as found_id,
+  known.status as known_status,
+  case
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
+  from (
+    select place,
+    coalesce((override->>'queue')::text, $queue::text) as queue,
+    coalesce((override->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((override->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (override->>'orderingKey')::text as ordering_key,
+    (override->>'idempotencyKey')::text as idempotency_key,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
+    (override->>'input')::jsonb as input,
+    (override->>'maxDelayMs')::float8 * interval '1 millisecond' as max_delay
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
+  ) given
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
+),
+waiting as materialized (
+  select given.*, job.id as job_id
+  from (select *, row_number() over (partition by queue, ordering_key order by place) as nth from listed) as given
+  cross join lateral (
+    select id
+    from {jobs}
+    where id = coalesce(
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 1
+        and queue = given.queue
+        and ordering_key >= given.ordering_key
+        and ordering_key <= given.ordering_key
+        order by ordering_key desc, id desc
+        limit 1
+      ),
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (given.queue, given.ordering_key)
+        and (queue, ordering_key) <= (given.queue, given.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      )
+    )
+    and name = given.name
+    and status = 'queued'
+    and lease_version = 0
+    for no key update skip locked
+  ) as job
+  where max_delay is not null
+  and nth = 1
+  and not exists (select from listed where is_conflict)
+  and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+),
+added as (
+  select added.*,
+  case
+  when ordering_key is null then 0
+  when nth > 1 then 1
+  else case
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc, id desc
+    limit 1
+  ) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc
+    limit 1
+  ) is not null then 1
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+  when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(added.queue || ' ' || added.ordering_key))
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null then 0
+  else 1 end end as blockers
+  from (
+    select *, row_number() over (partition by queue, ordering_key order by id) as nth
+    from (
+      select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+      from (
+        select *
+        from listed
+        where found_id is null
+        and place not in (select place from waiting)
+        and not exists (select from listed where is_conflict)
+        order by place
+      ) ordered
+    ) with_ids
+  ) added
+),
+inserted as (
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    ordering_key,
+    idempotency_key,
+    available_at,
+    created_at,
+    blockers,
+    input_hash,
+    id
+  ) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  idempotency_key,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  blockers,
+  case
+  when max_delay is null then hash
+  else ''::bytea end,
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  on conflict do nothing
+  returning id, queue, name, ordering_key, available_at as due_at
+),
+replaced as (
+  update {jobs} as job
+  set payload = waiting.payload,
+  priority = waiting.priority,
+  max_attempts = waiting.max_attempts,
+  trace_context = 'null',
+  available_at = case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
+  from waiting
+  where job.id = job_id and job.id = any(array(select job_id from waiting))
+  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+),
 item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as ids,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_debounced_ordered_keyed_jobs
-with listed as (select given.*, case when idempotency_ke … 1668 characters as in insert_debounced_ordered_job_of_driver_batch),
-waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
-added as (select added.*, case when ordering_key i … 1444 characters as in insert_debounced_cancelling_ordered_jobs),
-inserted as (insert into {jobs} as job (queue, name,  … 607 characters as in insert_debounced_ordered_job_of_driver_batch),
+with listed as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as found_id,
+  known.status as known_status,
+  case
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
+  from (
+    select place,
+    coalesce((override->>'queue')::text, $queue::text) as queue,
+    coalesce((override->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((override->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (override->>'orderingKey')::text as ordering_key,
+    (override->>'idempotencyKey')::text as idempotency_key,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
+    (override->>'input')::jsonb as input,
+    (override->>'maxDelayMs')::float8 * interval '1 millisecond' as max_delay
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
+  ) given
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
+),
+waiting as materialized (
+  select given.*, job.id as job_id
+  from (select *, row_number() over (partition by queue, ordering_key order by place) as nth from listed) as given
+  cross join lateral (
+    select id
+    from {jobs}
+    where id = coalesce(
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 1
+        and queue = given.queue
+        and ordering_key >= given.ordering_key
+        and ordering_key <= given.ordering_key
+        order by ordering_key desc, id desc
+        limit 1
+      ),
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (given.queue, given.ordering_key)
+        and (queue, ordering_key) <= (given.queue, given.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      )
+    )
+    and name = given.name
+    and status = 'queued'
+    and lease_version = 0
+    for no key update skip locked
+  ) as job
+  where max_delay is not null
+  and nth = 1
+  and not exists (select from listed where is_conflict)
+  and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+),
+added as (
+  select added.*,
+  case
+  when ordering_key is null then 0
+  when nth > 1 then 1
+  else case
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc, id desc
+    limit 1
+  ) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc
+    limit 1
+  ) is not null then 1
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+  when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(added.queue || ' ' || added.ordering_key))
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null then 0
+  else 1 end end as blockers
+  from (
+    select *, row_number() over (partition by queue, ordering_key order by id) as nth
+    from (
+      select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+      from (
+        select *
+        from listed
+        where found_id is null
+        and place not in (select place from waiting)
+        and not exists (select from listed where is_conflict)
+        order by place
+      ) ordered
+    ) with_ids
+  ) added
+),
+inserted as (
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    ordering_key,
+    idempotency_key,
+    available_at,
+    created_at,
+    blockers,
+    input_hash,
+    id
+  ) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  idempotency_key,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  blockers,
+  case
+  when max_delay is null then hash
+  else ''::bytea end,
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  on conflict do nothing
+  returning id, queue, name, ordering_key, available_at as due_at
+),
 replaced as (
   update {jobs} as job
   set payload = waiting.payload,
@@ -1244,8 +1905,45 @@ select (
   left join added using (place)
   where known_id is null
 ) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_debounced_ordered_perKey_limited_far_tagged_traced_jobs
 with listed as (
@@ -1255,7 +1953,10 @@ with listed as (
   known.id as found_id,
   known.status as known_status,
   case
-  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end as is_conflict
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
   from (
     select place,
     coalesce((override->>'queue')::text, $queue::text) as queue,
@@ -1269,16 +1970,120 @@ with listed as (
     (override->>'limitKey')::text as fair_key,
     (override->>'tags')::text as tags,
     $traceContext::text::jsonb as trace_context,
-    coalesce((override->>'runAt')::timestamptz, state … 144 characters as in insert_child_jobs) as due_at,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
     (override->>'input')::jsonb as input,
     (override->>'maxDelayMs')::float8 * interval '1 millisecond' as max_delay
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
 ),
-waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
-added as (select added.*, case when ordering_key i … 1444 characters as in insert_debounced_cancelling_ordered_jobs),
+waiting as materialized (
+  select given.*, job.id as job_id
+  from (select *, row_number() over (partition by queue, ordering_key order by place) as nth from listed) as given
+  cross join lateral (
+    select id
+    from {jobs}
+    where id = coalesce(
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 1
+        and queue = given.queue
+        and ordering_key >= given.ordering_key
+        and ordering_key <= given.ordering_key
+        order by ordering_key desc, id desc
+        limit 1
+      ),
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (given.queue, given.ordering_key)
+        and (queue, ordering_key) <= (given.queue, given.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      )
+    )
+    and name = given.name
+    and status = 'queued'
+    and lease_version = 0
+    for no key update skip locked
+  ) as job
+  where max_delay is not null
+  and nth = 1
+  and not exists (select from listed where is_conflict)
+  and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+),
+added as (
+  select added.*,
+  case
+  when ordering_key is null then 0
+  when nth > 1 then 1
+  else case
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc, id desc
+    limit 1
+  ) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc
+    limit 1
+  ) is not null then 1
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+  when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(added.queue || ' ' || added.ordering_key))
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null then 0
+  else 1 end end as blockers
+  from (
+    select *, row_number() over (partition by queue, ordering_key order by id) as nth
+    from (
+      select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+      from (
+        select *
+        from listed
+        where found_id is null
+        and place not in (select place from waiting)
+        and not exists (select from listed where is_conflict)
+        order by place
+      ) ordered
+    ) with_ids
+  ) added
+),
 inserted as (
   insert into {jobs} as job (
     queue,
@@ -1318,7 +2123,9 @@ inserted as (
   case
   when is_per_key then statement_timestamp() end,
   (
-    select array_agg(('x' || encode(pg_catalog.sha256(pg_cata … 115 characters as in (SQL function))
+    select array_agg(
+      ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+    )
     from jsonb_each_text((tags)::jsonb)
   ),
   blockers,
@@ -1342,7 +2149,9 @@ replaced as (
   when waiting.is_per_key then statement_timestamp() end,
   tags = (waiting.tags)::jsonb,
   tag_hashes = (
-    select array_agg(('x' || encode(pg_catalog.sha256(pg_cata … 115 characters as in (SQL function))
+    select array_agg(
+      ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+    )
     from jsonb_each_text((waiting.tags)::jsonb)
   ),
   available_at = case
@@ -1371,9 +2180,49 @@ replaced as (
 ),
 item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as ids,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_expiring_jobs
 with written as (
@@ -1394,7 +2243,10 @@ with written as (
     coalesce((override->>'priority')::smallint, $priority::smallint) as priority,
     coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
     (override->>'startWithinMs')::float8 as start_within_ms,
-    coalesce((override->>'runAt')::timestamptz, state … 144 characters as in insert_child_jobs) as due_at
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
@@ -1402,7 +2254,33 @@ with written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(id::text, ',' order by id) from written) as ids,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_jobs
 with written as (
@@ -1421,7 +2299,10 @@ with written as (
     payload as payload,
     coalesce((override->>'priority')::smallint, $priority::smallint) as priority,
     coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
-    coalesce((override->>'runAt')::timestamptz, state … 144 characters as in insert_child_jobs) as due_at
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
@@ -1429,7 +2310,33 @@ with written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(id::text, ',' order by id) from written) as ids,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_jobs_within_bytes
 with item as (
@@ -1439,7 +2346,10 @@ with item as (
   known.id as known_id,
   known.status as known_status,
   case
-  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end as is_conflict
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
   from (
     select place,
     coalesce((override->>'queue')::text, $queue::text) as queue,
@@ -1448,12 +2358,26 @@ with item as (
     coalesce((override->>'priority')::smallint, $priority::smallint) as priority,
     coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
     (override->>'idempotencyKey')::text as idempotency_key,
-    coalesce((override->>'runAt')::timestamptz, state … 144 characters as in insert_child_jobs) as due_at,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
     (override->>'input')::jsonb as input
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
 ),
 backlog_limit as materialized (
   select ordinal,
@@ -1534,17 +2458,107 @@ written as (
   order by name collate "C", idempotency_key collate "C"
   returning id, queue, name, available_at as due_at
 )
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken,
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as ids,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken,
 (
   select json_agg(json_build_object('jobs', jobs, 'bytes', bytes, 'isFull', is_full, 'lastId', last_id) order by ordinal)
   from backlog
 )::text as backlogs
 
 -- insert_jobs_within_count
-with item as (select given.*, case when idempotency_ke … 1543 characters as in insert_jobs_within_bytes),
-backlog_limit as materialized (select ordinal, spec ->> 'queue' as queu … 495 characters as in insert_jobs_within_bytes),
+with item as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as known_id,
+  known.status as known_status,
+  case
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
+  from (
+    select place,
+    coalesce((override->>'queue')::text, $queue::text) as queue,
+    coalesce((override->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((override->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (override->>'idempotencyKey')::text as idempotency_key,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
+    (override->>'input')::jsonb as input
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
+  ) given
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
+),
+backlog_limit as materialized (
+  select ordinal,
+  spec ->> 'queue' as queue,
+  (spec ->> 'rejects')::boolean as rejects,
+  (spec ->> 'maxJobs')::bigint as max_jobs,
+  (spec ->> 'maxBytes')::bigint as max_bytes,
+  (spec -> 'cached' ->> 'jobs')::bigint as jobs,
+  (spec -> 'cached' ->> 'bytes')::bigint as bytes,
+  coalesce(pg_catalog.pg_sequence_last_value(pg_get_serial_sequence($jobsTable::text, 'id')::regclass), 0) as last_id
+  from jsonb_array_elements($checks::text::jsonb) with ordinality as checks (spec, ordinal)
+  limit $checkCount::int
+),
 backlog as materialized (
   select backlog_limit.ordinal,
   rejects,
@@ -1581,14 +2595,84 @@ backlog as materialized (
       limit case when backlog_limit.jobs is null then backlog_limit.max_jobs else 0 end
     ) as queued
   ) as found
-  cross join lateral (select count(*) as jobs, sum(pg_catalog. … 138 characters as in insert_jobs_within_bytes) as incoming
+  cross join lateral (
+    select count(*) as jobs, sum(pg_catalog.pg_column_size(payload)) as bytes
+    from item
+    where known_id is null and queue = backlog_limit.queue
+  ) as incoming
 ),
-added as (select nextval((select pg_get_serial_seq … 285 characters as in insert_jobs_within_bytes),
-written as (insert into {jobs} as job (queue, name,  … 418 characters as in insert_jobs_within_bytes)
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken,
-(select json_agg(json_build_object('jobs' … 132 characters as in insert_jobs_within_bytes)::text as backlogs
+added as (
+  select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+  from (
+    select *
+    from item
+    where known_id is null
+    and not exists (select from item where is_conflict)
+    and not exists (select from backlog where is_full and rejects)
+    order by place
+  ) ordered
+),
+written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at, id) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  returning id, queue, name, available_at as due_at
+)
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as ids,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken,
+(
+  select json_agg(json_build_object('jobs', jobs, 'bytes', bytes, 'isFull', is_full, 'lastId', last_id) order by ordinal)
+  from backlog
+)::text as backlogs
 
 -- insert_keyed_freeing_jobs
 with item as (
@@ -1599,7 +2683,10 @@ with item as (
   known.status as known_status,
   case
   when keep_key_ms is null then case
-  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end
   when keep_key_ms = 0
   and known.status = 'running' then case
   when has_column_privilege(pg_typeof(null::{jobs})::text, 'cancel_requested_at', 'select') then query_to_xml(
@@ -1639,13 +2726,27 @@ with item as (
       coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
       (override->>'idempotencyKey')::text as idempotency_key,
       (override->>'keepKeyMs')::bigint as keep_key_ms,
-      coalesce((override->>'runAt')::timestamptz, state … 144 characters as in insert_child_jobs) as due_at,
+      coalesce(
+        (override->>'runAt')::timestamptz,
+        statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+      ) as due_at,
       (override->>'input')::jsonb as input
       from rows
       from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
     ) given
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on not frees_key
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on not frees_key
 ),
 added as (
   select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
@@ -1722,13 +2823,95 @@ written as (
   where idempotency_key is not null do nothing
   returning id, queue, name, available_at as due_at
 )
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as ids,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_keyed_jobs
-with item as (select given.*, case when idempotency_ke … 1543 characters as in insert_jobs_within_bytes),
-added as (select nextval((select pg_get_serial_seq … 222 characters as in insert_keyed_freeing_jobs),
+with item as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as known_id,
+  known.status as known_status,
+  case
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
+  from (
+    select place,
+    coalesce((override->>'queue')::text, $queue::text) as queue,
+    coalesce((override->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((override->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (override->>'idempotencyKey')::text as idempotency_key,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
+    (override->>'input')::jsonb as input
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
+  ) given
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
+),
+added as (
+  select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+  from (select * from item where known_id is null and not exists (select from item where is_conflict) order by place) ordered
+),
 written as (
   insert into {jobs} as job (queue, name, payload, priority, max_attempts, idempotency_key, available_at, created_at, input_hash, id) overriding system value
   select queue,
@@ -1747,9 +2930,49 @@ written as (
   where idempotency_key is not null do nothing
   returning id, queue, name, available_at as due_at
 )
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as ids,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_later_perKey_limited_far_tagged_traced_job
 insert into {jobs} as job (
@@ -1784,7 +3007,9 @@ values (
   case
   when $isPerKey::boolean then statement_timestamp() end,
   (
-    select array_agg(('x' || encode(pg_catalog.sha256(pg_cata … 115 characters as in (SQL function))
+    select array_agg(
+      ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+    )
     from jsonb_each_text(($tags::text)::jsonb)
   )
 )
@@ -1839,15 +3064,41 @@ values (
   coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
 )
 returning job.id::text as id,
-array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken,
+array(
+  select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+  from {workers}
+  where waiting
+  and seen_at > statement_timestamp() - interval '30 seconds'
+  and $queue::text = any(queues)
+  and $name::text = any(names)
+  order by random()
+  limit 2
+) as woken,
 pg_catalog.pg_backend_pid()::text as backend
 
 -- insert_now_job_of_driver_batch
 with inserted as (
   insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)
-  values ($queue::text, $name::text, $payload::tex … 227 characters as in insert_now_job)
+  values (
+    $queue::text,
+    $name::text,
+    $payload::text::jsonb,
+    $priority::smallint,
+    $maxAttempts::integer,
+    statement_timestamp(),
+    coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+  )
   returning job.id::text as id,
-  array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken
+  array(
+    select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+    from {workers}
+    where waiting
+    and seen_at > statement_timestamp() - interval '30 seconds'
+    and $queue::text = any(queues)
+    and $name::text = any(names)
+    order by random()
+    limit 2
+  ) as woken
 )
 select coalesce(
   (select id from inserted),
@@ -1892,7 +3143,16 @@ inserted as (
   on conflict (name, idempotency_key)
   where idempotency_key is not null do nothing
   returning job.id::text as id,
-  array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken
+  array(
+    select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+    from {workers}
+    where waiting
+    and seen_at > statement_timestamp() - interval '30 seconds'
+    and $queue::text = any(queues)
+    and $name::text = any(names)
+    order by random()
+    limit 2
+  ) as woken
 )
 select (select id from inserted) as id,
 first as known,
@@ -1911,8 +3171,50 @@ else true end as durable
 from known
 
 -- insert_now_keyed_job_of_driver_batch
-with known as (select pg_catalog.sha256(pg_catalog.conv … 472 characters as in insert_now_keyed_job),
-inserted as (insert into {jobs} as job (queue, name,  … 809 characters as in insert_now_keyed_job)
+with known as (
+  select pg_catalog.sha256(pg_catalog.convert_to((coalesce($input::text, $payload::text)::jsonb)::text, 'UTF8')) as hash,
+  coalesce(
+    (
+      select concat_ws(',', id, status, input_hash)
+      from {jobs}
+      where name = $name::text and idempotency_key = $idempotencyKey::text
+    ),
+    (
+      select concat_ws(',', job_id, 'processed', input_hash)
+      from {processedKeys}
+      where name = $name::text
+      and idempotency_key = $idempotencyKey::text
+      and coalesce(expires_at > statement_timestamp(), true)
+    )
+  ) as first
+),
+inserted as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, idempotency_key, available_at, created_at, input_hash)
+  select $queue::text,
+  $name::text,
+  $payload::text::jsonb,
+  $priority::smallint,
+  $maxAttempts::integer,
+  $idempotencyKey::text,
+  statement_timestamp(),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  hash
+  from known
+  where first is null
+  on conflict (name, idempotency_key)
+  where idempotency_key is not null do nothing
+  returning job.id::text as id,
+  array(
+    select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+    from {workers}
+    where waiting
+    and seen_at > statement_timestamp() - interval '30 seconds'
+    and $queue::text = any(queues)
+    and $name::text = any(names)
+    order by random()
+    limit 2
+  ) as woken
+)
 select case
 when first is null then coalesce(
   (select id from inserted),
@@ -1971,13 +3273,26 @@ values (
   when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
   when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
   when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext($queue::text || ' ' || $orderingKey::text))
-  and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null then 0
   else 1 end
 )
 on conflict (queue, ordering_key)
 where ordering_key is not null and finished_at is null and blockers = 0 do nothing
 returning job.id::text as id,
-array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken,
+array(
+  select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+  from {workers}
+  where waiting
+  and seen_at > statement_timestamp() - interval '30 seconds'
+  and $queue::text = any(queues)
+  and $name::text = any(names)
+  order by random()
+  limit 2
+) as woken,
 pg_catalog.pg_backend_pid()::text as backend
 
 -- insert_now_ordered_ruled_job
@@ -2006,18 +3321,51 @@ values (
   statement_timestamp(),
   coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
   case
-  when (select id from {jobs} where finished_at  … 211 characters as in insert_now_ordered_job) is not null then 1
-  when (select id from {jobs} where finished_at  … 202 characters as in insert_now_ordered_job) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and queue = $queue::text
+    and ordering_key >= $orderingKey::text
+    and ordering_key <= $orderingKey::text
+    order by ordering_key desc, id desc
+    limit 1
+  ) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and queue = $queue::text
+    and ordering_key >= $orderingKey::text
+    and ordering_key <= $orderingKey::text
+    order by ordering_key desc
+    limit 1
+  ) is not null then 1
   when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
   when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
   when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext($queue::text || ' ' || $orderingKey::text))
-  and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null then 0
   else 1 end
 )
 on conflict (queue, ordering_key)
 where ordering_key is not null and finished_at is null and blockers = 0 do nothing
 returning job.id::text as id,
-array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken,
+array(
+  select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+  from {workers}
+  where waiting
+  and seen_at > statement_timestamp() - interval '30 seconds'
+  and $queue::text = any(queues)
+  and $name::text = any(names)
+  order by random()
+  limit 2
+) as woken,
 pg_catalog.pg_backend_pid()::text as backend
 
 -- insert_ordered_jobs
@@ -2028,7 +3376,10 @@ with item as (
   known.id as known_id,
   known.status as known_status,
   case
-  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end as is_conflict
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
   from (
     select place,
     coalesce((override->>'queue')::text, $queue::text) as queue,
@@ -2038,12 +3389,26 @@ with item as (
     coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
     (override->>'orderingKey')::text as ordering_key,
     (override->>'idempotencyKey')::text as idempotency_key,
-    coalesce((override->>'runAt')::timestamptz, state … 144 characters as in insert_child_jobs) as due_at,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
     (override->>'input')::jsonb as input
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
 ),
 added as (
   select added.*,
@@ -2051,16 +3416,43 @@ added as (
   when ordering_key is null then 0
   when nth > 1 then 1
   else case
-  when (select id from {jobs} where finished_at  … 210 characters as in insert_debounced_cancelling_ordered_jobs) is not null then 1
-  when (select id from {jobs} where finished_at  … 201 characters as in insert_debounced_cancelling_ordered_jobs) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc, id desc
+    limit 1
+  ) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc
+    limit 1
+  ) is not null then 1
   when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
   when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
   when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(added.queue || ' ' || added.ordering_key))
-  and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null then 0
   else 1 end end as blockers
   from (
     select *, row_number() over (partition by queue, ordering_key order by id) as nth
-    from (select nextval((select pg_get_serial_seq … 222 characters as in insert_keyed_freeing_jobs) with_ids
+    from (
+      select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+      from (select * from item where known_id is null and not exists (select from item where is_conflict) order by place) ordered
+    ) with_ids
   ) added
 ),
 written as (
@@ -2081,9 +3473,49 @@ written as (
   where ordering_key is not null and finished_at is null and blockers = 0 do nothing
   returning id, queue, name, ordering_key, available_at as due_at
 )
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as ids,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_ordered_ruled_jobs
 with item as (
@@ -2093,7 +3525,10 @@ with item as (
   known.id as known_id,
   known.status as known_status,
   case
-  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end as is_conflict
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
   from (
     select place,
     coalesce((override->>'queue')::text, $queue::text) as queue,
@@ -2105,14 +3540,72 @@ with item as (
     (override->>'idempotencyKey')::text as idempotency_key,
     (override->>'holdsKey')::boolean as holds_key,
     (override->>'sequenceNumber')::bigint as sequence_number,
-    coalesce((override->>'runAt')::timestamptz, state … 144 characters as in insert_child_jobs) as due_at,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
     (override->>'input')::jsonb as input
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 310 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
 ),
-added as (select added.*, case when ordering_key i … 1395 characters as in insert_ordered_jobs),
+added as (
+  select added.*,
+  case
+  when ordering_key is null then 0
+  when nth > 1 then 1
+  else case
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc, id desc
+    limit 1
+  ) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc
+    limit 1
+  ) is not null then 1
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+  when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(added.queue || ' ' || added.ordering_key))
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null then 0
+  else 1 end end as blockers
+  from (
+    select *, row_number() over (partition by queue, ordering_key order by id) as nth
+    from (
+      select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+      from (select * from item where known_id is null and not exists (select from item where is_conflict) order by place) ordered
+    ) with_ids
+  ) added
+),
 written as (
   insert into {jobs} as job (
     queue,
@@ -2146,13 +3639,67 @@ written as (
   where ordering_key is not null and finished_at is null and blockers = 0 do nothing
   returning id, queue, name, ordering_key, available_at as due_at
 )
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as ids,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_perKey_limited_far_tagged_traced_jobs
 with written as (
-  insert into {jobs} as job (queue, name, payload, priority, max_atte … 144 characters as in insert_later_perKey_limited_far_tagged_traced_job)
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    fair_key,
+    tags,
+    trace_context,
+    available_at,
+    created_at,
+    unshifted_at,
+    line_checked_at,
+    tag_hashes
+  )
   select queue,
   name,
   payload,
@@ -2168,7 +3715,12 @@ with written as (
   and due_at < '2640-01-01 00:00+00' then due_at end,
   case
   when is_per_key then statement_timestamp() end,
-  (select array_agg(('x' || encode(pg_catal … 169 characters as in insert_debounced_ordered_perKey_limited_far_tagged_traced_jobs)
+  (
+    select array_agg(
+      ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+    )
+    from jsonb_each_text((tags)::jsonb)
+  )
   from (
     select place,
     coalesce((override->>'queue')::text, $queue::text) as queue,
@@ -2180,7 +3732,10 @@ with written as (
     (override->>'limitKey')::text as fair_key,
     (override->>'tags')::text as tags,
     $traceContext::text::jsonb as trace_context,
-    coalesce((override->>'runAt')::timestamptz, state … 144 characters as in insert_child_jobs) as due_at
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
   ) given
@@ -2188,15 +3743,88 @@ with written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(id::text, ',' order by id) from written) as ids,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken
 
 -- insert_quiet_job
 insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)
-values ($queue::text, $name::text, $payload::tex … 227 characters as in insert_now_job)
+values (
+  $queue::text,
+  $name::text,
+  $payload::text::jsonb,
+  $priority::smallint,
+  $maxAttempts::integer,
+  statement_timestamp(),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+)
 returning job.id::text as id, pg_catalog.pg_backend_pid()::text as backend
 
 -- insert_subscriber_jobs_send_keyed_message
-with item as (select given.*, case when idempotency_ke … 1543 characters as in insert_jobs_within_bytes),
+with item as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as known_id,
+  known.status as known_status,
+  case
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
+  from (
+    select place,
+    coalesce((override->>'queue')::text, $queue::text) as queue,
+    coalesce((override->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((override->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (override->>'idempotencyKey')::text as idempotency_key,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
+    (override->>'input')::jsonb as input
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
+  ) given
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
+),
 message as materialized (
   select hash,
   true
@@ -2256,9 +3884,49 @@ written as (
   order by name collate "C", idempotency_key collate "C"
   returning id, queue, name, available_at as due_at
 )
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken,
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as ids,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken,
 (select id from sent) as sent,
 (
   select case
@@ -2277,30 +3945,156 @@ select (select string_agg(case when id in (selec … 116 characters as in insert
 ) as earlier
 
 -- insert_subscriber_jobs_send_message
-with item as (select given.*, case when idempotency_ke … 1543 characters as in insert_jobs_within_bytes),
+with item as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as known_id,
+  known.status as known_status,
+  case
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
+  from (
+    select place,
+    coalesce((override->>'queue')::text, $queue::text) as queue,
+    coalesce((override->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((override->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (override->>'idempotencyKey')::text as idempotency_key,
+    coalesce(
+      (override->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at,
+    (override->>'input')::jsonb as input
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
+  ) given
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
+),
 sent as (
   insert into {messages} (name, key, value, sent_at)
   select $message::text, $messageKey::text, $messageValue::text::jsonb, statement_timestamp()
   where pg_current_xact_id() is not null and true and not exists (select from item where is_conflict)
   returning id::text as id,
-  (select count(pg_notify('{channel}', 'mes … 168 characters as in insert_subscriber_jobs_send_keyed_message) as notified,
-  set_config('drizzle_queue.first_sent_at', to_json(c … 165 characters as in insert_subscriber_jobs_send_keyed_message) as recorded
+  (
+    select count(pg_notify('{channel}', 'message'))
+    from (select from {workers} where waiting and seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+  ) as notified,
+  set_config(
+    'drizzle_queue.first_sent_at',
+    to_json(
+      coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+    ) #>> '{}',
+    true
+  ) as recorded
 ),
-added as (select nextval((select pg_get_serial_seq … 252 characters as in insert_subscriber_jobs_send_keyed_message),
-written as (insert into {jobs} as job (queue, name,  … 356 characters as in insert_subscriber_jobs_send_keyed_message)
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as ids,
-(select json_agg(json_build_array(place - … 494 characters as in insert_debounced_cancelling_ordered_jobs)::text as existing,
-(select count(pg_notify('{channel}', work … 721 characters as in insert_child_jobs) as woken,
+added as (
+  select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+  from (
+    select *
+    from item
+    where known_id is null and not exists (select from item where is_conflict) and exists (select from sent)
+    order by place
+  ) ordered
+),
+written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at, id) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  due_at,
+  statement_timestamp() + interval '1 microsecond',
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  returning id, queue, name, available_at as due_at
+)
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as ids,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  from item
+  where known_id is not null
+  having case
+  when count(*) > 0
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+)::text as existing,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken,
 (select id from sent) as sent
 
 -- insert_telling_job
 insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)
-values ($queue::text, $name::text, $payload::tex … 227 characters as in insert_now_job)
+values (
+  $queue::text,
+  $name::text,
+  $payload::text::jsonb,
+  $priority::smallint,
+  $maxAttempts::integer,
+  statement_timestamp(),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+)
 returning concat_ws(
   ' ',
   job.id,
   case
-  when array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) <> '{}' then null
+  when array(
+    select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+    from {workers}
+    where waiting
+    and seen_at > statement_timestamp() - interval '30 seconds'
+    and $queue::text = any(queues)
+    and $name::text = any(names)
+    order by random()
+    limit 2
+  ) <> '{}' then null
   when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then null
   else 'no_worker' end
 ) as id,
@@ -2332,7 +4126,16 @@ select (
 )::text as outcomes
 
 -- wake_for_job
-select array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken
+select array(
+  select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+  from {workers}
+  where waiting
+  and seen_at > statement_timestamp() - interval '30 seconds'
+  and $queue::text = any(queues)
+  and $name::text = any(names)
+  order by random()
+  limit 2
+) as woken
 from (select $id::bigint as id, $queue::text as queue) job
 
 -- withdraw_jobs

@@ -12,7 +12,12 @@ and job.finished_at >= (
 ) - interval '1 hour'
 and (
   job.lease_version = 0
-  or job.finished_at >= (select processed_at from {processedKeys} … 131 characters as in find_awaiting_follow_up)
+  or job.finished_at >= (
+    select processed_at
+    from {processedKeys} as registered
+    where registered.name = job.name and registered.idempotency_key = ''
+    limit 1
+  )
 )
 and (
   select expires_at
@@ -71,7 +76,12 @@ select exists (
       ) - interval '1 hour'
       and (
         job.lease_version = 0
-        or job.finished_at >= (select processed_at from {processedKeys} … 137 characters as in find_cancelled)
+        or job.finished_at >= (
+          select processed_at
+          from {processedKeys} as registered
+          where registered.name = requested.name and registered.idempotency_key = ''
+          limit 1
+        )
       )
       and id <> all($skipped::text::bigint[])
       order by job.name, job.finished_at

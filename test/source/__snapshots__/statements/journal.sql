@@ -109,7 +109,32 @@ limit $limit::int + 1
 
 -- read_journal_1_id_key_beforeMs_after
 select round(extract(epoch from finished_at) * 1000000) || '_' || id as cursor,
-json_build_object('id', job_id, 'name', name, 'queue', que … 338 characters as in read_journal_0)::text as entry
+json_build_object(
+  'id',
+  job_id,
+  'name',
+  name,
+  'queue',
+  queue,
+  'idempotencyKey',
+  idempotency_key,
+  'orderingKey',
+  ordering_key,
+  'tags',
+  tags,
+  'outcome',
+  outcome,
+  'attempts',
+  attempts,
+  'createdAt',
+  extract(epoch from created_at) * 1000,
+  'startedAt',
+  extract(epoch from started_at) * 1000,
+  'finishedAt',
+  extract(epoch from finished_at) * 1000,
+  'worker',
+  worker
+)::text as entry
 from (
   (
     select id,
@@ -159,7 +184,10 @@ from (
     and id = $id::bigint
     and idempotency_key = $key::text
     and finished_at < to_timestamp($beforeMs::float8 / 1000)
-    and (finished_at, id) < ('epoch'::timestamptz + split_part($after … 132 characters as in read_journal_1_id_key_beforeMs_after)
+    and (finished_at, id) < (
+      'epoch'::timestamptz + split_part($after::text, '_', 1)::bigint * interval '1 microsecond',
+      split_part($after::text, '_', 2)::bigint
+    )
     order by finished_at desc, id desc
     limit $limit::int + 1
   )
@@ -184,7 +212,10 @@ from (
     and id = $id::bigint
     and idempotency_key = $key::text
     and finished_at < to_timestamp($beforeMs::float8 / 1000)
-    and (finished_at, id) < ('epoch'::timestamptz + split_part($after … 132 characters as in read_journal_1_id_key_beforeMs_after)
+    and (finished_at, id) < (
+      'epoch'::timestamptz + split_part($after::text, '_', 1)::bigint * interval '1 microsecond',
+      split_part($after::text, '_', 2)::bigint
+    )
     order by finished_at desc, id desc
     limit $limit::int + 1
   )
@@ -209,7 +240,10 @@ from (
     and id = $id::bigint
     and idempotency_key = $key::text
     and finished_at < to_timestamp($beforeMs::float8 / 1000)
-    and (finished_at, id) < ('epoch'::timestamptz + split_part($after … 132 characters as in read_journal_1_id_key_beforeMs_after)
+    and (finished_at, id) < (
+      'epoch'::timestamptz + split_part($after::text, '_', 1)::bigint * interval '1 microsecond',
+      split_part($after::text, '_', 2)::bigint
+    )
     order by finished_at desc, id desc
     limit $limit::int + 1
   )
@@ -224,7 +258,32 @@ union all
 select *
 from (
   select round(extract(epoch from finished_at) * 1000000) || '_' || id as cursor,
-  json_build_object('id', job_id, 'name', name, 'queue', que … 338 characters as in read_journal_0)::text as entry
+  json_build_object(
+    'id',
+    job_id,
+    'name',
+    name,
+    'queue',
+    queue,
+    'idempotencyKey',
+    idempotency_key,
+    'orderingKey',
+    ordering_key,
+    'tags',
+    tags,
+    'outcome',
+    outcome,
+    'attempts',
+    attempts,
+    'createdAt',
+    extract(epoch from created_at) * 1000,
+    'startedAt',
+    extract(epoch from started_at) * 1000,
+    'finishedAt',
+    extract(epoch from finished_at) * 1000,
+    'worker',
+    worker
+  )::text as entry
   from (
     (
       select id,
@@ -281,7 +340,12 @@ from (
                         from pg_policy
                         where polrelid = tagged.oid
                         and polcmd::text in ('*', 'r')
-                        and exists (select from unnest(polroles) as policy_r … 170 characters as in read_tagged_journal_1)
+                        and exists (
+                          select
+                          from unnest(polroles) as policy_role
+                          where policy_role = 0
+                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                        )
                         and not polpermissive
                         and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
                       )
@@ -374,7 +438,39 @@ from (
                   where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs}))
                   and indisvalid
                   and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'
-                  and (not row_security_active(tagged.oid) or ( … 779 characters as in read_tagged_journal_1)
+                  and (
+                    not row_security_active(tagged.oid)
+                    or (
+                      exists (
+                        select
+                        from pg_policy
+                        where polrelid = tagged.oid
+                        and polcmd::text in ('*', 'r')
+                        and exists (
+                          select
+                          from unnest(polroles) as policy_role
+                          where policy_role = 0
+                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                        )
+                        and polpermissive
+                        and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
+                      )
+                      and not exists (
+                        select
+                        from pg_policy
+                        where polrelid = tagged.oid
+                        and polcmd::text in ('*', 'r')
+                        and exists (
+                          select
+                          from unnest(polroles) as policy_role
+                          where policy_role = 0
+                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                        )
+                        and not polpermissive
+                        and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
+                      )
+                    )
+                  )
                 ) as is_indexed,
                 max(id) >> 15 as newest
                 from {jobs}
@@ -394,8 +490,16 @@ from (
                     select *
                     from {jobs}
                     where is_indexed
-                    and tag_hashes operator(pg_catalog.@>) (select array_agg(('x' || encode(pg_catal … 192 characters as in read_tagged_journal_1)
-                    and array[(id >> 15 & 1023) * 256 + coalesce(ascii(outcome), 0)] && array(select (walk.section & 1023) * 256 + coa … 128 characters as in read_tagged_journal_1)
+                    and tag_hashes operator(pg_catalog.@>) (
+                      select array_agg(
+                        ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+                      )
+                      from jsonb_each_text(((select $tags::text::jsonb))::jsonb)
+                    )
+                    and array[(id >> 15 & 1023) * 256 + coalesce(ascii(outcome), 0)] && array(
+                      select (walk.section & 1023) * 256 + coalesce(ascii(wanted.outcome), 0)
+                      from unnest($outcomes::text::text[]) as wanted (outcome)
+                    )
                     union all
                     select *
                     from {jobs}

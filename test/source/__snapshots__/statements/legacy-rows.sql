@@ -36,7 +36,11 @@ with unfinished as materialized (
   from {jobs}
   where (
     length(limit_key) > 0
-    or (available_at >= '2110-01-01 00:00+00' an … 125 characters as in convert_old_rows)
+    or (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    )
   )
   and finished_at is null
   order by finished_at, id
@@ -46,7 +50,11 @@ with unfinished as materialized (
 finished as materialized (
   select id,
   case
-  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in convert_old_rows) then available_at
+  when not (
+    available_at >= '2110-01-01 00:00+00'
+    and available_at < '2640-01-01 00:00+00'
+    and available_at is distinct from unshifted_at
+  ) then available_at
   when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
   when lease_version > 0
   and available_at - case
@@ -74,7 +82,14 @@ finished as materialized (
   when parent_id is not null then interval '876576 hours'
   else '0' end end as due_at
   from {jobs}
-  where (length(limit_key) > 0 or (available_at > … 152 characters as in convert_old_rows)
+  where (
+    length(limit_key) > 0
+    or (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    )
+  )
   and (finished_at is not null) is true
   order by finished_at, id
   limit 1000 - (select count(*) from unfinished)
@@ -141,7 +156,14 @@ select count(*)::int as rows
 from (
   select id
   from {jobs}
-  where (length(limit_key) > 0 or (available_at > … 152 characters as in convert_old_rows)
+  where (
+    length(limit_key) > 0
+    or (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    )
+  )
   order by finished_at desc, id desc
   limit 100000
 ) as old
@@ -150,7 +172,14 @@ from (
 select (
   select id
   from {jobs}
-  where (length(limit_key) > 0 or (available_at > … 152 characters as in convert_old_rows)
+  where (
+    length(limit_key) > 0
+    or (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    )
+  )
   order by finished_at desc, id desc
   limit 1
 ) is not null as has_rows,

@@ -1,3 +1,14 @@
+-- clear_throttle
+delete from {limits}
+where limit_key = coalesce($limit_key::text, '')
+and of_queue = $queue::text
+and limit_key is not null
+and held_until > statement_timestamp()
+returning (
+  select count(pg_notify('{channel}', 'controls'))
+  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified
+
 -- confirm_starts
 with queue_row_version as materialized (
   select ctid
@@ -141,17 +152,6 @@ from (
 ) as uncompiled
 limit 1000000
 
--- end_hold
-delete from {limits}
-where limit_key = coalesce($limit_key::text, '')
-and of_queue = $queue::text
-and limit_key is not null
-and held_until > statement_timestamp()
-returning (
-  select count(pg_notify('{channel}', 'controls'))
-  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
-) as notified
-
 -- find_old_limits
 select exists (
   select ctid
@@ -164,116 +164,6 @@ select exists (
     )
   ) < statement_timestamp()
 ) as is_found
-
--- full_keys
-select null::text as key
-from (select generate_series(1, 1000000000000000) where (select false)) as nothing
-union all
-select *
-from (
-  select to_json(full_key)::text as key
-  from (
-    select queue,
-    fair_key as key,
-    running,
-    max_running as "maxRunning",
-    (
-      select count(*)
-      from (
-        select
-        from generate_series(0, 9) as level(priority)
-        cross join lateral (
-          select
-          from {jobs}
-          where available_at <= line_checked_at
-          and isfinite(line_checked_at)
-          and finished_at is null
-          and blockers < 1
-          and queue = full_key.queue
-          and priority = level.priority::smallint
-          and coalesce(fair_key, '') = full_key.fair_key
-          and lease_until is null
-          order by name
-          limit 10000
-        ) as waiting
-        limit 10000
-      ) as waiting
-    ) as waiting
-    from (
-      select queue_row.queue, started.*, key_usage.max_running
-      from {limits} as queue_row
-      cross join lateral (
-        select fair_key, count(*) as running
-        from (
-          select id, fair_key
-          from {jobs}
-          where id = any(array(select jsonb_array_elements_text(queue_row.running)::bigint))
-          and lease_until > statement_timestamp()
-          and fair_key is not null
-        ) as job
-        group by fair_key
-      ) as started
-      cross join lateral (
-        select queue_row.queue as queue,
-        queue_row.queue as overridden,
-        (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
-        coalesce((override.limits -> 'perKey' ->> 'running')::int, queue_row.max_per_key) as max_running,
-        coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, queue_row.max_key_starts) as max_starts,
-        coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, queue_row.key_per_ms) as per_ms,
-        (
-          select jsonb_object_agg(key, starts::text)
-          from (
-            select key,
-            array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
-            from jsonb_to_recordset(queue_row.pending_key_starts) as start (key text, call_by bigint, number int)
-            cross join pg_catalog.generate_series(1, number)
-            group by key
-          ) as per_key_starts
-        ) as pending
-        from (select (select limits from {controls} where queue = array[queue_row.queue, '']::text) as limits offset 0) as override offset 0
-      ) as key_defaults
-      cross join lateral (
-        select max_running,
-        max_starts,
-        per_ms,
-        throttled_until_us,
-        available_us,
-        case
-        when available_us is null then max_starts - cardinality(recent)
-        else 0 end as starts_left,
-        coalesce(available_us, coalesce(recent[1], key_defaults.at_us) + per_ms * 1000) as refill_us
-        from (
-          select *,
-          greatest(throttled_until_us, recent[cardinality(recent) - max_starts + 1] + per_ms * 1000) as available_us
-          from (
-            select *,
-            (key_state.starts)[width_bucket(key_defaults.at_us - key_state.per_ms * 1000, key_state.starts) + 1 : width_bucket(key_defaults.at_us + key_state.per_ms * 1000, key_state.starts)] as recent
-            from (
-              select coalesce((stored.override ->> 'running')::int, key_defaults.max_running) as max_running,
-              coalesce((stored.override -> 'starts' ->> 'count')::int, key_defaults.max_starts) as max_starts,
-              coalesce((stored.override -> 'starts' ->> 'perMs')::bigint, key_defaults.per_ms) as per_ms,
-              case
-              when stored.throttled_until_us > key_defaults.at_us then stored.throttled_until_us end as throttled_until_us,
-              coalesce(stored.starts, '{}') || (key_defaults.pending ->> started.fair_key)::bigint[] as starts
-              from (
-                select (extract(epoch from max(held_until)) * 1000000)::bigint as throttled_until_us,
-                max(key_starts) as starts,
-                (select limits from {controls} where queue = array[key_defaults.overridden, started.fair_key]::text) as override
-                from {limits}
-                where limit_key = started.fair_key and of_queue = key_defaults.queue
-              ) as stored offset 0
-            ) as key_state offset 0
-          ) as key_state
-        ) as key_state
-      ) as key_usage
-      where queue_row.max_per_key is not null and started.running >= key_usage.max_running
-    ) as full_key
-  ) as full_key
-  where waiting > 0
-  order by waiting desc, queue, key
-  limit $limit::int
-) as uncompiled
-limit 1000000
 
 -- key_state
 select null::text as state
@@ -293,7 +183,13 @@ from (
     key_usage.available_us / 1000 as "nextStartMs",
     (
       select coalesce(json_agg(id order by id), '[]')
-      from (select id, fair_key from {jobs} where id … 179 characters as in full_keys) as started
+      from (
+        select id, fair_key
+        from {jobs}
+        where id = any(array(select jsonb_array_elements_text(queue_row.running)::bigint))
+        and lease_until > statement_timestamp()
+        and fair_key is not null
+      ) as started
       where fair_key = job_key.key
     ) as running,
     (
@@ -360,7 +256,25 @@ from (
     from {jobs} as job
     cross join lateral (select coalesce(job.fair_key, job.limit_key) as key) as job_key
     left join {limits} as queue_row on queue_row.queue = job.queue
-    cross join lateral (select queue_row.queue as queue, queue_r … 967 characters as in full_keys) as key_defaults
+    cross join lateral (
+      select queue_row.queue as queue,
+      queue_row.queue as overridden,
+      (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+      coalesce((override.limits -> 'perKey' ->> 'running')::int, queue_row.max_per_key) as max_running,
+      coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, queue_row.max_key_starts) as max_starts,
+      coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, queue_row.key_per_ms) as per_ms,
+      (
+        select jsonb_object_agg(key, starts::text)
+        from (
+          select key,
+          array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
+          from jsonb_to_recordset(queue_row.pending_key_starts) as start (key text, call_by bigint, number int)
+          cross join pg_catalog.generate_series(1, number)
+          group by key
+        ) as per_key_starts
+      ) as pending
+      from (select (select limits from {controls} where queue = array[queue_row.queue, '']::text) as limits offset 0) as override offset 0
+    ) as key_defaults
     cross join lateral (
       select max_running,
       max_starts,
@@ -408,7 +322,16 @@ and max_per_key is null as has_only_starts
 from {limits}
 where queue = $queue::text
 
--- list_holds
+-- list_overrides
+select json_build_object('queue', of_queue, 'limitKey', nullif(limit_key, ''), 'limit', limits)::text as found
+from {controls}
+where limits is not null
+and ($queue::text is null or of_queue = $queue::text)
+and ($limit_key::text is null or limit_key = $limit_key::text)
+order by limit_key, of_queue
+limit $limit::int
+
+-- list_throttles
 select json_build_object('queue', of_queue, 'limitKey', nullif(limit_key, ''), 'until', date_part('epoch', max(held_until)) * 1000)::text as found
 from {limits}
 where limit_key is not null
@@ -416,15 +339,6 @@ and held_until > statement_timestamp()
 and ($queue::text is null or of_queue = $queue::text)
 and ($limit_key::text is null or limit_key = $limit_key::text)
 group by limit_key, of_queue
-order by limit_key, of_queue
-limit $limit::int
-
--- list_overrides
-select json_build_object('queue', of_queue, 'limitKey', nullif(limit_key, ''), 'limit', limits)::text as found
-from {controls}
-where limits is not null
-and ($queue::text is null or of_queue = $queue::text)
-and ($limit_key::text is null or limit_key = $limit_key::text)
 order by limit_key, of_queue
 limit $limit::int
 
@@ -468,7 +382,13 @@ key_defaults as materialized (
         (
           select pending_key_starts
           from {limits}
-          where ctid = (select ctid from {limits} where queue >= … 111 characters as in confirm_starts)
+          where ctid = (
+            select ctid
+            from {limits}
+            where queue >= $limited::text and queue <= $limited::text
+            order by queue desc
+            limit 1
+          )
         )
       ) as start (key text, call_by bigint, number int)
       cross join pg_catalog.generate_series(1, number)
@@ -697,7 +617,12 @@ with pruned as (
       select ctid
       from {limits}
       where limit_key is not null
-      and coalesce(held_until, ('epoch'::timestamptz + (key … 125 characters as in find_old_limits) < statement_timestamp()
+      and coalesce(
+        held_until,
+        (
+          'epoch'::timestamptz + (key_starts[cardinality(key_starts)] + per_ms::bigint * 1000) * interval '1 microsecond'
+        )
+      ) < statement_timestamp()
       limit 1000
       for update skip locked
     )
@@ -746,7 +671,120 @@ select json_build_object(
 -- remove_override
 delete from {controls}
 where queue = array[$queue::text, coalesce($limit_key::text, '')]::text and limits is not null
-returning (select count(pg_notify('{channel}', 'con … 157 characters as in end_hold) as notified
+returning (
+  select count(pg_notify('{channel}', 'controls'))
+  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified
+
+-- saturated_keys
+select null::text as key
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select to_json(saturated_key)::text as key
+  from (
+    select queue,
+    fair_key as key,
+    running,
+    max_running as "maxRunning",
+    (
+      select count(*)
+      from (
+        select
+        from generate_series(0, 9) as level(priority)
+        cross join lateral (
+          select
+          from {jobs}
+          where available_at <= line_checked_at
+          and isfinite(line_checked_at)
+          and finished_at is null
+          and blockers < 1
+          and queue = saturated_key.queue
+          and priority = level.priority::smallint
+          and coalesce(fair_key, '') = saturated_key.fair_key
+          and lease_until is null
+          order by name
+          limit 10000
+        ) as waiting
+        limit 10000
+      ) as waiting
+    ) as waiting
+    from (
+      select queue_row.queue, started.*, key_usage.max_running
+      from {limits} as queue_row
+      cross join lateral (
+        select fair_key, count(*) as running
+        from (
+          select id, fair_key
+          from {jobs}
+          where id = any(array(select jsonb_array_elements_text(queue_row.running)::bigint))
+          and lease_until > statement_timestamp()
+          and fair_key is not null
+        ) as job
+        group by fair_key
+      ) as started
+      cross join lateral (
+        select queue_row.queue as queue,
+        queue_row.queue as overridden,
+        (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+        coalesce((override.limits -> 'perKey' ->> 'running')::int, queue_row.max_per_key) as max_running,
+        coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, queue_row.max_key_starts) as max_starts,
+        coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, queue_row.key_per_ms) as per_ms,
+        (
+          select jsonb_object_agg(key, starts::text)
+          from (
+            select key,
+            array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
+            from jsonb_to_recordset(queue_row.pending_key_starts) as start (key text, call_by bigint, number int)
+            cross join pg_catalog.generate_series(1, number)
+            group by key
+          ) as per_key_starts
+        ) as pending
+        from (select (select limits from {controls} where queue = array[queue_row.queue, '']::text) as limits offset 0) as override offset 0
+      ) as key_defaults
+      cross join lateral (
+        select max_running,
+        max_starts,
+        per_ms,
+        throttled_until_us,
+        available_us,
+        case
+        when available_us is null then max_starts - cardinality(recent)
+        else 0 end as starts_left,
+        coalesce(available_us, coalesce(recent[1], key_defaults.at_us) + per_ms * 1000) as refill_us
+        from (
+          select *,
+          greatest(throttled_until_us, recent[cardinality(recent) - max_starts + 1] + per_ms * 1000) as available_us
+          from (
+            select *,
+            (key_state.starts)[width_bucket(key_defaults.at_us - key_state.per_ms * 1000, key_state.starts) + 1 : width_bucket(key_defaults.at_us + key_state.per_ms * 1000, key_state.starts)] as recent
+            from (
+              select coalesce((stored.override ->> 'running')::int, key_defaults.max_running) as max_running,
+              coalesce((stored.override -> 'starts' ->> 'count')::int, key_defaults.max_starts) as max_starts,
+              coalesce((stored.override -> 'starts' ->> 'perMs')::bigint, key_defaults.per_ms) as per_ms,
+              case
+              when stored.throttled_until_us > key_defaults.at_us then stored.throttled_until_us end as throttled_until_us,
+              coalesce(stored.starts, '{}') || (key_defaults.pending ->> started.fair_key)::bigint[] as starts
+              from (
+                select (extract(epoch from max(held_until)) * 1000000)::bigint as throttled_until_us,
+                max(key_starts) as starts,
+                (select limits from {controls} where queue = array[key_defaults.overridden, started.fair_key]::text) as override
+                from {limits}
+                where limit_key = started.fair_key and of_queue = key_defaults.queue
+              ) as stored offset 0
+            ) as key_state offset 0
+          ) as key_state
+        ) as key_state
+      ) as key_usage
+      where queue_row.max_per_key is not null and started.running >= key_usage.max_running
+    ) as saturated_key
+  ) as saturated_key
+  where waiting > 0
+  order by waiting desc, queue, key
+  limit $limit::int
+) as uncompiled
+limit 1000000
 
 -- set_override
 insert into {controls} as control (queue, of_queue, limit_key, limits)
@@ -760,7 +798,10 @@ values (
 on conflict (queue) do update
 set limits = excluded.limits
 where control.limits is distinct from excluded.limits
-returning (select count(pg_notify('{channel}', 'con … 157 characters as in end_hold) as notified
+returning (
+  select count(pg_notify('{channel}', 'controls'))
+  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified
 
 -- store_key_limits
 insert into {limits} (queue, max_per_key, max_key_starts, key_per_ms)

@@ -51,7 +51,16 @@ select (
 ) as earlier
 
 -- send_keyed_message_of_tenant
-with message as materialized (select hash, true as may_write, ( select … 301 characters as in send_keyed_message),
+with message as materialized (
+  select hash,
+  true as may_write,
+  (
+    select input_hash is not distinct from hash
+    from {messages}
+    where name = $message::text and idempotency_key = $messageIdempotencyKey::text
+  ) as is_same
+  from (select pg_catalog.sha256(pg_catalog.convert_to(($messageInput::text::jsonb)::text, 'UTF8')) as hash) as input
+),
 sent as (
   insert into {messages} (name, key, value, sent_at, tenant, idempotency_key, input_hash)
   select $message::text,
@@ -66,18 +75,50 @@ sent as (
   on conflict (name, idempotency_key)
   where idempotency_key is not null do nothing
   returning id::text as id,
-  (select count(pg_notify('{channel}', 'mes … 168 characters as in send_keyed_message) as notified,
-  set_config('drizzle_queue.first_sent_at', to_json(c … 165 characters as in send_keyed_message) as recorded
+  (
+    select count(pg_notify('{channel}', 'message'))
+    from (select from {workers} where waiting and seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+  ) as notified,
+  set_config(
+    'drizzle_queue.first_sent_at',
+    to_json(
+      coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+    ) #>> '{}',
+    true
+  ) as recorded
 )
-select (select case when is_same then 'same' whe … 516 characters as in send_keyed_message) as earlier
+select (
+  select case
+  when is_same then 'same'
+  when not is_same then 'other'
+  when may_write
+  and not exists (select from sent) then 'unseen' end
+  from message
+  where case
+  when is_same
+  and current_setting('synchronous_standby_names') <> ''
+  and pg_current_xact_id_if_assigned() is null
+  and has_function_privilege('lo_create(oid)', 'execute')
+  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+  else true end
+) as earlier
 
 -- send_message
 insert into {messages} (name, key, value, sent_at)
 select $message::text, $messageKey::text, $messageValue::text::jsonb, statement_timestamp()
 where pg_current_xact_id() is not null
 returning id::text as id,
-(select count(pg_notify('{channel}', 'mes … 168 characters as in send_keyed_message) as notified,
-set_config('drizzle_queue.first_sent_at', to_json(c … 165 characters as in send_keyed_message) as recorded
+(
+  select count(pg_notify('{channel}', 'message'))
+  from (select from {workers} where waiting and seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified,
+set_config(
+  'drizzle_queue.first_sent_at',
+  to_json(
+    coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+  ) #>> '{}',
+  true
+) as recorded
 
 -- send_message_of_tenant
 insert into {messages} (name, key, value, sent_at, tenant)
@@ -88,8 +129,17 @@ statement_timestamp(),
 $messageTenant::text
 where pg_current_xact_id() is not null
 returning id::text as id,
-(select count(pg_notify('{channel}', 'mes … 168 characters as in send_keyed_message) as notified,
-set_config('drizzle_queue.first_sent_at', to_json(c … 165 characters as in send_keyed_message) as recorded
+(
+  select count(pg_notify('{channel}', 'message'))
+  from (select from {workers} where waiting and seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified,
+set_config(
+  'drizzle_queue.first_sent_at',
+  to_json(
+    coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+  ) #>> '{}',
+  true
+) as recorded
 
 -- withdraw_message
 delete from {messages}

@@ -90,7 +90,7 @@ select id, status
 from reblocked_jobs
 where status = 'cancelled'
 
--- list_held_up_keys
+-- list_blocked_keys
 select null::text as found
 from (select generate_series(1, 1000000000000000) where (select false)) as nothing
 union all
@@ -173,7 +173,11 @@ from (
       attempts,
       started_at,
       case
-      when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in list_held_up_keys) then available_at
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
       when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
       when lease_version > 0
       and available_at - case
@@ -214,7 +218,11 @@ from (
     ) as head
     cross join lateral (
       select case
-      when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in list_held_up_keys) then available_at
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
       when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
       when lease_version > 0
       and available_at - case
@@ -266,7 +274,7 @@ from (
       limit 1
     ) is null
   ),
-  stalled_keys as (
+  blocked_keys as (
     select *
     from (select * from failed_heads union all select * from slow_heads) as key
     order by status = 'failed' desc, created_at, id
@@ -326,7 +334,7 @@ from (
       date_part('epoch', started_at) * 1000
     )
   )::text as found
-  from stalled_keys as key
+  from blocked_keys as key
   order by status = 'failed' desc, created_at, id
 ) as uncompiled
 limit 1000000
@@ -489,8 +497,43 @@ select count(unblocked_jobs.*) as unblocked,
 from unblocked_jobs
 
 -- search_heads_by_rules
-with input_keys as materialized (with recursive found as ( ( select queue … 528 characters as in search_heads),
-requested_pairs as materialized (select queue, priority, rank, position_i … 343 characters as in search_heads),
+with input_keys as materialized (
+  with recursive found as (
+    (
+      select queue, ordering_key as key
+      from {jobs}
+      where finished_at is null and blockers = 1 and (queue, ordering_key) > ($after_queue::text, $after_key::text)
+      order by queue, ordering_key
+      limit 1
+    )
+    union all
+    select next.queue, next.key
+    from found
+    cross join lateral (
+      select queue, ordering_key as key
+      from {jobs}
+      where finished_at is null and blockers = 1 and (queue, ordering_key) > (found.queue, found.key)
+      order by queue, ordering_key
+      limit 1
+    ) as next
+  )
+  select queue, key
+  from found
+  limit $limit::int
+),
+requested_pairs as materialized (
+  select queue,
+  priority,
+  rank,
+  position_id,
+  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  from unnest(
+    $queues::text::text[],
+    $priorities::text::smallint[],
+    $positions_us::text::bigint[],
+    $position_ids::text::bigint[]
+  ) with ordinality as pair(queue, priority, position_us, position_id, rank)
+),
 next as materialized (
   select input_keys.queue, input_keys.key, waiting.id
   from input_keys as input_keys
@@ -532,12 +575,104 @@ next as materialized (
       limit 1
     ) is null
   ) as waiting
-  where (select id from {jobs} where finished_at  … 258 characters as in search_heads) is null
+  where (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and ordering_key is not null
+    and (queue, ordering_key) >= (input_keys.queue, input_keys.key)
+    and (queue, ordering_key) <= (input_keys.queue, input_keys.key)
+    order by queue, ordering_key
+    limit 1
+  ) is null
 ),
-locked as materialized (select next.queue, next.key, job.id, job … 453 characters as in search_heads),
-positions as materialized (select pair.queue, pair.priority, pair.i … 797 characters as in search_heads),
-unblocked_jobs as (update {jobs} as job set blockers = 0, a … 419 characters as in search_heads),
-notified as materialized (select (select count(pg_notify('{channel … 442 characters as in search_heads)
+locked as materialized (
+  select next.queue, next.key, job.id, job.priority, job.name = any($names::text::text[]) as is_served
+  from next
+  left join lateral (
+    select id, priority, name
+    from {jobs}
+    where queue = next.queue
+    and ordering_key = next.key
+    and finished_at is null
+    and blockers = 1
+    and id = next.id
+    and pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(next.queue || ' ' || next.key))
+    for no key update skip locked
+  ) as job on true
+),
+positions as materialized (
+  select pair.queue,
+  pair.priority,
+  pair.is_served,
+  (
+    select available_at
+    from {jobs} as job
+    where job.queue = pair.queue
+    and job.priority = pair.priority
+    and finished_at is null
+    and blockers = 0
+    and (available_at, id) > (pair.position_at, pair.position_id)
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    order by available_at,
+    id offset coalesce(($offset_by_queue::text::jsonb ->> pair.queue)::int, $cursor_offset::int)
+    limit 1
+  ) as due_at
+  from (
+    select distinct locked.queue,
+    locked.priority,
+    locked.is_served,
+    coalesce(position_at, '-infinity') as position_at,
+    coalesce(position_id, 0) as position_id
+    from locked
+    left join requested_pairs on is_served
+    and requested_pairs.queue = locked.queue
+    and requested_pairs.priority = locked.priority
+    where locked.id is not null
+  ) as pair
+),
+unblocked_jobs as (
+  update {jobs} as job
+  set blockers = 0,
+  available_at = case
+  when line_checked_at is null then greatest(
+    available_at,
+    coalesce(
+      (
+        select due_at
+        from positions
+        where positions.queue = job.queue
+        and positions.priority = job.priority
+        and is_served = (job.name = any($names::text::text[]))
+      ),
+      statement_timestamp()
+    )
+  )
+  else available_at end
+  where id = any(array(select id from locked where id is not null))
+  returning queue, name
+),
+notified as materialized (
+  select (
+    select count(pg_notify('{channel}', worker.id))
+    from (
+      select distinct chosen.id
+      from (select queue, name, count(*) as jobs from unblocked_jobs group by queue, name) job_group
+      cross join lateral (
+        select id
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and job_group.queue = any(queues)
+        and job_group.name = any(names)
+        order by random()
+        limit job_group.jobs + 1
+      ) chosen
+    ) worker
+  ) as workers
+)
 select count(unblocked_jobs.*) as unblocked,
 (select count(*) from input_keys) as scanned_keys,
 (select count(*) from locked where id is null) as locked_keys,
@@ -550,12 +685,131 @@ with input_keys as materialized (
   select queue, key, nth
   from unnest($key_queues::text::text[], $keys::text::text[]) with ordinality as input_keys (queue, key, nth)
 ),
-requested_pairs as materialized (select queue, priority, rank, position_i … 343 characters as in search_heads),
-next as materialized (select input_keys.queue, input_keys.key, … 654 characters as in search_heads),
-locked as materialized (select next.queue, next.key, job.id, job … 453 characters as in search_heads),
-positions as materialized (select pair.queue, pair.priority, pair.i … 797 characters as in search_heads),
-unblocked_jobs as (update {jobs} as job set blockers = 0, a … 419 characters as in search_heads),
-notified as materialized (select (select count(pg_notify('{channel … 442 characters as in search_heads)
+requested_pairs as materialized (
+  select queue,
+  priority,
+  rank,
+  position_id,
+  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  from unnest(
+    $queues::text::text[],
+    $priorities::text::smallint[],
+    $positions_us::text::bigint[],
+    $position_ids::text::bigint[]
+  ) with ordinality as pair(queue, priority, position_us, position_id, rank)
+),
+next as materialized (
+  select input_keys.queue, input_keys.key, waiting.id
+  from input_keys as input_keys
+  cross join lateral (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and ordering_key is not null
+    and (queue, ordering_key) >= (input_keys.queue, input_keys.key)
+    and (queue, ordering_key) <= (input_keys.queue, input_keys.key)
+    order by queue, ordering_key, id
+    limit 1
+  ) as waiting
+  where (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and ordering_key is not null
+    and (queue, ordering_key) >= (input_keys.queue, input_keys.key)
+    and (queue, ordering_key) <= (input_keys.queue, input_keys.key)
+    order by queue, ordering_key
+    limit 1
+  ) is null
+),
+locked as materialized (
+  select next.queue, next.key, job.id, job.priority, job.name = any($names::text::text[]) as is_served
+  from next
+  left join lateral (
+    select id, priority, name
+    from {jobs}
+    where queue = next.queue
+    and ordering_key = next.key
+    and finished_at is null
+    and blockers = 1
+    and id = next.id
+    and pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(next.queue || ' ' || next.key))
+    for no key update skip locked
+  ) as job on true
+),
+positions as materialized (
+  select pair.queue,
+  pair.priority,
+  pair.is_served,
+  (
+    select available_at
+    from {jobs} as job
+    where job.queue = pair.queue
+    and job.priority = pair.priority
+    and finished_at is null
+    and blockers = 0
+    and (available_at, id) > (pair.position_at, pair.position_id)
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    order by available_at,
+    id offset coalesce(($offset_by_queue::text::jsonb ->> pair.queue)::int, $cursor_offset::int)
+    limit 1
+  ) as due_at
+  from (
+    select distinct locked.queue,
+    locked.priority,
+    locked.is_served,
+    coalesce(position_at, '-infinity') as position_at,
+    coalesce(position_id, 0) as position_id
+    from locked
+    left join requested_pairs on is_served
+    and requested_pairs.queue = locked.queue
+    and requested_pairs.priority = locked.priority
+    where locked.id is not null
+  ) as pair
+),
+unblocked_jobs as (
+  update {jobs} as job
+  set blockers = 0,
+  available_at = case
+  when line_checked_at is null then greatest(
+    available_at,
+    coalesce(
+      (
+        select due_at
+        from positions
+        where positions.queue = job.queue
+        and positions.priority = job.priority
+        and is_served = (job.name = any($names::text::text[]))
+      ),
+      statement_timestamp()
+    )
+  )
+  else available_at end
+  where id = any(array(select id from locked where id is not null))
+  returning queue, name
+),
+notified as materialized (
+  select (
+    select count(pg_notify('{channel}', worker.id))
+    from (
+      select distinct chosen.id
+      from (select queue, name, count(*) as jobs from unblocked_jobs group by queue, name) job_group
+      cross join lateral (
+        select id
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and job_group.queue = any(queues)
+        and job_group.name = any(names)
+        order by random()
+        limit job_group.jobs + 1
+      ) chosen
+    ) worker
+  ) as workers
+)
 select count(unblocked_jobs.*) as unblocked,
 (
   select string_agg(nth::text, ',')
@@ -563,21 +817,198 @@ select count(unblocked_jobs.*) as unblocked,
   where (queue, key) in (select queue, key from locked where id is null)
   or (
     (queue, key) not in (select queue, key from next)
-    and (select id from {jobs} where finished_at  … 258 characters as in search_heads) is null
+    and (
+      select id
+      from {jobs}
+      where finished_at is null
+      and blockers = 0
+      and ordering_key is not null
+      and (queue, ordering_key) >= (input_keys.queue, input_keys.key)
+      and (queue, ordering_key) <= (input_keys.queue, input_keys.key)
+      order by queue, ordering_key
+      limit 1
+    ) is null
   )
 ) as retry_keys,
 (select workers from notified) as notified
 from unblocked_jobs
 
 -- unblock_heads_by_rules
-with input_keys as materialized (select queue, key, nth from unnest($key_ … 130 characters as in unblock_heads),
-requested_pairs as materialized (select queue, priority, rank, position_i … 343 characters as in search_heads),
-next as materialized (select input_keys.queue, input_keys.key, … 1346 characters as in search_heads_by_rules),
-locked as materialized (select next.queue, next.key, job.id, job … 453 characters as in search_heads),
-positions as materialized (select pair.queue, pair.priority, pair.i … 797 characters as in search_heads),
-unblocked_jobs as (update {jobs} as job set blockers = 0, a … 419 characters as in search_heads),
-notified as materialized (select (select count(pg_notify('{channel … 442 characters as in search_heads)
+with input_keys as materialized (
+  select queue, key, nth
+  from unnest($key_queues::text::text[], $keys::text::text[]) with ordinality as input_keys (queue, key, nth)
+),
+requested_pairs as materialized (
+  select queue,
+  priority,
+  rank,
+  position_id,
+  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  from unnest(
+    $queues::text::text[],
+    $priorities::text::smallint[],
+    $positions_us::text::bigint[],
+    $position_ids::text::bigint[]
+  ) with ordinality as pair(queue, priority, position_us, position_id, rank)
+),
+next as materialized (
+  select input_keys.queue, input_keys.key, waiting.id
+  from input_keys as input_keys
+  cross join lateral (
+    select case
+    when oldest.sequence_number is null then oldest.id
+    else (
+      select id
+      from {jobs}
+      where finished_at is null
+      and blockers = 1
+      and ordering_key is not null
+      and (queue, ordering_key) >= (input_keys.queue, input_keys.key)
+      and (queue, ordering_key) <= (input_keys.queue, input_keys.key)
+      and sequence_number is not null
+      order by queue, ordering_key, sequence_number, id
+      limit 1
+    ) end as id
+    from (
+      select id, sequence_number
+      from {jobs}
+      where finished_at is null
+      and blockers = 1
+      and ordering_key is not null
+      and (queue, ordering_key) >= (input_keys.queue, input_keys.key)
+      and (queue, ordering_key) <= (input_keys.queue, input_keys.key)
+      order by queue, ordering_key, id
+      limit 1
+    ) as oldest
+    where (
+      select id
+      from {jobs}
+      where holds_key
+      and outcome = 'failed'
+      and blockers = 0
+      and (queue, ordering_key) >= (input_keys.queue, input_keys.key)
+      and (queue, ordering_key) <= (input_keys.queue, input_keys.key)
+      order by queue, ordering_key, id
+      limit 1
+    ) is null
+  ) as waiting
+  where (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and ordering_key is not null
+    and (queue, ordering_key) >= (input_keys.queue, input_keys.key)
+    and (queue, ordering_key) <= (input_keys.queue, input_keys.key)
+    order by queue, ordering_key
+    limit 1
+  ) is null
+),
+locked as materialized (
+  select next.queue, next.key, job.id, job.priority, job.name = any($names::text::text[]) as is_served
+  from next
+  left join lateral (
+    select id, priority, name
+    from {jobs}
+    where queue = next.queue
+    and ordering_key = next.key
+    and finished_at is null
+    and blockers = 1
+    and id = next.id
+    and pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(next.queue || ' ' || next.key))
+    for no key update skip locked
+  ) as job on true
+),
+positions as materialized (
+  select pair.queue,
+  pair.priority,
+  pair.is_served,
+  (
+    select available_at
+    from {jobs} as job
+    where job.queue = pair.queue
+    and job.priority = pair.priority
+    and finished_at is null
+    and blockers = 0
+    and (available_at, id) > (pair.position_at, pair.position_id)
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    order by available_at,
+    id offset coalesce(($offset_by_queue::text::jsonb ->> pair.queue)::int, $cursor_offset::int)
+    limit 1
+  ) as due_at
+  from (
+    select distinct locked.queue,
+    locked.priority,
+    locked.is_served,
+    coalesce(position_at, '-infinity') as position_at,
+    coalesce(position_id, 0) as position_id
+    from locked
+    left join requested_pairs on is_served
+    and requested_pairs.queue = locked.queue
+    and requested_pairs.priority = locked.priority
+    where locked.id is not null
+  ) as pair
+),
+unblocked_jobs as (
+  update {jobs} as job
+  set blockers = 0,
+  available_at = case
+  when line_checked_at is null then greatest(
+    available_at,
+    coalesce(
+      (
+        select due_at
+        from positions
+        where positions.queue = job.queue
+        and positions.priority = job.priority
+        and is_served = (job.name = any($names::text::text[]))
+      ),
+      statement_timestamp()
+    )
+  )
+  else available_at end
+  where id = any(array(select id from locked where id is not null))
+  returning queue, name
+),
+notified as materialized (
+  select (
+    select count(pg_notify('{channel}', worker.id))
+    from (
+      select distinct chosen.id
+      from (select queue, name, count(*) as jobs from unblocked_jobs group by queue, name) job_group
+      cross join lateral (
+        select id
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and job_group.queue = any(queues)
+        and job_group.name = any(names)
+        order by random()
+        limit job_group.jobs + 1
+      ) chosen
+    ) worker
+  ) as workers
+)
 select count(unblocked_jobs.*) as unblocked,
-(select string_agg(nth::text, ',') from i … 449 characters as in unblock_heads) as retry_keys,
+(
+  select string_agg(nth::text, ',')
+  from input_keys
+  where (queue, key) in (select queue, key from locked where id is null)
+  or (
+    (queue, key) not in (select queue, key from next)
+    and (
+      select id
+      from {jobs}
+      where finished_at is null
+      and blockers = 0
+      and ordering_key is not null
+      and (queue, ordering_key) >= (input_keys.queue, input_keys.key)
+      and (queue, ordering_key) <= (input_keys.queue, input_keys.key)
+      order by queue, ordering_key
+      limit 1
+    ) is null
+  )
+) as retry_keys,
 (select workers from notified) as notified
 from unblocked_jobs

@@ -233,11 +233,68 @@ with flushing as materialized (
     for no key update
   ) as job on true
 ),
-written as (insert into {output} (job_id, job_create … 625 characters as in write_output),
-replaced as (delete from {output} where id = any(arra … 247 characters as in write_output)
+written as (
+  insert into {output} (
+    job_id,
+    job_created_at,
+    written_at,
+    lease_version,
+    number,
+    chunks_from,
+    chunk_count,
+    is_cut,
+    chunks,
+    log,
+    notes
+  )
+  select id,
+  created_at,
+  statement_timestamp(),
+  version,
+  number,
+  "from",
+  count,
+  "isCut",
+  chunks,
+  log,
+  case
+  when number = 0
+  and tag is not null
+  and (notes is null or notes = '{"tenant":null}') then '{"tenant":' || to_json(tag)::text || '}'
+  else notes end
+  from flushing,
+  jsonb_to_recordset(flushed) as entry(number int, "from" int, count int, "isCut" boolean, chunks text, log text, notes text)
+  where created_at is not null
+  on conflict (job_id, job_created_at, lease_version, number) do nothing
+),
+replaced as (
+  delete from {output}
+  where id = any(
+    array(
+      select old.id
+      from flushing
+      cross join lateral (
+        select id
+        from {output}
+        where job_id = flushing.id and job_created_at = flushing.created_at and lease_version < version offset 0
+      ) as old
+      where replaces
+    )
+  )
+)
 select nth,
 case
 when is_cancelled then 'cancelled'
-else coalesce((select 'locked' from {jobs} where id =  … 180 characters as in write_output) end as result
+else coalesce(
+  (
+    select 'locked'
+    from {jobs}
+    where id = item.id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    limit 1
+  ),
+  'lost'
+) end as result
 from flushing as item
 where is_cancelled is not false

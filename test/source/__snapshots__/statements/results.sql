@@ -172,11 +172,34 @@ and exists (select from found where owner -> 'keys' is not null and owner -> 'ta
 select polled.*, null as page
 from (
   with requested as materialized (select unnest($ids::text::bigint[]) as id),
-  existing as materialized (select id, status from {jobs} as job whe … 450 characters as in look_at_jobs_check),
-  missing as materialized (select id, (select $known::text::jsonb)  … 167 characters as in look_at_jobs_check),
+  existing as materialized (
+    select id, status
+    from {jobs} as job
+    where id = any(array(select id from requested))
+    and not (
+      case
+      when (select $known::text::jsonb) -> id::text ->> 1 is not null then (
+        select (name, idempotency_key) is distinct from (job.name, job.idempotency_key)
+        from {processedKeys}
+        where name = (select $known::text::jsonb) -> job.id::text ->> 0
+        and idempotency_key = (select $known::text::jsonb) -> job.id::text ->> 1
+        and job_id = job.id
+        limit 1
+      ) end is true
+    )
+  ),
+  missing as materialized (
+    select id, (select $known::text::jsonb) -> id::text as known
+    from requested
+    where (select count(*) from existing) < $count::int and id not in (select id from existing)
+  ),
   found as materialized (
     select job.*
-    from (select id from existing where status not … 127 characters as in look_at_jobs_check) as reported
+    from (
+      select id
+      from existing
+      where status not in ('queued', 'running') or id in (select unnest($include_unfinished::text::bigint[]))
+    ) as reported
     cross join lateral (
       select id,
       status,
@@ -184,7 +207,13 @@ from (
       idempotency_key as key,
       case
       when started_at is not null
-      and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in look_at_jobs_check) then progress end as progress,
+      and (
+        progress -> 'run' = to_jsonb(lease_version)
+        or (
+          progress -> 'isDurable' = 'true'
+          or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+        )
+      ) then progress end as progress,
       case
       when status = 'done' then result end as result,
       true as has_result,
@@ -267,8 +296,50 @@ from (
           ),
           json_build_object('name', name, 'keys', array[idempotency_key])
         ) as extra
-        from (select name, idempotency_key, result, ca … 978 characters as in look_at_jobs_check) as by_id
-        where (known is null or (name = known ->> 0 and … 168 characters as in look_at_jobs_check)
+        from (
+          select name,
+          idempotency_key,
+          result,
+          case
+          when result is null then (
+            select word
+            from ts_stat(
+              format(
+                'select (coalesce(%s null))::tsvector from %s where name = %L and idempotency_key = %L',
+                (
+                  select concat(
+                    case count(nullif(attname, 'result'))
+                    when 2 then 'case deleted_job_id when job_id then deleted_outcome end,' end,
+                    case
+                    when bool_or(attname = 'result') then 'case when pg_column_size(result) > 99 then null when result -> ''tombstone'' = ''9007199254740993'' then result ->> ''outcome'' end,' end
+                  )
+                  from pg_attribute
+                  where attrelid = pg_typeof(null::{processedKeys})::text::regclass
+                  and attname in ('deleted_job_id', 'deleted_outcome', 'result')
+                  and has_column_privilege(attrelid, attnum, 'select')
+                ),
+                pg_typeof(null::{processedKeys})::text,
+                name,
+                idempotency_key
+              )
+            )
+          )
+          else case
+          when pg_column_size(result) > 99 then null
+          when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end end as deleted_as
+          from {processedKeys}
+          where job_id = missing.id offset 0
+        ) as by_id
+        where (
+          known is null
+          or (
+            name = known ->> 0
+            and (
+              known -> 1 is null
+              or (idempotency_key = known ->> 1 or pg_catalog.starts_with(idempotency_key, (known ->> 1) || ' freed '))
+            )
+          )
+        )
       ) as processed
       where match_count = 1
       union all
@@ -288,7 +359,15 @@ from (
   union all
   select null,
   case
-  when not pg_is_in_recovery() then (select coalesce(json_agg(distinct case w … 309 characters as in look_at_jobs_check)::text end,
+  when not pg_is_in_recovery() then (
+    select coalesce(json_agg(distinct case when pid is null then 'prepared' else virtualtransaction end), '[]')
+    from pg_locks
+    where locktype = 'relation'
+    and mode = 'RowExclusiveLock'
+    and granted
+    and relation = $table::text::regclass
+    and database = (select oid from pg_database where datname = current_database())
+  )::text end,
   has_table_privilege($journal::text, 'select')
   where exists (select from found where status is null)
   union all
@@ -365,7 +444,14 @@ from (
     ) as pages
     where (
       select case
-      when (select $known::text::jsonb) -> id::text ->> 1 is not null then (select (name, idempotency_key) is distin … 265 characters as in look_at_jobs_check) end is true
+      when (select $known::text::jsonb) -> id::text ->> 1 is not null then (
+        select (name, idempotency_key) is distinct from (job.name, job.idempotency_key)
+        from {processedKeys}
+        where name = (select $known::text::jsonb) -> job.id::text ->> 0
+        and idempotency_key = (select $known::text::jsonb) -> job.id::text ->> 1
+        and job_id = job.id
+        limit 1
+      ) end is true
       from {jobs} as job
       where id = pages.job_id
       limit 1

@@ -105,8 +105,37 @@ order by job.name, key
 limit $limit::int
 
 -- list_user_schedules
-with recursive job (name) as (select min(name) from {userSchedules} wh … 183 characters as in list_stuck_user_schedules)
-select json_build_object('id', id, 'name', job.name, 'key', key,  … 282 characters as in list_stuck_user_schedules)::text as schedule
+with recursive job (name) as (
+  select min(name)
+  from {userSchedules}
+  where name >= $afterName::text
+  union all
+  select (select min(name) from {userSchedules} where name > job.name)
+  from job
+  where job.name is not null
+)
+select json_build_object(
+  'id',
+  id,
+  'name',
+  job.name,
+  'key',
+  key,
+  'cron',
+  cron,
+  'timeZone',
+  time_zone,
+  'lastDueAt',
+  date_part('epoch', last_due_at) * 1000,
+  'nextDueAt',
+  date_part('epoch', next_due_at) * 1000,
+  'lastJobId',
+  last_job_id,
+  'lastError',
+  last_error,
+  'pausedAt',
+  date_part('epoch', paused_at) * 1000
+)::text as schedule
 from job
 cross join lateral (
   (
@@ -138,7 +167,15 @@ select json_build_object(
   round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text::bigint
 )::text as schedule
 from {schedules} as schedule,
-(select set_config('lock_timeout', least( … 171 characters as in begin_schedules) as timeout
+(
+  select set_config(
+    'lock_timeout',
+    least(
+      date_part('epoch', nullif(current_setting('lock_timeout'), '0')::interval) * '1000', ceil($wait_ms::float8)
+    )::bigint::text,
+    true
+  )
+) as timeout
 where name = $name::text
 for no key update of schedule
 
@@ -147,7 +184,9 @@ select json_build_object(
   'lastJobId',
   last_job_id,
   'lastDueMs',
-  round(date_part('epoch', date_trunc('milliseco … 118 characters as in lock_schedule_to_run)::bigint::text::bigint,
+  round(
+    date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+  )::bigint::text::bigint,
   'nowMs',
   round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text::bigint,
   'cron',
@@ -160,13 +199,23 @@ select json_build_object(
   payload
 )::text as schedule
 from {userSchedules} as schedule,
-(select set_config('lock_timeout', least( … 171 characters as in begin_schedules) as timeout
+(
+  select set_config(
+    'lock_timeout',
+    least(
+      date_part('epoch', nullif(current_setting('lock_timeout'), '0')::interval) * '1000', ceil($wait_ms::float8)
+    )::bigint::text,
+    true
+  )
+) as timeout
 where (name, key) = ($name::text, $key::text)
 for no key update of schedule
 
 -- look_at_schedules
 select name,
-round(date_part('epoch', date_trunc('milliseco … 118 characters as in lock_schedule_to_run)::bigint::text as last,
+round(
+  date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+)::bigint::text as last,
 case
 when next_due_at is not null then round(
   date_part('epoch', date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
@@ -370,7 +419,12 @@ select exists (select from removed) as removed
 where pg_current_xact_id_if_assigned()::text = $transactionId::text
 
 -- resume_schedule
-with found as (select name, paused_at is not null as is … 107 characters as in pause_schedule),
+with found as (
+  select name, paused_at is not null as is_paused
+  from {schedules}
+  where name = $name::text
+  for no key update
+),
 changed as (
   update {schedules} as schedule
   set paused_at = null,
@@ -384,7 +438,15 @@ select exists (select from changed) as changed
 from found
 
 -- resume_user_schedule
-with found as materialized (select id, paused_at is not null as is_p … 256 characters as in pause_user_schedule),
+with found as materialized (
+  select id, paused_at is not null as is_paused
+  from {userSchedules}
+  where key = $key::text
+  and name = any($names::text::text[])
+  and ($transactionId::text is null or pg_current_xact_id_if_assigned()::text = $transactionId::text)
+  order by id
+  for no key update
+),
 changed as (
   update {userSchedules}
   set paused_at = null,
@@ -457,7 +519,13 @@ returning id, paused_at is not null as paused
 -- take_schedule
 select exists (select from {jobs} where id = schedule.last_job_id and finished_at is null) as unfinished,
 round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now,
-set_config('lock_timeout', least( date_part('epoch' … 152 characters as in begin_schedules) as timeout
+set_config(
+  'lock_timeout',
+  least(
+    date_part('epoch', nullif(current_setting('lock_timeout'), '0')::interval) * '1000', ceil($wait_ms::float8)
+  )::bigint::text,
+  true
+) as timeout
 from {schedules} as schedule
 where name = $name::text
 and date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00')) = 'epoch'::timestamptz + $last_ms::bigint * interval '1 millisecond'
@@ -491,14 +559,24 @@ select json_build_object(
   'errors',
   errors,
   'lastDueMs',
-  round(date_part('epoch', date_trunc('milliseco … 118 characters as in lock_schedule_to_run)::bigint::text::bigint,
+  round(
+    date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+  )::bigint::text::bigint,
   'nextDueMs',
-  round(date_part('epoch', date_trunc('milliseco … 118 characters as in look_at_schedules)::bigint::text::bigint,
+  round(
+    date_part('epoch', date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+  )::bigint::text::bigint,
   'isUnfinished',
   coalesce((select finished_at is null from {jobs} where id = due.last_job_id), false),
   'nowMs',
   round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text::bigint
 )::text as schedule,
-set_config('lock_timeout', least( date_part('epoch' … 152 characters as in begin_schedules) as timeout
+set_config(
+  'lock_timeout',
+  least(
+    date_part('epoch', nullif(current_setting('lock_timeout'), '0')::interval) * '1000', ceil($wait_ms::float8)
+  )::bigint::text,
+  true
+) as timeout
 from due
 order by next_due_at

@@ -146,7 +146,12 @@ wait as materialized (
   select step.id, entry.*
   from locked_job
   cross join lateral jsonb_to_recordset(changes -> 'raced') as entry(kind text, name text, "isLost" boolean, "racesLost" int)
-  cross join lateral (select id from {steps} where job_id = lo … 107 characters as in change_steps) as step
+  cross join lateral (
+    select id
+    from {steps}
+    where job_id = locked_job.job_id and kind = entry.kind and name = entry.name
+    limit 1
+  ) as step
 ),
 raced as (
   update {steps} as step
@@ -228,7 +233,16 @@ from (
     from (
       select distinct chosen.id
       from (select queue, name, count(*) as jobs from woken group by queue, name) job_group
-      cross join lateral (select id from {workers} where waiting a … 207 characters as in adopt_children) chosen
+      cross join lateral (
+        select id
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and job_group.queue = any(queues)
+        and job_group.name = any(names)
+        order by random()
+        limit job_group.jobs + 1
+      ) chosen
     ) worker
   ) as notified
 ) as counted
@@ -264,7 +278,38 @@ with item as materialized (
     where before < 500
   )
 ),
-lock_result as materialized (select item.*, job.*, case when job.crea … 744 characters as in change_steps),
+lock_result as materialized (
+  select item.*,
+  job.*,
+  case
+  when job.created_at is null then coalesce(
+    (
+      select 'locked'
+      from {jobs}
+      where id = item.job_id
+      and lease_version = item.version
+      and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+      and status = 'running'
+      and lease_until > statement_timestamp()
+      limit 1
+    ),
+    'lost'
+  ) end as rejection
+  from item
+  left join lateral (
+    select created_at,
+    cancel_requested_at is not null as is_cancelled,
+    attempts > 1
+    or expired_leases > 0 as has_failures
+    from {jobs}
+    where id = item.job_id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    and status = 'running'
+    and lease_until > statement_timestamp()
+    for no key update skip locked
+  ) as job on true
+),
 locked_job as not materialized (select * from lock_result where rejection is null),
 wait_result as materialized (
   select nth, ends.*
@@ -317,7 +362,11 @@ wait_result as materialized (
           where job_id = wait.job_id and kind = 'message' and message_id is not null
           union all
           select jsonb_array_elements_text(
-            (select start.value -> 'taken' -> jsonb_b … 160 characters as in end_waits) -> 'ids'
+            (
+              select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+              from {steps} as start
+              where start.job_id = wait.job_id and start.kind = 'start'
+            ) -> 'ids'
           )::bigint
         )
         order by message.id offset wait.nth - 1
@@ -413,7 +462,30 @@ wait_result as materialized (
         ) as child
         having count(status) = (wait.children ->> 'count')::int
         union all
-        select to_jsonb(concat('[', string_agg( case when status … 472 characters as in end_waits) as value,
+        select to_jsonb(
+          concat(
+            '[',
+            string_agg(
+              case
+              when status <> 'done' then concat(
+                '{"id":',
+                id,
+                ',"status":"',
+                status,
+                '","error":',
+                coalesce(to_json(error), 'null'),
+                ',"thrown":' || thrown::text,
+                '}'
+              )
+              when is_result_gone then concat('{"id":', id, ',"status":"done","isResultGone":true}')
+              when is_too_large then concat('{"id":', id, ',"status":"done","isTooLarge":true}')
+              else concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}') end,
+              ','
+              order by ordinal
+            ),
+            ']'
+          )
+        ) as value,
         bool_or(status <> 'done') is true as has_failed,
         max(at) as at
         from (
@@ -449,7 +521,32 @@ wait_result as materialized (
               last_error,
               case
               when status = 'failed'
-              and error_history is not null then (with recursive chain as ( select error_h … 550 characters as in end_waits) end as thrown
+              and error_history is not null then (
+                with recursive chain as (
+                  select error_history -> -1 as error, 0 as depth
+                  union all
+                  select error -> 'cause', depth + 1
+                  from chain
+                  where error -> 'cause' is not null and depth < 5
+                )
+                select json_strip_nulls(
+                  json_agg(
+                    json_build_object(
+                      'name',
+                      coalesce(left(error ->> 'name', 100), 'Error'),
+                      'message',
+                      left(error ->> 'message', (select case when (wait.children ->> 'count')::int > 100 then 200 else 2000 end)),
+                      'code',
+                      left(error ->> 'code', 100),
+                      'step',
+                      left(error ->> 'step', 1024)
+                    )
+                    order by depth
+                  )
+                )
+                from chain
+                where error ->> 'message' is not null
+              ) end as thrown
               from {jobs}
               where id = listed.id
               and (
@@ -581,28 +678,244 @@ from lock_result
 where rejection is not null
 
 -- end_waits_by_journal
-with item as materialized (select * from unnest($job_id::text::bigi … 734 characters as in end_waits),
-lock_result as materialized (select item.*, job.*, case when job.crea … 744 characters as in change_steps),
+with item as materialized (
+  select *
+  from unnest(
+    $job_id::text::bigint[],
+    $version::text::int[],
+    $claimed_us::text::float8[],
+    $first_position::text::int[],
+    $until::text::int[],
+    $after::text::bigint[]
+  ) with ordinality as item(job_id, version, claimed_us, first_position, until, after, nth)
+  where nth <= (
+    with recursive fitting as (
+      select 1 as nth, 0::bigint as before
+      union all
+      select nth + 1,
+      before + (
+        select coalesce(sum(coalesce((step.children ->> 'count')::int, 1)), 0)
+        from {steps} as step
+        where job_id = (select $job_id::text::bigint[])[nth]
+        and kind in ('sleep', 'message', 'jobs', 'retry')
+        and ended_at is null
+      )
+      from fitting
+      where before < 500 and nth < (select cardinality($job_id::text::bigint[]))
+    )
+    select max(nth)
+    from fitting
+    where before < 500
+  )
+),
+lock_result as materialized (
+  select item.*,
+  job.*,
+  case
+  when job.created_at is null then coalesce(
+    (
+      select 'locked'
+      from {jobs}
+      where id = item.job_id
+      and lease_version = item.version
+      and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+      and status = 'running'
+      and lease_until > statement_timestamp()
+      limit 1
+    ),
+    'lost'
+  ) end as rejection
+  from item
+  left join lateral (
+    select created_at,
+    cancel_requested_at is not null as is_cancelled,
+    attempts > 1
+    or expired_leases > 0 as has_failures
+    from {jobs}
+    where id = item.job_id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    and status = 'running'
+    and lease_until > statement_timestamp()
+    for no key update skip locked
+  ) as job on true
+),
 locked_job as not materialized (select * from lock_result where rejection is null),
 wait_result as materialized (
   select nth, ends.*
   from locked_job
   cross join lateral (
-    with open as materialized (select * from {steps} where job_id = loc … 125 characters as in end_waits),
-    matched_message as materialized (select wait.id, wait.kind, wait.name, me … 1332 characters as in end_waits),
-    ready as materialized (select id, kind, name, children, value,  … 260 characters as in end_waits),
+    with open as materialized (
+      select *
+      from {steps}
+      where job_id = locked_job.job_id and kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is null
+    ),
+    matched_message as materialized (
+      select wait.id, wait.kind, wait.name, message.id as message_id, message.value, message.sent_at as at
+      from (
+        select id,
+        job_id,
+        kind,
+        name,
+        message,
+        key,
+        row_number() over same_key as nth,
+        first_value(tenant) over same_key as tenant
+        from open
+        where message is not null window same_key as (partition by message, key order by id)
+      ) as wait
+      cross join lateral (
+        select id, value, sent_at
+        from {messages} as message
+        where message.name = wait.message
+        and message.key = wait.key
+        and message.sent_at >= (
+          select greatest(
+            (select created_at from {jobs} where id = wait.job_id),
+            (select started_at from {steps} where job_id = wait.job_id and kind = 'start')
+          )
+        )
+        and (wait.tenant = message.tenant) is not false
+        and message.id > coalesce(
+          (
+            (
+              select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+              from {steps} as start
+              where start.job_id = wait.job_id and start.kind = 'start'
+            ) ->> 'upTo'
+          )::bigint,
+          0
+        )
+        and message.id not in (
+          select message_id
+          from {steps}
+          where job_id = wait.job_id and kind = 'message' and message_id is not null
+          union all
+          select jsonb_array_elements_text(
+            (
+              select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+              from {steps} as start
+              where start.job_id = wait.job_id and start.kind = 'start'
+            ) -> 'ids'
+          )::bigint
+        )
+        order by message.id offset wait.nth - 1
+        limit 1
+      ) as message
+    ),
+    ready as materialized (
+      select id, kind, name, children, value, (open.children ->> 'count')::int > 100 as is_large
+      from open
+      where children is not null
+      and (
+        select id
+        from {jobs} as child
+        where child.parent_id = open.id and finished_at is null
+        order by child.id desc
+        limit 1
+      ) is null
+    ),
     large as materialized ( select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > locked_job.after ),
     child_outcomes as materialized (
       select wait.id, wait.kind, wait.name, ends.value, ends.has_failed, ends.at
       from (select * from ready where not is_large or id = (select id from large)) as wait
       cross join lateral (
-        select to_jsonb(concat('[', string_agg( case when status … 472 characters as in end_waits) as value,
+        select to_jsonb(
+          concat(
+            '[',
+            string_agg(
+              case
+              when status <> 'done' then concat(
+                '{"id":',
+                id,
+                ',"status":"',
+                status,
+                '","error":',
+                coalesce(to_json(error), 'null'),
+                ',"thrown":' || thrown::text,
+                '}'
+              )
+              when is_result_gone then concat('{"id":', id, ',"status":"done","isResultGone":true}')
+              when is_too_large then concat('{"id":', id, ',"status":"done","isTooLarge":true}')
+              else concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}') end,
+              ','
+              order by ordinal
+            ),
+            ']'
+          )
+        ) as value,
         bool_or(status <> 'done') is true as has_failed,
         max(at) as at
-        from (select id as ordinal, id, finished_at as … 1016 characters as in end_waits) as child
+        from (
+          select id as ordinal,
+          id,
+          finished_at as at,
+          last_error as error,
+          outcome as status,
+          result,
+          false as is_result_gone,
+          false as is_too_large,
+          case
+          when status = 'failed'
+          and error_history is not null then (
+            with recursive chain as (
+              select error_history -> -1 as error, 0 as depth
+              union all
+              select error -> 'cause', depth + 1
+              from chain
+              where error -> 'cause' is not null and depth < 5
+            )
+            select json_strip_nulls(
+              json_agg(
+                json_build_object(
+                  'name',
+                  coalesce(left(error ->> 'name', 100), 'Error'),
+                  'message',
+                  left(error ->> 'message', (select case when (wait.children ->> 'count')::int > 100 then 200 else 2000 end)),
+                  'code',
+                  left(error ->> 'code', 100),
+                  'step',
+                  left(error ->> 'step', 1024)
+                )
+                order by depth
+              )
+            )
+            from chain
+            where error ->> 'message' is not null
+          ) end as thrown
+          from {jobs}
+          where id between (select (wait.children #>> '{range,0}')::bigint)
+          and (select (wait.children #>> '{range,1}')::bigint)
+          and parent_id = wait.id
+          and coalesce(pg_column_size(result), 0) <= 512
+          and pg_column_compression(result) is null
+        ) as child
         having count(status) = (wait.children ->> 'count')::int
         union all
-        select to_jsonb(concat('[', string_agg( case when status … 472 characters as in end_waits) as value,
+        select to_jsonb(
+          concat(
+            '[',
+            string_agg(
+              case
+              when status <> 'done' then concat(
+                '{"id":',
+                id,
+                ',"status":"',
+                status,
+                '","error":',
+                coalesce(to_json(error), 'null'),
+                ',"thrown":' || thrown::text,
+                '}'
+              )
+              when is_result_gone then concat('{"id":', id, ',"status":"done","isResultGone":true}')
+              when is_too_large then concat('{"id":', id, ',"status":"done","isTooLarge":true}')
+              else concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}') end,
+              ','
+              order by ordinal
+            ),
+            ']'
+          )
+        ) as value,
         bool_or(status <> 'done') is true as has_failed,
         max(at) as at
         from (
@@ -625,8 +938,57 @@ wait_result as materialized (
             job.id is null
             and listed.earlier -> 'isTooLarge' is not null as was_too_large
             from rows
-            from (unnest((wait.children ->> 'ids')::bigint … 147 characters as in end_waits) with ordinality as listed(id, key, earlier, ordinal)
-            left join lateral (select id, finished_at, outcome, result, … 901 characters as in end_waits) as job on true
+            from (
+              unnest((wait.children ->> 'ids')::bigint[]),
+              jsonb_array_elements_text(wait.children -> 'keys'),
+              jsonb_array_elements((wait.value #>> '{}')::jsonb)
+            ) with ordinality as listed(id, key, earlier, ordinal)
+            left join lateral (
+              select id,
+              finished_at,
+              outcome,
+              result,
+              last_error,
+              case
+              when status = 'failed'
+              and error_history is not null then (
+                with recursive chain as (
+                  select error_history -> -1 as error, 0 as depth
+                  union all
+                  select error -> 'cause', depth + 1
+                  from chain
+                  where error -> 'cause' is not null and depth < 5
+                )
+                select json_strip_nulls(
+                  json_agg(
+                    json_build_object(
+                      'name',
+                      coalesce(left(error ->> 'name', 100), 'Error'),
+                      'message',
+                      left(error ->> 'message', (select case when (wait.children ->> 'count')::int > 100 then 200 else 2000 end)),
+                      'code',
+                      left(error ->> 'code', 100),
+                      'step',
+                      left(error ->> 'step', 1024)
+                    )
+                    order by depth
+                  )
+                )
+                from chain
+                where error ->> 'message' is not null
+              ) end as thrown
+              from {jobs}
+              where id = listed.id
+              and (
+                parent_id = wait.id
+                or (
+                  name = (select wait.children ->> 'name')
+                  and listed.key is not null
+                  and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+                )
+              ) is true
+              limit 1
+            ) as job on true
             left join lateral (
               select name,
               coalesce(deleted_as, 'done') as status,
@@ -634,7 +996,25 @@ wait_result as materialized (
               when deleted_as is null then result end as result,
               deleted_as is null as has_result,
               null::timestamptz as created_at
-              from (select name, result, deleted_as, count(* … 567 characters as in end_waits) as processed
+              from (
+                select name, result, deleted_as, count(*) over () as match_count
+                from (
+                  select name,
+                  idempotency_key,
+                  result,
+                  coalesce(
+                    case deleted_job_id
+                    when job_id then deleted_outcome end,
+                    case
+                    when pg_column_size(result) > 99 then null
+                    when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+                  ) as deleted_as
+                  from {processedKeys}
+                  where job_id = case when job.id is null then listed.id end offset 0
+                ) as by_id
+                where name = (select wait.children ->> 'name')
+                and (idempotency_key = listed.key or pg_catalog.starts_with(idempotency_key, (listed.key) || ' freed '))
+              ) as processed
               where match_count = 1
               union all
               select name, outcome, null, false, created_at
@@ -648,22 +1028,77 @@ wait_result as materialized (
           )
           select *,
           was_too_large
-          or exists (select from (select sum(octet_length(res … 144 characters as in end_waits) as is_too_large
+          or exists (
+            select
+            from (select sum(octet_length(result::text)) over (rows unbounded preceding) as bytes from found) as running_total
+            where bytes > 33554432
+          ) as is_too_large
           from found
         ) as child
         having count(status) = (wait.children ->> 'count')::int
         limit 1
       ) as ends
     ),
-    over as materialized (select id, kind, name, message_id, value … 404 characters as in end_waits),
-    earlier as materialized (select kind, name, position, value from  … 229 characters as in end_waits)
+    over as materialized (
+      select id, kind, name, message_id, value, false as has_failed, at
+      from matched_message
+      union all
+      select id, kind, name, null, value, has_failed, at
+      from child_outcomes
+      union all
+      select id, kind, name, null, case when kind = 'retry' then value end, kind = 'message', due_at
+      from open
+      where due_at <= statement_timestamp()
+      and id not in (select id from matched_message)
+      and not (select has_more from large)
+    ),
+    earlier as materialized (
+      select kind, name, position, value
+      from {steps}
+      where job_id = locked_job.job_id
+      and kind in ('sleep', 'message', 'jobs', 'retry')
+      and ended_at is not null
+      and position >= locked_job.first_position
+      and position < locked_job.until
+    )
     select case when has_more then large.id end as next, finished.*
     from large
-    left join (select id, kind, name, message_id, value … 252 characters as in end_waits) as finished on true
+    left join (
+      select id,
+      kind,
+      name,
+      message_id,
+      value,
+      has_failed,
+      locked_job.first_position + (select count(*) from earlier) + row_number() over (order by at, id) - 1 as position
+      from over
+      union all
+      select null, kind, name, null, value, null, position
+      from earlier
+    ) as finished on true
   ) as ends
 ),
-attempts_reset as (update {jobs} as job set attempts = 1, e … 201 characters as in end_waits),
-ended as (update {steps} as step set ended_at = st … 294 characters as in end_waits)
+attempts_reset as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id = any(
+    array(
+      select job_id
+      from locked_job
+      where has_failures and (nth in (select nth from wait_result where id is not null)) is true
+    )
+  )
+),
+ended as (
+  update {steps} as step
+  set ended_at = statement_timestamp(),
+  position = wait_result.position,
+  value = wait_result.value,
+  message_id = wait_result.message_id,
+  has_failed = wait_result.has_failed
+  from wait_result
+  where step.id = wait_result.id and step.id = any(array(select id from wait_result))
+)
 select nth::int,
 null as rejection,
 next::text,
@@ -691,7 +1126,38 @@ with item as materialized (
     $jobs::text::json[]
   ) with ordinality as item(job_id, version, claimed_us, name, after_position, jobs, nth)
 ),
-lock_result as materialized (select item.*, job.*, case when job.crea … 744 characters as in change_steps),
+lock_result as materialized (
+  select item.*,
+  job.*,
+  case
+  when job.created_at is null then coalesce(
+    (
+      select 'locked'
+      from {jobs}
+      where id = item.job_id
+      and lease_version = item.version
+      and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+      and status = 'running'
+      and lease_until > statement_timestamp()
+      limit 1
+    ),
+    'lost'
+  ) end as rejection
+  from item
+  left join lateral (
+    select created_at,
+    cancel_requested_at is not null as is_cancelled,
+    attempts > 1
+    or expired_leases > 0 as has_failures
+    from {jobs}
+    where id = item.job_id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    and status = 'running'
+    and lease_until > statement_timestamp()
+    for no key update skip locked
+  ) as job on true
+),
 locked_job as not materialized (select * from lock_result where rejection is null),
 attempts_reset as (
   update {jobs} as job
@@ -767,7 +1233,14 @@ detached as (
   update {jobs}
   set parent_id = case
   when parent_id is not null
-  and (length(limit_key) > 0 or (available_at > … 152 characters as in adopt_children) then 0 end
+  and (
+    length(limit_key) > 0
+    or (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    )
+  ) then 0 end
   where id = any(
     array(
       select id
@@ -811,13 +1284,94 @@ array_to_string(stored_ids, ',') as children,
 from item_step
 
 -- enqueue_children_perKey_limited_far_expiring_context_traced
-with item as materialized (select * from unnest($job_id::text::bigi … 255 characters as in enqueue_children),
-lock_result as materialized (select item.*, job.*, case when job.crea … 744 characters as in change_steps),
+with item as materialized (
+  select *
+  from unnest(
+    $job_id::text::bigint[],
+    $version::text::int[],
+    $claimed_us::text::float8[],
+    $name::text::text[],
+    $after_position::text::int[],
+    $jobs::text::json[]
+  ) with ordinality as item(job_id, version, claimed_us, name, after_position, jobs, nth)
+),
+lock_result as materialized (
+  select item.*,
+  job.*,
+  case
+  when job.created_at is null then coalesce(
+    (
+      select 'locked'
+      from {jobs}
+      where id = item.job_id
+      and lease_version = item.version
+      and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+      and status = 'running'
+      and lease_until > statement_timestamp()
+      limit 1
+    ),
+    'lost'
+  ) end as rejection
+  from item
+  left join lateral (
+    select created_at,
+    cancel_requested_at is not null as is_cancelled,
+    attempts > 1
+    or expired_leases > 0 as has_failures
+    from {jobs}
+    where id = item.job_id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    and status = 'running'
+    and lease_until > statement_timestamp()
+    for no key update skip locked
+  ) as job on true
+),
 locked_job as not materialized (select * from lock_result where rejection is null),
-attempts_reset as (update {jobs} as job set attempts = 1, e … 150 characters as in enqueue_children),
-allocated as materialized (select *, case when not is_cancelled the … 189 characters as in enqueue_children),
-stored as (insert into {steps} as step (job_id, job … 513 characters as in enqueue_children),
-item_step as materialized (select allocated.*, step_id, stored_ids  … 142 characters as in enqueue_children),
+attempts_reset as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id = any(array(select job_id from locked_job where has_failures and not is_cancelled))
+),
+allocated as materialized (
+  select *,
+  case
+  when not is_cancelled then array(
+    select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass))
+    from json_array_elements(jobs)
+  ) end as ids
+  from lock_result
+),
+stored as (
+  insert into {steps} as step (job_id, job_created_at, kind, name, after_position, started_at, children)
+  select job_id,
+  created_at,
+  'jobs',
+  name,
+  after_position,
+  statement_timestamp(),
+  jsonb_build_object(
+    'name',
+    jobs -> 0 ->> 'name',
+    'count',
+    cardinality(ids),
+    'ids',
+    ids::text,
+    'range',
+    array[ids[1],
+    ids[cardinality(ids)]]
+  )
+  from allocated
+  where ids is not null
+  on conflict (job_id, kind, name) do update
+  set name = excluded.name
+  returning id as step_id, job_id, (step.children ->> 'ids')::bigint[] as stored_ids
+),
+item_step as materialized (
+  select allocated.*, step_id, stored_ids
+  from allocated full
+  join stored on stored.job_id = case when ids is not null then allocated.job_id end
+),
 new_step as (select * from item_step where stored_ids = ids),
 written as (
   insert into {jobs} as job (
@@ -874,12 +1428,58 @@ written as (
   ) with ordinality as child
   returning queue, name, available_at as due_at
 ),
-detached as (update {jobs} set parent_id = case when  … 391 characters as in enqueue_children)
+detached as (
+  update {jobs}
+  set parent_id = case
+  when parent_id is not null
+  and (
+    length(limit_key) > 0
+    or (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    )
+  ) then 0 end
+  where id = any(
+    array(
+      select id
+      from {jobs}
+      where parent_id = any(array(select step_id from new_step)) and finished_at is null
+      for no key update skip locked
+    )
+  )
+)
 select nth::int,
 rejection,
 step_id::text as id,
 array_to_string(stored_ids, ',') as children,
-(select count(pg_notify('{channel}', work … 721 characters as in enqueue_children) as notified
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as notified
 from item_step
 
 -- find_deadlock
@@ -907,7 +1507,11 @@ from (
         where job_id = job.id
         and kind = 'jobs'
         and ended_at is null
-        and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+        and not (
+          (
+            coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+          ) is true
+        )
       ) as child
       union all
       select id
@@ -936,7 +1540,25 @@ limit 1000000
 with item as materialized (
   select *
   from unnest($job_id::text::bigint[], $version::text::int[], $claimed_us::text::float8[]) with ordinality as item(job_id, version, claimed_us, nth)
-  where nth <= (with recursive fitting as ( select 1 as  … 457 characters as in end_waits)
+  where nth <= (
+    with recursive fitting as (
+      select 1 as nth, 0::bigint as before
+      union all
+      select nth + 1,
+      before + (
+        select coalesce(sum(coalesce((step.children ->> 'count')::int, 1)), 0)
+        from {steps} as step
+        where job_id = (select $job_id::text::bigint[])[nth]
+        and kind in ('sleep', 'message', 'jobs', 'retry')
+        and ended_at is null
+      )
+      from fitting
+      where before < 500 and nth < (select cardinality($job_id::text::bigint[]))
+    )
+    select max(nth)
+    from fitting
+    where before < 500
+  )
 )
 select nth::int, wait_cycle.name
 from item
@@ -947,12 +1569,49 @@ left join lateral (
     where job_id = item.job_id
     and kind = 'jobs'
     and ended_at is null
-    and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+    and not (
+      (
+        coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+      ) is true
+    )
     union
     select awaited.name, next.id
     from awaited
-    cross join lateral (select id, queue, ordering_key, blockers … 138 characters as in find_deadlock) as job
-    cross join lateral (select id from ( select name, unnest((st … 632 characters as in find_deadlock) as next
+    cross join lateral (
+      select id, queue, ordering_key, blockers
+      from {jobs}
+      where id = awaited.id and finished_at is null and cancel_requested_at is null
+      limit 1
+    ) as job
+    cross join lateral (
+      select id
+      from (
+        select name, unnest((step.children ->> 'ids')::bigint[]) as id
+        from {steps} as step
+        where job_id = job.id
+        and kind = 'jobs'
+        and ended_at is null
+        and not (
+          (
+            coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+          ) is true
+        )
+      ) as child
+      union all
+      select id
+      from (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (job.queue, job.ordering_key)
+        and (queue, ordering_key) <= (job.queue, job.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      ) as head
+      where not job.blockers = 0
+    ) as next
     where awaited.id <> item.job_id
   )
   select name
@@ -1098,7 +1757,11 @@ from (
     where id = step.job_id
     and finished_at is null
     and case
-    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in adopt_children) then available_at
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
     when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
     when lease_version > 0
     and available_at - case
@@ -1129,7 +1792,11 @@ from (
   ) as job
   where message is not null
   and ended_at is null
-  and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+  and not (
+    (
+      coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+    ) is true
+  )
   and ($queues::text is null or job.queue = any($queues::text::text[]))
   group by job.name, message
   order by job.name, message
@@ -1153,7 +1820,11 @@ from (
       cross join lateral ( select id from {jobs} as child where child.parent_id = step.id and finished_at is null) as open
       where step.job_id = descendant.id
       and step.children is not null
-      and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+      and not (
+        (
+          coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+        ) is true
+      )
     ) as child
   )
   select string_agg(id::text, ',' order by id) as ids
@@ -1248,7 +1919,14 @@ from (
                     select id, status
                     from {jobs}
                     where id = listed.id
-                    and (parent_id = step.id or ( name = (select  … 161 characters as in get_step_details) is true
+                    and (
+                      parent_id = step.id
+                      or (
+                        name = (select step.children ->> 'name')
+                        and listed.key is not null
+                        and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+                      )
+                    ) is true
                     and finished_at is null
                     limit 1
                   ) as unfinished_job
@@ -1278,7 +1956,14 @@ from (
                       select status
                       from {jobs}
                       where id = listed.id
-                      and (parent_id = step.id or ( name = (select  … 161 characters as in get_step_details) is true
+                      and (
+                        parent_id = step.id
+                        or (
+                          name = (select step.children ->> 'name')
+                          and listed.key is not null
+                          and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+                        )
+                      ) is true
                       limit 1
                     ) as child on true
                   ) as child
@@ -1301,7 +1986,21 @@ from (
                       select unfinished_job.id, unfinished_job.status
                       from rows
                       from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, ordinal)
-                      cross join lateral (select id, status from {jobs} where id = … 258 characters as in list_steps) as unfinished_job
+                      cross join lateral (
+                        select id, status
+                        from {jobs}
+                        where id = listed.id
+                        and (
+                          parent_id = step.id
+                          or (
+                            name = (select step.children ->> 'name')
+                            and listed.key is not null
+                            and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+                          )
+                        ) is true
+                        and finished_at is null
+                        limit 1
+                      ) as unfinished_job
                       order by id
                       limit 20
                     ) as open
@@ -1320,7 +2019,11 @@ from (
         coalesce(position, case when ended_at is not null then max(position) over (order by ended_at) end) as rank
         from {steps} as step
         where job_id = $job_id::bigint
-        and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+        and not (
+          (
+            coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+          ) is true
+        )
         and (ended_at is null or not $only_open::boolean)
         and case kind
         when 'start' then false
@@ -1336,7 +2039,11 @@ from (
       join {steps} as step on step.id = job.parent_id
       join {jobs} as parent on parent.id = step.job_id
       where job.id = $job_id::bigint
-      and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+      and not (
+        (
+          coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+        ) is true
+      )
       and (job.id = any((step.children ->> 'ids')::bigint[])) is not false
     )
   )::text as found offset 0
@@ -1443,7 +2150,9 @@ deleted as (
       from scanned as step
       left join lateral (select id from {jobs} where id = step.job_id limit 1) as job on true
       where job.id is null
-      or (coalesce(step.job_created_at, step.ended … 126 characters as in deliver_messages) is true
+      or (
+        coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+      ) is true
     )
   )
   returning id
@@ -1475,7 +2184,218 @@ from (
     union all
     select wait.id, job_id, kind, name, position, children, ended.value, ended.has_failed is false
     from (select * from stored where position is null and kind = 'jobs' offset 0) as wait
-    left join lateral (select to_jsonb(concat('[', string_agg(  … 5137 characters as in end_waits) as ended on true
+    left join lateral (
+      select to_jsonb(
+        concat(
+          '[',
+          string_agg(
+            case
+            when status <> 'done' then concat(
+              '{"id":',
+              id,
+              ',"status":"',
+              status,
+              '","error":',
+              coalesce(to_json(error), 'null'),
+              ',"thrown":' || thrown::text,
+              '}'
+            )
+            when is_result_gone then concat('{"id":', id, ',"status":"done","isResultGone":true}')
+            when is_too_large then concat('{"id":', id, ',"status":"done","isTooLarge":true}')
+            else concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}') end,
+            ','
+            order by ordinal
+          ),
+          ']'
+        )
+      ) as value,
+      bool_or(status <> 'done') is true as has_failed,
+      max(at) as at
+      from (
+        select id as ordinal,
+        id,
+        finished_at as at,
+        last_error as error,
+        outcome as status,
+        result,
+        false as is_result_gone,
+        false as is_too_large,
+        case
+        when status = 'failed'
+        and error_history is not null then (
+          with recursive chain as (
+            select error_history -> -1 as error, 0 as depth
+            union all
+            select error -> 'cause', depth + 1
+            from chain
+            where error -> 'cause' is not null and depth < 5
+          )
+          select json_strip_nulls(
+            json_agg(
+              json_build_object(
+                'name',
+                coalesce(left(error ->> 'name', 100), 'Error'),
+                'message',
+                left(error ->> 'message', (select case when (wait.children ->> 'count')::int > 100 then 200 else 2000 end)),
+                'code',
+                left(error ->> 'code', 100),
+                'step',
+                left(error ->> 'step', 1024)
+              )
+              order by depth
+            )
+          )
+          from chain
+          where error ->> 'message' is not null
+        ) end as thrown
+        from {jobs}
+        where id between (select (wait.children #>> '{range,0}')::bigint)
+        and (select (wait.children #>> '{range,1}')::bigint)
+        and parent_id = wait.id
+        and coalesce(pg_column_size(result), 0) <= 512
+        and pg_column_compression(result) is null
+      ) as child
+      having count(status) = (wait.children ->> 'count')::int
+      union all
+      select to_jsonb(
+        concat(
+          '[',
+          string_agg(
+            case
+            when status <> 'done' then concat(
+              '{"id":',
+              id,
+              ',"status":"',
+              status,
+              '","error":',
+              coalesce(to_json(error), 'null'),
+              ',"thrown":' || thrown::text,
+              '}'
+            )
+            when is_result_gone then concat('{"id":', id, ',"status":"done","isResultGone":true}')
+            when is_too_large then concat('{"id":', id, ',"status":"done","isTooLarge":true}')
+            else concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}') end,
+            ','
+            order by ordinal
+          ),
+          ']'
+        )
+      ) as value,
+      bool_or(status <> 'done') is true as has_failed,
+      max(at) as at
+      from (
+        with found as materialized (
+          select listed.ordinal,
+          listed.id,
+          job.finished_at as at,
+          job.last_error as error,
+          job.thrown,
+          case
+          when job.id is not null then job.outcome
+          when listed.earlier ->> 'status' = 'done' then 'done'
+          else coalesce(deleted.status, 'deleted') end as status,
+          case
+          when job.id is not null then job.result
+          else coalesce(deleted.result, listed.earlier -> 'result') end as result,
+          job.id is null
+          and deleted.has_result is not true
+          and coalesce(listed.earlier -> 'result', listed.earlier -> 'isTooLarge') is null as is_result_gone,
+          job.id is null
+          and listed.earlier -> 'isTooLarge' is not null as was_too_large
+          from rows
+          from (
+            unnest((wait.children ->> 'ids')::bigint[]),
+            jsonb_array_elements_text(wait.children -> 'keys'),
+            jsonb_array_elements((wait.value #>> '{}')::jsonb)
+          ) with ordinality as listed(id, key, earlier, ordinal)
+          left join lateral (
+            select id,
+            finished_at,
+            outcome,
+            result,
+            last_error,
+            case
+            when status = 'failed'
+            and error_history is not null then (
+              with recursive chain as (
+                select error_history -> -1 as error, 0 as depth
+                union all
+                select error -> 'cause', depth + 1
+                from chain
+                where error -> 'cause' is not null and depth < 5
+              )
+              select json_strip_nulls(
+                json_agg(
+                  json_build_object(
+                    'name',
+                    coalesce(left(error ->> 'name', 100), 'Error'),
+                    'message',
+                    left(error ->> 'message', (select case when (wait.children ->> 'count')::int > 100 then 200 else 2000 end)),
+                    'code',
+                    left(error ->> 'code', 100),
+                    'step',
+                    left(error ->> 'step', 1024)
+                  )
+                  order by depth
+                )
+              )
+              from chain
+              where error ->> 'message' is not null
+            ) end as thrown
+            from {jobs}
+            where id = listed.id
+            and (
+              parent_id = wait.id
+              or (
+                name = (select wait.children ->> 'name')
+                and listed.key is not null
+                and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+              )
+            ) is true
+            limit 1
+          ) as job on true
+          left join lateral (
+            select name,
+            coalesce(deleted_as, 'done') as status,
+            case
+            when deleted_as is null then result end as result,
+            deleted_as is null as has_result,
+            null::timestamptz as created_at
+            from (
+              select name, result, deleted_as, count(*) over () as match_count
+              from (
+                select name,
+                idempotency_key,
+                result,
+                coalesce(
+                  case deleted_job_id
+                  when job_id then deleted_outcome end,
+                  case
+                  when pg_column_size(result) > 99 then null
+                  when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+                ) as deleted_as
+                from {processedKeys}
+                where job_id = case when job.id is null then listed.id end offset 0
+              ) as by_id
+              where name = (select wait.children ->> 'name')
+              and (idempotency_key = listed.key or pg_catalog.starts_with(idempotency_key, (listed.key) || ' freed '))
+            ) as processed
+            where match_count = 1
+            limit 1
+          ) as deleted on true
+        )
+        select *,
+        was_too_large
+        or exists (
+          select
+          from (select sum(octet_length(result::text)) over (rows unbounded preceding) as bytes from found) as running_total
+          where bytes > 33554432
+        ) as is_too_large
+        from found
+      ) as child
+      having count(status) = (wait.children ->> 'count')::int
+      limit 1
+    ) as ended on true
   ),
   serialized as materialized (
     select id,
@@ -1562,10 +2482,33 @@ locked_job as materialized (
         where id = step.job_id
         limit 1
       ) is not true then false
-      when not not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages) then false
+      when not not (
+        (
+          coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+        ) is true
+      ) then false
       else (
         select id
-        from (select unfinished_job.id, unfinished_job … 504 characters as in list_steps) as open
+        from (
+          select unfinished_job.id, unfinished_job.status
+          from rows
+          from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, ordinal)
+          cross join lateral (
+            select id, status
+            from {jobs}
+            where id = listed.id
+            and (
+              parent_id = step.id
+              or (
+                name = (select step.children ->> 'name')
+                and listed.key is not null
+                and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+              )
+            ) is true
+            and finished_at is null
+            limit 1
+          ) as unfinished_job
+        ) as open
         limit 1
       ) is null end
     )
@@ -1573,9 +2516,35 @@ locked_job as materialized (
   and finished_at is null
   for no key update skip locked
 ),
-woken as (update {jobs} as job set available_at =  … 216 characters as in deliver_messages)
+woken as (
+  update {jobs} as job
+  set available_at = greatest(clock_timestamp(), started_at + interval '1 microsecond'),
+  waits_for = null,
+  unshifted_at = null
+  where id = any(array(select id from locked_job))
+  returning queue, name
+)
 select (select max(id)::text from (select id from scanned offset 9999) as last) as last, counted.*
-from (select (select count(*) from woken)::int … 478 characters as in deliver_messages) as counted
+from (
+  select (select count(*) from woken)::int as woken,
+  (
+    select count(pg_notify('{channel}', worker.id))
+    from (
+      select distinct chosen.id
+      from (select queue, name, count(*) as jobs from woken group by queue, name) job_group
+      cross join lateral (
+        select id
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and job_group.queue = any(queues)
+        and job_group.name = any(names)
+        order by random()
+        limit job_group.jobs + 1
+      ) chosen
+    ) worker
+  ) as notified
+) as counted
 
 -- wake_parents
 with ready_step as materialized (
@@ -1583,8 +2552,18 @@ with ready_step as materialized (
   from {steps} as step
   where id = any($ids::text::bigint[])
   and ended_at is null
-  and (select id from {jobs} as child where chi … 117 characters as in wake_forgotten) is null
-  and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+  and (
+    select id
+    from {jobs} as child
+    where child.parent_id = step.id and finished_at is null
+    order by child.id desc
+    limit 1
+  ) is null
+  and not (
+    (
+      coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+    ) is true
+  )
 ),
 locked_job as materialized (
   select id
@@ -1592,14 +2571,43 @@ locked_job as materialized (
   where id = any(array(select job_id from ready_step)) and finished_at is null
   for no key update skip locked
 ),
-woken as (update {jobs} as job set available_at =  … 216 characters as in deliver_messages)
+woken as (
+  update {jobs} as job
+  set available_at = greatest(clock_timestamp(), started_at + interval '1 microsecond'),
+  waits_for = null,
+  unshifted_at = null
+  where id = any(array(select id from locked_job))
+  returning queue, name
+)
 select counted.*,
 (
   select string_agg(id::text, ',')
   from ready_step
-  where (job_id not in (select id from locked_job … 131 characters as in deliver_messages)
+  where (
+    job_id not in (select id from locked_job)
+    and (select id from {jobs} where id = job_id and finished_at is null limit 1) is not null
+  )
 ) as skipped
-from (select (select count(*) from woken)::int … 478 characters as in deliver_messages) as counted
+from (
+  select (select count(*) from woken)::int as woken,
+  (
+    select count(pg_notify('{channel}', worker.id))
+    from (
+      select distinct chosen.id
+      from (select queue, name, count(*) as jobs from woken group by queue, name) job_group
+      cross join lateral (
+        select id
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and job_group.queue = any(queues)
+        and job_group.name = any(names)
+        order by random()
+        limit job_group.jobs + 1
+      ) chosen
+    ) worker
+  ) as notified
+) as counted
 
 -- wake_watched
 with scanned as materialized (
@@ -1607,10 +2615,95 @@ with scanned as materialized (
   from {steps}
   where children is not null and ended_at is null and id = any($ids::text::bigint[])
 ),
-locked_job as materialized (select id from {jobs} where id = any(arr … 1336 characters as in wake_forgotten),
-woken as (update {jobs} as job set available_at =  … 216 characters as in deliver_messages)
+locked_job as materialized (
+  select id
+  from {jobs}
+  where id = any(
+    array(
+      select job_id
+      from scanned as step
+      where case
+      when (
+        select id
+        from {jobs} as child
+        where child.parent_id = step.id and finished_at is null
+        order by child.id desc
+        limit 1
+      ) is not null then false
+      when (
+        select parent.status = 'queued'
+        and parent.available_at > statement_timestamp()
+        and parent.available_at in (
+          'infinity'::timestamptz,
+          (select due_at from {steps} where job_id = parent.id and ended_at is null order by due_at, id limit 1)
+        )
+        from {jobs} as parent
+        where id = step.job_id
+        limit 1
+      ) is not true then false
+      when not not (
+        (
+          coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+        ) is true
+      ) then false
+      else (
+        select id
+        from (
+          select unfinished_job.id, unfinished_job.status
+          from rows
+          from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, ordinal)
+          cross join lateral (
+            select id, status
+            from {jobs}
+            where id = listed.id
+            and (
+              parent_id = step.id
+              or (
+                name = (select step.children ->> 'name')
+                and listed.key is not null
+                and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+              )
+            ) is true
+            and finished_at is null
+            limit 1
+          ) as unfinished_job
+        ) as open
+        limit 1
+      ) is null end
+    )
+  )
+  and finished_at is null
+  for no key update skip locked
+),
+woken as (
+  update {jobs} as job
+  set available_at = greatest(clock_timestamp(), started_at + interval '1 microsecond'),
+  waits_for = null,
+  unshifted_at = null
+  where id = any(array(select id from locked_job))
+  returning queue, name
+)
 select (select string_agg(id::text, ',') from scanned) as open, counted.*
-from (select (select count(*) from woken)::int … 478 characters as in deliver_messages) as counted
+from (
+  select (select count(*) from woken)::int as woken,
+  (
+    select count(pg_notify('{channel}', worker.id))
+    from (
+      select distinct chosen.id
+      from (select queue, name, count(*) as jobs from woken group by queue, name) job_group
+      cross join lateral (
+        select id
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and job_group.queue = any(queues)
+        and job_group.name = any(names)
+        order by random()
+        limit job_group.jobs + 1
+      ) chosen
+    ) worker
+  ) as notified
+) as counted
 
 -- write_next_step
 with locked_job as materialized (
@@ -1703,13 +2796,48 @@ written as (
 select written.*
 from (select) as one
 left join written on true
-where (coalesce( (select case when is_cancelled … 133 characters as in write_next_step)::boolean
+where (
+  coalesce(
+    (select case when is_cancelled then 'drizzle_queue: cancelled' else 't' end from locked_job),
+    'drizzle_queue: lease lost'
+  )
+)::boolean
 
 -- write_step_beside_waits
-with locked_job as materialized (select id as job_id, created_at, cancel_ … 369 characters as in write_step),
-attempts_reset as (update {jobs} as job set attempts = 1, e … 138 characters as in write_step),
+with locked_job as materialized (
+  select id as job_id,
+  created_at,
+  cancel_requested_at is not null as is_cancelled,
+  attempts > 1
+  or expired_leases > 0 as has_failures
+  from {jobs}
+  where id = $id::bigint
+  and lease_version = $version::int
+  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  for no key update
+),
+attempts_reset as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id = any(array(select job_id from locked_job where has_failures and true))
+),
 written as (
-  insert into {steps} as step (job_id, job_created_at, kind, name, posi … 111 characters as in write_step)
+  insert into {steps} as step (
+    job_id,
+    job_created_at,
+    kind,
+    name,
+    position,
+    after_position,
+    value,
+    started_at,
+    ended_at,
+    due_at,
+    message,
+    key
+  )
   select job_id,
   created_at,
   $kind::text,
@@ -1741,10 +2869,36 @@ written as (
         from {messages} as message
         where message.name = wait.message
         and message.key = wait.key
-        and message.sent_at >= (select greatest( (select created_at from … 153 characters as in end_waits)
+        and message.sent_at >= (
+          select greatest(
+            (select created_at from {jobs} where id = wait.job_id),
+            (select started_at from {steps} where job_id = wait.job_id and kind = 'start')
+          )
+        )
         and (wait.tenant = message.tenant) is not false
-        and message.id > coalesce((( select start.value -> 'taken' -> json … 188 characters as in end_waits)
-        and message.id not in (select message_id from {steps} where job … 331 characters as in end_waits)
+        and message.id > coalesce(
+          (
+            (
+              select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+              from {steps} as start
+              where start.job_id = wait.job_id and start.kind = 'start'
+            ) ->> 'upTo'
+          )::bigint,
+          0
+        )
+        and message.id not in (
+          select message_id
+          from {steps}
+          where job_id = wait.job_id and kind = 'message' and message_id is not null
+          union all
+          select jsonb_array_elements_text(
+            (
+              select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+              from {steps} as start
+              where start.job_id = wait.job_id and start.kind = 'start'
+            ) -> 'ids'
+          )::bigint
+        )
       ) as message
       limit 1
     ) is not null
@@ -1761,7 +2915,12 @@ written as (
 select written.*
 from (select) as one
 left join written on true
-where (coalesce( (select case when is_cancelled … 133 characters as in write_next_step)::boolean
+where (
+  coalesce(
+    (select case when is_cancelled then 'drizzle_queue: cancelled' else 't' end from locked_job),
+    'drizzle_queue: lease lost'
+  )
+)::boolean
 
 -- write_steps
 with item as materialized (
@@ -1797,11 +2956,59 @@ with item as materialized (
     nth
   )
 ),
-lock_result as materialized (select item.*, job.*, case when job.crea … 744 characters as in change_steps),
+lock_result as materialized (
+  select item.*,
+  job.*,
+  case
+  when job.created_at is null then coalesce(
+    (
+      select 'locked'
+      from {jobs}
+      where id = item.job_id
+      and lease_version = item.version
+      and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+      and status = 'running'
+      and lease_until > statement_timestamp()
+      limit 1
+    ),
+    'lost'
+  ) end as rejection
+  from item
+  left join lateral (
+    select created_at,
+    cancel_requested_at is not null as is_cancelled,
+    attempts > 1
+    or expired_leases > 0 as has_failures
+    from {jobs}
+    where id = item.job_id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    and status = 'running'
+    and lease_until > statement_timestamp()
+    for no key update skip locked
+  ) as job on true
+),
 locked_job as not materialized (select * from lock_result where rejection is null),
-attempts_reset as (update {jobs} as job set attempts = 1, e … 138 characters as in write_step),
+attempts_reset as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id = any(array(select job_id from locked_job where has_failures and true))
+),
 written as (
-  insert into {steps} as step (job_id, job_created_at, kind, name, posi … 111 characters as in write_step)
+  insert into {steps} as step (
+    job_id,
+    job_created_at,
+    kind,
+    name,
+    position,
+    after_position,
+    value,
+    started_at,
+    ended_at,
+    due_at,
+    message,
+    key
+  )
   select job_id,
   created_at,
   kind,
@@ -1877,10 +3084,94 @@ with item as materialized (
     nth
   )
 ),
-lock_result as materialized (select item.*, job.*, case when job.crea … 744 characters as in change_steps),
+lock_result as materialized (
+  select item.*,
+  job.*,
+  case
+  when job.created_at is null then coalesce(
+    (
+      select 'locked'
+      from {jobs}
+      where id = item.job_id
+      and lease_version = item.version
+      and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+      and status = 'running'
+      and lease_until > statement_timestamp()
+      limit 1
+    ),
+    'lost'
+  ) end as rejection
+  from item
+  left join lateral (
+    select created_at,
+    cancel_requested_at is not null as is_cancelled,
+    attempts > 1
+    or expired_leases > 0 as has_failures
+    from {jobs}
+    where id = item.job_id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    and status = 'running'
+    and lease_until > statement_timestamp()
+    for no key update skip locked
+  ) as job on true
+),
 locked_job as not materialized (select * from lock_result where rejection is null),
-attempts_reset as (update {jobs} as job set attempts = 1, e … 138 characters as in write_step),
-written as (insert into {steps} as step (job_id, job … 1086 characters as in write_steps)
+attempts_reset as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id = any(array(select job_id from locked_job where has_failures and true))
+),
+written as (
+  insert into {steps} as step (
+    job_id,
+    job_created_at,
+    kind,
+    name,
+    position,
+    after_position,
+    value,
+    started_at,
+    ended_at,
+    due_at,
+    message,
+    key
+  )
+  select job_id,
+  created_at,
+  kind,
+  name,
+  position,
+  after_position,
+  value::jsonb,
+  statement_timestamp() - took_ms * interval '1 millisecond',
+  case
+  when position is not null then statement_timestamp() end,
+  coalesce(due_at::timestamptz, statement_timestamp() + due_in_ms * interval '1 millisecond'),
+  message,
+  key
+  from locked_job
+  on conflict (job_id, kind, name) do update
+  set value = case
+  when step.kind = 'retry' then excluded.value
+  else step.value end,
+  position = case
+  when step.kind = 'retry' then excluded.position
+  else step.position end,
+  started_at = case
+  when step.kind = 'retry' then excluded.started_at
+  else step.started_at end,
+  ended_at = case
+  when step.kind = 'retry' then excluded.ended_at
+  else step.ended_at end,
+  due_at = case
+  when step.kind = 'retry' then excluded.due_at
+  else step.due_at end
+  returning step.id::text as id,
+  step.value::text as value,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+  job_id
+)
 select nth::int,
 rejection,
 written.id,
@@ -1895,8 +3186,53 @@ when has_open_waits then (
   and kind in ('sleep', 'message', 'jobs', 'retry')
   and ended_at is null
   and case
-  when message is not null then (select id from ( select id, value, sent_ … 951 characters as in write_step_beside_waits) is not null
-  when children is not null then (select id from {jobs} as child where chi … 117 characters as in write_step_beside_waits) is null end
+  when message is not null then (
+    select id
+    from (
+      select id, value, sent_at
+      from {messages} as message
+      where message.name = wait.message
+      and message.key = wait.key
+      and message.sent_at >= (
+        select greatest(
+          (select created_at from {jobs} where id = wait.job_id),
+          (select started_at from {steps} where job_id = wait.job_id and kind = 'start')
+        )
+      )
+      and (wait.tenant = message.tenant) is not false
+      and message.id > coalesce(
+        (
+          (
+            select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+            from {steps} as start
+            where start.job_id = wait.job_id and start.kind = 'start'
+          ) ->> 'upTo'
+        )::bigint,
+        0
+      )
+      and message.id not in (
+        select message_id
+        from {steps}
+        where job_id = wait.job_id and kind = 'message' and message_id is not null
+        union all
+        select jsonb_array_elements_text(
+          (
+            select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+            from {steps} as start
+            where start.job_id = wait.job_id and start.kind = 'start'
+          ) -> 'ids'
+        )::bigint
+      )
+    ) as message
+    limit 1
+  ) is not null
+  when children is not null then (
+    select id
+    from {jobs} as child
+    where child.parent_id = wait.id and finished_at is null
+    order by child.id desc
+    limit 1
+  ) is null end
   limit 1
 ) is not null end as ready
 from lock_result full
@@ -1940,9 +3276,44 @@ with item as materialized (
     nth
   )
 ),
-lock_result as materialized (select item.*, job.*, case when job.crea … 744 characters as in change_steps),
+lock_result as materialized (
+  select item.*,
+  job.*,
+  case
+  when job.created_at is null then coalesce(
+    (
+      select 'locked'
+      from {jobs}
+      where id = item.job_id
+      and lease_version = item.version
+      and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+      and status = 'running'
+      and lease_until > statement_timestamp()
+      limit 1
+    ),
+    'lost'
+  ) end as rejection
+  from item
+  left join lateral (
+    select created_at,
+    cancel_requested_at is not null as is_cancelled,
+    attempts > 1
+    or expired_leases > 0 as has_failures
+    from {jobs}
+    where id = item.job_id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    and status = 'running'
+    and lease_until > statement_timestamp()
+    for no key update skip locked
+  ) as job on true
+),
 locked_job as not materialized (select * from lock_result where rejection is null),
-attempts_reset as (update {jobs} as job set attempts = 1, e … 138 characters as in write_step),
+attempts_reset as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id = any(array(select job_id from locked_job where has_failures and true))
+),
 written as (
   insert into {steps} as step (
     job_id,
@@ -2002,7 +3373,62 @@ written.value,
 due,
 is_cancelled as cancelled ,
 case
-when has_open_waits then (select id from {steps} as wait where job … 1308 characters as in write_steps_beside_waits) is not null end as ready
+when has_open_waits then (
+  select id
+  from {steps} as wait
+  where job_id = written.job_id
+  and kind in ('sleep', 'message', 'jobs', 'retry')
+  and ended_at is null
+  and case
+  when message is not null then (
+    select id
+    from (
+      select id, value, sent_at
+      from {messages} as message
+      where message.name = wait.message
+      and message.key = wait.key
+      and message.sent_at >= (
+        select greatest(
+          (select created_at from {jobs} where id = wait.job_id),
+          (select started_at from {steps} where job_id = wait.job_id and kind = 'start')
+        )
+      )
+      and (wait.tenant = message.tenant) is not false
+      and message.id > coalesce(
+        (
+          (
+            select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+            from {steps} as start
+            where start.job_id = wait.job_id and start.kind = 'start'
+          ) ->> 'upTo'
+        )::bigint,
+        0
+      )
+      and message.id not in (
+        select message_id
+        from {steps}
+        where job_id = wait.job_id and kind = 'message' and message_id is not null
+        union all
+        select jsonb_array_elements_text(
+          (
+            select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+            from {steps} as start
+            where start.job_id = wait.job_id and start.kind = 'start'
+          ) -> 'ids'
+        )::bigint
+      )
+    ) as message
+    limit 1
+  ) is not null
+  when children is not null then (
+    select id
+    from {jobs} as child
+    where child.parent_id = wait.id and finished_at is null
+    order by child.id desc
+    limit 1
+  ) is null end
+  limit 1
+) is not null end as ready
 from lock_result full
 join written on written.job_id = case when rejection is null then lock_result.job_id end
 
@@ -2042,10 +3468,96 @@ with item as materialized (
     nth
   )
 ),
-lock_result as materialized (select item.*, job.*, case when job.crea … 744 characters as in change_steps),
+lock_result as materialized (
+  select item.*,
+  job.*,
+  case
+  when job.created_at is null then coalesce(
+    (
+      select 'locked'
+      from {jobs}
+      where id = item.job_id
+      and lease_version = item.version
+      and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+      and status = 'running'
+      and lease_until > statement_timestamp()
+      limit 1
+    ),
+    'lost'
+  ) end as rejection
+  from item
+  left join lateral (
+    select created_at,
+    cancel_requested_at is not null as is_cancelled,
+    attempts > 1
+    or expired_leases > 0 as has_failures
+    from {jobs}
+    where id = item.job_id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    and status = 'running'
+    and lease_until > statement_timestamp()
+    for no key update skip locked
+  ) as job on true
+),
 locked_job as not materialized (select * from lock_result where rejection is null),
-attempts_reset as (update {jobs} as job set attempts = 1, e … 138 characters as in write_step),
-written as (insert into {steps} as step (job_id, job … 1102 characters as in write_steps_beside_waits_of_tenants)
+attempts_reset as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id = any(array(select job_id from locked_job where has_failures and true))
+),
+written as (
+  insert into {steps} as step (
+    job_id,
+    job_created_at,
+    kind,
+    name,
+    position,
+    after_position,
+    value,
+    started_at,
+    ended_at,
+    due_at,
+    message,
+    key,
+    tenant
+  )
+  select job_id,
+  created_at,
+  kind,
+  name,
+  position,
+  after_position,
+  value::jsonb,
+  statement_timestamp() - took_ms * interval '1 millisecond',
+  case
+  when position is not null then statement_timestamp() end,
+  coalesce(due_at::timestamptz, statement_timestamp() + due_in_ms * interval '1 millisecond'),
+  message,
+  key,
+  tenant
+  from locked_job
+  on conflict (job_id, kind, name) do update
+  set value = case
+  when step.kind = 'retry' then excluded.value
+  else step.value end,
+  position = case
+  when step.kind = 'retry' then excluded.position
+  else step.position end,
+  started_at = case
+  when step.kind = 'retry' then excluded.started_at
+  else step.started_at end,
+  ended_at = case
+  when step.kind = 'retry' then excluded.ended_at
+  else step.ended_at end,
+  due_at = case
+  when step.kind = 'retry' then excluded.due_at
+  else step.due_at end
+  returning step.id::text as id,
+  step.value::text as value,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+  job_id
+)
 select nth::int, rejection, written.id, written.value, due, is_cancelled as cancelled
 from lock_result full
 join written on written.job_id = case when rejection is null then lock_result.job_id end

@@ -32,7 +32,11 @@ from (select generate_series(1, 1000000000000000) where (select false)) as nothi
 union all
 select *
 from (
-  with served as materialized (select queue from unnest($queues::text:: … 143 characters as in find_jobs_left),
+  with served as materialized (
+    select queue
+    from unnest($queues::text::text[]) as listed (queue)
+    where queue not in (select queue from {controls} where paused_at is not null)
+  ),
   ordering_key as materialized (
     with recursive found as (
       (
@@ -182,7 +186,11 @@ from (
       where step.ended_at is null
       and sent.delivered_at is null
       and (step.tenant = sent.tenant) is not false
-      and not (( coalesce(step.job_created_at, step.end … 138 characters as in find_jobs_left_to_duties)
+      and not (
+        (
+          coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+        ) is true
+      )
     )
   )
   order by priority, available_at, job.id
@@ -218,7 +226,11 @@ select json_build_object(
         from {steps} as step
         where job_id = job.id
         and ended_at is null
-        and not (( coalesce(step.job_created_at, step.end … 138 characters as in find_jobs_left_to_duties)
+        and not (
+          (
+            coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+          ) is true
+        )
       )
     ) * 1000
   ) - (date_part('epoch', statement_timestamp()) * 1000)

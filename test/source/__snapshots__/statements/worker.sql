@@ -85,7 +85,7 @@ from (
       from (select (select limits from {controls} where queue = array[code.overridden, '']::text) as limits offset 0) as override
     ) as effective
   ),
-  full_keys as materialized (
+  saturated_keys as materialized (
     select jsonb_object_agg(name, opens_at) filter (where opens_at is not null) as opens_at
     from (
       select array[queue_limit.queue,
@@ -225,7 +225,7 @@ from (
           case
           when fair_key is null then null
           when queue in (select queue from queue_limit where per_key is null) then 'infinity'::timestamptz
-          else ((select opens_at from full_keys) ->> array[queue, fair_key]::text)::timestamptz end,
+          else ((select opens_at from saturated_keys) ->> array[queue, fair_key]::text)::timestamptz end,
           case
           when (
             last_error like 'STORED_PAYLOAD_INVALID%'
@@ -253,7 +253,18 @@ from (
         from (
           select available_at as due_at,
           name = any($names::text::text[]) as has_handler,
-          greatest(greatest(available_at, lease_until), cas … 473 characters as in find_next_due) as at
+          greatest(
+            greatest(available_at, lease_until),
+            case
+            when fair_key is null then null
+            when queue in (select queue from queue_limit where per_key is null) then 'infinity'::timestamptz
+            else ((select opens_at from saturated_keys) ->> array[queue, fair_key]::text)::timestamptz end,
+            case
+            when (
+              last_error like 'STORED_PAYLOAD_INVALID%'
+              and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+            ) then available_at + $skip_unreadable_ms::int * interval '1 millisecond' end
+          ) as at
           from {jobs}
           where queue = level.queue
           and priority = level.priority
@@ -268,7 +279,29 @@ from (
       least(
         (
           select min(at)
-          from (select available_at as due_at, name = an … 746 characters as in find_next_due) as job
+          from (
+            select available_at as due_at,
+            name = any($names::text::text[]) as has_handler,
+            greatest(
+              greatest(available_at, lease_until),
+              case
+              when fair_key is null then null
+              when queue in (select queue from queue_limit where per_key is null) then 'infinity'::timestamptz
+              else ((select opens_at from saturated_keys) ->> array[queue, fair_key]::text)::timestamptz end,
+              case
+              when (
+                last_error like 'STORED_PAYLOAD_INVALID%'
+                and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+              ) then available_at + $skip_unreadable_ms::int * interval '1 millisecond' end
+            ) as at
+            from {jobs}
+            where queue = level.queue
+            and priority = level.priority
+            and finished_at is null
+            and blockers = 0
+            and available_at <= statement_timestamp()
+            order by available_at, id
+          ) as job
           where has_handler
         ),
         (
@@ -276,7 +309,18 @@ from (
           from (
             select available_at as due_at,
             name = any($names::text::text[]) as has_handler,
-            greatest(greatest(available_at, lease_until), cas … 473 characters as in find_next_due) as at
+            greatest(
+              greatest(available_at, lease_until),
+              case
+              when fair_key is null then null
+              when queue in (select queue from queue_limit where per_key is null) then 'infinity'::timestamptz
+              else ((select opens_at from saturated_keys) ->> array[queue, fair_key]::text)::timestamptz end,
+              case
+              when (
+                last_error like 'STORED_PAYLOAD_INVALID%'
+                and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+              ) then available_at + $skip_unreadable_ms::int * interval '1 millisecond' end
+            ) as at
             from {jobs}
             where queue = level.queue
             and priority = level.priority
@@ -413,7 +457,12 @@ from (
           ) - interval '1 hour'
           and (
             job.lease_version = 0
-            or job.finished_at >= (select processed_at from {processedKeys} … 137 characters as in find_next_due)
+            or job.finished_at >= (
+              select processed_at
+              from {processedKeys} as registered
+              where registered.name = requested.name and registered.idempotency_key = ''
+              limit 1
+            )
           )
           and true
           order by job.name, job.finished_at
