@@ -120,7 +120,7 @@ module.exports = {
   options: {
     tsConfig: { fileName: "tsconfig.json" },
     tsPreCompilationDeps: true,
-    exclude: { path: "^tools/bench/peers/node_modules" },
+    exclude: { path: "^tools/(bench/peers/node_modules|site/(node_modules|dist))" },
     doNotFollow: { path: "node_modules" },
     enhancedResolveOptions: {
       exportsFields: ["exports"],
