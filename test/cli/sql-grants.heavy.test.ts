@@ -77,7 +77,10 @@ test("the grants quote every name, and skip a missing output table", async () =>
   const queue = createQueue({ jobs: { mail: defineJob({ payload: z.string() }) }, tables });
   const jobs = await db.transaction(async (tx) => {
     await tx.execute(`set local role ${pg.escapeIdentifier(role)}`);
-    return queue.enqueueMany(tx, [{ name: "mail", payload: "a" }, { name: "mail", payload: "b" }]);
+    return queue.enqueueMany(tx, [
+      { name: "mail", payload: "a" },
+      { name: "mail", payload: "b" },
+    ]);
   });
   expect(jobs).toMatchObject([{ created: true }, { created: true }]);
   expect(await hasPrivilege(role, "queue_jobs", "insert")).toBe(false);

@@ -78,9 +78,7 @@ test("a tenant role that inherits the enqueue-only role can enqueue but cannot r
   const db = drizzle(database.pool);
   const tenant = uniqueRole("tenant");
   const transaction = db.transaction(async (tx) => {
-    await tx.execute(
-      `create role ${tenant}; grant ${WEB} to ${tenant}`,
-    );
+    await tx.execute(`create role ${tenant}; grant ${WEB} to ${tenant}`);
     await tx.execute(`set local role ${tenant}`);
     const job = await createQueue({ jobs }).enqueue(tx, "keyed", { n: 100 });
     expect(job.created).toBe(true);
@@ -158,9 +156,7 @@ test("extra grants let the enqueue-only role watch the progress of child jobs", 
     )
     insert into queue_steps (job_id, kind, name, children)
     select id, 'jobs', 'gone', '{"name": "plain", "count": 1, "ids": "{0}"}' from parent returning job_id::int`);
-  const { body } = await createQueue({ jobs })
-    .watch(connectAs(WEB), rows[0].job_id)
-    .toResponse();
+  const { body } = await createQueue({ jobs }).watch(connectAs(WEB), rows[0].job_id).toResponse();
   let received = "";
   for await (const part of body?.pipeThrough(new TextDecoderStream()) ?? []) {
     received += part;

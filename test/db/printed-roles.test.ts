@@ -12,7 +12,7 @@ import { ROLES, type Role, roleGrantsSql } from "../../src/db/roles.js";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { narrowGrantsSql } from "../compatibility/narrow-grants.js";
 import { browse } from "../dashboard/fixture.js";
-import { extractInlineCode, readPage, tableRows } from "../docs/pages.js";
+import { extractInlineCode, readPage, stripCodeBlocks, tableRows } from "../docs/pages.js";
 import { openFixture, waitUntilRegistered } from "../support/fixture.js";
 import { dropRoles } from "../support/roles.js";
 
@@ -34,11 +34,13 @@ const queue = createQueue({
     failing: defineJob({ payload, orderingKey: (text) => text, holdKeyWhenFailed: true }),
     parent: defineJob({ payload }),
     waiter: defineJob({ payload }),
+    fair: defineJob({ payload, queue: "fair", limitKey: (_, { tenant }) => tenant }),
     subscriber: defineJob({ payload, on: "note", orderingKey: () => "notes" }),
   },
   limits: {
     default: { waiting: { jobs: 1_000, bytes: 1_000_000 } },
     limited: { perKey: { running: 1 } },
+    fair: { perKey: { running: 1 } },
   },
   context: { schema: z.string().optional(), tenant: (tenant) => tenant },
 });
@@ -65,6 +67,7 @@ const handlers = defineHandlers(queue, {
     await step.waitFor("note", key);
   },
   subscriber() {},
+  fair() {},
 });
 const YEARLY = "0 0 1 1 *";
 const schedules = { yearly: { job: "work", cron: YEARLY, payload: () => "yearly" } } as const;
@@ -100,7 +103,14 @@ afterAll(async () => {
 });
 
 const workerOptions = (db: NodePgDatabase) =>
-  ({ queue, db, handlers, schedules, userSchedules: true, instrumentation: fixture.spy.listener }) as const;
+  ({
+    queue,
+    db,
+    handlers,
+    schedules,
+    userSchedules: true,
+    instrumentation: fixture.spy.listener,
+  }) as const;
 const drain = (db: NodePgDatabase, done: "keep" | "journal" | 0 = "keep") =>
   createDrain({ ...workerOptions(db), maxDuration: { minutes: 1 }, retention: { done } }).now();
 
@@ -140,8 +150,8 @@ test("every operation belongs to a role, and the manual lists every role", () =>
 
 test("the enqueue role has the minimal grants, and enqueues from TypeScript and SQL", async () => {
   expect(await privilegesOf("enqueue")).toEqual(await privilegesOf("narrow"));
-  const plain = createQueue({ jobs: { work: defineJob({ payload }) } });
-  const options = { idempotencyKey: "a", orderingKey: "b", delay: { hours: 1 } };
+  const plain = createQueue({ jobs: { work: defineJob({ payload, orderingKey: () => "b" }) } });
+  const options = { idempotencyKey: "a", delay: { hours: 1 } };
   const { id } = await plain.enqueueNow(as.enqueue, "work", "text", options);
   const item = { name: "work", payload: "text" } as const;
   expect(
@@ -196,10 +206,14 @@ test.for(["keep", "journal", 0] as const)(
     await drain(as.worker, done);
     await as.app.transaction((tx) => queue.send(tx, "note", "child", "text", { context: "acme" }));
     for (const table of ["queue_schedules", "queue_user_schedules"])
-      await fixture.rows(`update ${table} set last_due_at = '2001-01-01Z', next_due_at = '2002-01-01Z'`);
+      await fixture.rows(
+        `update ${table} set last_due_at = '2001-01-01Z', next_due_at = '2002-01-01Z'`,
+      );
     await drain(as.worker, done);
     const finished = fixture.spy.all("job.done").map(({ jobName }) => jobName);
-    expect(finished.sort().join()).toBe("parent,subscriber,subscriber,unique,waiter,work,work,work");
+    expect(finished.sort().join()).toBe(
+      "parent,subscriber,subscriber,unique,waiter,work,work,work",
+    );
     expect(fixture.spy.all("statement.errored")).toEqual([]);
   },
 );
@@ -256,7 +270,7 @@ test("the operator role pauses, changes limits, runs a schedule, deletes and era
   expect(await admin.pauseQueue(db, "default")).toBe("paused");
   expect(await admin.resumeQueue(db, "default")).toBe(true);
   expect(await admin.pauseSchedule(db, "yearly")).toBe("paused");
-  await admin.setLimit(db, { queue: "limited", limitKey: "acme" }, { running: 2 });
+  await admin.setLimit(db, { queue: "fair", limitKey: "acme" }, { running: 2 });
   expect(await admin.listOverrides(db)).toHaveLength(1);
   expect(await admin.clearThrottle(db, { queue: "limited", limitKey: "throttled" })).toBe(true);
 
@@ -275,7 +289,12 @@ const RESTRICTED: Readonly<Record<string, (db: NodePgDatabase) => Promise<unknow
   cancel: (db) => admin.cancel(db, 0x7fff_ffff),
   "run jobs": (db) => drain(db),
   "pause a queue": (db) => admin.pauseQueue(db, "other"),
-  "erase a tenant": (db) => admin.eraseTenant(db, "globex"),
+  "erase a tenant": async (db) => {
+    // Erasing needs a privilege only on the tables in which the tenant has rows.
+    await queue.enqueueNow(owner, "fair", "text", { context: "globex" });
+    await admin.setLimit(owner, { queue: "fair", limitKey: "globex" }, { running: 2 });
+    return admin.eraseTenant(db, "globex");
+  },
 };
 
 test.for([
@@ -295,8 +314,8 @@ test.for([
 });
 
 test("the extra grants in the manual are valid, and the app role has them all", async () => {
-  const grants = extractInlineCode(readPage("docs/roles.md").text.split("## Write narrower")[1] ?? "")
-    .filter((code) => / on queue_/.test(code));
+  const manual = stripCodeBlocks(readPage("docs/roles.md"));
+  const grants = extractInlineCode(manual).filter((code) => / on queue_/.test(code));
   expect(grants.length).toBeGreaterThan(8);
   const client = await fixture.pool.connect();
   try {

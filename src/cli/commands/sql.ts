@@ -56,20 +56,22 @@ With --grants, print the GRANT statements for one of these roles:
     if (to !== undefined && grants === undefined) throw new UsageError("--to requires --grants.");
     if (maxBytesOption !== undefined && !enqueue)
       throw new UsageError("--max-payload-bytes requires --enqueue.");
-    const maxBytes =
-      parseIntegerOption("--max-payload-bytes", maxBytesOption) ?? DEFAULT_MAX_PAYLOAD_BYTES;
-    if (maxBytes < 1 || maxBytes > PAYLOAD_BYTES_CEILING)
-      throw new UsageError(
-        `--max-payload-bytes must be from 1 to ${PAYLOAD_BYTES_CEILING}, got ${maxBytes}.`,
-      );
     const { schema, prefix } = tables;
     let ddl = queueExtrasSql({ schema, prefix });
     if (grants !== undefined) ddl = grantsSql(tables, grants, to);
-    if (enqueue) ddl = enqueueFunctionSql(tables, maxBytes);
+    if (enqueue) ddl = enqueueFunctionSql(tables, parseMaxPayloadBytes(maxBytesOption));
     if (citus) ddl = citusSql(tables);
     return { data: { sql: ddl }, text: () => ddl };
   },
 });
+
+function parseMaxPayloadBytes(text: string | undefined): number {
+  const maxBytes = parseIntegerOption("--max-payload-bytes", text) ?? DEFAULT_MAX_PAYLOAD_BYTES;
+  if (maxBytes >= 1 && maxBytes <= PAYLOAD_BYTES_CEILING) return maxBytes;
+  throw new UsageError(
+    `--max-payload-bytes must be from 1 to ${PAYLOAD_BYTES_CEILING}, got ${maxBytes}.`,
+  );
+}
 
 const isRole = (name: string): name is Role => Object.hasOwn(ROLES, name);
 
