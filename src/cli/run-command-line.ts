@@ -47,12 +47,14 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
   unloadBunEnvFiles();
   const environment = toEnvironmentOptions(entry, values, positionals);
   const result = await executeCommand(command, values, positionals, environment);
-  const { isFailure = false, data, text } = result;
-  const exitCode = isFailure ? 1 : 0;
-  if (values["json"] === true) return print(toSanitizedJson(data), exitCode);
+  const output = values["json"] === true ? toSanitizedJson(result.data) : renderText(name, result);
+  return print(output, result.isFailure === true ? 1 : 0);
+}
+
+function renderText(name: string, { text }: CommandResult): string {
   const rendered = text(detectTerminal(process.stdout));
-  // The isolating characters would become part of the names in SQL.
-  return print(name === "sql" ? rendered : isolateRtlText(rendered), exitCode);
+  // In SQL, the isolating characters would become part of a name.
+  return name === "sql" ? rendered : isolateRtlText(rendered);
 }
 
 const toEnvironmentOptions = (

@@ -1,5 +1,7 @@
 /** The attempt results that `runHandler` and `runBatch` return. */
+
 import type { EventError } from "../base/sanitize-error.js";
+import type { SnoozeHold } from "../base/snooze-job.js";
 import type { JobDefinition, ResultOutput } from "../define/job-definition.js";
 import type { ChunkOutput, LogLine } from "../define/output.js";
 import { parseStoredPayload } from "../define/parse-payload.js";
@@ -106,6 +108,14 @@ export const toPublicResult = (
     log: { value: end.written.log },
   });
 
+type Snooze = Extract<TestAttemptResult["outcome"], { readonly kind: "snooze" }>;
+
+/** Results report a snooze's `throttle` as `holds`. */
+const snoozeFields = ({ delayMs, throttle }: Snooze): { delayMs: number; holds?: SnoozeHold } => ({
+  delayMs,
+  ...(throttle && { holds: throttle }),
+});
+
 function toHandlerResult(
   name: string,
   definition: JobDefinition,
@@ -124,10 +134,7 @@ function toHandlerResult(
     const { error, delayMs } = outcome;
     return { kind: "retry", error, ...stepField, delayMs, ...details };
   }
-  if (outcome.kind === "snooze") {
-    const { delayMs, throttle } = outcome;
-    return { kind: "snooze", delayMs, ...(throttle && { holds: throttle }), ...details };
-  }
+  if (outcome.kind === "snooze") return { kind: "snooze", ...snoozeFields(outcome), ...details };
   if (outcome.kind === "release") return { kind: "release", ...details };
   if (!isDone(outcome)) return { ...outcome, ...followUpJobProp(followUp), ...details };
   const isCommitted = outcome.kind === "committed";
