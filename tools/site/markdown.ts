@@ -12,6 +12,8 @@ const PICTURE =
   /<picture>\s*<source media="\(prefers-color-scheme: dark\)" srcset="(.+?)">\s*<img src="(.+?)"(.*?)>\s*<\/picture>/gs;
 
 export const markdown: MarkdownOptions = {
+  // The default dark theme has too little contrast for comments.
+  theme: { light: "github-light", dark: "github-dark-default" },
   anchor: { slugify: (heading) => slug(heading) },
   // Otherwise, `{ days: 3 }` at the end of a line would become HTML attributes.
   attrs: { disable: true },

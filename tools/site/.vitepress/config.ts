@@ -31,6 +31,8 @@ export default defineConfig({
   outDir: fileURLToPath(new URL("../dist", import.meta.url)),
   rewrites: (path) => (path === "README.md" ? "index.md" : path.replace(/^tools\/site\//, "")),
   metaChunk: true,
+  // Keeps browsers from requesting a favicon, which the project does not have.
+  head: [["link", { rel: "icon", href: "data:," }]],
   markdown,
   vite: { plugins: [resolveVue] },
   themeConfig: {

@@ -1,6 +1,6 @@
 /// <reference types="vitepress/client" />
 import { inBrowser, type Theme } from "vitepress";
-import DefaultTheme from "vitepress/theme";
+import DefaultTheme from "vitepress/theme-without-fonts";
 import "./style.css";
 
 /** The search box takes 64 characters, which cuts questions short, and has no option for more. */
