@@ -77,8 +77,9 @@ export default defineConfig({
     // The suffix of a file decides its project. CONTRIBUTING.md says which one to choose.
     projects: [
       project("quick", {
-        // A negated pattern, because a project's `exclude` would override the `--exclude` flag.
-        include: ["test/**/*.test.ts", "!test/**/*.{slow,isolated,heavy,release}.test.ts"],
+        // Names without a suffix. An `exclude` would override the `--exclude` flag, and a negated
+        // pattern would make coverage ignore every file.
+        include: ["test/**/+([^.]).test.ts"],
         setupFiles: ["test/support/seed.ts", "test/support/seed-jitter.ts"],
         testTimeout: 30_000,
         // Importing the source takes longer than running most test files, so files share a process.
