@@ -25,6 +25,12 @@ const ENDINGS = {
   "snoozes in a step": "job.snoozed",
 } as const;
 
+const ERRORS: Readonly<Record<string, Error>> = {
+  throws: new Error("No."),
+  fails: new FailJob("No."),
+  snoozes: new SnoozeJob({ delay: HOUR }),
+};
+
 const payload = z.string();
 const queue = createQueue({
   jobs: {
@@ -42,9 +48,8 @@ afterAll(() => fixture.close());
 const handlers = defineHandlers(queue, db, {
   async run({ payload: ending, job, step, signal, commit, defer }) {
     if (ending === "commits") await commit(() => {});
-    if (ending === "throws") throw new Error("No.");
-    if (ending === "fails") throw new FailJob("No.");
-    if (ending === "snoozes") throw new SnoozeJob({ delay: HOUR });
+    const error = ERRORS[ending];
+    if (error !== undefined) throw error;
     if (ending === "is cancelled") {
       await Promise.all([once(signal, "abort"), admin.cancel(db, job.id)]);
       signal.throwIfAborted();
