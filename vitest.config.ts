@@ -91,12 +91,12 @@ export default defineConfig({
       }),
       project("slow", {
         ...MOSTLY_WAITING,
-        testTimeout: 120_000,
+        testTimeout: 60_000,
         isolate: false,
         execArgv: ["--liftoff-only"],
       }),
-      project("isolated", { ...MOSTLY_WAITING, testTimeout: 120_000 }),
-      project("heavy", { testTimeout: 600_000 }),
+      project("isolated", { ...MOSTLY_WAITING, testTimeout: 60_000 }),
+      project("heavy", { testTimeout: 120_000 }),
       project("release", { testTimeout: 600_000 }),
       project("types", {
         include: [],

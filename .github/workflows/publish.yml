@@ -13,6 +13,8 @@ jobs:
   pack:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
+    outputs:
+      artifact-id: ${{ steps.upload.outputs.artifact-id }}
     steps:
       - uses: actions/checkout@v6
         with:
@@ -24,7 +26,8 @@ jobs:
       - run: npm ci
       - run: npm run release:check -- "$GITHUB_REF_NAME"
       - run: npm pack
-      - uses: actions/upload-artifact@v7
+      - id: upload
+        uses: actions/upload-artifact@v7
         with:
           name: package
           path: drizzle-queue-*.tgz
@@ -53,9 +56,11 @@ jobs:
           node-version: "24"
           registry-url: https://registry.npmjs.org
           package-manager-cache: false
+      # By id, because any job of this run could replace an artifact of the same name.
       - uses: actions/download-artifact@v8
         with:
-          name: package
+          artifact-ids: ${{ needs.pack.outputs.artifact-id }}
+          merge-multiple: true
       - run: npm publish ./drizzle-queue-*.tgz --provenance --access public
         env:
           # Set only for the first release, because npm cannot trust a workflow with a package that

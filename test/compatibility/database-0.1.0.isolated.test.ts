@@ -1,9 +1,11 @@
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { createEventSpy } from "../support/events.js";
 import { waitUntil } from "../support/wait-until.js";
 import { appSchedules, createDatabase010, type Database010 } from "./database-0.1.0.js";
 import { upgradeTables } from "./released-tables.js";
 import { createApp, currentRelease } from "./releases.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const app = createApp(currentRelease);
 const admin = currentRelease.admin.createAdmin({ queue: app });

@@ -1,9 +1,11 @@
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { createEventSpy } from "../support/events.js";
 import { createDatabase020, type Database020 } from "./database-0.2.0.js";
 import { upgradeTables } from "./released-tables.js";
 import { currentRelease, importRelease, type Release, VERSIONS } from "./releases.js";
 import { createShop, type Order, sequentialLog, startShop } from "./shop.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const shop = createShop(currentRelease);
 const admin = currentRelease.admin.createAdmin({ queue: shop });

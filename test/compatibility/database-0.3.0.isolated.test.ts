@@ -1,5 +1,5 @@
 // Covers the rows that 0.3.0 added. `database-0.2.0.isolated.test.ts` covers the others.
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { createEventSpy } from "../support/events.js";
 import {
   ACME,
@@ -10,6 +10,8 @@ import {
 } from "./database-0.3.0.js";
 import { upgradeTables } from "./released-tables.js";
 import { currentRelease, importRelease, type Release } from "./releases.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const app = createTenantApp(currentRelease);
 const admin = currentRelease.admin.createAdmin({ queue: app });

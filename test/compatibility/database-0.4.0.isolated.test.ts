@@ -1,10 +1,12 @@
 // Covers the rows that 0.4.0 added. The tests of 0.2.0 and 0.3.0 also run on a database of 0.4.0,
 // and cover the others, including the step keys of unfinished functions.
 import { createDrain } from "drizzle-queue/drain";
-import { afterAll, expect, test } from "vitest";
+import { afterAll, expect, test, vi } from "vitest";
 import { createBillingApp, createDatabase040, LARGE, startBilling } from "./database-0.4.0.js";
 import { upgradeTables } from "./released-tables.js";
 import { currentRelease } from "./releases.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const app = createBillingApp(currentRelease);
 const admin = currentRelease.admin.createAdmin({ queue: app });

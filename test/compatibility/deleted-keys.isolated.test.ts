@@ -1,7 +1,9 @@
-import { afterAll, beforeEach, describe, expect, test } from "vitest";
+import { afterAll, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { createReleasedTables, upgradeTables } from "./released-tables.js";
 import { currentRelease, importRelease, type Release } from "./releases.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const database = await createReleasedTables("0.4.0");
 await upgradeTables(database);

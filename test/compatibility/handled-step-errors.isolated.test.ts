@@ -1,8 +1,10 @@
-import { afterEach, beforeEach, expect, test } from "vitest";
+import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { createEventSpy } from "../support/events.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import { currentRelease, importRelease, type Release } from "./releases.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const previous = await importRelease("0.4.0");
 

@@ -1,9 +1,11 @@
-import { afterEach, beforeEach, expect, test } from "vitest";
+import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { createEventSpy } from "../support/events.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import { currentRelease, importRelease, type Release } from "./releases.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const previous = await importRelease("0.4.0");
 const LARGE = "x".repeat(2 ** 20 - 2);

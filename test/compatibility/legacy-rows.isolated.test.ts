@@ -2,7 +2,7 @@ import { spawnSync } from "node:child_process";
 import { join } from "node:path";
 import { createDrain } from "drizzle-queue/drain";
 import type { WorkerOptions, WorkerSettings } from "drizzle-queue/worker";
-import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { runDoctorChecks } from "../../src/admin/doctor/run-checks.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
@@ -16,6 +16,8 @@ import { createEventSpy } from "../support/events.js";
 import { releasedEnqueueSql } from "./database-0.2.0.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import { currentRelease, getReleaseFolder, importRelease, type Release } from "./releases.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const previous = await importRelease("0.2.0");
 const LONG_TIMEOUT = { timeout: 30_000 };

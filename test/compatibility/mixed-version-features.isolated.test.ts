@@ -1,7 +1,7 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { afterEach, beforeEach, describe, expect, test } from "vitest";
+import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { BACKDATE_SQL, PAST_YEARS_CRON } from "../features/schedules/user-schedules-fixture.js";
 import { createEventSpy } from "../support/events.js";
 import { releasedEnqueueSql } from "./database-0.2.0.js";
@@ -15,6 +15,8 @@ import {
   sequentialLog,
   startShop,
 } from "./shop.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const previous = await importRelease("0.4.0");
 const both = [previous, currentRelease];

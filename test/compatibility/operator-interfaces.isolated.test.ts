@@ -4,7 +4,7 @@ import { pathToFileURL } from "node:url";
 import { TransactionRollbackError } from "drizzle-orm";
 import type { PgExecutor } from "drizzle-queue";
 import type { Dashboard } from "drizzle-queue/dashboard";
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import {
   COMMANDS,
   COMMON_OPTIONS,
@@ -27,6 +27,8 @@ import {
   type Version,
 } from "./releases.js";
 import { createShop } from "./shop.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const ORIGIN = "https://app.example";
 const BASE = "/admin/queue";

@@ -2,9 +2,11 @@ import { readFileSync } from "node:fs";
 import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createWorker } from "drizzle-queue/worker";
-import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../support/fixture.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const payload = z.object({ tenant: z.string() });
 const tenant = { tenant: "acme" };

@@ -5,7 +5,7 @@ import { createDashboard } from "drizzle-queue/dashboard";
 import { createDrain } from "drizzle-queue/drain";
 import { createScheduler } from "drizzle-queue/scheduler";
 import pg from "pg";
-import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { runDoctorChecks } from "../../src/admin/doctor/run-checks.js";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
@@ -15,6 +15,8 @@ import { dropRoles, uniqueRole } from "../support/roles.js";
 import { createTenantApp, createTenantWorker } from "./database-0.3.0.js";
 import { currentRelease } from "./releases.js";
 import { CREATE_BOOKINGS_SQL, createExternalState, createShop, startShop } from "./shop.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 // The grants of docs/operations.md of 0.1.0 and docs/schema.md of 0.2.0.
 const ALL = "select, insert, update, delete";

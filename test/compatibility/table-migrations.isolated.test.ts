@@ -4,7 +4,7 @@ import { generateDrizzleJson, generateMigration, pushSchema } from "drizzle-kit/
 import { is } from "drizzle-orm";
 import { PgTable } from "drizzle-orm/pg-core";
 import * as schema from "drizzle-queue/schema";
-import { afterAll, beforeAll, expect, test } from "vitest";
+import { afterAll, beforeAll, expect, test, vi } from "vitest";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { createDatabase010 } from "./database-0.1.0.js";
 import { createDatabase020 } from "./database-0.2.0.js";
@@ -12,6 +12,8 @@ import { createDatabase030 } from "./database-0.3.0.js";
 import { createDatabase040 } from "./database-0.4.0.js";
 import { getMigrationsFolder } from "./released-tables.js";
 import { VERSIONS, type Version } from "./releases.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const tables = Object.fromEntries(Object.entries(schema).filter(([, part]) => is(part, PgTable)));
 

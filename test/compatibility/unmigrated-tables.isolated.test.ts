@@ -4,11 +4,13 @@ import { createDrain } from "drizzle-queue/drain";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { runDoctorChecks } from "../../src/admin/doctor/run-checks.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import { currentRelease } from "./releases.js";
 import { createShop } from "./shop.js";
+
+vi.setConfig({ testTimeout: 120_000 });
 
 const queue = createShop(currentRelease);
 const admin = createAdmin({ queue });

@@ -19,6 +19,8 @@ import { buildFolder } from "../support/build-folder.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 
+vi.setConfig({ testTimeout: 600_000 });
+
 let fixture: Fixture;
 beforeAll(async () => {
   fixture = await openFixture();

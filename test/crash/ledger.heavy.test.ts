@@ -1,6 +1,8 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import type { AuditEntry } from "../../tools/crash/ledger/entries.js";
 import { omitNeverVisibleRows } from "../../tools/crash/ledger/read-ledger.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 const entry = (jobId: number, op: AuditEntry["op"], xid: string) =>
   ({ jobId, op, xid }) as AuditEntry;

@@ -1,7 +1,9 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { SMALL_MIXED_VERSION_LEVEL as level } from "../../tools/crash/plan/level.js";
 import { makeFaultPlan } from "../../tools/crash/plan/make-plan.js";
 import { describeFailure, runAndCheck } from "../../tools/crash/run-and-check.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 /** `npm run crash-test -- --level T1 --beside 0.4.0` runs a larger fleet. */
 test("no job is lost, duplicated or reordered during an upgrade from 0.4.0 and a rollback", async () => {

@@ -4,7 +4,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
 import fc from "fast-check";
 import type pg from "pg";
-import { afterAll, beforeAll, expect, test } from "vitest";
+import { afterAll, beforeAll, expect, test, vi } from "vitest";
 import {
   type PostgresServer,
   startPostgresServer,
@@ -13,6 +13,8 @@ import { connectDirectly } from "../../tools/crash/fleet/server-faults.js";
 import { commandLists } from "../../tools/crash/model/commands.js";
 import { compareWithModel } from "../../tools/crash/model/compare.js";
 import { createRealQueue } from "../../tools/crash/model/real-queue.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 const migrationsFolder = fileURLToPath(new URL("../../drizzle", import.meta.url));
 

@@ -4,13 +4,15 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
 import pg from "pg";
-import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test } from "vitest";
+import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test, vi } from "vitest";
 import {
   type PostgresServer,
   startPostgresServer,
 } from "../../examples/support/postgres-server.js";
 import { waitUntil } from "../support/wait-until.js";
 import { spawnWorkerProcess, type WorkerProcess } from "../support/worker-process.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 const PROGRAM = new URL("../../tools/crash/programs/outage-program.ts", import.meta.url);
 const TEST_OPTIONS = { timeout: 90_000 };

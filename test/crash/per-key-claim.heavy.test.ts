@@ -1,6 +1,6 @@
 import fc from "fast-check";
 import type pg from "pg";
-import { afterAll, beforeAll, expect, test } from "vitest";
+import { afterAll, beforeAll, expect, test, vi } from "vitest";
 import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
@@ -12,6 +12,8 @@ import {
 } from "../../src/features/limits/per-key/cursor-scan-sql.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 const tables = tableNames();
 

@@ -1,7 +1,9 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { runProduction } from "../../tools/crash/production/run-production.js";
 import { hasPgBouncer } from "../support/pgbouncer.js";
 import { SEED } from "../support/seed.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 /** `npm run crash-test -- --profile production --crashes 100 --promotions 30` makes a full run. */
 test.skipIf(!hasPgBouncer())(

@@ -1,6 +1,8 @@
-import { expect, onTestFinished, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { allStories } from "../../tools/crash/schedules/story.js";
 import { createDatabase } from "../support/database.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 test("each schedule occurrence is enqueued exactly once, no matter at which statement the scheduler crashes", async () => {
   const database = await createDatabase();

@@ -1,4 +1,4 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import {
   countQueueStatements,
   findUnfencedWrites,
@@ -8,6 +8,8 @@ import { LEVELS } from "../../tools/crash/plan/level.js";
 import { makeFaultPlan } from "../../tools/crash/plan/make-plan.js";
 import { describeFailure, runAndCheck } from "../../tools/crash/run-and-check.js";
 import { SEED } from "../support/seed.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 /** `npm run crash-test -- --level T1` makes a larger run. */
 test("a short run with process kills, connection faults and server restarts violates no invariant", async () => {

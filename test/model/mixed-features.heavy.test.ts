@@ -1,9 +1,11 @@
 import process from "node:process";
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { SEED } from "../support/seed.js";
 import { setTiming } from "../support/timing.js";
 import { currentRelease } from "./releases.js";
 import { runScenario } from "./scenario.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 /** Set `MODEL_SEEDS=100-400` to run other scenarios than CI does. */
 const { MODEL_SEEDS = `${SEED * 10}-${SEED * 10 + 5}` } = process.env;

@@ -5,10 +5,12 @@ import process from "node:process";
 import { fileURLToPath } from "node:url";
 import { readMigrationFiles } from "drizzle-orm/migrator";
 import { type BuildOptions, build } from "esbuild";
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { createAppFolder, installOwnPackage } from "../support/app-folder.js";
 import { createEmptyDatabase } from "../support/database.js";
 import { migrationsFolder } from "../support/migrations.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 const path = (relative: string): string => fileURLToPath(new URL(relative, import.meta.url));
 const { exports } = JSON.parse(readFileSync(path("../../package.json"), "utf8")) as {

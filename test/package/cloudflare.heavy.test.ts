@@ -5,13 +5,15 @@ import { builtinModules } from "node:module";
 import { join } from "node:path";
 import process from "node:process";
 import { build } from "esbuild";
-import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, expect, test, vi } from "vitest";
 import { codeBlocks, readPage } from "../docs/pages.js";
 import { allPackages, createAppFolder, installOwnPackage } from "../support/app-folder.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { installFixture } from "../support/matrix/install-fixture.js";
 import { hasPgBouncer, type PgBouncer, startPgBouncer } from "../support/pgbouncer.js";
 import { waitUntil } from "../support/wait-until.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 /**
  * Files that the documented recipe imports, and test entry points, including one for its cron

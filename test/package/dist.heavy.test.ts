@@ -4,11 +4,13 @@ import { appendFileSync, cpSync, readdirSync, readFileSync, rmSync } from "node:
 import { join } from "node:path";
 import process from "node:process";
 import { build, type Metafile } from "esbuild";
-import { afterAll, expect, test } from "vitest";
+import { afterAll, expect, test, vi } from "vitest";
 import manifest from "../../package.json" with { type: "json" };
 import { projectFolder } from "../docs/pages.js";
 import { allPackages, createAppFolder, installOwnPackage } from "../support/app-folder.js";
 import { createDatabase } from "../support/database.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 const app = createAppFolder(allPackages());
 afterAll(() => rmSync(app, { recursive: true, force: true }));

@@ -5,12 +5,14 @@ import { join } from "node:path";
 import process from "node:process";
 import { fileURLToPath } from "node:url";
 import { buildSync } from "esbuild";
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { allPackages, createAppFolder, installOwnPackage } from "../support/app-folder.js";
 import { buildFolder } from "../support/build-folder.js";
 import { createDatabaseOn, type TestDatabase } from "../support/database.js";
 import { installFixture } from "../support/matrix/install-fixture.js";
 import { hasOpenSsl, startTlsServer, type TlsServer } from "../support/tls-server.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 /** The fixture installs Bun and Deno only for Linux x64. */
 const isLinux = process.platform === "linux" && process.arch === "x64";

@@ -1,6 +1,6 @@
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { extractLinks, readPage } from "../docs/pages.js";
 import { createDatabase } from "../support/database.js";
 import {
@@ -11,6 +11,8 @@ import {
   packTarball,
 } from "./consumer-project.js";
 import { testStudioInBrowser } from "./studio-scenario.js";
+
+vi.setConfig({ testTimeout: 600_000 });
 
 const clean = { code: 0, output: "" };
 const publicTypes = readFileSync(

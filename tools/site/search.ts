@@ -31,6 +31,7 @@ function tokenizeQuery(query: string): string[] {
     [/\b(later|postpone)\b/i, "delay"],
     [/\b(publish|emit|send)\w* (an? )?events?\b/i, "message subscribe"],
     [/\bthrottl/i, "rate limit"],
+    [/\bpick(ed|s)? up\b/i, "stuck running"],
     [/\bworkflows?\b/i, "durable"],
   ];
   const added = synonyms.filter(([pattern]) => pattern.test(query)).map(([, terms]) => terms);

@@ -91,7 +91,7 @@ const wasPreparedAsSent = ({ statement }: Result, { text }: Statement): boolean 
   Boolean(statement?.name) && statement?.string === text;
 
 /** The PID that the connection received at login. Several statements yield an array of results. */
-export const getLoginPid = (rows: Result): number | null | undefined =>
+const getLoginPid = (rows: Result): number | null | undefined =>
   (rows.state ?? (rows.at(-1) as Result | undefined)?.state)?.pid;
 
 const copyWith = <T extends object>(original: T, properties: object): T =>

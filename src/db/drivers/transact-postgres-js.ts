@@ -8,7 +8,7 @@ import {
 } from "../sql-errors.js";
 import { type Sql, toInlinedSql } from "../statement.js";
 import type { Driver } from "./driver.js";
-import { getLoginPid, type PreparingExecutor, prepareOnPostgresJs } from "./prepare-postgres-js.js";
+import { type PreparingExecutor, prepareOnPostgresJs } from "./prepare-postgres-js.js";
 import {
   createAborter,
   PREVENT_COMMIT,
@@ -154,13 +154,10 @@ export async function transactOnPostgresJs(
   const run = (tx: PgTransaction): Promise<unknown> => {
     const plain = drizzleExecutor(tx);
     const preparing = prepareOnPostgresJs(tx, plain, prepareMode);
-    const mayHideRollback = kind === "postgres.js" && preparesCommit(db, tx);
+    if (kind === "postgres.js" && preparesCommit(db, tx)) isCommitCertain = false;
     return withLossGuard(tx, ended.promise, async () => {
       const rows = await limitSetup(runOpening(tx, [...isolation, ...opening()], preparing));
       const [beginRow = {}] = rows.flat();
-      // On a direct connection, our own prepared statement shows that none were dropped.
-      const isDirect = Number(beginRow["backend"]) === getLoginPid(rows);
-      if (mayHideRollback && !(isDirect && preparing?.isPreparing)) isCommitCertain = false;
       const pipelinesQueries = kind === "postgres.js" && !isWrapped;
       const methods = { isLost: () => hasEnded, abort, executor: preparing ?? plain };
       hasWorkStarted = true;

@@ -311,16 +311,20 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
     },
   );
 
-  test.each([true, false])(
-    "commit never resolves without its row after `discard all`, with preparedStatements: %s",
-    async (preparedStatements) => {
+  test.each([
+    { preparedStatements: true, before: 1 },
+    { preparedStatements: true, before: 5 },
+    { preparedStatements: false, before: 5 },
+  ])(
+    "commit never resolves without its row after `discard all`: %j",
+    async ({ preparedStatements, before }) => {
       const app = await createApp(stack, { preparedStatements });
       const runJobs = await startWorker(app);
-      await runJobs(5);
+      await runJobs(before);
       await queryRows(app.db, "discard all");
       const [result] = await runJobs(1);
       // Version 3.4 has prepared its own COMMIT, and rolls back when that is missing.
-      expect(await count("effects")).toBe(result === "committed" ? 6 : 5);
+      expect(await count("effects")).toBe(result === "committed" ? before + 1 : before);
       expect(result === "committed").toBe(stack.driver === "postgres.js 4");
       expect(await runJobs(2)).toEqual(["committed"]);
     },
