@@ -1,6 +1,8 @@
 /** The files that `init` writes. `init.heavy.test.ts` also runs drizzle-kit on them. */
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import process from "node:process";
+// esbuild remembers the working directory in which it is first imported, also for later test files.
+import "esbuild";
 import { expect, onTestFinished, test } from "vitest";
 import { createAppFolder, writeAppFiles } from "../support/app-folder.js";
 import { runInProcess } from "./in-process.js";

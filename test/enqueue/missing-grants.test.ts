@@ -27,7 +27,11 @@ async function createFailingEnqueue(
 ): Promise<(error: Error) => Promise<unknown>> {
   vi.resetModules();
   vi.doMock("../../src/db/missing-grants.js", load);
-  onTestFinished(() => vi.doUnmock("../../src/db/missing-grants.js"));
+  onTestFinished(() => {
+    vi.doUnmock("../../src/db/missing-grants.js");
+    // Later files in this process must not get the modules that are waiting for the mock.
+    vi.resetModules();
+  });
   const fresh = await import("../../src/index.js");
   const queue = fresh.createQueue({ jobs: { note: fresh.defineJob({ payload: z.object({}) }) } });
   return (error) => {
