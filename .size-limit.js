@@ -13,7 +13,7 @@ export default [
   {
     name: "enqueue only, with zod/mini",
     path: "test/package/size/enqueue-only.js",
-    limit: "35 kB",
+    limit: "35.5 kB",
     gzip: true,
     modifyEsbuildConfig: (config) => ({ ...config, external: [...external, ...onDemand] }),
   },

@@ -52,11 +52,15 @@ export function toLoggableError(
   // `where` is set if an app's trigger or function raised the error. Its message concerns the app's
   // tables and may contain row values, so report only the SQLSTATE.
   if (driverError.where) return wrap(code);
-  if (code === "42501")
-    addPermissionHints(driverError, statement, driverError !== error, suggestGrants);
-  if (isMissingPreparedStatement(error) && driverError !== error)
-    driverError.message += MISSING_STATEMENT_HINT;
+  addHints(driverError, statement, driverError !== error, suggestGrants);
   return toQueueError(driverError, code) ?? wrap(driverError.message || code);
+}
+
+function addHints(...args: Parameters<typeof addPermissionHints>): void {
+  const [driverError, , isAppConnection] = args;
+  if (errorCode(driverError) === "42501") addPermissionHints(...args);
+  else if (isAppConnection && isMissingPreparedStatement(driverError))
+    driverError.message += MISSING_STATEMENT_HINT;
 }
 
 function toQueueError(cause: Error, code: string): QueueError | undefined {

@@ -64,6 +64,13 @@ export function prepareOnPostgresJs(
   const copy = copyWith(tx, { session: copyWith(session, { client }) });
   const prepared = drizzleExecutor(tx, true, copy);
   const isPreparing = cache.shouldPrepare === true;
+  const checkBackend = async (rows: Result): Promise<void> => {
+    const [row] = rows.flat();
+    if (row?.["backend"] === undefined) return;
+    const loginPid = getLoginPid(rows);
+    if (loginPid !== undefined) cache.recordBackend(row, loginPid, mode);
+    if (isPreparing && cache.shouldPrepare) await discardOldPlans(plain, row, mode);
+  };
   return {
     isPreparing,
     async run(statement, mayPrepare = true) {
@@ -73,11 +80,7 @@ export function prepareOnPostgresJs(
         throw error;
       });
       if (isPrepared && !wasPreparedAsSent(rows, statement)) cache.stopPreparing();
-      const [row] = rows.flat();
-      if (row?.["backend"] === undefined) return rows;
-      const loginPid = getLoginPid(rows);
-      if (loginPid !== undefined) cache.recordBackend(row, loginPid, mode);
-      if (isPreparing && cache.shouldPrepare) await discardOldPlans(plain, row, mode);
+      await checkBackend(rows);
       return rows;
     },
   };

@@ -133,6 +133,12 @@ function preparesCommit(db: object, tx: PgTransaction): boolean {
   return options?.prepare === true && !("rollback" in Object(getSession(tx).client));
 }
 
+/** The object of `withReplicas` counts too, since no pipeline would notice what it hides. */
+const isTransactionWrapped = (db: object): boolean =>
+  Object.hasOwn(db, "transaction") ||
+  isDatabaseWrapped(db) ||
+  !isDeclaredAs(Object(getSession(db).client).begin, "begin");
+
 /** Bun's SQL has the same interface. */
 export async function transactOnPostgresJs(
   driver: Driver,
@@ -140,11 +146,7 @@ export async function transactOnPostgresJs(
 ): Promise<TransactionEnd> {
   const { kind, prepareMode = "direct" } = driver;
   const { abort, race, limitSetup } = createAborter();
-  // The object of `withReplicas` counts too, since no pipeline would notice what it hides.
-  const isWrapped =
-    Object.hasOwn(db, "transaction") ||
-    isDatabaseWrapped(db) ||
-    !isDeclaredAs(Object(getSession(db).client).begin, "begin");
+  const isWrapped = isTransactionWrapped(db);
   // Drizzle's `isolationLevel` option costs a round trip that the loss guard cannot protect.
   const isolation = config === undefined || isWrapped ? [] : [SET_READ_COMMITTED];
   const ended = withResolvers<void>();

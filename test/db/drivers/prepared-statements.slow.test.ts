@@ -250,7 +250,8 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
     const { db, enqueue, runs } = await createApp(stack);
     await enqueue(5);
     const query = "select name from pg_prepared_statements where statement like '%queue_jobs%'";
-    for (const { name } of await queryRows(db, query)) await queryRows(db, `deallocate "${name}"`);
+    for (const { name } of await queryRows(db, query))
+      await queryRows(db, `deallocate "${String(name)}"`);
     await expect(enqueue()).rejects.toMatchObject({
       message: expect.stringContaining("preparedStatements: false"),
       cause: { code: "26000" },
