@@ -64,6 +64,7 @@ export function prepareOnPostgresJs(
   const copy = copyWith(tx, { session: copyWith(session, { client }) });
   const prepared = drizzleExecutor(tx, true, copy);
   const isPreparing = cache.shouldPrepare === true;
+  /** Detects a proxy from the `backend` column, and keeps that backend's plans fresh. */
   const checkBackend = async (rows: Result): Promise<void> => {
     const [row] = rows.flat();
     if (row?.["backend"] === undefined) return;

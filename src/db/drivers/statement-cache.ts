@@ -137,10 +137,10 @@ export class StatementCache {
 
 const DISCARD_PLANS: Statement = serverStatement("discard_plans", "discard plans")();
 
-/** The app has aborted or ended its transaction without waiting for us. */
+/** Errors that mean that the app has aborted or ended its transaction without awaiting us. */
 const ENDED_TRANSACTION_CODES = /^(25P02|UNSAFE_TRANSACTION|TRANSACTION_ROLLED_BACK)$/;
 
-/** In that case, postgres.js 3.4 may never send the statement, nor reject it. */
+/** postgres.js 3.4 neither sends nor rejects a statement that is queued behind the app's ROLLBACK. */
 const DISCARD_WAIT_MS = 1_000;
 
 /** When each backend's plans expire, by PID. Two servers with the same PID take turns. */
