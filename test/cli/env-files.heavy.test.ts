@@ -1,7 +1,7 @@
 import { readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { afterAll, beforeEach, expect, test } from "vitest";
-import { COMMANDS } from "../../src/cli/run-command-line.js";
+import { COMMANDS } from "../../src/cli/command-list.js";
 import { createAppFolder, installOwnPackage, writeAppFiles } from "../support/app-folder.js";
 import { openFixture } from "../support/fixture.js";
 import { startCli } from "./studio-process.js";

@@ -2,7 +2,7 @@
 import { createQueue, defineJob } from "drizzle-queue";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
-import { COMMANDS } from "../../src/cli/run-command-line.js";
+import { COMMANDS } from "../../src/cli/command-list.js";
 import { openFixture } from "../support/fixture.js";
 import { runInProcess } from "./in-process.js";
 

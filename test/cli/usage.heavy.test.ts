@@ -1,6 +1,7 @@
 import { queueExtrasSql } from "drizzle-queue/schema";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { COMMANDS, formatCommandHelp, formatMainHelp } from "../../src/cli/run-command-line.js";
+import { COMMANDS } from "../../src/cli/command-list.js";
+import { formatCommandHelp, formatMainHelp } from "../../src/cli/help.js";
 import { citusSql } from "../../src/db/citus.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";

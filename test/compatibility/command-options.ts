@@ -1,4 +1,4 @@
-import type { COMMANDS } from "../../src/cli/run-command-line.js";
+import type { COMMANDS } from "../../src/cli/command-list.js";
 
 /** Returns each command's option names and types, keyed by command name. */
 export async function listOptions(commands: typeof COMMANDS, common: object): Promise<object> {

@@ -10,7 +10,7 @@ import {
   COMMON_OPTIONS,
   RENAMED_COMMANDS,
   RENAMED_FLAGS,
-} from "../../src/cli/run-command-line.js";
+} from "../../src/cli/command-list.js";
 import { listOptions } from "./command-options.js";
 import { createDatabase010 } from "./database-0.1.0.js";
 import { createDatabase020 } from "./database-0.2.0.js";

@@ -5,7 +5,7 @@ import { queueJobs } from "drizzle-queue/schema";
 import { logEvents } from "drizzle-queue/worker";
 import ts from "typescript";
 import { expect, test } from "vitest";
-import { COMMANDS } from "../../src/cli/run-command-line.js";
+import { COMMANDS } from "../../src/cli/command-list.js";
 import { extractInlineCode, type Page, projectFolder, readPage, tableRows } from "./pages.js";
 
 const errors = readPage("docs/errors.md");

@@ -8,7 +8,7 @@ import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import process from "node:process";
 import manifest from "../../package.json" with { type: "json" };
-import { COMMANDS, COMMON_OPTIONS } from "../../src/cli/run-command-line.js";
+import { COMMANDS, COMMON_OPTIONS } from "../../src/cli/command-list.js";
 import { listOptions } from "../../test/compatibility/command-options.js";
 import { compareAddedTypes } from "./type-comparisons.js";
 
