@@ -87,8 +87,8 @@ export interface QueueOptions<
   readonly errorClasses?: ErrorClasses | undefined;
   /**
    * Whether `enqueue` and `commit` may prepare statements on your direct node-postgres or
-   * postgres.js connections. Turn this off if your app drops prepared statements: in a function, or
-   * on postgres.js with `discard all` or `deallocate all`. @default true
+   * postgres.js connections. Turn this off if your app drops prepared statements inside a SQL
+   * function. @default true
    */
   readonly preparedStatements?: boolean | undefined;
   /**

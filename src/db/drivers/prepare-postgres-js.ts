@@ -32,6 +32,26 @@ const prepareOptions = (values: readonly unknown[]): object => ({
   onexecute: () => values.length === 0,
 });
 
+const DEALLOCATING_QUERY = /\b(discard\s+all|deallocate)\b/i;
+
+/** Undefined until we watch the app's queries. */
+let sawDeallocation: boolean | undefined;
+
+/**
+ * Whether this process has dropped prepared statements, which the driver would still try to use.
+ * Only version 4 publishes its queries. On 3.4 such an app loses its own COMMIT too, so it needs
+ * `prepare: false` anyway.
+ */
+function hasDeallocated(): boolean {
+  if (sawDeallocation !== undefined) return sawDeallocation;
+  sawDeallocation = false;
+  const channels = globalThis.process?.getBuiltinModule?.("node:diagnostics_channel");
+  channels?.subscribe("tracing:postgres:query:start", (context) => {
+    sawDeallocation ||= DEALLOCATING_QUERY.test((context as { query: string | null }).query ?? "");
+  });
+  return false;
+}
+
 export interface PreparingExecutor extends Executor {
   /** False while statements are sent unprepared, which costs a round trip for their parameters. */
   readonly isPreparing: boolean;
@@ -56,6 +76,7 @@ export function prepareOnPostgresJs(
   if (!hasOriginalMethod(tx, "execute") || !hasOriginalMethod(session, "prepareQuery"))
     return undefined;
   const cache = StatementCache.forClient(getDrizzleIdentity(tx));
+  if (hasDeallocated()) cache.stopPreparing();
   const client: ScopedSql = {
     unsafe: (text, values = [], options) =>
       session.client?.unsafe(text, values, { ...options, ...prepareOptions(values) }),

@@ -312,7 +312,8 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
     },
   );
 
-  test.each([
+  // Version 4 is in deallocate.isolated.test.ts, because its process prepares nothing afterwards.
+  test.runIf(stack.driver !== "postgres.js 4").each([
     { preparedStatements: true, before: 1 },
     { preparedStatements: true, before: 5 },
     { preparedStatements: false, before: 5 },
@@ -325,8 +326,8 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
       await queryRows(app.db, "discard all");
       const [result] = await runJobs(1);
       // Version 3.4 has prepared its own COMMIT, and rolls back when that is missing.
-      expect(await count("effects")).toBe(result === "committed" ? before + 1 : before);
-      expect(result === "committed").toBe(stack.driver === "postgres.js 4");
+      expect(result).not.toBe("committed");
+      expect(await count("effects")).toBe(before);
       expect(await runJobs(2)).toEqual(["committed"]);
     },
   );
