@@ -9,24 +9,30 @@ export const effects = pgTable("effects", {
   jobId: bigint("job_id", { mode: "number" }),
   attempt: integer("attempt"),
 });
-export const queue = createQueue({
-  jobs: defineJobs({
-    report: defineJob({
-      payload: z.object({ reportId: z.string() }),
-      idempotencyKey: ({ reportId }) => reportId,
-      leaseMs: 600,
-      maxAttempts: 3,
-      backoff: fixed({ delayMs: 20 }),
+
+const createReportQueue = (leaseMs: number) =>
+  createQueue({
+    jobs: defineJobs({
+      report: defineJob({
+        payload: z.object({ reportId: z.string() }),
+        idempotencyKey: ({ reportId }) => reportId,
+        leaseMs,
+        maxAttempts: 3,
+        backoff: fixed({ delayMs: 20 }),
+      }),
+      measure: defineJob({
+        payload: z.object({}),
+        result: z.object({ pages: z.number().int() }),
+        maxAttempts: 2,
+        backoff: fixed({ delayMs: 0 }),
+      }),
+      email: defineJob({ payload: z.object({ reportId: z.string() }), queue: "emails" }),
     }),
-    measure: defineJob({
-      payload: z.object({}),
-      result: z.object({ pages: z.number().int() }),
-      maxAttempts: 2,
-      backoff: fixed({ delayMs: 0 }),
-    }),
-    email: defineJob({ payload: z.object({ reportId: z.string() }), queue: "emails" }),
-  }),
-});
+  });
+
+/** Its leases outlast any test, so that a busy machine cannot make a handler run twice. */
+export const queue = createReportQueue(30_000);
+export const shortLeaseQueue = createReportQueue(600);
 type ReportHandler = HandlerFor<typeof queue, "report", Fixture["db"]>;
 type MeasureHandler = HandlerFor<typeof queue, "measure", Fixture["db"]>;
 
@@ -43,9 +49,14 @@ export async function openCommitFixture(): Promise<Fixture> {
   return fixture;
 }
 
-export const createCommitWorker = (fixture: Fixture, handlers: CommitHandlers, db = fixture.db) =>
+export const createCommitWorker = (
+  fixture: Fixture,
+  handlers: CommitHandlers,
+  db = fixture.db,
+  ownQueue = queue,
+) =>
   createWorker({
-    queue,
+    queue: ownQueue,
     db,
     only: ["report", "measure"],
     handlers: { report: () => {}, measure: () => ({ pages: 0 }), ...handlers },

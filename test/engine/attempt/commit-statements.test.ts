@@ -11,6 +11,7 @@ import {
   createCommitWorker,
   openCommitFixture,
   queue,
+  shortLeaseQueue,
 } from "./commit-fixture.js";
 
 let fixture: Fixture;
@@ -83,7 +84,10 @@ test("commit with a result takes two round trips", async () => {
 
 test("step.commit adds two round trips and keeps the step's name and value out of the SQL text", async () => {
   const specialChars = 'odd \\\'); "$1" ü😀';
-  const { pool, sent } = openPool({ options: "-c standard_conforming_strings=off" });
+  const [server] = await fixture.rows("show server_version_num");
+  // PostgreSQL 19 no longer lets a backslash escape a quote.
+  const setting = Number(server?.["server_version_num"]) < 190_000 ? "off" : "on";
+  const { pool, sent } = openPool({ options: `-c standard_conforming_strings=${setting}` });
   let received: unknown;
   await run(pool, 1, async ({ step }) => {
     sent.length = 0;
@@ -147,13 +151,16 @@ test("commit fails with the error of a client wrapper that rejects the query", a
   expect(await fixture.rows("select from effects")).toEqual([]);
 });
 
-test("sends COMMIT as a separate statement if the client is in pipeline mode", async () => {
-  const { pool, sent } = openPool({ pipeline: true } as pg.PoolConfig);
-  await run(pool, 1, ({ commit }) => commit((tx) => tx.execute(EFFECT_SQL)));
-  await pool.end();
-  expect(sent.slice(-2)).toEqual([expect.stringMatching(/^with done as/), "commit"]);
-  expect(await fixture.rows("select from effects")).toHaveLength(1);
-});
+test.runIf("pipeline" in new pg.Client())(
+  "sends COMMIT as a separate statement if the client is in pipeline mode",
+  async () => {
+    const { pool, sent } = openPool({ pipeline: true } as pg.PoolConfig);
+    await run(pool, 1, ({ commit }) => commit((tx) => tx.execute(EFFECT_SQL)));
+    await pool.end();
+    expect(sent.slice(-2)).toEqual([expect.stringMatching(/^with done as/), "commit"]);
+    expect(await fixture.rows("select from effects")).toHaveLength(1);
+  },
+);
 
 test.each([
   ["LEASE_LOST", "lease_version = lease_version + 1"],
@@ -214,7 +221,7 @@ test("commit keeps each session's own timeouts if they are shorter than the leas
   const limits: unknown[] = [];
   const poolOptions = {
     max: 2,
-    statement_timeout: 250,
+    statement_timeout: 9_000,
     idle_in_transaction_session_timeout: 90_000,
   };
   const { pool } = openPool(poolOptions);
@@ -224,7 +231,8 @@ test("commit keeps each session's own timeouts if they are shorter than the leas
     await other.query("set statement_timeout = '1min'");
     await commit(async (tx) => {
       const settings = sql`select current_setting('statement_timeout') as statement,
-        current_setting('idle_in_transaction_session_timeout')::interval < '1 second' as pause`;
+        current_setting('statement_timeout')::interval <= '30 seconds'
+        and current_setting('idle_in_transaction_session_timeout')::interval <= '30 seconds' as fits`;
       limits.push((await tx.execute(settings)).rows[0]);
     });
     other.release();
@@ -232,15 +240,10 @@ test("commit keeps each session's own timeouts if they are shorter than the leas
   await run(pool, 4, report);
   const { rows } = await pool.query("show statement_timeout");
   await pool.end();
-  const distinctLimits = new Set(limits.map((limit) => JSON.stringify(limit)));
-  // The lease lasts 600 ms, so commit lowers the one-minute timeout.
-  expect([...distinctLimits].some((limit) => limit === '{"statement":"250ms","pause":true}')).toBe(
-    true,
-  );
-  expect([...distinctLimits].every((limit) => /"statement":"\d+ms","pause":true/.test(limit))).toBe(
-    true,
-  );
-  expect(["250ms", "1min"]).toContain(rows[0]?.statement_timeout);
+  // The lease lasts 30 seconds, so commit lowers the longer timeouts.
+  expect(limits).toContainEqual({ statement: "9s", fits: true });
+  expect(limits).not.toContainEqual(expect.objectContaining({ fits: false }));
+  expect(["9s", "1min"]).toContain(rows[0]?.statement_timeout);
 });
 
 test("commit throws ALREADY_PROCESSED if the idempotency key is recorded while its callback runs", async () => {
@@ -285,7 +288,8 @@ test.each(["hides a COMMIT that was never sent", "joins an enclosing transaction
       }
     };
     {
-      await using worker = createCommitWorker(fixture, { report }, db);
+      // The worker waits for the open transaction until the lease ends.
+      await using worker = createCommitWorker(fixture, { report }, db, shortLeaseQueue);
       await worker.start();
       await queue.enqueueNow(fixture.db, "report", { reportId: "r" }, { maxAttempts: 1 });
       await fixture.spy.next("job.failed");

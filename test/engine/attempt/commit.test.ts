@@ -11,6 +11,7 @@ import {
   effects,
   openCommitFixture,
   queue,
+  shortLeaseQueue,
 } from "./commit-fixture.js";
 
 let fixture: Fixture;
@@ -25,6 +26,8 @@ afterAll(() => fixture.close());
 
 const createTestWorker = (handlers: CommitHandlers, db = fixture.db) =>
   createCommitWorker(fixture, handlers, db);
+const createShortLeaseWorker = (handlers: CommitHandlers) =>
+  createCommitWorker(fixture, handlers, fixture.db, shortLeaseQueue);
 
 describe("commit", () => {
   test("writes the app's rows, enqueued jobs, idempotency key and job completion in one transaction", async () => {
@@ -159,7 +162,7 @@ describe("commit", () => {
 
   test("rolls back with LEASE_LOST if another worker has claimed the job", async () => {
     const errors: unknown[] = [];
-    await using worker = createTestWorker({
+    await using worker = createShortLeaseWorker({
       report: async ({ job, commit }) => {
         if (job.attempt > 1) return;
         const committing = commit(async (tx) => {
@@ -185,7 +188,7 @@ describe("commit", () => {
   });
 
   test("keeps renewing the lease while a long commit runs", async () => {
-    await using worker = createTestWorker({
+    await using worker = createShortLeaseWorker({
       report: async ({ job, commit }) => {
         await commit(async (tx) => {
           await tx.insert(effects).values({ jobId: job.id, attempt: job.attempt });

@@ -62,8 +62,9 @@ test("a worker with no free slots sends no claims, even though jobs are due", as
   let claims = 0;
   proxy.intercept((chunk, direction) => {
     // Match the prepared statement's name, because its SQL is only sent the first time.
-    if (direction === "toServer" && /drizzle_queue_\w*(claim|scan)/.test(chunk.toString("latin1")))
-      claims += 1;
+    // An idle worker sends polls, and claims only while its polls are slow.
+    const isClaim = /drizzle_queue_\w*(claim|scan|poll)/.test(chunk.toString("latin1"));
+    if (direction === "toServer" && isClaim) claims += 1;
     return "pass";
   });
   const gate = createGate();
