@@ -43,6 +43,8 @@ test.each([
   ["status --verbose", "For usage, run: drizzle-queue status --help"],
   ["cancel --name a --name b", "--name was given different values"],
   ["reschedule 1", "requires either --run-at or --delay"],
+  ["requeue 1 2 --payload {}", "--payload takes a single job."],
+  ["requeue 1 --payload {", "--payload must be JSON"],
 ])("%s exits with 2, and explains why", async (line, text) => {
   expect(await run(line)).toEqual({ code: 2, output: "", errors: expect.stringContaining(text) });
 });
@@ -105,4 +107,24 @@ test("user-schedules lists the schedules with a key", async () => {
   const { output } = await run("user-schedules --key ada");
   expect(output).toMatch(/pay +ada +0 9 \* \* \* UTC +in /);
   expect(output).not.toContain("ben");
+});
+
+test.each([
+  [["--grants", "app"], "--grants requires --to"],
+  [["--to", "web"], "--to requires --grants"],
+  [["--grants", "toString", "--to", "web"], "one of enqueue, app, worker, viewer, operator"],
+  [["--grants", "app", "--to", ""], "--to must be 1 to 63 bytes long"],
+  [["--grants", "app", "--to", "w".repeat(64)], "--to must be 1 to 63 bytes long"],
+  [["--grants", "app", "--to", "public"], "would give every role access"],
+  [["--grants", "app", "--to", "a", "--to", "b"], "--to was given different values"],
+  [["--grants", "app", "--to", "web", "--enqueue"], "--grants and --enqueue print different SQL"],
+  [["--max-payload-bytes", "100"], "--max-payload-bytes requires --enqueue"],
+  [["--enqueue", "--max-payload-bytes", "0"], "--max-payload-bytes must be"],
+  [["--enqueue", "--max-payload-bytes", "9999999999"], "--max-payload-bytes must be"],
+])("sql %j is a usage error", async (args, message) => {
+  expect(await runInProcess(["sql", ...args])).toEqual({
+    code: 2,
+    output: "",
+    errors: expect.stringContaining(message),
+  });
 });

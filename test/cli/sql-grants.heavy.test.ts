@@ -85,20 +85,3 @@ test("the grants quote every name, and skip a missing output table", async () =>
   expect(jobs).toMatchObject([{ created: true }, { created: true }]);
   expect(await hasPrivilege(role, "queue_jobs", "insert")).toBe(false);
 });
-
-test.each([
-  [["--grants", "app"], "--grants requires --to"],
-  [["--to", "web"], "--to requires --grants"],
-  [["--grants", "toString", "--to", "web"], "one of enqueue, app, worker, viewer, operator"],
-  [["--grants", "app", "--to", ""], "--to must be 1 to 63 bytes long"],
-  [["--grants", "app", "--to", "w".repeat(64)], "--to must be 1 to 63 bytes long"],
-  [["--grants", "app", "--to", "public"], "would give every role access"],
-  [["--grants", "app", "--to", "a", "--to", "b"], "--to was given different values"],
-  [["--grants", "app", "--to", "web", "--enqueue"], "--grants and --enqueue print different SQL"],
-])("sql %j is a usage error", async (args, message) => {
-  expect(await runCommand(["sql", ...args], {})).toEqual({
-    code: 2,
-    output: "",
-    errors: expect.stringContaining(message),
-  });
-});

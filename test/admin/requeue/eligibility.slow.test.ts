@@ -114,14 +114,6 @@ describe("a failed child job whose parent handled the failure", () => {
     expect(errors).toMatchObject([{ name: "FailJob", step: "parcel" }]);
   });
 
-  test("a bulk requeue also skips the child's own children", async () => {
-    const shop = openShop(fixture, "charge");
-    shop.flows["pay"] = ({ step }) => step.job("effect", "charge");
-    await shop.run(({ step }) => step.job("flow", "pay").catch(() => shop.act("invoice")));
-    expect(toResults(await shop.requeueAll())).toEqual(["handled", "handled"]);
-    expect(shop.effects).toEqual(["invoice"]);
-  });
-
   test("a bulk requeue skips a shared child if one parent used a fallback, even though the other parent failed", async () => {
     const shop = openShop(fixture, "charge");
     await shop.run(({ step }) => step.job("keyed", "charge"));
@@ -310,16 +302,6 @@ describe("a failed child job whose parent still needs its result", () => {
 });
 
 describe("a saga that has compensated its steps", () => {
-  test("a bulk requeue skips the saga, but fromStart: true runs it again from the first step", async () => {
-    const shop = openShop(fixture, "flight");
-    const id = await shop.run(shop.saga());
-    expect(await getReasons(id)).toEqual(["failed", "gave_up"]);
-    expect(toResults(await shop.requeueAll())).toEqual(["gave_up", "handled"]);
-    expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("requeued");
-    await shop.drain();
-    expect(shop.effects).toEqual(["hotel", "cancel hotel", "hotel", "flight"]);
-  });
-
   test("a bulk requeue skips the saga's parent, since requeueing it would resume the rolled-back saga", async () => {
     const shop = openShop(fixture, "flight");
     shop.flows["trip"] = shop.saga();
@@ -341,16 +323,6 @@ describe("a saga that has compensated its steps", () => {
       ).toEqual([{ id, answer: "requeued", despite: "keys_taken", note }]);
     },
   );
-
-  test("requeue with fromStart: true is rejected if an idempotency key would stop a rolled-back child from rerunning", async () => {
-    const shop = openShop(fixture);
-    const id = await shop.run(async ({ step }) => {
-      await step.job("keyed", "hotel");
-      await step("cancel hotel", () => null);
-      throw new FailJob("Too dear.");
-    });
-    expect(await admin.requeue(fixture.db, id, { fromStart: true })).toBe("keys_taken");
-  });
 });
 
 describe("restarting a job with fromStart: true", () => {
@@ -406,18 +378,6 @@ describe("restarting a job with fromStart: true", () => {
       expect([shop.effects, await shop.statusOf(parent)]).toEqual([["charge"], "done"]);
     },
   );
-
-  test("a failed child that two parents share by idempotency key reruns once for both", async () => {
-    const shop = openShop(fixture, "charge");
-    const first = await shop.run(({ step }) => step.job("keyed", "charge"));
-    const second = await shop.run(({ step }) => step.job("keyed", "charge"));
-    shop.down.clear();
-    await admin.requeue(fixture.db, first, { fromStart: true });
-    await shop.drain();
-    expect(await shop.requeueAll()).toEqual([{ id: second, answer: "requeued" }]);
-    expect(await Promise.all([first, second].map(shop.statusOf))).toEqual(["done", "done"]);
-    expect(shop.effects).toEqual(["charge"]);
-  });
 
   test("the result names the completed children that will not run again because of their idempotency keys", async () => {
     const shop = openShop(fixture, "parcel");

@@ -121,6 +121,43 @@ describe("commit in a batch", () => {
     expect(await fixture.job(taken ?? 0)).toMatchObject({ status: "running", leaseVersion: 9 });
   });
 
+  test.for([
+    {
+      when: "every job was taken over",
+      change: "update queue_jobs set lease_version = 9",
+      code: "LEASE_LOST",
+      calls: 0,
+    },
+    {
+      when: "one key was already processed",
+      change: `insert into queue_processed_keys (name, idempotency_key, job_id) values ('keyed', 'k1', 0)`,
+      code: "ALREADY_PROCESSED",
+      calls: 1,
+    },
+  ])("throws and writes nothing if $when", async ({ change, code, calls }) => {
+    const [errors, sizes]: [unknown[], number[]] = [[], []];
+    const gate = createGate();
+    await using worker = createTestWorker({
+      async keyed({ commit }) {
+        await fixture.rows(change);
+        await commit((tx, leased) => {
+          sizes.push(leased.length);
+          return tx.insert(vectors).values({ n: 1 });
+        }).catch((error: unknown) => errors.push(error));
+        await gate.opened;
+      },
+    });
+    await enqueue(fixture, "keyed", 2);
+    await worker.start();
+    await waitUntil("the commit has thrown", () => errors.length > 0);
+    const written = await fixture.rows(
+      "select from vectors union all select from queue_jobs where status = 'done'",
+    );
+    gate.open();
+    expect(errors).toMatchObject([{ code }]);
+    expect([written, sizes]).toEqual([[], Array(calls).fill(2)]);
+  });
+
   test("waits for an in-flight lease renewal instead of skipping the locked jobs", async () => {
     const commitCalls: number[] = [];
     await using worker = createTestWorker({

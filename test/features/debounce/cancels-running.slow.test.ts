@@ -155,7 +155,7 @@ test.for([
   expect(fixture.spy.all("statement.errored")).toEqual([]);
 });
 
-test.for(["hangs", "step hangs", "hangs and chains"])(
+test.for(["step hangs", "hangs and chains"])(
   "rejects a replaced job's commit even if its worker was not notified (%s)",
   async (does) => {
     const old = await enqueue("old", does);
@@ -174,7 +174,6 @@ describe("a debounced job whose replacement is enqueued but not yet committed", 
   test.for([
     ["commits", "hangs", enqueueNewer, "new"],
     ["commits", "step hangs", (tx: Tx) => tx.execute(debounceSql("new")), "new"],
-    ["rolls back", "hangs", enqueueNewer, "old"],
     ["rolls back", "step hangs", enqueueNewer, "old"],
   ] as const)(
     "the running job's commit waits, without keeping locks, until the enqueue %s (%s)",

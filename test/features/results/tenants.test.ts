@@ -7,6 +7,7 @@ import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { type Fixture, forEveryJob, openFixture } from "../../support/fixture.js";
+import { waitUntil } from "../../support/wait-until.js";
 
 const schema = z.object({ org: z.string(), requestId: z.string() });
 const requests = new AsyncLocalStorage<z.input<typeof schema>>();
@@ -222,3 +223,22 @@ test.each([
     }
   },
 );
+
+test("hides a deleted job from other tenants even if only its tag named the owner", async () => {
+  const tagged = createQueue({
+    jobs: { keyed: defineJob({ ...base, tags: () => ({ tenant: "a" }) }) },
+    context: {
+      schema: schema.optional(),
+      tenant: ({ org }) => org,
+      current: () => requests.getStore(),
+    },
+  });
+  const job = await tagged.enqueueNow(fixture.db, "keyed", {}, { idempotencyKey: "k" });
+  await runJob(0);
+  await waitUntil("the job is deleted", async () => (await fixture.job(job.id)) === undefined);
+  await fixture.rows("delete from queue_output");
+  expect(await tagged.waitForJob(fixture.db, job)).toMatchObject({ result: "secret" });
+  await expect(asTenant("b", () => tagged.waitForJob(fixture.db, job))).rejects.toMatchObject({
+    code: "JOB_DELETED",
+  });
+});

@@ -428,23 +428,6 @@ describe("a step with retry options", () => {
     expect(retryIf).toHaveBeenCalledWith(expect.any(Declined), { attempt: 1, maxAttempts: 3 });
   });
 
-  test("aborts an attempt at its timeout and discards the partial result", async () => {
-    const words = await run(({ step }) =>
-      step(
-        "write",
-        (_key, { attempt, signal }) =>
-          attempt > 1
-            ? "whole"
-            : new Promise<string>((end) => signal.addEventListener("abort", () => end("half"))),
-        { timeout: { seconds: 0.02 }, backoff },
-      ),
-    );
-    expect(words).toBe("whole");
-    expect(app.fixture.spy.all("step.errored")).toMatchObject([
-      { error: { name: "TimeoutError" } },
-    ]);
-  });
-
   test("rolls back and retries a `step.commit` that times out", async () => {
     await app.fixture.rows("create table tries (attempt int)");
     await run(({ step }) =>

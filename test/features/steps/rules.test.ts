@@ -99,6 +99,12 @@ const MISUSE_CASES: readonly MisuseCase[] = [
     error: errorContaining("STEP_MISUSED", 'Step "b" was called inside "commit"'),
   },
   {
+    what: "a step in parallel with commit",
+    onboard: ({ step, commit }) =>
+      Promise.all([commit(() => Promise.reject(new Error("No."))), step("b", returnOne)]),
+    error: errorContaining("STEP_MISUSED", 'Step "b" was called after commit had begun'),
+  },
+  {
     what: "a debounced child",
     onboard: ({ step }) => step.job("index", "bob"),
     error: errorContaining("STEP_MISUSED", 'Job "index" is debounced'),

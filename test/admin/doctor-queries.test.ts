@@ -1,0 +1,65 @@
+/** The `doctor` checks that query the database. `doctor.test.ts` has those that only decide. */
+import { createQueue } from "drizzle-queue";
+import { afterAll, afterEach, expect, test } from "vitest";
+import { checkAccess } from "../../src/admin/doctor/check-access.js";
+import { checkFailures } from "../../src/admin/doctor/check-failures.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { runInProcess } from "../cli/in-process.js";
+import { openFixture } from "../support/fixture.js";
+
+const { tables } = createQueue({ jobs: {} });
+const fixture = await openFixture();
+const context = { db: fixture.db, executor: drizzleExecutor(fixture.db), tables };
+afterEach(() => fixture.clear());
+afterAll(() => fixture.close());
+
+/** Inserts finished jobs, each of which has its own error message if `error` contains `%s`. */
+const insertJobs = (name: string, outcome: string, count: number, error: string | null = null) =>
+  fixture.rows(
+    `insert into queue_jobs (queue, name, payload, status, outcome, finished_at, last_error)
+     select 'default', $1, '{}', $2, $2, now(), format($4, chr(96 + n)) from generate_series(1, $3) as n`,
+    [name, outcome, count, error],
+  );
+
+test("reports a job name once five of its jobs, and at least half, have failed", async () => {
+  await insertJobs("half", "failed", 5, "No ink.");
+  await insertJobs("half", "done", 5);
+  await insertJobs("few", "failed", 4, "No ink.");
+  await insertJobs("minority", "failed", 5, "No ink.");
+  await insertJobs("minority", "done", 6);
+  expect(await checkFailures(context)).toMatchObject([
+    {
+      level: "warning",
+      fact: 'Failed: 5 of the latest 10 jobs named "half" in queue "default". Most common error (5 times): No ink.',
+    },
+  ]);
+});
+
+test("shows the latest error if every job failed differently, and quotes the name in its commands", async () => {
+  await insertJobs("send mail", "failed", 5, "No user named %s.");
+  expect(await checkFailures(context)).toMatchObject([
+    {
+      fact: expect.stringContaining("Latest error: No user named e."),
+      remedy: expect.stringMatching(/requeue --status failed --name ['"]send mail['"] --queue/),
+    },
+  ]);
+});
+
+test("warns about a grant to PUBLIC, and suggests SQL that revokes it", async () => {
+  await fixture.rows("grant select (payload) on queue_jobs to public");
+  const findings = await checkAccess(context);
+  expect(findings).toMatchObject([
+    { level: "warning", check: "exposed", fact: expect.stringMatching(/^PUBLIC can .*queue_jobs/) },
+  ]);
+  await fixture.rows(findings[0]?.remedy.split("run: ")[1] ?? "");
+  expect(await checkAccess(context)).toEqual([]);
+});
+
+test("names the schema and prefix of the tables if they are not where doctor looks", async () => {
+  const { code, output } = await runInProcess(["doctor", "--json", "--prefix", "q_"], fixture.url);
+  expect(code).toBe(1);
+  expect(JSON.parse(output).findings[0]).toMatchObject({
+    level: "error",
+    remedy: expect.stringContaining("Pass --schema public --prefix queue_."),
+  });
+});
