@@ -313,6 +313,15 @@ test.for([
   }
 });
 
+test("an erasure that may not delete the tenant's override keeps the jobs that identify it", async () => {
+  const { id } = await queue.enqueueNow(owner, "fair", "text", { context: "globex" });
+  await admin.setLimit(owner, { queue: "fair", limitKey: "globex" }, { running: 2 });
+  await expect(admin.eraseTenant(as.worker, "globex")).rejects.toMatchObject({
+    cause: { code: "42501" },
+  });
+  expect(await fixture.job(id)).toBeDefined();
+});
+
 test("the extra grants in the manual are valid, and the app role has them all", async () => {
   const manual = stripCodeBlocks(readPage("docs/roles.md"));
   const grants = extractInlineCode(manual).filter((code) => / on queue_/.test(code));

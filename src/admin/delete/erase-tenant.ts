@@ -123,7 +123,9 @@ export async function eraseTenant(
   if (hidden) throw new QueueError("TABLES_HIDDEN", `${hidden.summary} ${hidden.remedy}`);
   const search: Search = { ...call, queue, tenant, limitQueues: [] };
   if (!dryRun) await assertCallerIsNotErased(search);
-  return runPasses({ ...search, limitQueues: await findLimitQueues(search) }, dryRun);
+  const withLimits: Search = { ...search, limitQueues: await findLimitQueues(search) };
+  if (!dryRun) await assertMayEraseLimits(withLimits);
+  return runPasses(withLimits, dryRun);
 }
 
 async function runPasses(search: Search, dryRun: boolean): Promise<EraseReport> {
@@ -169,6 +171,18 @@ async function findLimitQueues(search: Search): Promise<readonly string[]> {
   );
   for (const { queue } of byDefinition) note(queue, true);
   return [...isTenants].flatMap(([queue, isOwned]) => (isOwned ? [queue] : []));
+}
+
+/**
+ * Limits are erased after the jobs that show whose they are, so a later call could not make up for
+ * a missing grant. Erasing no rows makes the server check it beforehand.
+ */
+async function assertMayEraseLimits(search: Search): Promise<void> {
+  if (search.limitQueues.length === 0) return;
+  const values = { ...tenantValues(search), ids: pgTextArray([]) };
+  for (const scan of TENANT_SCANS.filter(({ key }) => key === "queue"))
+    for await (const _ of scanPages(search, scan))
+      await search.executor.run(ERASE_ROWS(search.tables, scan, values));
 }
 
 interface KeyedJob {
