@@ -32,9 +32,22 @@ test.for<readonly [string, Partial<Candidate>, string]>([
   ],
   ["an unreleased changelog", { pages: [changelog("Unreleased")] }, 'Name it "1.2.3 (YYYY-MM-DD)"'],
   [
-    "a page that installs a tarball",
+    "the placeholder repository",
+    {
+      manifest: { version: "1.2.3", repository: { url: "git+https://github.com/OWNER/REPO.git" } },
+      githubRepository: undefined,
+    },
+    "Provenance needs",
+  ],
+  [
+    "a command that installs a tarball",
+    { pages: [dated, { path: "docs/start.md", text: "npm install ./drizzle-queue-*.tgz" }] },
+    "docs/start.md installs a tarball",
+  ],
+  [
+    "a page that says that the package is unpublished",
     { pages: [dated, { path: "README.md", text: "The package is not on npm yet." }] },
-    "README.md says",
+    "README.md installs a tarball",
   ],
 ])("refuses a release with %s", ([, change, problem]) => {
   expect(findProblems({ ...ready, ...change })).toEqual([expect.stringContaining(problem)]);

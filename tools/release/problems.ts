@@ -19,12 +19,15 @@ function checkTag({ tag, manifest: { version } }: Candidate): readonly string[] 
   return [`The tag is ${tag}, but package.json has version ${version}. Correct one of them.`];
 }
 
+const PLACEHOLDER = "OWNER/REPO";
+
 /** npm rejects provenance whose repository differs from the one in package.json, even in case. */
 function checkRepository({ manifest, githubRepository }: Candidate): readonly string[] {
   const url = manifest.repository?.url ?? "";
   const named = /^git\+https:\/\/github\.com\/(.+)\.git$/.exec(url)?.[1];
-  if (named !== undefined && named === (githubRepository ?? named)) return [];
-  const expected = `git+https://github.com/${githubRepository ?? "OWNER/REPO"}.git`;
+  if (named !== PLACEHOLDER && named !== undefined && named === (githubRepository ?? named))
+    return [];
+  const expected = `git+https://github.com/${githubRepository ?? PLACEHOLDER}.git`;
   return [
     `Provenance needs this repository in package.json. Run: npm pkg set repository.type=git repository.url=${expected}`,
   ];
@@ -39,6 +42,6 @@ function checkChangelog({ manifest: { version }, pages }: Candidate): readonly s
 
 function checkPages({ pages }: Candidate): readonly string[] {
   return pages
-    .filter(({ text }) => text.includes("not on npm yet"))
-    .map(({ path }) => `${path} says "not on npm yet". Make it install the package from npm.`);
+    .filter(({ text }) => /not on npm yet|drizzle-queue-\*\.tgz|Commit the tarball/.test(text))
+    .map(({ path }) => `${path} installs a tarball. Make it install the package from npm.`);
 }
