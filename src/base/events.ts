@@ -257,7 +257,8 @@ export type QueueEvent =
   | {
       /**
        * The job's `backoff` or `retryIf` callback threw or returned an invalid value, so the
-       * default applied: the standard delay, or a retry. Emitted once per job.
+       * default applied: the standard delay, or a retry. Emitted once per job name and option, or
+       * each time if the callback is a step's own.
        */
       readonly type: "option.errored";
       readonly jobName: string;

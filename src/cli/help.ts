@@ -11,7 +11,7 @@ export async function formatHelp(name = "help"): Promise<string> {
 const EXIT_CODES_HELP = `Exit codes:
   0  Success
   1  A problem was found: a job could not be changed, or doctor reported an error or warning
-  2  The command did not run: invalid usage, or the database is unreachable`;
+  2  The command could not run or finish: invalid usage, or a database error`;
 
 /** The top-level help, which lists all commands. */
 export const formatMainHelp = (): string => `drizzle-queue <command> [options]

@@ -18,7 +18,7 @@ import { formatCommandHelp, formatHelp, formatMainHelp } from "./help.js";
 import { detectTerminal, isolateRtlText } from "./output.js";
 import { readSettings } from "./settings.js";
 
-/** 0: success. 1: the command found a problem. 2: the command did not run. */
+/** 0: success. 1: the command found a problem. 2: the command could not run or finish. */
 type ExitCode = 0 | 1 | 2;
 
 /**
