@@ -76,7 +76,6 @@ export function prepareOnPostgresJs(
   if (!hasOriginalMethod(tx, "execute") || !hasOriginalMethod(session, "prepareQuery"))
     return undefined;
   const cache = StatementCache.forClient(getDrizzleIdentity(tx));
-  if (hasDeallocated()) cache.stopPreparing();
   const client: ScopedSql = {
     unsafe: (text, values = [], options) =>
       session.client?.unsafe(text, values, { ...options, ...prepareOptions(values) }),
@@ -96,6 +95,7 @@ export function prepareOnPostgresJs(
   return {
     isPreparing,
     async run(statement, mayPrepare = true) {
+      if (cache.shouldPrepare && hasDeallocated()) cache.stopPreparing();
       const isPrepared = mayPrepare && cache.nameOf(statement) !== undefined;
       const rows: Result = await (isPrepared ? prepared : plain).run(statement).catch((error) => {
         cache.recordError(error);

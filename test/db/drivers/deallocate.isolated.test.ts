@@ -25,16 +25,17 @@ async function createApp(stack: Stack) {
   const queue = createQueue({
     jobs: { job: defineJob({ payload: z.object({}), maxAttempts: 1 }) },
   });
-  const runJobs = async (db: Db, count: number) => {
+  const runJobs = async (db: Db, count: number, inCommit = "select") => {
     for (let n = 0; n < count; n += 1) await db.transaction((tx) => queue.enqueue(tx, "job", {}));
     await drainJobs({
       queue,
       db,
       handlers: {
         job: ({ job, commit }) =>
-          commit(
-            async (tx) => void (await tx.execute(sql`insert into effects values (${job.id})`)),
-          ),
+          commit(async (tx) => {
+            await tx.execute(sql`insert into effects values (${job.id})`);
+            await tx.execute(inCommit);
+          }),
       },
     });
     return (await database.pool.query("select from effects")).rowCount;
@@ -66,4 +67,11 @@ describe.for(STACKS.filter(({ driver }) => driver === "postgres.js 4"))("$title"
       expect(await runJobs(db, 3)).toBe(11);
     },
   );
+
+  test("a commit succeeds if its own callback drops the statements", async () => {
+    const { createDb, runJobs } = await createApp(stack);
+    const db = createDb();
+    await runJobs(db, 5);
+    expect(await runJobs(db, 1, "deallocate all")).toBe(6);
+  });
 });

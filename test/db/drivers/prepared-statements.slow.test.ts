@@ -35,6 +35,13 @@ beforeAll(async () => {
   database = await createDatabase();
   await database.pool.query(`
     create table effects (id bigint);
+    create function forget(pattern text) returns void language plpgsql as $$
+      declare prepared text;
+      begin
+        for prepared in select name from pg_prepared_statements where statement like pattern loop
+          execute format('deallocate %I', prepared);
+        end loop;
+      end $$;
     alter table queue_jobs set (autovacuum_enabled = off)`);
 });
 afterAll(() => database.drop());
@@ -245,13 +252,11 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
     });
   });
 
-  test("after `deallocate`, one enqueue fails with the remedy, and later ones are not prepared", async () => {
+  test("after a function drops its statement, one enqueue fails with the remedy, and later ones are not prepared", async () => {
     freezeClocks();
     const { db, enqueue, runs } = await createApp(stack);
     await enqueue(5);
-    const query = "select name from pg_prepared_statements where statement like '%queue_jobs%'";
-    for (const { name } of await queryRows(db, query))
-      await queryRows(db, `deallocate "${String(name)}"`);
+    await queryRows(db, "select forget('%queue_jobs%')");
     await expect(enqueue()).rejects.toMatchObject({
       message: expect.stringContaining("preparedStatements: false"),
       cause: { code: "26000" },
@@ -273,7 +278,7 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
     freezeClocks();
     const { db, enqueue, enqueueIn } = await createApp(stack);
     await enqueue(5);
-    await queryRows(db, "deallocate all");
+    await queryRows(db, "select forget('%')");
     let pending: Promise<unknown> | undefined;
     const rolledBack = db.transaction(async (tx) => {
       pending = enqueueIn(tx).catch(sqlState);
