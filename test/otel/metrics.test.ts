@@ -1,7 +1,7 @@
 import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
 import { openTelemetry } from "drizzle-queue/otel";
 import { createWorker } from "drizzle-queue/worker";
-import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { registerTelemetry, type Telemetry, unregisterTelemetry } from "./telemetry.js";
@@ -112,24 +112,29 @@ test("process duration covers only the handler, and wait duration starts at the 
   const queue = createQueue({ jobs, instrumentation: openTelemetry() });
   const runAt = new Date(Date.now() - 3_600_000);
   await queue.enqueueNow(fixture.db, "report", { reportId: "1" }, { runAt });
-  let handlerMs = 0;
+  // The handler takes two seconds by this clock, and saving its outcome an hour.
+  let skippedMs = 0;
+  const now = performance.now.bind(performance);
+  const clock = vi.spyOn(performance, "now").mockImplementation(() => now() + skippedMs);
+  onTestFinished(() => clock.mockRestore());
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    handlers: {
-      report: async () => {
-        const startedMs = performance.now();
-        await fixture.rows("select pg_sleep(0.1)");
-        handlerMs = performance.now() - startedMs;
+    handlers: { report: () => void (skippedMs += 2_000) },
+    addInstrumentation: {
+      event({ type }) {
+        if (type === "job.done") skippedMs += 3_600_000;
       },
     },
   });
   await worker.start();
   const [span] = await telemetry.spans("process report");
-  const [seconds = 0, nanoseconds = 0] = span?.duration ?? [];
+  const [spanSeconds = 0] = span?.duration ?? [];
   const ranSeconds = await getHistogramSum(telemetry, "messaging.process.duration");
-  expect(ranSeconds).toBeGreaterThanOrEqual(handlerMs / 1_000);
-  expect(seconds + nanoseconds / 1e9).toBeCloseTo(ranSeconds, 2);
+  for (const seconds of [spanSeconds, ranSeconds]) {
+    expect(seconds).toBeGreaterThanOrEqual(2);
+    expect(seconds).toBeLessThan(60);
+  }
   const waited = await getHistogramSum(telemetry, "messaging.drizzle_queue.wait.duration");
   expect(waited).toBeGreaterThanOrEqual(3_600);
 });
