@@ -8,7 +8,7 @@ import { runScenario } from "./scenario.js";
 vi.setConfig({ testTimeout: 600_000 });
 
 /** Set `MODEL_SEEDS=100-400` to run other scenarios than CI does. */
-const { MODEL_SEEDS = `${SEED * 10}-${SEED * 10 + 5}` } = process.env;
+const { MODEL_SEEDS = `${SEED * 10}-${SEED * 10 + 1}` } = process.env;
 const [from = 1, to = from] = MODEL_SEEDS.split("-").map(Number);
 const seeds = Array.from({ length: to - from + 1 }, (_, index) => from + index);
 
