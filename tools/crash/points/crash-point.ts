@@ -133,6 +133,7 @@ const STEP_POINTS: readonly CrashPoint[] = [
 /** The guard, a role switch and COMMIT are pipelined, so a guard that executes also commits. */
 const COMMIT_GUARD_PATTERN = /^with done as/;
 const SET_ROLE_PATTERN = /^select set_config\('role'/;
+const TRANSACTION_INFO_PATTERN = /^select pg_backend_pid\(\) as backend, case/;
 
 const SET_LIMIT_PATTERN = /^insert into .*queue_controls/;
 const LOG_LIMIT_PATTERN = /^insert into ledger\.limits/;
@@ -150,7 +151,7 @@ const LIMIT_POINTS: readonly CrashPoint[] = [
   },
   { name: "rates: confirm starts", by: "worker", statement: /^confirm_starts/ },
   { name: "rates: unpark a key", by: "worker", statement: /^move_lines/ },
-  { name: "rates: settle with a throttle", by: "worker", statement: /_holds/ },
+  { name: "rates: settle with a throttle", by: "worker", statement: /_throttle/ },
   { name: "rates: check for expired throttles", by: "worker", statement: /^find_old_limits/ },
   { name: "rates: prune throttles", by: "worker", statement: /^prune_limits/ },
   { name: "rates: change a limit", by: "producer", statement: SET_LIMIT_PATTERN },
@@ -206,7 +207,7 @@ const OUTPUT_POINTS: readonly CrashPoint[] = [
 /** postgres.js takes the plain path, on which COMMIT is not pipelined. */
 const POSTGRES_JS_POINTS: readonly CrashPoint[] = [
   { name: "postgres.js: begin", statement: /^begin/ },
-  { name: "postgres.js: setup", statement: /^set transaction isolation level/ },
+  { name: "postgres.js: setup", statement: TRANSACTION_INFO_PATTERN },
   { name: "postgres.js: guard", statement: COMMIT_GUARD_PATTERN },
   { name: "postgres.js: commit", statement: /^commit/, follows: COMMIT_GUARD_PATTERN },
 ].map((point) => ({ ...point, by: "worker", driver: "postgres.js" }));
@@ -255,7 +256,7 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   {
     name: "transaction info of a commit",
     by: "worker",
-    statement: /^select pg_backend_pid\(\) as backend, case/,
+    statement: TRANSACTION_INFO_PATTERN,
   },
   { name: "effect", by: "worker", statement: /^insert into ledger\.effects/ },
   { name: "account", by: "worker", statement: /^update ledger\.accounts set balance = balance \+/ },
