@@ -48,7 +48,10 @@ const listPrepared = async (db: Db) =>
     String(statement),
   );
 
-describe.for(STACKS.filter(({ driver }) => driver === "postgres.js 4"))("$title", (stack) => {
+const stack = STACKS.find(({ driver }) => driver === "postgres.js 4") as Stack;
+
+// Some rows of the test matrix replace version 4.
+describe.skipIf(stack === undefined)("drizzle-orm/postgres-js on postgres.js 4", () => {
   test.for(["discard all", "select 1; DEALLOCATE ALL"])(
     "no enqueue or commit fails after `%s`, on the same Drizzle instance or a later one",
     async (reset) => {

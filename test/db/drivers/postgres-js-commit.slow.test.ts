@@ -78,13 +78,15 @@ async function startWorker(options: object = {}, extras: { url?: string } = {}) 
 }
 
 describe("commit on postgres.js", () => {
-  test("takes 6 round trips at most, even after a migration and a session reset", async () => {
+  test("takes 6 round trips at most, except while preparing, even after a migration and a session reset", async () => {
     const { client, commit } = await startWorker();
     expect((await commit(insert)).roundTrips).toBeLessThanOrEqual(6);
+    // The second commit prepares our statements, for which version 3.4 takes one more.
+    expect((await commit((tx) => insert(tx, 2))).roundTrips).toBeLessThanOrEqual(7);
     await fixture.rows("alter table queue_jobs add column added int");
     await client`reset all`;
-    expect((await commit((tx) => insert(tx, 2))).roundTrips).toBeLessThanOrEqual(6);
-    expect(await readEffects()).toEqual([1, 2]);
+    expect((await commit((tx) => insert(tx, 3))).roundTrips).toBeLessThanOrEqual(6);
+    expect(await readEffects()).toEqual([1, 2, 3]);
   });
 
   test.each(["the transaction", "a savepoint"])(

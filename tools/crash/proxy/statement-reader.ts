@@ -51,9 +51,10 @@ export function createStatementReader(): StatementReader {
 }
 
 /**
- * Statements on the app's pool are unnamed or have a random suffix, so they are labelled by SQL.
+ * Statements on the app's pool are unnamed or have a random suffix, and postgres.js invents its own
+ * names. These are labelled by SQL.
  */
-const UNSTABLE_NAME_PATTERN = /^$|_[0-9a-f]{8}$/;
+const UNSTABLE_NAME_PATTERN = /^(?!drizzle_queue_)|_[0-9a-f]{8}$/;
 
 /**
  * Long statement names end in a hash. Restores the `_successors` suffix, which crash points match.
