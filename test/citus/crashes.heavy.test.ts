@@ -64,7 +64,7 @@ async function holdCommit(tx: Tx, { home, durable }: Crash, { target }: Item): P
   );
 }
 
-/** Starts a worker, and a transaction of every call and target. Each is held once. */
+/** Creates a worker, and a job or transaction of every call and target. Each is held once. */
 async function startApp(crash: Crash, { driver, open }: (typeof DRIVERS)[number]) {
   const { schema, home, victim, durable } = crash;
   const app = open(serverAt(home).url, { max: 20 });
@@ -109,10 +109,8 @@ async function startApp(crash: Crash, { driver, open }: (typeof DRIVERS)[number]
     acknowledged.add(each.id);
   };
   const enqueues = Promise.allSettled(items.filter(({ call }) => call === "enqueue").map(enqueue));
-  // Enqueues notify an idle worker, and a held NOTIFY would keep all others from their COMMIT.
   await waitUntil("the enqueues have written", () => held.size === TARGETS.length);
-  await worker.start();
-  return { items, acknowledged, enqueues, stop: () => worker.stop().then(app.close) };
+  return { items, acknowledged, enqueues, worker, stop: () => worker.stop().then(app.close) };
 }
 
 const HELD_SQL = "from pg_stat_activity where wait_event = 'SyncRep'";
@@ -143,6 +141,9 @@ async function findViolations(crash: Crash): Promise<string[]> {
   const apps = await Promise.all(DRIVERS.map((driver) => startApp(crash, driver)));
   const items = apps.flatMap((app) => app.items);
   try {
+    // Only now, since an enqueue notifies the other app's idle worker too, and a held NOTIFY would
+    // keep all others from their COMMIT.
+    await Promise.all(apps.map(({ worker }) => worker.start()));
     await waitUntil("every commit is held", async () => (await countHeld()) === items.length);
     await serverAt(crash.victim).restart("immediate");
     await waitUntil("every job has finished", () => recover(crash), { intervalMs: 200 });
