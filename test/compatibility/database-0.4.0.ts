@@ -2,7 +2,7 @@ import type { NodePgDatabase } from "drizzle-orm/node-postgres";
 import { z } from "zod";
 import { createEventSpy } from "../support/events.js";
 import { createDatabase030 } from "./database-0.3.0.js";
-import { importRelease, type Release } from "./releases.js";
+import { importRelease, type Release, type Version } from "./releases.js";
 
 const DAY = { days: 1 };
 export const LARGE = "x".repeat(2 ** 20 - 2);
@@ -58,14 +58,14 @@ export async function startBilling(release: Release, db: NodePgDatabase) {
   return { worker, spy };
 }
 
-/** Populates a database using 0.4.0: the rows of earlier releases, plus every new kind of row. */
-export async function createDatabase040() {
-  const database = await createDatabase030("0.4.0");
-  return { ...database, ids: await addBillingJobs(database.db) };
+/** Populates a database using 0.4.0 or later: the earlier kinds of row, plus those new in 0.4.0. */
+export async function createDatabase040(version: Version = "0.4.0") {
+  const database = await createDatabase030(version);
+  return { ...database, ids: await addBillingJobs(version, database.db) };
 }
 
-async function addBillingJobs(db: NodePgDatabase) {
-  const release = await importRelease("0.4.0");
+async function addBillingJobs(version: Version, db: NodePgDatabase) {
+  const release = await importRelease(version);
   const app = createBillingApp(release);
   const admin = release.admin.createAdmin({ queue: app });
   const add = async (name: "invoice" | "deliver" | "total" | "preview", n: number) =>

@@ -16,6 +16,7 @@ import { createDatabase010 } from "./database-0.1.0.js";
 import { createDatabase020 } from "./database-0.2.0.js";
 import { createDatabase030 } from "./database-0.3.0.js";
 import { createDatabase040 } from "./database-0.4.0.js";
+import { createDatabase050 } from "./database-0.5.0.js";
 import { upgradeTables } from "./released-tables.js";
 import {
   createApp,
@@ -59,6 +60,12 @@ const ACTIONS_0_2 = [
 
 const ACTIONS_0_3 = [...ACTIONS_0_2, "end-hold", "requeue-from", "reset-limit"];
 
+const ACTIONS_0_5 = [
+  ...ACTIONS_0_3.filter((action) => action !== "end-hold" && action !== "requeue-anew"),
+  "clear-throttle",
+  "requeue-from-start",
+];
+
 /** Per release: its app, a function that populates a database, and its dashboard's form actions. */
 const DASHBOARDS = {
   "0.1.0": { queueOn: createApp, fill: createDatabase010, actions: ACTIONS_0_1 },
@@ -72,8 +79,9 @@ const DASHBOARDS = {
     fill: createDatabase030,
     actions: ACTIONS_0_3,
   },
-  // `programs/0.4.0` submits the forms that need the `allow` option.
+  // The programs of these releases submit the forms that need the `allow` option.
   "0.4.0": { queueOn: createShop, fill: createDatabase040, actions: ACTIONS_0_3 },
+  "0.5.0": { queueOn: createShop, fill: createDatabase050, actions: ACTIONS_0_5 },
 };
 
 async function listReleasedOptions(version: Version): Promise<object> {
@@ -149,8 +157,8 @@ test.for(VERSIONS)("the dashboard handles every link and form rendered by %s", a
   }
   for (const [action, { path, fields }] of forms) {
     const body = new URLSearchParams(fields);
-    // 0.4.0 records follow-ups, and asks before a bulk requeue of jobs that have had one.
-    if (version === "0.4.0") body.set("confirmed", "yes");
+    // From 0.4.0, a bulk requeue of jobs that have had a follow-up needs confirmation.
+    if (VERSIONS.indexOf(version) >= VERSIONS.indexOf("0.4.0")) body.set("confirmed", "yes");
     const request = new Request(ORIGIN + path, {
       method: "POST",
       headers: { origin: ORIGIN },

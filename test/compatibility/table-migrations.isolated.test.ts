@@ -10,6 +10,7 @@ import { createDatabase010 } from "./database-0.1.0.js";
 import { createDatabase020 } from "./database-0.2.0.js";
 import { createDatabase030 } from "./database-0.3.0.js";
 import { createDatabase040 } from "./database-0.4.0.js";
+import { createDatabase050 } from "./database-0.5.0.js";
 import { getMigrationsFolder } from "./released-tables.js";
 import { VERSIONS, type Version } from "./releases.js";
 
@@ -22,6 +23,7 @@ const DATABASE_FACTORIES = {
   "0.2.0": createDatabase020,
   "0.3.0": createDatabase030,
   "0.4.0": createDatabase040,
+  "0.5.0": createDatabase050,
 };
 
 let fresh: TestDatabase;
