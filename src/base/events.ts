@@ -319,6 +319,16 @@ export type QueueEvent =
       readonly reason: "standby" | "setting";
     }
   | { readonly type: "server.writable"; readonly afterMs: number }
+  | {
+      /**
+       * The pool of the worker's `db` cannot begin a transaction. The worker releases the jobs that
+       * need one, and claims no more until `pool.available`.
+       */
+      readonly type: "pool.unavailable";
+      readonly workerId: string;
+      readonly error: EventError;
+    }
+  | { readonly type: "pool.available"; readonly workerId: string; readonly afterMs: number }
   | { readonly type: "event_loop.blocked"; readonly blockedMs: number }
   | {
       /** Finished jobs were deleted according to the retention settings. */

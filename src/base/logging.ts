@@ -60,6 +60,8 @@ const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
   "row_security.found": "warn",
   "server.read_only": "warn",
   "server.writable": "info",
+  "pool.unavailable": "error",
+  "pool.available": "info",
   "event_loop.blocked": "warn",
   "jobs.pruned": "info",
   "journal.pruned": "info",
@@ -194,6 +196,8 @@ export const consoleWarnings: Instrumentation = createConsoleWarnings();
  * statement reported it.
  */
 function getDedupeKey(event: QueueEvent): string {
+  // This event repeats the error of the statements before it.
+  if (event.type === "pool.unavailable") return event.type;
   const error = "error" in event ? event.error : undefined;
   const jobName = "jobName" in event ? event.jobName : undefined;
   return JSON.stringify([jobName, error?.code, error?.message ?? event.type]);

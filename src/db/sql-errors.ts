@@ -101,6 +101,12 @@ export const isSerializationFailure = (error: unknown): boolean => sqlState(erro
 export const isDuplicateIdError = (error: unknown): boolean =>
   isCausedBy(error, "SEQUENCE_BEHIND") || isCausedBy(error, "KEY_CONTENDED");
 
+export const isDiskFull = (error: unknown): boolean => isCausedBy(error, "53100");
+
+/** Whether a server rejected a login or had no free connection slot. PgBouncer uses 08P01 for both. */
+export const isConnectionRefused = (error: unknown): boolean =>
+  ["28000", "28P01", "53300", "08P01"].some((state) => isCausedBy(error, state));
+
 /** Occurs when deleting a job that one of the app's rows references. */
 export const isForeignKeyViolation = (error: unknown): boolean => sqlState(error) === "23503";
 
@@ -129,18 +135,21 @@ export function isConnectionLoss(error: unknown): boolean {
   );
 }
 
-/** The codes of system calls and postgres.js. */
-const OUTAGE_CODES = /^(E[A-Z]+$|EAI_|CONNECT)|TIMEOUT/;
+/** The codes of system calls, TLS and postgres.js. */
+const OUTAGE_CODES = /^(E[A-Z]+$|EAI_|CONNECT)|TIMEOUT|CERT|UNABLE_TO_VERIFY/;
 /** The other drivers report lost connections and timeouts without a code. */
-const OUTAGE_MESSAGES = /connect|socket|\bSSL\b|not queryable|time(d )?out/i;
+const OUTAGE_MESSAGES =
+  /connect|socket|\bSSL\b|^SASL:|not queryable|after calling end|time(d )?out/i;
 
 /**
- * Whether the server is unreachable, read-only, out of resources or too slow, regardless of the
- * statement.
+ * Whether the server is unreachable, read-only, out of resources or too slow, or refuses to log us
+ * in, regardless of the statement.
  */
 export function isOutage(error: unknown): boolean {
   const state = sqlState(error);
-  if (state !== undefined) return /^(08|25006|5[378])/.test(state);
+  // These end the session only at login: the role may not connect, or the database is closed.
+  if (state === "42501" || state === "55000") return isConnectionLoss(error);
+  if (state !== undefined) return /^(08|25006|28|3D|5[378])/.test(state);
   const { name, code, message, type } = rootCause(error);
   // A WebSocket driver rejects with an event.
   if (name === "DeadlineError" || type === "error") return true;

@@ -1,6 +1,7 @@
 import type { ContextRunner } from "../base/async-context.js";
 import type { Emit } from "../base/events.js";
 import { eventError } from "../base/sanitize-error.js";
+import { awaitAtMost } from "../base/time.js";
 import type { Connection } from "../db/connection.js";
 import { createDedicatedConnections } from "../db/dedicated-connections.js";
 import { getClient } from "../db/destination.js";
@@ -37,6 +38,7 @@ export function createWorkerConnections(options: WorkerConnectionsOptions) {
   });
   return {
     ...dedicated,
+    renewal: withFallback(renewal, main, options.shortestLeaseMs / 10),
     hasSecondConnection,
     connectionFor: (kind: StatementKind): Connection =>
       chooseConnection(kind, main, hasSecondConnection ? listen : undefined),
@@ -60,6 +62,25 @@ export function createWorkerConnections(options: WorkerConnectionsOptions) {
     },
   };
 }
+
+/**
+ * Also sends a statement on `fallback` if `connection` cannot be opened within `waitMs`. A server
+ * without free slots still serves its open connections. The statement may run twice.
+ */
+const withFallback = (
+  connection: Connection,
+  fallback: Connection,
+  waitMs: number,
+): Connection => ({
+  ...connection,
+  async run(statement) {
+    if (connection.isConnected()) return connection.run(statement);
+    const own = connection.run(statement);
+    await awaitAtMost(waitMs, Promise.allSettled([own]));
+    if (connection.isConnected() || !fallback.isConnected()) return own;
+    return Promise.any([own, fallback.run(statement)]).catch(() => own);
+  },
+});
 
 /**
  * Determines which connection a statement uses.

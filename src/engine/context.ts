@@ -24,6 +24,7 @@ import type { WorkerCapacity } from "./lease/capacity.js";
 import type { LeasedJob } from "./lease/leased-job.js";
 import type { LeasedJobs } from "./lease/leased-jobs.js";
 import type { ArrivalRate, PausedQueues } from "./listen/arrivals.js";
+import type { PoolMonitor } from "./pool-monitor.js";
 import type { PrunePass, Pruner } from "./prune/prune-pass.js";
 import type { CheckedRetention } from "./prune/retention.js";
 import type { OutcomeWriteOptions } from "./settle/outcome-mapping.js";
@@ -89,6 +90,7 @@ export interface WorkerContext extends WorkerSetup {
   readonly connections: WorkerConnections;
   readonly connectionFor: (kind: StatementKind) => Connection;
   readonly transact: GuardedTransaction;
+  readonly pool: PoolMonitor;
   /** Emits `statement.errored`, unless the worker is stopping. */
   readonly reportError: (statement: string, error: unknown, retryInMs?: number) => void;
   readonly tasks: BackgroundTasks;

@@ -202,6 +202,7 @@ const createTestContext = (
     }),
   ),
   connections: { canWrite: () => true },
+  pool: { isAvailable: () => true },
   loops: { wake: () => undefined, starvedPriority: () => undefined },
   pauses: { isPaused: () => false },
   emit,

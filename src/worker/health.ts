@@ -22,6 +22,8 @@ export interface WorkerHealth {
    * constraint rejects an outcome, it is false until another outcome is written, or until two
    * minutes after the last rejection.
    *
+   * It is false while the worker claims no jobs because its `db` cannot begin a transaction.
+   *
    * With `schedules` or `userSchedules`, it is also false while the worker cannot read or create
    * its schedules. An error of one schedule does not count, and only emits `schedule.errored`.
    */
@@ -65,6 +67,7 @@ export interface HealthSnapshot extends Omit<WorkerHealth, "isAlive" | "isReady"
   readonly failingStatements?: ReadonlySet<string>;
   /** Whether the database recently rejected a job's outcome and has accepted none since. */
   readonly areOutcomesRejected?: boolean;
+  readonly isPoolUnavailable?: boolean;
   /** Undefined if the worker runs no schedules. */
   readonly scheduler?: "running" | "failing" | "stopped";
 }
@@ -86,9 +89,9 @@ export function createHealthCheck(concurrency: number): (snapshot: HealthSnapsho
   const isSettleStalled = createStallDetector();
   const areHandlersStalled = createStallDetector();
   return (fullSnapshot) => {
-    const { pendingClaim, pendingSettle, scheduler: ___, ...rest } = fullSnapshot;
-    const { failingStatements: _, areOutcomesRejected: __, ...snapshot } = rest;
-    const { status } = snapshot;
+    const { pendingClaim, pendingSettle, status, isConnected, lastClaimAt } = fullSnapshot;
+    const { runningHandlers, stuckHandlers } = fullSnapshot;
+    const snapshot = { status, isConnected, lastClaimAt, runningHandlers, stuckHandlers };
     const isRunning = status === "running";
     const fatal = [
       status === "stopped" && "The worker has stopped, or could not start.",
@@ -117,6 +120,8 @@ function whyNotReady(snapshot: HealthSnapshot): string | null {
   const { status, isConnected, lastClaimAt } = snapshot;
   if (status === "new") return "The worker has not been started.";
   if (status === "starting" || status === "stopping") return `The worker is ${status}.`;
+  if (snapshot.isPoolUnavailable)
+    return "The worker claims no jobs, because the pool of its db cannot begin a transaction. See the pool.unavailable event.";
   if (!isConnected) return "The database is unreachable or read-only. The worker keeps trying.";
   const error = describeStatementError(snapshot);
   return error ?? (lastClaimAt ? null : "The worker has not completed its first claim yet.");

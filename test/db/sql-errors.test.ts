@@ -56,6 +56,9 @@ describe("outages", () => {
     ...["57P03", "08P01", "ECONNREFUSED", "EAI_AGAIN", "CONNECTION_CLOSED", "CONNECT_TIMEOUT"].map(
       withCode,
     ),
+    ...["28P01", "28000", "53300", "53100", "CERT_HAS_EXPIRED"].map(withCode),
+    Object.assign(withCode("42501"), { severity: "FATAL" }),
+    new Error("Cannot use a pool after calling end on the pool"),
     new Error("Connection terminated unexpectedly"),
     new Error("There was an error establishing an SSL connection"),
     new Error("timeout exceeded when trying to connect"),
@@ -65,11 +68,10 @@ describe("outages", () => {
   });
 
   test.each([
-    ...["42601", "ERR_ASSERTION"].map(withCode),
+    ...["42601", "42501", "ERR_ASSERTION"].map(withCode),
     new TypeError("Cannot read properties of undefined (reading 'timeout')"),
     new RangeError("Maximum call stack size exceeded"),
     new Error("No tenant in this context"),
-    new Error("Cannot use a pool after calling end on the pool"),
   ])("$message ($code) is not an outage", (error) => {
     expect([isOutage(error), isOutage(fromDrizzle(error))]).toEqual([false, false]);
   });

@@ -58,6 +58,7 @@ export function createTestContext(
       (slots) => new WorkerCapacity({}, { concurrency: slots, shortestLeaseMs: 30_000 }),
     ),
     pauses: createPausedQueues({ workerId: "w", queues, emit: undefined }),
+    pool: { isAvailable: () => true } as WorkerContext["pool"],
     arrivals: createArrivalRate(),
     ...overrides,
     settings: { queues, pollIntervalMs: 1_000, retention: checkRetention(), ...overrides.settings },

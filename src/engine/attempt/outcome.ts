@@ -1,7 +1,7 @@
 import { assertNotPromise } from "../../base/options.js";
 import { type SanitizedError, sanitizeError, sanitizeString } from "../../base/sanitize-error.js";
 import { type SnoozeHold, type SnoozeJob } from "../../base/snooze-job.js";
-import { isDuplicateIdError } from "../../db/sql-errors.js";
+import { isDiskFull, isDuplicateIdError } from "../../db/sql-errors.js";
 import { retryDelayMs } from "../../define/backoff.js";
 import type { RetryContext, RetryDecision } from "../../define/job-definition.js";
 import {
@@ -89,7 +89,7 @@ export function classifyError(thrown: unknown, leased: LeasedJob): Outcome {
   const isFinal =
     kind === "FailJob" || kind === "JobFailedError" || isQueueError(thrown, "STEP_MISUSED");
   if (isFinal && !leased.isErrorSourceUnclear) return { kind: "fail", error: thrown };
-  return retryOrFail(thrown, leased);
+  return isDiskFull(thrown) ? postponeUntilFixed(thrown, leased) : retryOrFail(thrown, leased);
 }
 
 /**
@@ -129,11 +129,11 @@ function findAttemptError(thrown: unknown, leased: LeasedJob): AttemptError | un
 
 function classifyAttemptError(reason: AttemptError, leased: LeasedJob): Outcome {
   const { code } = reason;
+  if (code === "WORKER_STOPPING" || leased.isReleased) return { kind: "release" };
   // A lost lease is rarely the handler's fault, so the `lost` outcome does not use up an attempt,
   // provided that it is written before another worker takes the job. The exception is a job whose
   // lease has already expired twice, since it may be blocking its workers.
   if (code === "LEASE_LOST" && !isPoisonSuspect(leased.job)) return { kind: "lost" };
-  if (code === "WORKER_STOPPING") return { kind: "release" };
   if (code === "JOB_CANCELLED") return { kind: "cancel" };
   if (code === "ALREADY_PROCESSED") return { kind: "done", result: null, by: "already_processed" };
   if (code === "STORED_PAYLOAD_INVALID") return { kind: "release", error: reason };

@@ -6,6 +6,7 @@ import type { Emit } from "../../base/events.js";
 import { eventErrorWithStack } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import { isCausedByReadOnly } from "../../db/read-only.js";
+import { isConnectionRefused } from "../../db/sql-errors.js";
 import { parseResult, parseStoredPayload } from "../../define/parse-payload.js";
 import { type AttemptError, type Issue, isAttemptError, isQueueError } from "../../errors.js";
 import type { StepApiAndRun } from "../../features/steps/create-steps.js";
@@ -20,6 +21,7 @@ import {
 } from "../lease/leased-job.js";
 import type { AttemptLifecycle, RunJob } from "../lease/lifecycle.js";
 import { HandlerLog, HandlerOutput, type RunOutput } from "../lease/run-output.js";
+import type { PoolMonitor } from "../pool-monitor.js";
 import { captureCallSite } from "./call-site.js";
 import type { CommitJobFn, HandlerCommitFn } from "./commit.js";
 import { type HandlerJob, toHandlerJob } from "./handler-job.js";
@@ -28,6 +30,7 @@ import { classifyError, type Outcome } from "./outcome.js";
 
 export interface AttemptOptions {
   readonly maxResultBytes: number;
+  readonly pool?: PoolMonitor;
   /** Whether the server is read-only. Undefined if that cannot be determined. */
   readonly isReadOnly: () => Promise<boolean | undefined>;
   /**
@@ -249,6 +252,7 @@ export async function outcomeAfterThrow(
   if (leased.hooks !== undefined) thrownErrors.set(leased, thrown);
   if (leased.commit === "committed") reportErrorAfterCommit(options, leased, thrown);
   else if (await isReadOnlyServerError(options, thrown, leased)) return { kind: "release" };
+  else if (!leased.abortReason && isConnectionRefused(thrown)) await options.pool?.check([leased]);
   const outcome = classifyError(thrown, leased);
   if (outcome.kind !== "release" || outcome.error === undefined) return outcome;
   if (options.onUnreadablePayload === undefined) return { kind: "fail", error: outcome.error };

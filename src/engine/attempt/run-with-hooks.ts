@@ -246,12 +246,13 @@ const endedNormally = (outcome: Outcome | undefined): boolean =>
   isDone(outcome) || outcome?.kind === "wait" || outcome?.kind === "restart";
 
 /**
- * Whether a snooze, a cancellation or a shutdown ended the run. `around` must not see these as
+ * Whether a snooze, a cancellation or a release ended the run. `around` must not see these as
  * errors.
  */
-const wasInterrupted = ({ abortReason }: LeasedJob, outcome: Outcome | undefined): boolean =>
-  outcome?.kind === "snooze" ||
-  ["JOB_CANCELLED", "WORKER_STOPPING"].includes(abortReason?.code ?? "");
+const wasInterrupted = (
+  { abortReason, isReleased }: LeasedJob,
+  outcome: Outcome | undefined,
+): boolean => outcome?.kind === "snooze" || isReleased || abortReason?.code === "JOB_CANCELLED";
 
 /**
  * Returns the error with which `run()` rejects in the app's `around` hook, if any.

@@ -53,6 +53,7 @@ export class LeasedJob {
   #phase: AttemptPhase = "waiting";
   #leasedAtMs: number;
   #hasLostLease = false;
+  #hasGivenUpLease = false;
   #startDeadlineMs: number | undefined;
   #isThrottled = false;
   #startedAtMs: number | undefined;
@@ -109,6 +110,22 @@ export class LeasedJob {
     this.#hasLostLease = true;
     this.abort("LEASE_LOST", "its lease was lost; it can no longer commit.");
     return true;
+  }
+
+  /** Aborts the handler with `LEASE_LOST`, so that a healthier worker can run the job. */
+  giveUpLease(cause: unknown): void {
+    this.#hasGivenUpLease = true;
+    this.abort("LEASE_LOST", "its worker cannot begin a transaction, and has released it.", cause);
+  }
+
+  /** Whether the worker aborted the handler for reasons of its own, which uses no attempt. */
+  get isReleased(): boolean {
+    return this.#hasGivenUpLease || this.#abortReason?.code === "WORKER_STOPPING";
+  }
+
+  /** The jobs that share this lease. A handler batch has several. */
+  get jobs(): readonly LeasedJob[] {
+    return [this];
   }
 
   // Members that are used to start the job's handler.
@@ -258,9 +275,9 @@ export class LeasedJob {
   // Members that manage the handler's abort signal.
 
   /** Aborts the handler's signal with an `AttemptError`. Only the first call has an effect. */
-  abort(code: AttemptErrorCode, message: string): void {
+  abort(code: AttemptErrorCode, message: string, cause?: unknown): void {
     if (this.#abortReason !== undefined) return;
-    this.#abortReason = attemptError(this, code, message);
+    this.#abortReason = attemptError(this, code, message, cause);
     this.#abortController?.abort(this.#abortReason);
     this.#usageTrackedSignal?.abort(this.#abortReason);
   }
@@ -354,7 +371,7 @@ export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>
   attempts >= maxAttempts;
 
 /** The lease of one job, or the combined lease of a handler batch. */
-export interface LeaseState extends Pick<LeasedJob, "leasedAtMs" | "abortReason"> {
+export interface LeaseState extends Pick<LeasedJob, "jobs" | "leasedAtMs" | "abortReason"> {
   readonly definition: Pick<JobDefinition, "leaseMs">;
   readonly output?: RunOutput | undefined;
 }

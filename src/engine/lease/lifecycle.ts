@@ -59,6 +59,7 @@ export interface LifecycleContext
   > {
   readonly settings: { readonly retention: { readonly onDone: OutcomeWriteOptions["retention"] } };
   readonly connections: Pick<WorkerContext["connections"], "canWrite">;
+  readonly pool: Pick<WorkerContext["pool"], "isAvailable">;
   readonly loops: Pick<WorkerContext["loops"], "wake" | "starvedPriority">;
   readonly pauses: Pick<WorkerContext["pauses"], "isPaused">;
 }
@@ -108,6 +109,7 @@ export class AttemptLifecycle {
           getBatchKey: features.find((feature) => feature.getBatchKey)?.getBatchKey,
           starvedPriority: () => context.loops.starvedPriority(queue),
           onStuck: (leased) => this.#terminator.onHandlerStuck(leased),
+          mayStart: context.pool.isAvailable,
           onStartDenied: this.#release,
           onSlotFree: context.loops.wake,
           emit: context.emit,
@@ -370,8 +372,9 @@ export class AttemptLifecycle {
 
   // Methods that report how many jobs the worker can take, and whether it has work left.
 
-  /** Backpressure: nothing is claimed while too many outcomes are unwritten. */
-  readonly #mayClaim = (): boolean => !this.#isClosed && !this.outcomes.isFull();
+  /** Nothing is claimed while too many outcomes are unwritten, or no transaction can begin. */
+  readonly #mayClaim = (): boolean =>
+    !this.#isClosed && !this.outcomes.isFull() && this.#context.pool.isAvailable();
 
   /** The capacity of this queue's slot pool that no in-flight claim has reserved. */
   readonly availableCapacity = (queue?: string): ClaimCapacity => {

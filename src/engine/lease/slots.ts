@@ -39,7 +39,9 @@ export interface SlotsOptions {
   readonly starvedPriority: () => number | undefined;
   /** Called when a handler has ignored its abort for too long and lost its slot. */
   readonly onStuck: (leased: LeasedJob) => void;
-  /** Called instead of the handler if an expired lease, a rate limit or a throttle forbids it. */
+  /** Whether the worker is fit to start jobs. */
+  readonly mayStart?: () => boolean;
+  /** Called instead of the handler if the worker or the job may not start. */
   readonly onStartDenied: (leased: LeasedJob) => void;
   /** Called when a slot becomes free and no job is waiting for it. */
   readonly onSlotFree: () => void;
@@ -90,7 +92,7 @@ export class Slots {
         this.#jobsOwedASlot.next() ??
         (this.#mustReserveSlot() ? undefined : this.#prefetched.next());
       if (leased === undefined) return;
-      if (!leased.mayStart()) {
+      if (!leased.mayStart() || this.#options.mayStart?.() === false) {
         onStartDenied(leased);
         continue;
       }

@@ -70,7 +70,10 @@ export function idleModeWorker(
       unwatch = watchDbActivity(db, idleMode.markActive);
       idleMode.start({
         hasWork: workload.hasWork,
-        isReady: () => !readOnlyMonitor.isReadOnly() && wakeUp?.canEnterIdleMode() !== false,
+        isReady: () =>
+          context.pool.isAvailable() &&
+          !readOnlyMonitor.isReadOnly() &&
+          wakeUp?.canEnterIdleMode() !== false,
         prepare: createIdleCheck(context, workload, wakeUp, { pollMs, ...createQueries(context) }),
         onIdle(forMs) {
           // Some databases stay awake as long as a client is connected.

@@ -5,7 +5,7 @@ import { runTraced } from "../../base/instrumentation.js";
 import { assertKnownOptions, checkFunction, checkInteger, MAX_INT32 } from "../../base/options.js";
 import { eventError, eventErrorWithStack, sanitizeString } from "../../base/sanitize-error.js";
 import { monotonicMs, startTimer } from "../../base/time.js";
-import { isDuplicateIdError } from "../../db/sql-errors.js";
+import { isConnectionRefused, isDiskFull, isDuplicateIdError } from "../../db/sql-errors.js";
 import { type Backoff, callBackoff, DEFAULT_BACKOFF, parseBackoff } from "../../define/backoff.js";
 import type { RetryDecision } from "../../define/job-definition.js";
 import { callRetryIf, classifyError } from "../../engine/attempt/outcome.js";
@@ -140,6 +140,7 @@ export function callStep(
     } catch (error) {
       if (startedAtMs === undefined) throw error;
       currentTry.hasFailed = true;
+      if (isConnectionRefused(error)) await deps.pool?.check([leased]);
       if (isInfrastructureError(error, leased)) run.endWithError(error);
       if (run.endedWithError(error)) throw error;
       leased.output?.onStepError(name);
@@ -327,12 +328,13 @@ function appendFailedTry(
 }
 
 /**
- * True if the step failed through no fault of its own: the attempt was aborted or has ended, or an
- * id sequence is out of sync with its table. The step may succeed in another run.
+ * True if the step failed through no fault of its own: the attempt was aborted or has ended, an id
+ * sequence is out of sync with its table, or the disk is full. The step may succeed in another run.
  */
 const isInfrastructureError = (error: unknown, { abortReason, job }: LeasedJob): boolean =>
   abortReason !== undefined ||
   isDuplicateIdError(error) ||
+  isDiskFull(error) ||
   (isAttemptError(error) && error.jobId === job.id);
 
 /** @throws {QueueError} `INVALID_OPTION`, naming the step and the invalid option. */

@@ -29,6 +29,7 @@ export interface StepsDeps
   readonly beforeStep?: () => void;
   /** Called when a step's callback starts. The returned function is called when it finishes. */
   readonly watchStep?: (leased: LeasedJob, name: string) => (hasThrown: boolean) => void;
+  readonly pool?: WorkerContext["pool"];
   readonly aroundHook?: WorkerContext["aroundHook"];
 }
 

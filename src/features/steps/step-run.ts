@@ -424,7 +424,7 @@ export class StepRun {
     const forcedEnd = this.#forcedOutcome;
     if (forcedEnd !== undefined && "outcome" in forcedEnd)
       return forcedEnd.outcome.kind === "release";
-    return this.#leased.abortReason?.code === "WORKER_STOPPING";
+    return this.#leased.isReleased;
   }
 
   /**

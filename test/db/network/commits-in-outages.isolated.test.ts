@@ -215,13 +215,15 @@ describe.for(DRIVERS)("commits during an outage on $driver", ({ driver, open }) 
     expect(await run.waitForFinish()).toEqual(DONE);
   });
 
-  test("fails the attempt if the app's pool stays unreachable for as long as a lease lasts", async () => {
+  test("releases the job if the app's pool stays unreachable for as long as a lease lasts", async () => {
     const run = await startScenario(open, "commit", {
       cutAt: BEGIN,
       times: { lease: { seconds: 2 } },
     });
-    await run.waitForRetries();
-    expect(await run.waitForFinish()).toMatchObject({ status: "failed", calls: 0 });
+    await run.spy.next("job.released");
+    expect(await run.state()).toMatchObject({ status: "queued", attempts: 0, calls: 0 });
+    run.endOutage();
+    expect(await run.waitForFinish()).toEqual(DONE);
   });
 
   test.for(["commit", "step", "batch"] as const)(

@@ -3,7 +3,9 @@ import type { PgDatabase, PgTransaction } from "../../../src/db/executor.js";
 import type { WriteTransactionConnection } from "../../../src/db/write-transaction.js";
 import { createGuardedTransaction } from "../../../src/engine/attempt/guarded-transaction.js";
 import type { RunOutput } from "../../../src/engine/lease/run-output.js";
+import { createPoolMonitor } from "../../../src/engine/pool-monitor.js";
 import { createGate } from "../../support/fixture.js";
+import { createTestContext } from "../../support/worker-context.js";
 
 const LEASE_MS = 30_000;
 const outage = Object.assign(new Error("connect ECONNREFUSED"), { code: "ECONNREFUSED" });
@@ -18,7 +20,15 @@ function begin(setup: {
   onTestFinished(() => void vi.useRealTimers());
   const onRetry = vi.fn<() => void>();
   const callback = vi.fn<() => number>(setup.callback ?? (() => 1));
+  const pool = createPoolMonitor({
+    ...createTestContext(),
+    db: {} as PgDatabase,
+    transact: vi.fn<() => never>(),
+    shortestLeaseMs: LEASE_MS,
+    onAvailable() {},
+  });
   const transact = createGuardedTransaction({
+    pool,
     db: {} as PgDatabase,
     workerConnection: { run: async () => [] },
     async transact(_db, _limitMs, work) {
@@ -34,6 +44,7 @@ function begin(setup: {
     definition: { leaseMs: LEASE_MS },
     leasedAtMs: performance.now(),
     abortReason: undefined,
+    jobs: [],
     output: setup.output as RunOutput | undefined,
   };
   const result = transact(leased, {
@@ -84,7 +95,7 @@ test("gives up once an outage has lasted as long as a lease", async () => {
   const { result } = begin({ connect: () => Promise.reject(outage) });
   const onEnd = vi.fn<(end: unknown) => void>();
   void result.then(onEnd);
-  await vi.advanceTimersByTimeAsync(LEASE_MS);
+  await vi.advanceTimersByTimeAsync(LEASE_MS - 1);
   expect(onEnd).not.toHaveBeenCalled();
   await vi.advanceTimersByTimeAsync(1_000);
   expect(onEnd).toHaveBeenCalledWith({ status: "none", error: outage });

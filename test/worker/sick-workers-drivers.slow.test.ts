@@ -1,0 +1,78 @@
+import { sql } from "drizzle-orm";
+import pg from "pg";
+import postgres from "postgres";
+import { describe, expect, test } from "vitest";
+import { type AppDatabase, DRIVERS, IS_POSTGRES_JS_3 } from "../support/drivers.js";
+import { drizzle } from "../support/matrix/node-postgres-drizzle.js";
+import { drizzle as drizzlePostgresJs } from "../support/matrix/postgres-js-drizzle.js";
+import { openApp } from "./sick-app.js";
+
+describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
+  test("commits that queue for longer than a lease keep their turn", async () => {
+    const app = await openApp();
+    const { spy } = await app.startWorker(open(app.url, { max: 1 }), {
+      inCommit: (tx) => tx.execute(sql`select pg_sleep(0.5)`),
+    });
+    await app.enqueue(Array(10).fill("commit"));
+    await app.expectEachDoneOnce(10);
+    expect([spy.all("job.released"), spy.all("pool.unavailable")]).toEqual([[], []]);
+  });
+
+  test("a job that holds the pool's only connection fails instead of looping", async () => {
+    const app = await openApp();
+    const pool = open(app.url, { max: 1 });
+    const { spy } = await app.startWorker(pool, {
+      aroundCommit: (commit) => pool.db.transaction(commit),
+    });
+    await app.enqueue(["commit"]);
+    expect(await app.finishedJobs()).toMatchObject([
+      { status: "failed", error: expect.stringContaining("holds a connection while it commits") },
+    ]);
+    expect(spy.all("job.released")).toHaveLength(2);
+  });
+
+  test.for([
+    ["53300", (role: string) => `alter role ${role} connection limit 0`],
+    ["28000", (role: string) => `alter role ${role} nologin`],
+    ["42501", (_: string, name: string) => `revoke connect on database ${name} from public`],
+  ] as const)("steps aside after %s, even if jobs time out first", async ([code, fault]) => {
+    const app = await openApp({ timeout: { milliseconds: 300 } });
+    const { spy } = await app.startWorker(open(app.url));
+    await app.fixture.rows(fault(app.role, app.fixture.name));
+    await app.enqueue(["commit"]);
+    // postgres.js 4 waits for a free slot instead of reporting the error.
+    const waits = code === "53300" && driver === "postgres.js" && !IS_POSTGRES_JS_3;
+    const error = waits ? { name: "DeadlineError" } : { code };
+    expect(await spy.next("pool.unavailable")).toMatchObject({ error });
+  });
+});
+
+test.for(["node-postgres", "postgres.js"])(
+  "a password function survives a rotation, on %s",
+  async (driver) => {
+    const app = await openApp();
+    const { hostname: host, port } = new URL(app.url);
+    let current = "old";
+    const password = async () => current;
+    const options = {
+      host,
+      port: Number(port),
+      database: app.fixture.name,
+      user: app.role,
+      password,
+    };
+    const db =
+      driver === "postgres.js"
+        ? drizzlePostgresJs({ client: postgres(options) })
+        : drizzle({ client: new pg.Pool(options) });
+    await app.startWorker({ db: db as AppDatabase["db"], close: () => db.$client.end() });
+    await app.fixture.rows(`alter role ${app.role} password 'new'`);
+    current = "new";
+    await app.fixture.rows(
+      "select pg_terminate_backend(pid, 5000) from pg_stat_activity where usename = $1",
+      [app.role],
+    );
+    await app.enqueue(["commit"]);
+    await app.expectEachDoneOnce(1);
+  },
+);

@@ -1,0 +1,91 @@
+import { sql } from "drizzle-orm";
+import { expect, onTestFinished, test } from "vitest";
+import { DRIVERS } from "../support/drivers.js";
+import { createGate } from "../support/fixture.js";
+import { createTcpProxy } from "../support/tcp-proxy.js";
+import { waitUntil } from "../support/wait-until.js";
+import { KINDS, openApp } from "./sick-app.js";
+
+const TRANSACTIONS = KINDS.slice(0, 4);
+
+test.for(DRIVERS)("steps aside while its password is rejected, on $driver", async ({ open }) => {
+  const app = await openApp();
+  const { worker, spy } = await app.startWorker(open(app.url));
+  await app.fixture.rows(`alter role ${app.role} password 'new'`);
+  await app.enqueue(KINDS);
+  expect(await spy.next("pool.unavailable")).toMatchObject({ error: { code: "28P01" } });
+  await app.enqueue(["commit"]);
+  for (const _ of KINDS) await spy.next("job.released");
+  expect(await app.jobs()).toEqual(Array(7).fill({ status: "queued", attempts: 0, error: null }));
+  expect(spy.all("job.claimed")).toHaveLength(KINDS.length);
+  expect(worker.health()).toMatchObject({
+    isAlive: true,
+    isReady: false,
+    problem: expect.stringContaining("cannot begin a transaction"),
+  });
+
+  await app.fixture.rows(`alter role ${app.role} password 'old'`);
+  await spy.next("pool.available");
+  await app.expectEachDoneOnce(7);
+  expect(worker.health().isReady).toBe(true);
+});
+
+test.for(DRIVERS)("hands its jobs over if BEGIN gets no response, on $driver", async ({ open }) => {
+  const app = await openApp();
+  const proxy = await createTcpProxy(app.url);
+  const { spy } = await app.startWorker(open(proxy.url));
+  onTestFinished(() => proxy.close());
+  proxy.intercept((chunk) => (/\bbegin\b/i.test(chunk.toString("latin1")) ? "drop" : "pass"));
+  await app.enqueue(TRANSACTIONS);
+  for (const _ of TRANSACTIONS) await spy.next("job.started");
+  await app.startWorker(open(app.url));
+  await app.expectEachDoneOnce(TRANSACTIONS.length);
+  expect(spy.all("pool.unavailable")).toMatchObject([
+    { error: { message: expect.stringContaining("No transaction could begin within 3000 ms") } },
+  ]);
+});
+
+test.for(DRIVERS)("renews leases without a free connection slot, on $driver", async ({ open }) => {
+  const app = await openApp();
+  const gate = createGate();
+  const { spy } = await app.startWorker(open(app.url), { aroundCommit: () => gate.opened });
+  await app.fixture.rows(`alter role ${app.role} connection limit 0`);
+  await app.enqueue(["commit"]);
+  await waitUntil("a renewal", () => spy.all().some(({ type }) => type.startsWith("lease")));
+  gate.open();
+  expect(spy.all("lease.lost")).toEqual([]);
+  expect(await app.finishedJobs()).toMatchObject([{ status: "done", attempts: 1 }]);
+});
+
+test.for(DRIVERS)("a full disk uses no attempt, on $driver", async ({ open }) => {
+  const app = await openApp();
+  let isFull = true;
+  const { spy } = await app.startWorker(open(app.url), {
+    inCommit: async (tx) => isFull && tx.execute(sql`do $$ begin raise disk_full; end $$`),
+  });
+  await app.enqueue(TRANSACTIONS);
+  for (const _ of TRANSACTIONS) await spy.next("attempt.errored");
+  isFull = false;
+  await app.expectEachDoneOnce(TRANSACTIONS.length);
+});
+
+test.for(DRIVERS)("another database's refusal uses an attempt, on $driver", async ({ open }) => {
+  const app = await openApp();
+  const other = open(app.url.replace(":old@", ":wrong@"));
+  onTestFinished(() => other.close());
+  const aroundCommit = () => other.db.execute(sql`select 1`);
+  const { spy } = await app.startWorker(open(app.url), { aroundCommit });
+  await app.enqueue(["commit"]);
+  expect(await app.finishedJobs()).toMatchObject([{ status: "failed", attempts: 1 }]);
+  expect(spy.all("pool.unavailable")).toEqual([]);
+});
+
+test.for(DRIVERS)("names a query on db inside commit, on $driver", async ({ open }) => {
+  const app = await openApp();
+  const pool = open(app.url, { max: 1 });
+  await app.startWorker(pool, { inCommit: () => pool.db.execute(sql`select 1`) });
+  await app.enqueue(["commit"]);
+  expect(await app.finishedJobs()).toMatchObject([
+    { status: "failed", error: expect.stringContaining("query with tx instead of db") },
+  ]);
+});
