@@ -289,6 +289,27 @@ export type QueueEvent =
       readonly error: EventError;
       readonly retryInMs: number;
     }
+  | {
+      /**
+       * A transaction of this library was rolled back to free its locks, because its process froze
+       * or lost its connection in the middle of a statement.
+       */
+      readonly type: "transaction.terminated";
+      /** The process id of its PostgreSQL backend. */
+      readonly pid: number;
+      readonly stalledMs: number;
+    }
+  | {
+      /**
+       * The server refused to terminate a stalled transaction of this library. It keeps its locks
+       * until an administrator calls `pg_terminate_backend(pid)`.
+       */
+      readonly type: "transaction.stuck";
+      /** The process id of its PostgreSQL backend. */
+      readonly pid: number;
+      readonly stalledMs: number;
+      readonly error: EventError;
+    }
   | { readonly type: "connection.lost"; readonly role: ConnectionRole; readonly error: EventError }
   | {
       readonly type: "connection.restored";

@@ -56,6 +56,8 @@ const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
   "statement.errored": "warn",
   "connection.lost": "warn",
   "connection.restored": "info",
+  "transaction.terminated": "warn",
+  "transaction.stuck": "error",
   "pooler.found": "warn",
   "row_security.found": "warn",
   "server.read_only": "warn",

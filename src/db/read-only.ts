@@ -2,6 +2,7 @@
  * Detects whether the server is read-only. A rejected write does not prove it: a session that
  * connected during a read-only period can stay read-only after the server is writable again.
  */
+import { timing } from "../base/time.js";
 import {
   drizzleExecutor,
   type Executor,
@@ -12,6 +13,7 @@ import {
 } from "./executor.js";
 import { isCausedBy, sqlState } from "./sql-errors.js";
 import { serverStatement } from "./statement.js";
+import { setTransactionTimeouts } from "./transaction-settings.js";
 
 /** Why a server is read-only: it is a standby, or `default_transaction_read_only` is on. */
 export type ReadOnlyReason = "standby" | "setting";
@@ -109,6 +111,7 @@ export function readWriteExecutor(target: PgExecutor): Executor {
         await (target as PgDatabase).transaction(async (tx) => {
           const txExecutor = drizzleExecutor(tx);
           await txExecutor.run(SET_READ_WRITE());
+          await setTransactionTimeouts(txExecutor, timing.responseTimeoutMs);
           rows = await txExecutor.run(statement);
         });
         return rows;

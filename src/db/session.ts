@@ -3,6 +3,7 @@ import type { ConnectionRole } from "../base/events.js";
 import { timing, withDeadline } from "../base/time.js";
 import { type Driver, type DriverConnection, unpreparedExecutor } from "./drivers/driver.js";
 import { getServerSession, POOLER_CHECK_LABEL, type PoolerDetector } from "./pooler-detector.js";
+import { markerLockSql } from "./transaction-settings.js";
 
 /**
  * The connect timeout for a database that may be suspended. Aurora stalls a new connection for
@@ -140,7 +141,8 @@ const statementTimeout = (deadlineMs: number): string =>
 export const sessionSetupSql = (applicationName: string, deadlineMs: number): string =>
   [...SESSION_SETTINGS, `application_name = '${applicationName}'`, statementTimeout(deadlineMs)]
     .map((setting) => `set ${setting};`)
-    .join(" ") + DISABLE_TRANSACTION_TIMEOUT_SQL;
+    .concat(`select ${markerLockSql("session", deadlineMs)};`, DISABLE_TRANSACTION_TIMEOUT_SQL)
+    .join(" ");
 
 /** The SQL that begins a transaction with our settings, for use behind a transaction pooler. */
 export function beginWithSettingsSql(deadlineMs: number): string {
@@ -148,5 +150,5 @@ export function beginWithSettingsSql(deadlineMs: number): string {
   const setLocal = settings.map((setting) => `set local ${setting};`).join(" ");
   // READ WRITE is explicit because a pooled session that started while the server was read-only
   // stays read-only.
-  return `begin isolation level read committed read write; ${setLocal}`;
+  return `begin isolation level read committed read write; ${setLocal} select ${markerLockSql("transaction", deadlineMs)}`;
 }

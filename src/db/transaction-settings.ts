@@ -2,7 +2,17 @@
  * SQL that controls the role, timeouts and JIT compilation in transactions on the app's
  * connections.
  */
-import { type Executor, type Row, roleRestorerStore, type Statement } from "./executor.js";
+import { timing } from "../base/time.js";
+import {
+  drizzleExecutor,
+  type Executor,
+  isTransaction,
+  type PgDatabase,
+  type PgTransaction,
+  type Row,
+  roleRestorerStore,
+  type Statement,
+} from "./executor.js";
 import { serverStatement } from "./statement.js";
 
 /**
@@ -116,7 +126,18 @@ export const capTimeoutSql = (setting: string, limit: string): string => `
     date_part('epoch', nullif(current_setting('${setting}'), '0')::interval) * '1000', ceil(${limit}::float8)
   )::bigint::text, true)`;
 
+/** The first key of the marker lock: "drzq" in ASCII. */
+export const MARKER_LOCK_CLASS = 0x64727a71;
+
+/**
+ * SQL that marks a transaction or a dedicated session as ours, so that another process may terminate
+ * it if it stalls for `limitMs` (`stalled-transactions.ts`). The lock is shared and never waits.
+ */
+export const markerLockSql = (scope: "transaction" | "session", limitMs: string | number): string =>
+  `pg_catalog.pg_try_advisory${scope === "session" ? "" : "_xact"}_lock_shared(${MARKER_LOCK_CLASS}, least(ceil(${limitMs}::float8), ${2 ** 31 - 1})::int)`;
+
 const CAP_TIMEOUTS_SQL = `
+  ${markerLockSql("transaction", "$ms")} as marker,
   ${capTimeoutSql("statement_timeout", "$ms")} as statement,
   ${capTimeoutSql("idle_in_transaction_session_timeout", "$ms")} as idle`;
 
@@ -158,6 +179,18 @@ const SET_TRANSACTION_TIMEOUTS = serverStatement("limit_transaction", `select ${
 export async function setTransactionTimeouts(executor: Executor, limitMs: number): Promise<void> {
   await executor.run(SET_TRANSACTION_TIMEOUTS({ ms: Math.max(1, limitMs) }));
 }
+
+/** Runs a few short statements in a transaction that cannot outlast a frozen process for long. */
+export const transactWithLimit = <T>(
+  db: PgDatabase,
+  work: (tx: PgTransaction) => Promise<T>,
+): Promise<T> =>
+  db.transaction(async (tx) => {
+    // In a savepoint, the limit would stay on the app's own transaction.
+    if (!isTransaction(db))
+      await setTransactionTimeouts(drizzleExecutor(tx), timing.responseTimeoutMs);
+    return work(tx);
+  }) as Promise<T>;
 
 /**
  * Prevents JIT compilation of a query that reads a bounded number of rows.

@@ -1,6 +1,7 @@
 /** The form that sends the message that a job waits for: `/send?job=7&message=approved&key=42`. */
 import type { StoredJob, StoredStep } from "../../admin/index.js";
 import type { PgDatabase } from "../../db/executor.js";
+import { transactWithLimit } from "../../db/transaction-settings.js";
 import { messageSchema } from "../../define/messages.js";
 import { resolveTenant } from "../../define/tenant.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";
@@ -35,7 +36,9 @@ export function sendForm({ appQueue, query, paths, admin, db }: PageRequest): Js
         context: toCurrentInput(jobContext.schema, job.context) ?? null,
         allTenants,
       };
-      await (db as PgDatabase).transaction((tx) => appQueue.send(tx, name, key, value, options));
+      await transactWithLimit(db as PgDatabase, (tx) =>
+        appQueue.send(tx, name, key, value, options),
+      );
       return resultUrl(paths, id, "sent");
     },
   };

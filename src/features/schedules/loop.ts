@@ -31,6 +31,7 @@ import {
   readScheduleRows,
 } from "./run-code-schedules.js";
 import { createUserScheduleRunner, type UserScheduleQueue } from "./run-user-schedules.js";
+import { createStallCheck } from "./stall-check.js";
 
 interface ScheduleLoopOptions extends Pick<SchedulerContext, "db" | "tables"> {
   readonly driver: Driver;
@@ -162,10 +163,13 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
         Infinity
       : reportStatementError("look_at_schedules", error, readBackoff.recordError());
 
+  const checkForStalls = createStallCheck(db, options.driver, emit);
+
   const runLoop = async (firstAtMs: number): Promise<void> => {
     let nextAtMs = firstAtMs;
     while (!isStopped) {
       await timer.sleep(nextAtMs - monotonicMs());
+      if (!isStopped) checkForStalls();
       if (!isStopped) nextAtMs = await runOnce().catch(handleRunError);
     }
   };

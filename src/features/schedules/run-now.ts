@@ -7,7 +7,7 @@
 import { drizzleExecutor, type PgDatabase, type PgTransaction } from "../../db/executor.js";
 import { isLockTimeout } from "../../db/sql-errors.js";
 import { readJson, statement } from "../../db/statement.js";
-import { capTimeoutSql } from "../../db/transaction-settings.js";
+import { capTimeoutSql, transactWithLimit } from "../../db/transaction-settings.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";
@@ -177,7 +177,7 @@ export async function runScheduleNow(
   schedule: ScheduleToRun,
 ): Promise<RunScheduleResult> {
   try {
-    return (await db.transaction((tx) => lockAndEnqueue(tx, queue, schedule))) as RunScheduleResult;
+    return await transactWithLimit(db, (tx) => lockAndEnqueue(tx, queue, schedule));
   } catch (error) {
     if (isLockTimeout(error)) return { outcome: "busy" };
     const jobId: unknown = Object(error)[CONFLICTING_JOB_ID];

@@ -11,6 +11,7 @@ set local idle_in_transaction_session_timeout = '10s';
 set local array_nulls = on;
 set local extra_float_digits = 1;
 set local statement_timeout = 9000;
+select pg_catalog.pg_try_advisory_xact_lock_shared(1685224049, least(ceil(10000::float8), 2147483647)::int)
 
 -- (session)
 set enable_seqscan = off;
@@ -27,7 +28,9 @@ set default_transaction_isolation = 'read committed';
 set plan_cache_mode = force_generic_plan;
 set idle_session_timeout = 0;
 set application_name = 'drizzle-queue main';
-set statement_timeout = 9000;select set_config(name, '0', false)
+set statement_timeout = 9000;
+select pg_catalog.pg_try_advisory_lock_shared(1685224049, least(ceil(10000::float8), 2147483647)::int);
+select set_config(name, '0', false)
 from pg_settings
 where name = 'transaction_timeout'
 
@@ -49,6 +52,7 @@ case current_setting('transaction_read_only')
 when 'off' then pg_current_xact_id()::text end as transaction,
 'read committed' not in (current_setting('default_transaction_isolation'), current_setting('transaction_isolation')) as strict,
 set_config('drizzle_queue.other_role', current_setting('role'), true) as role,
+pg_catalog.pg_try_advisory_xact_lock_shared(1685224049, least(ceil($ms::float8), 2147483647)::int) as marker,
 set_config(
   'statement_timeout',
   least(
@@ -1245,8 +1249,41 @@ else has_any_column_privilege(to_regclass(name), privilege) end
 group by name, ordinal
 order by ordinal
 
+-- find_stalled_transactions
+with waiting as materialized (
+  select pid,
+  date_part('epoch', clock_timestamp() - state_change) * 1000 as stalled_ms,
+  concat_ws(
+    ' ',
+    pid,
+    extract(epoch from xact_start),
+    extract(epoch from state_change),
+    wait_event,
+    ( select bytes_processed from pg_catalog.pg_stat_progress_copy as copy where copy.pid = backend.pid )
+  ) as progress
+  from pg_catalog.pg_stat_get_activity(case pg_catalog.set_config('role', 'none', true) when 'none' then null::int end) as backend
+  where datid = (select oid from pg_catalog.pg_database where datname = current_database())
+  and (wait_event = 'ClientRead' and state = 'active' or wait_event = 'ClientWrite' and state <> 'idle')
+  and xact_start is not null
+  and state_change < clock_timestamp() - interval '100 ms'
+),
+marker as materialized (
+  select pid, max(objid::bigint) as limit_ms
+  from pg_catalog.pg_locks
+  where locktype = 'advisory'
+  and classid = 1685224049
+  and objsubid = 2
+  and mode = 'ShareLock'
+  and exists (select from waiting)
+  group by pid
+)
+select pid, progress, stalled_ms as stalled, limit_ms - stalled_ms as remaining
+from waiting
+join marker using (pid)
+
 -- limit_transaction
-select set_config(
+select pg_catalog.pg_try_advisory_xact_lock_shared(1685224049, least(ceil($ms::float8), 2147483647)::int) as marker,
+set_config(
   'statement_timeout',
   least(
     date_part('epoch', nullif(current_setting('statement_timeout'), '0')::interval) * '1000', ceil($ms::float8)
@@ -1312,6 +1349,27 @@ where other not in (active, '')
 select pg_catalog.pg_terminate_backend(case pg_catalog.set_config('role', 'none', true) when 'none' then pid end)
 from pg_catalog.pg_stat_activity
 where pid = $pid::int and usename = session_user and application_name like 'drizzle-queue %'
+
+-- terminate_stalled_transaction
+select pg_catalog.pg_terminate_backend(pid) as terminated
+from (
+  select pid,
+  date_part('epoch', clock_timestamp() - state_change) * 1000 as stalled_ms,
+  concat_ws(
+    ' ',
+    pid,
+    extract(epoch from xact_start),
+    extract(epoch from state_change),
+    wait_event,
+    ( select bytes_processed from pg_catalog.pg_stat_progress_copy as copy where copy.pid = backend.pid )
+  ) as progress
+  from pg_catalog.pg_stat_get_activity(case pg_catalog.set_config('role', 'none', true) when 'none' then $pid::int end) as backend
+  where datid = (select oid from pg_catalog.pg_database where datname = current_database())
+  and (wait_event = 'ClientRead' and state = 'active' or wait_event = 'ClientWrite' and state <> 'idle')
+  and xact_start is not null
+  and state_change < clock_timestamp() - interval '100 ms'
+) as waiting
+where progress = $progress::text
 
 -- to_first_role
 select set_config('role', other, false) as role, set_config('drizzle_queue.other_role', active, true) as other
