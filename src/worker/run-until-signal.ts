@@ -1,5 +1,5 @@
 /**
- * Ties a worker to the signals of its process.
+ * Ties a worker to the signals and uncaught errors of its process.
  *
  * Invariant: a job is released while its handler runs only if the process is about to exit.
  */
@@ -16,10 +16,13 @@ const DUPLICATE_SIGNAL_MS = 250;
 const STATUS_POLL_MS = 250;
 /** How long the app's own cleanup may take if a handler or a connection attempt hangs. */
 const CLEANUP_MS = 1_000;
+const CLEANUP_AFTER_CRASH_MS = 5_000;
 
-const workers = new Set<Worker>();
+/** The running workers, each with a function that begins its graceful stop. */
+const workers = new Map<Worker, () => void>();
 const signalCallbacks = new Set<(signal: NodeJS.Signals) => void>();
 let mustExit = false;
+let hasCrashed = false;
 let exiting: Promise<never> | undefined;
 
 /**
@@ -35,6 +38,10 @@ let exiting: Promise<never> | undefined;
  * to expire. In that case, or if the start hangs, the process has one second to end after this
  * resolves, and otherwise exits with code 1.
  *
+ * An uncaught exception or unhandled rejection that would end the process is logged, and also stops
+ * the worker gracefully. The process exits with code 1 at most five seconds after this resolves. If
+ * your app has its own listener for such errors, that listener decides instead.
+ *
  * @throws {QueueError} `INVALID_OPTION`, or whatever `worker.start()` throws.
  * @example
  * await runUntilSignal(createWorker({ queue, db, handlers }), { gracePeriod: { seconds: 25 } });
@@ -47,16 +54,21 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
   const stopRequested = withResolvers<void>();
   let isSignalled = false;
   let isSecond = false;
-  const onSignal = (signal: NodeJS.Signals): void => {
-    // Even a short grace period is too long for `tsx watch`, which sends SIGKILL on the next save.
-    if (isSecond || process.env["DRIZZLE_QUEUE_DEV"] === "1") exiting ??= releaseAndExit(signal);
-    else if (!isSignalled) announceWait(worker, gracePeriodMs);
-    isSignalled = true;
-    afterDuplicateSignal(() => void (isSecond = true));
+  let isStopping = false;
+  const requestStop = (): void => {
+    if (!isStopping && exiting === undefined) announceWait(worker, gracePeriodMs, isSignalled);
+    isStopping = true;
     stopRequested.resolve();
   };
+  const onSignal = (signal: NodeJS.Signals): void => {
+    // Even a short grace period is too long for `tsx watch`, which sends SIGKILL on the next save.
+    if (isSecond || isDev()) exiting ??= releaseAndExit(signal === "SIGINT" ? 130 : 143);
+    isSignalled = true;
+    afterDuplicateSignal(() => void (isSecond = true));
+    requestStop();
+  };
   const removeListeners = listenForSignals(onSignal);
-  workers.add(worker);
+  workers.set(worker, requestStop);
   let poll: NodeJS.Timeout | undefined;
   try {
     const started = worker.start();
@@ -77,18 +89,47 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
     if (isSignalled) afterDuplicateSignal(removeListeners);
     else removeListeners();
   }
-  if (mustExit && workers.size === 0) unrefTimer(setTimeout(() => process.exit(1), CLEANUP_MS));
+  if ((mustExit || hasCrashed) && workers.size === 0)
+    unrefTimer(setTimeout(() => process.exit(1), mustExit ? CLEANUP_MS : CLEANUP_AFTER_CRASH_MS));
+}
+
+const isDev = (): boolean => process.env["DRIZZLE_QUEUE_DEV"] === "1";
+
+/**
+ * Runs just before Node looks for an `uncaughtException` listener, also for a rejection that nobody
+ * listens for. A permanent listener would mislead error reporters that exit only if they are alone.
+ */
+function interceptCrash(): void {
+  if (workers.size > 0 && process.listenerCount("uncaughtException") === 0)
+    process.once("uncaughtException", stopAfterCrash);
+}
+
+function stopAfterCrash(error: unknown, origin: NodeJS.UncaughtExceptionOrigin): void {
+  console.error(
+    origin === "unhandledRejection" ? "Unhandled rejection:" : "Uncaught exception:",
+    error,
+  );
+  // The app's cleanup may end with `process.exit(0)`.
+  if (!hasCrashed) process.once("exit", (code) => void (process.exitCode = code || 1));
+  hasCrashed = true;
+  process.exitCode = 1;
+  if (isDev()) exiting ??= releaseAndExit(1);
+  for (const requestStop of workers.values()) requestStop();
 }
 
 /** All workers share one listener, because Node warns of more than ten. */
 function listenForSignals(callback: (signal: NodeJS.Signals) => void): () => void {
+  if (signalCallbacks.size === 0) process.on("uncaughtExceptionMonitor", interceptCrash);
   signalCallbacks.add(callback);
   for (const signal of ["SIGINT", "SIGTERM"] as const)
     if (!process.listeners(signal).includes(dispatchSignal)) process.on(signal, dispatchSignal);
   return () => {
     signalCallbacks.delete(callback);
     if (signalCallbacks.size === 0)
-      process.off("SIGINT", dispatchSignal).off("SIGTERM", dispatchSignal);
+      process
+        .off("SIGINT", dispatchSignal)
+        .off("SIGTERM", dispatchSignal)
+        .off("uncaughtExceptionMonitor", interceptCrash);
   };
 }
 
@@ -101,23 +142,23 @@ function afterDuplicateSignal(action: () => void): void {
   unrefTimer(setTimeout(() => setImmediate(action), DUPLICATE_SIGNAL_MS));
 }
 
-async function releaseAndExit(signal: NodeJS.Signals): Promise<never> {
+async function releaseAndExit(exitCode: number): Promise<never> {
   // Under tsx, the stack of the abort reason loads source maps. That can outlast the 100 ms after
   // which another save kills the process.
   Error.stackTraceLimit = 0;
   await Promise.allSettled(
-    [...workers].map(async (worker) => {
+    [...workers.keys()].map(async (worker) => {
       if (countRunningJobs(worker) > 0) console.warn("Releasing running jobs.");
       warnOfAbandoned((await worker.stop(RELEASE_RUNNING_JOBS)).abandoned);
     }),
   );
-  process.exit(signal === "SIGINT" ? 130 : 143);
+  process.exit(exitCode);
 }
 
-function announceWait(worker: Worker, gracePeriodMs: number): void {
+function announceWait(worker: Worker, gracePeriodMs: number, isSignalled: boolean): void {
   const count = countRunningJobs(worker);
   const [jobs, them] = count === 1 ? ["job", "it"] : ["jobs", "them"];
-  const wait = `Waiting up to ${gracePeriodMs / 1_000} s for ${count} running ${jobs}. Press Ctrl-C again to release ${them} and exit.`;
+  const wait = `Waiting up to ${gracePeriodMs / 1_000} s for ${count} running ${jobs}. Press Ctrl-C ${isSignalled ? "again" : "twice"} to release ${them} and exit.`;
   console.warn(`Stopping the worker. ${count === 0 ? "No jobs are running." : wait}`);
 }
 

@@ -180,6 +180,18 @@ describe("worker", () => {
     },
   );
 
+  test("after a forgotten await, finishes running jobs and exits with 1, although the app exits with 0", async () => {
+    const body = `void Promise.reject(new Error("oops")); await new Promise((end) => setImmediate(end));`;
+    writeAppFiles(folder, { "handlers.ts": handlersFile(body) });
+    await insertJob();
+    const cli = await startCli(folder, ["worker"]);
+    expect(await cli.exited).toBe(1);
+    expect(await jobs()).toEqual([{ status: "done", attempts: 1 }]);
+    expect(cli.output()).toContain("Unhandled rejection: Error: oops");
+    expect(cli.output()).toContain("The app had an uncaught error.");
+    expect(cli.output()).toContain("cleaning up");
+  });
+
   test("--env overrides the shell's database under any name, and --url is rejected", async () => {
     const shell = { APP_URL: `${fixture.url}_gone` };
     const cli = await startCli(folder, ["worker", "--env", ".env"], shell);

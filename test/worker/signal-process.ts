@@ -51,6 +51,13 @@ if (process.env["DELAYS_DUPLICATE"])
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 300);
     }),
   );
+// The test causes an uncaught error with SIGHUP.
+process.on("SIGHUP", () => {
+  setImmediate(report, { type: "survived" });
+  if (process.env["ERROR"] === "uncaughtException") throw new Error("oops");
+  void Promise.reject(new Error("oops"));
+});
+if (process.env["LISTENS_FOR"]) process.on(process.env["LISTENS_FOR"], () => {});
 await stopped;
 report({ type: "resolved" });
 await db.$client.end();

@@ -16,7 +16,8 @@ const CLOSE_POOL_MS = 1_000;
 export const worker: Command = defineCommand({
   usage: "[<file>]",
   about: `Run the worker that a file exports, with its schedules. The default is the file that init wrote.
-NODE_ENV defaults to production. On SIGTERM or SIGINT, the worker waits for its running jobs.
+NODE_ENV defaults to production. On SIGTERM, SIGINT or an uncaught error, the worker waits for its
+running jobs.
 
 Exit codes:
   0         It was told to stop, and every job was finished or released
@@ -91,6 +92,8 @@ async function supervise(
   // Joins the shutdown of runUntilSignal, to get its report.
   process.once("SIGINT", stop).once("SIGTERM", stop);
   await stopped.finally(() => clearInterval(poll));
+  // This is how runUntilSignal reports an uncaught error, which it has logged.
+  if (process.exitCode === 1) problem ??= "The app had an uncaught error.";
   if ((await report)?.abandoned.length) problem ??= "Some jobs were abandoned.";
   return { problem, signal };
 }

@@ -1,7 +1,6 @@
 /** The child process of `dev`, which runs one version of the app's code. */
 import process from "node:process";
 import { setTimeout } from "node:timers/promises";
-import { inspect } from "node:util";
 import type { Instrumentation } from "../../base/instrumentation.js";
 import { drizzleExecutor } from "../../db/executor.js";
 import { isQueueError } from "../../errors.js";
@@ -45,11 +44,6 @@ export async function runApp(file: string, token: string, context: CommandContex
   });
   // With DRIZZLE_QUEUE_DEV set, the first signal releases the running jobs and exits.
   stop = () => process.emit("SIGTERM", "SIGTERM");
-  if (process.listenerCount("uncaughtException") === 0)
-    process.on("uncaughtException", (error) => {
-      process.stderr.write(`${inspect(error)}\n`);
-      stop();
-    });
   await api.runUntilSignal(worker);
   process.exit(0);
 }
