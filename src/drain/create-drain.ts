@@ -311,10 +311,11 @@ function createDrainComponents<
       instrumentation,
     },
   );
-  const scheduleNames = Object.keys(schedules ?? {});
+  // Separate from the worker, because most rounds need no scheduler.
+  const createScheduler = prepareWorkerScheduler(options, instrumentation);
   const find = createNextDueQuery(queue.tables, {
     ...toNextDueOptions(queue, resolveServedJobs(options)),
-    schedules: scheduleNames,
+    schedules,
     userScheduleJobs: userSchedules ? Object.keys(jobsByAllNames(queue.jobs)) : undefined,
   });
   const executor = hedgedExecutor(db, driver);
@@ -327,9 +328,8 @@ function createDrainComponents<
         throw error;
       }),
     worker,
-    // Separate from the worker, because most rounds need no scheduler.
-    createScheduler: prepareWorkerScheduler(options, instrumentation),
-    schedules: scheduleNames.length,
+    createScheduler,
+    schedules: Object.keys(schedules ?? {}).length,
     tally,
     timer,
     maxDurationMs,

@@ -61,7 +61,7 @@ export interface NextDue {
   readonly tasks: readonly string[];
   /** True if the query hit its row limit, so `tasks` may omit a background task that has work. */
   readonly isPartial: boolean;
-  /** How many of the app's schedules already have a row in the database. */
+  /** How many of the app's schedules have a row that holds no other pattern. */
   readonly schedules: number;
   /** When the next schedule is due. Null if none is. */
   readonly schedulesMs: number | null;

@@ -49,7 +49,7 @@ export function defineSchedulesTable<Name extends string>(
     lastJobId: bigint("last_job_id", { mode: "number" }),
     // When the schedule was paused. Null if it is not paused.
     pausedAt: timestamptz("paused_at"),
-    // The pattern and its time zone as last seen by a scheduler, for display.
+    // The pattern and its time zone as last seen by a scheduler, to detect a change.
     cron: text("cron"),
     timeZone: text("time_zone"),
   };

@@ -14,7 +14,11 @@ import { LEGACY_ROWS_DUE_FRAGMENT } from "../features/legacy-rows/sql.js";
 import { type ClaimLimit, toClaimLimits } from "../features/limits/claim-limit.js";
 import { limitsDueFragment } from "../features/limits/due-sql.js";
 import { orderingDueFragment, UNBLOCK_TASK } from "../features/ordering/sql.js";
-import { createNextOccurrenceQuery, nextScheduleDueSql } from "../features/schedules/sql.js";
+import {
+  createNextOccurrenceQuery,
+  nextScheduleDueSql,
+  type SchedulePatterns,
+} from "../features/schedules/sql.js";
 import { nextStartDeadlineSql } from "../features/start-within/sql.js";
 import { namesWithStartWithin } from "../features/start-within/worker.js";
 import { jobsToWakeSql } from "../features/steps/wake-sql.js";
@@ -44,10 +48,10 @@ export interface NextDueOptions extends ServedJobs {
    */
   readonly skipUnreadableMs: number;
   /**
-   * The schedule names. If there are none, the schedules table is not read, since the role may lack
+   * The schedules. If there are none, the schedules table is not read, since the role may lack
    * access to it.
    */
-  readonly schedules?: readonly string[] | undefined;
+  readonly schedules?: SchedulePatterns | undefined;
   /** For these job names, also check the schedules that `queue.schedule` created at run time. */
   readonly userScheduleJobs?: readonly string[] | undefined;
 }
@@ -88,7 +92,7 @@ export const nextDueSqlFragments = (options: NextDueOptions): readonly NextDueFr
   hasFollowUpWorkSql(options.namesWithCancelHook ?? []),
   nextStartDeadlineSql(options.namesWithDeadline ?? []),
   LEGACY_ROWS_DUE_FRAGMENT,
-  nextScheduleDueSql(options.schedules ?? [], options.userScheduleJobs),
+  nextScheduleDueSql(options.schedules ?? {}, options.userScheduleJobs),
 ];
 
 /**

@@ -254,7 +254,9 @@ test("returns the number of stored schedules and the next due time of an unpause
        ('a', now(), now() + interval '1 hour', null), ('b', now(), now(), now()), ('c', now(), null, null), ('other', now(), now(), null)`,
   );
   const { nowMs, schedules, schedulesMs } = await queryNextDue({
-    schedules: ["a", "b", "c", "new"],
+    schedules: Object.fromEntries(
+      ["a", "b", "c", "new"].map((name) => [name, { cron: "0 * * * *" }]),
+    ),
   });
   expect(schedules).toBe(3);
   expect(Math.round(((schedulesMs ?? 0) - nowMs) / 1_000)).toBe(3_600);

@@ -85,7 +85,7 @@ export function findStuckWork(snapshot: QueueSnapshot): readonly StuckWorkIssue[
     ...lateQueues.map((queue) => reportQueueLag(queue, late, snapshot)),
     ...schedules
       .filter((schedule) => isOverdue(schedule, now))
-      .map((schedule) => reportOverdueSchedule(schedule, now)),
+      .map((schedule) => reportOverdueSchedule(schedule, snapshot)),
   ];
 }
 
@@ -101,8 +101,8 @@ export function checkStuckWork(snapshot: QueueSnapshot, isPooled = false): reado
   if (unserved.length === 0 || findings.some(({ check }) => check === "workers")) return findings;
   const names = formatList(unserved.map((count) => toPlainText(jobAndQueueLabel(count))));
   const fact = `No worker serves these upcoming jobs: ${names}.`;
-  const remedy =
-    "Start a worker that has handlers for them. If they are no longer needed, cancel them.";
+  const remedies = new Set(unserved.map((count) => adviseOnMissingWorker(count, snapshot)));
+  const remedy = `${[...remedies].slice(0, 5).join(" ")} If the jobs are no longer needed, cancel them.`;
   const level = unserved.some(hasWaitingJobs) ? "error" : "warning";
   return [{ level: isPooled ? "hint" : level, check: "workers", fact, remedy }, ...findings];
 }
@@ -161,20 +161,28 @@ function describeWaitingJobs(counts: readonly JobCounts[], now: Date): string {
   return `${waiting}, the oldest for ${formatDuration(Number(now) - Math.min(...times))}`;
 }
 
+const hasWorkers = (snapshot: QueueSnapshot): boolean =>
+  snapshot.workers.some(({ isAlive }) => isAlive) ||
+  describeUnregisteredWorkers(snapshot) !== undefined;
+
+function adviseOnMissingWorker({ queue, name }: JobCounts, { workers }: QueueSnapshot): string {
+  return workers.some(({ isAlive, names }) => isAlive && names.includes(name))
+    ? `A running worker has the handler, but serves other queues. Add "${queue}" to a worker's queues option.`
+    : `Run a worker or drain that has the handler. If the job was moved or renamed, add the old queue to its queues option, or the old name to the job's earlierNames.`;
+}
+
 function reportMissingWorkers(
   counts: readonly JobCounts[],
   snapshot: QueueSnapshot,
 ): readonly StuckWorkIssue[] {
-  const { workers, now } = snapshot;
+  const { now } = snapshot;
   const stuck = (description: StuckWorkIssue["description"], remedy: string): StuckWorkIssue => ({
     level: "error",
     check: "workers",
     description,
     remedy: [remedy],
   });
-  const hasWorkers =
-    workers.some(({ isAlive }) => isAlive) || describeUnregisteredWorkers(snapshot) !== undefined;
-  if (counts.length > 0 && !hasWorkers)
+  if (counts.length > 0 && !hasWorkers(snapshot))
     return [
       stuck(
         richText`No workers are running. ${describeWaitingJobs(counts, now)}.`,
@@ -184,7 +192,7 @@ function reportMissingWorkers(
   return counts.map((count) =>
     stuck(
       richText`No worker serves ${jobAndQueueLabel(count)}. ${describeWaitingJobs([count], now)}.`,
-      "Start a worker that has a handler for it.",
+      adviseOnMissingWorker(count, snapshot),
     ),
   );
 }
@@ -280,9 +288,34 @@ function reportQueueLag(
   };
 }
 
-const reportOverdueSchedule = ({ name, nextDueAt }: StoredSchedule, now: Date): StuckWorkIssue => ({
-  level: "warning",
-  check: "schedules",
-  description: richText`Schedule ${highlightName(name)} was due ${formatRelativeTime(nextDueAt ?? now, now)}, but no job was enqueued.`,
-  remedy: richText`Start a scheduler, or delete the row if the schedule was removed from the code: ${{ kind: "schedules", text: "schedules" }}.`,
-});
+/**
+ * Schedulers do not register, so removing an app's only schedule looks like a scheduler that is
+ * down. If workers are running, it counts as removed once it is overdue by this long.
+ */
+const ASSUME_REMOVED_AFTER_MS = 7 * 86_400_000;
+
+function reportOverdueSchedule(schedule: StoredSchedule, snapshot: QueueSnapshot): StuckWorkIssue {
+  const { now, schedules } = snapshot;
+  const { name } = schedule;
+  const dueAt = schedule.nextDueAt ?? now;
+  // Resuming a schedule also advances `lastDueAt`, but leaves `nextDueAt` to a scheduler.
+  const isPassedOver = schedules.some(
+    (other) =>
+      other.lastDueAt >= dueAt &&
+      other.nextDueAt !== null &&
+      other.pausedAt === null &&
+      !isOverdue(other, now),
+  );
+  const isAbandoned = Number(now) - Number(dueAt) > ASSUME_REMOVED_AFTER_MS && hasWorkers(snapshot);
+  return {
+    level: isPassedOver || isAbandoned ? "hint" : "warning",
+    check: "schedules",
+    description: richText`Schedule ${highlightName(name)} was due ${formatRelativeTime(dueAt, now)}, but no job was enqueued.${isPassedOver ? " Other schedules have run since." : ""}`,
+    remedy: richText`If it should run, start the worker or scheduler that has it, or look for schedule.errored in its log: ${{ kind: "schedules", text: "schedules" }}. If it was removed from the code, pause it.`,
+    suggestion: {
+      field: "name",
+      value: name,
+      actions: [["pause-schedule", "Pause", `Pause ${name}`]],
+    },
+  };
+}

@@ -47,7 +47,7 @@ export interface SchedulesAdmin {
    * and its last and next due times.
    *
    * If an unpaused schedule's `nextDueAt` is well in the past, either no scheduler is running or
-   * the schedule was removed from the code. In the latter case you can delete its row.
+   * the schedule was removed from the code. In the latter case you can pause it or delete its row.
    */
   readonly listSchedules: (db: PgExecutor) => Promise<readonly StoredSchedule[]>;
 
@@ -148,8 +148,8 @@ export const schedulesAdmin = (queue: AdminQueueConfig): SchedulesAdmin => ({
 export interface StoredSchedule {
   readonly name: string;
   /**
-   * All occurrences up to this time were enqueued or skipped. For a new or resumed schedule, the
-   * time when it began.
+   * All occurrences up to this time were enqueued or skipped. For a new, changed or resumed
+   * schedule, it may be the time when it began.
    */
   readonly lastDueAt: Date;
   /**

@@ -85,6 +85,7 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
   const readBackoff = createRetryBackoff(ERROR_BACKOFF);
   const createBackoff = createRetryBackoff(ERROR_BACKOFF);
   let isFirstRun = true;
+  let firstReadMs: number | undefined;
   /** Schedules whose rows were inserted but not yet read back. */
   const created = new Set<string>();
 
@@ -117,14 +118,15 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
   /** Runs the code-defined schedules. @returns The monotonic time of the next run. */
   const runCodeSchedules = async (): Promise<number> => {
     if (runners.size === 0) return Infinity;
-    const { rows, clock } = await readScheduleRows(context, schedules);
+    const { rows, clock, startedMs } = await readScheduleRows(context, schedules, firstReadMs);
+    firstReadMs = startedMs;
     readBackoff.reset();
     let nextAtMs = Infinity;
     for (const name of rows.keys()) created.delete(name);
     for (const [name, run] of runners) {
       if (isStopped) return nextAtMs;
       const row = rows.get(name);
-      if (row !== undefined) nextAtMs = Math.min(nextAtMs, await run(row, clock));
+      if (row !== undefined) nextAtMs = Math.min(nextAtMs, await run(row, clock, startedMs));
     }
     const missing = [...runners.keys()].filter((name) => !rows.has(name));
     // Create rows last, since the insert may wait for a lock.

@@ -57,6 +57,21 @@ export function parseStoredOccurrences(option: string, cron: unknown, zone: unkn
     throw usageError(
       `${option}.cron is never due: its dates do not exist. Correct its day, month or year.`,
     );
+  return toOccurrences(nextAfter);
+}
+
+/** The occurrences of `before` up to and including `atMs`, followed by those of `after`. */
+export const switchOccurrences = (
+  before: Occurrences | undefined,
+  atMs: number,
+  after: Occurrences,
+): Occurrences =>
+  toOccurrences((ms) => {
+    const nextMs = before?.nextAfter(ms) ?? Infinity;
+    return nextMs <= atMs ? nextMs : after.nextAfter(Math.max(ms, atMs));
+  });
+
+function toOccurrences(nextAfter: FindNextDue): Occurrences {
   return {
     nextAfter,
     latestBetween: (afterMs, untilMs, limit) => latestBetween(nextAfter, afterMs, untilMs, limit),

@@ -6,6 +6,7 @@ import { eventError } from "../../base/sanitize-error.js";
 import { createRetryBackoff, monotonicMs, timing } from "../../base/time.js";
 import type { Executor, PgTransaction } from "../../db/executor.js";
 import { isLockTimeout } from "../../db/sql-errors.js";
+import { getEffectiveOccurrences, hasOtherPattern, reconcileRow } from "./changed-pattern.js";
 import type { ValidSchedule } from "./define.js";
 import {
   enqueueOccurrences,
@@ -55,7 +56,7 @@ export function createScheduleRunner(
   context: SchedulerContext,
   schedule: ValidSchedule,
   enqueueJob: EnqueueOccurrence,
-): (row: ScheduleRow, clock: DbClock) => Promise<number> {
+): (row: ScheduleRow, clock: DbClock, startedMs: number) => Promise<number> {
   const { emit } = context;
   const { name, job, occurrences } = schedule;
   const eventFields = { schedule: name, jobName: job };
@@ -104,15 +105,22 @@ export function createScheduleRunner(
     monotonicMs() + (occurrences.nextAfter(afterMs) ?? Infinity) - clock();
 
   /** Enqueues the schedule's due jobs. Returns the monotonic time of its next due time or retry. */
-  const enqueue = async (lastDueMs: number, dueMs: number, clock: DbClock): Promise<number> => {
+  const enqueue = async (
+    row: ScheduleRow,
+    effective: ValidSchedule,
+    dueMs: number,
+    clock: DbClock,
+  ): Promise<number> => {
+    const { lastDueMs } = row;
     try {
-      const results = await enqueueDueOccurrences(context, schedule, lastDueMs, enqueueJob);
+      const results = await enqueueDueOccurrences(context, effective, lastDueMs, enqueueJob);
       errorBackoff.reset();
       const last = results.at(-1);
       if (last === undefined) return backOffFromLock(lastDueMs, dueMs);
       resetLockBackoff();
       for (const result of results) emit(toOccurrenceEvent(eventFields, result));
-      return nextOccurrenceAt(last.dueMs, clock);
+      // After catching up on the old pattern, run again at once to store the new one.
+      return hasOtherPattern(row, schedule) ? 0 : nextOccurrenceAt(last.dueMs, clock);
     } catch (error) {
       const retryInMs = errorBackoff.recordError();
       emitError(dueMs, error, retryInMs);
@@ -134,12 +142,17 @@ export function createScheduleRunner(
     emitError(lastDueMs, error, aheadMs);
   };
 
-  return async ({ lastDueMs, isPaused }, clock) => {
+  return async (row, clock, startedMs) => {
+    const { lastDueMs, isPaused } = row;
     const retryAtMs = Math.max(errorBackoff.untilMs(), lockBackoff.untilMs());
     if (monotonicMs() < retryAtMs) return retryAtMs;
     const nowMs = clock();
-    const [dueMs] = isPaused ? [] : occurrences.latestBetween(lastDueMs, nowMs, 1);
-    if (dueMs !== undefined) return enqueue(lastDueMs, dueMs, clock);
+    const effective = {
+      ...schedule,
+      occurrences: getEffectiveOccurrences(row, schedule, startedMs),
+    };
+    const [dueMs] = isPaused ? [] : effective.occurrences.latestBetween(lastDueMs, nowMs, 1);
+    if (dueMs !== undefined) return enqueue(row, effective, dueMs, clock);
     reportIfAhead(lastDueMs, nowMs);
     resetLockBackoff();
     return nextOccurrenceAt(Math.max(lastDueMs, nowMs), clock);
@@ -181,29 +194,34 @@ async function enqueueDueOccurrences(
   return transactWithTimeout(context, work, (results) => results.length > 0);
 }
 
-/**
- * Reads the schedules' rows, keyed by name; a new schedule has none yet. Also corrects any outdated
- * `next_due_at` or pattern, which operators see.
- */
+interface ScheduleRows {
+  /** Keyed by name. A new schedule has no row yet. */
+  readonly rows: ReadonlyMap<string, ScheduleRow>;
+  readonly clock: DbClock;
+  /** The server's time at the scheduler's first read. */
+  readonly startedMs: number;
+}
+
+/** Reads the schedules' rows, and corrects any outdated due times or pattern. */
 export function readScheduleRows(
   context: SchedulerContext,
   schedules: readonly ValidSchedule[],
-): Promise<{ readonly rows: ReadonlyMap<string, ScheduleRow>; readonly clock: DbClock }> {
+  firstReadMs: number | undefined,
+): Promise<ScheduleRows> {
   const names = schedules.map(({ name }) => name);
   return transactWithTimeout(context, async (executor) => {
     const { rows, nowMs } = await readSchedules(executor, context.tables, names);
     const receivedAtMs = monotonicMs();
-    const outdated = schedules.flatMap(({ name, occurrences, cron, timeZone }) => {
-      const row = rows.get(name);
-      if (row === undefined) return [];
-      const nextDueMs = occurrences.nextAfter(row.lastDueMs) ?? null;
-      const isCurrent =
-        nextDueMs === row.nextDueMs && cron === row.cron && timeZone === row.timeZone;
-      return isCurrent ? [] : [{ name, nextDueMs, cron, timeZone }];
+    const startedMs = firstReadMs ?? nowMs;
+    const outdated = schedules.flatMap((schedule) => {
+      const row = rows.get(schedule.name);
+      const current = row && reconcileRow(row, schedule, startedMs);
+      return current ? [{ ...current, name: schedule.name }] : [];
     });
-    await updateNextDue(executor, context.tables, outdated);
+    const updated = new Set(await updateNextDue(executor, context.tables, outdated));
+    for (const row of outdated) if (updated.has(row.name)) rows.set(row.name, row);
     // Response latency puts this clock slightly behind the server's, so nothing is enqueued early.
-    return { rows, clock: () => nowMs + monotonicMs() - receivedAtMs };
+    return { rows, startedMs, clock: () => nowMs + monotonicMs() - receivedAtMs };
   });
 }
 

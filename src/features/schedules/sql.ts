@@ -49,19 +49,30 @@ const earliestUserSchedulesSql = (names: string, condition = "is not null"): str
   ) as first`;
 
 const SCHEDULE_SUMMARY_SQL = `
-  select count(*) as number, min(next_due_at) filter (where paused_at is null) as at
+  select count(*) filter (where cron is null or concat_ws(' ', name, cron, time_zone) = any($patterns::text::text[])) as number,
+    min(next_due_at) filter (where paused_at is null) as at
   from {schedules} where name = any($schedules::text::text[])`;
 
+/** The patterns of code-defined schedules, by schedule name. */
+export type SchedulePatterns = Readonly<
+  Record<string, { readonly cron: string; readonly timeZone?: string | undefined }>
+>;
+
 /**
- * A SQL fragment that counts how many of the named schedules have a row, and finds the next due
- * time. It only references the tables that it needs, since the role may lack grants on the others.
+ * A SQL fragment that finds the next due time, and counts the schedules whose row exists and holds
+ * no other pattern. It only references the tables that it needs, since the role may lack grants on
+ * the others.
  *
  * @param userScheduleJobs The job names whose user schedules are included in the due time.
  */
 export function nextScheduleDueSql(
-  names: readonly string[],
+  schedules: SchedulePatterns,
   userScheduleJobs: readonly string[] | undefined,
 ): NextDueFragment {
+  const names = Object.keys(schedules);
+  const patterns = Object.entries(schedules).map(
+    ([name, { cron, timeZone }]) => `${name} ${cron} ${timeZone ?? "UTC"}`,
+  );
   const withUserSchedules = `
     select number, least(at, (select min(next_due_at) from (${earliestUserSchedulesSql("$scheduled_jobs")}) as user_schedule)) as at
     from (${SCHEDULE_SUMMARY_SQL}) as code_schedule`;
@@ -73,7 +84,11 @@ export function nextScheduleDueSql(
       schedules: "(select number from schedule)",
       schedulesMs: `(select ${dueEpochMsSql("at")} from schedule)`,
     },
-    values: { schedules: pgTextArray(names), scheduled_jobs: pgTextArray(userScheduleJobs ?? []) },
+    values: {
+      schedules: pgTextArray(names),
+      patterns: pgTextArray(patterns),
+      scheduled_jobs: pgTextArray(userScheduleJobs ?? []),
+    },
   };
 }
 
@@ -150,7 +165,7 @@ export async function readSchedules(
   executor: Executor,
   tables: TableNames,
   names: readonly string[],
-): Promise<{ readonly nowMs: number; readonly rows: ReadonlyMap<string, ScheduleRow> }> {
+): Promise<{ readonly nowMs: number; readonly rows: Map<string, ScheduleRow> }> {
   const result = await executor.run(READ_SCHEDULES(tables, { names: pgTextArray(names) }));
   const rows = new Map<string, ScheduleRow>();
   for (const { name, last, next, paused, cron, zone } of result) {
@@ -192,29 +207,38 @@ const UPDATE_NEXT_DUE = statement(
   "note_next_occurrence",
   `
   update {schedules} as schedule
-  set next_due_at = ${fromEpochMsSql("item.next_ms")}, cron = item.cron, time_zone = item.time_zone
+  set next_due_at = ${fromEpochMsSql("item.next_ms")}, cron = item.cron, time_zone = item.time_zone,
+    -- Never move backwards: another scheduler may have advanced the row since it was read.
+    last_due_at = greatest(last_due_at, ${fromEpochMsSql("item.last_ms")})
   from (
     select name from {schedules} where name = any($names::text::text[])
-    -- Only operators read these columns, so a locked row is skipped.
+    -- A locked row is left to the next poll.
     for no key update skip locked
   ) as locked_row join unnest(
-    $names::text::text[], $next_ms::text::bigint[], $crons::text::text[], $zones::text::text[]
-  ) as item(name, next_ms, cron, time_zone) using (name)
-  where schedule.name = locked_row.name`,
+    $names::text::text[], $last_ms::text::bigint[], $next_ms::text::bigint[], $crons::text::text[], $zones::text::text[]
+  ) as item(name, last_ms, next_ms, cron, time_zone) using (name)
+  where schedule.name = locked_row.name
+  returning schedule.name`,
 );
 
-/** Updates `next_due_at` and the pattern that it was computed from, skipping locked rows. */
+/**
+ * Updates the due times and the pattern that they were computed from, skipping locked rows.
+ *
+ * @returns The names of the updated rows.
+ */
 export async function updateNextDue(
   executor: Executor,
   tables: TableNames,
-  schedules: readonly ({ readonly name: string } & Omit<ScheduleRow, "lastDueMs" | "isPaused">)[],
-): Promise<void> {
-  if (schedules.length === 0) return;
+  schedules: readonly ({ readonly name: string } & ScheduleRow)[],
+): Promise<readonly string[]> {
+  if (schedules.length === 0) return [];
   const names = pgTextArray(schedules.map(({ name }) => name));
+  const lastMs = pgIntArray(schedules.map(({ lastDueMs }) => lastDueMs));
   const nextMs = pgIntArray(schedules.map(({ nextDueMs }) => nextDueMs));
   const crons = pgTextArray(schedules.map(({ cron }) => cron));
   const zones = pgTextArray(schedules.map(({ timeZone }) => timeZone));
-  await executor.run(UPDATE_NEXT_DUE(tables, { names, next_ms: nextMs, crons, zones }));
+  const values = { names, last_ms: lastMs, next_ms: nextMs, crons, zones };
+  return (await executor.run(UPDATE_NEXT_DUE(tables, values))).map((row) => String(row["name"]));
 }
 
 const LOCK_SCHEDULE = statement(
