@@ -89,6 +89,17 @@ export type QueueEvent =
       readonly advice: string;
     }
   | {
+      /**
+       * Jobs that this worker could run are in a queue that no registered worker serves for them,
+       * usually because their definition's `queue` has changed.
+       */
+      readonly type: "queue.unserved";
+      readonly workerId: string;
+      readonly queue: string;
+      readonly jobName: string;
+      readonly advice: string;
+    }
+  | {
       /** The jobs table had no storage parameters, so the worker applied the recommended ones. */
       readonly type: "storage.set";
       readonly table: string;

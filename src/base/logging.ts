@@ -70,6 +70,7 @@ const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
   "processed_keys.pruned": "info",
   "queue.paused": "info",
   "queue.resumed": "info",
+  "queue.unserved": "warn",
   "scheduler.started": "info",
   "scheduler.stopped": "info",
   "schedule.enqueued": "info",

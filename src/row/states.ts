@@ -62,6 +62,18 @@ export const isUnblocked = (job = ""): string => `${job}blockers = 0`;
  */
 export const isReady = (job = ""): string => `${isUnfinished(job)} and ${isUnblocked(job)}`;
 
+/** A recursive CTE of the (queue, priority) pairs that have unblocked, unfinished jobs. */
+export const READY_PAIRS_CTE = `pair as (
+    (select queue, priority from {jobs} where ${isReady()} order by queue, priority limit 1)
+    union all
+    select next.queue, next.priority
+    from pair cross join lateral (
+      select queue, priority from {jobs}
+      where ${isReady()} and (queue, priority) > (pair.queue, pair.priority)
+      order by queue, priority limit 1
+    ) as next
+  )`;
+
 /** The job waits for an earlier job with its ordering key. Matches the index of blocked jobs. */
 export const isBlocked = (job = ""): string =>
   `${isUnfinished(job)} and ${job}blockers = ${BLOCKED}`;

@@ -57,9 +57,10 @@ test("runs the remaining jobs after an app removes its per-key limits", async ()
 
 test("the documented SQL lets a worker without per-key limits claim jobs that were enqueued with them", async () => {
   const { db } = fixture;
-  await using early = workerWithoutKeys();
-  await early.start();
   const asleep = await createSleepingJob();
+  await fixture.rows("delete from queue_limits");
+  await using worker = workerWithoutKeys();
+  await worker.start();
   const later = await withKeys.enqueueNow(db, "sync", tenant, { delayMs: 3_600_000 });
   const due = await withKeys.enqueueNow(db, "sync", tenant);
   const admin = createAdmin({ queue: withKeys });

@@ -12,6 +12,7 @@ import {
   isBlocked,
   isFinished,
   isReady,
+  READY_PAIRS_CTE,
 } from "../../row/states.js";
 
 /** Job counts by state for one queue and job name. */
@@ -57,18 +58,6 @@ export interface JobCounts {
   /** Whether the queue is paused. */
   readonly isPaused: boolean;
 }
-
-/** A recursive CTE of the (queue, priority) pairs that have unblocked, unfinished jobs. */
-export const READY_PAIRS_CTE = `pair as (
-    (select queue, priority from {jobs} where ${isReady()} order by queue, priority limit 1)
-    union all
-    select next.queue, next.priority
-    from pair cross join lateral (
-      select queue, priority from {jobs}
-      where ${isReady()} and (queue, priority) > (pair.queue, pair.priority)
-      order by queue, priority limit 1
-    ) as next
-  )`;
 
 /** Counts the first `$limit` jobs of one queue and priority, by name and state. */
 const COUNT_PER_PRIORITY_SQL = `

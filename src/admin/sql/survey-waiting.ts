@@ -10,8 +10,7 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { ERROR_FINGERPRINT_SQL, STEP_NAME_MARKER } from "../../row/error-fingerprint.js";
 import { epochMsToDate } from "../../row/read.js";
-import { displayStateSql, isDue, isDueLater, isReady } from "../../row/states.js";
-import { READY_PAIRS_CTE } from "./count-jobs.js";
+import { displayStateSql, isDue, isDueLater, isReady, READY_PAIRS_CTE } from "../../row/states.js";
 
 /** Counts of the examined jobs of one queue and job name. */
 export interface WaitingCounts {

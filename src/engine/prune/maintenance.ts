@@ -8,6 +8,7 @@ import { JOB_OUTCOMES } from "../../row/types.js";
 import type { BackgroundTask } from "../background-tasks.js";
 import type { WorkerContext, WorkerFeature } from "../context.js";
 import type { FeatureSql } from "../settle/sql.js";
+import { watchUnservedQueues } from "../unserved-queues.js";
 import { createDeletedKeysPass } from "./deleted-keys.js";
 import { createPrunePass, type PrunePass, type Pruner, RESCAN_INTERVAL_MS } from "./prune-pass.js";
 import {
@@ -23,7 +24,7 @@ const FIRST_PRUNE_DELAY_MS = 100;
 
 /**
  * Creates the background task that prunes expired rows once a minute. It also checks row-level
- * security and, once, sets the storage parameters of the jobs table.
+ * security, looks for unserved queues and, once, sets the storage parameters of the jobs table.
  */
 export function createMaintenanceTask(
   context: WorkerContext,
@@ -123,6 +124,7 @@ export function createMaintenanceTask(
 
   const passes = [
     { statement: "check row security", pass: watchRowSecurity(connection, context) },
+    { statement: "check queues", pass: watchUnservedQueues(connection, context) },
     { statement: "set storage", pass: configureStorage },
     ...prunePasses.map((pass) => ({ statement: "prune", pass })),
   ];

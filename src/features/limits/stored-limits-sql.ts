@@ -57,15 +57,23 @@ export interface StoredLimits {
   readonly overridden: readonly { queue: string; hasKeys: boolean; hasRunning: boolean }[];
 }
 
+export async function readStoredLimits(
+  executor: Executor,
+  tables: TableNames,
+): Promise<StoredLimits> {
+  const [row] = await executor.run(READ_KEY_LIMITS(tables));
+  return readJson(row?.["result"]) ?? { perKey: {}, overridden: [] };
+}
+
 /** Writes each queue's `perKey` to the limits table, and returns what was stored before. */
 export async function storeKeyLimits(
   executor: Executor,
   tables: TableNames,
   limits: QueueLimits,
 ): Promise<StoredLimits> {
-  const [row] = await executor.run(READ_KEY_LIMITS(tables));
+  const stored = await readStoredLimits(executor, tables);
   const keyed = toClaimLimits(limits, Object.keys(limits)).filter(({ perKey }) => perKey);
   const values = { limits: JSON.stringify(keyed.map(limitValues)) };
   if (keyed.length > 0) await executor.run(STORE_KEY_LIMITS(tables, values));
-  return readJson(row?.["result"]) ?? { perKey: {}, overridden: [] };
+  return stored;
 }

@@ -13,7 +13,7 @@ import { addParkingTask } from "./per-key/parking.js";
 import { JOB_START_TIMEOUT_MS, pruneLimits } from "./per-key/starts-sql.js";
 import type { PerKeyRequest } from "./per-key/strategy.js";
 import type { LimitedClaimResult, LimitedRequest } from "./sql.js";
-import { type StoredLimits, storeKeyLimits } from "./stored-limits-sql.js";
+import { readStoredLimits, type StoredLimits, storeKeyLimits } from "./stored-limits-sql.js";
 import { confirmBatchDelayMs, storedLimitStrategies } from "./strategy.js";
 import { createThrottleHooks } from "./throttle.js";
 
@@ -125,11 +125,20 @@ export function limitsWorker(
    */
   let piggybacked: readonly UnconfirmedClaim[] = [];
 
+  const inheritedQueues = new Set<string>();
+  const inherit = ({ perKey }: StoredLimits): void => {
+    for (const strategy of storedLimitStrategies(strategyOptions, limits, perKey)) {
+      if (inheritedQueues.has(strategy.queue)) continue;
+      inheritedQueues.add(strategy.queue);
+      strategies.add(strategy);
+      loops.wake();
+    }
+  };
+
   const store = async (): Promise<void> => {
     const stored = await storeKeyLimits(connectionFor("background"), tables, limits);
     isStored = true;
-    for (const inherited of storedLimitStrategies(strategyOptions, limits, stored.perKey))
-      strategies.add(inherited);
+    inherit(stored);
     reportUnusedOverrides(context, stored);
   };
 
@@ -222,6 +231,10 @@ export function limitsWorker(
       strategies.onCapacityFreed(queue);
       if (leased !== undefined) throttles.onJobEnd(leased);
     },
-    createPrunePasses: (pruner) => [() => pruneLimits(pruner.connection, tables, pruner.isStopped)],
+    createPrunePasses: (pruner) => [
+      () => pruneLimits(pruner.connection, tables, pruner.isStopped),
+      // A version that adds `perKey` may be deployed and rolled back while this worker keeps running.
+      () => readStoredLimits(pruner.connection, tables).then(inherit),
+    ],
   };
 }

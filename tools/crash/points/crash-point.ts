@@ -216,6 +216,7 @@ const POSTGRES_JS_POINTS: readonly CrashPoint[] = [
 export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "session settings", by: "worker", statement: /^set / },
   { name: "backend pid", by: "worker", statement: /^select pg_catalog\.pg_backend_pid/ },
+  { name: "check for unserved queues", by: "worker", statement: /^find_unserved_jobs/ },
   { name: "check row-level security", by: "worker", statement: /^find_hidden_rows/ },
   { name: "check the migration", by: "worker", statement: /^find_missing/ },
   { name: "read the limits of keys", by: "worker", statement: /^read_key_limits/ },

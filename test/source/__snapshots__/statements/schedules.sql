@@ -315,10 +315,18 @@ from (
 update {schedules} as schedule
 set next_due_at = 'epoch'::timestamptz + item.next_ms::bigint * interval '1 millisecond',
 cron = item.cron,
-time_zone = item.time_zone
+time_zone = item.time_zone,
+last_due_at = greatest(last_due_at, 'epoch'::timestamptz + item.last_ms::bigint * interval '1 millisecond')
 from ( select name from {schedules} where name = any($names::text::text[]) for no key update skip locked ) as locked_row
-join unnest( $names::text::text[], $next_ms::text::bigint[], $crons::text::text[], $zones::text::text[] ) as item(name, next_ms, cron, time_zone) using (name)
+join unnest(
+  $names::text::text[],
+  $last_ms::text::bigint[],
+  $next_ms::text::bigint[],
+  $crons::text::text[],
+  $zones::text::text[]
+) as item(name, last_ms, next_ms, cron, time_zone) using (name)
 where schedule.name = locked_row.name
+returning schedule.name
 
 -- pause_schedule
 with found as (
