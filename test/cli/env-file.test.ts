@@ -1,8 +1,9 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import process from "node:process";
 import fc from "fast-check";
-import { afterAll, describe, expect, test } from "vitest";
+import { afterAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { layerVariables, parseEnvFile } from "../../src/cli/env-files.js";
 import { resolveDatabaseUrl } from "../../src/cli/environment.js";
 
@@ -72,6 +73,25 @@ test.each([
     { A: value, CHAIN: "$B!" },
   ];
   expect(layerVariables(files, { SHELL_WINS: "shell" })["A"]).toBe(expected);
+});
+
+test.each([
+  [".env.development", ".env"],
+  [".env.local", ".env.development"],
+  [".env.development.local", ".env.local"],
+])("%s overrides %s, as in Next.js", (winner, loser) => {
+  const folder = mkdtempSync(join(tmpdir(), "env-file-"));
+  const original = process.cwd();
+  onTestFinished(() => {
+    vi.unstubAllEnvs();
+    process.chdir(original);
+    rmSync(folder, { recursive: true });
+  });
+  process.chdir(folder);
+  vi.stubEnv("NODE_ENV", undefined);
+  vi.stubEnv("DATABASE_URL", undefined);
+  for (const file of [winner, loser]) writeFileSync(file, `DATABASE_URL=${URL}${file}`);
+  expect(resolveDatabaseUrl({ isReadOnly: true })).toBe(`${URL}${winner}`);
 });
 
 describe("database URL", () => {

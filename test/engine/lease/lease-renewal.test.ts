@@ -91,6 +91,33 @@ test("retries failed renewals with backoff, and gives up when the lease expires"
   expect((lost[0]?.[2] ?? 0) - startedAt).toBeLessThan(9_100);
 });
 
+test("counts a renewed lease from the request, however late the response arrives", async () => {
+  const leaseMs = 9_000;
+  const leased = new LeasedJob(
+    job,
+    defineJob({ payload: z.object({}), leaseMs }),
+    performance.now(),
+  );
+  let sentAtMs = 0;
+  const renew = vi
+    .fn<NonNullable<KeeperArgs[2]>>(() => new Promise(noop))
+    .mockImplementationOnce(() => {
+      sentAtMs = performance.now();
+      return new Promise((resolve) => setTimeout(() => resolve(new Map()), 2_000));
+    });
+  const expiredAtMs: number[] = [];
+  const keeper = createStubbedKeeper({
+    leasedJobs: () => [leased],
+    renew,
+    expire: () => void expiredAtMs.push(performance.now()),
+  });
+  keeper.watch();
+  await vi.advanceTimersByTimeAsync(2 * leaseMs);
+  keeper.stop();
+  // From this moment, the server may give the job to another worker.
+  expect(expiredAtMs[0]).toBe(sentAtMs + leaseMs);
+});
+
 test.for([
   ["until the renewal succeeds", () => Promise.resolve(new Map()), 3_070],
   ["but not for long if it hangs", () => new Promise<never>(() => {}), 3_220],
