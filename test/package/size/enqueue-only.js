@@ -1,4 +1,4 @@
-/** The imports of an enqueue-only web process. .size-limit.js caps its bundle size. */
+/** The imports of an enqueue-only web process. `npm run size` prints its bundle size. */
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import * as z from "zod/mini";
 
