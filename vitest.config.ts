@@ -3,6 +3,7 @@ import { fileURLToPath } from "node:url";
 import { defineConfig, type TestProjectInlineConfiguration } from "vitest/config";
 import { HOOK_TIMEOUT_MS } from "./test/support/current-test.js";
 import { replacePackage } from "./test/support/matrix/replace-package.js";
+import { LongFilesFirst } from "./test/support/sequencer.js";
 
 const source = (path: string) => fileURLToPath(new URL(`src/${path}`, import.meta.url));
 /** Resolves a wrapped entry point that stops its workers and schedulers when the test ends. */
@@ -65,6 +66,7 @@ export default defineConfig({
     // PostgreSQL and the child processes of tests need CPU time too.
     maxWorkers: 2,
     pool: "forks",
+    sequence: { sequencer: LongFilesFirst },
     coverage: {
       provider: "v8",
       include: ["src/**/*.ts"],
@@ -96,7 +98,7 @@ export default defineConfig({
         execArgv: ["--liftoff-only"],
       }),
       project("isolated", { ...MOSTLY_WAITING, testTimeout: 60_000 }),
-      project("heavy", { testTimeout: 120_000 }),
+      project("heavy", { testTimeout: 120_000, isolate: false }),
       project("release", { testTimeout: 600_000 }),
       project("types", {
         include: [],

@@ -18,7 +18,6 @@ import {
   DRIZZLE_MAJORS,
   NOTHING_TO_GENERATE,
   NOTHING_TO_PUSH,
-  removeBuiltPackage,
 } from "../migrations/fixture-app.js";
 import { collectStartupWarnings, runDoctor } from "./app.js";
 
@@ -44,7 +43,7 @@ describe.skipIf(CITUS_PROGRAMS === undefined)("layouts on Citus (needs CITUS_POS
     await coordinator.rows("create table plans (id integer primary key)");
     await coordinator.rows("select create_reference_table('plans')");
   });
-  afterAll(() => cluster.dispose().then(removeBuiltPackage));
+  afterAll(() => cluster.dispose());
 
   test("the migration shares a transaction with migrations that distribute tables", async () => {
     const distribute = (table: string): string[] => [

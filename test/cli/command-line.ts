@@ -4,8 +4,7 @@ import { join } from "node:path";
 import process from "node:process";
 import { text } from "node:stream/consumers";
 import { fileURLToPath } from "node:url";
-import { buildPackage } from "../../tools/build/bundle.js";
-import { buildFolder } from "../support/build-folder.js";
+import { getBuiltPackage } from "../support/built-package.js";
 
 const projectFolder = fileURLToPath(new URL("../..", import.meta.url));
 
@@ -58,17 +57,6 @@ export async function runCommand(
   return { code: code as number | null, output, errors };
 }
 
-let cliPath: Promise<string> | undefined;
-
-/** Returns the path of the CLI's release build, which is compiled once per test process. */
-export const getCliPath = (): Promise<string> => {
-  const released = process.env["COMMAND_LINE_PROGRAM"];
-  cliPath ??= released === undefined ? buildProgram() : Promise.resolve(released);
-  return cliPath;
-};
-
-async function buildProgram(): Promise<string> {
-  const folder = buildFolder("cli");
-  await buildPackage(folder);
-  return join(folder, "dist/cli/main.js");
-}
+/** Returns the path of the CLI's release build. */
+export const getCliPath = async (): Promise<string> =>
+  process.env["COMMAND_LINE_PROGRAM"] ?? join(await getBuiltPackage(), "dist/cli/main.js");

@@ -1,13 +1,6 @@
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { createDatabase, type TestDatabase } from "../support/database.js";
-import {
-  createFixtureApp,
-  DRIZZLE_MAJORS,
-  type FixtureApp,
-  removeBuiltPackage,
-} from "./fixture-app.js";
-
-afterAll(removeBuiltPackage);
+import { createFixtureApp, DRIZZLE_MAJORS, type FixtureApp } from "./fixture-app.js";
 
 describe.each(DRIZZLE_MAJORS)("db.query of an app on drizzle-orm %s", (major) => {
   let app: FixtureApp;

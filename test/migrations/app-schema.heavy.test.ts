@@ -10,7 +10,6 @@ import {
   type FixtureApp,
   NOTHING_TO_GENERATE,
   NOTHING_TO_PUSH,
-  removeBuiltPackage,
   typeErrors,
 } from "./fixture-app.js";
 
@@ -57,8 +56,6 @@ const tableLocations = [
     ],
   },
 ];
-
-afterAll(removeBuiltPackage);
 
 describe.each(DRIZZLE_MAJORS)("an app on drizzle-orm %s", (major) => {
   let app: FixtureApp;

@@ -1,6 +1,7 @@
 import { execFile, execFileSync } from "node:child_process";
 import {
   cpSync,
+  existsSync,
   mkdirSync,
   mkdtempSync,
   readdirSync,
@@ -15,7 +16,8 @@ import { join } from "node:path";
 import process from "node:process";
 import { fileURLToPath } from "node:url";
 import ts from "typescript";
-import { installFixture } from "../support/matrix/install-fixture.js";
+import { inject } from "vitest";
+import { installFixture, publish } from "../support/matrix/install-fixture.js";
 
 const projectFolder = fileURLToPath(new URL("../..", import.meta.url));
 const appFolder = fileURLToPath(new URL("fixtures/app", import.meta.url));
@@ -46,15 +48,6 @@ export interface FixtureApp {
   remove(): void;
 }
 
-/** The package is built once and shared by all apps of a test file. */
-let builtPackageFolder: string | undefined;
-
-export function removeBuiltPackage(): void {
-  if (builtPackageFolder !== undefined)
-    rmSync(builtPackageFolder, { recursive: true, force: true });
-  builtPackageFolder = undefined;
-}
-
 export function createFixtureApp(major: DrizzleMajor): FixtureApp {
   const folder = mkdtempSync(join(realpathSync(tmpdir()), "drizzle-queue-app-"));
   cpSync(appFolder, folder, { recursive: true });
@@ -62,13 +55,9 @@ export function createFixtureApp(major: DrizzleMajor): FixtureApp {
   const dependencies =
     major === "0.45" ? projectFolder : installFixture("test/support/matrix/drizzle-v1");
   linkDependencies(join(dependencies, "node_modules"), join(folder, "node_modules"));
-  cpSync(
-    (builtPackageFolder ??= buildPackageWithSchemaTypes()),
-    join(folder, "node_modules/drizzle-queue"),
-    {
-      recursive: true,
-    },
-  );
+  cpSync(getPackageWithSchemaTypes(), join(folder, "node_modules/drizzle-queue"), {
+    recursive: true,
+  });
   const tsx = join(projectFolder, "node_modules/tsx/dist/cli.mjs");
   return {
     folder,
@@ -92,12 +81,18 @@ function linkDependencies(from: string, to: string): void {
   }
 }
 
+/** All apps of a test run copy the same build. */
+function getPackageWithSchemaTypes(): string {
+  const target = join(inject("sharedBuildsFolder"), "package-with-schema-types");
+  if (!existsSync(target)) publish(buildPackageWithSchemaTypes(`${target}.${process.pid}`), target);
+  return target;
+}
+
 /**
  * Builds the package's JavaScript, and the declarations of the schema against this project's
  * Drizzle.
  */
-function buildPackageWithSchemaTypes(): string {
-  const target = mkdtempSync(join(realpathSync(tmpdir()), "drizzle-queue-schema-"));
+function buildPackageWithSchemaTypes(target: string): string {
   const bundle = ["--import", "tsx", "tools/build/main.ts", target];
   execFileSync(process.execPath, bundle, { cwd: projectFolder });
   const config = ts.getParsedCommandLineOfConfigFile(

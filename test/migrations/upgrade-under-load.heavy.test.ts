@@ -5,7 +5,7 @@ import { join } from "node:path";
 import process from "node:process";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
-import { afterAll, afterEach, beforeEach, describe, expect, test } from "vitest";
+import { afterEach, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { codeBlocks, readPage } from "../docs/pages.js";
 import { createEmptyDatabase, type TestDatabase } from "../support/database.js";
@@ -16,7 +16,6 @@ import {
   DRIZZLE_KIT_BIN,
   DRIZZLE_MAJORS,
   type FixtureApp,
-  removeBuiltPackage,
 } from "./fixture-app.js";
 
 const { path, text } = readPage("docs/upgrading.md");
@@ -43,7 +42,6 @@ afterEach(async () => {
   app.remove();
   await database.drop();
 });
-afterAll(removeBuiltPackage);
 
 /** Runs shell commands in the app's folder. They are killed when the test ends. */
 async function shell(commands = "false"): Promise<number | null> {

@@ -1,4 +1,5 @@
 import {
+  cpSync,
   mkdirSync,
   mkdtempSync,
   readdirSync,
@@ -9,7 +10,7 @@ import {
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { buildPackage } from "../../tools/build/bundle.js";
+import { getBuiltPackage } from "./built-package.js";
 
 const projectFolder = fileURLToPath(new URL("../..", import.meta.url));
 const nodeModules = join(projectFolder, "node_modules");
@@ -34,9 +35,9 @@ export function createAppFolder(packages: readonly string[]): string {
   return folder;
 }
 
-/** Builds drizzle-queue into the app's `node_modules`, without type declarations. */
+/** Copies a build of drizzle-queue into the app's `node_modules`, without type declarations. */
 export async function installOwnPackage(folder: string): Promise<void> {
-  await buildPackage(join(folder, "node_modules/drizzle-queue"));
+  cpSync(await getBuiltPackage(), join(folder, "node_modules/drizzle-queue"), { recursive: true });
 }
 
 /** Writes files into an app, creating their folders. */

@@ -1,12 +1,17 @@
+import { rmSync } from "node:fs";
+import { join } from "node:path";
 import process from "node:process";
 import pg from "pg";
 import type { TestProject } from "vitest/node";
+import { cacheFolder } from "./matrix/install-fixture.js";
 import { startPostgresServer } from "./postgres-server.js";
 
 declare module "vitest" {
   export interface ProvidedContext {
     /** Superuser connection URL of the shared test server. */
     databaseUrl: string;
+    /** Holds the builds of this run. It is inside the project so that their imports resolve. */
+    sharedBuildsFolder: string;
   }
 }
 
@@ -33,7 +38,18 @@ export default async function setup(root: TestProject): Promise<(() => Promise<v
     `Test database: PostgreSQL ${version} from ${server.from}, ready in ${seconds} s\n`,
   );
   root.provide("databaseUrl", server.url);
-  return server.close;
+  const removeBuilds = provideSharedBuildsFolder(root);
+  return () => server.close().finally(removeBuilds);
+}
+
+/** Returns a function that removes the folder. */
+function provideSharedBuildsFolder(root: TestProject): () => void {
+  const folder = join(cacheFolder, `run-${crypto.randomUUID()}`);
+  const remove = (): void => rmSync(folder, { recursive: true, force: true });
+  root.provide("sharedBuildsFolder", folder);
+  // In watch mode, the source may have changed.
+  root.onTestsRerun(remove);
+  return remove;
 }
 
 function serverFromEnvironment(): Server | undefined {

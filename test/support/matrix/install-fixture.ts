@@ -51,7 +51,8 @@ export function npmInstall(folder: string, ...packages: string[]): void {
   }
 }
 
-function publish(stagingFolder: string, target: string): void {
+/** Moves a finished folder into place, where other processes may use it. */
+export function publish(stagingFolder: string, target: string): void {
   try {
     renameSync(stagingFolder, target);
   } catch (error) {
