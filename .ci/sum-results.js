@@ -1,12 +1,10 @@
 /**
- * Sums the vitest JSON reports in a folder and lists the slowest files. A step that fails without a
- * failed test counts as one failure. A run without reports counts its steps instead.
+ * Sums the vitest JSON reports in a folder. A step that fails without a failed test counts as one
+ * failure. A run without reports counts its steps instead.
  */
 import { readdirSync, readFileSync } from "node:fs";
 import { join, relative } from "node:path";
 import process from "node:process";
-
-const SLOWEST = 20;
 
 const [folder] = process.argv.slice(2);
 const read = (file) => readFileSync(join(folder, file), "utf8");
@@ -30,23 +28,6 @@ function printFailures({ name, status, message, assertionResults }) {
     console.log(`  ${test.fullName}\n  ${start(test.failureMessages.join("\n"))}`);
 }
 
-/** A file's time runs from the start of its first test to the end of its last one. */
-function printSlowest() {
-  const files = reports.flatMap(({ step, report }) =>
-    report.testResults.map(({ name, startTime, endTime }) => ({
-      seconds: Math.round((endTime - startTime) / 1_000),
-      title: `${relative(".", name)} (${step})`,
-    })),
-  );
-  console.log("\n=== Slowest files");
-  for (const { seconds, title } of files
-    .toSorted((a, b) => b.seconds - a.seconds)
-    .slice(0, SLOWEST))
-    console.log(`${String(seconds).padStart(5)} s  ${title}`);
-  console.log();
-}
-
-if (reports.length > 0) printSlowest();
 for (const { step, report } of reports) {
   report.testResults.forEach(printFailures);
   passed += report.numPassedTests;

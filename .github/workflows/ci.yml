@@ -1,3 +1,4 @@
+# Runs every part of `.ci/run full`.
 name: CI
 
 on:

@@ -1,4 +1,4 @@
-# Runs each part of .ci/run or .ci/release as a job of its own.
+# Runs each part of `.ci/run full` or `.ci/release` as a job of its own.
 name: Parts
 
 on:
