@@ -153,7 +153,7 @@ export const FASTEST_DBOS = dbosEntry(100, false);
 export const QUEUED_DBOS = dbosEntry(30, true);
 
 /** The release that `--release` compares with. The compatibility tests install it. */
-export const LAST_RELEASE = "0.4.0";
+export const LAST_RELEASE = "0.5.0";
 
 /** Derives an entry that runs on the last release and its tables, which are those of 0.3.0. */
 export const onRelease = (entry: BenchEntry): BenchEntry => ({
