@@ -71,7 +71,10 @@ async function startApp(crash: Crash, { driver, open }: (typeof DRIVERS)[number]
   // node-postgres emits an error on a client that is in use when its server dies.
   const pool = app.db.$client;
   if (pool instanceof pg.Pool) pool.on("connect", (client) => client.on("error", () => undefined));
-  const job = defineJob({ payload: item, queue: driver, lease: { seconds: 10 }, backoff: () => 0 });
+  // While another server restarts, the queue's own still hands out jobs, whose writes fail. These
+  // retries outlast the test's timeout, so a slow restart cannot use them up.
+  const retries = { maxAttempts: 1_000, backoff: { milliseconds: 250 } };
+  const job = defineJob({ payload: item, queue: driver, lease: { seconds: 10 }, ...retries });
   const queue = createQueue({ jobs: { job }, tables: { schema }, instrumentation: { event() {} } });
   const items = CALLS.flatMap((call) =>
     TARGETS.map((target) => {
