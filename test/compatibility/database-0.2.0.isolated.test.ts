@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { createEventSpy } from "../support/events.js";
 import { createDatabase020, type Database020 } from "./database-0.2.0.js";
-import { upgradeTables } from "./released-tables.js";
+import { dumpTables, upgradeTables } from "./released-tables.js";
 import { currentRelease, importRelease, type Release, VERSIONS } from "./releases.js";
 import { createShop, type Order, sequentialLog, startShop } from "./shop.js";
 
@@ -15,18 +15,6 @@ let database: Database020;
 
 const getJobId = (order: Order): number => database.orders.get(order) ?? 0;
 const filterLog = (name: string) => database.world.log.filter((line) => line.startsWith(name));
-
-/** Returns the rows of every queue table, keyed by table name. */
-async function dumpTables(): Promise<Record<string, readonly object[]>> {
-  const { pool } = database;
-  const { rows } = await pool.query<{ name: string }>(
-    "select tablename as name from pg_tables where tablename like 'queue\\_%'",
-  );
-  const read = async (name: string) => (await pool.query(`select * from ${name} order by 1`)).rows;
-  return Object.fromEntries(
-    await Promise.all(rows.map(async ({ name }) => [name, await read(name)])),
-  );
-}
 
 /** Reads the database through the given release's admin API. */
 async function readAdminState(release: Release) {
@@ -54,13 +42,16 @@ describe.for(VERSIONS.slice(1))("upgrade of a database populated by %s", (versio
   afterAll(() => database.drop());
 
   test("preserves every row and returns the same admin results as the old release", async () => {
-    const [rows, read] = [await dumpTables(), await readAdminState(await importRelease(version))];
+    const [rows, read] = [
+      await dumpTables(database),
+      await readAdminState(await importRelease(version)),
+    ];
     const empty = Object.keys(rows).filter((name) => rows[name]?.length === 0);
     expect(empty.sort()).toEqual(
       version === "0.2.0" ? ["queue_workers"] : ["queue_output", "queue_workers"],
     );
     await upgradeTables(database);
-    expect(await dumpTables()).toMatchObject(rows);
+    expect(await dumpTables(database)).toMatchObject(rows);
     // A parent's progress is its child count; 0.2.0 reported no progress.
     const counted = new Map([
       [getJobId("has a child"), { done: 0, of: 1 }],

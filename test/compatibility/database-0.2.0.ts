@@ -1,11 +1,8 @@
-import { execFileSync } from "node:child_process";
-import { join } from "node:path";
-import process from "node:process";
 import type { Admin } from "drizzle-queue/admin";
 import { BACKDATE_SQL, PAST_YEARS_CRON } from "../features/schedules/user-schedules-fixture.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createReleasedTables, type ReleasedTables } from "./released-tables.js";
-import { getReleaseFolder, importRelease, type Release, type Version } from "./releases.js";
+import { importRelease, printReleasedSql, type Release, type Version } from "./releases.js";
 import {
   CREATE_BOOKINGS_SQL,
   createExternalState,
@@ -27,13 +24,7 @@ interface Writer {
  * installed.
  */
 export const releasedEnqueueSql = (version: Version = "0.2.0"): string =>
-  execFileSync(
-    process.execPath,
-    [join(getReleaseFolder(version), "dist/cli/main.js"), "sql", "--enqueue"],
-    {
-      encoding: "utf8",
-    },
-  );
+  printReleasedSql(version, "--enqueue");
 
 /** A database with every kind of row that 0.2.0 writes, and the ids of its jobs. */
 export interface Database020 extends ReleasedTables {

@@ -43,6 +43,7 @@ export async function sendMails(
   await release.testing.drainJobs({
     queue: createMailApp(release),
     db,
+    timeout: { minutes: 1 },
     handlers: {
       async letter({ payload: { to }, job: { id }, step }) {
         const draft = await step("draft", (key) => {

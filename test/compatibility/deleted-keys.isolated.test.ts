@@ -5,7 +5,7 @@ import { currentRelease, importRelease, type Release } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const database = await createReleasedTables("0.4.0");
+const database = await createReleasedTables("0.5.0");
 await upgradeTables(database);
 const { db, pool } = database;
 afterAll(() => database.drop());
@@ -33,6 +33,7 @@ function deploy({ queue: { createQueue, defineJob, FailJob }, admin, testing }: 
     testing.drainJobs({
       queue,
       db,
+      timeout: { minutes: 1 },
       handlers: {
         invoice({ payload: text }) {
           if (!text.includes(" ")) throw new FailJob("No amount.");
@@ -45,12 +46,15 @@ function deploy({ queue: { createQueue, defineJob, FailJob }, admin, testing }: 
   return { queue, admin: admin.createAdmin({ queue }), work };
 }
 
-const previous = deploy(await importRelease("0.4.0"));
+/** Marks a deleted job only by a tombstone in `result`. */
+const older = deploy(await importRelease("0.4.0"));
+const previous = deploy(await importRelease("0.5.0"));
 const current = deploy(currentRelease);
 
 describe.for([
-  ["0.4.0 reads a key that this release deleted", current, previous],
-  ["this release reads a key that 0.4.0 deleted", previous, current],
+  ["0.5.0 reads a key that this release deleted", current, previous],
+  ["this release reads a key that 0.5.0 deleted", previous, current],
+  ["this release reads a key that 0.4.0 deleted", older, current],
 ] as const)("%s", ([, deleter, reader]) => {
   test.for([
     ["done", "a 10", /no longer stored/],
@@ -62,7 +66,7 @@ describe.for([
     expect(await deleter.admin.deleteJob(db, id)).toBe("deleted");
 
     const duplicate = await reader.queue.enqueueNow(db, "invoice", text);
-    expect(duplicate).toMatchObject({ id, created: false, ...(reader === current && { status }) });
+    expect(duplicate).toMatchObject({ id, created: false, status });
     expect(await reader.queue.waitForJob(db, duplicate).catch((e: unknown) => e)).toMatchObject(
       status === "done" ? { code: "JOB_DELETED" } : { status },
     );
@@ -77,13 +81,13 @@ describe.for([
 });
 
 test("a key whose row 0.4.0 has reused reports the new job's outcome and result", async () => {
-  const { id } = await current.queue.enqueueNow(db, "invoice", "a");
-  await current.work();
-  await current.admin.deleteJob(db, id);
-  expect(await current.admin.deleteJob(db, id, { freeKey: true })).toBe("deleted");
-
-  const corrected = await previous.queue.enqueueNow(db, "invoice", "a 10");
+  const { id } = await previous.queue.enqueueNow(db, "invoice", "a");
   await previous.work();
+  await previous.admin.deleteJob(db, id);
+  expect(await previous.admin.deleteJob(db, id, { freeKey: true })).toBe("deleted");
+
+  const corrected = await older.queue.enqueueNow(db, "invoice", "a 10");
+  await older.work();
   await pool.query("delete from queue_jobs");
   expect((await pool.query("select deleted_outcome from queue_processed_keys")).rows).toEqual([
     { deleted_outcome: "failed" },

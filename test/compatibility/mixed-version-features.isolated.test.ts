@@ -6,7 +6,14 @@ import { BACKDATE_SQL, PAST_YEARS_CRON } from "../features/schedules/user-schedu
 import { createEventSpy } from "../support/events.js";
 import { releasedEnqueueSql } from "./database-0.2.0.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
-import { currentRelease, getReleaseFolder, importRelease, VERSIONS } from "./releases.js";
+import {
+  currentRelease,
+  getReleaseFolder,
+  importRelease,
+  printReleasedSql,
+  VERSIONS,
+  type Version,
+} from "./releases.js";
 import {
   CREATE_BOOKINGS_SQL,
   createExternalState,
@@ -18,14 +25,14 @@ import {
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const previous = await importRelease("0.4.0");
+const previous = await importRelease("0.5.0");
 const both = [previous, currentRelease];
 const LONG_TIMEOUT = { timeout: 30_000 };
 
 let database: ReleasedTables;
 let world: ExternalState;
 beforeEach(async () => {
-  database = await createReleasedTables("0.4.0");
+  database = await createReleasedTables("0.5.0");
   await database.pool.query(CREATE_BOOKINGS_SQL);
   await upgradeTables(database);
   world = createExternalState();
@@ -171,15 +178,31 @@ test("a scheduler of the previous release skips a paused schedule that was creat
   expect(rows).toEqual([{ payload: { key: "other", n: 0 } }]);
 });
 
+/** SQL that creates a role with the grants that a release prints, from 0.5.0 on. */
+const createPrintedRoleSql = (version: Version, grants: string, role: string): string =>
+  `create role ${role} login password 'test';
+  ${printReleasedSql(version, "--grants", grants, "--to", role)}`;
+
+/** SQL that creates the roles of a worker and a web app. Before 0.5.0, the manual listed them. */
+function createRolesSql(version: Version, prefix: string): string {
+  if (VERSIONS.indexOf(version) >= VERSIONS.indexOf("0.5.0"))
+    return (
+      createPrintedRoleSql(version, "worker", `${prefix}_worker`) +
+      createPrintedRoleSql(version, "app", `${prefix}_web`)
+    );
+  const page = readFileSync(join(getReleaseFolder(version), "docs/schema.md"), "utf8");
+  const grants = [...page.matchAll(/```sql\n(create role.*?)```/gs)].map(([, block]) => block);
+  return grants
+    .join("")
+    .replaceAll("app_", `${prefix}_`)
+    .replaceAll("login", "login password 'test'");
+}
+
 describe.for(VERSIONS.slice(1))("roles with the grants documented for %s", (version) => {
-  /** Creates the roles from the release's docs under unique names, and connects as each. */
+  /** Creates the roles of the release under unique names, and connects as each. */
   async function connectRoles() {
     const { name, pool, url } = database;
-    const page = readFileSync(join(getReleaseFolder(version), "docs/schema.md"), "utf8");
-    const grants = [...page.matchAll(/```sql\n(create role.*?)```/gs)].map(([, block]) => block);
-    await pool.query(
-      grants.join("").replaceAll("app_", `${name}_`).replaceAll("login", "login password 'test'"),
-    );
+    await pool.query(createRolesSql(version, name));
     await pool.query(`grant insert on bookings to ${name}_worker`);
     const connect = (role: string) =>
       drizzle(Object.assign(new URL(url), { username: `${name}_${role}`, password: "test" }).href);
@@ -240,5 +263,90 @@ describe.for(VERSIONS.slice(1))("roles with the grants documented for %s", (vers
     await createShop(currentRelease).enqueueNow(roles.web, "digest", { key: "a" });
     await deployed.spy.next("job.done");
     expect(await count("queue_jobs")).toBe(0);
+  });
+});
+
+describe("a role with the grants that 0.5.0 prints", () => {
+  const shop = createShop(currentRelease);
+  const admin = currentRelease.admin.createAdmin({ queue: shop });
+  const payload = { key: "a" };
+
+  async function connectAs(grants: string) {
+    const { name, pool, url } = database;
+    const username = `${name}_${grants}`;
+    await pool.query(createPrintedRoleSql("0.5.0", grants, username));
+    const db = drizzle(Object.assign(new URL(url), { username, password: "test" }).href);
+    return {
+      db,
+      async [Symbol.asyncDispose]() {
+        await db.$client.end();
+        await pool.query(`drop owned by ${username}; drop role ${username}`);
+      },
+    };
+  }
+
+  test("enqueue: adds jobs with keys, and finds their duplicates", async () => {
+    await using role = await connectAs("enqueue");
+    const { id } = await shop.enqueueNow(role.db, "charge", payload);
+    const items = (["charge", "sync", "post"] as const).map((name) => ({ name, payload }));
+    expect(await role.db.transaction((tx) => shop.enqueueMany(tx, items))).toMatchObject([
+      { id, created: false },
+      { created: true },
+      { created: true },
+    ]);
+  });
+
+  test("app: debounces, sends, schedules, cancels, waits and requeues", async () => {
+    await using role = await connectAs("app");
+    const job = await shop.enqueueNow(role.db, "index", payload);
+    await role.db.transaction(async (tx) => {
+      expect(await shop.enqueue(tx, "index", payload)).toMatchObject({ id: job.id });
+      await shop.send(tx, "approved", "a", "yes");
+      await shop.schedule(tx, "digest", payload, { key: "a", cron: "0 8 * * *" });
+    });
+    expect(await admin.cancel(role.db, job.id)).toBe("cancelled");
+    expect(await shop.waitForJob(role.db, job)).toMatchObject({ status: "cancelled" });
+    expect(await admin.requeue(role.db, job.id)).toBe("requeued");
+  });
+
+  test("worker: runs a schedule, also after its pattern has changed", async () => {
+    await using role = await connectAs("worker");
+    for (const cron of ["* * * * * *", "0/1 * * * * *"]) {
+      const spy = createEventSpy();
+      await using scheduler = currentRelease.scheduler.createScheduler({
+        queue: shop,
+        db: role.db,
+        schedules: { tick: { job: "digest", payload, cron } },
+        userSchedules: true,
+        instrumentation: spy.listener,
+      });
+      await scheduler.start();
+      await spy.next("schedule.enqueued");
+      expect(spy.all("schedule.errored")).toEqual([]);
+    }
+  });
+
+  test("viewer: opens the dashboard's pages", async () => {
+    await using role = await connectAs("viewer");
+    const { id } = await shop.enqueueNow(database.db, "charge", payload);
+    const dashboard = currentRelease.dashboard.createDashboard({
+      queue: shop,
+      db: role.db,
+      basePath: "/q",
+      authorize: () => true,
+    });
+    for (const path of ["", `/jobs/${id}`, "/recent", "/schedules", "/search?q=a"]) {
+      const { status } = await dashboard(new Request(`https://app.example/q${path}`));
+      expect([path, status]).toEqual([path, 200]);
+    }
+  });
+
+  test("operator: pauses a queue, changes a limit and deletes a job", async () => {
+    await using role = await connectAs("operator");
+    const { id } = await shop.enqueueNow(role.db, "charge", payload);
+    expect(await admin.pauseQueue(role.db, "default")).toBe("paused");
+    await admin.setLimit(role.db, { queue: "fair", limitKey: "a" }, { running: 2 });
+    await admin.cancel(role.db, id);
+    expect(await admin.deleteJob(role.db, id, { freeKey: true })).toBe("deleted");
   });
 });

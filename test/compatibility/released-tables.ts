@@ -32,3 +32,16 @@ export async function createReleasedTables(version: Version): Promise<ReleasedTa
 /** Does the first step of an upgrade: runs the migrations of all later releases. */
 export const upgradeTables = ({ db }: ReleasedTables): Promise<void> =>
   migrate(db, { migrationsFolder: currentMigrations });
+
+/** Reads every row of every queue table. */
+export async function dumpTables({
+  pool,
+}: ReleasedTables): Promise<Record<string, readonly object[]>> {
+  const { rows } = await pool.query<{ name: string }>(
+    "select tablename as name from pg_tables where tablename like 'queue\\_%'",
+  );
+  const read = async (name: string) => (await pool.query(`select * from ${name} order by 1`)).rows;
+  return Object.fromEntries(
+    await Promise.all(rows.map(async ({ name }) => [name, await read(name)])),
+  );
+}

@@ -1,3 +1,6 @@
+import { execFileSync } from "node:child_process";
+import { join } from "node:path";
+import process from "node:process";
 import { fileURLToPath } from "node:url";
 import * as queue from "drizzle-queue";
 import * as admin from "drizzle-queue/admin";
@@ -27,6 +30,12 @@ export type Version = (typeof VERSIONS)[number];
 /** The folder into which npm has installed a release. */
 export const getReleaseFolder = (version: Version): string =>
   fileURLToPath(new URL(`../../node_modules/drizzle-queue-${version}`, import.meta.url));
+
+/** Returns a release's output of `drizzle-queue sql`. */
+export function printReleasedSql(version: Version, ...flags: readonly string[]): string {
+  const program = join(getReleaseFolder(version), "dist/cli/main.js");
+  return execFileSync(process.execPath, [program, "sql", ...flags], { encoding: "utf8" });
+}
 
 /** Imports a release, typed with the current types, which are backward compatible. */
 export async function importRelease(version: Version): Promise<Release> {

@@ -89,8 +89,8 @@ test("runs the corrected payload, derives its tags and notes the edit", async ()
   expect(await drain()).toEqual([19]);
 });
 
-test("takes the original and the corrected request as duplicates, also in 0.4.0 and after pruning", async () => {
-  const { queue: release } = await importRelease("0.4.0");
+test("takes the original and the corrected request as duplicates, also in 0.5.0 and after pruning", async () => {
+  const { queue: release } = await importRelease("0.5.0");
   const old = release.createQueue({
     jobs: { bill: release.defineJob({ payload, idempotencyKey: byId }) },
   });
