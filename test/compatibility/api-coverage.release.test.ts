@@ -70,7 +70,12 @@ const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
   "0.3.0": UNUSED_SINCE_0_3,
   // The member is internal to the library.
   "0.4.0": [...UNUSED_SINCE_0_3, "Debounce.deriveKey"],
-  "0.5.0": [...UNUSED_SINCE_0_3, "Debounce.deriveKey"],
+  // The string is part of a compiler message.
+  "0.5.0": [
+    ...UNUSED_SINCE_0_3,
+    "Debounce.deriveKey",
+    'Enqueue "enqueueNow(dbOrTx, …) takes either"',
+  ],
 };
 
 /** All compilations share a cache of parsed files, mostly Drizzle and zod. */

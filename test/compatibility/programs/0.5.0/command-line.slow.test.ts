@@ -1,5 +1,6 @@
 import { cpSync, existsSync, readdirSync, rmSync } from "node:fs";
 import { join, resolve } from "node:path";
+import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { getCliPath } from "../../../cli/command-line.js";
 import { startCli } from "../../../cli/studio-process.js";
@@ -53,6 +54,7 @@ async function run(line: string): Promise<string> {
   return cli.output();
 }
 
+const admin = createAdmin({ queue });
 const addInvoice = () => queue.enqueueNow(fixture.db, "invoice", { id: "INV-7", vat: 7 });
 
 test("init writes a queue, its handlers and a worker", async () => {
@@ -80,12 +82,12 @@ test.for(["dev --port 0", "worker src/worker.ts --grace-period 5s"])(
 
 test("the CLI corrects a payload, shows it, and frees the job's key", async () => {
   const { id } = await addInvoice();
-  await run(`cancel ${id}`);
+  await admin.cancel(fixture.db, id);
   await run(`requeue ${id} --payload {"id":"INV-7","vat":19.25} --keep-steps --app src/worker.ts`);
   expect(await run("jobs --status queued --payload --env .env --env .env.local")).toContain(
     "19.25",
   );
-  await run(`cancel ${id}`);
+  await admin.cancel(fixture.db, id);
   await run(`delete ${id} --free-key --yes`);
   expect(await addInvoice()).toMatchObject({ created: true });
 });

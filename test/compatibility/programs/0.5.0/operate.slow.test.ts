@@ -14,10 +14,17 @@ import {
 } from "drizzle-queue/admin";
 import { createDashboard } from "drizzle-queue/dashboard";
 import { createScheduler } from "drizzle-queue/scheduler";
-import { queueJobs, queueProcessedKeys, queueSchedules } from "drizzle-queue/schema";
+import {
+  type QueueJobRow,
+  type QueueProcessedKeyRow,
+  queueJobs,
+  queueProcessedKeys,
+  queueSchedules,
+} from "drizzle-queue/schema";
 import { drainJobs } from "drizzle-queue/testing";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { openFixture } from "../../../support/fixture.js";
+import { like } from "../0.3.0/app.js";
 import { DAY, handlers, queue, schedules, timeout } from "./app.js";
 
 const fixture = await openFixture();
@@ -75,14 +82,18 @@ test.for<[string, RequeueOneOptions, number]>([
   const job = await admin.getJob(db, id);
   expect([result, job?.result, job?.payloadEditedAt]).toEqual(["requeued", vat, expect.any(Date)]);
   const [row] = await db.select().from(queueJobs);
-  expect([row?.payloadEditedAt, row?.supersededAt]).toEqual([expect.any(Date), null]);
+  expect(row).toMatchObject(
+    like<QueueJobRow>({ payloadEditedAt: expect.any(Date), supersededAt: null }),
+  );
 });
 
 test("a deleted job's key keeps its outcome until it is freed", async () => {
   const id = await addFailedInvoice();
   await admin.deleteJob(db, id);
   const [row] = await db.select().from(queueProcessedKeys);
-  expect([row?.deletedJobId, row?.deletedOutcome]).toEqual([id, "failed"]);
+  expect(row).toMatchObject(
+    like<QueueProcessedKeyRow>({ deletedJobId: id, deletedOutcome: "failed" }),
+  );
   const options: DeleteOptions = { freeKey: true };
   const result: DeleteResult = await admin.deleteJob(db, id, options);
   expect(result).toBe("deleted");
