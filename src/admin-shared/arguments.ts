@@ -8,6 +8,7 @@ import {
 } from "../base/options.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
 import { readWriteExecutor } from "../db/read-only.js";
+import { assertRealIfTransaction } from "../db/real-transaction.js";
 import type { TableNames } from "../db/table-names.js";
 import { allJobNames, currentJobName } from "../define/earlier-names.js";
 import { currentTenant, type JobContext } from "../define/job-context.js";
@@ -53,6 +54,12 @@ export function toExecutor(caller: string, db: PgExecutor): Executor {
   if (typeof (db as Partial<PgExecutor> | undefined)?.execute !== "function")
     throw invalidOption(`${caller}(): db`, "a Drizzle database or transaction", db);
   return readWriteExecutor(db);
+}
+
+/** Like {@link toExecutor}, for a call that writes. It refuses a transaction that is not real. */
+export function toWriteExecutor(caller: string, db: PgExecutor): Executor {
+  assertRealIfTransaction(db);
+  return toExecutor(caller, db);
 }
 
 /**

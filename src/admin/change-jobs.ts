@@ -2,7 +2,6 @@
  * Applies an admin operation, such as cancel, to jobs selected by id, key or tags. Works in chunks,
  * and retries locked rows instead of waiting for their locks.
  */
-
 import {
   type AdminQueueConfig,
   type ByIdempotencyKey,
@@ -12,7 +11,7 @@ import {
   type KeyLookupRequest,
   parseIdempotencyKeySelector,
   parseOrderingKeySelector,
-  toExecutor,
+  toWriteExecutor,
 } from "../admin-shared/arguments.js";
 import {
   type ById,
@@ -65,7 +64,7 @@ export function createOneAndManyMethods<A>(
 ) {
   const { tables } = queue;
   const createCallContext = (caller: string, db: PgExecutor): CallContext => ({
-    executor: toExecutor(caller, db),
+    executor: toWriteExecutor(caller, db),
     tables,
     isInTransaction: isTransaction(db),
   });

@@ -1,6 +1,5 @@
 /** Implements `QueueAdmin`: each method validates its arguments and delegates to a query. */
-
-import { type AnyJobDefinitions, toExecutor } from "../admin-shared/arguments.js";
+import { type AnyJobDefinitions, toExecutor, toWriteExecutor } from "../admin-shared/arguments.js";
 import { type ById, scopeIdToTenant } from "../admin-shared/job-tenants.js";
 import {
   assertKnownOptions,
@@ -146,11 +145,11 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
       createOneAndManyMethods(queue, "reschedule", rescheduleJobs(options)).one(db, job),
     async pauseQueue(db, name) {
       checkString("pauseQueue(): queue", name);
-      return pauseQueue(toExecutor("pauseQueue", db), tables, name, definedQueues.has(name));
+      return pauseQueue(toWriteExecutor("pauseQueue", db), tables, name, definedQueues.has(name));
     },
     async resumeQueue(db, name) {
       checkString("resumeQueue(): queue", name);
-      return resumeQueue(toExecutor("resumeQueue", db), tables, name);
+      return resumeQueue(toWriteExecutor("resumeQueue", db), tables, name);
     },
     listPausedQueues: async (db) => listPausedQueues(toExecutor("listPausedQueues", db), tables),
     listWorkers: async (db) => listWorkers(toExecutor("listWorkers", db), tables),

@@ -73,6 +73,12 @@ export function getPoolIdentity(db: object): object | undefined {
 /** The driver's pool or client behind a Drizzle database. */
 export const getClient = (db: object): unknown => (db as { readonly $client?: unknown }).$client;
 
+/** The name of a Drizzle object's class, which survives minification. */
+export function getEntityKind(value: object): string | undefined {
+  const kind: unknown = Object(value.constructor)[Symbol.for("drizzle:entityKind")];
+  return typeof kind === "string" ? kind : undefined;
+}
+
 const getPrimaryDb = (target: DrizzleInternals): DrizzleInternals => target.$primary ?? target;
 
 /**

@@ -5,7 +5,7 @@
 import { SQL, type SQLWrapper } from "drizzle-orm";
 import { createGlobalAsyncStore } from "../base/async-context.js";
 import { QueueError } from "../errors.js";
-import { getClient, notifyDbActivity } from "./destination.js";
+import { getClient, getEntityKind, notifyDbActivity } from "./destination.js";
 import { warnOfLowMaxPipeline } from "./max-pipeline.js";
 import type { missingGrantsHint } from "./missing-grants.js";
 import { ensureQueryError } from "./query-error.js";
@@ -63,6 +63,11 @@ export function drizzleExecutor(
   wakesWorkers = true,
   sender: PgExecutor = target,
 ): Executor {
+  if (getEntityKind(target)?.startsWith("Effect"))
+    throw new QueueError(
+      "UNSUPPORTED_DRIVER",
+      `Drizzle's Effect drivers are not supported, because their queries are not promises. Create this db with drizzle() from "drizzle-orm/node-postgres".`,
+    );
   warnOfLowMaxPipeline(getClient(target));
   const plain = createBaseExecutor(target, wakesWorkers, sender);
   return (isTransaction(target) && roleRestorerStore.get()?.(plain, target)) || plain;
@@ -101,7 +106,8 @@ function createBaseExecutor(
         const result = await new Promise<unknown>((resolve, reject) => {
           sender.execute(new PrerenderedSql(statement) as never).then(resolve, reject);
         });
-        return Array.isArray(result) ? result : (result as { rows: readonly Row[] }).rows;
+        // Xata calls its rows `records`.
+        return Array.isArray(result) ? result : (Object(result).rows ?? Object(result).records);
       } catch (error) {
         const state = sqlState(error);
         // If the import fails, the permission error is thrown without a suggested GRANT.
@@ -149,9 +155,16 @@ class PrerenderedSql extends SQL {
     this.#statement = statement;
   }
 
-  override toQuery(): { sql: string; params: Value[] } {
+  override toQuery(config?: { escapeParam(index: number, value: unknown): string }): {
+    sql: string;
+    params: Value[];
+  } {
     const { text, values } = this.#statement;
-    return { sql: text, params: [...values] };
+    // The Data API of AWS has named placeholders, such as `:1`.
+    const sql = config?.escapeParam(0, null).startsWith(":")
+      ? text.replace(/\$(\d+)/g, (_, nth: string) => config.escapeParam(Number(nth) - 1, null))
+      : text;
+    return { sql, params: [...values] };
   }
 }
 
@@ -200,11 +213,3 @@ export type RequireTx<T, Hint extends string = never> = [T] extends [{ rollback(
 /** Only Drizzle transactions have `rollback`; databases do not. */
 export const isTransaction = (target: unknown): boolean =>
   typeof (target as { readonly rollback?: unknown } | null | undefined)?.rollback === "function";
-
-/** @throws {QueueError} `NOT_A_TRANSACTION` unless `tx` is a transaction. */
-export function requireTransaction(methodName: string, tx: unknown): void {
-  if (isTransaction(tx)) return;
-  const alternative = methodName === "enqueue" ? ", or call enqueueNow(db, …)" : "";
-  const message = `${methodName}() needs a transaction. Wrap it in db.transaction((tx) => …)${alternative}. That also works if db is a Database | Transaction.`;
-  throw new QueueError("NOT_A_TRANSACTION", message);
-}

@@ -11,6 +11,7 @@ import {
   type PgExecutor,
   type Row,
 } from "./executor.js";
+import { runRealTransaction } from "./real-transaction.js";
 import { isCausedBy, sqlState } from "./sql-errors.js";
 import { serverStatement } from "./statement.js";
 import { setTransactionTimeouts } from "./transaction-settings.js";
@@ -108,7 +109,7 @@ export function readWriteExecutor(target: PgExecutor): Executor {
         if (!isReadOnlyError(error) || (await getReadOnlyReason(executor, true)) !== undefined)
           throw error;
         let rows: readonly Row[] = [];
-        await (target as PgDatabase).transaction(async (tx) => {
+        await runRealTransaction(target as PgDatabase, async (tx) => {
           const txExecutor = drizzleExecutor(tx);
           await txExecutor.run(SET_READ_WRITE());
           await setTransactionTimeouts(txExecutor, timing.responseTimeoutMs);

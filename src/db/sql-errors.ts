@@ -151,6 +151,7 @@ export function isOutage(error: unknown): boolean {
   if (state === "42501" || state === "55000") return isConnectionLoss(error);
   if (state !== undefined) return /^(08|25006|28|3D|5[378])/.test(state);
   const { name, code, message, type } = rootCause(error);
+  if (code === "NOT_A_TRANSACTION") return false;
   // A WebSocket driver rejects with an event.
   if (name === "DeadlineError" || type === "error") return true;
   return (

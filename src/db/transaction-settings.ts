@@ -13,6 +13,7 @@ import {
   roleRestorerStore,
   type Statement,
 } from "./executor.js";
+import { runRealTransaction } from "./real-transaction.js";
 import { serverStatement } from "./statement.js";
 
 /**
@@ -185,7 +186,7 @@ export const transactWithLimit = <T>(
   db: PgDatabase,
   work: (tx: PgTransaction) => Promise<T>,
 ): Promise<T> =>
-  db.transaction(async (tx) => {
+  runRealTransaction(db, async (tx) => {
     // In a savepoint, the limit would stay on the app's own transaction.
     if (!isTransaction(db))
       await setTransactionTimeouts(drizzleExecutor(tx), timing.responseTimeoutMs);

@@ -14,9 +14,13 @@ import {
   drizzleExecutor,
   isTransaction,
   type PgExecutor,
-  requireTransaction,
   toLazyDrizzleQuery,
 } from "../db/executor.js";
+import {
+  assertClientNotShared,
+  assertRealIfTransaction,
+  requireTransaction,
+} from "../db/real-transaction.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import { toJson } from "../define/json-value.js";
@@ -60,6 +64,7 @@ export function createEnqueue<M extends JobMap, C = never>(deps: EnqueueDeps): E
     async enqueueNow(db: PgExecutor, name: string, payload: unknown, options?: EnqueueOptions) {
       if (typeof (db as Partial<PgExecutor> | undefined)?.execute !== "function")
         throw invalidOption("enqueueNow(): db", "a Drizzle database or transaction", db);
+      assertRealIfTransaction(db);
       return traceInsert(deps, db, [prepareJob(deps, name, payload, options)], insertOne);
     },
     enqueueInBatch(db: PgExecutor, name: string, payload: unknown, options?: EnqueueOptions) {
@@ -87,6 +92,7 @@ async function insertOne(
   const insert = () =>
     insertOrFind(preparedExecutor(db, deps.prepareMode), deps.tables, job, idleWorkers);
   const inserted = await (deps.backlogs?.insertOne(db, job, insert) ?? insert());
+  assertClientNotShared(db);
   if (!inserted.conflict) return reportEnqueued(deps, job, inserted, inserted.created);
   if (job.keepKeyMs !== null)
     throw new QueueError("IDEMPOTENCY_CONFLICT", `${conflictMessage(job)}.`);
@@ -169,6 +175,7 @@ async function insertMany(
   assertNoConflicts(jobs, conflicts);
   const insert = () => insertOrFindMany(drizzleExecutor(tx), deps.tables, unique, guards);
   const results = await (deps.backlogs?.insertMany(tx, unique, insert, guards) ?? insert());
+  assertClientNotShared(tx);
   if (results.length === 0) return [];
   const rejected = uniqueIndexes.flatMap((first, at) => (results[first]?.conflict ? [at] : []));
   assertNoConflicts(jobs, rejected);

@@ -61,7 +61,6 @@ export async function insertOrFindMany(
   jobs: readonly NewJob[],
   guards?: readonly InsertGuard[],
 ): Promise<InsertResults> {
-  for (const job of jobs) assertNotRunningJobKey(job);
   let results: InsertResults = [];
   let missing = jobs;
   /** Deletes the jobs inserted so far. They are uncommitted, so no worker has seen them. */
@@ -163,6 +162,8 @@ export function enqueueBatchStatement(
     ([shape, guards]) => buildSql(shape, guards),
   );
   return (tables, jobs, guards = []) => {
+    // Every kind of enqueue builds this statement for a job with `keepKey`.
+    for (const job of jobs) assertNotRunningJobKey(job);
     const values = { ...enqueueBatchValues(jobs), jobsTable: tables.jobs };
     for (const guard of guards) Object.assign(values, guard.values);
     return bind(tables, [getUsedOptions(jobs), guards], values);

@@ -7,7 +7,7 @@ import {
   type ByIdempotencyKey,
   isKeySelector,
   parseIdempotencyKeySelector,
-  toExecutor,
+  toWriteExecutor,
 } from "../../admin-shared/arguments.js";
 import { type ById, belongsToTenant, checkJobRef } from "../../admin-shared/job-tenants.js";
 import { omitSharedWork } from "../../admin-shared/shared-work.js";
@@ -34,7 +34,11 @@ export async function deleteJob(
   const selector = isKeySelector(job)
     ? parseIdempotencyKeySelector("deleteJob()", job, queue)
     : checkJobRef("deleteJob(): id", job);
-  const call = await prepareDelete(toExecutor("deleteJob", db), queue.tables, isTransaction(db));
+  const call = await prepareDelete(
+    toWriteExecutor("deleteJob", db),
+    queue.tables,
+    isTransaction(db),
+  );
   if ("id" in selector && !(await belongsToTenant(call, queue, selector))) return "missing";
   const ids = "id" in selector ? [selector.id] : await findByKey(call, queue, selector);
   return (await deleteJobs(call, ids, { freeKey }, queue.jobs))[0]?.answer ?? "missing";

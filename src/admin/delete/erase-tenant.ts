@@ -4,7 +4,7 @@
  * Invariant: an erasure is reported as complete only after a pass over all tables has found nothing.
  * A job that finishes during a pass can write rows behind the cursor.
  */
-import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
+import { type AdminQueueConfig, toWriteExecutor } from "../../admin-shared/arguments.js";
 import { readPrunedJobEvidence, readTenants } from "../../admin-shared/job-tenants.js";
 import { runningJobIds } from "../../admin-shared/running-jobs.js";
 import { findSharedWork } from "../../admin-shared/shared-work.js";
@@ -111,7 +111,7 @@ export async function eraseTenant(
   tenantId: string | number,
   options: EraseOptions = {},
 ): Promise<EraseReport> {
-  const executor = toExecutor("eraseTenant", db);
+  const executor = toWriteExecutor("eraseTenant", db);
   const tenant = checkTenant("eraseTenant(): tenant", tenantId);
   if (tenant === null)
     throw invalidOption("eraseTenant(): tenant", "a string or a number", tenantId);

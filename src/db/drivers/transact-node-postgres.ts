@@ -1,4 +1,5 @@
 import { drizzleExecutor, type PgTransaction } from "../executor.js";
+import { runRealTransaction } from "../real-transaction.js";
 import { isMissingPreparedStatement } from "../sql-errors.js";
 import type { Driver } from "./driver.js";
 import { type Client, supportsPipelining } from "./pipeline.js";
@@ -11,7 +12,7 @@ import {
   type TransactionRunner,
 } from "./transact.js";
 import { TransactionClient } from "./transaction-client.js";
-import { getSession, hasOriginalMethod, isDatabaseWrapped, withPoolMethods } from "./wrappers.js";
+import { getSession, hasOriginalMethod, isDatabaseWrapped } from "./wrappers.js";
 
 /** node-postgres declares `query` with three parameters, and not as `async`. */
 export const canPipeline = (client: Client): boolean =>
@@ -90,7 +91,7 @@ export async function transactOnNodePostgres(
     }
   };
   try {
-    const value = await race(withPoolMethods(db, poolMethods, () => db.transaction(run, config)));
+    const value = await race(runRealTransaction(db, run, config, poolMethods));
     return { value, isCommitCertain: current?.hasCommitted === true };
   } catch (error) {
     if (hasWorkStarted || !current?.beginRow || !isMissingPreparedStatement(error)) throw error;

@@ -52,14 +52,19 @@ export function isDatabaseWrapped(db: object): boolean {
 /** Returns a proxy of `target` with some methods replaced. `target` itself is not modified. */
 export const withMethods = <T extends object>(target: T, methods: object): T =>
   // A proxy may not replace a read-only property of its own target, so it gets a stand-in.
-  new Proxy(typeof target === "function" ? Object(target).bind(undefined) : Object.create(target), {
-    get(_, key) {
-      if (Object.hasOwn(methods, key)) return Reflect.get(methods, key);
-      const value: unknown = Reflect.get(target, key);
-      return typeof value === "function" && key !== "constructor" ? value.bind(target) : value;
+  new Proxy(
+    typeof target === "function"
+      ? Function.prototype.bind.call(target, undefined)
+      : Object.create(target),
+    {
+      get(_, key) {
+        if (Object.hasOwn(methods, key)) return Reflect.get(methods, key);
+        const value: unknown = Reflect.get(target, key);
+        return typeof value === "function" && key !== "constructor" ? value.bind(target) : value;
+      },
+      set: (_, key, value) => Reflect.set(target, key, value),
     },
-    set: (_, key, value) => Reflect.set(target, key, value),
-  });
+  );
 
 /**
  * Calls `begin` while the session of `db` has a proxy of its pool, which is the only way to reach a

@@ -1,7 +1,11 @@
 /**
  * The admin API for limits and throttles, and the messages that explain why a limit delays a job.
  */
-import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
+import {
+  type AdminQueueConfig,
+  toExecutor,
+  toWriteExecutor,
+} from "../../admin-shared/arguments.js";
 import { type DoctorCheck, formatList } from "../../admin-shared/finding.js";
 import { formatExactDuration, formatTime, formatUtc } from "../../admin-shared/format.js";
 import {
@@ -156,7 +160,7 @@ export interface LimitStateAdmin {
 
 export const limitsAdmin = (queue: AdminQueueConfig): LimitsAdmin & LimitStateAdmin => ({
   async setLimit(db, target, limit) {
-    const executor = toExecutor("setLimit", db);
+    const executor = toWriteExecutor("setLimit", db);
     const subject = parseTarget("setLimit()", target);
     const stored = limit === null ? null : checkOverride(subject, limit);
     if (stored !== null) await assertOverridable(executor, queue, subject, stored);
@@ -174,7 +178,7 @@ export const limitsAdmin = (queue: AdminQueueConfig): LimitsAdmin & LimitStateAd
     ),
   clearThrottle: async (db, target) =>
     clearThrottle(
-      toExecutor("clearThrottle", db),
+      toWriteExecutor("clearThrottle", db),
       queue.tables,
       parseTarget("clearThrottle()", target),
     ),

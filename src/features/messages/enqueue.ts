@@ -3,12 +3,8 @@
  * `step.waitFor` (ADR 0055).
  */
 import { assertKnownOptions, checkBoolean } from "../../base/options.js";
-import {
-  drizzleExecutor,
-  type PgExecutor,
-  type RequireTx,
-  requireTransaction,
-} from "../../db/executor.js";
+import { drizzleExecutor, type PgExecutor, type RequireTx } from "../../db/executor.js";
+import { requireTransaction } from "../../db/real-transaction.js";
 import { getDefinition } from "../../define/define-jobs.js";
 import { resolveCallTenant } from "../../define/job-context.js";
 import type { JobKey, JobOwner, KeyInput } from "../../define/job-definition.js";

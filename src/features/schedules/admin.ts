@@ -5,6 +5,7 @@ import {
   type TenantKeyConfig,
   toExecutor,
   toStoredKey,
+  toWriteExecutor,
 } from "../../admin-shared/arguments.js";
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
 import { assertKnownOptions, checkBoolean, checkInteger, checkString } from "../../base/options.js";
@@ -106,20 +107,22 @@ function toScheduleRef(
   const unscopedKey = parseRequiredKey(`${caller}(): key`, schedule.key);
   const names = allJobNames(queue.jobs, schedule.name);
   const key = toStoredKey(`${caller}()`, queue, schedule, unscopedKey);
-  const executor = toExecutor(caller, db);
+  const executor = toWriteExecutor(caller, db);
   return { executor, tables: queue.tables, names, key, transactionId: null };
 }
 
 export const schedulesAdmin = (queue: AdminQueueConfig): SchedulesAdmin => ({
   async pauseSchedule(db, name) {
     checkString("pauseSchedule(): name", name);
-    const [row] = await toExecutor("pauseSchedule", db).run(PAUSE_SCHEDULE(queue.tables, { name }));
+    const [row] = await toWriteExecutor("pauseSchedule", db).run(
+      PAUSE_SCHEDULE(queue.tables, { name }),
+    );
     if (row === undefined) return "missing";
     return row["changed"] === true ? "paused" : "unchanged";
   },
   async resumeSchedule(db, name) {
     checkString("resumeSchedule(): name", name);
-    const executor = toExecutor("resumeSchedule", db);
+    const executor = toWriteExecutor("resumeSchedule", db);
     const [row] = await executor.run(RESUME_SCHEDULE(queue.tables, { name }));
     if (row === undefined) return "missing";
     return row["changed"] === true ? "resumed" : "unchanged";

@@ -1,9 +1,5 @@
-import {
-  drizzleExecutor,
-  type Executor,
-  type PgExecutor,
-  requireTransaction,
-} from "../../db/executor.js";
+import { drizzleExecutor, type Executor, type PgExecutor } from "../../db/executor.js";
+import { requireTransaction } from "../../db/real-transaction.js";
 import { serverStatement } from "../../db/statement.js";
 import type { JobMap } from "../../define/job-definition.js";
 import type { TransactionInfo, UserScheduleDeps, UserSchedules } from "./define.js";

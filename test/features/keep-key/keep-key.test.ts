@@ -222,6 +222,19 @@ describe("a handler that enqueues its own key", () => {
     expect(results).toMatchObject([OWN_KEY_ERROR, OWN_KEY_ERROR, true, true, true]);
   });
 
+  test("enqueueInBatch rejects the running job's idempotency key", async () => {
+    const db = Object.assign(Object.create(fixture.db) as typeof fixture.db, {
+      batch: async () => [],
+    });
+    const end = await runHandler({
+      queue,
+      name: "sync",
+      payload: { user: "ada" },
+      handlers: { sync: async () => (await queue.enqueueInBatch(db, "sync", next)).rows.length },
+    });
+    expect(end).toMatchObject({ kind: "retry", error: OWN_KEY_ERROR });
+  });
+
   test("runHandler rejects an enqueue with the running job's idempotency key", async () => {
     const end = await runHandler({
       queue,
