@@ -1,5 +1,5 @@
 /**
- * Refuses a Drizzle transaction that is not a transaction on the server (ADR 0069).
+ * Refuses a Drizzle transaction that is not a transaction on the server (ADR 0072).
  *
  * On node-postgres and its forks, Drizzle checks out a connection only if it recognizes a pool. To
  * any other client it just sends BEGIN, the queries and COMMIT, whoever else is using that client.

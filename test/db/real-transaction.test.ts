@@ -5,7 +5,7 @@ import { createScheduler } from "drizzle-queue/scheduler";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
 import pg from "pg";
-import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { runScheduleNow } from "../../src/features/schedules/run-now.js";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
@@ -111,14 +111,15 @@ describe("a pool that Drizzle does not recognize", () => {
       const transaction = db.transaction.bind(db);
       if (isDelayed)
         db.transaction = (...args) => Promise.resolve().then(() => transaction(...args));
+      const write = vi.fn<() => void>();
       const handlers = defineHandlers(queue, db, {
         plain: () => {},
         keyed: () => {},
-        commits: ({ commit }) => commit(enqueue),
-        steps: ({ step }) => step.commit("write", async (tx) => void (await enqueue(tx))),
+        commits: ({ commit }) => commit(write),
+        steps: ({ step }) => step.commit("write", write),
         batched: {
           batch: { max: 1 },
-          run: ({ commit }) => commit(async (tx) => void (await enqueue(tx))),
+          run: ({ commit }) => commit(write),
         },
         parent: ({ step }) => step.job("keyed", {}),
       });
@@ -131,6 +132,7 @@ describe("a pool that Drizzle does not recognize", () => {
         ),
       ).toEqual(names.map((name) => ({ name, status: name === "plain" ? "done" : "failed" })));
       expect(await countJobs()).toBe(names.length);
+      expect(write).not.toHaveBeenCalled();
       expect(sent.includes("begin")).toBe(isDelayed);
     },
   );
