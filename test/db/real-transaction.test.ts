@@ -128,7 +128,7 @@ describe("a pool that Drizzle does not recognize", () => {
       await drainJobs({ queue, db, handlers });
       expect(
         await fixture.rows(
-          "select name, status from queue_jobs where status = 'done' or errors::text like '%createPool()%' order by id",
+          "select name, status from queue_jobs where status = 'done' or queue_jobs::text like '%createPool()%' order by id",
         ),
       ).toEqual(names.map((name) => ({ name, status: name === "plain" ? "done" : "failed" })));
       expect(await countJobs()).toBe(names.length);
