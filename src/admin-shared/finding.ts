@@ -40,6 +40,7 @@ export type DoctorCheckName =
   | "notifications"
   | "pooler"
   | "statement_timeout"
+  | "isolation_level"
   | "privileges";
 
 /** A problem that `doctor` found in an installation, and its remedy. */

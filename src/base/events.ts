@@ -337,6 +337,12 @@ export type QueueEvent =
       readonly remedy: string;
     }
   | {
+      /** The database's default isolation level is stricter than that of `commit`. */
+      readonly type: "isolation_level.ignored";
+      /** The default level and the suggested fix. */
+      readonly remedy: string;
+    }
+  | {
       /** Row-level security hides rows of the queue's tables from the worker's role. */
       readonly type: "row_security.found";
       /** The affected tables and the suggested fix. */

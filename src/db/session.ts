@@ -2,6 +2,7 @@
 import type { ConnectionRole } from "../base/events.js";
 import { timing, withDeadline } from "../base/time.js";
 import { type Driver, type DriverConnection, unpreparedExecutor } from "./drivers/driver.js";
+import { SAVE_DEFAULT_LEVEL_SQL } from "./isolation-level.js";
 import { getServerSession, POOLER_CHECK_LABEL, type PoolerDetector } from "./pooler-detector.js";
 import { markerLockSql } from "./transaction-settings.js";
 
@@ -139,6 +140,7 @@ const statementTimeout = (deadlineMs: number): string =>
 
 /** The SQL that configures a dedicated session. */
 export const sessionSetupSql = (applicationName: string, deadlineMs: number): string =>
+  SAVE_DEFAULT_LEVEL_SQL +
   [...SESSION_SETTINGS, `application_name = '${applicationName}'`, statementTimeout(deadlineMs)]
     .map((setting) => `set ${setting};`)
     .concat(`select ${markerLockSql("session", deadlineMs)};`, DISABLE_TRANSACTION_TIMEOUT_SQL)

@@ -7,6 +7,7 @@
  * every commit until the app restarts.
  */
 import { sleep, withJitter } from "../base/time.js";
+import { QueueError } from "../errors.js";
 import type { Driver } from "./drivers/driver.js";
 import {
   type TransactionConnection,
@@ -18,6 +19,7 @@ import { transactOnDrizzlePostgres } from "./drivers/transact-drizzle-postgres.j
 import { transactOnNodePostgres } from "./drivers/transact-node-postgres.js";
 import { transactOnPostgresJs } from "./drivers/transact-postgres-js.js";
 import { drizzleExecutor, type PgDatabase, type PgTransaction } from "./executor.js";
+import { type IsolationLevel, isLevelSetTooLate, isStrictLevel } from "./isolation-level.js";
 import { ReadOnlyError, type ReadOnlyReason, SET_READ_WRITE } from "./read-only.js";
 import { type Sql, serverStatement } from "./statement.js";
 import {
@@ -29,7 +31,7 @@ import {
 export type WriteTransactionConnection = Omit<TransactionConnection, "beginRow"> & TransactionInfo;
 
 /**
- * Runs `work` in a READ COMMITTED transaction on the app's database. The transaction is writable
+ * Runs `work` in a transaction on the app's database, READ COMMITTED by default. It is writable
  * whenever the server is.
  *
  * `limitMs` is called once a connection is acquired, and returns the timeout for each statement and
@@ -39,6 +41,7 @@ export type WriteTransactionRunner = (
   db: PgDatabase,
   limitMs: () => number,
   work: (tx: PgTransaction, connection: WriteTransactionConnection) => Promise<unknown>,
+  isolationLevel?: IsolationLevel,
 ) => Promise<TransactionEnd>;
 
 /**
@@ -66,7 +69,7 @@ export function getTransactionRunner(driver: Driver): TransactionRunner {
  * see the same call and the same BEGIN as for the app's own transactions.
  */
 function withReadCommitted(transact: TransactionRunner): TransactionRunner {
-  let config: object | undefined;
+  let config: Parameters<TransactionRunner>[3];
   return async (db, opening, work) => {
     if (config !== undefined) return transact(db, opening, work, config);
     let isStrict = false;
@@ -86,6 +89,26 @@ function withReadCommitted(transact: TransactionRunner): TransactionRunner {
 }
 
 /**
+ * Also sets the level in SQL, since a wrapper may drop `config`. That does nothing if the level is
+ * already set, and fails if it is too late.
+ */
+function withLevel(transact: TransactionRunner, isolationLevel: IsolationLevel): TransactionRunner {
+  const setLevel = `set transaction isolation level ${isolationLevel}`;
+  return async (db, opening, work) => {
+    try {
+      return await transact(db, () => [setLevel, ...opening()], work, { isolationLevel });
+    } catch (cause) {
+      if (cause instanceof QueueError || !isLevelSetTooLate(cause)) throw cause;
+      throw new QueueError(
+        "INVALID_OPTION",
+        `isolationLevel: "${isolationLevel}" did not reach the transaction. A wrapper of db.transaction must pass on its second argument.`,
+        { cause },
+      );
+    }
+  };
+}
+
+/**
  * @param isReadOnly Returns whether the server is read-only, or undefined if unknown. Must not use
  * the app's pool.
  */
@@ -93,7 +116,8 @@ export function createWriteTransactionRunner(
   driver: Driver,
   isReadOnly: () => Promise<boolean | undefined>,
 ): WriteTransactionRunner {
-  const transact = withReadCommitted(getTransactionRunner(driver));
+  const runner = getTransactionRunner(driver);
+  const readCommitted = withReadCommitted(runner);
 
   /**
    * Whether the server is writable although this session is not. Always false on PGlite, which has
@@ -102,7 +126,8 @@ export function createWriteTransactionRunner(
   const isSessionStale = async (): Promise<boolean> =>
     driver.hasDedicatedConnections && (await isReadOnly()) === false;
 
-  return async (db, limitMs, work) => {
+  return async (db, limitMs, work, level) => {
+    const transact = isStrictLevel(level) ? withLevel(runner, level) : readCommitted;
     /** Why the previous session could not write. */
     let staleReason: ReadOnlyReason | undefined;
     for (let tries = 1; ; tries += 1) {

@@ -299,6 +299,7 @@ function createDrainComponents<
       handlers: options.handlers,
       around: options.around,
       beforeCommit: options.beforeCommit,
+      isolationLevel: options.isolationLevel,
       only: options.only,
       queues: options.queues,
       concurrency: options.concurrency,

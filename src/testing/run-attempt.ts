@@ -102,7 +102,7 @@ async function runWithTestClock(attempt: TestAttempt): Promise<readonly TestAtte
     events.push(event);
     if (isStepWarning(event)) warnings.push(event);
   };
-  const transaction = createTestTransactor(attempt.db);
+  const transaction = createTestTransactor(attempt.db, attempt.hooks?.isolationLevel);
   const { getResult, ...commits } = createCommitFunctions(transaction.transact, maxResultBytes);
   let usageError: QueueError | undefined;
   const progress = new Map<number, Progress>();

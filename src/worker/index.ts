@@ -6,7 +6,9 @@
 
 export type { Duration } from "../base/duration.js";
 export { type ConsoleLogger, logEvents, type PinoLogger } from "../base/logging.js";
+export type { IsolationLevel } from "../db/isolation-level.js";
 export type { Log, Output } from "../define/output.js";
+export type { CommitOptions } from "../engine/attempt/commit-callback.js";
 export type { HandlerJob } from "../engine/attempt/handler-job.js";
 export {
   type AnyHandlers,

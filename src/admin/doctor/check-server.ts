@@ -2,6 +2,7 @@
 
 import type { Finding } from "../../admin-shared/finding.js";
 import type { Executor } from "../../db/executor.js";
+import { chooseLevelHint, DEFAULT_LEVEL_SQL, isStrictLevel } from "../../db/isolation-level.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { epochMsToDate } from "../../row/read.js";
@@ -16,6 +17,7 @@ export function checkServer(server: ServerInfo, isPooled: boolean): readonly Fin
     checkNotificationQueue(server),
     isPooled ? POOLER_FINDING : undefined,
     checkStatementTimeout(server),
+    checkIsolationLevel(server),
     checkHiddenSessions(server),
   ];
   return found.filter((finding) => finding !== undefined);
@@ -72,6 +74,16 @@ function checkStatementTimeout({ statementTimeoutMs: limitMs }: ServerInfo): Fin
   };
 }
 
+function checkIsolationLevel({ isolationLevel }: ServerInfo): Finding | undefined {
+  if (!isStrictLevel(isolationLevel)) return undefined;
+  return {
+    level: "hint",
+    check: "isolation_level",
+    fact: `Transactions of this role default to ${isolationLevel}, but commit defaults to read committed.`,
+    remedy: chooseLevelHint(isolationLevel),
+  };
+}
+
 function checkHiddenSessions({ hiddenSessions: hidden }: ServerInfo): Finding | undefined {
   if (hidden === 0) return undefined;
   return {
@@ -93,6 +105,8 @@ export interface ServerInfo {
   readonly hasAutovacuum: boolean;
   /** The default `statement_timeout`. 0 means no timeout. */
   readonly statementTimeoutMs: number;
+  /** The default isolation level. */
+  readonly isolationLevel: string;
   readonly connections: number;
   readonly maxConnections: number;
   /** The fraction of the NOTIFY queue that is in use, from 0 to 1. */
@@ -114,6 +128,7 @@ const SERVER_INFO_QUERY = statement(
       pg_is_in_recovery() or ${defaultSettingSql("default_transaction_read_only")} = 'on' as "isReadOnly",
       ${defaultSettingSql("autovacuum")} = 'on' and ${defaultSettingSql("track_counts")} = 'on' as "hasAutovacuum",
       ${defaultSettingSql("statement_timeout")}::int as "statementTimeoutMs",
+      ${DEFAULT_LEVEL_SQL} as "isolationLevel",
       (select count(*) from pg_stat_activity where datname is not null and coalesce(backend_type, 'client backend') = 'client backend') as connections,
       ${defaultSettingSql("max_connections")}::int as "maxConnections",
       pg_notification_queue_usage() as "notificationQueueUsage",

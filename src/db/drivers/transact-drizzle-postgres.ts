@@ -2,6 +2,7 @@ import { startTimer, timing } from "../../base/time.js";
 import { drizzleExecutor, type PgTransaction } from "../executor.js";
 import { abortedTransactionError } from "../sql-errors.js";
 import { type DrizzleConnection, type DrizzlePool, destroyConnection } from "./drizzle-postgres.js";
+import { parseRollback } from "./parse-rollback.js";
 import {
   createAborter,
   preventCommit,
@@ -20,7 +21,7 @@ import {
 function guardClient(client: DrizzleConnection, state: { hasFailed: boolean }): DrizzleConnection {
   const call = (name: string, ...args: unknown[]): unknown => {
     // A wrapper may recover with a savepoint of its own.
-    state.hasFailed &&= !/^rollback to/i.test(String(args[0]));
+    state.hasFailed &&= parseRollback(args[0]) !== "savepoint";
     if (state.hasFailed) throw abortedTransactionError();
     return Object(client)[name](...args);
   };

@@ -8,6 +8,7 @@ import {
 } from "../sql-errors.js";
 import { type Sql, toInlinedSql } from "../statement.js";
 import type { Driver } from "./driver.js";
+import { parseRollback } from "./parse-rollback.js";
 import { type PreparingExecutor, prepareOnPostgresJs } from "./prepare-postgres-js.js";
 import {
   createAborter,
@@ -79,7 +80,7 @@ async function withLossGuard(
   const guard = (sql: ScopedSql): ScopedSql => {
     const open = (text = ""): ScopedSql => {
       // A wrapper may recover with a savepoint of its own.
-      hasFailed &&= !/^rollback to/i.test(text);
+      hasFailed &&= parseRollback(text) !== "savepoint";
       if (hasFailed || isLost()) throw abortedTransactionError();
       return sql;
     };
@@ -125,13 +126,12 @@ function runOpening(
 }
 
 /**
- * Whether the driver prepares its COMMIT, as version 3.4 does by default. If a pooler or the app has
- * dropped that statement, the transaction rolls back and still resolves.
+ * Whether the transaction can roll back and still resolve. Version 3.4 ignores the response to
+ * COMMIT, which is ROLLBACK if a query that nobody awaited has failed after the guard, or if the
+ * prepared COMMIT was dropped.
  */
-function preparesCommit(db: object, tx: PgTransaction): boolean {
-  const { options } = Object(getSession(db).client);
-  return options?.prepare === true && !("rollback" in Object(getSession(tx).client));
-}
+const hidesRollback = (tx: PgTransaction): boolean =>
+  !("rollback" in Object(getSession(tx).client));
 
 /** The object of `withReplicas` counts too, since no pipeline would notice what it hides. */
 const isTransactionWrapped = (db: object): boolean =>
@@ -148,7 +148,9 @@ export async function transactOnPostgresJs(
   const { abort, race, limitSetup } = createAborter();
   const isWrapped = isTransactionWrapped(db);
   // Drizzle's `isolationLevel` option costs a round trip that the loss guard cannot protect.
-  const isolation = config === undefined || isWrapped ? [] : [SET_READ_COMMITTED];
+  // `opening` sets any stricter level.
+  const isolation =
+    config?.isolationLevel === "read committed" && !isWrapped ? [SET_READ_COMMITTED] : [];
   const ended = withResolvers<void>();
   let hasEnded = false;
   let hasWorkStarted = false;
@@ -156,7 +158,7 @@ export async function transactOnPostgresJs(
   const run = (tx: PgTransaction): Promise<unknown> => {
     const plain = drizzleExecutor(tx);
     const preparing = prepareOnPostgresJs(tx, plain, prepareMode);
-    if (kind === "postgres.js" && preparesCommit(db, tx)) isCommitCertain = false;
+    if (kind === "postgres.js" && hidesRollback(tx)) isCommitCertain = false;
     return withLossGuard(tx, ended.promise, async () => {
       const rows = await limitSetup(runOpening(tx, [...isolation, ...opening()], preparing));
       const [beginRow = {}] = rows.flat();

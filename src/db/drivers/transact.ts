@@ -15,6 +15,7 @@ import {
   type Row,
   type Statement,
 } from "../executor.js";
+import type { IsolationLevel } from "../isolation-level.js";
 import { assertFailSql, assertSql } from "../sql-assert.js";
 import { isServerError } from "../sql-errors.js";
 import { type Sql, serverStatement, toInlinedSql } from "../statement.js";
@@ -54,7 +55,7 @@ export type TransactionRunner = (
   db: PgDatabase,
   opening: () => readonly Sql[],
   work: (tx: PgTransaction, connection: TransactionConnection) => Promise<unknown>,
-  config?: object,
+  config?: { readonly isolationLevel: IsolationLevel },
 ) => Promise<TransactionEnd>;
 
 /** Runs statements one by one with their numeric parameters inlined, and returns the first row. */

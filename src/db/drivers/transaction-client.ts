@@ -12,6 +12,7 @@ import { DrizzleQueryError } from "../query-error.js";
 import { abortedTransactionError, isServerError } from "../sql-errors.js";
 import type { Sql } from "../statement.js";
 import { toLoggableError } from "../statement-error.js";
+import { parseRollback } from "./parse-rollback.js";
 import { type Client, type PipelineResult, sendPipeline } from "./pipeline.js";
 import { StatementCache } from "./statement-cache.js";
 import { withMethods } from "./wrappers.js";
@@ -26,6 +27,7 @@ export type RunBeforeCommit = (statements: readonly Statement[]) => Promise<Pipe
 type Send = (query?: unknown) => Promise<unknown>;
 
 const BEGIN = "begin isolation level read committed";
+const PLAIN_BEGIN = /^begin( isolation level (repeatable read|serializable))?$/;
 /** The longest delay that a timer accepts. */
 const NO_TIMEOUT_MS = 2 ** 31 - 1;
 
@@ -101,7 +103,7 @@ export class TransactionClient implements Executor {
     this.flush();
     if ((!this.#last || this.#isRolledBack) && /^begin\b/i.test(text))
       return this.#begin(text, send);
-    if (/^rollback\b(?! to)/i.test(text)) return this.#rollback(text, send);
+    if (parseRollback(text) === "transaction") return this.#rollback(text, send);
     // Another branch of a callback that has thrown may still write, and the retry would double that.
     if (this.#isRolledBack && text !== config) return Promise.reject(abortedTransactionError());
     const sent = send();
@@ -111,8 +113,8 @@ export class TransactionClient implements Executor {
 
   #begin(text: string, send: Send): Promise<unknown> {
     this.#isRolledBack = false;
-    if (this.#opening && text.trim() === "begin")
-      this.beginRow = this.#open([BEGIN, ...this.#opening()]);
+    if (this.#opening && PLAIN_BEGIN.test(text.trim()))
+      this.beginRow = this.#open([text.trim() === "begin" ? BEGIN : text, ...this.#opening()]);
     const response = withDeadline(timing.responseTimeoutMs, "begin", this.beginRow ?? send());
     return response.catch((error: Error) => {
       // The caller gets this error from `beginRow`, and Drizzle then rolls back.

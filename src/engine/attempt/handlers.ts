@@ -22,6 +22,7 @@ import { usageError } from "../../errors.js";
 import type { BatchHandler, KeepLiterals } from "../../features/batches/define.js";
 import type { Step } from "../../features/steps/define.js";
 import type { Progress } from "../../row/types.js";
+import type { CommitOptions, MustAwaitQueries } from "./commit-callback.js";
 import type { HandlerJob } from "./handler-job.js";
 import type { Added } from "./hooks.js";
 
@@ -44,8 +45,9 @@ import type { Added } from "./hooks.js";
  * @throws {AttemptError} `LEASE_LOST` if another attempt owns the job, or `JOB_CANCELLED` if a
  * newer job has cancelled it. In both cases nothing was written.
  */
-export type Commit<D, Tx> = (
-  effect: (tx: Tx) => CommitCallbackReturn<D>,
+export type Commit<D, Tx> = <F = unknown>(
+  effect: ((tx: Tx) => CommitCallbackReturn<D>) & F & MustAwaitQueries<F>,
+  options?: CommitOptions,
 ) => Promise<ResultInput<D>>;
 
 /**

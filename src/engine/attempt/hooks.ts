@@ -3,6 +3,7 @@
  * (ADR 0051).
  */
 import { checkFunction } from "../../base/options.js";
+import { type IsolationLevel, parseIsolationLevel } from "../../db/isolation-level.js";
 import type { Log } from "../../define/output.js";
 import type { HandlerJob } from "./handler-job.js";
 
@@ -106,6 +107,13 @@ export interface Hooks<Tx, C = unknown, D = unknown, N extends string = string> 
     | ((tx: Tx, hooked: HookedRun<NoInfer<C>, NoInfer<N>>) => PromiseLike<unknown>)
     | undefined;
   /**
+   * The isolation level of each `commit` and `step.commit` that does not pass its own. If you omit
+   * it and the database's default is stricter, the worker warns with `isolation_level.ignored`.
+   *
+   * @default "read committed"
+   */
+  readonly isolationLevel?: IsolationLevel | undefined;
+  /**
    * Helps type inference. TypeScript's first pass skips inline functions, so in
    * `{ ...shared, around: … }` it can infer the dependencies only from this property.
    */
@@ -120,14 +128,18 @@ export type Added<C, D = unknown> = (unknown extends C ? unknown : { readonly co
 
 export type CheckedHooks = Pick<Hooks<never>, (typeof HOOK_OPTIONS)[number]>;
 
-export const HOOK_OPTIONS = ["around", "beforeCommit"] as const;
+export const HOOK_OPTIONS = ["around", "beforeCommit", "isolationLevel"] as const;
 
-/** @throws {QueueError} `INVALID_OPTION` if a hook is defined but is not a function. */
+/** @throws {QueueError} `INVALID_OPTION` if a hook is not a function, or the level is unknown. */
 export function checkHooks(
   caller: string,
-  { around, beforeCommit }: { readonly around?: unknown; readonly beforeCommit?: unknown },
+  { around, beforeCommit, isolationLevel }: { readonly [Name in keyof CheckedHooks]?: unknown },
 ): CheckedHooks {
   if (around !== undefined) checkFunction(`${caller}: around`, around);
   if (beforeCommit !== undefined) checkFunction(`${caller}: beforeCommit`, beforeCommit);
-  return { around, beforeCommit } as CheckedHooks;
+  return {
+    around,
+    beforeCommit,
+    isolationLevel: parseIsolationLevel(caller, isolationLevel),
+  } as CheckedHooks;
 }

@@ -10,7 +10,7 @@ import { isConnectionRefused } from "../../db/sql-errors.js";
 import { parseResult, parseStoredPayload } from "../../define/parse-payload.js";
 import { type AttemptError, type Issue, isAttemptError, isQueueError } from "../../errors.js";
 import type { StepApiAndRun } from "../../features/steps/create-steps.js";
-import { getHandlerSignal } from "../../features/steps/watched-signal.js";
+import { getHandlerSignal, suppressUnhandled } from "../../features/steps/watched-signal.js";
 import type { Progress } from "../../row/types.js";
 import { assertNotInCleanup, defer } from "../lease/deferred.js";
 import {
@@ -80,15 +80,17 @@ export function createRunJob(
 function createSingleJobRunner(options: RunJobOptions): RunJob {
   return async (leased, _, lifecycle) => {
     startAttempt(options, leased);
-    const usage: HandlerActivity = { lifecycle, commits: [], steps: undefined };
+    const usage: HandlerActivity = { lifecycle, commits: [], hasEnded: false, steps: undefined };
     try {
       const returned = await (leased.definition.output === undefined
         ? callHandler(options, leased, usage)
         : callStreamingHandler(options, leased, usage));
+      usage.hasEnded = true;
       if (hasCommitsOrSteps(usage) && (await awaitStepsAndCommits(options, leased, usage)))
         return { kind: "committed" };
       return outcomeAfterReturn(options, leased, returned);
     } catch (error) {
+      usage.hasEnded = true;
       await Promise.allSettled([...usage.commits, usage.steps?.run.finish("threw")]);
       const decideOutcome = (thrown: unknown): Promise<Outcome> =>
         outcomeAfterThrow(options, leased, thrown);
@@ -97,11 +99,17 @@ function createSingleJobRunner(options: RunJobOptions): RunJob {
   };
 }
 
+/** Tracks a handler's use of `commit`. */
+export interface CommitActivity {
+  readonly commits: Promise<unknown>[];
+  /** Whether the handler has returned or thrown. */
+  hasEnded: boolean;
+}
+
 /** Tracks a handler's use of `commit` and `step`. */
-interface HandlerActivity {
+interface HandlerActivity extends CommitActivity {
   /** Lets a step suspend the run, for example while the handler sleeps. */
   readonly lifecycle: AttemptLifecycle;
-  readonly commits: Promise<unknown>[];
   steps: StepApiAndRun | undefined;
 }
 
@@ -175,15 +183,20 @@ class JobHandlerArgument {
     this.#commitsAndSteps = usage;
     this.payload = readPayload(leased);
     this.job = toHandlerJob(leased);
-    this.commit = (effect) => {
+    this.commit = (effect, commitOptions) => {
       assertNotInCleanup(leased, "commit was called");
       const addCallSite = captureCallSite(this.commit);
       const commit: HandlerCommitFn = (callback) => {
-        const running = options.commit(leased, callback);
+        const running = options.commit(leased, callback, commitOptions);
         running.catch(addCallSite);
         return running;
       };
-      return trackCommit(usage.commits, usage.steps?.run.commit(commit, effect) ?? commit(effect));
+      return trackCommit(
+        options,
+        leased,
+        usage,
+        usage.steps?.run.commit(commit, effect) ?? commit(effect),
+      );
     };
     this.progress = (value) => options.progress(leased, value);
     this.defer = (cleanUp) => defer([leased], cleanUp, options.emit);
@@ -271,11 +284,28 @@ const isReadOnlyServerError = async (
 ): Promise<boolean> =>
   abortReason === undefined && isCausedByReadOnly(thrown) && (await isReadOnly()) !== false;
 
-/** Adds a `commit` promise to the list that is awaited when the handler ends. */
-export function trackCommit<T>(commits: Promise<unknown>[], running: Promise<T>): Promise<T> {
+const LATE_COMMIT_ADVICE =
+  "commit was called after the handler had ended, so it wrote nothing. Await it in the handler, along with any timer or callback that calls it.";
+
+/** Adds a `commit` promise to the list that is awaited when the handler ends, or reports a late one. */
+export function trackCommit<T>(
+  { emit }: AttemptOptions,
+  leased: LeasedJob,
+  { commits, hasEnded }: CommitActivity,
+  running: Promise<T>,
+): Promise<T> {
   commits.push(running);
-  // `awaitCommits` handles the error later. Prevent an unhandled rejection until then.
-  running.catch(() => undefined);
+  running.catch((error: unknown) => {
+    // `awaitCommits` handles the error of a commit that began in time.
+    if (!hasEnded) return;
+    if (error instanceof Error) suppressUnhandled(error);
+    emit?.({
+      type: "step.ignored",
+      ...attemptEventFields(leased),
+      step: "commit",
+      advice: LATE_COMMIT_ADVICE,
+    });
+  });
   return running;
 }
 

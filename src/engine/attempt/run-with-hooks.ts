@@ -12,6 +12,7 @@ import { type AttemptError, type QueueError, usageError } from "../../errors.js"
 import { defer, getPendingOutcome, setPendingOutcome } from "../lease/deferred.js";
 import { isLastAttempt, type LeasedJob } from "../lease/leased-job.js";
 import type { RunJob } from "../lease/lifecycle.js";
+import { awaitCallback } from "./commit-callback.js";
 import { type HandlerJob, toHandlerJob } from "./handler-job.js";
 import { BUILT_IN_HANDLER_PROPS, type CheckedHooks, type HookedRun, type RunEnd } from "./hooks.js";
 import type { Outcome } from "./outcome.js";
@@ -84,7 +85,7 @@ function installBeforeCommit(options: HookOptions, jobs: Jobs, run: HookedRun): 
         assertTenantUnchanged(
           "A commit runs as its job's tenant, so enqueue a job for each tenant.",
         );
-        await beforeCommit(tx as never, hooked);
+        await awaitCallback(() => beforeCommit(tx as never, hooked));
         return await effect();
       }),
     );

@@ -3,6 +3,7 @@ import { monotonicMs } from "../../base/time.js";
 import type { JobDefinition } from "../../define/job-definition.js";
 import { AttemptError, type AttemptErrorCode } from "../../errors.js";
 import type { StoredProgress } from "../../row/types.js";
+import { awaitCallback } from "../attempt/commit-callback.js";
 import type { ClaimedJob } from "../claim/result.js";
 import { HookState } from "./hook-state.js";
 import type { RunOutput } from "./run-output.js";
@@ -61,6 +62,7 @@ export class LeasedJob {
   #priorRunsElapsedMs = 0;
   #isErrorSourceUnclear = false;
   #commitState: CommitState = "none";
+  #isInStrictCommit = false;
   #hasRunEnded = false;
   #isDone = false;
   #abortReason: AttemptError | undefined;
@@ -192,6 +194,15 @@ export class LeasedJob {
 
   recordCommit(state: CommitState): void {
     this.#commitState = state;
+  }
+
+  /** True during a transaction whose lock on the job's row stands in for renewals. */
+  get isInStrictCommit(): boolean {
+    return this.#isInStrictCommit;
+  }
+
+  recordStrictCommit(isOpen: boolean): void {
+    this.#isInStrictCommit = isOpen;
   }
 
   /**
@@ -364,7 +375,10 @@ export const runCommitCallback = (
   leased: LeasedJob,
   tx: unknown,
   effect: () => unknown,
-): unknown => (leased.hooks === undefined ? effect() : leased.hooks.runCommitCallback(tx, effect));
+): Promise<unknown> =>
+  awaitCallback(() =>
+    leased.hooks === undefined ? effect() : leased.hooks.runCommitCallback(tx, effect),
+  );
 
 /** Whether an error now would fail the job. */
 export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>
@@ -374,6 +388,8 @@ export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>
 export interface LeaseState extends Pick<LeasedJob, "jobs" | "leasedAtMs" | "abortReason"> {
   readonly definition: Pick<JobDefinition, "leaseMs">;
   readonly output?: RunOutput | undefined;
+  /** The jobs of a batch. */
+  readonly jobs?: readonly LeasedJob[];
 }
 
 /** When the lease expires on the local clock. This is never later than its expiry on the server. */

@@ -6,6 +6,9 @@
  * Aborting is cooperative: a handler that ignores the signal or blocks the event loop keeps
  * running, possibly alongside the job's next attempt.
  *
+ * The exception is a commit that keeps the job's row locked (`attempt/strict-commit.ts`). No worker
+ * can recover that job, so finding the row locked counts as a renewal.
+ *
  * When a lease is lost:
  *
  * 1. The local deadline passes, or the server rejects a renewal. This file calls
@@ -181,7 +184,9 @@ export function createLeaseRenewer(
 
   const applyRenewal = (leased: LeasedJob, sentAtMs: number, result?: RenewalResult): void => {
     if (leased.phase === "finished") return;
-    if (result === "busy") stepsPausedUntilMs.set(leased, monotonicMs() + PAUSE_FOR_RENEWAL_MS);
+    if (result === "busy" && leased.isInStrictCommit) leased.renewLease(sentAtMs);
+    else if (result === "busy")
+      stepsPausedUntilMs.set(leased, monotonicMs() + PAUSE_FOR_RENEWAL_MS);
     else stepsPausedUntilMs.delete(leased);
     if (result === undefined || result === "cancelled") leased.renewLease(sentAtMs);
     if (result === "cancelled") lifecycle.cancel(leased);
@@ -205,8 +210,18 @@ export function createLeaseRenewer(
   };
 }
 
-function toLeaseToRenew({ job, definition: { leaseMs } }: LeasedJob): LeaseToRenew {
-  return { id: job.id, leaseVersion: job.leaseVersion, claimedUs: job.claimedUs, leaseMs };
+export function toLeaseToRenew({
+  job,
+  definition: { leaseMs },
+  isInStrictCommit,
+}: LeasedJob): LeaseToRenew {
+  return {
+    id: job.id,
+    leaseVersion: job.leaseVersion,
+    claimedUs: job.claimedUs,
+    leaseMs,
+    isInStrictCommit,
+  };
 }
 
 /** A committed job is already done, so its handler can keep running without a lease. */
@@ -214,6 +229,7 @@ const needsLease = ({ commit }: LeasedJob): boolean => commit !== "committed";
 
 export interface LeaseToRenew extends Attempt {
   readonly leaseMs: number;
+  readonly isInStrictCommit?: boolean;
 }
 
 /**
@@ -225,7 +241,7 @@ export type RenewalResult = "busy" | "lost" | "cancelled";
 
 /**
  * Invariant: a lease is renewed only by the attempt that owns it (the fence), and only before it
- * expires.
+ * expires, unless its own strict commit has kept it from being renewed.
  *
  * A renewal never waits for a row lock, which usually belongs to the job's own `commit`. It returns
  * "busy" and is retried.
@@ -236,12 +252,12 @@ const RENEW_LEASES = statement(
   -- Parse the arrays once. Parsing them per row takes 53 s for 10,000 leases.
   with list as materialized (select $ids::text::bigint[] as ids, $lease_ms::text::bigint[] as lease_ms),
   lease as materialized (
-    select item.id, item.version, item.claimed_us, job.id as job_id
-    from unnest($ids::text::bigint[], $versions::text::int[], $claimed_us::text::float8[]) as item(id, version, claimed_us)
+    select item.id, item.version, item.claimed_us, item.is_strict, job.id as job_id
+    from unnest($ids::text::bigint[], $versions::text::int[], $claimed_us::text::float8[], $is_strict::text::boolean[]) as item(id, version, claimed_us, is_strict)
     left join lateral (
       select id from {jobs}
       where id = item.id and ${fenceSql("item.version", "item.claimed_us")} and ${hasStatus("running")}
-        and ${hasLiveLease()}
+        and (${hasLiveLease()} or item.is_strict)
       for no key update skip locked
     ) as job on true
   ),
@@ -258,7 +274,7 @@ const RENEW_LEASES = statement(
   select lease.id, coalesce((
     select 'busy' from {jobs} as job
     where job.id = lease.id and ${fenceSql("lease.version", "lease.claimed_us")} and ${hasStatus("running", "job.")}
-      and ${hasLiveLease("job.")}
+      and (${hasLiveLease("job.")} or lease.is_strict)
     limit 1
   ), 'lost')
   from lease where job_id is null`,
@@ -274,6 +290,7 @@ export async function renewLeases(
     ids: pgIntArray(leases.map((lease) => lease.id)),
     versions: pgIntArray(leases.map((lease) => lease.leaseVersion)),
     claimed_us: pgIntArray(leases.map((lease) => lease.claimedUs)),
+    is_strict: pgIntArray(leases.map((lease) => (lease.isInStrictCommit ? 1 : 0))),
     lease_ms: pgIntArray(leases.map((lease) => Math.ceil(lease.leaseMs))),
   };
   const rows = await executor.run(RENEW_LEASES(tables, values));

@@ -10,6 +10,7 @@ import type {
   ResultSchema,
 } from "../../define/job-definition.js";
 import type { Log } from "../../define/output.js";
+import type { CommitOptions, MustAwaitQueries } from "../../engine/attempt/commit-callback.js";
 import type { HandlerJob } from "../../engine/attempt/handler-job.js";
 import type { Added } from "../../engine/attempt/hooks.js";
 import type { Progress } from "../../row/types.js";
@@ -63,8 +64,8 @@ export type BatchResults<D> = [ResultSchema<D>] extends [undefined]
  * worker can claim them, and passes them to `effect` as `held`. The writes of `effect`, the
  * processed idempotency keys and the completion of exactly these jobs commit atomically.
  *
- * Leases cannot be renewed while the rows are locked, so the transaction must finish within about
- * two thirds of `lease`, or nothing is written.
+ * Leases cannot be renewed while the rows are locked, so a READ COMMITTED transaction must finish
+ * within about two thirds of `lease`, or nothing is written.
  *
  * If the job has a `result` schema, `effect` returns one result per job in `held`.
  *
@@ -72,11 +73,14 @@ export type BatchResults<D> = [ResultSchema<D>] extends [undefined]
  * @throws {QueueError} `REJECTED_IN_COMMIT` if a job in `held` is rejected during the commit.
  * Nothing is written.
  */
-export type BatchCommit<D, N extends string, Tx, Own = unknown> = (
-  effect: (
+export type BatchCommit<D, N extends string, Tx, Own = unknown> = <F = unknown>(
+  effect: ((
     tx: Tx,
     held: readonly (BatchJob<D, N> & Own)[],
-  ) => BatchResults<D> | Promise<BatchResults<D>>,
+  ) => BatchResults<D> | Promise<BatchResults<D>>) &
+    F &
+    MustAwaitQueries<F>,
+  options?: CommitOptions,
 ) => Promise<BatchResults<D>>;
 
 /** The argument of a batch handler. `Own` adds the app's `context` to each job. */

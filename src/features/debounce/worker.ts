@@ -117,11 +117,11 @@ export function debounceWorker(
     let mustWait = false;
     const result = await transact(leased, {
       ...work,
-      async beforeGuard(executor) {
+      async beforeGuard(executor, outside = executor) {
         mustWait = !(await lockWithRetries(executor, leased));
         if (mustWait) throw new Error("A newer enqueue has not committed yet.");
         // Use a separate statement, so that its snapshot is taken after the lock is acquired.
-        if (await cancelIfOutdated(executor, leased)) throw leased.abortReason as Error;
+        if (await cancelIfOutdated(outside, leased)) throw leased.abortReason as Error;
       },
     });
     if (!mustWait) return result;

@@ -14,7 +14,7 @@
  */
 
 import type { ClaimSqlParts } from "../../engine/claim/request.js";
-import { hasLiveLease, hasStatus } from "../../row/states.js";
+import { hasLease, hasLiveLease, hasStatus } from "../../row/states.js";
 import { NOW_US, overrideSql } from "./effective-limit-sql.js";
 import { JOB_START_DEADLINE_US } from "./per-key/starts-sql.js";
 
@@ -99,10 +99,12 @@ export const queueCapacityCtes = (
       and (select limits from queue_override) is not distinct from $override::text
   ),
   running_jobs as materialized (
-    select id${extraColumns.job} from {jobs}
+    select id${extraColumns.job} from {jobs} as job
     where id = any(array(select jsonb_array_elements_text(running)::bigint from queue_state))
       -- A grace period for a lease renewal that is still in flight.
-      and lease_until > statement_timestamp() - interval '1 second'
+      and case when lease_until > statement_timestamp() - interval '1 second' then true
+        -- A commit that keeps the row locked cannot renew its lease, but is still running.
+        when ${hasLease()} then (select id from {jobs} where id = job.id for no key update skip locked) is null end
   ),
   recent_starts as materialized (
     select at, counts_from from queue_state cross join lateral (${jobStartTimesSql("queue_state")}) as start

@@ -14,6 +14,7 @@ import type {
 } from "../../define/job-definition.js";
 import type { JsonCheck, NotJson } from "../../define/json-check.js";
 import type { MessageMap, MessageOutput, TimedWaitValue } from "../../define/messages.js";
+import type { CommitOptions, MustAwaitQueries } from "../../engine/attempt/commit-callback.js";
 import type { EnqueueOptions } from "../../enqueue/options.js";
 import type { PayloadOf } from "../../enqueue/types.js";
 import type { JobError } from "../../errors.js";
@@ -150,16 +151,18 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
 
   /**
    * Runs your database writes and records the step, with its own retry options. Each try is one
-   * transaction.
+   * transaction. `isolationLevel` alone does not give the step its own retries.
    *
    * @throws {StepFailedError} if the last try fails. Later runs get the same error.
    * @example
    * await step.commit("account", (tx) => tx.insert(accounts).values({ userId }), { maxAttempts: 3 });
    */
-  commit<R>(
+  commit<R, F = unknown>(
     name: string,
-    run: (tx: Tx, thisTry: StepTry) => R & MustBeStorable<Kept<Awaited<R>>>,
-    options: StepOptions,
+    run: ((tx: Tx, thisTry: StepTry) => R & MustBeStorable<Kept<Awaited<R>>>) &
+      F &
+      MustAwaitQueries<F>,
+    options: StepOptions & CommitOptions,
   ): Promise<StepValue<Kept<Awaited<R>>>>;
 
   /**
@@ -173,9 +176,9 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
    * @example
    * await step.commit("account", (tx) => tx.insert(accounts).values({ userId }));
    */
-  commit<R>(
+  commit<R, F = unknown>(
     name: string,
-    run: (tx: Tx) => R & MustBeStorable<Kept<Awaited<R>>>,
+    run: ((tx: Tx) => R & MustBeStorable<Kept<Awaited<R>>>) & F & MustAwaitQueries<F>,
   ): Promise<StepValue<Kept<Awaited<R>>>>;
 
   /**

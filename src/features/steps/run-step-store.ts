@@ -1,6 +1,7 @@
 import { createMutex } from "../../base/mutex.js";
 import { monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
+import { lastStrictCommit } from "../../engine/attempt/strict-commit.js";
 import type { WorkerContext } from "../../engine/context.js";
 import { attemptError, type LeasedJob } from "../../engine/lease/leased-job.js";
 import { isWaitStepKind, type StepKind } from "../../row/steps.js";
@@ -164,7 +165,8 @@ export class JobStepStore {
         // value.
         const { value: stored, ...written } = await this.#writeValue(step, executor);
         ended = { kind, name, position, ...(stored !== null && { value: JSON.parse(stored) }) };
-        hasReadyWaits = written.hasReadyWaits;
+        // A strict commit's snapshot hides what has arrived since it began.
+        hasReadyWaits = written.hasReadyWaits || this.#leased.isInStrictCommit;
       });
       this.#onStepCommitted();
       this.hasStoredStep = true;
@@ -341,8 +343,17 @@ export class JobStepStore {
    * Sends a statement, with retries. Each retry must pass the same `item` object, because the
    * batcher uses object identity to remember which items failed.
    */
-  #send<Item, Result>(statement: (item: Item) => Promise<Result>, item: Item): Promise<Result> {
-    return sendWithRetry(this.#leased, () => statement(item));
+  async #send<Item, Result>(
+    statement: (item: Item) => Promise<Result>,
+    item: Item,
+  ): Promise<Result> {
+    for (let awaited: Promise<unknown> | undefined; ; await awaited) {
+      const result = await sendWithRetry(this.#leased, () => statement(item));
+      const strictCommit = lastStrictCommit(this.#leased);
+      if (result || strictCommit === awaited) return result;
+      // During a parallel step's long strict commit, the lease only appears to be lost.
+      awaited = strictCommit;
+    }
   }
 
   #leaseLostError(): Error {

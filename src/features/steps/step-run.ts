@@ -470,7 +470,10 @@ export class StepRun {
    */
   #isStepCallTooLate(): boolean {
     const isRestarting = this.#pendingRestart !== undefined;
-    return this.#suspendReason === "waits" || this.#handlerExit === "returned" || isRestarting;
+    // The handler may first read `step` after it has returned, in a timer.
+    const hasMissedExit = this.#leased.hasRunEnded && !this.#suspendReason && !this.#handlerExit;
+    const hasReturned = this.#handlerExit === "returned" || hasMissedExit;
+    return this.#suspendReason === "waits" || hasReturned || isRestarting;
   }
 
   #emitStepIgnored(step: string): void {

@@ -140,7 +140,7 @@ describe("step.commit", () => {
     return { written, db: { transaction } as unknown as PgDatabase };
   };
   const onboard: HandlerFor<typeof queue, "onboard", PgDatabase> = async ({ step }) => {
-    const write = (row: string) => (tx: object) => {
+    const write = (row: string) => async (tx: object) => {
       (tx as { write(row: string): void }).write(row);
       return row;
     };

@@ -1,0 +1,220 @@
+/** Commits above READ COMMITTED. `test/db/drivers/commit-kinds.slow.test.ts` covers the drivers. */
+import { sql } from "drizzle-orm";
+import { createQueue, defineJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { createDrain } from "drizzle-queue/drain";
+import { drainJobs, runHandler } from "drizzle-queue/testing";
+import { createWorker, defineHandlers, type HandlerFor } from "drizzle-queue/worker";
+import pg from "pg";
+import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
+import { z } from "zod";
+import { createGate, openFixture } from "../../support/fixture.js";
+import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
+import { waitUntil } from "../../support/wait-until.js";
+
+const fixture = await openFixture();
+await fixture.rows("create table accounts as select 0 as balance");
+const pool = new pg.Pool({ connectionString: fixture.url, max: 10 });
+const db = drizzle({ client: pool });
+afterEach(async () => {
+  await fixture.clear();
+  await fixture.rows("update accounts set balance = 0");
+});
+afterAll(() => pool.end().then(fixture.close));
+
+const STRICT = { isolationLevel: "serializable" } as const;
+const options = { payload: z.void(), output: z.string(), backoff: () => 0 };
+const queue = createQueue({ jobs: { work: defineJob(options) } });
+type Handler = HandlerFor<typeof queue, "work", typeof db>;
+type Tx = Pick<typeof db, "execute">;
+
+const shared = () => ({ db, pollIntervalMs: 50, instrumentation: fixture.spy.listener });
+const start = (work: Handler, ownQueue = queue, ownDb = db): Promise<void> =>
+  createWorker({ ...shared(), db: ownDb, queue: ownQueue, handlers: { work } }).start();
+const readBalance = async (tx: Tx = db): Promise<number> =>
+  Number((await tx.execute("select balance from accounts")).rows[0]?.["balance"]);
+const addOne = (tx: Tx) => tx.execute("update accounts set balance = balance + 1");
+
+async function runJobs(count: number, work: Handler): Promise<void> {
+  for (let n = 0; n < count; n += 1) await queue.enqueueNow(db, "work", undefined);
+  // With these statistics, the planner prefers to scan the whole table.
+  await fixture.rows("analyze queue_jobs");
+  await start(work);
+  for (let n = 0; n < count; n += 1) await fixture.spy.next("job.done");
+}
+
+test("ten jobs that read a balance and write it plus one leave 10", async () => {
+  const allRead = createGate();
+  let reads = 0;
+  await runJobs(10, ({ commit }) =>
+    commit(async (tx) => {
+      const balance = await readBalance(tx);
+      if (++reads === 10) allRead.open();
+      await allRead.opened;
+      await tx.execute(sql`update accounts set balance = ${balance + 1}`);
+    }, STRICT),
+  );
+  expect(await readBalance()).toBe(10);
+  expect((await fixture.spy.next("attempt.errored")).error.code).toBe("40001");
+});
+
+test("unrelated commits overlap without conflicts, under the app's planner settings", async () => {
+  const turns = Array.from({ length: 5 }, createGate);
+  let opened = 0;
+  await runJobs(turns.length, async ({ commit }) => {
+    let nth = 0;
+    await commit(async (tx) => {
+      nth = opened++;
+      if (opened === turns.length) turns[0]?.open();
+      await turns[nth]?.opened;
+      expect((await tx.execute("show enable_seqscan")).rows).toEqual([{ enable_seqscan: "on" }]);
+    }, STRICT).finally(() => turns[nth + 1]?.open());
+  });
+  expect(fixture.spy.all("attempt.errored")).toEqual([]);
+});
+
+test("a write to the job's row just after the snapshot uses no attempt", async () => {
+  const wrapped = drizzle({ client: pool });
+  let begun = 0;
+  wrapped.transaction = (run, config) =>
+    db.transaction(async (tx) => {
+      await tx.execute("select 1");
+      if (++begun === 1) await fixture.rows("update queue_jobs set lease_until = lease_until");
+      return run(tx);
+    }, config);
+  await queue.enqueueNow(db, "work", undefined);
+  await start(({ commit }) => commit(addOne, STRICT), queue, wrapped);
+  expect(await fixture.spy.next("job.done")).toMatchObject({ attempt: 1 });
+  expect([begun, await readBalance()]).toEqual([2, 1]);
+});
+
+const shortLease = { work: defineJob({ ...options, leaseMs: 1_500 }) };
+
+/** Keeps the transaction busy until the stored lease has been over for `margin`. */
+const outlastLease = (tx: Tx, margin = "0.3 s"): Promise<unknown> =>
+  waitUntil("the stored lease is over", async () => {
+    await tx.execute("select 1");
+    const over = "select from queue_jobs where lease_until < now() - $1::interval";
+    return (await fixture.rows(over, [margin])).length > 0;
+  });
+
+test("a step outlasts its lease beside progress, output and other steps, and keeps its queue's slot", async () => {
+  const limited = createQueue({ jobs: shortLease, limits: { default: { running: 1 } } });
+  const { id } = await limited.enqueueNow(db, "work", undefined);
+  await limited.enqueueNow(db, "work", undefined);
+  const locked = createGate();
+  const work: Handler = async ({ job, step, progress, output }) => {
+    if (job.id !== id) return;
+    const slow = async (tx: Tx): Promise<void> => {
+      locked.open();
+      progress({ done: 1 });
+      output.write("chunk");
+      await outlastLease(tx, "1.3 s");
+      await addOne(tx);
+    };
+    await Promise.all([
+      step.commit("slow", slow, STRICT),
+      step("plain", () => locked.opened),
+      step.commit("default", addOne),
+      step.commit("strict", addOne, STRICT),
+    ]);
+  };
+  await Promise.all([start(work, limited), start(work, limited)]);
+  expect(await fixture.spy.next("job.done")).toMatchObject({ jobId: id, leaseVersion: 1 });
+  expect(await readBalance()).toBe(3);
+});
+
+test("the attempt keeps its lease after a long commit has rolled back", async () => {
+  await queue.enqueueNow(db, "work", undefined);
+  await start(
+    async ({ commit }) => {
+      await commit((tx) => outlastLease(tx).then(() => tx.rollback()), STRICT).catch(() => {});
+      await commit(addOne);
+    },
+    createQueue({ jobs: shortLease }),
+  );
+  expect(await fixture.spy.next("job.done")).toMatchObject({ leaseVersion: 1 });
+});
+
+test("a cancel request waits for the step's transaction, and then stops the job", async () => {
+  const { id } = await queue.enqueueNow(db, "work", undefined);
+  const [locked, waiting] = [createGate(), createGate()];
+  await start(async ({ step }) => {
+    await step.commit(
+      "add",
+      (tx) =>
+        addOne(tx)
+          .then(locked.open)
+          .then(() => waiting.opened),
+      STRICT,
+    );
+    await step.sleep("rest", { days: 1 });
+  });
+  await locked.opened;
+  const cancelled = createAdmin({ queue, db }).cancelJob(id);
+  const blocked =
+    "select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'";
+  await expect.poll(() => fixture.rows(blocked)).toHaveLength(1);
+  waiting.open();
+  await cancelled;
+  await expect.poll(() => fixture.job(id)).toMatchObject({ outcome: "cancelled" });
+  expect(await readBalance()).toBe(1);
+});
+
+test("a job that cancelsRunning replaces after the snapshot does not commit", async () => {
+  const debounce = { key: () => "key", wait: { milliseconds: 1 }, cancelsRunning: true } as const;
+  const own = createQueue({ jobs: { work: defineJob({ payload: z.boolean(), debounce }) } });
+  const handlers = defineHandlers(own, db, {
+    work: ({ payload: isOld, commit }) =>
+      commit(async (tx) => {
+        await addOne(tx);
+        if (isOld) await own.enqueueNow(db, "work", false);
+      }),
+  });
+  const { id } = await own.enqueueNow(db, "work", true);
+  await createWorker({ ...shared(), ...STRICT, queue: own, handlers }).start();
+  await fixture.spy.next("job.done");
+  expect(await fixture.job(id)).toMatchObject({ outcome: "cancelled" });
+});
+
+test("drains and the test kit take a default level, which a commit can override", async () => {
+  const levels: unknown[] = [];
+  const record = async (tx: Tx): Promise<number> =>
+    levels.push(
+      (await tx.execute("show transaction_isolation")).rows[0]?.["transaction_isolation"],
+    );
+  const work: Handler = async ({ step, commit }) => {
+    await step.commit("default", record);
+    await commit(record, { isolationLevel: "read committed" });
+  };
+  const setup = { queue, db, handlers: { work }, ...STRICT };
+  for (const run of [
+    () => drainJobs(setup),
+    () => createDrain({ ...setup, maxDuration: { seconds: 30 } }).run(),
+    () => runHandler({ ...setup, name: "work", payload: undefined }),
+  ]) {
+    await queue.enqueueNow(db, "work", undefined);
+    await run();
+    expect(levels.splice(0)).toEqual(["serializable", "read committed"]);
+  }
+  expect(() => createWorker({ ...setup, isolationLevel: "strict" as never })).toThrow(
+    "isolationLevel must be",
+  );
+});
+
+test.each([
+  ["a startup option", { options: "-c default_transaction_isolation=serializable" }, "select"],
+  ["a connect listener", {}, "set default_transaction_isolation = serializable"],
+])("a stricter default from %s is reported until the app chooses", async (_, config, onConnect) => {
+  const client = new pg.Pool({ connectionString: fixture.url, ...config });
+  client.on("connect", (each) => void each.query(onConnect));
+  onTestFinished(() => client.end());
+  const setup = { ...shared(), queue, db: drizzle({ client }), handlers: { work() {} } };
+  await createWorker({ ...setup, isolationLevel: "read committed" }).start();
+  expect(fixture.spy.all("isolation_level.ignored")).toEqual([]);
+  await createWorker(setup).start();
+  const remedy = expect.stringContaining('isolationLevel: "serializable"');
+  expect(fixture.spy.all("isolation_level.ignored")).toMatchObject([{ remedy }]);
+  const { findings } = await createAdmin({ queue, db: setup.db }).doctor();
+  expect(findings).toContainEqual(expect.objectContaining({ check: "isolation_level", remedy }));
+});
