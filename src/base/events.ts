@@ -209,8 +209,10 @@ export type QueueEvent =
   | (EventAttempt & {
       /**
        * The handler kept executing after the worker had ended its run, for example because a
-       * parallel sleep had suspended the job. Its next step, `commit` or return was therefore
-       * ignored. `step` is the step's name, "commit" or "return".
+       * parallel sleep had suspended the job, or a timer fired after it had returned. Its next step,
+       * `commit` or return was therefore ignored.
+       *
+       * `step` is the step's name, "commit" or "return".
        */
       readonly type: "step.ignored";
       readonly step: string;

@@ -20,6 +20,7 @@ const server: ServerInfo = {
   isReadOnly: false,
   hasAutovacuum: true,
   statementTimeoutMs: 0,
+  isolationLevel: "read committed",
   connections: 10,
   maxConnections: 100,
   notificationQueueUsage: 0,

@@ -70,7 +70,7 @@ export function testCommitKinds(open: () => Promise<AppDatabase>): void {
         [...spy.all("job.done"), ...spy.all("job.failed")].find(({ jobId }) => jobId === id);
       await expect.poll(findEnd, { interval: 2 }).toBeDefined();
       const end = findEnd();
-      const rows = await queryRows(app.db, sql`delete from effects returning level`);
+      const rows = await queryRows(app.db, "delete from effects returning level");
       return {
         rows: rows.map(({ level }) => level),
         error: end?.type === "job.failed" ? end.error.message : undefined,

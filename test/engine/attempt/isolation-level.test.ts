@@ -8,6 +8,8 @@ import { createWorker, defineHandlers, type HandlerFor } from "drizzle-queue/wor
 import pg from "pg";
 import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
+import { checkServer, readServerInfo } from "../../../src/admin/doctor/check-server.js";
+import { drizzleExecutor } from "../../../src/db/executor.js";
 import { createGate, openFixture } from "../../support/fixture.js";
 import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
 import { waitUntil } from "../../support/wait-until.js";
@@ -151,7 +153,7 @@ test("a cancel request waits for the step's transaction, and then stops the job"
     await step.sleep("rest", { days: 1 });
   });
   await locked.opened;
-  const cancelled = createAdmin({ queue, db }).cancelJob(id);
+  const cancelled = createAdmin({ queue }).cancel(db, id);
   const blocked =
     "select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'";
   await expect.poll(() => fixture.rows(blocked)).toHaveLength(1);
@@ -162,7 +164,7 @@ test("a cancel request waits for the step's transaction, and then stops the job"
 });
 
 test("a job that cancelsRunning replaces after the snapshot does not commit", async () => {
-  const debounce = { key: () => "key", wait: { milliseconds: 1 }, cancelsRunning: true } as const;
+  const debounce = { key: () => "key", cancelsRunning: true } as const;
   const own = createQueue({ jobs: { work: defineJob({ payload: z.boolean(), debounce }) } });
   const handlers = defineHandlers(own, db, {
     work: ({ payload: isOld, commit }) =>
@@ -190,7 +192,7 @@ test("drains and the test kit take a default level, which a commit can override"
   const setup = { queue, db, handlers: { work }, ...STRICT };
   for (const run of [
     () => drainJobs(setup),
-    () => createDrain({ ...setup, maxDuration: { seconds: 30 } }).run(),
+    () => createDrain({ ...setup, maxDuration: { seconds: 30 } }).now(),
     () => runHandler({ ...setup, name: "work", payload: undefined }),
   ]) {
     await queue.enqueueNow(db, "work", undefined);
@@ -215,6 +217,9 @@ test.each([
   await createWorker(setup).start();
   const remedy = expect.stringContaining('isolationLevel: "serializable"');
   expect(fixture.spy.all("isolation_level.ignored")).toMatchObject([{ remedy }]);
-  const { findings } = await createAdmin({ queue, db: setup.db }).doctor();
+  const findings = checkServer(
+    await readServerInfo(drizzleExecutor(setup.db), queue.tables),
+    false,
+  );
   expect(findings).toContainEqual(expect.objectContaining({ check: "isolation_level", remedy }));
 });
