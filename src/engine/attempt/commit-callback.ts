@@ -14,8 +14,8 @@ export interface CommitOptions {
    * The transaction's isolation level, as in `db.transaction`. After a serialization failure
    * (40001), nothing is written and the commit rejects, so the job is retried as for any error.
    *
-   * Above `"read committed"`, the job's row is locked throughout. Its progress, output, other steps
-   * and cancellation wait until the transaction ends.
+   * Above `"read committed"`, the job's row is locked throughout. Its progress, output and other
+   * steps are stored afterwards, and `cancel` returns `busy` meanwhile.
    *
    * @default the worker's `isolationLevel`
    */

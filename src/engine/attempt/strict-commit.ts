@@ -12,7 +12,7 @@ import { pgTextArray, serverStatement, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { batchFenceSql, batchFenceValues } from "../../row/fence.js";
 import { hasStatus } from "../../row/states.js";
-import { attemptError, LeasedJob, type LeaseState } from "../lease/leased-job.js";
+import { attemptError, type LeasedJob, type LeaseState } from "../lease/leased-job.js";
 import { renewLeases, toLeaseToRenew } from "../lease/renewal.js";
 import type { GuardedTransaction, GuardedWork, TransactionResult } from "./guarded-transaction.js";
 
@@ -39,7 +39,7 @@ export function withIsolation(
   return <T>(lease: LeaseState, work: GuardedWork<T>): Promise<TransactionResult<T>> => {
     // Work without a guard consists of our own statements.
     const isolationLevel = work.guard && (work.isolationLevel ?? options.isolationLevel);
-    const jobs = jobsOf(lease);
+    const { jobs } = lease;
     if (workerConnection === undefined) return transact(lease, { ...work, isolationLevel });
     if (!isStrictLevel(isolationLevel)) return runInTurn(jobs, false, () => transact(lease, work));
     return runInTurn(jobs, true, () =>
@@ -47,9 +47,6 @@ export function withIsolation(
     );
   };
 }
-
-const jobsOf = (lease: LeaseState): readonly LeasedJob[] =>
-  lease instanceof LeasedJob ? [lease] : (lease.jobs ?? []);
 
 interface Turns {
   /** Resolves when all of a job's transactions so far have ended. */
@@ -87,7 +84,7 @@ async function runLocked<T>(
   work: GuardedWork<T>,
 ): Promise<TransactionResult<T>> {
   const { tables, workerConnection, reportError } = options;
-  const jobs = jobsOf(lease);
+  const { jobs } = lease;
   const leasedAtMs = jobs.map((leased) => leased.leasedAtMs);
   /** Writes the renewals for which the lock has stood in. */
   const catchUp = async (executor: Executor): Promise<void> => {

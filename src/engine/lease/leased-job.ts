@@ -388,8 +388,6 @@ export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>
 export interface LeaseState extends Pick<LeasedJob, "jobs" | "leasedAtMs" | "abortReason"> {
   readonly definition: Pick<JobDefinition, "leaseMs">;
   readonly output?: RunOutput | undefined;
-  /** The jobs of a batch. */
-  readonly jobs?: readonly LeasedJob[];
 }
 
 /** When the lease expires on the local clock. This is never later than its expiry on the server. */

@@ -138,7 +138,7 @@ test("the attempt keeps its lease after a long commit has rolled back", async ()
   expect(await fixture.spy.next("job.done")).toMatchObject({ leaseVersion: 1 });
 });
 
-test("a cancel request waits for the step's transaction, and then stops the job", async () => {
+test("a cancel request finds the job busy, and does not fail its transaction", async () => {
   const { id } = await queue.enqueueNow(db, "work", undefined);
   const [locked, waiting] = [createGate(), createGate()];
   await start(async ({ step }) => {
@@ -153,12 +153,10 @@ test("a cancel request waits for the step's transaction, and then stops the job"
     await step.sleep("rest", { days: 1 });
   });
   await locked.opened;
-  const cancelled = createAdmin({ queue }).cancel(db, id);
-  const blocked =
-    "select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'";
-  await expect.poll(() => fixture.rows(blocked)).toHaveLength(1);
+  const cancel = (): Promise<string> => createAdmin({ queue }).cancel(db, id);
+  expect(await cancel()).toBe("busy");
   waiting.open();
-  await cancelled;
+  await expect.poll(cancel).not.toBe("busy");
   await expect.poll(() => fixture.job(id)).toMatchObject({ outcome: "cancelled" });
   expect(await readBalance()).toBe(1);
 });
@@ -205,11 +203,16 @@ test("drains and the test kit take a default level, which a commit can override"
 });
 
 test.each([
-  ["a startup option", { options: "-c default_transaction_isolation=serializable" }, "select"],
-  ["a connect listener", {}, "set default_transaction_isolation = serializable"],
-])("a stricter default from %s is reported until the app chooses", async (_, config, onConnect) => {
+  ["a startup option", { options: "-c default_transaction_isolation=serializable" }],
+  [
+    "a connect hook",
+    {
+      onConnect: (client: pg.ClientBase) =>
+        client.query("set default_transaction_isolation = serializable"),
+    },
+  ],
+])("a stricter default from %s is reported until the app chooses", async (_, config) => {
   const client = new pg.Pool({ connectionString: fixture.url, ...config });
-  client.on("connect", (each) => void each.query(onConnect));
   onTestFinished(() => client.end());
   const setup = { ...shared(), queue, db: drizzle({ client }), handlers: { work() {} } };
   await createWorker({ ...setup, isolationLevel: "read committed" }).start();
