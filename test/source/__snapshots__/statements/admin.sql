@@ -7845,6 +7845,10 @@ from (
   (select reset_val from pg_settings where name = 'autovacuum') = 'on'
   and (select reset_val from pg_settings where name = 'track_counts') = 'on' as "hasAutovacuum",
   (select reset_val from pg_settings where name = 'statement_timeout')::int as "statementTimeoutMs",
+  coalesce(
+    nullif(current_setting('drizzle_queue.default_isolation', true), ''),
+    current_setting('default_transaction_isolation')
+  ) as "isolationLevel",
   (
     select count(*)
     from pg_stat_activity

@@ -14,7 +14,7 @@ set local statement_timeout = 9000;
 select pg_catalog.pg_try_advisory_xact_lock_shared(1685224049, least(ceil(10000::float8), 2147483647)::int)
 
 -- (session)
-set enable_seqscan = off;
+select set_config('drizzle_queue.default_isolation', current_setting('default_transaction_isolation'), false);set enable_seqscan = off;
 set enable_indexscan = on;
 set enable_tidscan = on;
 set enable_nestloop = on;
@@ -1167,6 +1167,12 @@ from successor_job
 union all
 select tagged_row
 from successors
+
+-- default_isolation
+select coalesce(
+  nullif(current_setting('drizzle_queue.default_isolation', true), ''),
+  current_setting('default_transaction_isolation')
+) as level
 
 -- discard_plans
 discard plans

@@ -1,3 +1,10 @@
+-- avoid_table_scans
+select scans,
+jit,
+set_config('enable_seqscan', 'off', true) as new_scans,
+set_config('jit', 'off', true) as new_jit
+from (select current_setting('enable_seqscan') as scans, current_setting('jit') as jit offset 0) as previous
+
 -- guard
 with done as (
   update {jobs} as job
@@ -173,6 +180,33 @@ where (
 -- in_transaction
 select 1
 where pg_current_xact_id_if_assigned()::text = $id::text
+
+-- locate_jobs
+select ctid::text as location
+from {jobs}
+where id = any($job_ids::text::bigint[])
+and lease_version = (select $job_versions::text::int[])[width_bucket(id, (select $job_first_ids::text::bigint[]))]
+and started_at = 'epoch'::timestamptz + (select $job_claimed_us::text::float8[])[width_bucket(id, (select $job_first_ids::text::bigint[]))] * interval '1 microsecond'
+and status = 'running'
+
+-- lock_jobs
+with locked as materialized (
+  select id
+  from {jobs}
+  where ctid = any($locations::text::tid[])
+  and (
+    id = any($job_ids::text::bigint[])
+    and lease_version = (select $job_versions::text::int[])[width_bucket(id, (select $job_first_ids::text::bigint[]))]
+    and started_at = 'epoch'::timestamptz + (select $job_claimed_us::text::float8[])[width_bucket(id, (select $job_first_ids::text::bigint[]))] * interval '1 microsecond'
+    and status = 'running'
+  ) is true
+  order by id + 0
+  for no key update
+)
+select id::text as id,
+set_config('enable_seqscan', $scans::text, true) as scans,
+set_config('jit', $jit::text, true) as jit
+from locked
 
 -- open_transaction
 select state = 'idle in transaction' as is_idle

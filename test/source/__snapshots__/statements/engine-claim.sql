@@ -1298,9 +1298,11 @@ queue_state as materialized (
 ),
 running_jobs as materialized (
   select id
-  from {jobs}
+  from {jobs} as job
   where id = any(array(select jsonb_array_elements_text(running)::bigint from queue_state))
-  and lease_until > statement_timestamp() - interval '1 second'
+  and case
+  when lease_until > statement_timestamp() - interval '1 second' then true
+  when lease_until is not null then (select id from {jobs} where id = job.id for no key update skip locked) is null end
 ),
 recent_starts as materialized (
   select at, counts_from
@@ -1700,9 +1702,11 @@ queue_state as materialized (
 ),
 running_jobs as materialized (
   select id, fair_key
-  from {jobs}
+  from {jobs} as job
   where id = any(array(select jsonb_array_elements_text(running)::bigint from queue_state))
-  and lease_until > statement_timestamp() - interval '1 second'
+  and case
+  when lease_until > statement_timestamp() - interval '1 second' then true
+  when lease_until is not null then (select id from {jobs} where id = job.id for no key update skip locked) is null end
 ),
 recent_starts as materialized (
   select at, counts_from
@@ -2738,9 +2742,11 @@ queue_state as materialized (
 ),
 running_jobs as materialized (
   select id
-  from {jobs}
+  from {jobs} as job
   where id = any(array(select jsonb_array_elements_text(running)::bigint from queue_state))
-  and lease_until > statement_timestamp() - interval '1 second'
+  and case
+  when lease_until > statement_timestamp() - interval '1 second' then true
+  when lease_until is not null then (select id from {jobs} where id = job.id for no key update skip locked) is null end
 ),
 recent_starts as materialized (
   select at, counts_from

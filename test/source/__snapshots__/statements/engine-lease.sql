@@ -15,8 +15,8 @@ cross join lateral (
 -- renew
 with list as materialized (select $ids::text::bigint[] as ids, $lease_ms::text::bigint[] as lease_ms),
 lease as materialized (
-  select item.id, item.version, item.claimed_us, job.id as job_id
-  from unnest($ids::text::bigint[], $versions::text::int[], $claimed_us::text::float8[]) as item(id, version, claimed_us)
+  select item.id, item.version, item.claimed_us, item.is_strict, job.id as job_id
+  from unnest($ids::text::bigint[], $versions::text::int[], $claimed_us::text::float8[], $is_strict::text::boolean[]) as item(id, version, claimed_us, is_strict)
   left join lateral (
     select id
     from {jobs}
@@ -24,7 +24,7 @@ lease as materialized (
     and lease_version = item.version
     and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
     and status = 'running'
-    and lease_until > statement_timestamp()
+    and (lease_until > statement_timestamp() or item.is_strict)
     for no key update skip locked
   ) as job on true
 ),
@@ -47,7 +47,7 @@ coalesce(
     and lease_version = lease.version
     and started_at = 'epoch'::timestamptz + lease.claimed_us * interval '1 microsecond'
     and job.status = 'running'
-    and job.lease_until > statement_timestamp()
+    and (job.lease_until > statement_timestamp() or lease.is_strict)
     limit 1
   ),
   'lost'
