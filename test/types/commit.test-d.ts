@@ -44,7 +44,9 @@ test("other callbacks compile", () => {
   void choose(async (_tx) => ({ kind: "a" }));
   void batch((_tx, held) => held.map(({ index }) => index));
   void batch((_tx, held) => held.map(() => JSON.parse("")));
-  expectTypeOf(step.commit<number>("a", async (_tx) => 1)).toEqualTypeOf<Promise<number>>();
+  expectTypeOf(step.commit<Promise<number>>("a", async (_tx) => 1)).toEqualTypeOf<
+    Promise<number>
+  >();
 });
 
 test("generic helpers compile", () => {
@@ -55,7 +57,7 @@ test("generic helpers compile", () => {
     batch(run),
   ]);
   void (<T>(run: (tx: Tx) => T | Promise<T>) => [commit(run), step.commit("a", run)]);
-  void (<T>(run: (tx: Tx) => Promise<T>): Promise<T> => step.commit("a", run));
+  void (<T>(run: (tx: Tx) => Promise<T>) => step.commit("a", run));
   void (<F extends (tx: Tx) => unknown>(run: F) => commit(run));
   void (<D, T>(own: Commit<D, T>, run: Parameters<Commit<D, T>>[0]) => own(run));
 });

@@ -39,7 +39,7 @@ const shop = handlersFor(setup, {
       "card" | "bank"
     >();
     expectTypeOf(await given.step.waitFor("returned", "A7")).toBeNumber();
-    await given.commit((tx) => expectTypeOf(tx).toEqualTypeOf<TxOf<typeof db>>());
+    await given.commit(async (tx) => expectTypeOf(tx).toEqualTypeOf<TxOf<typeof db>>());
   },
   index: { batch: { max: 10 }, run: (given) => given.mailer.send(given.context.tenant) },
 });

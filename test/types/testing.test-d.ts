@@ -78,7 +78,7 @@ test("inline handlers get the app's transaction type, and keep literal result ty
         email: async ({ payload, job, commit }) => {
           expectTypeOf(payload).toEqualTypeOf<{ to: string }>();
           expectTypeOf(job.name).toEqualTypeOf<"email">();
-          return commit((tx) => {
+          return commit(async (tx) => {
             expectTypeOf(tx).toEqualTypeOf<TxOf<Db>>();
             return { kind: "a" };
           });

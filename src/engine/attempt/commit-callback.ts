@@ -52,9 +52,12 @@ type AnyIfSynchronous<F> = [F] extends [() => unknown]
     : // This callback may name `tx` only to reach its second parameter, and return plain results.
       [F] extends [(tx: never, second: never) => infer R]
       ? [R] extends [void | readonly Thenable[]]
-        ? AnyUnlessPromise<Exclude<R, readonly never[]>>
+        ? AnyUnlessPromise<Exclude<R, UntypedList>>
         : never
       : never;
+
+/** Of the lists that match `Thenable[]`, only `any[]` and `never[]` also match this. */
+type UntypedList = readonly symbol[];
 
 type Thenable = { readonly then: unknown };
 

@@ -26,7 +26,8 @@ afterAll(() => pool.end().then(fixture.close));
 
 const STRICT = { isolationLevel: "serializable" } as const;
 const options = { payload: z.void(), output: z.string(), backoff: () => 0 };
-const queue = createQueue({ jobs: { work: defineJob(options) } });
+const jobs = { work: defineJob(options) };
+const queue = createQueue({ jobs });
 type Handler = HandlerFor<typeof queue, "work", typeof db>;
 type Tx = Pick<typeof db, "execute">;
 

@@ -165,7 +165,7 @@ describe("commit in a batch", () => {
         const client = await fixture.pool.connect();
         await client.query("begin");
         await client.query("update queue_jobs set lease_until = lease_until + interval '1 second'");
-        const committing = commit((_, leased) => void commitCalls.push(leased.length));
+        const committing = commit(async (_, leased) => void commitCalls.push(leased.length));
         await waitUntil("the commit waits for the row locks", async () => {
           const waiting = await fixture.rows(
             "select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'",
