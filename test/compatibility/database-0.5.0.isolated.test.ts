@@ -1,6 +1,7 @@
 // Covers the rows that 0.5.0 added. The tests of 0.2.0 to 0.4.0 also run on a database of 0.5.0,
 // and cover the others.
 import { afterAll, expect, test, vi } from "vitest";
+import { BACKDATE_SQL } from "../features/schedules/user-schedules-fixture.js";
 import {
   CORRECTED,
   createDatabase050,
@@ -71,9 +72,7 @@ test("reads a schedule's pattern and time zone", async () => {
 });
 
 test("fires a user schedule whose cron step has no range", async () => {
-  await db.execute(
-    "update queue_user_schedules set next_due_at = '2024-01-01 07:00Z' where name = 'newsletter'",
-  );
+  await db.execute(BACKDATE_SQL);
   await using scheduler = currentRelease.scheduler.createScheduler({
     queue: app,
     db,
