@@ -119,14 +119,12 @@ export function testCommitKinds(open: () => Promise<AppDatabase>): void {
           for (let n = 0; n < count; n += 1) await tx.execute("select 1");
           await tx.execute("select 1 / 0");
         };
-        let audited: Promise<void> | undefined;
         const { rows, error } = await run((commit) =>
           commit(async (tx) => {
             await write(tx);
-            audited = audit(tx).catch(() => {});
+            audit(tx).catch(() => {});
           }),
         );
-        await audited;
         expect(rows).toEqual(error === undefined ? WRITTEN.rows : []);
       },
     );
