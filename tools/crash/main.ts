@@ -5,6 +5,7 @@ import type { FaultPlan } from "./plan/fault.js";
 import { type CrashLevel, LEVELS, OLD_RELEASE, withOldRelease } from "./plan/level.js";
 import { makeFaultPlan } from "./plan/make-plan.js";
 import { type ProductionRun, runProduction } from "./production/run-production.js";
+import { SICK_FAULT_NAMES } from "./production/sick/faults.js";
 import { createProgressLine } from "./report/progress-line.js";
 import { type CheckedRun, runAndCheck } from "./run-and-check.js";
 
@@ -17,9 +18,12 @@ const usage = `npm run crash-test -- [--level T0|T1|T2|throughput] [--beside 0.5
   --out    also write the report to this file as Markdown
   --keep   keep the ledger and logs even if the run passes
 
-npm run crash-test -- --profile production [--crashes n] [--promotions n] [--release 0.4.0] [--seed n] [--out file] [--keep]
+npm run crash-test -- --profile production [--crashes n] [--promotions n] [--sick faults] [--lease seconds] [--release 0.4.0] [--seed n] [--out file] [--keep]
   --crashes    server crashes during COMMIT (default: 3)
   --promotions promotions of the synchronous standby (default: 3)
+  --sick       faults of a worker: all (default), none, or a comma-separated list. Without
+               --crashes or --promotions, only these run: ${SICK_FAULT_NAMES.join(", ")}
+  --lease      the lease under those faults, in seconds (default: 30)
   --release    test this frozen release instead of the source`;
 
 const { values } = parseArgs({
@@ -30,6 +34,8 @@ const { values } = parseArgs({
     profile: { type: "string" },
     crashes: { type: "string" },
     promotions: { type: "string" },
+    sick: { type: "string" },
+    lease: { type: "string" },
     release: { type: "string" },
     plan: { type: "string" },
     only: { type: "string" },
@@ -72,20 +78,25 @@ async function runLevel(): Promise<number> {
 
 async function runProfile(): Promise<number> {
   const { profile, release, keep, help } = values;
+  const names = (values.sick ?? "all").split(",");
+  const sick = SICK_FAULT_NAMES.filter((name) => names.includes(name) || names.includes("all"));
+  const areKnown = names.every((name) => ["all", "none", ...sick].includes(name));
+  const outages = values.sick === undefined || sick.length === 0 ? 3 : 0;
   const numbers = {
-    crashes: Number(values.crashes ?? 3),
-    promotions: Number(values.promotions ?? 3),
+    leaseSeconds: Number(values.lease ?? 30),
+    crashes: Number(values.crashes ?? outages),
+    promotions: Number(values.promotions ?? outages),
     seed: Number(values.seed),
   };
   const areValid = Object.values(numbers).every(
     (value) => Number.isSafeInteger(value) && value >= 0,
   );
   const hasLevelFlag = (values.beside ?? values.plan ?? values.only) !== undefined;
-  if (help || profile !== "production" || !areValid || hasLevelFlag) {
+  if (help || profile !== "production" || !areValid || !areKnown || hasLevelFlag) {
     print(usage);
     return help ? 0 : 2;
   }
-  const run = await runProduction({ ...numbers, release, keep, onProgress: print });
+  const run = await runProduction({ ...numbers, sick, release, keep, onProgress: print });
   print(run.markdown);
   return finish(run);
 }

@@ -26,7 +26,11 @@ export interface AppsOptions extends Pick<AppConfig, "seed" | "acknowledgementsF
 
 export async function startApps(options: AppsOptions): Promise<Apps> {
   const { folder, urls, seed, acknowledgementsFile } = options;
-  await Promise.all(DRIVERS.map((driver) => bundleApp(driver, options)));
+  await Promise.all(
+    DRIVERS.map((driver) =>
+      bundleForDriver("app/main.ts", toPath(folder, `${driver}.mjs`), driver, options.release),
+    ),
+  );
   const children = new Map<string, ChildProcess>();
   const withTraffic = new Set<ChildProcess>();
   const exits: Record<string, string> = {};
@@ -66,9 +70,16 @@ export async function startApps(options: AppsOptions): Promise<Apps> {
 
 const toPath = (folder: string, file: string): string => join(folder, file.replaceAll(" ", "-"));
 
-function forkApp(folder: string, config: AppConfig): ChildProcess {
-  const log = openSync(toPath(folder, `${config.name}.log`), "a");
-  const child = fork(toPath(folder, `${config.driver}.mjs`), [JSON.stringify(config)], {
+const forkApp = (folder: string, config: AppConfig): ChildProcess =>
+  forkProgram(
+    toPath(folder, `${config.driver}.mjs`),
+    [JSON.stringify(config)],
+    toPath(folder, `${config.name}.log`),
+  );
+
+export function forkProgram(program: string, args: string[], logFile: string): ChildProcess {
+  const log = openSync(logFile, "a");
+  const child = fork(program, args, {
     execArgv: [],
     stdio: ["ignore", log, log, "ipc"],
   });
@@ -76,14 +87,20 @@ function forkApp(folder: string, config: AppConfig): ChildProcess {
   return child;
 }
 
-function bundleApp(driver: Driver, { folder, release }: AppsOptions): Promise<string> {
+/** @param entry A path relative to this folder. */
+export function bundleForDriver(
+  entry: string,
+  outfile: string,
+  driver: Driver,
+  release: string | undefined,
+): Promise<string> {
   const plugins: Plugin[] = [];
   if (driver === "postgres.js 3.4") plugins.push(resolveInFixture("postgres-js-3.4", /^postgres$/));
   if (driver === "drizzle-orm 1.0")
     plugins.push(resolveInFixture("drizzle-v1", /^drizzle-orm(\/|$)/));
-  const program = fileURLToPath(new URL("app/main.ts", import.meta.url));
+  const program = fileURLToPath(new URL(entry, import.meta.url));
   const alias = release === undefined ? undefined : { "drizzle-queue": `drizzle-queue-${release}` };
-  return bundle(program, toPath(folder, `${driver}.mjs`), plugins, alias);
+  return bundle(program, outfile, plugins, alias);
 }
 
 /**

@@ -41,7 +41,7 @@ const SETTINGS: Readonly<Record<string, string>> = {
   synchronous_standby_names: "*",
   listen_addresses: "127.0.0.1",
   unix_socket_directories: "",
-  max_connections: "200",
+  max_connections: "800",
   wal_keep_size: "128MB",
   wal_retrieve_retry_interval: "100ms",
   // A killed server would leave POSIX segments behind. These files go with its data folder.

@@ -1,14 +1,16 @@
 import { groupBy } from "../checker/history.js";
 import type { InvariantResult } from "../checker/verdict.js";
 import { markdownTable } from "../report/markdown.js";
+import { DRIVERS } from "./app/config.js";
 import type { Evidence } from "./check.js";
 import type { Hit } from "./faults.js";
+import { checkTrials, type TrialResult } from "./sick/check.js";
 import { CALLERS } from "./tables.js";
 
 const SHOWN_VIOLATIONS = 10;
 
-/** Formats the COMMITs that were hit, the invariants and their first violations as Markdown. */
-export function formatResults(evidence: Evidence, verdicts: readonly InvariantResult[]): string {
+/** Formats the faults of the server, and the COMMITs that they hit, as Markdown. */
+export function formatHits(evidence: Evidence): string {
   const hits = evidence.faults.flatMap((fault) => fault.hits);
   const appRows = evidence.apps.map(({ name }) => [
     name,
@@ -20,6 +22,27 @@ export function formatResults(evidence: Evidence, verdicts: readonly InvariantRe
       ["COMMITs hit", ...CALLERS],
       [...appRows, [`all ${hits.length}`, ...countByCaller(hits)]],
     ),
+  ].join("\n\n");
+}
+
+/** Shows each trial's slowest job, or the invariants that it violates. */
+export function formatTrials(trials: readonly TrialResult[]): string {
+  const describe = (trial: TrialResult): string =>
+    checkTrials([trial])
+      .flatMap(({ id, violations }) => (violations.length > 0 ? [id] : []))
+      .join(", ") ||
+    Math.max(...(trial.seen?.jobs ?? []).map(({ leases }) => leases ?? Infinity)).toFixed(1);
+  return markdownTable(
+    ["slowest job, in leases", ...DRIVERS],
+    [...groupBy(trials, ({ fault }) => fault)].map(([fault, group]) => [
+      fault,
+      ...group.map(describe),
+    ]),
+  );
+}
+
+export function formatVerdicts(verdicts: readonly InvariantResult[]): string {
+  return [
     markdownTable(
       ["", "invariant", "checks", "violations"],
       verdicts.map(({ id, description, checked, violations }) =>

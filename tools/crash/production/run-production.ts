@@ -8,13 +8,20 @@ import { readJsonLog } from "../ledger/json-log.js";
 import { describeGitRevision } from "../report/markdown.js";
 import { startApps } from "./apps.js";
 import { checkEvidence, type Evidence } from "./check.js";
-import { createCluster } from "./cluster.js";
-import { formatResults } from "./report.js";
+import { type Cluster, createCluster } from "./cluster.js";
+import { formatHits, formatTrials, formatVerdicts } from "./report.js";
 import { runScenario, type ScenarioOptions } from "./scenario.js";
+import { checkTrials, type TrialResult } from "./sick/check.js";
+import { SICK_FAULT_NAMES, type SickFaultName } from "./sick/faults.js";
+import { runTrials } from "./sick/run-trials.js";
 
 export interface ProductionOptions extends ScenarioOptions {
   /** A frozen release to test instead of the source, such as "0.4.0". */
   readonly release?: string | undefined;
+  /** The faults that make a worker sick. @default none */
+  readonly sick?: readonly SickFaultName[];
+  /** The lease of the jobs under those faults. @default 30, like the library's */
+  readonly leaseSeconds?: number;
   /** Keeps the evidence and logs of a run that passes. */
   readonly keep?: boolean;
 }
@@ -27,26 +34,33 @@ export interface ProductionRun {
   readonly folder: string | undefined;
 }
 
-/** Crashes and replaces the primary under running apps, and checks the invariants. */
+/** Crashes and replaces the primary under running apps, makes workers sick, and checks the invariants. */
 export async function runProduction(options: ProductionOptions): Promise<ProductionRun> {
   if (!hasPgBouncer())
     throw new Error("The production profile needs PgBouncer: apt-get install pgbouncer");
-  const { crashes, promotions, seed, release } = options;
+  const { crashes, promotions, seed, release, sick = [], leaseSeconds = 30 } = options;
+  const sickFlag = sick.length === SICK_FAULT_NAMES.length ? "all" : sick.join() || "none";
   const tested = release ?? describeGitRevision();
   const startedAtMs = Date.now();
   const folder = mkdtempSync(join(tmpdir(), "drizzle-queue-crash-production-"));
-  const evidence = await withCleanup((defer) => collectEvidence(options, folder, defer)).catch(
-    (cause: unknown) => {
-      throw new Error(`The run did not finish. Its logs are in ${folder}`, { cause });
-    },
-  );
-  const verdicts = checkEvidence(evidence);
+  const evidence = await withCleanup((defer) =>
+    collectEvidence({ ...options, sick, leaseSeconds }, folder, defer),
+  ).catch((cause: unknown) => {
+    throw new Error(`The run did not finish. Its logs are in ${folder}`, { cause });
+  });
+  const { outages, trials } = evidence;
+  const verdicts = [
+    ...(outages ? checkEvidence(outages) : []),
+    ...(trials ? checkTrials(trials) : []),
+  ];
   const isGreen = verdicts.every(({ violations }) => violations.length === 0);
   const markdown = [
     `## Production profile on ${tested}, seed ${seed}: ${isGreen ? "every invariant holds" : "FAIL"}`,
-    `\`npm run crash-test -- --profile production${release ? ` --release ${release}` : ""} --crashes ${crashes} --promotions ${promotions} --seed ${seed}\``,
+    `\`npm run crash-test -- --profile production${release ? ` --release ${release}` : ""} --crashes ${crashes} --promotions ${promotions} --sick ${sickFlag} --lease ${leaseSeconds} --seed ${seed}\``,
     `${Math.round((Date.now() - startedAtMs) / 1_000)} s on ${cpus().length} cores, Node ${process.version}, PostgreSQL ${evidence.serverVersion}.`,
-    formatResults(evidence, verdicts),
+    ...(outages ? [formatHits(outages)] : []),
+    ...(trials ? [formatTrials(trials)] : []),
+    formatVerdicts(verdicts),
   ].join("\n\n");
   const isKept = options.keep === true || !isGreen;
   if (isKept)
@@ -60,14 +74,39 @@ export async function runProduction(options: ProductionOptions): Promise<Product
 
 type Defer = (cleanUp: () => unknown) => void;
 
+interface RunEvidence {
+  readonly serverVersion: string;
+  readonly outages: Evidence | undefined;
+  readonly trials?: readonly TrialResult[];
+}
+
 async function collectEvidence(
-  options: ProductionOptions,
+  options: ProductionOptions & Required<Pick<ProductionOptions, "sick" | "leaseSeconds">>,
   folder: string,
   defer: Defer,
-): Promise<Evidence & { readonly serverVersion: string }> {
+): Promise<RunEvidence> {
+  const { crashes, promotions, sick: faults, leaseSeconds, release } = options;
   const cluster = await createCluster(folder);
   defer(() => cluster.dispose());
   await cluster.start();
+  const isSickOnly = crashes + promotions === 0 && faults.length > 0;
+  const outages = isSickOnly
+    ? undefined
+    : await withCleanup((deferInner) => runOutages(cluster, options, folder, deferInner));
+  const evidence = { serverVersion: cluster.version, outages };
+  if (faults.length === 0) return evidence;
+  options.onProgress?.(`Making workers sick: ${faults.join(", ")}.`);
+  const { url } = cluster.primary();
+  const leaseMs = leaseSeconds * 1_000;
+  return { ...evidence, trials: await runTrials({ faults, leaseMs, release, url, folder, defer }) };
+}
+
+async function runOutages(
+  cluster: Cluster,
+  options: ProductionOptions,
+  folder: string,
+  defer: Defer,
+): Promise<Evidence> {
   // By default, PgBouncer rejects clients for 15 seconds after it has failed to connect.
   const pooler = await startPgBouncer(cluster.url, 40, { settings: ["server_login_retry = 1"] });
   defer(() => pooler.stop());
@@ -80,7 +119,6 @@ async function collectEvidence(
   const primary = cluster.primary();
   return {
     ...outcome,
-    serverVersion: cluster.version,
     undoneJobs: await primary.query(
       "select payload ->> 'item' as item, * from public.queue_jobs where status <> 'done'",
     ),

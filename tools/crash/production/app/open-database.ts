@@ -6,7 +6,9 @@ import postgres from "postgres";
 import type { AppConfig, Driver } from "./config.js";
 
 /** The drivers' database classes differ, but the methods that the app calls are the same. */
-export function openDatabase(config: AppConfig): NodePgDatabase {
+export function openDatabase(
+  config: Pick<AppConfig, "name" | "driver" | "route" | "url">,
+): NodePgDatabase {
   const url = `${config.url}?application_name=${encodeURIComponent(config.name)}`;
   return OPENERS[config.driver](url, config.route === "pooled") as NodePgDatabase;
 }
