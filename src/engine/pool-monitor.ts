@@ -11,6 +11,7 @@ import type { Emit } from "../base/events.js";
 import { eventError } from "../base/sanitize-error.js";
 import { monotonicMs, timing, withDeadline } from "../base/time.js";
 import { getClient } from "../db/destination.js";
+import { forgetRefusedLogin } from "../db/drivers/drizzle-postgres.js";
 import type { PgDatabase } from "../db/executor.js";
 import { isOutage } from "../db/sql-errors.js";
 import type { WriteTransactionRunner } from "../db/write-transaction.js";
@@ -78,6 +79,7 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
     name: "begin",
     async run() {
       if (unavailableSinceMs === undefined) return Infinity;
+      forgetRefusedLogin(getClient(db));
       await probe();
       if (options.tasks.isStopping()) return Infinity;
       const afterMs = Math.round(monotonicMs() - unavailableSinceMs);

@@ -52,6 +52,14 @@ export const isDrizzlePool = (client: unknown): client is DrizzlePool =>
 export const isOnPGlite = ({ cfg }: DrizzlePool): boolean =>
   cfg.socket !== undefined && cfg.transport !== undefined && cfg.transport.cancel === undefined;
 
+/**
+ * After one refused login, this driver's pool stores the error in its private `broken` and never
+ * connects again. Does nothing on other drivers.
+ */
+export function forgetRefusedLogin(client: unknown): void {
+  if (isDrizzlePool(client) && "broken" in client) client.broken = null;
+}
+
 type PoolClass = new (options: object) => DrizzlePool;
 
 /**

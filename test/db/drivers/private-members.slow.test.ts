@@ -2,6 +2,7 @@
  * Every undocumented member of Drizzle and the drivers that `src` uses. Each title names the members,
  * and after the colon the files that depend on them. Add a test here before using another.
  */
+
 import { once } from "node:events";
 import process from "node:process";
 import { pathToFileURL } from "node:url";
@@ -12,7 +13,11 @@ import pg from "pg";
 import postgres from "postgres";
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { isUnmodifiedClient } from "../../../src/db/destination.js";
-import { isDrizzlePool, isOnPGlite } from "../../../src/db/drivers/drizzle-postgres.js";
+import {
+  forgetRefusedLogin,
+  isDrizzlePool,
+  isOnPGlite,
+} from "../../../src/db/drivers/drizzle-postgres.js";
 import { sendPipeline } from "../../../src/db/drivers/pipeline.js";
 import { StatementCache } from "../../../src/db/drivers/statement-cache.js";
 import { canPipeline } from "../../../src/db/drivers/transact-node-postgres.js";
@@ -285,6 +290,14 @@ describe("drizzle-orm/postgres", () => {
       true,
       true,
     ]);
+  });
+
+  test("a pool keeps a refused login in broken: drizzle-postgres.ts", async () => {
+    const pool = await openPool();
+    pool.trip(Object.assign(new Error("refused"), { code: "28P01" }));
+    await expect(pool.acquire()).rejects.toThrow("refused");
+    forgetRefusedLogin(pool);
+    pool.release(await pool.acquire());
   });
 
   test("a connection's backendKey, cfg, stats, onMessage, socket and state: drizzle-postgres.ts, destination.ts", async () => {
