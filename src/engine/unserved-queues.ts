@@ -5,11 +5,14 @@
  * The worker does not run them: an enqueue may have chosen that queue for a dedicated worker, which
  * may be down or not registered.
  */
+import { monotonicMs } from "../base/time.js";
 import type { Executor } from "../db/executor.js";
 import { pgTextArray, statement } from "../db/statement.js";
 import { WORKER_IS_ALIVE } from "../enqueue/wake.js";
 import { hasLiveLease, isReady, READY_PAIRS_CTE } from "../row/states.js";
 import type { WorkerContext } from "./context.js";
+
+const CHECK_INTERVAL_MS = 120_000;
 
 /** Jobs that nobody claims end up at the front of their queue, so only that is read. */
 const FIND_UNSERVED_JOBS = statement(
@@ -41,8 +44,10 @@ export function watchUnservedQueues(
   const { tables, jobs, names, settings, workerId, isSingleVersion, emit } = context;
   const values = { queues: pgTextArray(settings.queues), names: pgTextArray(names) };
   const reported = new Set<string>();
+  let nextCheckMs = 0;
   return async () => {
-    if (isSingleVersion) return;
+    if (isSingleVersion || monotonicMs() < nextCheckMs) return;
+    nextCheckMs = monotonicMs() + CHECK_INTERVAL_MS;
     for (const row of await connection.run(FIND_UNSERVED_JOBS(tables, values))) {
       const [queue, jobName] = [String(row["queue"]), String(row["name"])];
       const key = `${queue}\0${jobName}`;

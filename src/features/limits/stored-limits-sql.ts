@@ -9,6 +9,7 @@ import type { TableNames } from "../../db/table-names.js";
 import type { KeyLimit, QueueLimits } from "../../define/queue-limits.js";
 import { limitValues, toClaimLimits } from "./claim-limit.js";
 import { WHOLE_QUEUE_KEY } from "./effective-limit-sql.js";
+import { HAS_EXPIRED_ROWS_SQL } from "./per-key/starts-sql.js";
 
 const READ_KEY_LIMITS = statement(
   "read_key_limits",
@@ -21,6 +22,7 @@ const READ_KEY_LIMITS = statement(
       ))), '{}')
       from {limits} where max_per_key is not null
     ),
+    'hasExpiredRows', ${HAS_EXPIRED_ROWS_SQL},
     'overridden', (
       select coalesce(json_agg(override), '[]') from (
         select of_queue as queue, bool_or(limit_key <> ${WHOLE_QUEUE_KEY} or limits -> 'perKey' is not null) as "hasKeys",
@@ -55,6 +57,7 @@ export interface StoredLimits {
    * overridden. `hasRunning`: the queue's concurrency limit is overridden.
    */
   readonly overridden: readonly { queue: string; hasKeys: boolean; hasRunning: boolean }[];
+  readonly hasExpiredRows: boolean;
 }
 
 export async function readStoredLimits(
@@ -62,7 +65,7 @@ export async function readStoredLimits(
   tables: TableNames,
 ): Promise<StoredLimits> {
   const [row] = await executor.run(READ_KEY_LIMITS(tables));
-  return readJson(row?.["result"]) ?? { perKey: {}, overridden: [] };
+  return readJson(row?.["result"]) ?? { perKey: {}, overridden: [], hasExpiredRows: false };
 }
 
 /** Writes each queue's `perKey` to the limits table, and returns what was stored before. */

@@ -232,9 +232,13 @@ export function limitsWorker(
       if (leased !== undefined) throttles.onJobEnd(leased);
     },
     createPrunePasses: (pruner) => [
-      () => pruneLimits(pruner.connection, tables, pruner.isStopped),
-      // A version that adds `perKey` may be deployed and rolled back while this worker keeps running.
-      () => readStoredLimits(pruner.connection, tables).then(inherit),
+      async () => {
+        const stored = await readStoredLimits(pruner.connection, tables);
+        // A version that adds `perKey` may be deployed and rolled back while this worker runs.
+        inherit(stored);
+        // The role needs the DELETE privilege only if there is something to delete.
+        if (stored.hasExpiredRows) await pruneLimits(pruner.connection, tables, pruner.isStopped);
+      },
     ],
   };
 }

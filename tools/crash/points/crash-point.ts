@@ -152,7 +152,6 @@ const LIMIT_POINTS: readonly CrashPoint[] = [
   { name: "rates: confirm starts", by: "worker", statement: /^confirm_starts/ },
   { name: "rates: unpark a key", by: "worker", statement: /^move_lines/ },
   { name: "rates: settle with a throttle", by: "worker", statement: /_throttle/ },
-  { name: "rates: check for expired throttles", by: "worker", statement: /^find_old_limits/ },
   { name: "rates: prune throttles", by: "worker", statement: /^prune_limits/ },
   { name: "rates: change a limit", by: "producer", statement: SET_LIMIT_PATTERN },
   { name: "rates: log a changed limit", by: "producer", statement: LOG_LIMIT_PATTERN },

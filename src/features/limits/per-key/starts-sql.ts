@@ -88,8 +88,7 @@ const EXPIRED_LIMIT_ROWS_SQL = `
   select ctid from {limits} where limit_key is not null
     and coalesce(held_until, ${toTimestampSql("key_starts[cardinality(key_starts)] + per_ms::bigint * 1000")}) < statement_timestamp()`;
 
-const HAS_EXPIRED_ROWS_SQL = `select exists (${EXPIRED_LIMIT_ROWS_SQL}) as is_found`;
-const HAS_EXPIRED_ROWS = statement("find_old_limits", HAS_EXPIRED_ROWS_SQL);
+export const HAS_EXPIRED_ROWS_SQL = `exists (${EXPIRED_LIMIT_ROWS_SQL})`;
 
 const PAGE_SIZE = 1_000;
 
@@ -102,16 +101,13 @@ const PRUNE_LIMITS = statement(
   select count(*) = ${PAGE_SIZE} as has_more from pruned`,
 );
 
-/**
- * Deletes expired rows from the limits table. It queries for them first, so the database role needs
- * the DELETE privilege only if there are any.
- */
+/** Deletes expired rows from the limits table. */
 export async function pruneLimits(
   executor: Executor,
   tables: TableNames,
   isStopped: () => boolean,
 ): Promise<void> {
-  let hasMore = (await executor.run(HAS_EXPIRED_ROWS(tables)))[0]?.["is_found"] === true;
+  let hasMore = true;
   while (hasMore && !isStopped())
     hasMore = (await executor.run(PRUNE_LIMITS(tables)))[0]?.["has_more"] === true;
 }

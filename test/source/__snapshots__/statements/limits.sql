@@ -152,19 +152,6 @@ from (
 ) as uncompiled
 limit 1000000
 
--- find_old_limits
-select exists (
-  select ctid
-  from {limits}
-  where limit_key is not null
-  and coalesce(
-    held_until,
-    (
-      'epoch'::timestamptz + (key_starts[cardinality(key_starts)] + per_ms::bigint * 1000) * interval '1 microsecond'
-    )
-  ) < statement_timestamp()
-) as is_found
-
 -- key_state
 select null::text as state
 from (select generate_series(1, 1000000000000000) where (select false)) as nothing
@@ -653,6 +640,18 @@ select json_build_object(
     )
     from {limits}
     where max_per_key is not null
+  ),
+  'hasExpiredRows',
+  exists (
+    select ctid
+    from {limits}
+    where limit_key is not null
+    and coalesce(
+      held_until,
+      (
+        'epoch'::timestamptz + (key_starts[cardinality(key_starts)] + per_ms::bigint * 1000) * interval '1 microsecond'
+      )
+    ) < statement_timestamp()
   ),
   'overridden',
   (
