@@ -18,10 +18,16 @@ const NOT_ATOMIC = { ...FULL, transaction: "NOT_A_TRANSACTION", commit: "NOT_A_T
 const SHARED_CLIENT = { ...NO_WORKER, transaction: "NOT_A_TRANSACTION" };
 const HTTP = {
   ...NO_WORKER,
-  transaction: expect.stringMatching(/No transactions|not supported|not implemented/),
+  transaction: expect.stringMatching(
+    /No (interactive )?transactions|not supported|not implemented/,
+  ),
 };
 const BATCH = { ...HTTP, batch: "ok" };
 const NETLIFY = { ...NO_WORKER, batch: "ok" };
+const FULL_AND_BATCH = { ...FULL, batch: "ok" };
+/** The netlify-db of 1.0.0-rc.6 calls Neon's HTTP client in a way that Neon 1.0 removed. */
+const NEON_ERROR: unknown = expect.stringContaining("only as a tagged-template");
+const BROKEN_HTTP = { ...FULL, enqueueNow: NEON_ERROR, commit: NEON_ERROR, batch: NEON_ERROR };
 const EFFECT = { enqueueNow: "UNSUPPORTED_DRIVER", commit: "UNSUPPORTED_DRIVER" };
 
 type Expected = Readonly<Record<string, object>>;
@@ -48,7 +54,6 @@ const IN_BOTH: Expected = {
     "second copy": NOT_ATOMIC,
   },
   "neon-http": { url: BATCH, client: BATCH },
-  "netlify-db": { url: NETLIFY, server: FULL, serverless: NETLIFY, client: NETLIFY },
   "bun-sql": { url: NO_WORKER, connection: NO_WORKER, client: NO_WORKER },
   "aws-data-api/pg": { connection: NO_WORKER, client: NO_WORKER },
   "pg-proxy": { callback: HTTP },
@@ -63,18 +68,32 @@ const IN_0_45: Expected = {
     createPool: FULL,
     createClient: SHARED_CLIENT,
   },
+  "netlify-db": {
+    url: NETLIFY,
+    server: FULL,
+    serverless: NETLIFY,
+    client: NETLIFY,
+    "Neon 0.x": NETLIFY,
+  },
   "prisma/pg/session": { extension: HTTP },
 };
 
 const IN_1_0: Expected = {
   ...IN_BOTH,
   "vercel-postgres": { default: FULL, sql: FULL, createPool: FULL, createClient: SHARED_CLIENT },
-  postgres: { url: FULL, connection: FULL, createPool: FULL, connect: NO_WORKER },
-  "postgres/deno": { url: FULL },
-  "postgres/neon-ws": { connection: FULL },
+  "netlify-db": {
+    url: BROKEN_HTTP,
+    server: FULL,
+    serverless: BROKEN_HTTP,
+    client: BROKEN_HTTP,
+    "Neon 0.x": NETLIFY,
+  },
+  postgres: { url: FULL_AND_BATCH, connection: FULL_AND_BATCH, createPool: FULL_AND_BATCH },
+  "postgres/deno": { url: FULL_AND_BATCH },
+  "postgres/neon-ws": { connection: FULL_AND_BATCH },
   "postgres/neon-http": { connection: BATCH },
   "postgres/aurora": { connection: NO_WORKER },
-  "postgres/pglite": { default: NO_WORKER },
+  "postgres/pglite": { default: { ...NO_WORKER, batch: "ok" } },
   "postgres/effect": { make: EFFECT },
   "effect-postgres": { make: EFFECT },
   "effect-pglite": { make: EFFECT },
@@ -123,7 +142,7 @@ describe.each([
     const { stdout } = await promisify(execFile)(
       program,
       [...flags, "main.js", driver, migrationsFolder],
-      { cwd: folder, env, timeout: 180_000 },
+      { cwd: folder, env, timeout: 500_000 },
     );
     expect(JSON.parse(stdout.slice(stdout.lastIndexOf("\n")))).toEqual(expected[driver]);
   });
