@@ -37,24 +37,17 @@ interface HangPoint {
   /** Whether the statement still reaches the server, so that only its response is lost. */
   readonly reachesServer: boolean;
   /**
-   * Expected number of claims. This can exceed the attempt count, because the lease cannot be
-   * renewed while the commit's lease check locks the row.
+   * Expected number of claims. This can exceed the attempt count, because a job is released if
+   * BEGIN takes a lease, and the lease cannot be renewed while the lease check locks the row.
    */
   readonly claims: number;
 }
 
 /** Drivers that send the lease check together with COMMIT. */
 const PIPELINING_DRIVERS = ["node-postgres"];
-/** `sql.begin` does not distinguish waiting for the pool from waiting for BEGIN. */
-const OPAQUE_BEGIN_DRIVERS = ["postgres.js"];
 const LEASE_CHECK_PATTERN = /lease_version = /;
 const HANG_POINTS: Readonly<Record<string, HangPoint>> = {
-  "before BEGIN arrives": {
-    at: /\bbegin\b/i,
-    skipDrivers: OPAQUE_BEGIN_DRIVERS,
-    reachesServer: false,
-    claims: 1,
-  },
+  "before BEGIN arrives": { at: /\bbegin\b/i, reachesServer: false, claims: 2 },
   "before the write arrives": { at: /insert into effects/, reachesServer: false, claims: 2 },
   "after the write arrives": { at: /insert into effects/, reachesServer: true, claims: 2 },
   "before the lease check arrives": {
