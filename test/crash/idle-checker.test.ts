@@ -1,8 +1,6 @@
-import { expect, test, vi } from "vitest";
+import { expect, test } from "vitest";
 import { checkIdleWorkers } from "../../tools/crash/checker/invariants/idleness.js";
 import type { Ledger } from "../../tools/crash/ledger/read-ledger.js";
-
-vi.setConfig({ testTimeout: 600_000 });
 
 /** Runs the idle check on three seconds of statements from a worker that pruned `batches` times. */
 function isIdle(byLabel: Record<string, number>, batches = 0) {

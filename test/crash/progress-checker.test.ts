@@ -1,12 +1,10 @@
-import { expect, test, vi } from "vitest";
+import { expect, test } from "vitest";
 import { buildJobHistories } from "../../tools/crash/checker/history.js";
 import {
   checkStateTransitions,
   checkWritesFenced,
 } from "../../tools/crash/checker/invariants/versions.js";
 import type { Ledger } from "../../tools/crash/ledger/read-ledger.js";
-
-vi.setConfig({ testTimeout: 600_000 });
 
 const QUEUED = { status: "queued", version: 0, attempts: 0, maxAttempts: 9, isUnwanted: false };
 const RUNNING = { ...QUEUED, status: "running", version: 1, attempts: 1, lockedBy: "w1" };

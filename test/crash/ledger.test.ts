@@ -1,8 +1,6 @@
-import { expect, test, vi } from "vitest";
+import { expect, test } from "vitest";
 import type { AuditEntry } from "../../tools/crash/ledger/entries.js";
 import { omitNeverVisibleRows } from "../../tools/crash/ledger/read-ledger.js";
-
-vi.setConfig({ testTimeout: 600_000 });
 
 const entry = (jobId: number, op: AuditEntry["op"], xid: string) =>
   ({ jobId, op, xid }) as AuditEntry;

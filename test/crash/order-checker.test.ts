@@ -1,11 +1,9 @@
-import { expect, test, vi } from "vitest";
+import { expect, test } from "vitest";
 import { buildJobHistories } from "../../tools/crash/checker/history.js";
 import { checkOrderingKeys } from "../../tools/crash/checker/invariants/ordering.js";
 import type { AuditEntry, AuditedRow } from "../../tools/crash/ledger/entries.js";
 import type { Ledger } from "../../tools/crash/ledger/read-ledger.js";
 import { KEY_COUNT } from "../../tools/crash/plan/workload.js";
-
-vi.setConfig({ testTimeout: 600_000 });
 
 const QUEUED: AuditedRow = {
   status: "queued",

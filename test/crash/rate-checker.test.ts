@@ -1,10 +1,8 @@
-import { expect, test, vi } from "vitest";
+import { expect, test } from "vitest";
 import { checkRateLimits, checkThrottles } from "../../tools/crash/checker/invariants/rates.js";
 import type { RateLimitedClaim } from "../../tools/crash/ledger/entries.js";
 import type { Ledger } from "../../tools/crash/ledger/read-ledger.js";
 import { QUEUE_RATE, TENANT_LIMIT, TENANT_WINDOW_MS } from "../../tools/crash/plan/rates.js";
-
-vi.setConfig({ testTimeout: 600_000 });
 
 /** Builds a ledger of consecutive claims whose handlers start immediately. */
 function buildLedger(claims: readonly Partial<RateLimitedClaim>[]): Ledger {
