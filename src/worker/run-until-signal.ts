@@ -89,7 +89,11 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
     if (isSignalled) afterDuplicateSignal(removeListeners);
     else removeListeners();
   }
-  if ((mustExit || hasCrashed) && workers.size === 0)
+  if (workers.size === 0) limitCleanup();
+}
+
+function limitCleanup(): void {
+  if (mustExit || hasCrashed)
     unrefTimer(setTimeout(() => process.exit(1), mustExit ? CLEANUP_MS : CLEANUP_AFTER_CRASH_MS));
 }
 

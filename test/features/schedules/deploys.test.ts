@@ -138,13 +138,13 @@ test("no other edit of a schedule repeats its last occurrence", async () => {
 });
 
 test.each([
-  ["another has run since", -31, -2, false, "hint"],
-  ["another last ran before it was due", -31, -8, true, "warning"],
-  ["the other is overdue too", -55, -26, true, "warning"],
-  ["only workers are running", -55, null, true, "warning"],
-  ["workers have run without it for a week", -200, null, true, "hint"],
-  ["nothing has run for a week", -200, null, false, "warning"],
-])("doctor on an overdue schedule, if %s", async (_, last, other, hasWorker, level) => {
+  ["another has run since", { last: -31, other: -2, hasWorker: false }, "hint"],
+  ["another last ran before it was due", { last: -31, other: -8, hasWorker: true }, "warning"],
+  ["the other is overdue too", { last: -55, other: -26, hasWorker: true }, "warning"],
+  ["only workers are running", { last: -55, other: null, hasWorker: true }, "warning"],
+  ["workers have run without it for a week", { last: -200, other: null, hasWorker: true }, "hint"],
+  ["nothing has run for a week", { last: -200, other: null, hasWorker: false }, "warning"],
+])("doctor on an overdue schedule, if %s", async (_, { last, other, hasWorker }, level) => {
   await lastRanAt(last);
   if (other !== null) await lastRanAt(other, "other");
   await database.pool.query(`delete from queue_workers;
