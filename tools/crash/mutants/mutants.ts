@@ -77,7 +77,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "an expired lease is renewed",
-    changes: [["«and ${hasLiveLease()}» for no key update skip locked", ""]],
+    changes: [["«and (${hasLiveLease()} or item.is_strict)» for no key update skip locked", ""]],
     expects: ["F1"],
   },
   {
