@@ -101,7 +101,10 @@ export const isSerializationFailure = (error: unknown): boolean => sqlState(erro
 export const isDuplicateIdError = (error: unknown): boolean =>
   isCausedBy(error, "SEQUENCE_BEHIND") || isCausedBy(error, "KEY_CONTENDED");
 
-export const isDiskFull = (error: unknown): boolean => isCausedBy(error, "53100");
+/** False for temporary files and shared memory, which one query can exhaust on a healthy server. */
+export const isDiskFull = (error: unknown): boolean =>
+  isCausedBy(error, "53100") &&
+  !/pgsql_tmp|temporary file|\/PostgreSQL\.\d/.test(serverMessage(error));
 
 /** Whether a server rejected a login or had no free connection slot. PgBouncer uses 08P01 for both. */
 export const isConnectionRefused = (error: unknown): boolean =>

@@ -54,10 +54,10 @@ const MAX_COUNTED_JOBS = 100_000;
 
 export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
   const { workerId, db, emit } = options;
-  const poolSize: number = Number(Object(getClient(db)).options?.max ?? Infinity);
   const releasesByJob = new Map<number, number>();
   let openTransactions = 0;
   let lastBegin = { requestedAtMs: Infinity, atMs: 0 };
+  let lastEndMs = -Infinity;
   let unavailableSinceMs: number | undefined;
   let probing: Promise<void> | undefined;
 
@@ -112,13 +112,19 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
     onBegin(requestedAtMs) {
       lastBegin = { requestedAtMs, atMs: monotonicMs() };
       openTransactions += 1;
-      return () => void (openTransactions -= 1);
+      return () => {
+        openTransactions -= 1;
+        lastEndMs = monotonicMs();
+      };
     },
     isOverdue(requestedAtMs, leaseMs) {
+      const nowMs = monotonicMs();
+      if (nowMs - requestedAtMs < leaseMs) return false;
       // Pools serve requests in order. One that was overtaken is waiting on a dead connection.
-      const progressAtMs = lastBegin.requestedAtMs <= requestedAtMs ? lastBegin.atMs : 0;
-      const waitedMs = monotonicMs() - Math.max(requestedAtMs, progressAtMs);
-      return waitedMs >= leaseMs && openTransactions < poolSize;
+      if (lastBegin.requestedAtMs > requestedAtMs) return true;
+      // The next transaction begins a few round trips after the last one has ended.
+      const isServingUs = openTransactions > 0 || nowMs - lastEndMs < leaseMs / 5;
+      return !isServingUs && nowMs - lastBegin.atMs >= leaseMs;
     },
     stepAside,
     check: (jobs) => probe().catch((error: unknown) => stepAside(jobs, error)),

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "vitest";
 import {
   isBrokenTriggerError,
+  isDiskFull,
   isOutage,
   isServerError,
   sqlState,
@@ -75,4 +76,13 @@ describe("outages", () => {
   ])("$message ($code) is not an outage", (error) => {
     expect([isOutage(error), isOutage(fromDrizzle(error))]).toEqual([false, false]);
   });
+});
+
+test.for([
+  ['could not extend file "base/16384/16390"', true],
+  ['could not write to file "base/pgsql_tmp/pgsql_tmp812.0"', false],
+  ['could not resize shared memory segment "/PostgreSQL.1234" to 8388608 bytes', false],
+] as const)("whether %s means a full disk: %s", ([message, expected]) => {
+  const cause = Object.assign(new Error(`${message}: No space left on device`), { code: "53100" });
+  expect(isDiskFull(new Error("Failed query", { cause }))).toBe(expected);
 });

@@ -51,7 +51,7 @@ function begin(setup: {
     effect: (_tx, _executor, callOnce) => callOnce(callback),
     evidence: vi.fn<() => never>(),
   });
-  return { result, leased, callback, onRetry };
+  return { pool, result, leased, callback, onRetry };
 }
 
 test("does not retry the transaction if storing the job's output fails", async () => {
@@ -113,4 +113,15 @@ test("an aborted attempt stops waiting for a connection, and does not use one th
   pool.open();
   await vi.advanceTimersByTimeAsync(1_000);
   expect([connect.mock.calls.length, callback.mock.calls.length]).toEqual([2, 0]);
+});
+
+test.for(["ends", "is overtaken"])("waits behind a long commit until it %s", async (then) => {
+  const { pool, result } = begin({ connect: () => createGate().opened });
+  const endEarlierCommit = pool.onBegin(performance.now() - 1);
+  await vi.advanceTimersByTimeAsync(3 * LEASE_MS);
+  expect(pool.isAvailable()).toBe(true);
+  if (then === "ends") endEarlierCommit();
+  else pool.onBegin(performance.now());
+  await vi.advanceTimersByTimeAsync(LEASE_MS / 4);
+  expect([pool.isAvailable(), (await result).status]).toEqual([false, "none"]);
 });
