@@ -313,7 +313,7 @@ function createDrainComponents<
     },
   );
   // Separate from the worker, because most rounds need no scheduler.
-  const createScheduler = prepareWorkerScheduler(options, instrumentation);
+  const createScheduler = prepareWorkerScheduler({ ...options, isInDrain: true }, instrumentation);
   const find = createNextDueQuery(queue.tables, {
     ...toNextDueOptions(queue, resolveServedJobs(options)),
     schedules,

@@ -16,6 +16,7 @@ interface WorkerScheduleOptions extends Pick<WorkerSettings, "letDatabaseSleep">
   readonly queue: object;
   readonly db: PgDatabase;
   readonly schedules?: unknown;
+  readonly isInDrain?: boolean;
   readonly userSchedules?: boolean | undefined;
 }
 
@@ -28,12 +29,18 @@ export function prepareWorkerScheduler(
   options: WorkerScheduleOptions,
   instrumentation: Listeners,
 ): (() => SchedulerRun) | undefined {
-  const { queue, db, userSchedules = false, letDatabaseSleep } = options;
+  const { queue, db, userSchedules = false, isInDrain = false, letDatabaseSleep } = options;
   const schedules = options.schedules ?? {};
   const isEmpty = isPlainObject(schedules) && Object.keys(schedules).length === 0;
   if (isEmpty && userSchedules === false) return undefined;
   // `WorkerQueue` has no `enqueue`, so the scheduler checks for it.
-  const source = { queue: queue as SchedulerQueue<JobMap>, db, schedules, userSchedules };
+  const source = {
+    queue: queue as SchedulerQueue<JobMap>,
+    db,
+    schedules,
+    userSchedules,
+    isInDrain,
+  };
   return prepareScheduler("createWorker()", { ...source, letDatabaseSleep, instrumentation });
 }
 

@@ -1,8 +1,8 @@
 /**
  * Reconciles a code-defined schedule with its row, which may hold another version's pattern.
  *
- * Invariant: a pattern never applies to the time before its scheduler started. That time belongs to
- * the stored pattern, which stays in the row until its missed occurrences are handled.
+ * Invariant: a pattern never applies to the time before the switch. That time belongs to the stored
+ * pattern, which stays in the row until its missed occurrences are handled.
  *
  * The switch is at the scheduler's start, not at each read: during a rolling deploy, both versions
  * keep storing their patterns, and each would skip the occurrence that it has just woken up for.
@@ -21,7 +21,22 @@ export function getEffectiveOccurrences(
   startedMs: number,
 ): Occurrences {
   if (!hasOtherPattern(row, schedule)) return schedule.occurrences;
-  return switchOccurrences(parseRowPattern(row), startedMs, schedule.occurrences);
+  const switchMs = getSwitchMs(row, schedule, startedMs);
+  return switchOccurrences(parseRowPattern(row), switchMs, schedule.occurrences);
+}
+
+/** Some platforms call a cron trigger at any time within its hour. */
+const MAX_TRIGGER_DELAY_MS = 3_600_000;
+
+/**
+ * If a drain's trigger was moved earlier together with the schedule, its first call comes just after
+ * the new time. That occurrence replaces the old pattern's next one, unless it is nearer to the last.
+ */
+function getSwitchMs(row: ScheduleRow, { isInDrain }: ValidSchedule, startedMs: number): number {
+  const oldNextMs = isInDrain ? parseRowPattern(row)?.nextAfter(row.lastDueMs) : undefined;
+  if (oldNextMs === undefined || oldNextMs <= startedMs) return startedMs;
+  const halfwayMs = Math.round((row.lastDueMs + oldNextMs) / 2);
+  return Math.min(startedMs, Math.max(startedMs - MAX_TRIGGER_DELAY_MS, halfwayMs));
 }
 
 function parseRowPattern({ cron, timeZone }: ScheduleRow): Occurrences | undefined {
@@ -40,11 +55,12 @@ export function reconcileRow(
   startedMs: number,
 ): ScheduleRow | undefined {
   const { occurrences, cron, timeZone } = schedule;
-  const wasDueAtStart = (pattern: Occurrences | undefined): boolean =>
-    (pattern?.nextAfter(row.lastDueMs) ?? Infinity) <= startedMs;
   const isChanged = hasOtherPattern(row, schedule);
+  const switchMs = isChanged ? getSwitchMs(row, schedule, startedMs) : startedMs;
+  const wasDueAtStart = (pattern: Occurrences | undefined): boolean =>
+    (pattern?.nextAfter(row.lastDueMs) ?? Infinity) <= switchMs;
   if (isChanged && !row.isPaused && wasDueAtStart(parseRowPattern(row))) return undefined;
-  const lastDueMs = isChanged && wasDueAtStart(occurrences) ? startedMs : row.lastDueMs;
+  const lastDueMs = isChanged && wasDueAtStart(occurrences) ? switchMs : row.lastDueMs;
   const nextDueMs = occurrences.nextAfter(lastDueMs) ?? null;
   const isCurrent = nextDueMs === row.nextDueMs && cron === row.cron && timeZone === row.timeZone;
   return isCurrent ? undefined : { ...row, lastDueMs, nextDueMs, cron, timeZone };

@@ -186,6 +186,7 @@ export interface SchedulerRun {
 
 type UncheckedOptions = Omit<SchedulerOptions<JobMap>, "schedules"> & {
   readonly schedules?: unknown;
+  readonly isInDrain?: boolean;
 };
 
 /**
@@ -206,7 +207,7 @@ export function prepareScheduler(caller: string, options: UncheckedOptions): () 
   const inCreatorsContext = captureContext();
   const schedules = inCreatorsContext(() =>
     checkSchedules(caller, queue, options.schedules ?? {}, userScheduleQueue !== undefined),
-  );
+  ).map((schedule) => ({ ...schedule, isInDrain: options.isInDrain === true }));
   const idleModePollMs = checkDatabaseSleep(caller, options.letDatabaseSleep);
   const emitInAnyContext = createEmitter(instrumentation);
   const aroundHook = createAroundHook(instrumentation);

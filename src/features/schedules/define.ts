@@ -198,6 +198,8 @@ export type Schedules<M extends JobMap> = Readonly<
 
 /** A validated schedule, with defaults applied. */
 export interface ValidSchedule {
+  /** A drain's scheduler starts at its first call, not at the deploy. */
+  readonly isInDrain?: boolean;
   readonly name: string;
   readonly job: string;
   readonly cron: string;

@@ -111,6 +111,22 @@ test("drains switch patterns too, also in a rollback to a process that is still 
 });
 
 test.each([
+  ["earlier runs it", -23, [-0.25]],
+  ["later does not repeat it", -1, []],
+])("a drain first called just after an occurrence that moved %s", async (_, last, expected) => {
+  await lastRanAt(last);
+  const drain = createDrain({
+    queue,
+    db,
+    handlers: { note() {}, keyed() {} },
+    schedules: { digest: daily(-0.25) },
+    maxDuration: { minutes: 1 },
+  });
+  expect((await drain.now()).nextDueAt).toEqual(at(23.75));
+  expect(await enqueued()).toEqual(expected);
+});
+
+test.each([
   ["paused", "paused_at = now(), last_due_at = last_due_at - interval '48 hours'"],
   ["invalid", "cron = 'nonsense'"],
 ])("a pattern that is %s is replaced without catching up", async (_, change) => {
