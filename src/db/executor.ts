@@ -8,6 +8,7 @@ import { QueueError } from "../errors.js";
 import { getClient, getEntityKind, notifyDbActivity } from "./destination.js";
 import { warnOfLowMaxPipeline } from "./max-pipeline.js";
 import type { missingGrantsHint } from "./missing-grants.js";
+import { withAutocommit } from "./proxied-pool.js";
 import { ensureQueryError } from "./query-error.js";
 import { sqlState } from "./sql-errors.js";
 import { preservePermissionError, toLoggableError } from "./statement-error.js";
@@ -104,7 +105,10 @@ function createBaseExecutor(
         // Call `then` directly, so that Drizzle sends the statement now. `await` would delay it
         // until a later microtask.
         const result = await new Promise<unknown>((resolve, reject) => {
-          sender.execute(new PrerenderedSql(statement) as never).then(resolve, reject);
+          const send = (): unknown =>
+            sender.execute(new PrerenderedSql(statement) as never).then(resolve, reject);
+          if (isTransaction(target)) send();
+          else withAutocommit(sender, send);
         });
         // Xata calls its rows `records`.
         return Array.isArray(result) ? result : (Object(result).rows ?? Object(result).records);

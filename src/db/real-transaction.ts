@@ -56,11 +56,13 @@ const unrecognizedPoolError = (): QueueError =>
     "Drizzle does not recognize this db's pool, so db.transaction() spreads its queries over several connections and is not atomic. Give drizzle() the pool itself: createPool() instead of the sql of @vercel/postgres, no proxy or wrapper object, and from the copy of the driver that Drizzle imports.",
   );
 
-/** What is known about a single client, from the first time that we get one of its transactions. */
+/** What is known about a client, from the first time that we get one of its transactions. */
 interface ClientUse {
+  /** A pooled client gets a new `release` function each time that it is checked out. */
+  checkout?: unknown;
   /** Identifies the Drizzle transaction that is open. */
   owner: unknown;
-  /** Never reset, since the rollback of a refused transaction would undo an accepted one. */
+  /** Stays set, since the rollback of a refused transaction would undo an accepted one. */
   isShared: boolean;
 }
 
@@ -87,7 +89,8 @@ function watchClient(client: PgClient): ClientUse {
  */
 export function assertClientNotShared(target: object): void {
   const client = getPgClient(target);
-  if (!client || !usesByClient.get(client)?.isShared || !isTransaction(target)) return;
+  const use = client && usesByClient.get(client);
+  if (!use?.isShared || use.checkout !== client?.release || !isTransaction(target)) return;
   throw new QueueError(
     "NOT_A_TRANSACTION",
     "Transactions have overlapped on this db's single Client, so they commit and roll back each other's writes. Give drizzle() a Pool.",
@@ -96,6 +99,8 @@ export function assertClientNotShared(target: object): void {
 
 function recordOwner(client: PgClient, tx: object): void {
   const use = usesByClient.get(client) ?? watchClient(client);
+  if (use.checkout !== client.release)
+    Object.assign(use, { checkout: client.release, owner: undefined, isShared: false });
   // Each transaction has its own `_` object, which the app's proxies and copies of `tx` share.
   const { _: identity, nestedIndex } = Object(tx);
   if (nestedIndex > 0) return;
@@ -114,7 +119,8 @@ export function assertRealIfTransaction(target: object): void {
   if (isPool(client)) throw unrecognizedPoolError();
   if (!usesOwnConnection(client)) return;
   const hasEnded = client.getTransactionStatus?.() === "I";
-  if (!client.release && !hasEnded) recordOwner(client, target);
+  // The proxy that `commit` adds is never shared.
+  if (client.valueOf() === client && !hasEnded) recordOwner(client, target);
   assertClientNotShared(target);
   if (hasEnded)
     throw new QueueError(

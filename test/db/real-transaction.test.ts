@@ -5,7 +5,17 @@ import { createScheduler } from "drizzle-queue/scheduler";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
 import pg from "pg";
-import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from "vitest";
+import {
+  afterAll,
+  afterEach,
+  beforeAll,
+  beforeEach,
+  describe,
+  expect,
+  onTestFinished,
+  test,
+  vi,
+} from "vitest";
 import { z } from "zod";
 import { runScheduleNow } from "../../src/features/schedules/run-now.js";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
@@ -102,6 +112,18 @@ describe("a pool that Drizzle does not recognize", () => {
     const { id } = await queue.enqueueNow(db, "plain", {});
     expect(await db.transaction((tx) => admin.getJob(tx, id))).toMatchObject({ id });
     expect(await admin.cancel(db, id)).toBe("cancelled");
+  });
+
+  test("a call on db survives the rollback of a transaction that has leaked into the pool", async () => {
+    const db = openCallable();
+    const { id } = await queue.enqueueNow(db, "plain", {});
+    const other = db.transaction(async (tx) => {
+      await queue.enqueueNow(db, "plain", {});
+      await admin.cancel(db, id);
+      tx.rollback();
+    });
+    await expect(other).rejects.toThrow("Rollback");
+    expect([await countJobs(), (await fixture.job(id))?.status]).toEqual([2, "cancelled"]);
   });
 
   test.each([false, true])(
@@ -225,4 +247,18 @@ describe("a single Client", () => {
     await queue.enqueueNow(db, "plain", {});
     expect(await countJobs()).toBe(2);
   });
+});
+
+test("overlapping transactions on a checked-out client are refused until it is released", async () => {
+  const pool = new pg.Pool({ connectionString: fixture.url, max: 1 });
+  onTestFinished(() => pool.end());
+  const client = await pool.connect();
+  const db = drizzle({ client });
+  const run = (): Promise<unknown> =>
+    db.transaction((tx) => tx.execute("select 1").then(() => enqueue(tx)));
+  const results = await Promise.allSettled([run(), run()]);
+  client.release();
+  expect(results).toMatchObject([{ reason: refusal("a Pool") }, { reason: refusal("a Pool") }]);
+  await drizzle({ client: pool }).transaction(enqueue);
+  expect(await countJobs()).toBe(1);
 });
