@@ -163,7 +163,7 @@ test.each([
 ])("doctor on an overdue schedule, if %s", async (_, { last, other, hasWorker }, level) => {
   await lastRanAt(last);
   if (other !== null) await lastRanAt(other, "other");
-  await database.pool.query(`delete from queue_workers;
+  await database.pool.query(`delete from queue_activity; delete from queue_workers;
     insert into queue_workers (id, queues, names, poll_interval_ms) select 'w', '{default}', '{note}', 1000 where ${hasWorker}`);
   const { output } = await runInProcess(["doctor", "--json"], database.url);
   const remedy = expect.stringContaining("drizzle-queue pause-schedule digest");
