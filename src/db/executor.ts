@@ -93,6 +93,10 @@ async function loadGrantHints(): Promise<void> {
   suggestGrants = (await import("./missing-grants.js")).missingGrantsHint;
 }
 
+/** Drivers return an array or an object with `rows`, which Xata calls `records`. */
+const getRows = (result: unknown): readonly Row[] =>
+  Array.isArray(result) ? result : (Object(result).rows ?? Object(result).records);
+
 function createBaseExecutor(
   target: PgExecutor,
   wakesWorkers: boolean,
@@ -110,8 +114,7 @@ function createBaseExecutor(
           if (isTransaction(target)) send();
           else withAutocommit(sender, send);
         });
-        // Xata calls its rows `records`.
-        return Array.isArray(result) ? result : (Object(result).rows ?? Object(result).records);
+        return getRows(result);
       } catch (error) {
         const state = sqlState(error);
         // If the import fails, the permission error is thrown without a suggested GRANT.
