@@ -136,6 +136,6 @@ test("reports a missing privilege once", async () => {
   expect(events).toMatchObject([{ type: "transaction.stuck", pid, error: { code: "42501" } }]);
 
   await fixture.rows("revoke select on pg_locks from public");
-  await expect(check()).rejects.toThrow();
+  await expect(check()).rejects.toMatchObject({ cause: { code: "42501" } });
   expect(await check()).toBe(Infinity);
 });

@@ -4,7 +4,12 @@ import { parseArgs } from "node:util";
 import type { FaultPlan } from "./plan/fault.js";
 import { type CrashLevel, LEVELS, OLD_RELEASE, withOldRelease } from "./plan/level.js";
 import { makeFaultPlan } from "./plan/make-plan.js";
-import { type ProductionRun, runProduction } from "./production/run-production.js";
+import {
+  LEASE_SECONDS,
+  type ProductionOptions,
+  type ProductionRun,
+  runProduction,
+} from "./production/run-production.js";
 import { SICK_FAULT_NAMES } from "./production/sick/faults.js";
 import { createProgressLine } from "./report/progress-line.js";
 import { type CheckedRun, runAndCheck } from "./run-and-check.js";
@@ -76,14 +81,14 @@ async function runLevel(): Promise<number> {
   return finish(run);
 }
 
-async function runProfile(): Promise<number> {
-  const { profile, release, keep, help } = values;
+/** Returns undefined if a flag is invalid. */
+function chosenFaults(): ProductionOptions | undefined {
   const names = (values.sick ?? "all").split(",");
   const sick = SICK_FAULT_NAMES.filter((name) => names.includes(name) || names.includes("all"));
   const areKnown = names.every((name) => ["all", "none", ...sick].includes(name));
   const outages = values.sick === undefined || sick.length === 0 ? 3 : 0;
   const numbers = {
-    leaseSeconds: Number(values.lease ?? 30),
+    leaseSeconds: Number(values.lease ?? LEASE_SECONDS),
     crashes: Number(values.crashes ?? outages),
     promotions: Number(values.promotions ?? outages),
     seed: Number(values.seed),
@@ -91,12 +96,18 @@ async function runProfile(): Promise<number> {
   const areValid = Object.values(numbers).every(
     (value) => Number.isSafeInteger(value) && value >= 0,
   );
+  return areValid && areKnown ? { ...numbers, sick } : undefined;
+}
+
+async function runProfile(): Promise<number> {
+  const { profile, release, keep, help } = values;
+  const faults = chosenFaults();
   const hasLevelFlag = (values.beside ?? values.plan ?? values.only) !== undefined;
-  if (help || profile !== "production" || !areValid || !areKnown || hasLevelFlag) {
+  if (help || profile !== "production" || faults === undefined || hasLevelFlag) {
     print(usage);
     return help ? 0 : 2;
   }
-  const run = await runProduction({ ...numbers, sick, release, keep, onProgress: print });
+  const run = await runProduction({ ...faults, release, keep, onProgress: print });
   print(run.markdown);
   return finish(run);
 }

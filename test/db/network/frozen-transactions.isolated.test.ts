@@ -2,7 +2,7 @@ import { sql } from "drizzle-orm";
 import { createQueue, defineJob } from "drizzle-queue";
 import { createDrain } from "drizzle-queue/drain";
 import { createScheduler } from "drizzle-queue/scheduler";
-import { createWorker, type Handlers } from "drizzle-queue/worker";
+import { type BatchHandlerFor, createWorker, type Handlers } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { runScheduleNow } from "../../../src/features/schedules/run-now.js";
@@ -42,7 +42,9 @@ async function write(tx: Pick<Db, "execute">, kind: string): Promise<void> {
   await tx.execute(sql`select ${1}::int as "stall here"`);
 }
 
-const handlers: Handlers<typeof queue, Db> = {
+const handlers: Omit<Handlers<typeof queue.jobs, Db>, "batch"> & {
+  batch: BatchHandlerFor<typeof queue, "batch", Db>;
+} = {
   plain: ({ commit }) => commit((tx) => write(tx, "plain")),
   step: ({ step }) => step.commit("write", (tx) => write(tx, "step")),
   batch: { batch: { max: 2 }, run: ({ commit }) => commit((tx) => write(tx, "batch")) },
@@ -203,5 +205,6 @@ test.each(["scheduler", "dashboard"])(
     await healthy.start();
     await fixture.spy.next("transaction.terminated");
     await fixture.spy.next("schedule.enqueued");
+    expect(await fixture.rows("select name from queue_jobs")).toEqual([{ name: "child" }]);
   },
 );

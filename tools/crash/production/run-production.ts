@@ -34,32 +34,28 @@ export interface ProductionRun {
   readonly folder: string | undefined;
 }
 
-/** Crashes and replaces the primary under running apps, makes workers sick, and checks the invariants. */
+export const LEASE_SECONDS = 30;
+
+/** Crashes and replaces the primary, makes workers sick, and checks the invariants. */
 export async function runProduction(options: ProductionOptions): Promise<ProductionRun> {
   if (!hasPgBouncer())
     throw new Error("The production profile needs PgBouncer: apt-get install pgbouncer");
-  const { crashes, promotions, seed, release, sick = [], leaseSeconds = 30 } = options;
-  const sickFlag = sick.length === SICK_FAULT_NAMES.length ? "all" : sick.join() || "none";
+  const { seed, release } = options;
   const tested = release ?? describeGitRevision();
   const startedAtMs = Date.now();
   const folder = mkdtempSync(join(tmpdir(), "drizzle-queue-crash-production-"));
-  const evidence = await withCleanup((defer) =>
-    collectEvidence({ ...options, sick, leaseSeconds }, folder, defer),
-  ).catch((cause: unknown) => {
-    throw new Error(`The run did not finish. Its logs are in ${folder}`, { cause });
-  });
-  const { outages, trials } = evidence;
-  const verdicts = [
-    ...(outages ? checkEvidence(outages) : []),
-    ...(trials ? checkTrials(trials) : []),
-  ];
+  const evidence = await withCleanup((defer) => collectEvidence(options, folder, defer)).catch(
+    (cause: unknown) => {
+      throw new Error(`The run did not finish. Its logs are in ${folder}`, { cause });
+    },
+  );
+  const verdicts = checkRun(evidence);
   const isGreen = verdicts.every(({ violations }) => violations.length === 0);
   const markdown = [
     `## Production profile on ${tested}, seed ${seed}: ${isGreen ? "every invariant holds" : "FAIL"}`,
-    `\`npm run crash-test -- --profile production${release ? ` --release ${release}` : ""} --crashes ${crashes} --promotions ${promotions} --sick ${sickFlag} --lease ${leaseSeconds} --seed ${seed}\``,
+    formatCommand(options),
     `${Math.round((Date.now() - startedAtMs) / 1_000)} s on ${cpus().length} cores, Node ${process.version}, PostgreSQL ${evidence.serverVersion}.`,
-    ...(outages ? [formatHits(outages)] : []),
-    ...(trials ? [formatTrials(trials)] : []),
+    ...formatFaults(evidence),
     formatVerdicts(verdicts),
   ].join("\n\n");
   const isKept = options.keep === true || !isGreen;
@@ -72,6 +68,22 @@ export async function runProduction(options: ProductionOptions): Promise<Product
   return { markdown, verdicts, isGreen, folder: isKept ? folder : undefined };
 }
 
+function formatCommand(options: ProductionOptions): string {
+  const { crashes, promotions, seed, release, sick = [], leaseSeconds = LEASE_SECONDS } = options;
+  const sickFlag = sick.length === SICK_FAULT_NAMES.length ? "all" : sick.join() || "none";
+  return `\`npm run crash-test -- --profile production${release ? ` --release ${release}` : ""} --crashes ${crashes} --promotions ${promotions} --sick ${sickFlag} --lease ${leaseSeconds} --seed ${seed}\``;
+}
+
+const checkRun = ({ outages, trials }: RunEvidence): InvariantResult[] => [
+  ...(outages ? checkEvidence(outages) : []),
+  ...(trials ? checkTrials(trials) : []),
+];
+
+const formatFaults = ({ outages, trials }: RunEvidence): string[] => [
+  ...(outages ? [formatHits(outages)] : []),
+  ...(trials ? [formatTrials(trials)] : []),
+];
+
 type Defer = (cleanUp: () => unknown) => void;
 
 interface RunEvidence {
@@ -81,11 +93,11 @@ interface RunEvidence {
 }
 
 async function collectEvidence(
-  options: ProductionOptions & Required<Pick<ProductionOptions, "sick" | "leaseSeconds">>,
+  options: ProductionOptions,
   folder: string,
   defer: Defer,
 ): Promise<RunEvidence> {
-  const { crashes, promotions, sick: faults, leaseSeconds, release } = options;
+  const { crashes, promotions, sick: faults = [], leaseSeconds = LEASE_SECONDS, release } = options;
   const cluster = await createCluster(folder);
   defer(() => cluster.dispose());
   await cluster.start();
