@@ -69,6 +69,22 @@ test.for(DRIVERS)("a full disk uses no attempt, on $driver", async ({ open }) =>
   await app.expectEachDoneOnce(TRANSACTIONS.length);
 });
 
+test.for(DRIVERS)(
+  "a shortage of connection slots is excused ten times, on $driver",
+  async ({ open }) => {
+    const app = await openApp();
+    await app.enqueue(["commit", "commit"]);
+    await app.fixture.rows("update queue_jobs set lease_version = 10 where id = 2");
+    const refusal = Object.assign(new Error("too many connections"), { code: "53300" });
+    const { spy } = await app.startWorker(open(app.url), {
+      aroundCommit: () => Promise.reject(refusal),
+    });
+    expect(await spy.next("attempt.errored")).toMatchObject({ jobId: 1 });
+    expect(await spy.next("job.failed")).toMatchObject({ jobId: 2 });
+    expect(spy.all("pool.unavailable")).toEqual([]);
+  },
+);
+
 test.for(DRIVERS)("another database's refusal uses an attempt, on $driver", async ({ open }) => {
   const app = await openApp();
   const other = open(app.url.replace(":old@", ":wrong@"));

@@ -1,7 +1,7 @@
 import { assertNotPromise } from "../../base/options.js";
 import { type SanitizedError, sanitizeError, sanitizeString } from "../../base/sanitize-error.js";
 import { type SnoozeHold, type SnoozeJob } from "../../base/snooze-job.js";
-import { isDiskFull, isDuplicateIdError } from "../../db/sql-errors.js";
+import { isCausedBy, isDiskFull, isDuplicateIdError } from "../../db/sql-errors.js";
 import { retryDelayMs } from "../../define/backoff.js";
 import type { RetryContext, RetryDecision } from "../../define/job-definition.js";
 import {
@@ -13,7 +13,7 @@ import {
   usageError,
 } from "../../errors.js";
 import { STEP_NAME_MARKER } from "../../row/error-fingerprint.js";
-import { isPoisonSuspect } from "../claim/result.js";
+import { type ClaimedJob, isPoisonSuspect } from "../claim/result.js";
 import type { LeasedJob } from "../lease/leased-job.js";
 import type { RestartState } from "../settle/sql.js";
 
@@ -89,7 +89,9 @@ export function classifyError(thrown: unknown, leased: LeasedJob): Outcome {
   const isFinal =
     kind === "FailJob" || kind === "JobFailedError" || isQueueError(thrown, "STEP_MISUSED");
   if (isFinal && !leased.isErrorSourceUnclear) return { kind: "fail", error: thrown };
-  return isDiskFull(thrown) ? postponeUntilFixed(thrown, leased) : retryOrFail(thrown, leased);
+  return isOutOfResources(thrown, leased.job)
+    ? postponeUntilFixed(thrown, leased)
+    : retryOrFail(thrown, leased);
 }
 
 /**
@@ -103,6 +105,14 @@ function toSnoozeOutcome({ delayMs, holds: throttle }: SnoozeJob, leased: Leased
   const message = `Job "${leased.job.name}" threw SnoozeJob with throttle: "limitKey", but has no limitKey. Add one to its defineJob(), or use throttle: "queue".`;
   return retryOrFail(usageError(message), leased);
 }
+
+/** A job may itself open more connections than the server allows, so this must not go on forever. */
+const MAX_UNCOUNTED_CLAIMS = 10;
+
+/** Whether the server lacks disk space or connection slots, although some transactions still begin. */
+export const isOutOfResources = (error: unknown, { leaseVersion, attempts }: ClaimedJob): boolean =>
+  isDiskFull(error) ||
+  (isCausedBy(error, "53300") && leaseVersion - attempts < MAX_UNCOUNTED_CLAIMS);
 
 /** The maximum retry delay for a job that is blocked by a database problem. */
 const MAX_POSTPONE_MS = 300_000;

@@ -5,10 +5,10 @@ import { runTraced } from "../../base/instrumentation.js";
 import { assertKnownOptions, checkFunction, checkInteger, MAX_INT32 } from "../../base/options.js";
 import { eventError, eventErrorWithStack, sanitizeString } from "../../base/sanitize-error.js";
 import { monotonicMs, startTimer } from "../../base/time.js";
-import { isConnectionRefused, isDiskFull, isDuplicateIdError } from "../../db/sql-errors.js";
+import { isConnectionRefused, isDuplicateIdError } from "../../db/sql-errors.js";
 import { type Backoff, callBackoff, DEFAULT_BACKOFF, parseBackoff } from "../../define/backoff.js";
 import type { RetryDecision } from "../../define/job-definition.js";
-import { callRetryIf, classifyError } from "../../engine/attempt/outcome.js";
+import { callRetryIf, classifyError, isOutOfResources } from "../../engine/attempt/outcome.js";
 import { attemptEventFields, type LeasedJob } from "../../engine/lease/leased-job.js";
 import type { StepExecution } from "../../engine/lease/run-output.js";
 import { errorKind, isAttemptError, isQueueError } from "../../errors.js";
@@ -329,12 +329,13 @@ function appendFailedTry(
 
 /**
  * True if the step failed through no fault of its own: the attempt was aborted or has ended, an id
- * sequence is out of sync with its table, or the disk is full. The step may succeed in another run.
+ * sequence is out of sync with its table, or the server is out of resources. The step may succeed in
+ * another run.
  */
 const isInfrastructureError = (error: unknown, { abortReason, job }: LeasedJob): boolean =>
   abortReason !== undefined ||
   isDuplicateIdError(error) ||
-  isDiskFull(error) ||
+  isOutOfResources(error, job) ||
   (isAttemptError(error) && error.jobId === job.id);
 
 /** @throws {QueueError} `INVALID_OPTION`, naming the step and the invalid option. */

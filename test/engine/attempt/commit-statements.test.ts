@@ -6,6 +6,7 @@ import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import type { Fixture } from "../../support/fixture.js";
 import { createTcpProxy } from "../../support/tcp-proxy.js";
+import { waitUntil } from "../../support/wait-until.js";
 import {
   type CommitHandlers,
   createCommitWorker,
@@ -279,12 +280,14 @@ test.each(["hides a COMMIT that was never sent", "joins an enclosing transaction
       return result;
     };
     let hasResolved = false;
+    let hasEnded = false;
     const report: CommitHandlers["report"] = async ({ step }) => {
       try {
         await step.commit("write", (tx) => tx.execute(EFFECT_SQL));
         hasResolved = true;
       } finally {
-        client.release(true);
+        if (!hasEnded) client.release(true);
+        hasEnded = true;
       }
     };
     {
@@ -292,7 +295,8 @@ test.each(["hides a COMMIT that was never sent", "joins an enclosing transaction
       await using worker = createCommitWorker(fixture, { report }, db, shortLeaseQueue);
       await worker.start();
       await queue.enqueueNow(fixture.db, "report", { reportId: "r" }, { maxAttempts: 1 });
-      await fixture.spy.next("job.failed");
+      // The job fails, or is released if the worker first notices that the lease has ended.
+      await waitUntil("the step has ended", () => hasEnded);
     }
     await pool.end();
     expect([hasResolved, await fixture.rows("select from effects")]).toEqual([false, []]);
