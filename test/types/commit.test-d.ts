@@ -22,7 +22,7 @@ test("a callback that takes tx must be able to return a promise", () => {
   // @ts-expect-error The array is not awaited.
   void commit((tx) => items.map(async (item) => tx.execute(item)));
   // @ts-expect-error The query is dropped.
-  void choose((tx) => void tx.execute("") ?? { kind: "a" });
+  void choose((tx) => ({ kind: "a", query: tx.execute("") }));
   // @ts-expect-error The query is dropped.
   void step.commit("a", (tx) => void tx.execute(""));
   // @ts-expect-error The query is dropped.
@@ -69,6 +69,7 @@ test("mocks of the signature without options compile", () => {
     (effect) => commit(effect),
     vi.fn<Earlier>(),
     vi.fn<typeof commit>(),
+    // oxlint-disable-next-line vitest/require-mock-type-parameters -- The type must be inferred.
     vi.fn(async (effect) => void (await effect(fakeTx))),
   ];
   expectTypeOf(mocks).toExtend<Earlier[]>();

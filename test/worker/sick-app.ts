@@ -1,7 +1,7 @@
 import { sql } from "drizzle-orm";
 import { createQueue, type Duration, defineJob, type TxOf } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
-import { expect, onTestFinished } from "vitest";
+import { onTestFinished } from "vitest";
 import { z } from "zod";
 import type { AppDatabase } from "../support/drivers.js";
 import { createEventSpy } from "../support/events.js";
@@ -21,6 +21,11 @@ interface Hooks {
   readonly aroundCommit?: (commit: () => Promise<unknown>) => Promise<unknown>;
   readonly inCommit?: (tx: TxOf<Db>) => Promise<unknown>;
 }
+
+export const eachDoneOnce = (count: number) => ({
+  jobs: Array(count).fill({ status: "done", attempts: 1 }),
+  effects: count,
+});
 
 /** An app with its own database and role, whose jobs fail at their first counted error. */
 export async function openApp(times: { lease?: Duration; timeout?: Duration } = {}) {
@@ -58,11 +63,10 @@ export async function openApp(times: { lease?: Duration; timeout?: Duration } = 
       fixture.db.transaction(async (tx) => {
         for (const kind of kinds) await queue.enqueue(tx, kind as "commit", undefined);
       }),
-    async expectEachDoneOnce(count: number) {
-      const all = await finishedJobs();
-      expect(all).toMatchObject(Array(count).fill({ status: "done", attempts: 1 }));
-      expect(await fixture.rows("select from effects")).toHaveLength(count);
-    },
+    outcome: async () => ({
+      jobs: await finishedJobs(),
+      effects: (await fixture.rows("select from effects")).length,
+    }),
     async startWorker(app: AppDatabase, { concurrency = 10, aroundCommit, inCommit }: Hooks = {}) {
       const { db } = app;
       const spy = createEventSpy();

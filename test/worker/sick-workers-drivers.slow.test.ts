@@ -5,7 +5,7 @@ import { describe, expect, test } from "vitest";
 import { type AppDatabase, DRIVERS, IS_POSTGRES_JS_3 } from "../support/drivers.js";
 import { drizzle } from "../support/matrix/node-postgres-drizzle.js";
 import { drizzle as drizzlePostgresJs } from "../support/matrix/postgres-js-drizzle.js";
-import { openApp } from "./sick-app.js";
+import { eachDoneOnce, openApp } from "./sick-app.js";
 
 describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
   test("commits that queue for longer than a lease keep their turn", async () => {
@@ -14,7 +14,7 @@ describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
       inCommit: (tx) => tx.execute(sql`select pg_sleep(0.5)`),
     });
     await app.enqueue(Array(10).fill("commit"));
-    await app.expectEachDoneOnce(10);
+    expect(await app.outcome()).toMatchObject(eachDoneOnce(10));
     expect([spy.all("job.released"), spy.all("pool.unavailable")]).toEqual([[], []]);
   });
 
@@ -73,6 +73,6 @@ test.for(["node-postgres", "postgres.js"])(
       [app.role],
     );
     await app.enqueue(["commit"]);
-    await app.expectEachDoneOnce(1);
+    expect(await app.outcome()).toMatchObject(eachDoneOnce(1));
   },
 );

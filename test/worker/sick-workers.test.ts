@@ -4,7 +4,7 @@ import { DRIVERS } from "../support/drivers.js";
 import { createGate } from "../support/fixture.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";
-import { KINDS, openApp } from "./sick-app.js";
+import { eachDoneOnce, KINDS, openApp } from "./sick-app.js";
 
 const TRANSACTIONS = KINDS.slice(0, 4);
 
@@ -26,7 +26,7 @@ test.for(DRIVERS)("steps aside while its password is rejected, on $driver", asyn
 
   await app.fixture.rows(`alter role ${app.role} password 'old'`);
   await spy.next("pool.available");
-  await app.expectEachDoneOnce(7);
+  expect(await app.outcome()).toMatchObject(eachDoneOnce(7));
   expect(worker.health().isReady).toBe(true);
 });
 
@@ -39,7 +39,7 @@ test.for(DRIVERS)("hands its jobs over if BEGIN gets no response, on $driver", a
   await app.enqueue(TRANSACTIONS);
   for (const _ of TRANSACTIONS) await spy.next("job.started");
   await app.startWorker(open(app.url));
-  await app.expectEachDoneOnce(TRANSACTIONS.length);
+  expect(await app.outcome()).toMatchObject(eachDoneOnce(TRANSACTIONS.length));
   expect(spy.all("pool.unavailable")).toMatchObject([
     { error: { message: expect.stringContaining("No transaction could begin within 3000 ms") } },
   ]);
@@ -66,7 +66,7 @@ test.for(DRIVERS)("a full disk uses no attempt, on $driver", async ({ open }) =>
   await app.enqueue(TRANSACTIONS);
   for (const _ of TRANSACTIONS) await spy.next("attempt.errored");
   isFull = false;
-  await app.expectEachDoneOnce(TRANSACTIONS.length);
+  expect(await app.outcome()).toMatchObject(eachDoneOnce(TRANSACTIONS.length));
 });
 
 test.for(DRIVERS)(

@@ -58,6 +58,10 @@ export async function tryUntilOverdue<Result extends object>(
     await sleep(delayMs);
   } while (mayWait());
   error ??= new Error(`No transaction could begin within ${leaseMs} ms. ${NO_BEGIN_ADVICE}`);
+  return giveUp(pool, leased, error);
+}
+
+function giveUp(pool: PoolMonitor, leased: LeaseState, error: unknown): Failure {
   if (leased.abortReason === undefined) pool.stepAside(leased.jobs, error);
   // A job whose timeout is shorter than its lease never waits long enough to tell.
   else if (leased.abortReason.code === "ATTEMPT_TIMED_OUT") void pool.check([]);

@@ -184,9 +184,7 @@ export function createLeaseRenewer(
 
   const applyRenewal = (leased: LeasedJob, sentAtMs: number, result?: RenewalResult): void => {
     if (leased.phase === "finished") return;
-    if (result === "busy" && leased.isInStrictCommit) leased.renewLease(sentAtMs);
-    else if (result === "busy")
-      stepsPausedUntilMs.set(leased, monotonicMs() + PAUSE_FOR_RENEWAL_MS);
+    if (result === "busy") onRowLocked(leased, sentAtMs);
     else stepsPausedUntilMs.delete(leased);
     if (result === undefined || result === "cancelled") leased.renewLease(sentAtMs);
     if (result === "cancelled") lifecycle.cancel(leased);
@@ -208,6 +206,11 @@ export function createLeaseRenewer(
       cancelTimer?.();
     },
   };
+}
+
+function onRowLocked(leased: LeasedJob, sentAtMs: number): void {
+  if (leased.isInStrictCommit) leased.renewLease(sentAtMs);
+  else stepsPausedUntilMs.set(leased, monotonicMs() + PAUSE_FOR_RENEWAL_MS);
 }
 
 export function toLeaseToRenew({

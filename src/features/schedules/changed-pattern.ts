@@ -56,7 +56,7 @@ export function reconcileRow(
 ): ScheduleRow | undefined {
   const { occurrences, cron, timeZone } = schedule;
   const isChanged = hasOtherPattern(row, schedule);
-  const switchMs = isChanged ? getSwitchMs(row, schedule, startedMs) : startedMs;
+  const switchMs = getSwitchMs(row, schedule, startedMs);
   const wasDueAtStart = (pattern: Occurrences | undefined): boolean =>
     (pattern?.nextAfter(row.lastDueMs) ?? Infinity) <= switchMs;
   if (isChanged && !row.isPaused && wasDueAtStart(parseRowPattern(row))) return undefined;

@@ -140,7 +140,6 @@ export function callStep(
     } catch (error) {
       if (startedAtMs === undefined) throw error;
       currentTry.hasFailed = true;
-      if (isConnectionRefused(error)) await deps.pool?.check([leased]);
       if (isInfrastructureError(error, leased)) run.endWithError(error);
       if (run.endedWithError(error)) throw error;
       leased.output?.onStepError(name);
@@ -220,6 +219,9 @@ export function callStep(
       const tookMs = Math.round(monotonicMs() - startedAtMs);
       emit?.({ type: "step.done", ...attemptEventFields(leased), step: name, durationMs: tookMs });
       return ended;
+    } catch (error) {
+      if (isConnectionRefused(error)) await deps.pool?.check([leased]);
+      throw error;
     } finally {
       leased.ensureStepTracker().stepFinished();
       stopTracking?.(hasThrown);

@@ -83,17 +83,17 @@ export function testCommitKinds(open: () => Promise<AppDatabase>): void {
         const handler: typeof handle = (commit) => commit(write, { isolationLevel });
         expect(await run(handler)).toEqual({ rows: [isolationLevel] });
         wrap(
-          (inner) => (callback, config) =>
-            inner((tx) => tx.execute("select 1").then(() => callback(tx)), config),
+          (inner) => (work, config) =>
+            inner((tx) => tx.execute("select 1").then(() => work(tx)), config),
         );
         expect(await run(handler)).toEqual({ rows: [isolationLevel] });
       },
     );
 
     test("never runs at a lower level behind a wrapper that drops its options", async () => {
-      wrap((inner) => (callback) => inner(callback));
+      wrap((inner) => (work) => inner(work));
       expect(await run((commit) => commit(write, STRICT))).toEqual({ rows: ["serializable"] });
-      wrap((inner) => (callback) => inner((tx) => tx.execute("select 1").then(() => callback(tx))));
+      wrap((inner) => (work) => inner((tx) => tx.execute("select 1").then(() => work(tx))));
       expect(await run((commit) => commit(write, STRICT))).toEqual(refused("second argument"));
     });
 

@@ -1,3 +1,4 @@
+// oxlint-disable vitest/require-mock-type-parameters, typescript/return-await -- Apps write mocks like these.
 // The ways in which apps call, type, wrap and mock `commit` and `step.commit`.
 import { integer, pgTable } from "drizzle-orm/pg-core";
 import type { TxOf } from "drizzle-queue";

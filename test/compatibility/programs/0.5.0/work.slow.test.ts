@@ -1,3 +1,4 @@
+// oxlint-disable vitest/require-mock-type-parameters -- Apps write mocks like these.
 import { type PauseScheduleResult, type ResumeScheduleResult, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain, type DrainResult } from "drizzle-queue/drain";
