@@ -1,8 +1,8 @@
 /** Opens a worker's database session and applies the settings that our statements need. */
 import type { ConnectionRole } from "../base/events.js";
 import { timing, withDeadline } from "../base/time.js";
+import { SAVE_DEFAULT_LEVEL_SQL } from "./default-isolation.js";
 import { type Driver, type DriverConnection, unpreparedExecutor } from "./drivers/driver.js";
-import { SAVE_DEFAULT_LEVEL_SQL } from "./isolation-level.js";
 import { getServerSession, POOLER_CHECK_LABEL, type PoolerDetector } from "./pooler-detector.js";
 import { markerLockSql } from "./transaction-settings.js";
 

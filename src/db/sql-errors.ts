@@ -110,6 +110,10 @@ export const isDiskFull = (error: unknown): boolean =>
 export const isConnectionRefused = (error: unknown): boolean =>
   ["28000", "28P01", "53300", "08P01"].some((state) => isCausedBy(error, state));
 
+/** Whether the isolation level was set after the first query. Every locale quotes the command. */
+export const isLevelSetTooLate = (error: unknown): boolean =>
+  sqlState(error) === "25001" && serverMessage(error).includes("ISOLATION LEVEL");
+
 /** Occurs when deleting a job that one of the app's rows references. */
 export const isForeignKeyViolation = (error: unknown): boolean => sqlState(error) === "23503";
 

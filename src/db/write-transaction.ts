@@ -19,8 +19,9 @@ import { transactOnDrizzlePostgres } from "./drivers/transact-drizzle-postgres.j
 import { transactOnNodePostgres } from "./drivers/transact-node-postgres.js";
 import { transactOnPostgresJs } from "./drivers/transact-postgres-js.js";
 import { drizzleExecutor, type PgDatabase, type PgTransaction } from "./executor.js";
-import { type IsolationLevel, isLevelSetTooLate, isStrictLevel } from "./isolation-level.js";
+import { type IsolationLevel, isStrictLevel } from "./isolation-level.js";
 import { ReadOnlyError, type ReadOnlyReason, SET_READ_WRITE } from "./read-only.js";
+import { isLevelSetTooLate } from "./sql-errors.js";
 import { type Sql, serverStatement } from "./statement.js";
 import {
   parseTransactionInfo,

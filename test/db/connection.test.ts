@@ -113,7 +113,8 @@ test("keeps the connection after an ordinary SQL error", async () => {
   const { connection } = createTestConnection(driver, false);
   await expect(connection.run(statement("a"))).rejects.toThrow("duplicate key");
   expect(connection.isConnected()).toBe(true);
-  expect(calls).toEqual(["set", "a"]);
+  // The session was set up only once, by a script that starts with "select".
+  expect(calls).toEqual(["select", "a"]);
 });
 
 test("reconnects if a new connection closes right after its first response", async () => {

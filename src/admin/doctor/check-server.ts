@@ -1,8 +1,9 @@
 /** `doctor` checks for the server's configuration and the connection. */
 
 import type { Finding } from "../../admin-shared/finding.js";
+import { chooseLevelHint, DEFAULT_LEVEL_SQL } from "../../db/default-isolation.js";
 import type { Executor } from "../../db/executor.js";
-import { chooseLevelHint, DEFAULT_LEVEL_SQL, isStrictLevel } from "../../db/isolation-level.js";
+import { isStrictLevel } from "../../db/isolation-level.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { epochMsToDate } from "../../row/read.js";

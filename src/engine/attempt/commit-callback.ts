@@ -1,11 +1,8 @@
 /** What `commit`, `step.commit` and a batch's `commit` require of their callback and options. */
 import { assertKnownOptions, isObject } from "../../base/options.js";
 import { tryOrUndefined } from "../../base/sanitize-error.js";
-import {
-  type IsolationLevel,
-  isLevelSetTooLate,
-  parseIsolationLevel,
-} from "../../db/isolation-level.js";
+import { type IsolationLevel, parseIsolationLevel } from "../../db/isolation-level.js";
+import { isLevelSetTooLate } from "../../db/sql-errors.js";
 import { QueueError, usageError } from "../../errors.js";
 
 /** The options of `commit`, `step.commit` and a batch's `commit`. */
