@@ -48,6 +48,18 @@ export const fromRunningJobs = (row: string): string => `
   from {jobs}
   where id = any(array(select jsonb_array_elements_text(${row}.running)::bigint)) and ${hasLiveLease()}`;
 
+/** Allows for a lease renewal that is still in flight. */
+const GRACE_START_SQL = "statement_timestamp() - interval '1 second'";
+
+/**
+ * Whether `job` counts towards a `running` limit. A commit that keeps the row locked cannot renew its
+ * lease, but is still running. Locking also rechecks the lease, in case that commit has just ended.
+ */
+export const OCCUPIES_SLOT_SQL: string = `case when lease_until > ${GRACE_START_SQL} then true
+  when ${hasLease()} then (
+    select id from {jobs} where id = job.id and lease_until <= ${GRACE_START_SQL} for no key update skip locked
+  ) is null end`;
+
 /**
  * Lists the job starts that count against a queue's rate limit. `at` is the stored time.
  * `counts_from` equals it once the worker has confirmed the handler call. Until then it is the
@@ -101,10 +113,7 @@ export const queueCapacityCtes = (
   running_jobs as materialized (
     select id${extraColumns.job} from {jobs} as job
     where id = any(array(select jsonb_array_elements_text(running)::bigint from queue_state))
-      -- A grace period for a lease renewal that is still in flight.
-      and case when lease_until > statement_timestamp() - interval '1 second' then true
-        -- A commit that keeps the row locked cannot renew its lease, but is still running.
-        when ${hasLease()} then (select id from {jobs} where id = job.id for no key update skip locked) is null end
+      and ${OCCUPIES_SLOT_SQL}
   ),
   recent_starts as materialized (
     select at, counts_from from queue_state cross join lateral (${jobStartTimesSql("queue_state")}) as start

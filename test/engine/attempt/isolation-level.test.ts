@@ -10,6 +10,7 @@ import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { checkServer, readServerInfo } from "../../../src/admin/doctor/check-server.js";
 import { drizzleExecutor } from "../../../src/db/executor.js";
+import { OCCUPIES_SLOT_SQL } from "../../../src/features/limits/queue-row-sql.js";
 import { createGate, openFixture } from "../../support/fixture.js";
 import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
 import { waitUntil } from "../../support/wait-until.js";
@@ -125,6 +126,27 @@ test("a step outlasts its lease beside progress, output and other steps, and kee
   await Promise.all([start(work, limited), start(work, limited)]);
   expect(await fixture.spy.next("job.done")).toMatchObject({ jobId: id, leaseVersion: 1 });
   expect(await readBalance()).toBe(3);
+});
+
+test("a job keeps its slot if its long commit ends just after a claim's snapshot", async () => {
+  const { id } = await queue.enqueueNow(db, "work", undefined);
+  await queue.enqueueNow(db, "work", undefined);
+  await fixture.rows(
+    "update queue_jobs set status = 'running', attempts = 1, locked_by = 'w', started_at = now(), lease_until = now() - interval '1 minute'",
+  );
+  const occupiesSlot = OCCUPIES_SLOT_SQL.replace("{jobs}", "queue_jobs");
+  const { rows } = await db.transaction(async (tx) => {
+    // A cursor takes its snapshot now, and runs later.
+    await tx.execute(
+      `declare slots cursor for select id::int from queue_jobs as job where ${occupiesSlot}`,
+    );
+    await fixture.rows(
+      "update queue_jobs set lease_until = now() + interval '1 minute' where id = $1",
+      [id],
+    );
+    return tx.execute("fetch all from slots");
+  });
+  expect(rows).toEqual([{ id }]);
 });
 
 test("the attempt keeps its lease after a long commit has rolled back", async () => {

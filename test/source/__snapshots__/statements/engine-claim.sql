@@ -1302,7 +1302,12 @@ running_jobs as materialized (
   where id = any(array(select jsonb_array_elements_text(running)::bigint from queue_state))
   and case
   when lease_until > statement_timestamp() - interval '1 second' then true
-  when lease_until is not null then (select id from {jobs} where id = job.id for no key update skip locked) is null end
+  when lease_until is not null then (
+    select id
+    from {jobs}
+    where id = job.id and lease_until <= statement_timestamp() - interval '1 second'
+    for no key update skip locked
+  ) is null end
 ),
 recent_starts as materialized (
   select at, counts_from
@@ -1706,7 +1711,12 @@ running_jobs as materialized (
   where id = any(array(select jsonb_array_elements_text(running)::bigint from queue_state))
   and case
   when lease_until > statement_timestamp() - interval '1 second' then true
-  when lease_until is not null then (select id from {jobs} where id = job.id for no key update skip locked) is null end
+  when lease_until is not null then (
+    select id
+    from {jobs}
+    where id = job.id and lease_until <= statement_timestamp() - interval '1 second'
+    for no key update skip locked
+  ) is null end
 ),
 recent_starts as materialized (
   select at, counts_from
@@ -2746,7 +2756,12 @@ running_jobs as materialized (
   where id = any(array(select jsonb_array_elements_text(running)::bigint from queue_state))
   and case
   when lease_until > statement_timestamp() - interval '1 second' then true
-  when lease_until is not null then (select id from {jobs} where id = job.id for no key update skip locked) is null end
+  when lease_until is not null then (
+    select id
+    from {jobs}
+    where id = job.id and lease_until <= statement_timestamp() - interval '1 second'
+    for no key update skip locked
+  ) is null end
 ),
 recent_starts as materialized (
   select at, counts_from
