@@ -70,6 +70,7 @@ const READ_PRUNED_JOB_OWNERS = statementByShape<boolean>(
     (select json_build_object(${OWNER_FIELDS_SQL.journal}) from {journal} where id = requested.id limit 1)
   )::text as evidence
   from unnest($ids::text::bigint[]) as requested(id)`,
+  "read_pruned_owners",
 );
 
 /** A call that may read every table. `hasOutput` is whether the optional output table exists. */

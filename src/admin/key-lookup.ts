@@ -152,6 +152,7 @@ const FIND_IDS_BY_KEY = statementByShape<KeyLookupRequest["kind"]>(
   (kind) => `find_ids_by_${kind}_key`,
   (kind) => `
   select string_agg(id::text, ',' order by id) as ids, ${TRANSACTION_ID_COLUMN} from (${MATCHING_IDS_SQL[kind]}) as found`,
+  "find_ids_by_key",
 );
 
 const FIND_JOBS = statementByShape<KeyLookupRequest["kind"]>(
@@ -165,6 +166,7 @@ const FIND_JOBS = statementByShape<KeyLookupRequest["kind"]>(
     where id = any(array(select id from found where id > $afterId::bigint order by id limit $limit::int))
   ) as row
   order by row.id`,
+  "find_jobs_by_key",
 );
 
 /**

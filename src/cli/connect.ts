@@ -4,6 +4,7 @@ import { createAdmin } from "../admin/index.js";
 import { drizzleExecutor, type PgDatabase } from "../db/executor.js";
 import { DEFAULT_MAX_PIPELINE, isPostgresJs3, warnOfLowMaxPipeline } from "../db/max-pipeline.js";
 import { assertRowsVisible } from "../db/row-security.js";
+import { labelSql } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { setTransactionTimeouts } from "../db/transaction-settings.js";
 import { type QueueConnection, type TransactionRunner, UsageError } from "./command.js";
@@ -58,7 +59,7 @@ async function connect(url: string): Promise<Connection> {
   if (mode !== "try") return connectWithInstalledDriver(address, mode);
   const secure = await connectWithInstalledDriver(address, mode);
   try {
-    await secure.db.execute("select 1" as never);
+    await secure.db.execute(labelSql("connect", "select 1") as never);
     return secure;
   } catch (error) {
     await secure.close();

@@ -13,6 +13,8 @@ import type { TableNames } from "./table-names.js";
 export interface SqlFragment {
   /** The cache key: fragments with the same name must have the same SQL. */
   readonly name: string;
+  /** What the statement's comment calls this fragment, whatever its variant. */
+  readonly label: string;
   readonly text: () => string;
   readonly results: () => readonly string[];
   readonly values: Readonly<Record<string, Value>>;
@@ -42,6 +44,7 @@ const COMPOSED_STATEMENT = statementByShape<readonly SqlFragment[]>(
     const resultSql = results.map((cte) => `select tagged_row from ${cte}`).join(" union all ");
     return `with ${fragments.map((fragment) => fragment.text()).join(", ")} ${resultSql}`;
   },
+  (fragments) => fragments.map(({ label }) => label).join("_and_"),
 );
 
 /**

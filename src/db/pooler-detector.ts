@@ -8,7 +8,7 @@ import {
   withTemporaryConnection,
 } from "./drivers/driver.js";
 import type { Executor } from "./executor.js";
-import { serverStatement } from "./statement.js";
+import { labelSql, serverStatement } from "./statement.js";
 
 /**
  * Determines whether a connection has exclusive use of its server session.
@@ -103,11 +103,11 @@ async function receivesNotifyWhileIdle(
   await connection.listen(channel, () => resolve(true));
   const cancelTimer = startTimer(NOTIFICATION_TIMEOUT_MS, () => resolve(false));
   try {
-    await other.runScript(`notify "${channel}"`);
+    await other.runScript(labelSql("check_pooler", `notify "${channel}"`));
     return await received;
   } finally {
     cancelTimer();
-    await connection.runScript(`unlisten "${channel}"`);
+    await connection.runScript(labelSql("check_pooler", `unlisten "${channel}"`));
   }
 }
 

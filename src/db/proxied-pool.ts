@@ -4,6 +4,7 @@
  * a transaction, whose ROLLBACK would undo a job that we have confirmed.
  */
 import { getSession, withPoolMethods } from "./drivers/wrappers.js";
+import { labelSql } from "./statement.js";
 
 interface Client {
   query(...args: unknown[]): Promise<{ readonly rows: readonly unknown[] }>;
@@ -22,7 +23,10 @@ interface Pool {
 }
 
 /** In the simple protocol, the two times are equal only for the first statement of a transaction. */
-const FIND_OPEN_TRANSACTION = "select 1 where transaction_timestamp() <> statement_timestamp()";
+const FIND_OPEN_TRANSACTION = labelSql(
+  "find_open_transaction",
+  "select 1 where transaction_timestamp() <> statement_timestamp()",
+);
 
 /** The pending query rejects with the same error. Without a listener, the process would exit. */
 const ignoreError = (): void => {};

@@ -4,6 +4,7 @@ import { timing, withDeadline } from "../base/time.js";
 import { SAVE_DEFAULT_LEVEL_SQL } from "./default-isolation.js";
 import { type Driver, type DriverConnection, unpreparedExecutor } from "./drivers/driver.js";
 import { getServerSession, POOLER_CHECK_LABEL, type PoolerDetector } from "./pooler-detector.js";
+import { labelSql } from "./statement.js";
 import { markerLockSql } from "./transaction-settings.js";
 
 /**
@@ -140,7 +141,7 @@ const statementTimeout = (deadlineMs: number): string =>
 
 /** The SQL that configures a dedicated session. */
 export const sessionSetupSql = (applicationName: string, deadlineMs: number): string =>
-  SAVE_DEFAULT_LEVEL_SQL +
+  labelSql("session_settings", SAVE_DEFAULT_LEVEL_SQL) +
   [...SESSION_SETTINGS, `application_name = '${applicationName}'`, statementTimeout(deadlineMs)]
     .map((setting) => `set ${setting};`)
     .concat(`select ${markerLockSql("session", deadlineMs)};`, DISABLE_TRANSACTION_TIMEOUT_SQL)
@@ -152,5 +153,8 @@ export function beginWithSettingsSql(deadlineMs: number): string {
   const setLocal = settings.map((setting) => `set local ${setting};`).join(" ");
   // READ WRITE is explicit because a pooled session that started while the server was read-only
   // stays read-only.
-  return `begin isolation level read committed read write; ${setLocal} select ${markerLockSql("transaction", deadlineMs)}`;
+  return labelSql(
+    "local_settings",
+    `begin isolation level read committed read write; ${setLocal} select ${markerLockSql("transaction", deadlineMs)}`,
+  );
 }

@@ -8,6 +8,16 @@ export type Values = Readonly<Record<string, Value>>;
 type StatementFactory = (tables: TableNames, values?: Values) => Statement;
 
 /**
+ * Starts SQL with a comment that names it in `pg_stat_activity` and in the server's log. `label`
+ * must be a constant.
+ *
+ * Plain transaction control, such as `commit`, gets none: drivers and the app's wrappers recognize
+ * it by its text.
+ */
+export const labelSql = (label: string, sql: string): string =>
+  `/* drizzle-queue:${label} */ ${sql}`;
+
+/**
  * Defines a statement with fixed SQL. The returned function binds table names and parameter values.
  */
 export function statement(name: string, text: string): StatementFactory {
@@ -31,10 +41,13 @@ const EMPTY_TABLE_NAMES = {} as TableNames;
 /**
  * Defines a statement whose SQL depends on a "shape", the options that select a variant. The SQL is
  * cached per name and set of tables, so shapes with the same name must produce the same SQL.
+ *
+ * @param label What the statement's comment calls it. Variants that do the same work share one.
  */
 export function statementByShape<Shape>(
   getName: (shape: Shape) => string,
   buildSql: (shape: Shape) => string,
+  label: string | ((shape: Shape) => string) = getName,
 ): (tables: TableNames, shape: Shape, values: Values) => Statement {
   const byTables = new WeakMap<TableNames, Map<string, CompiledTemplate>>();
   return (tables, shape, values) => {
@@ -42,7 +55,8 @@ export function statementByShape<Shape>(
     const name = getName(shape);
     let bind = byName.get(name);
     if (bind === undefined) {
-      bind = compileTemplate(name, buildSql(shape), tables);
+      const text = labelSql(typeof label === "string" ? label : label(shape), buildSql(shape));
+      bind = compileTemplate(name, text, tables);
       byTables.set(tables, byName.set(name, bind));
     }
     return bind(values);
@@ -59,7 +73,7 @@ type CompiledTemplate = (values: Values) => Statement;
  * Compiles a SQL template: `{jobs}` becomes a table name, `{channel}` the NOTIFY channel, and
  * `$name` a numbered parameter.
  *
- * Comments and line breaks are stripped before names are substituted, because a quoted name may
+ * Line comments and breaks are stripped before names are substituted, because a quoted name may
  * contain `--`.
  */
 function compileTemplate(name: string, text: string, tables: TableNames): CompiledTemplate {

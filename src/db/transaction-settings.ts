@@ -143,7 +143,7 @@ const CAP_TIMEOUTS_SQL = `
   ${capTimeoutSql("idle_in_transaction_session_timeout", "$ms")} as idle`;
 
 const TRANSACTION_SETUP = serverStatement(
-  "begin",
+  "transaction_setup",
   `
   select pg_backend_pid() as backend,
     case current_setting('transaction_read_only') when 'off' then pg_current_xact_id()::text end as transaction,

@@ -22,7 +22,7 @@ import { drizzleExecutor, type PgDatabase, type PgTransaction } from "./executor
 import { type IsolationLevel, isStrictLevel } from "./isolation-level.js";
 import { ReadOnlyError, type ReadOnlyReason, SET_READ_WRITE } from "./read-only.js";
 import { isLevelSetTooLate } from "./sql-errors.js";
-import { type Sql, serverStatement } from "./statement.js";
+import { labelSql, type Sql, serverStatement } from "./statement.js";
 import {
   parseTransactionInfo,
   type TransactionInfo,
@@ -94,7 +94,7 @@ function withReadCommitted(transact: TransactionRunner): TransactionRunner {
  * already set, and fails if it is too late.
  */
 function withLevel(transact: TransactionRunner, isolationLevel: IsolationLevel): TransactionRunner {
-  const setLevel = `set transaction isolation level ${isolationLevel}`;
+  const setLevel = labelSql("set_isolation", `set transaction isolation level ${isolationLevel}`);
   return async (db, opening, work) => {
     try {
       return await transact(db, () => [setLevel, ...opening()], work, { isolationLevel });

@@ -160,6 +160,7 @@ export function enqueueBatchStatement(
     ([shape, guards]) =>
       ["insert", ...shape, nameSuffix, ...guards.map(({ name }) => name)].join("_"),
     ([shape, guards]) => buildSql(shape, guards),
+    "enqueue",
   );
   return (tables, jobs, guards = []) => {
     // Every kind of enqueue builds this statement for a job with `keepKey`.

@@ -164,6 +164,7 @@ export function singleInsertStatement(
   const bind = statementByShape<readonly [WakeMode, UsedOptions]>(
     ([wakeMode, shape]) => ["insert", wakeMode, ...shape, nameSuffix].join("_"),
     ([wakeMode, shape]) => buildSql(shape, wakeMode),
+    "enqueue",
   );
   return (tables, job, wake) => {
     const wakeMode = job.runAt === null && job.delayMs === 0 ? wake : "later";

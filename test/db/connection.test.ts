@@ -7,6 +7,7 @@ import { createConnection } from "../../src/db/connection.js";
 import type { Driver } from "../../src/db/drivers/driver.js";
 import type { Row } from "../../src/db/executor.js";
 import type { PoolerDetector } from "../../src/db/pooler-detector.js";
+import { bareSql } from "../support/bare-sql.js";
 
 afterEach(() => vi.useRealTimers());
 
@@ -30,7 +31,7 @@ function createDriver(query: (name: string) => Promise<readonly Row[]>) {
           return query(name);
         },
         async runScript(sql) {
-          calls.push(sql.trim().split(" ", 1)[0] ?? "");
+          calls.push(bareSql(sql).trim().split(" ", 1)[0] ?? "");
         },
         async listen() {},
         async end() {},

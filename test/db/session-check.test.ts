@@ -1,6 +1,7 @@
 import { afterEach, expect, test, vi } from "vitest";
 import type { Driver, DriverConnection } from "../../src/db/drivers/driver.js";
 import { createPoolerDetector } from "../../src/db/pooler-detector.js";
+import { bareSql } from "../support/bare-sql.js";
 
 afterEach(() => vi.useRealTimers());
 
@@ -26,7 +27,7 @@ function createDriver({ assignPid, forwardsNotifications = false }: FakePooler) 
         return [{ pid: assignPid(connection, queryCount) }];
       },
       async runScript(sql) {
-        const [command = ""] = sql.split(" ", 1);
+        const [command = ""] = bareSql(sql).split(" ", 1);
         commands.push(command);
         if (command === "notify" && forwardsNotifications) notify();
       },

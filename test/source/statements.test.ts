@@ -40,14 +40,14 @@ vi.mock("../../src/db/statement.js", async (original): Promise<typeof Statements
     ...real,
     statement: withRecording(real.statement),
     serverStatement: withRecording(real.serverStatement),
-    statementByShape(nameOf, textOf) {
+    statementByShape(nameOf, textOf, label) {
       const note = (shape: Parameters<typeof nameOf>[0], file = definition.file): void => {
         definition.isUsed = true;
         texts.push({ name: nameOf(shape), text: textOf(shape), file });
       };
       const definition: (typeof shaped)[number] = { file: caller(), isUsed: false, note };
       shaped.push(definition);
-      const bind = real.statementByShape(nameOf, textOf);
+      const bind = real.statementByShape(nameOf, textOf, label);
       return (tables, shape, values) => {
         note(shape, caller());
         return bind(tables, shape, values);

@@ -3,6 +3,7 @@ import { migrate } from "drizzle-orm/node-postgres/migrator";
 import { createQueue, defineJob, isQueueError } from "drizzle-queue";
 import pg from "pg";
 import { z } from "zod";
+import { bareSql } from "../../test/support/bare-sql.js";
 import { type Benchmark, type ResultTable, summarize } from "./benchmark.js";
 
 const DATABASE = "backlog";
@@ -64,7 +65,7 @@ async function fillBacklog(
   await pool.query("truncate queue_jobs");
   let measurements = 0;
   const logQuery = (text: string): void => {
-    if (text.startsWith("with recursive")) measurements += 1;
+    if (bareSql(text).startsWith("with recursive")) measurements += 1;
   };
   const db = drizzle(pool, { logger: { logQuery } });
   const items = Array.from({ length: size }, (_, n) => ({

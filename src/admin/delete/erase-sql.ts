@@ -149,6 +149,7 @@ export const SCAN_FOR_TENANT = statementByShape<TenantScan>(
     order by ${key} ${order} limit ${ROWS_PER_PAGE}
   ) as page`;
   },
+  "find_tenant_rows",
 );
 
 /**
@@ -162,6 +163,7 @@ export const ERASE_ROWS = statementByShape<TenantScan>(
   where ${key} = any($ids::text::${keyType(key)}[]) and ${IS_CALLER_TRANSACTION_SQL}
   -- Other tenants' jobs may share the limit key, and be waiting for it.
   returning ${key === "queue" ? NOTIFY_WORKERS_SQL : "0"} as notified`,
+  "erase_tenant_rows",
 );
 
 interface EraseJobsShape {
@@ -223,4 +225,5 @@ export const ERASE_JOBS = statementByShape<EraseJobsShape>(
   ({ dryRun, hasOutput }) =>
     `${dryRun ? "count" : "erase"}_jobs_of_tenant${hasOutput ? "_and_output" : ""}`,
   eraseJobsSql,
+  ({ dryRun }) => (dryRun ? "count_tenant_jobs" : "erase_tenant_jobs"),
 );

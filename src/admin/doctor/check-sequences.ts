@@ -2,7 +2,7 @@
 
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
 import type { Executor } from "../../db/executor.js";
-import { pgTextArray, statement } from "../../db/statement.js";
+import { labelSql, pgTextArray, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { childIdsSql } from "../../row/steps.js";
 
@@ -167,7 +167,10 @@ export async function findLaggingSequences(
     }
     const columns: readonly IdColumn[] = [[table, "id"], ...references];
     const readable = columns.filter(([sourceTable]) => access[sourceTable].mayRead);
-    const text = `select ${nextValueSql(name, maySelect)}::text as next, ${highestIdSql(readable, tables, true)}::text as highest`;
+    const text = labelSql(
+      "check_sequence",
+      `select ${nextValueSql(name, maySelect)}::text as next, ${highestIdSql(readable, tables, true)}::text as highest`,
+    );
     const [found] = await executor.run({ name: `drizzle_queue_ids_of_${table}`, text, values: [] });
     const [next, highest] = [Number(found?.["next"]), Number(found?.["highest"])];
     if (next > highest) continue;

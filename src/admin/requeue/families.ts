@@ -315,6 +315,7 @@ const relatedJobsSql = (readsJournal: boolean): string => `
 const READ_RELATED_JOBS = statementByShape<boolean>(
   (readsJournal) => (readsJournal ? "read_families_by_journal" : "read_families"),
   (readsJournal) => withoutJit(relatedJobsSql(readsJournal), "jobs", "parents", "transaction"),
+  "read_families",
 );
 
 interface RelatedJobsRequest {

@@ -320,11 +320,13 @@ const requeueJobsSql = (readsJournal: boolean, isCorrected: boolean): string => 
 const REQUEUE_JOBS = statementByShape<boolean>(
   (readsJournal) => (readsJournal ? "requeue_jobs_by_journal" : "requeue_jobs"),
   (readsJournal) => requeueJobsSql(readsJournal, false),
+  "requeue_jobs",
 );
 
 const REQUEUE_CORRECTED_JOB = statementByShape<boolean>(
   (readsJournal) => (readsJournal ? "requeue_corrected_job_by_journal" : "requeue_corrected_job"),
   (readsJournal) => requeueJobsSql(readsJournal, true),
+  "requeue_corrected_job",
 );
 
 interface ApplyRequeuesOptions {

@@ -125,6 +125,7 @@ function searchIndexSql(index: KeyIndex): string {
 export const SEARCH_INDEX = statementByShape<KeyIndex>(
   ({ name }) => `search_${name}_keys`,
   searchIndexSql,
+  "search_keys",
 );
 
 const SCANNED_COLUMNS = `id, ${DISPLAY_IDEMPOTENCY_KEY_SQL} as key, ordering_key, ${isDebounced()} as is_debounced`;
@@ -172,6 +173,7 @@ export const FIND_RECORDS_BY_ID = statementByShape<Exclude<KeyTable, "jobs">>(
     -- The empty key is not a job's: it records that a job name has the whenCancelled option.
     where ${table === "journal" ? "id" : "job_id"} = $id::bigint and idempotency_key is distinct from '' limit ${MAX_RESULTS}
   ) as found`,
+  "find_records_by_id",
 );
 
 export const FIND_PROCESSED_KEY = statement(

@@ -197,6 +197,7 @@ const jobPageSql = ({ where, orderBy, afterCursorSql, at, isFirst }: PageQueryVa
 const LIST_JOBS = statementByShape<PageQueryVariant>(
   ({ name, isFirst }) => `list_${isFirst ? "" : "further_"}${name}_jobs`,
   jobPageSql,
+  "list_jobs",
 );
 
 /**
@@ -292,6 +293,7 @@ const failedJobsPageSql = (cursorCondition: string): string => `
 const LIST_FAILED_JOBS = statementByShape<boolean>(
   (isFirst) => (isFirst ? "list_failed_jobs" : "list_further_failed_jobs"),
   (isFirst) => failedJobsPageSql(isFirst ? "" : `and ${FINISHED_JOBS_SCAN.afterCursorSql}`),
+  "list_failed_jobs",
 );
 
 /** A validated job filter whose state is optional. */
@@ -352,6 +354,7 @@ const LIST_JOB_IDS = statementByShape<Readonly<{ isOpen: boolean; hasQueueFilter
     );
     return `select string_agg(id::text, ',' order by id) as ids from (${branches.join(" union all ")}) as job`;
   },
+  "list_job_ids",
 );
 
 /**

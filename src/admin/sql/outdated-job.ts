@@ -19,6 +19,7 @@ const IS_OUTDATED = statementByShape<boolean>(
     when ${isDebounced()} then ${hasLaterJobSql("jobs")} ${readsJournal ? `or ${hasLaterJobSql("journal")}` : ""}
   end as is_outdated
   from {jobs} as job where id = $id::bigint`,
+  "has_later_debounced_job",
 );
 
 export async function isOutdatedJob(

@@ -67,6 +67,7 @@ const recentRunsSql = (hasActivity: boolean): string => `
 const READ_RECENT_RUNS = statementByShape<boolean>(
   (hasActivity) => (hasActivity ? "recent_runs" : "recent_runs_of_jobs"),
   (hasActivity) => withoutJit(recentRunsSql(hasActivity), "runs"),
+  "recent_runs",
 );
 
 const MAY_READ_TABLE = serverStatement(

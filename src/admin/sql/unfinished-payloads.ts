@@ -44,6 +44,7 @@ const READ_PAYLOADS = statementByShape<PageQueryVariant>(
     'key', ordering_key, 'at', ${epochMicrosTextSql(at)}, 'payload', payload, 'context', context)::text as job
   from (select * from candidates limit (${payloadCutoffSql("candidates")})) as page
   order by ${orderBy}`,
+  "read_payloads",
 );
 
 /**

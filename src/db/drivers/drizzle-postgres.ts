@@ -1,6 +1,6 @@
 /** The driver for `drizzle-orm/postgres`, the client bundled with drizzle-orm 1.0 (ADR 0056). */
 import type { Row, Statement, Value } from "../executor.js";
-import { preparedName } from "../statement.js";
+import { labelSql, preparedName } from "../statement.js";
 import type { ConnectOptions, Driver, DriverConnection } from "./driver.js";
 import { createByteCounter, type Stream } from "./node-postgres.js";
 
@@ -135,11 +135,12 @@ function toDriverConnection(
       // The first statement may be BEGIN, so wait for it to succeed. Without an open transaction,
       // the remaining statements would run on a session that a pooler shares with other clients.
       await send(first);
-      await Promise.all(others.map((text) => send(text)));
+      const [label = ""] = /^\/\*.*?\*\//.exec(first) ?? [];
+      await Promise.all(others.map((text) => send(`${label} ${text.trim()}`)));
     },
     async listen(channel, listener) {
       onNotification = listener;
-      await send(`listen "${channel}"`);
+      await send(labelSql("listen", `listen "${channel}"`));
     },
     ...createByteCounter(() => socket ?? undefined),
     end() {

@@ -1,7 +1,7 @@
 /** The driver for node-postgres, and for the pools that are built on it. */
 import { createMutex } from "../../base/mutex.js";
 import type { Statement } from "../executor.js";
-import { preparedName } from "../statement.js";
+import { labelSql, preparedName } from "../statement.js";
 import type { ConnectOptions, Driver, DriverConnection } from "./driver.js";
 
 /** A connection's socket. The byte counters are missing if it is a WebSocket. */
@@ -116,7 +116,7 @@ function toDriverConnection(client: PgClient, onLost: ConnectOptions["onLost"]):
       // Replace the previous listener. Adding a second one when LISTEN is reissued would deliver
       // each notification twice.
       onNotification = listener;
-      await mutex(() => client.query(`listen "${channel}"`));
+      await mutex(() => client.query(labelSql("listen", `listen "${channel}"`)));
     },
     // With TLS the socket is replaced while connecting.
     ...createByteCounter(() => client.connection?.stream),

@@ -2,6 +2,7 @@
 import { withDeadline } from "../../base/time.js";
 import { QueueError } from "../../errors.js";
 import type { Row } from "../executor.js";
+import { labelSql } from "../statement.js";
 import type { Driver } from "./driver.js";
 
 const CLOSED_MESSAGE = "The connection was closed.";
@@ -110,7 +111,11 @@ export function postgresJsDriver(app: PostgresJs): Driver {
       });
       let handshakePid: number | undefined;
       try {
-        const result = await withDeadline(timeoutMs, "the first statement", sql.unsafe("select 1"));
+        const result = await withDeadline(
+          timeoutMs,
+          "the first statement",
+          sql.unsafe(labelSql("connect", "select 1")),
+        );
         handshakePid = result.state?.pid ?? undefined;
       } catch (error) {
         // Destroy the client, or postgres.js would try to connect forever. It does not even pause
@@ -124,7 +129,7 @@ export function postgresJsDriver(app: PostgresJs): Driver {
         runScript: async (text) => sql.unsafe(text),
         async listen(channel, listener) {
           onNotification = listener;
-          await sql.unsafe(`listen "${channel}"`);
+          await sql.unsafe(labelSql("listen", `listen "${channel}"`));
         },
         end: () => end(1),
         destroy,

@@ -6,7 +6,7 @@ import {
   isConnectionLoss,
   isMissingPreparedStatement,
 } from "../sql-errors.js";
-import { type Sql, toInlinedSql } from "../statement.js";
+import { labelSql, type Sql, toInlinedSql } from "../statement.js";
 import type { Driver } from "./driver.js";
 import { parseRollback } from "./parse-rollback.js";
 import { type PreparingExecutor, prepareOnPostgresJs } from "./prepare-postgres-js.js";
@@ -18,7 +18,10 @@ import {
 } from "./transact.js";
 import { getSession, isDatabaseWrapped, isDeclaredAs, withMethods } from "./wrappers.js";
 
-const SET_READ_COMMITTED = "set transaction isolation level read committed";
+const SET_READ_COMMITTED = labelSql(
+  "set_isolation",
+  "set transaction isolation level read committed",
+);
 
 /** The client of a transaction or savepoint. */
 interface ScopedSql {

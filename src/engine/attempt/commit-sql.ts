@@ -112,6 +112,7 @@ const COMMIT_GUARD_STATEMENT = statementByShape(
   -- of the key.
   ${recordsKey ? `, recorded as (${insertProcessedKeysSql("done")})` : ""}
   select where ${assertSql(`coalesce((select ${recordsKey ? ASSERT_KEY_RECORDED : ASSERT_PASS_SQL} from done), ${assertFailSql(LEASE_LOST)})`)}`,
+  "guard",
 );
 
 /** @param keyTtlMs How long processed idempotency keys are kept. Null means forever. */

@@ -72,6 +72,7 @@ const READ_EVIDENCE = statementByShape<{ readonly hasSteps: boolean }>(
   ) as job on true
   ${hasSteps ? "left join lateral (select id, value from {steps} where job_id = item.job_id and kind = item.kind and name = item.name limit 1) as step on true" : ""}
   order by nth`,
+  "read_evidence",
 );
 
 function readEvidence(

@@ -375,6 +375,7 @@ export function buildClaimFragment(request: ClaimRequest, tables: TableNames): S
   const all = [chooseClaimKind(request), ...(request.extensions ?? [])];
   return {
     name: all.map(({ name }) => name).join("_") + (request.batchSizes ? "_batched" : ""),
+    label: request.scan === undefined ? "claim" : "scan",
     text: () => all.flatMap(({ ctes }) => ctes?.(buildClaimShape(request)) ?? []).join(", "),
     results: () => all.flatMap(({ results = [] }) => results),
     values: Object.assign(claimValues(request, tables), ...all.map(({ values }) => values)),

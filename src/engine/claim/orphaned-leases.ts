@@ -129,6 +129,7 @@ const FIND_CUSTOM_CLAIM_ORPHANS = statementByShape<ClaimKind>(
   select id, lease_version as version, ${CLAIM_TIME_COLUMN_SQL} from {jobs}
   where id = any(array(${leasedIdsSql}))
     and ${hasStatus("running")} and locked_by = $worker and id not in (select unnest($leased_ids::text::bigint[]))`,
+  "find_unanswered_jobs",
 );
 
 /** Describes where to search for the jobs of a claim whose response was lost. */

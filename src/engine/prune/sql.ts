@@ -75,6 +75,7 @@ const DELETE_EXPIRED = statementByShape<PruneTarget>(
   with deleted as (${deleteSql(target)}, name, idempotency_key, ${target.journal.columns}),
   ${target.journal.ctes("deleted", "locked_by")}
   select id from deleted`,
+  ({ name }) => `prune_${name}`,
 );
 
 /**
@@ -203,6 +204,7 @@ const FIND_JOB_FOREIGN_KEYS = statement(
 const FIND_UNREFERENCED_JOBS = statementByShape<string>(
   (conditions) => `find_unreferenced_jobs_${fingerprint(conditions).toString(36)}`,
   (conditions) => `select id from unnest($ids::text::bigint[]) as old(id) where ${conditions}`,
+  "find_unreferenced_jobs",
 );
 
 /**

@@ -263,6 +263,7 @@ export function buildSettleFragment(
       ...(shape.recordsIdempotencyKeys ? ["keys"] : []),
       ...(shape.hasResultOrProgress ? ["details"] : []),
     ].join("_"),
+    label: "settle",
     text: () => buildSettleCtes(shape),
     results: () => [
       "unsettled",

@@ -90,6 +90,7 @@ const COMPLETE_BATCH = statementByShape(
   )
   ${isFull ? `, recorded as (${insertProcessedKeysSql("completed")})` : ""}
   select where ${assertSql(isFull ? `coalesce(${DUPLICATE_KEYS_ERROR_SQL}, ${ASSERT_ALL_DONE_SQL})` : ASSERT_ALL_DONE_SQL)}`,
+  "complete_batch",
 );
 
 /**

@@ -207,6 +207,7 @@ export async function enqueueCancelHooks(
   const getRows = await runFragments(executor, tables, [
     {
       name,
+      label: "follow_up_cancelled",
       text: () =>
         [MARK_FOLLOWED_UP_CTES, ctes(["followed"]), notifyWorkersCte([notifyQuery])].join(","),
       results: () => ["marked", result, "woken"],

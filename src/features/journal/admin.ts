@@ -315,6 +315,7 @@ const READ_JOURNAL = statementByShape<JournalQuery>(
     const conditions = activeFilters(request).map(([, condition]) => condition);
     return (request.tags === null ? listByTimeSql : listByTagsSql)(request.names, conditions);
   },
+  "read_journal",
 );
 
 /** Entries are fetched as JSON to avoid driver-specific parsing. Times are epoch milliseconds. */

@@ -110,10 +110,13 @@ const getMessageShape = (message: NewMessage): MessageShape => ({
 const statementName = ({ isKeyed, hasTenant }: MessageShape): string =>
   `${isKeyed ? "send_keyed_message" : "send_message"}${hasTenant ? "_of_tenant" : ""}`;
 
-const SEND_MESSAGE = statementByShape<MessageShape>(statementName, (shape) =>
-  shape.isKeyed
-    ? `with ${keyedInsertCtes(shape, "true")} select ${DUPLICATE_STATUS_SQL}`
-    : keylessInsertSql(shape),
+const SEND_MESSAGE = statementByShape<MessageShape>(
+  statementName,
+  (shape) =>
+    shape.isKeyed
+      ? `with ${keyedInsertCtes(shape, "true")} select ${DUPLICATE_STATUS_SQL}`
+      : keylessInsertSql(shape),
+  "send_message",
 );
 
 /** Builds the statement for a message without subscribers. It returns a {@link SendResult}. */

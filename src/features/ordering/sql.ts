@@ -213,6 +213,7 @@ const UNBLOCK_KEYS = statementByShape(
       or ((queue, key) not in (select queue, key from next) and (${firstJobOfKeySql("input_keys.queue", "input_keys.key", 0)}) is null)
   ) as retry_keys, (select workers from notified) as notified
   from unblocked_jobs`,
+  "unblock_heads",
 );
 
 const SEARCH_BLOCKED_KEYS = statementByShape(
@@ -225,6 +226,7 @@ const SEARCH_BLOCKED_KEYS = statementByShape(
     select json_build_array(queue, key) from input_keys offset $limit::int - 1
   )::text as last, (select workers from notified) as notified
   from unblocked_jobs`,
+  "search_heads",
 );
 
 /**

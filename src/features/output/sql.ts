@@ -101,6 +101,7 @@ const WRITE_OUTPUT = statementByShape<boolean>(
     -- A scalar subquery with a limit: "exists" may be planned as a hash of the whole table.
     else coalesce((select 'locked' from {jobs} where ${IS_CURRENT_ATTEMPT_SQL} limit 1), 'lost') end as result
   from flushing as item where is_cancelled is not false`,
+  "write_output",
 );
 
 /** Writes the output rows of many runs in one statement. Idempotent. */

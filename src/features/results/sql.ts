@@ -249,6 +249,7 @@ const POLL_JOBS = statementByShape<PollQueryOptions>(
   ({ journal, createdAt, errors, output, owner }) =>
     `look_at_jobs${owner ? `_${owner}` : ""}${output ? "_and_output" : ""}${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`,
   (reads) => (reads.output ? addOutputToPollSql(pollJobsSql(reads)) : pollJobsSql(reads)),
+  "look_at_jobs",
 );
 
 /** One job in the poll query's result. */

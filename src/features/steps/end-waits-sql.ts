@@ -116,6 +116,7 @@ const FINISH_READY_WAITS = statementByShape(
   )
   select nth::int, null as rejection, next::text, kind, name, position::int, ${STEP_VALUE_TEXT_SQL} as value from wait_result
   union all select nth::int, rejection, null, null, null, null, null from lock_result where rejection is not null`,
+  "end_waits",
 );
 
 /** A request to check which of a job's waits are over. */

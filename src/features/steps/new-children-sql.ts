@@ -112,6 +112,7 @@ const ENQUEUE_CHILDREN = statementByShape(
   )
   select nth::int, rejection, step_id::text as id, array_to_string(stored_ids, ',') as children, ${NOTIFY_WRITTEN_JOBS_SQL} as notified
   from item_step`,
+  "enqueue_children",
 );
 
 /**

@@ -207,6 +207,7 @@ const WRITE_STEPS = statementByShape<WriteStepsVariant>(
     ${hasOpenWaits ? `, case when has_open_waits then ${hasReadyWaitsSql("written.job_id")} end as ready` : ""}
   -- A full join cannot be a nested loop, which would compare each item with each step.
   from lock_result full join written on written.job_id = case when rejection is null then lock_result.job_id end`,
+  "write_steps",
 );
 
 /**

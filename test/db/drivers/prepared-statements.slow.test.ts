@@ -293,7 +293,8 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
     freezeClocks();
     const lost = { code: "CONNECTION_CLOSED" };
     const logQuery = (query: string): void => {
-      if (query === "discard plans") throw Object.assign(new Error("lost"), lost);
+      if (query === "/* drizzle-queue:discard_plans */ discard plans")
+        throw Object.assign(new Error("lost"), lost);
     };
     const { enqueue } = await createApp(stack, { logger: { logQuery } });
     await enqueue(3);
@@ -313,7 +314,7 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
       vi.spyOn(performance, "now").mockImplementation(() => now() + 3_000);
       logQuery.mockClear();
       expect(await runJobs(3)).toEqual(["committed"]);
-      expect(logQuery).toHaveBeenCalledWith("discard plans", []);
+      expect(logQuery).toHaveBeenCalledWith("/* drizzle-queue:discard_plans */ discard plans", []);
     },
   );
 

@@ -166,7 +166,9 @@ describe.for(DRIVERS)("a COMMIT without a response on $driver", ({ open }) => {
     await requireStandby("absent");
     await server.restart("immediate");
     run.proxy.resume();
-    await waitForBackend("wait_event = 'SyncRep' and query like '%is_done%'");
+    await waitForBackend(
+      "wait_event = 'SyncRep' and query like '/* drizzle-queue:read_evidence %'",
+    );
     expect(run.resolved).toEqual([]);
     await requireStandby("");
     expect(await run.finish()).toEqual({ resolved: [1], written: [1], retries: 0 });

@@ -4,6 +4,7 @@ import { isAttemptError } from "drizzle-queue";
 import type { BatchHandlerFor } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { bareSql } from "../../support/bare-sql.js";
 import type { Fixture } from "../../support/fixture.js";
 import { createTcpProxy } from "../../support/tcp-proxy.js";
 import { waitUntil } from "../../support/wait-until.js";
@@ -36,7 +37,7 @@ function openPool(options: pg.PoolConfig = {}) {
     if (connectionParameters.application_name?.startsWith("drizzle-queue")) return;
     // Observe the driver's queue, because a wrapper of `query` turns pipelining off.
     queries.push = (query: pg.QueryConfig) => {
-      sent.push(query.text);
+      sent.push(bareSql(query.text));
       return Array.prototype.push.call(queries, query);
     };
   });

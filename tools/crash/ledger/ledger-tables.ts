@@ -80,7 +80,7 @@ const JOB_AUDIT_SQL = `
       row.parent_id is not null or exists (select from public.queue_steps where job_id = row.id),
       row.line_checked_at is not null or row.limit_key is not null,
       tg_op = 'UPDATE' and ledger.is_old(old) and not ledger.is_old(new),
-      pg_catalog.starts_with(pg_catalog.current_query(), 'with reported as'));
+      pg_catalog.current_query() ~ '^(/[*] drizzle-queue:write_progress |with reported as)');
     return null;
   end $$;
   create trigger watch after insert or update or delete on public.queue_jobs

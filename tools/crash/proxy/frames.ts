@@ -1,3 +1,5 @@
+import { bareSql } from "../../../test/support/bare-sql.js";
+
 /** One complete message of the PostgreSQL wire protocol. */
 export interface Message {
   /** The type byte as a letter. Empty for the startup message, which has none. */
@@ -43,11 +45,17 @@ export function applicationName({ bytes }: Message): string {
 }
 
 /** Returns the SQL of a Query or Parse message. */
-export function extractSql({ type, bytes }: Message): string | undefined {
+export function extractSentSql({ type, bytes }: Message): string | undefined {
   if (type === "Q") return bytes.toString("utf8", 5, bytes.length - 1);
   if (type !== "P") return undefined;
   const nameEnd = bytes.indexOf(0, 5);
   return bytes.toString("utf8", nameEnd + 1, bytes.indexOf(0, nameEnd + 1));
+}
+
+/** Returns the message's SQL in the form that patterns match, which is the same for every release. */
+export function extractSql(message: Message): string | undefined {
+  const sql = extractSentSql(message);
+  return sql && bareSql(sql);
 }
 
 /** Whether the message is Query or Execute. */
