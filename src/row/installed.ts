@@ -44,10 +44,7 @@ export function expectedTables(tables: TableNames): readonly TableStructure[] {
       name,
       columns: columns.map((column) => column.name),
       // The primary key index has PostgreSQL's default name.
-      indexes: [`${name}_pkey`, ...indexes.flatMap(({ config }) => config.name ?? [])].filter(
-        // No query uses `line_idx`, so a later release may drop it while this one runs (ADR 0048).
-        (index) => index !== `${prefix}jobs_line_idx`,
-      ),
+      indexes: [`${name}_pkey`, ...indexes.flatMap(({ config }) => config.name ?? [])],
     };
   });
   expectedTablesCache.set(tables, expected);

@@ -164,13 +164,6 @@ export function defineJobsTable<Name extends string>(
     index(`${tableName}_before_line_idx`)
       .on(job.queue, job.priority, job.availableAt, job.id)
       .where(sql`available_at > line_checked_at and finished_at is null and blockers < 1`),
-    // No query uses this index, but the `doctor` command of version 0.4.0 reports an error if it is
-    // missing (ADR 0048).
-    index(`${tableName}_line_idx`)
-      .on(job.queue, job.priority, job.oldLimitKey, job.name, job.availableAt, job.id)
-      .where(
-        sql`limit_key is not null and finished_at is null and blockers < 1 and available_at > '2500-01-01 00:00+00'`,
-      ),
     // Finds legacy rows in the format of version 0.2.0.
     index(`${tableName}_old_rows_idx`)
       .on(job.finishedAt, job.id)

@@ -40,19 +40,8 @@ test("reports no problems for a healthy installation", async () => {
   });
 });
 
-test("jobs run and doctor finds no problem without the unused index line_idx", async () => {
+test("doctor names a missing index", async () => {
   await applyExtras();
-  await sql("drop index queue_jobs_line_idx");
-  const db = drizzle(database.pool);
-  const sync = defineJob({ payload: z.string(), limitKey: (tenant) => tenant });
-  const queue = createQueue({ jobs: { sync }, limits: { default: { perKey: { running: 1 } } } });
-  const worker = createWorker({ queue, db, handlers: { sync: () => undefined } });
-  await worker.start();
-  const job = await queue.enqueueNow(db, "sync", "acme");
-  expect(await queue.waitForJob(db, job)).toMatchObject({ status: "done" });
-  await worker.stop();
-  expect(await runDoctor(database.url)).toMatchObject({ code: 0, found: [] });
-
   await sql("drop index queue_jobs_in_line_idx");
   expect((await runDoctor(database.url)).text).toContain("is missing queue_jobs_in_line_idx.");
 });

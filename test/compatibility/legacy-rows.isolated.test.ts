@@ -484,24 +484,3 @@ describe("legacy row conversion", () => {
     expect(found.hasLegacyFunction).toBe(true);
   });
 });
-
-test("without the index queue_jobs_line_idx, 0.4.0 still runs jobs, and its doctor reports it as missing", async () => {
-  const release = await importRelease("0.4.0");
-  await using other = await createReleasedTables("0.4.0");
-  await other.pool.query("drop index queue_jobs_line_idx");
-  await oldApp.enqueueNow(other.db, "keyed", {});
-  await release.testing.drainJobs({
-    queue: createApp(release),
-    db: other.db,
-    handlers: createHandlers(release),
-    timeoutMs: LONG_TIMEOUT.timeout,
-  });
-  expect(log).toEqual(["keyed a 0"]);
-  const doctor = spawnSync(
-    process.execPath,
-    [join(getReleaseFolder("0.4.0"), "dist/cli/main.js"), "doctor"],
-    { encoding: "utf8", env: { ...process.env, DATABASE_URL: other.url } },
-  );
-  expect(doctor.stdout).toContain("is missing queue_jobs_line_idx");
-  expect(doctor.status).not.toBe(0);
-});

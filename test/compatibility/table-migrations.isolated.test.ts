@@ -1,5 +1,7 @@
+import { spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
+import process from "node:process";
 import { generateDrizzleJson, generateMigration, pushSchema } from "drizzle-kit/api";
 import { is } from "drizzle-orm";
 import { PgTable } from "drizzle-orm/pg-core";
@@ -11,8 +13,8 @@ import { createDatabase020 } from "./database-0.2.0.js";
 import { createDatabase030 } from "./database-0.3.0.js";
 import { createDatabase040 } from "./database-0.4.0.js";
 import { createDatabase050 } from "./database-0.5.0.js";
-import { getMigrationsFolder } from "./released-tables.js";
-import { VERSIONS, type Version } from "./releases.js";
+import { createReleasedTables, getMigrationsFolder, upgradeTables } from "./released-tables.js";
+import { getReleaseFolder, VERSIONS, type Version } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
@@ -61,11 +63,29 @@ async function readDefinitions({ pool }: TestDatabase): Promise<readonly string[
   return rows.map(({ definition }) => definition);
 }
 
-test("the migration from 0.3.0 and 0.4.0 only adds nullable columns", async () => {
-  const statements = await generateUpgrade("0.4.0");
-  expect(statements).not.toEqual([]);
-  for (const statement of statements)
-    expect(statement).toMatch(/^ALTER TABLE "\w+" ADD COLUMN "\w+" [a-z ]+;$/);
+test.for(["0.4.0", "0.5.0"] as const)(
+  "the migration from %s drops one index, and otherwise only adds nullable columns",
+  async (version) => {
+    const addsNullableColumn = /^ALTER TABLE "\w+" ADD COLUMN "\w+" [a-z ]+;$/;
+    const statements = await generateUpgrade(version);
+    expect(statements.filter((statement) => !addsNullableColumn.test(statement))).toEqual([
+      'DROP INDEX "queue_jobs_line_idx";',
+    ]);
+  },
+);
+
+test("the doctor of 0.5.0 finds nothing missing in the migrated tables", async () => {
+  await using database = await createReleasedTables("0.5.0");
+  await upgradeTables(database);
+  const doctor = spawnSync(
+    process.execPath,
+    [join(getReleaseFolder("0.5.0"), "dist/cli/main.js"), "doctor", "--json"],
+    { encoding: "utf8", env: { ...process.env, DATABASE_URL: database.url } },
+  );
+  // Other checks concern the whole server, which tests share.
+  const { findings } = JSON.parse(doctor.stdout);
+  expect(findings).not.toContainEqual(expect.objectContaining({ check: "tables" }));
+  expect(doctor.stdout).not.toContain("line_idx");
 });
 
 test.for(VERSIONS)(

@@ -86,3 +86,14 @@ describe.for(["0.1.0", "0.2.0", "0.4.0"] as const)("unmigrated tables of %s", (v
     expect(await drain.now()).toMatchObject({ done: 1 });
   });
 });
+
+test("the unmigrated tables of 0.5.0 lack nothing, so jobs run on them", async () => {
+  await using database = await createReleasedTables("0.5.0");
+  const { db } = database;
+  await queue.enqueueNow(db, "digest", payload);
+  const handlers = { digest: () => undefined };
+  const drain = createDrain({ queue, db, only: ["digest"], handlers, maxDurationMs: 20_000 });
+  expect(await drain.now()).toMatchObject({ done: 1 });
+  const { findings } = await runDoctorChecks(db, { admin, tables: queue.tables, isPooled: false });
+  expect(findings.filter(({ check }) => check === "tables")).toEqual([]);
+});

@@ -1,0 +1,1 @@
+DROP INDEX "queue_jobs_line_idx";
