@@ -20,6 +20,8 @@ export type DoctorCheckName =
   | "sequences"
   | "row_security"
   | "exposed"
+  | "standby"
+  | "sql_functions"
   | "workers"
   | "lost_jobs"
   | "payloads"

@@ -1,7 +1,8 @@
 /** The statement behind `enqueueInBatch`, which the app sends through its driver's `batch()`. */
 import type { Statement } from "../db/executor.js";
+import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
 import type { TableNames } from "../db/table-names.js";
-import { type NewJob, type UsedOptions, waitForStandbySql } from "../row/insert.js";
+import type { NewJob, UsedOptions } from "../row/insert.js";
 import { enqueueBatchCtes, enqueueBatchStatement, NOTIFY_WRITTEN_JOBS_SQL } from "./insert-many.js";
 import {
   canUseSingleInsert,
@@ -34,7 +35,7 @@ select case
     when first is null then coalesce((select id from inserted), ${raiseContendedSql("hash")})
     when split_part(first, ',', 3) in ('', hash::text, ${PAYLOAD_HASH_SQL}) then split_part(first, ',', 1)
     else ${raiseConflictSql("hash")}
-  end as id, first is null as created from known where ${waitForStandbySql("first is not null")}`;
+  end as id, first is null as created from known where case when first is null then true else ${WAIT_FOR_STANDBY_SQL} end`;
 
 /**
  * Inserts a job without an idempotency key. Raises `KEY_CONTENDED` if a concurrent transaction has
@@ -56,7 +57,7 @@ select case
     when is_conflict then ${raiseErrorSql(`IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED_MESSAGE}`, "place")}
     else coalesce(known_id::text, (select id::text from written), ${raiseContendedSql("place")})
   end as id, known_id is null as created
-from item where ${NOTIFY_WRITTEN_JOBS_SQL} >= 0 and ${waitForStandbySql("known_id is not null")}`,
+from item where ${NOTIFY_WRITTEN_JOBS_SQL} >= 0 and case when known_status is null then true else ${WAIT_FOR_STANDBY_SQL} end`,
   "job_of_driver_batch",
 );
 
@@ -76,4 +77,6 @@ const INSERT_SINGLE_JOB = singleInsertStatement(
  * already exists or a debounced job was replaced.
  */
 export const insertInDriverBatch = (tables: TableNames, job: NewJob): Statement =>
-  canUseSingleInsert(job) ? INSERT_SINGLE_JOB(tables, job, "now") : MULTI_ROW_INSERT(tables, [job]);
+  canUseSingleInsert(job)
+    ? INSERT_SINGLE_JOB(tables, job, "now")
+    : MULTI_ROW_INSERT(tables, [{ ...job, readsCancellation: job.keepKeyMs === 0 }]);

@@ -1,5 +1,6 @@
 /** Atomically inserts a batch of jobs, normally in one statement, and notifies idle workers. */
 import type { Executor, Row, Statement } from "../db/executor.js";
+import { HAS_STANDBY_SQL } from "../db/standby.js";
 import { pgIntArray, statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { QueueError } from "../errors.js";
@@ -14,9 +15,9 @@ import {
   msIntervalSql,
   type NewJob,
   type UsedOptions,
-  waitForStandbySql,
 } from "../row/insert.js";
 import type { JobState } from "../row/types.js";
+import { confirmDuplicates, type InsertResults } from "./duplicates.js";
 import {
   type InsertGuard,
   insertRowsCtes,
@@ -24,11 +25,7 @@ import {
   mustInsertBeforeReplace,
 } from "./insert-rows.js";
 import { assertNotRunningJobKey } from "./own-key-guard.js";
-import { resolveProcessedStatus } from "./processed-status.js";
 import { dueBeforeNextPollSql, notifyWorkersSql, WORKER_IS_ALIVE } from "./wake.js";
-
-/** One result per job, in input order. Undefined for a job that was neither inserted nor found. */
-export type InsertResults = readonly (InsertedJob | undefined)[];
 
 /**
  * The maximum number of tries for an insert whose idempotency or ordering key keeps being taken by
@@ -142,7 +139,7 @@ select (select string_agg(id::text, ',' order by id) from written) as ids, ${NOT
 with ${enqueueBatchCtes(shape, guards)}
 select (select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place) from ${newJobsSource}) as ids,
   (select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) from item
-    where known_id is not null having ${waitForStandbySql("count(*) > 0")})::text as existing,
+    where known_id is not null)::text as existing, ${HAS_STANDBY_SQL} as standby,
   ${[`${NOTIFY_WRITTEN_JOBS_SQL} as woken`, ...guards.map(({ resultColumns }) => resultColumns)].join(", ")}`;
 }
 
@@ -187,8 +184,16 @@ export async function insertJobs(
 ): Promise<InsertResults> {
   if (jobs.length === 0) return [];
   const [row = {}] = await executor.run(INSERT_JOBS(tables, jobs, guards));
+  const results = parseBatchResults(row, jobs.length);
+  // A key's job is running, so nothing was written. Find out whether it is being cancelled.
+  if (
+    jobs.some((job, at) => results[at]?.conflict && job.keepKeyMs === 0 && !job.readsCancellation)
+  ) {
+    const checking = jobs.map((job) => ({ ...job, readsCancellation: true }));
+    return insertJobs(executor, tables, checking, guards);
+  }
   if (guards.findLast((guard) => guard.wasInsertRejected(row))) return [];
-  return resolveProcessedStatus(executor, tables, jobs, parseBatchResults(row, jobs.length));
+  return confirmDuplicates(executor, tables, jobs, { results, hasStandby: !!row["standby"] });
 }
 
 /**

@@ -2,6 +2,7 @@
 import { getDatabaseCacheKey } from "../db/destination.js";
 import { BACKEND_PID_COLUMN } from "../db/drivers/prepared-executor.js";
 import type { Executor, PgExecutor, Row, Statement } from "../db/executor.js";
+import { HAS_STANDBY_SQL } from "../db/standby.js";
 import { statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { hasClaimLimit, type QueueLimits } from "../define/queue-limits.js";
@@ -17,19 +18,18 @@ import {
   type NewJob,
   sha256Sql,
   type UsedOptions,
-  waitForStandbySql,
 } from "../row/insert.js";
 import type { JobState } from "../row/types.js";
+import { confirmDuplicates } from "./duplicates.js";
 import { insertOrFindMany, keyContendedError, MAX_INSERT_TRIES } from "./insert-many.js";
-import { resolveProcessedStatus } from "./processed-status.js";
 import { dueBeforeNextPollSql, IDLE_WORKER_CACHE_TTL_MS, notifyWorkersOfJobSql } from "./wake.js";
 
 /**
  * Inserts a job, or finds the existing job with its idempotency key.
  *
- * This normally takes one statement, which locks no existing row. Four cases need a second:
+ * This normally takes one statement, which locks no existing row. Four cases need more:
  *
- * - Only a processed key remains of the existing job, and its outcome must be read.
+ * - The job exists, and there is a synchronous standby or only its processed key remains.
  * - A concurrent transaction commits the same key while the insert waits for it. The retry finds
  *   that job, or inserts if it is already gone.
  * - Another job became the head of the ordering key after the statement's snapshot.
@@ -50,8 +50,7 @@ export async function insertOrFind(
     return (await insertOrFindMany(executor, tables, [job]))[0] as InsertedJob;
   for (let round = 0; round < MAX_INSERT_TRIES; round += 1) {
     const result = await insertAndWake(executor, tables, job, idleWorkers);
-    if (result !== undefined)
-      return (await resolveProcessedStatus(executor, tables, [job], [result]))[0] as InsertedJob;
+    if (result !== undefined) return result;
   }
   throw keyContendedError();
 }
@@ -69,9 +68,13 @@ async function insertAndWake(
   const wake = idleWorkers?.wakeModeFor(job) ?? "now";
   const [row] = await executor.run(INSERT_JOB(tables, job, wake));
   const result = parseInsertResult(row);
-  if (result?.foundNoWorker) idleWorkers?.recordNoIdleWorker(job, calledAt);
+  if (!result?.created) {
+    const found = { results: [result], hasStandby: !!row?.["standby"] };
+    return (await confirmDuplicates(executor, tables, [job], found))[0];
+  }
+  if (result.foundNoWorker) idleWorkers?.recordNoIdleWorker(job, calledAt);
   // The insert skipped NOTIFY because no worker was idle. If it was slow, one may be idle by now.
-  if (wake === "quiet" && result?.created && !isCacheFresh(calledAt))
+  if (wake === "quiet" && !isCacheFresh(calledAt))
     await executor.run(
       NOTIFY_IDLE_WORKERS(tables, { id: result.id, queue: job.queue, name: job.name }),
     );
@@ -177,7 +180,7 @@ const INSERT_JOB = singleInsertStatement((shape, wakeMode) =>
     ? `with ${idempotentInsertCtes(shape, wakeMode)}
       select (select id from inserted) as id, first as known, hash::text as hash, ${BACKEND_PID_COLUMN},
         case when first is not null and $input::text is not null then ${PAYLOAD_HASH_SQL} end as payload_hash,
-        ${waitForStandbySql("first is not null")} as durable from known`
+        ${HAS_STANDBY_SQL} as standby from known`
     : `${insertKeylessSql(shape, wakeMode)}, ${BACKEND_PID_COLUMN}`,
 );
 

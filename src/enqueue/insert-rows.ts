@@ -7,6 +7,7 @@ import type { Values } from "../db/statement.js";
 import { jobsToReplaceCte, LOCK_JOBS_TO_CANCEL, replaceJobsCte } from "../features/debounce/sql.js";
 import {
   isBeingCancelled,
+  MAY_READ_CANCELLATION_SQL,
   markExpiredKeysSql,
   RELEASE_EXPIRED_KEYS,
 } from "../features/keep-key/sql.js";
@@ -81,10 +82,11 @@ const INPUT_DIFFERS_SQL = `case when known.input_hash is not null then
 /**
  * SQL condition: reusing the idempotency key is an error. Without `keepKey`, it is an error if the
  * input differs. With `keepKey: "while open"` (0 ms), it is an error if the existing job has been
- * cancelled but is still running.
+ * cancelled but is still running. Without `checking`, that is assumed if the role could find out.
  */
-const KEEP_KEY_CONFLICT_SQL = `case when keep_key_ms is null then ${INPUT_DIFFERS_SQL}
-      when keep_key_ms = 0 and ${hasStatus("running", "known.")} then ${isBeingCancelled("known.id")} end`;
+const keepKeyConflictSql = (shape: UsedOptions): string => `
+    case when keep_key_ms is null then ${INPUT_DIFFERS_SQL}
+      when keep_key_ms = 0 and ${hasStatus("running", "known.")} then ${shape.includes("checking") ? isBeingCancelled("known.id") : MAY_READ_CANCELLATION_SQL} end`;
 
 /**
  * The error message when the key's job is being cancelled. Also embedded in SQL string literals.
@@ -99,16 +101,16 @@ export const BEING_CANCELLED_MESSAGE =
  * The jobs table is checked before the processed keys, since it has the job's actual status. For a
  * processed key, `known_status` is `processed`.
  */
-const joinExistingJobsSql = (rowsSql: string, idColumn: string, hasKeepKey: boolean): string => `
+const joinExistingJobsSql = (rowsSql: string, idColumn: string, shape: UsedOptions): string => `
   select given.*, case when idempotency_key is not null then ${sha256Sql("coalesce(input, payload)")} end as hash,
     known.id as ${idColumn}, known.status as known_status,
-    ${hasKeepKey ? KEEP_KEY_CONFLICT_SQL : INPUT_DIFFERS_SQL} as is_conflict
-  from (${hasKeepKey ? markExpiredKeysSql(rowsSql) : rowsSql}) given
+    ${shape.includes("freeing") ? keepKeyConflictSql(shape) : INPUT_DIFFERS_SQL} as is_conflict
+  from (${shape.includes("freeing") ? markExpiredKeysSql(rowsSql) : rowsSql}) given
   left join lateral (
     select id, status, input_hash from ${idempotencyLookups.jobs}
     union all select job_id, 'processed', input_hash from ${idempotencyLookups.processedKeys}
     limit 1
-  ) known on ${hasKeepKey ? "not frees_key" : "true"}`;
+  ) known on ${shape.includes("freeing") ? "not frees_key" : "true"}`;
 
 /** SQL that allocates a job id. Needs the `jobsTable` parameter and USAGE on the sequence. */
 export const NEXT_JOB_ID =
@@ -218,11 +220,7 @@ export function insertRowsCtes(shape: UsedOptions, rows: JobRowsSource): string 
   const { rowsSql, kind, guards = [] } = rows;
   const isDebounced = shape.includes("debounced");
   const idColumn = isDebounced ? "found_id" : "known_id";
-  const listed = joinExistingJobsSql(
-    rowsSql([...shape, "keyed"]),
-    idColumn,
-    shape.includes("freeing"),
-  );
+  const listed = joinExistingJobsSql(rowsSql([...shape, "keyed"]), idColumn, shape);
   const [source, isNew] = isDebounced
     ? ["listed", "found_id is null and place not in (select place from waiting)"]
     : ["item", "known_id is null"];

@@ -1,4 +1,5 @@
 /** Generates the PL/pgSQL functions that enqueue jobs directly from SQL (ADR 0036). */
+import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
 import type { TableNames } from "../db/table-names.js";
 import { MAX_CONTEXT_BYTES } from "../define/job-context.js";
 import { MAX_TAG_BYTES, MAX_TAGS } from "../define/tags.js";
@@ -11,6 +12,7 @@ import {
 } from "../features/debounce/sql.js";
 import {
   isBeingCancelled,
+  MAY_READ_CANCELLATION_SQL,
   markExpiredKeysSql,
   RELEASE_EXPIRED_KEYS,
 } from "../features/keep-key/sql.js";
@@ -23,7 +25,6 @@ import {
   sha256Sql,
   tagColumns,
   type UsedOptions,
-  waitForStandbySql,
 } from "../row/insert.js";
 import { DEBOUNCED_JOB_HASH, hasStatus, UNVALIDATED_PAYLOAD_VERSION } from "../row/states.js";
 import { BEING_CANCELLED_MESSAGE } from "./insert-rows.js";
@@ -197,8 +198,10 @@ const RAISE_IF_INPUT_DIFFERS = `
     end if;`;
 
 const RAISE_IF_BEING_CANCELLED = `
-    if found_id is not null and new_keep_ms = 0 and (${indent(isBeingCancelled("found_id"), 2)}) then
-      raise unique_violation using message = 'drizzle-queue: IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED_MESSAGE}';
+    if found_id is not null and new_keep_ms = 0 and ${MAY_READ_CANCELLATION_SQL} then
+      if ${isBeingCancelled("found_id")} then
+        raise unique_violation using message = 'drizzle-queue: IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED_MESSAGE}';
+      end if;
     end if;`;
 
 const SUPPORTED_OPTIONS: UsedOptions = ["ordered", "keyed", "ruled", "perKey", "limited", "far"];
@@ -215,7 +218,7 @@ const findOrInsertSql = (checkFound: string, shape: UsedOptions): string => `
       union all select job_id, input_hash from ${idempotencyLookups.processedKeys}
     ) as known limit 1;${checkFound}
     if found_id is not null then
-      perform ${indent(waitForStandbySql("true"), 4)};
+      perform ${indent(WAIT_FOR_STANDBY_SQL, 6)};
       return found_id;
     end if;
   end if;

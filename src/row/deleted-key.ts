@@ -4,19 +4,15 @@
 const TOMBSTONE_MARKER = "9007199254740993";
 
 /**
- * SQL for the `result` by which release 0.4.0 recognizes a deleted job. It does not know
+ * SQL for the `result` that marks a deleted job. A role that waits for jobs may be unable to read
  * `deleted_outcome`, and would take any other value, even null, for the result of a done job.
  */
 export const tombstoneSql = (outcome: string): string =>
   `jsonb_build_object('tombstone', ${TOMBSTONE_MARKER}, 'outcome', ${outcome})`;
 
-/**
- * SQL for the outcome in a tombstone, or else null. The size check avoids reading large results.
- *
- * @param quote Two apostrophes, if the SQL is inside a string literal.
- */
-export const tombstoneOutcomeSql = (row = "", quote = "'"): string =>
-  `case when pg_column_size(${row}result) > 99 then null when ${row}result -> ${quote}tombstone${quote} = ${quote}${TOMBSTONE_MARKER}${quote} then ${row}result ->> ${quote}outcome${quote} end`;
+/** SQL for the outcome in a tombstone, or else null. The size check avoids reading large results. */
+export const tombstoneOutcomeSql = (row = ""): string =>
+  `case when pg_column_size(${row}result) > 99 then null when ${row}result -> 'tombstone' = '${TOMBSTONE_MARKER}' then ${row}result ->> 'outcome' end`;
 
 const columnOutcomeSql = (row: string): string =>
   `case ${row}deleted_job_id when ${row}job_id then ${row}deleted_outcome end`;
@@ -32,39 +28,24 @@ export const deletedOutcomeSql = (row = ""): string =>
 /** SQL for the outcome of a processed key's job: `done`, `failed` or `cancelled`. */
 export const keyOutcomeSql = (row = ""): string => `coalesce(${deletedOutcomeSql(row)}, 'done')`;
 
-const TABLE_NAME_SQL = "pg_typeof(null::{processedKeys})::text";
+/** Which records of a deleted job's outcome a role may read. An app may have column grants. */
+export type OutcomeAccess = "both" | "columns" | "tombstone" | "none";
 
-/**
- * A FROM item that reads {@link deletedOutcomeSql} for an app's role, which may have column grants.
- * It returns a `word` for each key of a deleted job, or none if the role may read neither `result`
- * nor the two `deleted_` columns.
- *
- * PostgreSQL checks every column that a statement names, so a dynamic query reads the permitted
- * ones. `ts_stat` runs it, because `query_to_xml` needs libxml to return a value.
- *
- * @param prefix SQL that precedes the outcome in each word.
- * @param filter What follows the table in the query, with a `%L` for each of `values`.
- */
-const grantedOutcomesSql = (prefix: string, filter: string, values: string): string => `
-  ts_stat(format('select (${prefix}coalesce(%s null))::tsvector from %s ${filter}', (
-    select concat(
-      case count(nullif(attname, 'result')) when 2 then '${columnOutcomeSql("")},' end,
-      case when bool_or(attname = 'result') then '${tombstoneOutcomeSql("", "''")},' end
-    ) from pg_attribute
-    where attrelid = ${TABLE_NAME_SQL}::regclass and attname in ('deleted_job_id', 'deleted_outcome', 'result') and has_column_privilege(attrelid, attnum, 'select')
-  ), ${TABLE_NAME_SQL}, ${values}))`;
+const mayReadSql = (column: string): string =>
+  `has_column_privilege(pg_typeof(null::{processedKeys})::text, '${column}', 'select')`;
 
-/** Like {@link deletedOutcomeSql}, for an app's role. Reads `name` and `idempotency_key`. */
-export const GRANTED_DELETED_OUTCOME_SQL: string = `(select word from ${grantedOutcomesSql("", "where name = %L and idempotency_key = %L", "name, idempotency_key")})`;
+/** SQL condition: the role may read the two `deleted_` columns. */
+export const MAY_READ_DELETIONS_SQL: string = `${mayReadSql("deleted_outcome")} and ${mayReadSql("deleted_job_id")}`;
 
-/**
- * Like {@link GRANTED_DELETED_OUTCOME_SQL}, with one dynamic query for the arrays `names` and
- * `keys`. It is a JSON object of the outcomes by their place in the arrays, or null.
- */
-export const grantedDeletedOutcomesSql = (names: string, keys: string): string => `(
-  select jsonb_object_agg(split_part(word, ',', 1), split_part(word, ',', 2)) from ${grantedOutcomesSql(
-    "place || '','' || ",
-    "join unnest(%L::text[], %L::text[]) with ordinality as given (name, idempotency_key, place) using (name, idempotency_key)",
-    `${names}, ${keys}`,
-  )}
-)`;
+/** SQL for the current role's {@link OutcomeAccess}. */
+export const OUTCOME_ACCESS_SQL: string = `case
+  when ${MAY_READ_DELETIONS_SQL} then case when ${mayReadSql("result")} then 'both' else 'columns' end
+  when ${mayReadSql("result")} then 'tombstone' else 'none' end`;
+
+/** Like {@link keyOutcomeSql}, naming only permitted columns, since PostgreSQL checks them all. */
+export const OUTCOME_BY_ACCESS: Readonly<Record<OutcomeAccess, string>> = {
+  both: keyOutcomeSql(),
+  columns: `coalesce(${columnOutcomeSql("")}, 'done')`,
+  tombstone: `coalesce(${tombstoneOutcomeSql()}, 'done')`,
+  none: "'done'",
+};

@@ -71,6 +71,8 @@ export interface NewJob {
    * jobs of such a batch.
    */
   readonly isSubscriber?: true;
+  /** Whether the insert reads `cancel_requested_at` of the job that has this `keepKey` key. */
+  readonly readsCancellation?: boolean;
 }
 
 /** The result of inserting a job: the new job, or the existing job with its idempotency key. */
@@ -106,6 +108,7 @@ const OPTION_PREDICATES = {
   ordered: (job) => job.orderingKey !== null,
   keyed: (job) => job.idempotencyKey !== null,
   freeing: (job) => job.keepKeyMs !== null,
+  checking: (job) => job.readsCancellation === true,
   ruled: (job) => job.holdsKey !== null || job.sequenceNumber !== null,
   perKey: (job) => job.isPerKey,
   limited: (job) => job.limitKey !== null,
@@ -374,18 +377,3 @@ export function overwriteJobSql(
   const assignments = Object.entries(row).map(([column, value]) => `${column} = ${value}`);
   return assignments.join(", ");
 }
-
-/**
- * SQL that makes the transaction's COMMIT wait for a synchronous standby if `isDuplicate` holds.
- * Always true.
- *
- * After a crash, a primary shows commits that its standby never received. A retried enqueue would
- * find its job there, write nothing, and so confirm a job that a promotion then loses. A large object
- * that is deleted at once is a write that needs no grant, locks no job and is invisible to change
- * data capture. `query_to_xml` runs it as dynamic SQL, because a revoked function would otherwise
- * fail the statement even if it is not called.
- */
-export const waitForStandbySql = (isDuplicate: string): string =>
-  `case when ${isDuplicate} and current_setting('synchronous_standby_names') <> '' and pg_current_xact_id_if_assigned() is null
-    and has_function_privilege('lo_create(oid)', 'execute') and has_function_privilege('lo_unlink(oid)', 'execute')
-    then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null else true end`;

@@ -2,7 +2,6 @@
  * SQL for reading the error of a finished job, and the outcome of a job whose row has been deleted.
  */
 import { firstErrorCode, type JobError, markAsFromOtherJob } from "../errors.js";
-import { GRANTED_DELETED_OUTCOME_SQL, tombstoneOutcomeSql } from "./deleted-key.js";
 import { hasStatus } from "./states.js";
 
 /** A failed job's error followed by its causes, as a flat array without `cause` links. */
@@ -74,11 +73,9 @@ export interface DeletedJobLookup {
   readonly processedKeyCondition: string;
   /** SQL condition that identifies the job's journal entry, which may have no idempotency key. */
   readonly journalCondition: string;
-  /** SQL for a processed key's deleted outcome. The default works with the column grants of apps. */
-  readonly deletedOutcome?: string;
+  /** SQL for a processed key's deleted outcome, naming only columns that the role may read. */
+  readonly deletedOutcome: string;
 }
-
-const APP_DELETED_OUTCOME_SQL = `case when result is null then ${GRANTED_DELETED_OUTCOME_SQL} else ${tombstoneOutcomeSql()} end`;
 
 /**
  * SQL for the outcome of a job that was deleted from the jobs table. Returns `name`, `status`,
@@ -95,12 +92,7 @@ const APP_DELETED_OUTCOME_SQL = `case when result is null then ${GRANTED_DELETED
  * @param extra SQL for an additional `extra` column from each source.
  */
 export function deletedJobOutcomeSql(
-  {
-    id,
-    processedKeyCondition,
-    journalCondition,
-    deletedOutcome = APP_DELETED_OUTCOME_SQL,
-  }: DeletedJobLookup,
+  { id, processedKeyCondition, journalCondition, deletedOutcome }: DeletedJobLookup,
   readsJournal: boolean,
   extra?: { readonly fromProcessedKey: string; readonly fromJournal: string },
 ): string {

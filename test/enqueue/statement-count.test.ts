@@ -16,7 +16,7 @@ const queue = createQueue({
 });
 const admin = createAdmin({ queue });
 
-test.for(["one", "many"])("%s: only a processed key costs a second statement", async (key) => {
+test.for(["one", "many"])("%s: only a processed key costs more statements", async (key) => {
   const job = prepareJob(queue, "keyed", key);
   const executor = drizzleExecutor(fixture.db);
   async function enqueue() {
@@ -24,7 +24,7 @@ test.for(["one", "many"])("%s: only a processed key costs a second statement", a
     const spy: Executor = {
       ...executor,
       run(statement) {
-        readsCatalog.push(JSON.stringify(statement).includes("pg_attribute"));
+        readsCatalog.push(JSON.stringify(statement).includes("_privilege"));
         return executor.run(statement);
       },
     };
@@ -39,5 +39,5 @@ test.for(["one", "many"])("%s: only a processed key costs a second statement", a
   await admin.cancel(fixture.db, id);
   expect(await enqueue()).toEqual({ id, status: "cancelled", readsCatalog: [false] });
   await admin.deleteJob(fixture.db, id);
-  expect(await enqueue()).toEqual({ id, status: "cancelled", readsCatalog: [false, true] });
+  expect(await enqueue()).toEqual({ id, status: "cancelled", readsCatalog: [false, true, true] });
 });

@@ -38,6 +38,7 @@ const ALL_ENTRIES = { id: null, names: null, key: null, tags: null, beforeMs: nu
 /** The variants of each statement, keyed by the name of the constant that defines it. */
 export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   COMPLETE_BATCH: BOOLEANS,
+  CONFIRM_DUPLICATES: [undefined, "both"],
   WRITE_OUTPUT: BOOLEANS,
   READ_RECENT_RUNS: BOOLEANS,
   IS_OUTDATED: BOOLEANS,
@@ -63,6 +64,7 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
     journal: reads,
     createdAt: reads,
     errors: reads,
+    deletions: reads,
     output: reads,
     owner: reads ? "read" : "check",
   })),
@@ -159,6 +161,8 @@ const INSERTS: readonly Call[] = [
     return (executor) =>
       insertJobs(executor, tables, [PLAIN_JOB], [backlogInsertGuard([check], () => {})]);
   }),
+  (executor) =>
+    insertJobs(executor, tables, [{ ...KEYED_JOB, keepKeyMs: 0, readsCancellation: true }]),
   (executor) => insertJobs(executor, tables, [KEYED_JOB, DEBOUNCED_JOB]),
   ...[{}, { messageIdempotencyKey: "a", messageInput: "1" }].map((once): Call => {
     const message = { message: "a", messageKey: "a", messageValue: "1", ...once };

@@ -10,6 +10,7 @@ import { FEATURE_DOCTOR_CHECKS } from "../features.js";
 import { checkStuckWork } from "../report/stuck-work.js";
 import { readUnregisteredRuns } from "../report/worker-coverage.js";
 import { checkAccess, checkGrants, reportMissingGrants } from "./check-access.js";
+import { checkSqlFunctions, checkStandbyWait } from "./check-enqueues.js";
 import { checkFailures } from "./check-failures.js";
 import { checkSequences } from "./check-sequences.js";
 import { checkServer, readServerInfo, type ServerInfo } from "./check-server.js";
@@ -35,6 +36,8 @@ const DOCTOR_CHECKS: readonly DoctorCheck[] = [
   ...FEATURE_DOCTOR_CHECKS,
   checkSequences,
   checkAccess,
+  checkStandbyWait,
+  checkSqlFunctions,
   checkSnapshots,
 ];
 

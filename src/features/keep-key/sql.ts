@@ -63,15 +63,11 @@ export const RELEASE_EXPIRED_KEYS = {
 };
 
 /**
- * SQL for whether a job has been cancelled but is still running.
- *
- * The grant on `cancel_requested_at` is optional, and PostgreSQL checks every column that a
- * statement names. So the column is read by a dynamic query. Without output columns, `query_to_xml`
- * needs no libxml.
+ * SQL condition: the role may run {@link isBeingCancelled}. That grant is optional, and PostgreSQL
+ * checks every column that a statement names, so an earlier statement must ask.
  */
-export const isBeingCancelled = (id: string): string => `case
-    when has_column_privilege(${JOBS_TABLE_NAME_SQL}, 'cancel_requested_at', 'select') then query_to_xml(
-      format('select from %s where id = %L and ${isUnfinished()} and cancel_requested_at is not null', ${JOBS_TABLE_NAME_SQL}, ${id}),
-      false, true, ''
-    )::text <> ''
-  end`;
+export const MAY_READ_CANCELLATION_SQL: string = `has_column_privilege(${JOBS_TABLE_NAME_SQL}, 'cancel_requested_at', 'select')`;
+
+/** SQL for whether a job has been cancelled but is still running. */
+export const isBeingCancelled = (id: string): string =>
+  `(select ${isUnfinished()} and cancel_requested_at is not null from {jobs} where id = ${id})`;

@@ -26,6 +26,7 @@ import {
 import { isQueueError, QueueError, usageError } from "../../errors.js";
 import type { NewJob } from "../../row/insert.js";
 import {
+  CONFIRM_DUPLICATE_MESSAGE,
   DELETE_MESSAGE,
   messageInsertGuard,
   type NewMessage,
@@ -223,13 +224,15 @@ async function sendUnlessDuplicate(
   jobs: readonly NewJob[],
 ): Promise<boolean> {
   for (let round = 0; round < MAX_INSERT_TRIES; round += 1) {
-    const [result]: readonly SendResult[] =
+    const [{ earlier, standby } = {}]: readonly SendResult[] =
       jobs.length === 0
         ? await drizzleExecutor(tx).run(sendMessage(deps.tables, message))
         : [await insertWithSubscribers(deps, tx, message, jobs)];
     const reason = "Its idempotency key was used with a different key or value. Use another one";
-    if (result?.earlier === "other") throw conflictError(message, reason);
-    if (result?.earlier !== "unseen") return result?.earlier !== "same";
+    if (earlier === "other") throw conflictError(message, reason);
+    if (earlier === "same" && standby)
+      await drizzleExecutor(tx).run(CONFIRM_DUPLICATE_MESSAGE(deps.tables));
+    if (earlier !== "unseen") return earlier !== "same";
   }
   throw keyContendedError();
 }

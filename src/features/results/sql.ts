@@ -6,8 +6,14 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { OWNER_FIELDS_SQL, type OwnerEvidence } from "../../define/job-owner.js";
 import { hasTenantPrefix } from "../../define/tenant.js";
+import {
+  deletedOutcomeSql,
+  MAY_READ_DELETIONS_SQL,
+  tombstoneOutcomeSql,
+} from "../../row/deleted-key.js";
 import { epochMicrosSql } from "../../row/fence.js";
 import {
+  type DeletedJobLookup,
   deletedJobOutcomeSql,
   type ErrorChain,
   errorChainSql,
@@ -114,11 +120,12 @@ const WRITING_TRANSACTIONS_SQL = `
  * SQL conditions that find a deleted job's outcome in the idempotency key table or the journal.
  * `known` is a JSON array with the job's name and, if the caller has it, its idempotency key.
  */
-const DELETED_JOB_CONDITIONS = {
+const deletedJobLookup = ({ deletions }: PollQueryOptions): DeletedJobLookup => ({
   id: "missing.id",
   processedKeyCondition: `(known is null or (name = known ->> 0 and (known -> 1 is null or ${processedKeyMatchesSql("known ->> 1")})))`,
   journalCondition: "(known ->> 1 is null or idempotency_key = known ->> 1)",
-};
+  deletedOutcome: deletions ? deletedOutcomeSql() : tombstoneOutcomeSql(),
+});
 
 /**
  * SQL condition: this row has the requested id, but is a different job. A deduplicated enqueue can
@@ -137,6 +144,7 @@ interface PollQueryOptions {
   readonly journal: boolean;
   readonly createdAt: boolean;
   readonly errors: boolean;
+  readonly deletions: boolean;
   readonly output: boolean;
   /** Whether to read each job's tenant, or only to check the grant. False if no caller needs it. */
   readonly owner: "read" | "check" | false;
@@ -217,14 +225,15 @@ const pollJobsSql = (reads: PollQueryOptions): string => `
         ${reads.createdAt ? epochMicrosSql("created_at") : "null::bigint"} as created_us,
         (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
         ${reads.errors ? errorChainSql() : "null::json"} as thrown,
-        (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
+        (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors, false as needs_deletions,
         ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children${reads.owner ? `, ${OWNER_SQL[reads.owner]} as owner` : ""}
       from {jobs} where id = reported.id limit 1
     ) as job
     union all
     select missing.id, deleted.status, deleted.name, null, null, deleted.result, deleted.has_result, null,
-      ${epochMicrosSql("deleted.created_at")}, false, null, false, false${reads.owner ? ", deleted.extra" : ""}
-    from missing left join lateral (${deletedJobOutcomeSql(DELETED_JOB_CONDITIONS, reads.journal, deletedJobOwnerSql(reads))}) as deleted on true
+      ${epochMicrosSql("deleted.created_at")}, false, null, false,
+      ${reads.deletions ? "false" : `deleted.has_result and deleted.result is null and ${MAY_READ_DELETIONS_SQL}`}, false${reads.owner ? ", deleted.extra" : ""}
+    from missing left join lateral (${deletedJobOutcomeSql(deletedJobLookup(reads), reads.journal, deletedJobOwnerSql(reads))}) as deleted on true
   )
   select to_json(found)::text as job, null as writers, null as may_read_journal from found
   union all
@@ -246,8 +255,8 @@ const addOutputToPollSql = (pollSql: string): string => `
   select null, null, null, page from (${withoutJit(POLL_OUTPUT_SQL, "page")}) as pages`;
 
 const POLL_JOBS = statementByShape<PollQueryOptions>(
-  ({ journal, createdAt, errors, output, owner }) =>
-    `look_at_jobs${owner ? `_${owner}` : ""}${output ? "_and_output" : ""}${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`,
+  ({ journal, createdAt, errors, deletions, output, owner }) =>
+    `look_at_jobs${owner ? `_${owner}` : ""}${output ? "_and_output" : ""}${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}${deletions ? "_deletions" : ""}`,
   (reads) => (reads.output ? addOutputToPollSql(pollJobsSql(reads)) : pollJobsSql(reads)),
   "look_at_jobs",
 );
@@ -262,6 +271,7 @@ interface PolledJobJson extends Omit<JobSnapshot, "status" | "progress" | "creat
   readonly created_us: number | null;
   readonly may_read_created_at: boolean;
   readonly may_read_errors: boolean;
+  readonly needs_deletions: boolean | null;
   readonly may_wait_for_children: boolean;
 }
 
@@ -279,14 +289,15 @@ type PollQuery<Result> = (executor: Executor, jobs: readonly JobPollRequest[]) =
 /**
  * Creates a function that reads jobs by id. Takes no locks.
  *
- * The database role may lack grants on the journal table, the tenant, `created_at` or
- * `error_history`. So the query first only checks those grants. Subsequent queries read what is
- * permitted and needed.
+ * The database role may lack grants on the journal table, the tenant, `created_at`, `error_history`
+ * or `deleted_outcome`. So the query first only checks those grants. Subsequent queries read what
+ * is permitted and needed.
  */
 export function createPollQuery(tables: TableNames): PollQuery<JobPollResult> {
   const role = { mayCount: false };
   let createdAt = false;
   let errors = false;
+  let deletions = false;
   let ownerAccess: "read" | "check" = "check";
   let childProgress: ReadonlyMap<number, Progress> = new Map();
   let nextCountMs = 0;
@@ -297,14 +308,18 @@ export function createPollQuery(tables: TableNames): PollQuery<JobPollResult> {
   ): Promise<PollResultWithGrants> => {
     const output = isOutputRequested(jobs);
     const owner = jobs.some(({ includeTenant }) => includeTenant) && ownerAccess;
-    const reads = { journal, createdAt, errors, output, owner };
+    const reads = { journal, createdAt, errors, deletions, output, owner };
     const values = { ...buildPollParams(jobs, tables), ...(output && buildPageParams(jobs)) };
     const result = parsePollResult(await executor.run(POLL_JOBS(tables, reads, values)));
     createdAt ||= result.mayReadCreatedAt;
     errors ||= result.mayReadJobError;
+    deletions ||= result.needsDeletions;
     if (result.mayReadOwner) ownerAccess = "read";
     const hasUnreadError = result.mayReadJobError && !reads.errors;
-    return result.mayReadOwner || hasUnreadError ? poll(executor, jobs, journal) : result;
+    const isIncomplete = [result.mayReadOwner, result.needsDeletions, hasUnreadError].includes(
+      true,
+    );
+    return isIncomplete ? poll(executor, jobs, journal) : result;
   };
   const pollAndCountChildren: PollQuery<PollResultWithGrants> = async (executor, jobs) => {
     const result = await poll(executor, jobs, false);
@@ -359,6 +374,8 @@ interface PollResultWithGrants extends Required<JobPollResult> {
   readonly mayReadCreatedAt: boolean;
   /** Whether a job has failed, and this role may read its error. */
   readonly mayReadJobError: boolean;
+  /** Whether a processed key has no result, and this role may read if its job was deleted. */
+  readonly needsDeletions: boolean;
   /** Whether the poll only checked the grant for reading tenants, and the role has it. */
   readonly mayReadOwner: boolean;
   /** The polled jobs that may be waiting for child jobs. Their progress counts those children. */
@@ -376,6 +393,7 @@ function parsePollResult(rows: readonly Row[]): PollResultWithGrants {
     mayReadJournal: mayRead === true,
     mayReadCreatedAt: jobs.some((job) => job.may_read_created_at),
     mayReadJobError: jobs.some((job) => job.status === "failed" && job.may_read_errors),
+    needsDeletions: jobs.some((job) => job.needs_deletions),
     mayReadOwner: jobs.some(({ owner }) => owner && "deniedRole" in owner && !owner.deniedRole),
     parents: jobs
       .filter((job) => job.may_wait_for_children)

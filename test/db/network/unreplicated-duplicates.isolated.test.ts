@@ -1,9 +1,15 @@
+import { execFileSync } from "node:child_process";
 import { sql } from "drizzle-orm";
 import { createQueue, defineJob, type TxOf } from "drizzle-queue";
-import { afterAll, beforeAll, expect, test } from "vitest";
+import { createAdmin } from "drizzle-queue/admin";
+import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import type { PostgresServer } from "../../../examples/support/postgres-server.js";
+import { runDoctorChecks } from "../../../src/admin/doctor/run-checks.js";
+import { drizzleExecutor, type Executor } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
+import { insertOrFind } from "../../../src/enqueue/insert-one.js";
+import { prepareJob } from "../../../src/enqueue/prepare-job.js";
 import { enqueueFunctionSql } from "../../../src/enqueue/sql-function.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 import { startPostgresServer } from "../../support/postgres-server.js";
@@ -13,9 +19,14 @@ type Tx = TxOf<Fixture["db"]>;
 
 const keyed = { payload: z.string(), idempotencyKey: (key: string) => key };
 const queue = createQueue({
-  jobs: { work: defineJob(keyed), open: defineJob({ ...keyed, keepKey: "while open" }) },
-  messages: { paid: z.string() },
+  jobs: {
+    work: defineJob(keyed),
+    open: defineJob({ ...keyed, keepKey: "while open" }),
+    ship: defineJob({ payload: z.string(), on: "sold" }),
+  },
+  messages: { paid: z.string(), sold: z.string() },
 });
+const admin = createAdmin({ queue });
 const withBatch = (tx: Tx) => Object.assign(tx, { batch: () => Promise.resolve([]) });
 
 const CALLS: Record<string, (tx: Tx) => PromiseLike<unknown>> = {
@@ -25,6 +36,11 @@ const CALLS: Record<string, (tx: Tx) => PromiseLike<unknown>> = {
   enqueueInBatch: (tx) => queue.enqueueInBatch(withBatch(tx), "work", "batch"),
   "enqueueInBatch with keepKey": (tx) => queue.enqueueInBatch(withBatch(tx), "open", "batch"),
   send: (tx) => queue.send(tx, "paid", "key", "value", { idempotencyKey: "once" }),
+  "send with a subscriber": (tx) =>
+    queue.send(tx, "sold", "key", "value", { idempotencyKey: "once" }),
+  "enqueue of a deleted job": (tx) => queue.enqueue(tx, "work", "deleted"),
+  queue_enqueue_unique: (tx) =>
+    tx.execute(sql`select queue_enqueue_unique('open', '"sql"', idempotency_key => 'sql')`),
   queue_enqueue: (tx) =>
     tx.execute(sql`select queue_enqueue('work', '"sql"', idempotency_key => 'sql')`),
 };
@@ -38,6 +54,13 @@ beforeAll(async () => {
   fixture = await openFixture(server.url);
   await fixture.rows(enqueueFunctionSql(tableNames({}), 1_000));
   await fixture.rows("create role app_web in role pg_read_all_data, pg_write_all_data");
+  await fixture.rows(
+    "revoke execute on function lo_create, query_to_xml, ts_stat(text) from public",
+  );
+  for (const call of Object.values(CALLS)) await fixture.db.transaction(async (tx) => call(tx));
+  const { id } = await queue.enqueueNow(fixture.db, "work", "deleted");
+  await admin.cancel(fixture.db, id);
+  await admin.deleteJob(fixture.db, id);
 });
 afterAll(async () => {
   await fixture.close();
@@ -61,17 +84,66 @@ async function waitsForStandby(call: (tx: Tx) => PromiseLike<unknown>): Promise<
   return hasWaited;
 }
 
-test.for(Object.entries(CALLS))(
-  "a duplicate %s waits for the synchronous standby",
-  async ([, call]) => {
-    await fixture.db.transaction(async (tx) => call(tx));
-    expect(await waitsForStandby(call)).toBe(true);
-    expect(await fixture.rows("select from pg_largeobject_metadata")).toEqual([]);
-  },
-);
+async function findings(name: string) {
+  const report = await runDoctorChecks(fixture.db, {
+    admin,
+    tables: queue.tables,
+    isPooled: false,
+  });
+  return report.findings.filter(({ check }) => check === name);
+}
 
-test("a duplicate enqueue still succeeds where large objects are forbidden", async () => {
-  await fixture.rows("revoke execute on function lo_create from public");
-  await queue.enqueueNow(fixture.db, "work", "revoked");
-  expect(await waitsForStandby((tx) => queue.enqueue(tx, "work", "revoked"))).toBe(false);
+describe.for(Object.entries(CALLS))("a duplicate %s", ([, call]) => {
+  test("waits for the synchronous standby", async () => {
+    expect(await waitsForStandby(call)).toBe(true);
+  });
+
+  test("also waits if its transaction already has an id", async () => {
+    const withId = (tx: Tx) => tx.execute("select pg_current_xact_id()").then(() => call(tx));
+    expect(await waitsForStandby(withId)).toBe(true);
+  });
+});
+
+test("a job that is lost between the two statements of a duplicate is inserted again", async () => {
+  const { id } = await queue.enqueueNow(fixture.db, "work", "lost");
+  const losing: Executor = {
+    async run(statement) {
+      const rows = await drizzleExecutor(fixture.db).run(statement);
+      await fixture.rows("delete from queue_jobs where id = $1", [id]);
+      return rows;
+    },
+  };
+  const job = prepareJob(queue, "work", "lost");
+  expect(await insertOrFind(losing, queue.tables, job, undefined)).toMatchObject({ created: true });
+});
+
+describe("where pg_logical_emit_message is revoked", () => {
+  beforeAll(async () => {
+    const flush = Number.parseInt(server.version, 10) >= 17 ? ", boolean" : "";
+    await fixture.rows(
+      `revoke execute on function pg_logical_emit_message(boolean, text, text${flush}) from public`,
+    );
+  });
+
+  test.for(Object.entries(CALLS))("a duplicate %s succeeds without waiting", async ([, call]) => {
+    expect(await waitsForStandby(call)).toBe(false);
+  });
+
+  test("doctor names the role, and its remedy restores the wait", async () => {
+    const [finding] = await findings("standby");
+    expect(finding?.fact).toMatch(/^app_web may not.*failover/);
+    await fixture.rows(String(finding?.remedy.split("run: ")[1]));
+    expect(await findings("standby")).toEqual([]);
+    expect(await waitsForStandby((tx) => queue.enqueue(tx, "work", "one"))).toBe(true);
+  });
+});
+
+test("doctor reports the SQL functions of 0.5.0 until they are recreated", async () => {
+  const cli = ["node_modules/drizzle-queue-0.5.0/dist/cli/main.js", "sql", "--enqueue"];
+  await fixture.rows(execFileSync(process.execPath, cli, { encoding: "utf8" }));
+  expect(await findings("sql_functions")).toMatchObject([
+    { fact: expect.stringContaining("queue_enqueue_unique") },
+  ]);
+  await fixture.rows(enqueueFunctionSql(queue.tables, 1_000));
+  expect(await findings("sql_functions")).toEqual([]);
 });
