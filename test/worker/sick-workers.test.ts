@@ -15,9 +15,12 @@ test.for(DRIVERS)("steps aside while its password is rejected, on $driver", asyn
   await app.enqueue(KINDS);
   expect(await spy.next("pool.unavailable")).toMatchObject({ error: { code: "28P01" } });
   await app.enqueue(["commit"]);
-  for (const _ of KINDS) await spy.next("job.released");
+  for (const { jobId } of spy.all("job.started"))
+    await spy.next("job.released", (event) => event.jobId === jobId);
   expect(await app.jobs()).toEqual(Array(7).fill({ status: "queued", attempts: 0, error: null }));
-  expect(spy.all("job.claimed")).toHaveLength(KINDS.length);
+  expect(spy.all("job.started")).toHaveLength(KINDS.length);
+  // The new job has been due for a lease. Only a claim that was already in flight may have taken it.
+  expect(spy.all("job.claimed").filter(({ jobId }) => jobId === 7).length).toBeLessThanOrEqual(1);
   expect(worker.health()).toMatchObject({
     isAlive: true,
     isReady: false,
