@@ -31,11 +31,13 @@ export interface ClaimRequester extends Pick<ClaimStrategy, "onResult" | "onErro
 export const BUSY_WORKER_POLL_MS = 100;
 
 /**
- * If the query that checks idle queues for due jobs takes this long, it is suspended for
- * `POLL_BACKOFF_FACTOR` times its duration. The usual cause is many dead index entries. Meanwhile
- * the worker sends periodic claims instead, which skip those entries.
+ * Once consecutive slow polls add up to `SLOW_POLLS_BUDGET_MS`, polling is suspended for
+ * `POLL_BACKOFF_FACTOR` times the last one's duration. The usual cause is many dead index entries.
+ * Meanwhile the worker sends periodic claims instead, which skip those entries. An occasional slow
+ * poll only means a busy server, and claims would add to its load.
  */
 const SLOW_POLL_THRESHOLD_MS = 10;
+const SLOW_POLLS_BUDGET_MS = 100;
 const POLL_BACKOFF_FACTOR = 100;
 const MAX_BACKOFF_MS = 60_000;
 
@@ -171,6 +173,7 @@ export function createPoller(
 ): Poller {
   const { pollIntervalMs, needsFastPolling } = options;
   let nextPollMs = 0;
+  let slowPollsMs = 0;
   let inFlight: readonly PollGatedStrategy[] = [];
 
   const backOff = (nowMs: number, tookMs: number): void => {
@@ -212,7 +215,8 @@ export function createPoller(
           else polled.claimUntilEmpty();
         }
       }
-      if (tookMs >= SLOW_POLL_THRESHOLD_MS) backOff(nowMs, tookMs);
+      slowPollsMs = tookMs >= SLOW_POLL_THRESHOLD_MS ? slowPollsMs + tookMs : 0;
+      if (slowPollsMs >= SLOW_POLLS_BUDGET_MS) backOff(nowMs, tookMs);
     },
     onError(request, error) {
       for (const strategy of inFlight) strategy.onError(request, error);

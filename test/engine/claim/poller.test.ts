@@ -186,6 +186,16 @@ test("claims from each queue separately while the query that polls all queues is
   expect(distinctClaims(run(5_000))).toEqual([]);
 });
 
+test("keeps polling after an occasional slow poll, but not if every poll is slow", () => {
+  const { server, run } = simulate();
+  for (const pollMs of [30, 0, 30, 0, 30, 0, 30, 0]) {
+    server.pollMs = pollMs;
+    expect(distinctClaims(run(MAX_WAIT_MS))).toEqual([]);
+  }
+  server.pollMs = 30;
+  expect(run(5 * MAX_WAIT_MS)).toContain("calls");
+});
+
 test("falls back to claiming from every queue if the combined check for due jobs fails", () => {
   const { strategies, run, next, now } = simulate();
   strategies.onError(next(), { nowMs: now(), isFromServer: false, tookMs: 0 });
@@ -204,7 +214,7 @@ test("claims a notified job when due, and any other job within one poll interval
     queue: fc.constantFrom(...QUEUES),
     delayMs: fc.oneof(fc.constant(0), fc.nat(6_000)),
     signal: fc.constantFrom("none", "queue", "all", "due time"),
-    pollMs: fc.constantFrom(0, 0, 0, 30),
+    pollMs: fc.constantFrom(0, 0, 0, 30, 100),
   });
   fc.assert(
     fc.property(
