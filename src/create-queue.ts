@@ -92,8 +92,9 @@ export interface QueueOptions<
    */
   readonly preparedStatements?: boolean | undefined;
   /**
-   * Prepares statements behind a pooler or proxy too, which makes `enqueue` and `commit` faster. It
-   * must support prepared statements, as Neon does, and PgBouncer with `max_prepared_statements`.
+   * Prepares statements behind a pooler or proxy too, which makes `enqueue` and `commit` faster, and
+   * workers cheaper for the server. It must support prepared statements, as Neon does, and PgBouncer
+   * with `max_prepared_statements`. Otherwise the first lost statement ends preparing for that pool.
    * Has no effect with `preparedStatements: false`. @default false
    */
   readonly prepareBehindProxy?: boolean | undefined;

@@ -3,23 +3,21 @@
  * were lost.
  */
 import type { Emit } from "../base/events.js";
-import { createMutex } from "../base/mutex.js";
 import { isObject } from "../base/options.js";
 import { eventError } from "../base/sanitize-error.js";
 import { DeadlineError, monotonicMs, timing, withDeadline } from "../base/time.js";
-import { closeConnection, type DriverConnection } from "./drivers/driver.js";
+import { closeConnection } from "./drivers/driver.js";
 import type { Executor, Row, Statement, Value } from "./executor.js";
 import { awaitResponse, terminateBackend } from "./lost-response.js";
+import { createPooledExecutor } from "./pooled-executor.js";
 import { isReadOnlyError, ReadOnlyError } from "./read-only.js";
 import type { ReadOnlyMonitor } from "./read-only-monitor.js";
 import {
-  beginWithSettingsSql,
   COLD_START_TIMEOUT_MS,
   openSession,
   type Session,
   type SessionOptions,
 } from "./session.js";
-import { sqlState } from "./sql-errors.js";
 
 const READ_ONLY_MESSAGE = "The server is read-only. The worker resumes once it is writable.";
 
@@ -105,13 +103,11 @@ export function createConnection(options: ConnectionOptions): Connection {
   let lostAtMs: number | undefined;
   let isClosed = false;
   let inFlight = 0;
-  /**
-   * Behind a pooler, each statement is wrapped in BEGIN and COMMIT. Without this mutex, concurrent
-   * statements would share a transaction.
-   */
-  let mutex = createMutex();
+  /** Set if the current session is behind a transaction pooler. */
+  let pooled: Executor | undefined;
   /** The names of the statements prepared in the current session. */
   let prepared = new Set<string>();
+  const maxPooledStatements = driver.prepareMode === "always" ? MAX_PREPARED_STATEMENTS : 0;
 
   const mayPrepare = ({ name }: Statement): boolean => {
     if (prepared.size < MAX_PREPARED_STATEMENTS) prepared.add(name);
@@ -141,7 +137,9 @@ export function createConnection(options: ConnectionOptions): Connection {
       throw new Error("The worker was stopped.");
     }
     current = session;
-    mutex = createMutex();
+    pooled = session.isBehindPooler
+      ? createPooledExecutor(session.connection, deadlineMs, maxPooledStatements)
+      : undefined;
     prepared = new Set();
     if (lostAtMs !== undefined)
       emit?.({ type: "connection.restored", role, afterMs: Math.round(monotonicMs() - lostAtMs) });
@@ -248,10 +246,10 @@ export function createConnection(options: ConnectionOptions): Connection {
       if (readOnlyMonitor?.isReadOnly() === true)
         return Promise.reject(markFailedBeforeSend(new ReadOnlyError(READ_ONLY_MESSAGE)));
       const info = { label: statement.name, bytes: estimateBytes(statement) };
-      return withSession(info, ({ connection, isBehindPooler }) => {
-        if (!isBehindPooler) return connection.query(statement, mayPrepare(statement));
+      return withSession(info, ({ connection }) => {
+        if (pooled === undefined) return connection.query(statement, mayPrepare(statement));
         readOnlyMonitor?.checkIfDue();
-        return mutex(() => runThroughPooler(connection, statement, deadlineMs));
+        return pooled.run(statement);
       });
     },
     listen: (channel, onNotification) =>
@@ -282,32 +280,3 @@ const valueBytes = (value: Value): number => (typeof value === "string" ? value.
 
 const estimateBytes = ({ text, values }: Statement): number =>
   values.reduce<number>((sum, value) => sum + valueBytes(value), text.length);
-
-/** The SQLSTATE that a standby returns for BEGIN READ WRITE. */
-const STANDBY_ERROR_SQLSTATE = "0A000";
-
-/**
- * Runs a statement in its own transaction through a transaction pooler.
- *
- * Each transaction may get a different backend, so the settings are sent every time and the
- * statement is not prepared.
- *
- * @throws {ReadOnlyError} when the server is a standby.
- */
-async function runThroughPooler(
-  connection: DriverConnection,
-  statement: Statement,
-  deadlineMs: number,
-): Promise<readonly Row[]> {
-  try {
-    await connection.runScript(beginWithSettingsSql(deadlineMs)).catch((error: unknown) => {
-      throw sqlState(error) === STANDBY_ERROR_SQLSTATE ? new ReadOnlyError(String(error)) : error;
-    });
-    const rows = await connection.query(statement, false);
-    await connection.runScript("commit");
-    return rows;
-  } catch (error) {
-    await connection.runScript("rollback");
-    throw error;
-  }
-}

@@ -148,8 +148,9 @@ export const sessionSetupSql = (applicationName: string, deadlineMs: number): st
     .join(" ");
 
 /** The SQL that begins a transaction with our settings, for use behind a transaction pooler. */
-export function beginWithSettingsSql(deadlineMs: number): string {
+export function beginWithSettingsSql(deadlineMs: number, isPrepared = false): string {
   const settings = [...REQUIRED_PG_SETTINGS, statementTimeout(deadlineMs)];
+  if (isPrepared) settings.push("plan_cache_mode = force_generic_plan");
   const setLocal = settings.map((setting) => `set local ${setting};`).join(" ");
   // READ WRITE is explicit because a pooled session that started while the server was read-only
   // stays read-only.

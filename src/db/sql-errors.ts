@@ -30,15 +30,18 @@ function findServerError(error: unknown, depth = 0): ServerError | undefined {
 const MAX_APP_ERROR_DEPTH = 100;
 
 /** Whether a thrown value or any of its causes has this error code. */
-export function isCausedBy(thrown: unknown, state: string): boolean {
+export const isCausedBy = (thrown: unknown, state: string): boolean =>
+  hasCause(thrown, (error) => errorCode(error) === state);
+
+function hasCause(thrown: unknown, matches: (error: unknown) => boolean): boolean {
   try {
     let error = thrown as { readonly cause?: unknown } | null | undefined;
     for (let depth = 0; typeof error === "object" && depth < MAX_APP_ERROR_DEPTH; depth += 1) {
-      if (errorCode(error) === state) return true;
+      if (matches(error)) return true;
       error = error?.cause as typeof error;
     }
   } catch {
-    // Reading a property of the error threw, so assume that it does not have this code.
+    // Reading a property of the error threw, so assume that it does not match.
   }
   return false;
 }
@@ -83,6 +86,22 @@ export const isLockTimeout = (error: unknown): boolean => sqlState(error) === "5
 /** Whether a prepared statement is gone, as after `discard all`, or a pooler has left it on another session. */
 export const isMissingPreparedStatement = (error: unknown): boolean =>
   /^(26000|42P05)$/.test(sqlState(error) ?? "");
+
+/** A registered symbol, because an app may bundle this package's entry points separately. */
+const LOST_STATEMENT = Symbol.for("drizzle-queue.lost-statement");
+
+/**
+ * Whether one of our statements failed because it was itself missing, not because of a trigger. If
+ * so, marks the error for {@link isCausedByLostStatement}, and the caller must stop preparing.
+ */
+export const markIfLostStatement = (error: unknown): boolean =>
+  isMissingPreparedStatement(error) &&
+  !findServerError(error)?.where &&
+  Reflect.defineProperty(rootCause(error), LOST_STATEMENT, { value: true });
+
+/** False for the app's own prepared statements, which may be lost again on every retry. */
+export const isCausedByLostStatement = (thrown: unknown): boolean =>
+  hasCause(thrown, (error) => LOST_STATEMENT in Object(error));
 
 export const isPermissionDenied = (error: unknown): boolean => sqlState(error) === "42501";
 

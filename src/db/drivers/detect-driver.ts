@@ -8,12 +8,13 @@ import { drizzlePostgresDriver, isDrizzlePool, isOnPGlite } from "./drizzle-post
 import { isPgPool, nodePostgresDriver } from "./node-postgres.js";
 import { isPGlite, pgliteDriver } from "./pglite.js";
 import { isPostgresJs, postgresJsDriver } from "./postgres-js.js";
+import { getTrustOfDrizzle } from "./proxy-trust.js";
 
 /** @throws {QueueError} `UNSUPPORTED_DRIVER` when workers cannot run on the database's driver. */
 export function detectDriver(caller: string, db: object): Driver {
   const client = getClient(db);
   warnOfLowMaxPipeline(client);
-  if (isPostgresJs(client)) return postgresJsDriver(client);
+  if (isPostgresJs(client)) return postgresJsDriver(client, getTrustOfDrizzle(db));
   if (isPGlite(client)) return pgliteDriver(client);
   if (isPgPool(client)) return nodePostgresDriver(client);
   if (isDrizzlePool(client) && !isOnPGlite(client)) return drizzlePostgresDriver(client);

@@ -1,6 +1,7 @@
 /** The interface that each driver adapter implements. */
 import { timing, withDeadline } from "../../base/time.js";
 import type { Executor, Row, Statement } from "../executor.js";
+import type { ProxyTrust } from "./proxy-trust.js";
 import type { PrepareMode } from "./statement-cache.js";
 
 /** Opens dedicated worker connections outside the app's pool. */
@@ -11,7 +12,7 @@ export interface Driver {
    * connection, and for Bun's SQL, where the app's pool is used.
    */
   readonly hasDedicatedConnections: boolean;
-  /** When we may prepare statements on connections of the app's pool. @default "direct" */
+  /** When we may prepare statements on the app's pool and behind a pooler. @default "direct" */
   readonly prepareMode?: PrepareMode | undefined;
   connect(options: ConnectOptions): Promise<DriverConnection>;
 }
@@ -38,6 +39,8 @@ export interface DriverConnection {
    * reports a fake PID.
    */
   readonly handshakePid?: number | undefined;
+  /** Absent if this driver never prepares statements behind a pooler. */
+  readonly getProxyTrust?: () => ProxyTrust;
   /** How many bytes were sent and received so far, if the driver knows. */
   readonly transferredBytes?: () => number;
   /** Closes the connection gracefully. */
@@ -46,7 +49,7 @@ export interface DriverConnection {
   destroy(): void;
 }
 
-/** Runs statements without preparing them, which is required behind a transaction pooler. */
+/** Runs statements without preparing them, which is safe behind any pooler. */
 export const unpreparedExecutor = (connection: DriverConnection): Executor => ({
   run: (statement) => connection.query(statement, false),
 });

@@ -3,6 +3,7 @@ import { createMutex } from "../../base/mutex.js";
 import type { Statement } from "../executor.js";
 import { labelSql, preparedName } from "../statement.js";
 import type { ConnectOptions, Driver, DriverConnection } from "./driver.js";
+import { getTrustOfClient } from "./proxy-trust.js";
 
 /** A connection's socket. The byte counters are missing if it is a WebSocket. */
 export interface Stream {
@@ -75,6 +76,7 @@ export function nodePostgresDriver(pool: PgPool): Driver {
       return {
         ...connection,
         handshakePid: client.processID ?? undefined,
+        getProxyTrust: () => getTrustOfClient(client),
         runConnectHooks: () => runPoolConnectHooks(client, pool),
       };
     },

@@ -4,6 +4,7 @@ import { QueueError } from "../../errors.js";
 import type { Row } from "../executor.js";
 import { labelSql } from "../statement.js";
 import type { Driver } from "./driver.js";
+import { ProxyTrust } from "./proxy-trust.js";
 
 const CLOSED_MESSAGE = "The connection was closed.";
 
@@ -56,7 +57,8 @@ async function loadPostgresJs(): Promise<(options: object) => PostgresJs> {
 /**
  * Opens connections with the options of the app's postgres.js instance, but outside of its pool.
  */
-export function postgresJsDriver(app: PostgresJs): Driver {
+export function postgresJsDriver(app: PostgresJs, trust: ProxyTrust = new ProxyTrust()): Driver {
+  trust.extendTo(app.options);
   return {
     kind: "postgres.js",
     hasDedicatedConnections: true,
@@ -125,6 +127,7 @@ export function postgresJsDriver(app: PostgresJs): Driver {
       }
       return {
         handshakePid,
+        getProxyTrust: () => trust,
         query: ({ text, values }, isNamed) => sql.unsafe(text, values, { prepare: isNamed }),
         runScript: async (text) => sql.unsafe(text),
         async listen(channel, listener) {

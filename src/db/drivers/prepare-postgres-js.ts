@@ -1,5 +1,5 @@
 /** Prepares our statements in a postgres.js transaction of the app (ADR 0064). */
-import { getDrizzleIdentity } from "../destination.js";
+import { getClient, getDrizzleIdentity } from "../destination.js";
 import {
   drizzleExecutor,
   type Executor,
@@ -8,6 +8,8 @@ import {
   type Row,
   type Statement,
 } from "../executor.js";
+import { markIfLostStatement } from "../sql-errors.js";
+import { getTrustOfDrizzle } from "./proxy-trust.js";
 import { discardOldPlans, type PrepareMode, StatementCache } from "./statement-cache.js";
 import { getSession, hasOriginalMethod } from "./wrappers.js";
 
@@ -75,10 +77,16 @@ export function prepareOnPostgresJs(
     return undefined;
   if (!hasOriginalMethod(tx, "execute") || !hasOriginalMethod(session, "prepareQuery"))
     return undefined;
-  const cache = StatementCache.forClient(getDrizzleIdentity(tx));
+  const cache = StatementCache.forClient(getDrizzleIdentity(tx), getTrustOfDrizzle);
+  // If version 3.4 loses a statement with others pipelined behind it, their errors hide the loss.
+  const needsParameters = mode === "always" && !("rollback" in session.client);
+  const canPrepare = (values: readonly unknown[]): boolean => values.length > 0 || !needsParameters;
   const client: ScopedSql = {
     unsafe: (text, values = [], options) =>
-      session.client?.unsafe(text, values, { ...options, ...prepareOptions(values) }),
+      session.client?.unsafe(text, values, {
+        ...options,
+        ...(canPrepare(values) && prepareOptions(values)),
+      }),
   };
   // Drizzle has no option for this. A copy of `tx` keeps its logger, and leaves the original alone.
   const copy = copyWith(tx, { session: copyWith(session, { client }) });
@@ -94,17 +102,38 @@ export function prepareOnPostgresJs(
   };
   return {
     isPreparing,
-    async run(statement, mayPrepare = true) {
+    async run(statement, mayPrepare = canPrepare(statement.values)) {
       if (cache.shouldPrepare && hasDeallocated()) cache.stopPreparing();
       const isPrepared = mayPrepare && cache.nameOf(statement) !== undefined;
       const rows: Result = await (isPrepared ? prepared : plain).run(statement).catch((error) => {
-        cache.recordError(error);
+        if (isPrepared) cache.recordError(error);
         throw error;
       });
       if (isPrepared && !wasPreparedAsSent(rows, statement)) cache.stopPreparing();
       await checkBackend(rows);
       return rows;
     },
+  };
+}
+
+/**
+ * Version 3.4 prepares its own COMMIT. If a proxy loses that, the driver sends it again, which rolls
+ * back without an error. Call this before a transaction begins.
+ *
+ * @returns A function that treats such a rollback as a lost statement, and returns its error.
+ * Undefined if the option is off, or the driver does not prepare.
+ */
+export function suspectLostCommit(db: object, mode: PrepareMode): (() => Error) | undefined {
+  if (mode !== "always" || !Object(getClient(db)).options?.prepare) return undefined;
+  const trust = getTrustOfDrizzle(db);
+  if (trust.hasLostStatement) return undefined;
+  return () => {
+    const message =
+      "The transaction was rolled back, probably because a pooler lost the prepared COMMIT of postgres.js. Remove `prepareBehindProxy` from createQueue(), and give postgres.js `prepare: false`.";
+    const error = Object.assign(new Error(message), { code: "26000" });
+    markIfLostStatement(error);
+    trust.recordLoss();
+    return error;
   };
 }
 

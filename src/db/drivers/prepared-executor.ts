@@ -36,7 +36,11 @@ function prepareOnNodePostgres(
       const cache = StatementCache.forClient(client);
       const { shouldPrepare } = cache;
       const wire = client.connection as WireProtocol;
-      const rows = await withStatementName(wire, cache, statement, () => plain.run(statement));
+      const sent = withStatementName(wire, cache, statement, () => plain.run(statement));
+      const rows = await sent.catch((error: unknown) => {
+        if (shouldPrepare) cache.recordError(error);
+        throw error;
+      });
       if (rows[0] === undefined) return rows;
       cache.recordBackend(rows[0], client.processID, mode);
       if (shouldPrepare && mode === "always") await discardOldPlans(plain, rows[0], mode);

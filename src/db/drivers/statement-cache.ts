@@ -5,8 +5,9 @@
 import { awaitAtMost, monotonicMs } from "../../base/time.js";
 import { errorCode } from "../../errors.js";
 import type { Executor, Row, Statement } from "../executor.js";
-import { isMissingPreparedStatement } from "../sql-errors.js";
+import { isMissingPreparedStatement, markIfLostStatement } from "../sql-errors.js";
 import { type Sql, serverStatement } from "../statement.js";
+import { getTrustOfClient, type ProxyTrust } from "./proxy-trust.js";
 
 /** On which of the app's connections we prepare statements. */
 export type PrepareMode = "never" | "direct" | "always";
@@ -57,12 +58,19 @@ export class StatementCache {
   #plansExpireAtMs = 0;
   #isSafeToPrepare: boolean | undefined;
   #wasUsedRecently = false;
+  readonly #getTrust: () => ProxyTrust;
+  /** Set once the connection is used with `prepareBehindProxy`. */
+  #trust: ProxyTrust | undefined;
 
   /** Returns the cache of a client on which a transaction or an enqueue is about to begin. */
-  static forClient(client: { readonly connection?: Partial<PrepareProtocol> }): StatementCache {
+  static forClient(
+    client: { readonly connection?: Partial<PrepareProtocol> },
+    getTrust: (client: object) => ProxyTrust = getTrustOfClient,
+  ): StatementCache {
     // Proxies of one client share its connection.
     const key = client.connection ?? client;
-    const cache = cacheByConnection.get(key) ?? new StatementCache(client.connection);
+    const cache =
+      cacheByConnection.get(key) ?? new StatementCache(client.connection, () => getTrust(client));
     cacheByConnection.set(key, cache);
     const nowMs = monotonicMs();
     cache.#wasUsedRecently = nowMs < cache.#plansExpireAtMs;
@@ -73,11 +81,12 @@ export class StatementCache {
     return cache;
   }
 
-  private constructor(wire: Partial<PrepareProtocol> | undefined) {
+  private constructor(wire: Partial<PrepareProtocol> | undefined, getTrust: () => ProxyTrust) {
+    this.#getTrust = getTrust;
     wire?.on?.("commandComplete", ({ text }) => {
       if (DEALLOCATING_COMMANDS.test(text)) this.#preparedNames.clear();
     });
-    wire?.on?.("errorMessage", (error) => this.recordError(error));
+    wire?.on?.("errorMessage", (error) => this.#onAnyError(error));
   }
 
   /**
@@ -85,7 +94,7 @@ export class StatementCache {
    * connection goes through a pooler.
    */
   get shouldPrepare(): boolean | undefined {
-    return this.#wasUsedRecently && this.#isSafeToPrepare;
+    return this.#wasUsedRecently && !this.#trust?.hasLostStatement && this.#isSafeToPrepare;
   }
 
   /**
@@ -93,6 +102,7 @@ export class StatementCache {
    * proxy reports a PID of its own, and may lose prepared statements.
    */
   recordBackend(row: Row | undefined, loginPid: unknown, mode: PrepareMode | undefined): void {
+    if (mode === "always") this.#trust ??= this.#getTrust();
     if (mode === "always" || Number(row?.["backend"]) === loginPid) this.#isSafeToPrepare ??= true;
     else this.stopPreparing();
   }
@@ -101,8 +111,14 @@ export class StatementCache {
     this.#isSafeToPrepare = false;
   }
 
-  /** After an error all statements are prepared again, since the server may have skipped some. */
+  /** Records the error of one of our statements. */
   recordError(error: unknown): void {
+    this.#onAnyError(error);
+    if (markIfLostStatement(error)) this.#trust?.recordLoss();
+  }
+
+  /** After an error all statements are prepared again, since the server may have skipped some. */
+  #onAnyError(error: unknown): void {
     this.#preparedNames.clear();
     if (isMissingPreparedStatement(error)) this.stopPreparing();
   }
@@ -163,7 +179,10 @@ export async function discardOldPlans(
   const expiresAtMs = planExpiries.get(backend);
   if (expiresAtMs !== undefined && nowMs < expiresAtMs) return;
   if (planExpiries.size >= MAX_TRACKED_BACKENDS) planExpiries.clear();
-  planExpiries.set(backend, nowMs + PLAN_TTL_MS);
+  // A pooler's clients share its backends, and discard each other's plans and those of workers. With
+  // periods that follow the wall clock, they do so together, and the plans last in between.
+  const elapsedMs = mode === "always" ? Date.now() % PLAN_TTL_MS : 0;
+  planExpiries.set(backend, nowMs + PLAN_TTL_MS - elapsedMs);
   // Behind a pooler, a backend that is new to us may have the plans of an earlier client.
   if (expiresAtMs === undefined && mode !== "always") return;
   await awaitAtMost(DISCARD_WAIT_MS, executor.run(DISCARD_PLANS)).catch((error: unknown) => {

@@ -9,7 +9,11 @@ import {
 import { labelSql, type Sql, toInlinedSql } from "../statement.js";
 import type { Driver } from "./driver.js";
 import { parseRollback } from "./parse-rollback.js";
-import { type PreparingExecutor, prepareOnPostgresJs } from "./prepare-postgres-js.js";
+import {
+  type PreparingExecutor,
+  prepareOnPostgresJs,
+  suspectLostCommit,
+} from "./prepare-postgres-js.js";
 import {
   createAborter,
   PREVENT_COMMIT,
@@ -158,10 +162,15 @@ export async function transactOnPostgresJs(
   let hasEnded = false;
   let hasWorkStarted = false;
   let isCommitCertain = !isWrapped;
+  const onLostCommit = suspectLostCommit(db, prepareMode);
+  let explainRollback: TransactionEnd["explainRollback"];
   const run = (tx: PgTransaction): Promise<unknown> => {
     const plain = drizzleExecutor(tx);
     const preparing = prepareOnPostgresJs(tx, plain, prepareMode);
-    if (kind === "postgres.js" && hidesRollback(tx)) isCommitCertain = false;
+    if (kind === "postgres.js" && hidesRollback(tx)) {
+      isCommitCertain = false;
+      explainRollback = onLostCommit;
+    }
     return withLossGuard(tx, ended.promise, async () => {
       const rows = await limitSetup(runOpening(tx, [...isolation, ...opening()], preparing));
       const [beginRow = {}] = rows.flat();
@@ -173,7 +182,7 @@ export async function transactOnPostgresJs(
   };
   try {
     const value = await race(db.transaction(run, isWrapped ? config : undefined));
-    return { value, isCommitCertain };
+    return { value, isCommitCertain, explainRollback };
   } catch (error) {
     if (hasWorkStarted || prepareMode === "never" || !isMissingPreparedStatement(error))
       throw error;

@@ -44,6 +44,8 @@ export interface TransactionEnd {
   readonly value: unknown;
   /** False if a wrapper may have hidden a rollback or an error. */
   readonly isCommitCertain: boolean;
+  /** Returns the likely cause, once the transaction is known to have rolled back after all. */
+  readonly explainRollback?: (() => Error) | undefined;
 }
 
 /**

@@ -1,7 +1,12 @@
 import { assertNotPromise } from "../../base/options.js";
 import { type SanitizedError, sanitizeError, sanitizeString } from "../../base/sanitize-error.js";
 import { type SnoozeHold, type SnoozeJob } from "../../base/snooze-job.js";
-import { isCausedBy, isDiskFull, isDuplicateIdError } from "../../db/sql-errors.js";
+import {
+  isCausedBy,
+  isCausedByLostStatement,
+  isDiskFull,
+  isDuplicateIdError,
+} from "../../db/sql-errors.js";
 import { retryDelayMs } from "../../define/backoff.js";
 import type { RetryContext, RetryDecision } from "../../define/job-definition.js";
 import {
@@ -89,9 +94,16 @@ export function classifyError(thrown: unknown, leased: LeasedJob): Outcome {
   const isFinal =
     kind === "FailJob" || kind === "JobFailedError" || isQueueError(thrown, "STEP_MISUSED");
   if (isFinal && !leased.isErrorSourceUnclear) return { kind: "fail", error: thrown };
-  return isOutOfResources(thrown, leased.job)
-    ? postponeUntilFixed(thrown, leased)
-    : retryOrFail(thrown, leased);
+  return classifyRetryableError(thrown, leased);
+}
+
+function classifyRetryableError(error: unknown, leased: LeasedJob): Outcome {
+  // Preparing has ended, so the next run does not have this problem.
+  if (isCausedByLostStatement(error))
+    return { kind: "retry", error, delayMs: 0, isUncounted: true };
+  return isOutOfResources(error, leased.job)
+    ? postponeUntilFixed(error, leased)
+    : retryOrFail(error, leased);
 }
 
 /**

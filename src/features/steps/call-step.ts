@@ -5,7 +5,11 @@ import { runTraced } from "../../base/instrumentation.js";
 import { assertKnownOptions, checkFunction, checkInteger, MAX_INT32 } from "../../base/options.js";
 import { eventError, eventErrorWithStack, sanitizeString } from "../../base/sanitize-error.js";
 import { monotonicMs, startTimer } from "../../base/time.js";
-import { isConnectionRefused, isDuplicateIdError } from "../../db/sql-errors.js";
+import {
+  isCausedByLostStatement,
+  isConnectionRefused,
+  isDuplicateIdError,
+} from "../../db/sql-errors.js";
 import { type Backoff, callBackoff, DEFAULT_BACKOFF, parseBackoff } from "../../define/backoff.js";
 import type { RetryDecision } from "../../define/job-definition.js";
 import { callRetryIf, classifyError, isOutOfResources } from "../../engine/attempt/outcome.js";
@@ -331,12 +335,13 @@ function appendFailedTry(
 
 /**
  * True if the step failed through no fault of its own: the attempt was aborted or has ended, an id
- * sequence is out of sync with its table, or the server is out of resources. The step may succeed in
- * another run.
+ * sequence is out of sync with its table, a prepared statement was lost, or the server is out of
+ * resources. The step may succeed in another run.
  */
 const isInfrastructureError = (error: unknown, { abortReason, job }: LeasedJob): boolean =>
   abortReason !== undefined ||
   isDuplicateIdError(error) ||
+  isCausedByLostStatement(error) ||
   isOutOfResources(error, job) ||
   (isAttemptError(error) && error.jobId === job.id);
 

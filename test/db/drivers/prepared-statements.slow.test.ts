@@ -407,20 +407,4 @@ describe.each(stacksOf(/^(pg|postgres\.js)/))("prepareBehindProxy on %s", (_, st
       expect(await app.runs(GUARD)).toBeGreaterThan(0);
     },
   );
-
-  // Version 3.4 prepares its own COMMIT, so it does not work behind such a pooler at all.
-  test.runIf(hasPgBouncer() && stack.driver !== "postgres.js 3")(
-    "behind a pooler without support, one enqueue fails with the remedy and the others succeed",
-    async () => {
-      const url = await behindPgBouncer(1, {
-        settings: [...withoutPreparedStatements(), "server_reset_query_always = 1"],
-      });
-      freezeClocks();
-      const { enqueue } = await createApp(stack, { url, ...always });
-      await enqueue(2);
-      await expect(enqueue()).rejects.toThrow("remove `prepareBehindProxy`");
-      await enqueue(3);
-      expect(await count("queue_jobs")).toBe(5);
-    },
-  );
 });

@@ -1,0 +1,46 @@
+/** Ends preparing for a pool whose proxy turns out to lose prepared statements (ADR 0064). */
+import { getDrizzleIdentity } from "../destination.js";
+
+/** Shared by the app's connections of one pool, and by those that its workers open beside it. */
+export class ProxyTrust {
+  #hasLostStatement = false;
+  #driverOptions: object | undefined;
+
+  get hasLostStatement(): boolean {
+    return this.#hasLostStatement;
+  }
+
+  recordLoss(): void {
+    this.#hasLostStatement = true;
+    if (this.#driverOptions) Reflect.set(this.#driverOptions, "prepare", false);
+  }
+
+  /**
+   * Makes a loss turn off the `prepare` option of postgres.js too. Version 3.4 prepares its own
+   * COMMIT, and silently rolls back whenever that is lost.
+   */
+  extendTo(driverOptions: object): void {
+    this.#driverOptions = driverOptions;
+    if (this.#hasLostStatement) this.recordLoss();
+  }
+}
+
+const trustByAddress = new Map<string, ProxyTrust>();
+const trustByDrizzle = new WeakMap<object, ProxyTrust>();
+
+/** A node-postgres client does not know its pool, so its address stands for that. */
+export function getTrustOfClient(client: object): ProxyTrust {
+  const { host, port, database } = Object(Object(client).connectionParameters);
+  const address = `${host}:${port}/${database}`;
+  const trust = trustByAddress.get(address) ?? new ProxyTrust();
+  trustByAddress.set(address, trust);
+  return trust;
+}
+
+/** A postgres.js transaction knows neither its pool nor its address, only its Drizzle instance. */
+export function getTrustOfDrizzle(dbOrTx: object): ProxyTrust {
+  const identity = getDrizzleIdentity(dbOrTx);
+  const trust = trustByDrizzle.get(identity) ?? new ProxyTrust();
+  trustByDrizzle.set(identity, trust);
+  return trust;
+}
