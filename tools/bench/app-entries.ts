@@ -14,6 +14,7 @@ export interface AppSettings {
   readonly alwaysPrepares?: boolean;
   /** The option of postgres.js. */
   readonly prepare?: boolean;
+  readonly pollIntervalMs?: number;
   readonly poolSize?: number;
   /** The pool's idle timeout. The default, 0, keeps idle connections open. */
   readonly idleTimeoutMillis?: number;
