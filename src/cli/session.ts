@@ -29,5 +29,5 @@ export async function readSession(db: PgExecutor, tables: TableNames): Promise<S
 
 const READ_SESSION = statement(
   "read_session",
-  "select current_database()::text as database, date_part('epoch', statement_timestamp()) * 1000 as now",
+  "select current_database()::text as database, date_part('epoch', statement_timestamp()) * 1000::float8 as now",
 );

@@ -20,7 +20,7 @@ const LOCAL_GROUP_SQL = "(select groupid from pg_dist_local_group)";
 /** The shards of the table `on_nodes`, which the app distributes if its queues are on the nodes. */
 const nodeShardsSql = (table: string): string => `
     select shardid, int8range(shardminvalue::int, shardmaxvalue::int, '[]') as hashes, groupid = ${LOCAL_GROUP_SQL} as is_local
-    from pg_dist_shard join pg_dist_placement using (shardid) where logicalrelid = ${table}`;
+    from pg_dist_shard join pg_dist_placement using (shardid) where logicalrelid::oid = ${table}::oid`;
 
 /** Quotes text as a SQL string, whatever it contains. */
 export function dollarQuote(text: string): string {
@@ -106,13 +106,13 @@ const READ_LAYOUT = statement(
     where relid is not null
   ), source as (select prosrc from pg_proc where oid in (select function from queue_table)),
   target as (
-    select logicalrelid from pg_dist_partition join pg_class on pg_class.oid = logicalrelid
+    select logicalrelid from pg_dist_partition join pg_class on pg_class.oid = logicalrelid::oid
     where relnamespace = (select oid from pg_namespace where nspname = '${SCHEMA}')
       and relname = case ${LOCAL_GROUP_SQL} when 0 then 'on_coordinator' else 'on_nodes' end
       and exists (select from source where strpos(prosrc, relname) > 0)
   ), shard as materialized (${nodeShardsSql("(select logicalrelid from target)")})
   select json_build_object(
-    'managed', array(select name from queue_table join pg_dist_partition on logicalrelid = relid order by nth),
+    'managed', array(select name from queue_table join pg_dist_partition on logicalrelid::oid = relid order by nth),
     'unguarded', array(select name from queue_table where function is null or not exists (select from target) order by nth),
     'hasOtherServers', exists (select from pg_dist_node where groupid <> ${LOCAL_GROUP_SQL}),
     'isNode', ${LOCAL_GROUP_SQL} <> 0,

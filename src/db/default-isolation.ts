@@ -7,7 +7,7 @@ export const chooseLevelHint = (defaultLevel: string): string =>
 
 /** Saves the default that the pool's connect hooks have left, before a dedicated session sets its own. */
 export const SAVE_DEFAULT_LEVEL_SQL: string =
-  "select set_config('drizzle_queue.default_isolation', current_setting('default_transaction_isolation'), false);";
+  "select pg_catalog.set_config('drizzle_queue.default_isolation', pg_catalog.current_setting('default_transaction_isolation'), false);";
 
 export const DEFAULT_LEVEL_SQL: string =
   "coalesce(nullif(current_setting('drizzle_queue.default_isolation', true), ''), current_setting('default_transaction_isolation'))";

@@ -148,7 +148,7 @@ const GET_BACKEND_STATE = serverStatement(
       when state = 'idle' then 'idle'
       else 'working'
     end as activity,
-    date_part('epoch', clock_timestamp() - state_change) * 1000 as for_ms
+    date_part('epoch', clock_timestamp() - state_change) * 1000::float8 as for_ms
   from pg_catalog.pg_stat_get_activity(${withLoginRoleSql("$pid::int")})`,
 );
 

@@ -118,7 +118,6 @@ interface ServerSession {
   readonly applicationName: string;
 }
 
-/** Runs before our `search_path` is set, so all names are schema-qualified. */
 const GET_SERVER_SESSION = serverStatement(
   "server_session",
   "select pg_catalog.pg_backend_pid() as pid, pg_catalog.current_setting('application_name') as application_name",

@@ -25,7 +25,7 @@ interface Pool {
 /** In the simple protocol, the two times are equal only for the first statement of a transaction. */
 const FIND_OPEN_TRANSACTION = labelSql(
   "find_open_transaction",
-  "select 1 where transaction_timestamp() <> statement_timestamp()",
+  "select 1 where pg_catalog.transaction_timestamp() <> pg_catalog.statement_timestamp()",
 );
 
 /** The pending query rejects with the same error. Without a listener, the process would exit. */

@@ -29,9 +29,9 @@ const ROLE_READ_ONLY_SQL = `
   select split_part(setting_text, '=', 2)::boolean
   from pg_db_role_setting cross join unnest(setconfig) as setting_text
   where split_part(setting_text, '=', 1) = '${READ_ONLY_SETTING}'
-    and setdatabase in (0, (select oid from pg_database where datname = current_database()))
-    and setrole in (0, (select oid from pg_roles where rolname = session_user))
-  order by setrole = 0, setdatabase = 0
+    and setdatabase in (0::oid, (select oid from pg_database where datname = current_database()))
+    and setrole in (0::oid, (select oid from pg_roles where rolname = session_user))
+  order by setrole = 0::oid, setdatabase = 0::oid
   limit 1`;
 
 /**

@@ -33,7 +33,7 @@ export interface PolicyScope {
 const policiesSql = ({ table, role, command }: PolicyScope): string => `
   select from pg_policy
   where polrelid = ${table} and polcmd::text in ('*', ${command})
-    and exists (select from unnest(polroles) as policy_role where policy_role = 0 or pg_has_role(${role}, nullif(policy_role, 0), 'usage'))`;
+    and exists (select from unnest(polroles) as policy_role where policy_role = 0::oid or pg_has_role(${role}, nullif(policy_role, 0::oid), 'usage'))`;
 
 /** SQL condition: a permissive policy exists, so some rows may be accessible. */
 const hasPermissivePolicySql = (scope: PolicyScope): string =>
@@ -65,7 +65,7 @@ export interface RowSecurityReport {
 }
 
 const scope = {
-  table: "to_regclass(name)",
+  table: "to_regclass(name)::oid",
   role: "(select oid from pg_roles where rolname = current_user)",
   command: "letter",
 };

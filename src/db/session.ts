@@ -101,10 +101,11 @@ async function configureSession(
  * SET.
  */
 const DISABLE_TRANSACTION_TIMEOUT_SQL =
-  "select set_config(name, '0', false) from pg_settings where name = 'transaction_timeout'";
+  "select pg_catalog.set_config(name, '0', false) from pg_catalog.pg_settings where name = 'transaction_timeout'";
 
 /**
  * The settings that our statements need, whatever the defaults of the role and the database are.
+ * `search_path` is left alone, since the app's triggers and policies rely on it (`qualify.ts`).
  */
 const REQUIRED_PG_SETTINGS = [
   // Our statements find rows by index, or by ctids from an index scan. They are planned once,
@@ -114,7 +115,6 @@ const REQUIRED_PG_SETTINGS = [
   "enable_tidscan = on",
   "enable_nestloop = on",
   "jit = off",
-  "search_path = ''",
   // Our statements skip locked rows, so they wait only for rows that the app's triggers and foreign
   // keys touch.
   "lock_timeout = '500ms'",

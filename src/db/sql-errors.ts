@@ -70,8 +70,7 @@ const TRANSIENT_SQLSTATES = /^(08|25|26|28|40|53|55P03|57|58|72|XX)/;
 /**
  * Whether an app's trigger is broken regardless of the job's data, and must be fixed by its owner.
  *
- * Typically it cannot find a table (42P01), because our sessions have an empty `search_path`, or it
- * lacks a privilege (42501).
+ * Typically it cannot find a table (42P01), or it lacks a privilege (42501).
  */
 export function isBrokenTriggerError(error: unknown): boolean {
   const { code = "08000", where } = findServerError(error) ?? {};

@@ -23,7 +23,7 @@ const INSUFFICIENT_PRIVILEGE = "42501";
 
 /** `progress` differs for each transaction, each statement, and each chunk of a COPY. */
 const waitingForClientSql = (pid: string): string => `
-  select pid, date_part('epoch', clock_timestamp() - state_change) * 1000 as stalled_ms,
+  select pid, date_part('epoch', clock_timestamp() - state_change) * 1000::float8 as stalled_ms,
     concat_ws(' ', pid, extract(epoch from xact_start), extract(epoch from state_change), wait_event, (
       select bytes_processed from pg_catalog.pg_stat_progress_copy as copy where copy.pid = backend.pid
     )) as progress
@@ -39,12 +39,12 @@ const FIND_STALLED = serverStatement(
   ),
   marker as materialized (
     select pid, max(objid::bigint) as limit_ms from pg_catalog.pg_locks
-    where locktype = 'advisory' and classid = ${MARKER_LOCK_CLASS} and objsubid = 2 and mode = 'ShareLock'
+    where locktype = 'advisory' and classid = ${MARKER_LOCK_CLASS}::oid and objsubid = 2 and mode = 'ShareLock'
       -- Reading pg_locks briefly blocks the lock manager, so a healthy server is spared that.
       and exists (select from waiting)
     group by pid
   )
-  select pid, progress, stalled_ms as stalled, limit_ms - stalled_ms as remaining
+  select pid, progress, stalled_ms as stalled, limit_ms::float8 - stalled_ms as remaining
   from waiting join marker using (pid)`,
 );
 

@@ -1,5 +1,6 @@
 /** Defines SQL statements from templates, and encodes their parameters. */
 import type { Statement, Value } from "./executor.js";
+import { qualifyBuiltIns } from "./qualify.js";
 import { fingerprint, type TableNames } from "./table-names.js";
 
 /** The values of a statement's parameters, by their names. */
@@ -71,7 +72,7 @@ type CompiledTemplate = (values: Values) => Statement;
 
 /**
  * Compiles a SQL template: `{jobs}` becomes a table name, `{channel}` the NOTIFY channel, and
- * `$name` a numbered parameter.
+ * `$name` a numbered parameter. Built-in functions and operators get their schema.
  *
  * Line comments and breaks are stripped before names are substituted, because a quoted name may
  * contain `--`.
@@ -79,7 +80,7 @@ type CompiledTemplate = (values: Values) => Statement;
 function compileTemplate(name: string, text: string, tables: TableNames): CompiledTemplate {
   const parameters: string[] = [];
   const compact = text.replaceAll(/--.*$/gm, "").replaceAll(/\s+/g, " ").trim();
-  const final = compact
+  const final = qualifyBuiltIns(compact)
     .replaceAll(/\$([a-z]\w*)/gi, (_, parameter: string) => {
       if (!parameters.includes(parameter)) parameters.push(parameter);
       return `$${parameters.indexOf(parameter) + 1}`;

@@ -135,7 +135,7 @@ export const MARKER_LOCK_CLASS = 0x64727a71;
  * it if it stalls for `limitMs` (`stalled-transactions.ts`). The lock is shared and never waits.
  */
 export const markerLockSql = (scope: "transaction" | "session", limitMs: string | number): string =>
-  `pg_catalog.pg_try_advisory${scope === "session" ? "" : "_xact"}_lock_shared(${MARKER_LOCK_CLASS}, least(ceil(${limitMs}::float8), ${2 ** 31 - 1})::int)`;
+  `pg_catalog.pg_try_advisory${scope === "session" ? "" : "_xact"}_lock_shared(${MARKER_LOCK_CLASS}, least(pg_catalog.ceil(${limitMs}::float8), ${2 ** 31 - 1})::int)`;
 
 const CAP_TIMEOUTS_SQL = `
   ${markerLockSql("transaction", "$ms")} as marker,

@@ -110,7 +110,7 @@ const DELETE_INSERTED_JOBS = statement(
 export const NOTIFY_WRITTEN_JOBS_SQL = notifyWorkersSql(
   `select queue, name, count(*) as jobs, min(due_at) as due from written
     where due_at <= (
-      select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+      select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
       from {workers} where waiting and ${WORKER_IS_ALIVE}
     )
     group by queue, name`,

@@ -119,7 +119,7 @@ const valuesFromParams = (wakeMode: WakeMode): InsertSource => ({
  */
 const RETURNING_BY_WAKE_MODE = {
   now: `job.id::text as id, ${notifyWorkersOfJobSql()} as woken`,
-  telling: `concat_ws(' ', job.id, case when ${notifyWorkersOfJobSql()} <> '{}' then null when ${USES_TRANSACTION_SNAPSHOT} then null else 'no_worker' end) as id`,
+  telling: `concat_ws(' ', job.id, case when cardinality(${notifyWorkersOfJobSql()}) > 0 then null when ${USES_TRANSACTION_SNAPSHOT} then null else 'no_worker' end) as id`,
   quiet: "job.id::text as id",
   later: `job.id::text as id, ${notifyWorkersOfJobSql(dueBeforeNextPollSql(DELAYED_DUE_AT_SQL))} as woken`,
 };

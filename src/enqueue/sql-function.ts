@@ -279,7 +279,7 @@ const ENQUEUE_UNIQUE_FUNCTION: SqlFunction = {
     ),
   ],
   loopBody: `
-  new_keep_ms := ceil(date_part('epoch', $keep_key) * 1000);
+  new_keep_ms := ceil(date_part('epoch', $keep_key) * 1000::float8);
   with added as (${markExpiredKeysSql("select $name as name, $idempotency_key as idempotency_key, new_keep_ms as keep_key_ms")}
   ),${RELEASE_EXPIRED_KEYS.ctes}
   select concat(${RELEASE_EXPIRED_KEYS.barrier}) into freed;${findOrInsertSql(RAISE_IF_BEING_CANCELLED, [...SUPPORTED_OPTIONS, "freeing"])}`,

@@ -45,4 +45,4 @@ export const notifyWorkersOfJobSql = (condition = ""): string =>
  * interval by up to 20%.
  */
 export const dueBeforeNextPollSql = (due: string): string =>
-  `and ${due} <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'`;
+  `and ${due} <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'`;

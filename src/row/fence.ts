@@ -25,7 +25,7 @@ export interface Attempt {
  * SQL for a timestamp in epoch microseconds. `extract` returns numeric, so no precision is lost.
  */
 export const epochMicrosSql = (instant: string): string =>
-  `(extract(epoch from ${instant}) * 1000000)::bigint`;
+  `(extract(epoch from ${instant}) * 1000000::numeric)::bigint`;
 
 /**
  * SQL condition: the row matches a fencing token. `float8` represents epoch microseconds exactly

@@ -91,7 +91,7 @@ export interface StoredJobDetails extends StoredJob {
 /** Infinite timestamps are clamped to the range of `Date`. */
 export function epochMsToDate(at: number | string): Date {
   const ms = Math.max(-MAX_DATE_MS, Math.min(Number(at), MAX_DATE_MS));
-  // `date_part('epoch', …) * 1000` rounds three times, so it can fall just short of a whole
+  // `date_part('epoch', …) * 1000::float8` rounds three times, so it can fall just short of a whole
   // millisecond, which `Date` would truncate.
   const isWhole = Math.abs(ms - Math.round(ms)) <= 1.5 * Number.EPSILON * Math.abs(ms);
   return new Date(isWhole ? Math.round(ms) : ms);

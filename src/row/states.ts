@@ -241,5 +241,5 @@ export const displayWaitReasonSql = (whenDue: string): string => `
  * rounded down and future times up, so that rounding never changes whether a job is due.
  */
 export const dueEpochMsSql = (time: string): string =>
-  `case when ${time} <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000)::bigint
-    when ${time} < to_timestamp(${MAX_DATE_MS / 1_000}) then ceil(date_part('epoch', ${time}) * 1000)::bigint end`;
+  `case when ${time} <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint
+    when ${time} < to_timestamp(${MAX_DATE_MS / 1_000}) then ceil(date_part('epoch', ${time}) * 1000::float8)::bigint end`;

@@ -31,7 +31,7 @@ const CAN_SET_RELOPTIONS = statement(
   "may_set_storage",
   `
   select pg_has_role(relowner, 'usage') and not pg_is_in_recovery() as may_be_set
-  from pg_class where oid = $jobs::text::regclass and reloptions is null and relkind = 'r'`,
+  from pg_class where oid = $jobs::text::regclass::oid and reloptions is null and relkind = 'r'`,
 );
 
 const RELOPTIONS_SQL = STORAGE_SETTINGS.join(", ");

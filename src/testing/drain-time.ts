@@ -271,7 +271,7 @@ interface QueuedJobTimes extends JobLeaseRef {
   readonly isChild: boolean;
 }
 
-const toMsSql = (time: string): string => `(date_part('epoch', ${time}) * 1000)`;
+const toMsSql = (time: string): string => `(date_part('epoch', ${time}) * 1000::float8)`;
 
 const NEXT_STEP_DUE_AT_SQL = `(
   select min(due_at) from {steps} as step where job_id = job.id and ended_at is null and ${belongsToCurrentJob("step")}
@@ -282,7 +282,7 @@ const LIST_DUE_TIMES = statement(
   `
   select json_build_object(
     'id', id, 'leaseVersion', lease_version, 'isChild', parent_id is not null,
-    'createdMs', case when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000) else 0 end,
+    'createdMs', case when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8) else 0 end,
     'dueAtMs', ${toMsSql("available_at")},
     'dueInMs', ${toMsSql("available_at")} - ${toMsSql("statement_timestamp()")},
     'waitInMs', ${toMsSql(NEXT_STEP_DUE_AT_SQL)} - ${toMsSql("statement_timestamp()")}
@@ -342,7 +342,7 @@ const MAKE_JOBS_DUE_NOW = statement(
     for no key update of job skip locked
   )
   update {jobs} as job
-  set ${setDueAt("statement_timestamp() - ($count::int + 1 - later.ordinal) * interval '1 microsecond'")},
+  set ${setDueAt("statement_timestamp() - ($count::int + 1 - later.ordinal)::float8 * interval '1 microsecond'")},
     start_by = case when isfinite(available_at) then start_by - (available_at - statement_timestamp()) else start_by end
   from later where job.id = later.id
   returning job.id`,
@@ -387,7 +387,7 @@ const ADVANCE_TIME = statement(
     where id = any(array(select id from {jobs} where ${IS_DUE_WITH_DEADLINE} for no key update skip locked))
   ),
   kept_keys as (
-    update {jobs} set keep_key_ms = greatest(keep_key_ms - $ms::float8, 0)
+    update {jobs} set keep_key_ms = greatest(keep_key_ms::float8 - $ms::float8, 0)
     where id = any(array(select id from {jobs} where keep_key_ms > 0 and ${isFinished()} for no key update skip locked))
   )
   update {steps} set due_at = due_at - $ms::float8 * interval '1 millisecond'

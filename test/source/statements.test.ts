@@ -3,13 +3,16 @@
  * change can affect many of them, and the snapshot diff shows which. Update with `vitest run -u`.
  */
 import { readdirSync, readFileSync } from "node:fs";
-import { afterAll, expect, test, vi } from "vitest";
+import { afterAll, expect, onTestFinished, test, vi } from "vitest";
 import { beginWithSettingsSql, sessionSetupSql } from "../../src/db/session.js";
 import type * as Statements from "../../src/db/statement.js";
 import { preparedName } from "../../src/db/statement.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
+import { bareSql } from "../support/bare-sql.js";
+import { createDatabase } from "../support/database.js";
 import { compactSql, formatSql } from "../support/format-sql.js";
+import { createLookAlikes, findCapture } from "../support/look-alikes.js";
 import { STATEMENT_CALLS, STATEMENT_SHAPES } from "../support/statement-shapes.js";
 
 const { texts, shaped, caller } = vi.hoisted(() => {
@@ -117,6 +120,42 @@ test("different statements have different names, even after truncation to 63 byt
     ({ name, text }) => textOf.get(truncatedName(name)) !== compactSql(text),
   );
   expect(clashing.map(({ name, file }) => `${name} in ${file}`)).toEqual([]);
+});
+
+/** Every statement as it is sent. Parameters are not bound, so any value will do. */
+const { statement } = await vi.importActual<typeof Statements>("../../src/db/statement.js");
+const ANY_VALUES: Statements.Values = new Proxy({}, { get: () => null });
+const sent = [...byName.values()]
+  .filter(({ name }) => !name.startsWith("("))
+  .map(({ name, text }) => statement(name, text)(tableNames(), ANY_VALUES).text);
+
+test("no function or operator of the app can capture a call in any statement", async () => {
+  const database = await createDatabase();
+  const client = await database.pool.connect();
+  onTestFinished(async () => {
+    client.release();
+    await database.drop();
+  });
+  await createLookAlikes(client);
+  expect(await findCapture(client, "select to_json(1)")).toContain("is a procedure");
+  expect(await findCapture(client, "select 1::float8 * 2")).toContain("only a shell");
+
+  // Stand-ins for the catalogs of Citus.
+  await client.query(`create table pg_dist_partition (logicalrelid regclass);
+    create table pg_dist_shard (logicalrelid regclass, shardid bigint, shardminvalue text, shardmaxvalue text);
+    create table pg_dist_placement (shardid bigint, groupid int);
+    create table pg_dist_node (groupid int);
+    create table pg_dist_local_group (groupid int)`);
+  const scripts = `${sessionSetupSql("main", 1)};${beginWithSettingsSql(1)}`.split(";");
+  const captures = new Set<string | undefined>();
+  for (const sql of [...sent, ...scripts])
+    if (
+      !/^\s*(begin|set|alter|discard|lock) /.test(bareSql(sql)) &&
+      !sql.includes(":prevent_commit ")
+    )
+      captures.add(await findCapture(client, sql));
+  // To fix an operator, cast its operands: `$ms::float8 * 2::float8`, not `$ms::float8 * 2`.
+  expect([...captures].filter(Boolean)).toEqual([]);
 });
 
 test.for(folders)("the SQL statements of %s match the snapshot", async (folder) => {

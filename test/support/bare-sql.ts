@@ -1,2 +1,5 @@
-/** Removes the comments that name our statements, so that a pattern can match the start of the SQL. */
-export const bareSql = (sql: string): string => sql.replaceAll(/\/\* drizzle-queue:\w+ \*\/ /g, "");
+/** Returns SQL as the source has it: without its name, and without the schema of built-ins. */
+export const bareSql = (sql: string): string =>
+  sql
+    .replaceAll(/\/\* drizzle-queue:\w+ \*\/ |pg_catalog\.(?=\w+\()/g, "")
+    .replaceAll(/operator\(pg_catalog\.(.+?)\)/g, "$1");

@@ -50,7 +50,7 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   READ_PRUNED_JOB_OWNERS: BOOLEANS,
   FIND_IDS_BY_KEY: ["idempotency", "ordering"],
   FIND_JOBS: ["idempotency", "ordering"],
-  FIND_UNREFERENCED_JOBS: ["not exists (select from holder)"],
+  FIND_UNREFERENCED_JOBS: ["not exists (select from pg_class)"],
   COMMIT_GUARD_STATEMENT: BOOLEANS.flatMap((recordsKey) =>
     BOOLEANS.map((hasResultOrProgress) => ({ recordsKey, hasResultOrProgress })),
   ),

@@ -81,7 +81,7 @@ const deleteJobsSql = (hasOutput: boolean): string => `
   ${MARK_SUPERSEDED_CTE},
   deleted_jobs as (
     delete from {jobs} where id = any(array(select id from target))
-    returning id, name, idempotency_key, input_hash, outcome, finished_at, finished_at + ${msIntervalSql("keep_key_ms")} as expires_at
+    returning id, name, idempotency_key, input_hash, outcome, finished_at, finished_at + ${msIntervalSql("keep_key_ms::float8")} as expires_at
   ),
   deleted_steps as (delete from {steps} where ${belongsToTargetSql("steps")} returning job_id),
   ${hasOutput ? `deleted_output as (delete from {output} where ${belongsToTargetSql("output")} returning job_id),` : ""}

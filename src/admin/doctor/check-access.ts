@@ -113,7 +113,7 @@ const QUEUE_OBJECTS_SQL = `
   from relation
   union all
   select 'sequence', format('%I.%I', $schema::text, owned.relname), relation.oid, coalesce(owned.relacl, acldefault('s', owned.relowner))
-  from relation join pg_depend on refclassid = 'pg_class'::regclass and refobjid = relation.oid and classid = 'pg_class'::regclass
+  from relation join pg_depend on refclassid = 'pg_class'::regclass::oid and refobjid = relation.oid and classid = 'pg_class'::regclass::oid
     join pg_class as owned on owned.oid = objid and owned.relkind = 'S'
   union all
   select 'function', format('%I.%I(%s)', $schema::text, proname, oidvectortypes(proargtypes)), null, coalesce(proacl, acldefault('f', proowner))
@@ -139,16 +139,16 @@ const FIND_UNTRUSTED_GRANTS = statement(
   "exposed_objects",
   `
   with relation as (
-    select * from pg_class where oid in (select to_regclass(name) from unnest($tables::text::text[]) as name)
+    select * from pg_class where oid in (select to_regclass(name)::oid from unnest($tables::text::text[]) as name)
   )
   select json_build_object('role', role, 'kind', kind, 'name', name,
-    'grantee', case grantee when 0 then 'public' else quote_ident(pg_get_userbyid(grantee)) end,
+    'grantee', case grantee when 0::oid then 'public' else quote_ident(pg_get_userbyid(grantee)) end,
     'membership', quote_ident(pg_get_userbyid(roleid)), 'isRestricted', ${IS_RESTRICTED_BY_RLS_SQL},
     'controlsJobs', has_column_privilege(rolname::name, $jobs::text, 'payload', 'select')
       or has_column_privilege(rolname::name, $jobs::text, 'status', 'update'))::text as exposure
   from (${UNTRUSTED_ROLES_SQL}) as untrusted cross join (${QUEUE_OBJECTS_SQL}) as object cross join lateral (${GRANTEES_SQL}) as granted
-    left join pg_auth_members on member = untrusted.oid and grantee <> untrusted.oid and pg_has_role(roleid, nullif(grantee, 0), 'usage')
-  where grantee = 0 or pg_has_role(untrusted.oid, nullif(grantee, 0), 'usage')
+    left join pg_auth_members on member = untrusted.oid and grantee <> untrusted.oid and pg_has_role(roleid, nullif(grantee, 0::oid), 'usage')
+  where grantee = 0::oid or pg_has_role(untrusted.oid, nullif(grantee, 0::oid), 'usage')
   order by role, name`,
 );
 
@@ -185,7 +185,7 @@ const LIST_GRANTEES = statement(
   select rolname::text as role from pg_roles where oid in (
     select refobjid from pg_shdepend
     where dbid = (select oid from pg_database where datname = current_database())
-      and classid = 'pg_class'::regclass and deptype = 'a' and objid = (
+      and classid = 'pg_class'::regclass::oid and deptype = 'a' and objid = (
         select pg_class.oid from pg_class join pg_namespace on pg_namespace.oid = relnamespace
         where nspname = $schema::text::name and relname = $jobs::text::name
       )

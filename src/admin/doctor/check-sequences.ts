@@ -2,6 +2,7 @@
 
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
 import type { Executor } from "../../db/executor.js";
+import { qualifyBuiltIns } from "../../db/qualify.js";
 import { labelSql, pgTextArray, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { childIdsSql } from "../../row/steps.js";
@@ -169,7 +170,9 @@ export async function findLaggingSequences(
     const readable = columns.filter(([sourceTable]) => access[sourceTable].mayRead);
     const text = labelSql(
       "check_sequence",
-      `select ${nextValueSql(name, maySelect)}::text as next, ${highestIdSql(readable, tables, true)}::text as highest`,
+      qualifyBuiltIns(
+        `select ${nextValueSql(name, maySelect)}::text as next, ${highestIdSql(readable, tables, true)}::text as highest`,
+      ),
     );
     const [found] = await executor.run({ name: `drizzle_queue_ids_of_${table}`, text, values: [] });
     const [next, highest] = [Number(found?.["next"]), Number(found?.["highest"])];

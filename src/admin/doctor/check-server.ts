@@ -124,7 +124,7 @@ const SERVER_INFO_QUERY = statement(
   "server_facts",
   `
   select to_json(info)::text as info from (
-    select date_part('epoch', statement_timestamp()) * 1000 as now, current_setting('server_version') as version,
+    select date_part('epoch', statement_timestamp()) * 1000::float8 as now, current_setting('server_version') as version,
       current_database() as database,
       pg_is_in_recovery() or ${defaultSettingSql("default_transaction_read_only")} = 'on' as "isReadOnly",
       ${defaultSettingSql("autovacuum")} = 'on' and ${defaultSettingSql("track_counts")} = 'on' as "hasAutovacuum",

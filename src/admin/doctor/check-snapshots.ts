@@ -63,10 +63,10 @@ const FIND_SNAPSHOT_HOLDERS = statement(
   with holder as materialized (${SNAPSHOT_HOLDERS_SQL})
   select to_json(oldest)::text as holder from (
     select kind, id, role, application, database, state, greatest(xid_age, xmin_age) as transactions,
-      date_part('epoch', statement_timestamp() - since) * 1000 as ms
+      date_part('epoch', statement_timestamp() - since) * 1000::float8 as ms
     from holder
     where coalesce(
-      since <= statement_timestamp() - $ms::int * interval '1 millisecond',
+      since <= statement_timestamp() - $ms::float8 * interval '1 millisecond',
       -- New snapshots inherit the xmin of the oldest writing transaction, so report only that transaction.
       xid_age >= $transactions::int or xmin_age >= $transactions::int and xmin_age > all(select xid_age from holder where xid_age is not null)
     )

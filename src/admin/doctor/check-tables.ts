@@ -100,5 +100,5 @@ const FIND_QUEUE_TABLES = serverStatement(
   "find_queue_tables",
   `select nspname::text as schema, left(relname, -4) as prefix
     from pg_attribute join pg_class as relation on relation.oid = attrelid join pg_namespace as namespace on namespace.oid = relnamespace
-    where attname = 'lease_version' and relname like '%jobs' and relkind in ('r', 'p') order by 1, 2 limit 5`,
+    where attname = 'lease_version' and relname like '%jobs'::text and relkind in ('r', 'p') order by 1, 2 limit 5`,
 );

@@ -136,7 +136,7 @@ const TABLE_INDEXES_SQL = `
     where attrelid = indrelid and (attnum = any(indkey) or attnum in (
       -- The catalog records the columns of expressions and predicates as dependencies only.
       select refobjsubid from pg_depend
-      where classid = 'pg_class'::regclass and objid = indexrelid and refclassid = 'pg_class'::regclass and refobjid = indrelid
+      where classid = 'pg_class'::regclass::oid and objid = indexrelid and refclassid = 'pg_class'::regclass::oid and refobjid = indrelid
     ))
   ))) from pg_index join pg_class as entry on entry.oid = indexrelid where indrelid = relation.oid`;
 
@@ -148,7 +148,7 @@ const TABLE_INFO_QUERY = statement(
       coalesce((${TABLE_INDEXES_SQL}), '[]') as indexes,
       coalesce(n_tup_upd, 0) as updates, coalesce(n_tup_hot_upd, 0) as "hotUpdates",
       coalesce(n_live_tup, 0) as "liveRows", coalesce(n_dead_tup, 0) as "deadRows",
-      date_part('epoch', greatest(last_vacuum, last_autovacuum)) * 1000 as "vacuumedAt"
+      date_part('epoch', greatest(last_vacuum, last_autovacuum)) * 1000::float8 as "vacuumedAt"
     from pg_class as relation left join pg_stat_all_tables as stats on stats.relid = relation.oid
     where relation.relnamespace = (select oid from pg_namespace where nspname = $schema::text)
       and relation.relname = any($names::text::text[]) and relkind in ('r', 'p')

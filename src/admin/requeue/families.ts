@@ -237,7 +237,7 @@ const jobStepsSql = (readsJournal: boolean): string => `
   with ${JOB_STEPS_CTE}, ${MARK_STEPS_TO_RERUN_CTE}
   select coalesce(json_agg(json_build_object(
     'id', id, 'kind', kind, 'name', name, 'isPending', ended_at is null, 'hasFailed', has_failed, 'hasLostRace', has_lost_race,
-    'endedAtUs', date_part('epoch', ended_at) * 1e6,
+    'endedAtUs', date_part('epoch', ended_at) * 1e6::float8,
     'isOverdue', (message is not null and due_at <= statement_timestamp()) is true,
     'isLastFailure', has_failed and coalesce(ended_at, 'infinity') = last_failure,
     'isMovedPast', has_later_step or has_lost_race or (kind = 'error' and value ? 'next'), 'hasLaterSuccess', has_later_success, 'isRewound', is_rewound,

@@ -45,9 +45,9 @@ export interface KeyIndex {
 const RECORD_COLUMNS: Readonly<Record<KeyTable, string>> = {
   jobs: "name",
   processedKeys: `name, regexp_replace(idempotency_key, ${RELEASED_KEY_MARKER} || '[0-9a-f-]{36}$', '') as key,
-    ${keyOutcomeSql()} as outcome, ${deletedOutcomeSql()} is not null as "isDeleted", date_part('epoch', processed_at) * 1000 as "finishedMs",
+    ${keyOutcomeSql()} as outcome, ${deletedOutcomeSql()} is not null as "isDeleted", date_part('epoch', processed_at) * 1000::float8 as "finishedMs",
     coalesce(expires_at > statement_timestamp(), true) and idempotency_key !~ (${RELEASED_KEY_MARKER} || '[0-9a-f-]{36}$') as "isKeyInUse"`,
-  journal: `name, idempotency_key as key, outcome, false as "isDeleted", date_part('epoch', finished_at) * 1000 as "finishedMs", false as "isKeyInUse"`,
+  journal: `name, idempotency_key as key, outcome, false as "isDeleted", date_part('epoch', finished_at) * 1000::float8 as "finishedMs", false as "isKeyInUse"`,
 };
 
 export const idempotencyIndex = (table: KeyTable): KeyIndex => ({
@@ -80,7 +80,7 @@ function wantedRowsSql({ table, key, where }: KeyIndex): string {
   return table === "processedKeys" ? `${uses} union all ${RELEASED_KEY_USES_SQL}` : uses;
 }
 
-const tenantPrefixSql = (key: string): string => `substring(${key} from $tenant_pattern::text)`;
+const tenantPrefixSql = (key: string): string => `substring(${key}, $tenant_pattern::text)`;
 
 /**
  * 1. List the job names or queues in the index.

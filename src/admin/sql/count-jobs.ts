@@ -122,17 +122,17 @@ const COUNT_JOBS_SQL = `
   from (
     select queue, name,
       ${sumByStateSql("due")} as due,
-      date_part('epoch', min(oldest_at) filter (where state = 'due')) * 1000 as oldest_due_at,
+      date_part('epoch', min(oldest_at) filter (where state = 'due')) * 1000::float8 as oldest_due_at,
       ${sumByStateSql("scheduled")} as scheduled,
       ${sumByStateSql("blocked")} as blocked,
       ${sumByStateSql("running")} as running,
       ${sumByStateSql("lost")} as lost,
-      date_part('epoch', min(oldest_at) filter (where state = 'lost')) * 1000 as oldest_lost_at,
+      date_part('epoch', min(oldest_at) filter (where state = 'lost')) * 1000::float8 as oldest_lost_at,
       ${sumByStateSql("failed")} as failed,
       ${sumByStateSql("due", "unreadable")} as unreadable,
       ${sumByStateSql("due", "limited")} as limited,
-      bool_or(max(scanned) >= $limit::int) over (partition by queue)
-        or sum(${sumByStateSql("failed")}) over () >= $failed_limit::int as is_at_least,
+      bool_or(max(scanned)::bigint >= $limit::int) over (partition by queue)
+        or sum(${sumByStateSql("failed")}) over () >= $failed_limit::int::numeric as is_at_least,
       exists (select from {controls} as control where control.queue = counted.queue and paused_at is not null) as is_paused
     from counted group by queue, name
     order by queue, name

@@ -99,9 +99,9 @@ const LATELY_RUN_SQL = `
 const JOB_DIAGNOSTICS_SQL = `
   select to_json(found)::text as job from (
     select ${STORED_JOB_COLUMNS}, error_history -> -1 ->> 'step' as error_step, ${START_DEADLINE_SQL} as start_by,
-      date_part('epoch', statement_timestamp()) * 1000 as now,
-      (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
-      (select date_part('epoch', max(held_until)) * 1000 from (${THROTTLED_QUEUES_SQL}) as throttle where throttle.queue = job.queue) as throttled_until,
+      date_part('epoch', statement_timestamp()) * 1000::float8 as now,
+      (select date_part('epoch', paused_at) * 1000::float8 from {controls} as control where control.queue = job.queue) as paused_at,
+      (select date_part('epoch', max(held_until)) * 1000::float8 from (${THROTTLED_QUEUES_SQL}) as throttle where throttle.queue = job.queue) as throttled_until,
       exists (
         select from {workers} where ${WORKER_IS_ALIVE} and job.name = any(names)
           -- A worker removes paused queues from its row.
@@ -115,7 +115,7 @@ const JOB_DIAGNOSTICS_SQL = `
         when ordering_key is not null then (${blockingFailedJobSql("job.queue", "job.ordering_key")}) end as blocking_job_id,
       ${LIMIT_STATE_SQL} as queue_limit,
       case when ${IS_PAYLOAD_INVALID_SQL} then json_build_object(
-        'since', date_part('epoch', ${PAYLOAD_INVALID_SINCE_SQL}) * 1000, 'workers', ${triedWorkerCountSql}
+        'since', date_part('epoch', ${PAYLOAD_INVALID_SINCE_SQL}) * 1000::float8, 'workers', ${triedWorkerCountSql}
       ) end as unreadable,
       (select count(*) from (
         select from generate_series(0, job.priority) as level(priority) cross join lateral (

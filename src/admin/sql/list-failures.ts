@@ -102,7 +102,7 @@ const LIST_FAILURES_SQL = `
   ),
   share as materialized (
     select total.exceeds_scan_limit as is_sampled, case when not total.exceeds_scan_limit then $scan_limit::int else (
-      select greatest(1, ${SAMPLES_PER_JOB_NAME_SQL} + sum(greatest(0, ${SAMPLES_PER_JOB_NAME_SQL} - jobs)) / greatest(1, count(*) filter (where jobs > ${SAMPLES_PER_JOB_NAME_SQL})))
+      select greatest(1, (${SAMPLES_PER_JOB_NAME_SQL})::numeric + sum(greatest(0, ${SAMPLES_PER_JOB_NAME_SQL} - jobs)) / greatest(1, count(*) filter (where jobs > ${SAMPLES_PER_JOB_NAME_SQL}))::numeric)
       from size
     ) end as max_rows
     from (
@@ -129,10 +129,10 @@ const LIST_FAILURES_SQL = `
     'count', (select count(distinct error_hash) from source_group where $errorHash::bigint is null or error_hash = $errorHash::bigint),
     'isAtLeast', (select is_sampled from share),
     'groups', (select coalesce(json_agg(json_build_object(
-      'error', to_hex(error_hash), 'jobs', jobs, 'firstMs', date_part('epoch', first_at) * 1000,
+      'error', to_hex(error_hash), 'jobs', jobs, 'firstMs', date_part('epoch', first_at) * 1000::float8,
       'of', (select json_agg(json_build_object('queue', queue, 'name', name) order by last_at desc, queue, name)
         from source_group where source_group.error_hash = found.error_hash),
-      'latest', (select json_build_object('id', id, 'name', name, 'ms', date_part('epoch', finished_at) * 1000,
+      'latest', (select json_build_object('id', id, 'name', name, 'ms', date_part('epoch', finished_at) * 1000::float8,
           'lastError', coalesce(last_error, ''))
         from {jobs} where ${hasOutcome("failed")} and ${isFinished()} and finished_at = found.last_at and ${ERROR_FINGERPRINT_SQL} = found.error_hash
         order by id desc limit 1)

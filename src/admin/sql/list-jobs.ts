@@ -64,7 +64,7 @@ interface ListJobsResult {
  * of the session's TimeZone and DateStyle.
  */
 export const epochMicrosTextSql = (column: string): string =>
-  `case when isfinite(${column}) then trunc(extract(epoch from ${column}) * 1000000)::text else ${column}::text end`;
+  `case when isfinite(${column}) then trunc(extract(epoch from ${column}) * 1000000::numeric)::text else ${column}::text end`;
 
 /**
  * SQL that converts `$at` from microseconds back to a timestamp. Interval multiplication uses a
@@ -72,8 +72,8 @@ export const epochMicrosTextSql = (column: string): string =>
  * separately, in UTC.
  */
 const CURSOR_TIMESTAMP_SQL = `case when $at::text like '%infinity' then $at::text::timestamptz else (
-  'epoch'::timestamp + div($at::text::numeric, 86400000000)::int * interval '1 day'
-    + mod($at::text::numeric, 86400000000)::bigint * interval '1 microsecond'
+  'epoch'::timestamp + div($at::text::numeric, 86400000000)::float8 * interval '1 day'
+    + mod($at::text::numeric, 86400000000)::float8 * interval '1 microsecond'
 ) at time zone 'UTC' end`;
 
 export const toCursorParams = ({ at, id, queue, priority, key }: PageCursor): Values => ({

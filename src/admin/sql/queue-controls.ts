@@ -54,7 +54,7 @@ const RESUME_QUEUE = statement(
 const LIST_PAUSED_QUEUES = statement(
   "list_paused_queues",
   `
-  select queue, date_part('epoch', paused_at) * 1000 as at from {controls}
+  select queue, date_part('epoch', paused_at) * 1000::float8 as at from {controls}
   where paused_at is not null order by queue`,
 );
 
@@ -118,9 +118,9 @@ const LIST_WORKERS = statement(
   "list_workers",
   `
   select to_json(worker)::text as worker from (
-    select id, queues, names, date_part('epoch', started_at) * 1000 as "startedAt",
+    select id, queues, names, date_part('epoch', started_at) * 1000::float8 as "startedAt",
       -- A worker in idle mode sets seen_at to a future time.
-      date_part('epoch', least(seen_at, statement_timestamp())) * 1000 as "seenAt", ${WORKER_IS_ALIVE} as "isAlive"
+      date_part('epoch', least(seen_at, statement_timestamp())) * 1000::float8 as "seenAt", ${WORKER_IS_ALIVE} as "isAlive"
     from {workers}
   ) as worker order by worker."startedAt", worker.id`,
 );

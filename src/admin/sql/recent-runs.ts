@@ -50,7 +50,7 @@ const recentRunsSql = (hasActivity: boolean): string => `
     select queue, greatest(
       (array_agg(gap order by gap desc))[2],
       max(least(gap, case when (select count(*) from finished) < ${MAX_ROWS_READ} then interval '5 minutes' end))
-        filter (where ran_at + 2 * gap > statement_timestamp())
+        filter (where ran_at + 2::float8 * gap > statement_timestamp())
     ) as gap
     from run where gap is not null group by queue
   )
@@ -58,9 +58,9 @@ const recentRunsSql = (hasActivity: boolean): string => `
     select queue, name,
       -- A job's own time is exact, so a statistic counts only if it is of a later minute.
       date_part('epoch', case when max(ran_at) filter (where gap is not null) >= max(ran_at) - interval '1 minute'
-        then max(ran_at) filter (where gap is not null) else max(ran_at) end) * 1000 as "lastRunMs",
-      date_part('epoch', max(available_at)) * 1000 as "reachedMs",
-      greatest(0, date_part('epoch', (select gap from usual where usual.queue = run.queue)) * 1000) as "usualGapMs"
+        then max(ran_at) filter (where gap is not null) else max(ran_at) end) * 1000::float8 as "lastRunMs",
+      date_part('epoch', max(available_at)) * 1000::float8 as "reachedMs",
+      greatest(0, date_part('epoch', (select gap from usual where usual.queue = run.queue)) * 1000::float8) as "usualGapMs"
     from run group by queue, name
   ) as runs`;
 

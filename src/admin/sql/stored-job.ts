@@ -38,21 +38,21 @@ const TIMESTAMP_COLUMNS = [
 /** The columns of a {@link StoredJob}, for a select list. */
 export const STORED_JOB_COLUMNS = `
   ${CURRENT_PROGRESS_SQL} as progress, ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children, id, name, queue, status, priority, attempts, max_attempts, expired_leases, ${DISPLAY_IDEMPOTENCY_KEY_SQL} as idempotency_key, ordering_key, tags, ${isBlocked()} as is_blocked, locked_by, last_error,
-  date_part('epoch', ${displayDueAtSql()}) * 1000 as available_at, ${displayWaitsForSql()} as waits_for,
-  ${TIMESTAMP_COLUMNS.map((column) => `date_part('epoch', ${column}) * 1000 as ${column}`).join(", ")}`;
+  date_part('epoch', ${displayDueAtSql()}) * 1000::float8 as available_at, ${displayWaitsForSql()} as waits_for,
+  ${TIMESTAMP_COLUMNS.map((column) => `date_part('epoch', ${column}) * 1000::float8 as ${column}`).join(", ")}`;
 
 /** SQL that tests whether the row aliased `job` has stored steps or was enqueued by a step. */
 export const HAS_STEPS_SQL = `(parent_id is not null
   or (select id from {steps} as step where job_id = job.id and ${belongsToCurrentJob("step")} limit 1) is not null)`;
 
 /** SQL for the time by which a job must start, in milliseconds since 1970. */
-export const START_DEADLINE_SQL = `case when (${hasUnvalidatedPayload()}) is not true then date_part('epoch', start_by) * 1000 end`;
+export const START_DEADLINE_SQL = `case when (${hasUnvalidatedPayload()}) is not true then date_part('epoch', start_by) * 1000::float8 end`;
 
 /** The additional columns of {@link StoredJobDetails}. Expects the table alias `job`. */
 const JOB_DETAIL_COLUMNS = `
   ${displayLimitKeySql()} as limit_key, sequence_number, payload, result, ${HAS_STEPS_SQL} as has_steps,
   ${START_DEADLINE_SQL} as start_by, context, ${RUNNING_STEPS_SQL} as running_steps,
-  date_part('epoch', payload_edited_at) * 1000 as payload_edited_at,
+  date_part('epoch', payload_edited_at) * 1000::float8 as payload_edited_at,
   case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
 
 /**

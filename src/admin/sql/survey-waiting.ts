@@ -102,7 +102,7 @@ const SURVEY_SQL = `
       from examined group by queue, name
     ) as counts),
     'groups', (select coalesce(json_agg(json_build_object(
-      'queue', queue, 'name', name, 'jobs', jobs, 'nextDueMs', date_part('epoch', next_due_at) * 1000,
+      'queue', queue, 'name', name, 'jobs', jobs, 'nextDueMs', date_part('epoch', next_due_at) * 1000::float8,
       'latest', json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
     ) order by jobs desc, id desc), '[]') from (select * from retry_group order by jobs desc, id desc limit ${MAX_GROUPS}) as largest),
     'groupCount', (select count(*) from retry_group),

@@ -42,7 +42,7 @@ export const insertProcessedKeysSql = (source: string): string => `
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name, case when keep_key_ms = 0 then ${RELEASED_KEY_SQL} else idempotency_key end, id, input_hash, result, statement_timestamp(),
     statement_timestamp() + coalesce(
-      keep_key_ms * interval '1 millisecond' + ${RELEASED_KEY_RETENTION}, $processed_keys_ms::float8 * interval '1 millisecond'
+      keep_key_ms::float8 * interval '1 millisecond' + ${RELEASED_KEY_RETENTION}, $processed_keys_ms::float8 * interval '1 millisecond'
     )
   from ${source} where idempotency_key is not null
   ${OVERWRITE_EXPIRED_KEY_SQL}

@@ -50,7 +50,7 @@ const POLL_STATEMENT = statement(
     'nextJobs', coalesce(json_agg(json_build_array(queue, due_us)), '[]'),
     'paused', array(table paused),
     'nowUs', ${epochMicrosSql("statement_timestamp()")},
-    'tookMs', date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
+    'tookMs', date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8
   )::text as result
   from next_job
   -- Locks nothing, but fails on a read-only server as a claim does. That is how an idle worker notices a failover.

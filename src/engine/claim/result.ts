@@ -167,7 +167,7 @@ export const skippedJobPriority = (
  * SQL for `available_at` in epoch microseconds. Clamped to 1970, since '-infinity' cannot be cast
  * to bigint.
  */
-export const DUE_AT_MICROS_SQL = `round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint`;
+export const DUE_AT_MICROS_SQL = `round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint`;
 
 /**
  * SQL for whether the job's idempotency key is recorded as processed. It uses LIMIT to force an
@@ -235,7 +235,7 @@ export const jobRowSql = (tag: string, indexes: string): string => `
     -- date_part avoids the numeric arithmetic of extract, which costs 4 % of the statement. A
     -- double is exact to the microsecond until 2106, and a claimed job is already due.
     ${DUE_AT_MICROS_SQL},
-    case when created_at = available_at then 0 when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint else 0 end,
+    case when created_at = available_at then 0 when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint else 0 end,
     ${encodeNameSql("queue", indexes)}, ${encodeNameSql("name", indexes)}, payload, ${optionalFieldsSql}) as tagged_row`;
 
 /**

@@ -23,7 +23,7 @@ const OUTLASTS_RETENTION_SQL = `${RETENTION_END_SQL} < coalesce(expires_at, 'inf
 const pageSql = (rows: string): string =>
   `select id, ${OUTLASTS_RETENTION_SQL} as outlasts from {processedKeys} ${rows} limit ${PAGE_SIZE}`;
 
-const START_SQL = `coalesce($after::bigint, (select (min(id) + (max(id) - min(id)) * $fraction::float8)::bigint from {processedKeys}))`;
+const START_SQL = `coalesce($after::bigint, (select (min(id)::float8 + (max(id) - min(id))::float8 * $fraction::float8)::bigint from {processedKeys}))`;
 
 const SET_EXPIRY = statement(
   "expire_deleted_keys",

@@ -2,7 +2,7 @@ import type { QueueEvent } from "../../base/events.js";
 import { createWakeableTimer, monotonicMs, withJitter } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
 import { findHiddenRows } from "../../db/row-security.js";
-import { isDataError, sqlState } from "../../db/sql-errors.js";
+import { isBrokenTriggerError, isDataError, sqlState } from "../../db/sql-errors.js";
 import { applyStorageSettings } from "../../row/storage.js";
 import { JOB_OUTCOMES } from "../../row/types.js";
 import type { BackgroundTask } from "../background-tasks.js";
@@ -168,7 +168,9 @@ const isPermanentError = (error: unknown): boolean =>
  * timeout.
  */
 const isRowSpecificError = (error: unknown): boolean =>
-  isDataError(error) || /^(40|55P03|57014)/.test(sqlState(error) ?? "");
+  isDataError(error) ||
+  isBrokenTriggerError(error) ||
+  /^(40|55P03|57014)/.test(sqlState(error) ?? "");
 
 /**
  * Creates a check for row-level security, which could be enabled while the worker runs and would

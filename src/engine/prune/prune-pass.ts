@@ -1,5 +1,6 @@
 import type { QueueEvent } from "../../base/events.js";
 import type { Executor } from "../../db/executor.js";
+import { isBrokenTriggerError } from "../../db/sql-errors.js";
 import type { CheckedRetention } from "./retention.js";
 import type { ExpiredRow, ExpiredRowQueries, JobsToPrune } from "./sql.js";
 
@@ -33,7 +34,7 @@ export interface PrunePassOptions {
   readonly onPruned: (count: number) => void;
   /**
    * Called once, with the database error, when `MIN_UNDELETABLE_TO_REPORT` rows could not be
-   * deleted.
+   * deleted, or a trigger is broken.
    */
   readonly onUndeletableRows: (error: unknown) => void;
   readonly isStopped: () => boolean;
@@ -88,7 +89,8 @@ export function createPrunePass(options: PrunePassOptions): PrunePass {
 
   const countBlocked = (count: number, error: unknown): void => {
     blockedCount += count;
-    if (hasReported || blockedCount < MIN_UNDELETABLE_TO_REPORT) return;
+    if (hasReported) return;
+    if (blockedCount < MIN_UNDELETABLE_TO_REPORT && !isBrokenTriggerError(error)) return;
     hasReported = true;
     options.onUndeletableRows(error);
   };

@@ -45,10 +45,10 @@ export interface PruneTarget {
 const FIND_EXPIRED = statementByShape<PruneTarget>(
   ({ name }) => `find_old_${name}`,
   ({ table, at, isExpired }) => `
-  select id, round(date_part('epoch', greatest(${at}, 'epoch')) * 1000000)::bigint as at_us
+  select id, round(date_part('epoch', greatest(${at}, 'epoch')) * 1000000::float8)::bigint as at_us
   from ${table}
   where ${isExpired}
-    and (${at}, id) > (coalesce('epoch'::timestamptz + $after_us::bigint * interval '1 microsecond', '-infinity'), $after_id::bigint)
+    and (${at}, id) > (coalesce('epoch'::timestamptz + $after_us::float8 * interval '1 microsecond', '-infinity'), $after_id::bigint)
   order by ${at}, id limit $limit::int`,
 );
 
@@ -181,20 +181,19 @@ export const expiredProcessedKeys = (tables: TableNames): ExpiredRowQueries =>
   });
 
 /**
- * Builds a NOT EXISTS condition for each foreign key that prevents deleting jobs. Table names come
- * out quoted and schema-qualified, since our sessions have no search path. Constraints that
+ * Builds a NOT EXISTS condition for each foreign key that prevents deleting jobs. Constraints that
  * partitions inherit are skipped.
  */
 const FIND_JOB_FOREIGN_KEYS = statement(
   "find_references",
   `
   select string_agg(
-    'not exists (select from ' || conrelid::regclass || ' as referrer where referrer.' || quote_ident(attname) || ' = old.id)',
+    'not exists (select from ' || (pg_identify_object('pg_class'::regclass, conrelid, 0)).identity || ' as referrer where referrer.' || quote_ident(attname) || ' = old.id)',
     ' and ' order by con.oid
   ) as conditions
   from pg_catalog.pg_constraint as con join pg_catalog.pg_attribute on attrelid = conrelid and attnum = conkey[1]
-  where contype = 'f' and confrelid = ${JOBS_TABLE_NAME_SQL}::regclass and confdeltype in ('a', 'r')
-    and cardinality(conkey) = 1 and conparentid = 0`,
+  where contype = 'f' and confrelid = ${JOBS_TABLE_NAME_SQL}::regclass::oid and confdeltype in ('a', 'r')
+    and cardinality(conkey) = 1 and conparentid = 0::oid`,
 );
 
 /**

@@ -410,7 +410,7 @@ function buildSetClause(kind: SettlementKind, shape: SettleVariant): string {
     OUTCOME_FIELD_SQL.json("facts"),
   );
   return `${setAttemptEnded(OUTCOME_FIELD_SQL.text("status"), keepsJournal)}, ${setReplacedAt(IS_CANCELLED_BY_NEWER_JOB)},
-      ${setDueAt(`statement_timestamp() + interval '1 millisecond' * ${DELAY_MS_SQL}`, DELAY_REASON_SQL, `${DELAY_MS_SQL} is not null`)},
+      ${setDueAt(`statement_timestamp() + interval '1 millisecond' * ${DELAY_MS_SQL}::float8`, DELAY_REASON_SQL, `${DELAY_MS_SQL} is not null`)},
       attempts = attempts - (${OUTCOME_FIELD_SQL.json("isUncounted")} is not null)::int,
       ${incrementExpiredLeases(`${OUTCOME_FIELD_SQL.json("hasLostLease")} is not null`)},
       last_error = coalesce(${OUTCOME_FIELD_SQL.text("errorLine")}, last_error),

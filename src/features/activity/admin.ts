@@ -191,25 +191,25 @@ export interface StoredActivity {
   readonly counts: readonly ActivityRow[];
 }
 
-const SLICE_INTERVAL_SQL = "$minutes::int * interval '1 minute'";
+const SLICE_INTERVAL_SQL = "$minutes::float8 * interval '1 minute'";
 
 const READ_ACTIVITY = statement(
   "read_activity",
   `
   with period as materialized (
-    select last, last - ($slices::int - 1) * ${SLICE_INTERVAL_SQL} as first
-    from date_bin(${SLICE_INTERVAL_SQL}, statement_timestamp() - $delay_ms::int * interval '1 millisecond', 'epoch') as last
+    select last, last - ($slices::int - 1)::float8 * ${SLICE_INTERVAL_SQL} as first
+    from date_bin(${SLICE_INTERVAL_SQL}, statement_timestamp() - $delay_ms::float8 * interval '1 millisecond', 'epoch') as last
   ),
   time_range as materialized (
     select $minutes::int as minutes, first as since from period
     union all
     -- Add the latest minute rows, which are not rolled up yet.
-    select 1, greatest(first, (select 'epoch'::timestamptz + done * interval '1 minute' from {activity} where minutes = 0))
+    select 1, greatest(first, (select 'epoch'::timestamptz + done::float8 * interval '1 minute' from {activity} where minutes = 0))
     from period where $minutes::int > 1
   )
-  select json_build_object('queue', queue, 'name', name, 'lastMinute', (select date_part('epoch', last) / 60 from period))::text as header,
+  select json_build_object('queue', queue, 'name', name, 'lastMinute', (select date_part('epoch', last) / 60::float8 from period))::text as header,
     -- Builds JSON by concatenation, because json_agg takes twice as long.
-    string_agg(concat('[', (date_part('epoch', begins_at) / 60)::bigint, ',', done, ',', failed, ',', retried, ',', waited, ',', took, ']'), ',') as counts
+    string_agg(concat('[', (date_part('epoch', begins_at) / 60::float8)::bigint, ',', done, ',', failed, ',', retried, ',', waited, ',', took, ']'), ',') as counts
   from period cross join time_range cross join lateral (
     select * from {activity}
     where minutes = time_range.minutes and begins_at >= time_range.since and begins_at <= statement_timestamp()

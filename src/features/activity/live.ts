@@ -41,10 +41,10 @@ const READ_FINISHED_JOBS = statement(
   `
   select json_agg(job order by "atMs")::text as jobs, date_part('epoch', statement_timestamp())::text as now
   from (values ('done'), ('failed')) as counted(outcome) cross join lateral (
-    select queue, name, outcome, date_part('epoch', finished_at) * 1000 as "atMs",
-      date_part('epoch', started_at - least(started_at, greatest(created_at, ${displayDueAtSql()}))) * 1000 as "waitedMs",
+    select queue, name, outcome, date_part('epoch', finished_at) * 1000::float8 as "atMs",
+      date_part('epoch', started_at - least(started_at, greatest(created_at, ${displayDueAtSql()}))) * 1000::float8 as "waitedMs",
       -- A later run may be only the last part of a durable function.
-      case when lease_version = 1 then date_part('epoch', finished_at - started_at) * 1000 end as "tookMs"
+      case when lease_version = 1 then date_part('epoch', finished_at - started_at) * 1000::float8 end as "tookMs"
     from {jobs}
     where ${isFinished()} and outcome = counted.outcome
       -- Stay within the 60 stored minutes that the jobs are matched against.

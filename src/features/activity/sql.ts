@@ -36,7 +36,7 @@ const ADD_ACTIVITY = statement(
   `
   insert into {activity} as activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
   select 1, date_bin('1 minute', greatest(
-      'epoch'::timestamptz + $minute_ms::bigint * interval '1 millisecond',
+      'epoch'::timestamptz + $minute_ms::float8 * interval '1 millisecond',
       -- Older minutes may already have been rolled up.
       statement_timestamp() - interval '2 minutes'
     ), 'epoch'), queue, name, done, failed, retried, waited, took
@@ -92,7 +92,7 @@ const ROLL_UP_ACTIVITY = statement(
     on conflict do nothing
   ),
   watermark as materialized (
-    select id, 'epoch'::timestamptz + done * interval '1 minute' as since,
+    select id, 'epoch'::timestamptz + done::float8 * interval '1 minute' as since,
       -- Minutes this old get no more writes. Steps of five minutes update an hour's row 12 times
       -- instead of 60, which leaves fewer dead tuples while a long transaction blocks vacuum.
       date_bin('5 minutes', statement_timestamp() - interval '3 minutes', 'epoch') as until
@@ -102,20 +102,20 @@ const ROLL_UP_ACTIVITY = statement(
   ),
   pending as materialized (select * from watermark where until > since),
   advanced as (
-    update {activity} as activity set done = date_part('epoch', until) / 60 from pending where activity.id = pending.id
+    update {activity} as activity set done = date_part('epoch', until) / 60::float8 from pending where activity.id = pending.id
   ),
   pruned as (
     delete from {activity} where id = any(array(
       select old.id
       from pending cross join (values ${RETENTION_MINUTES_SQL}) as retention(minutes, age) cross join lateral (
         select id from {activity}
-        where minutes = retention.minutes and begins_at < statement_timestamp() - retention.age * interval '1 minute'
+        where minutes = retention.minutes and begins_at < statement_timestamp() - retention.age::float8 * interval '1 minute'
           and (minutes > 1 or begins_at < pending.since)
       ) as old
     ))
   ),
   minute_rows as materialized (
-    select granularity.minutes, date_bin(granularity.minutes * interval '1 minute', begins_at, 'epoch') as begins_at,
+    select granularity.minutes, date_bin(granularity.minutes::float8 * interval '1 minute', begins_at, 'epoch') as begins_at,
       queue, name, done, failed, retried, waited, took
     from pending cross join lateral (
       select * from {activity} where minutes = 1 and begins_at >= pending.since and begins_at < pending.until

@@ -42,7 +42,7 @@ const LIST_BACKLOGS = statement(
     `
   with recursive ${distinctQueuesCte("ready", isReady())}, ${distinctQueuesCte("blocked", isBlocked())}
   select json_build_object('queue', queue, 'jobs', jobs, 'bytes', bytes, 'isAtLeast', jobs >= $limit::int,
-    'oldestAgeMs', greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000), 0))::text as backlog
+    'oldestAgeMs', greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000::float8), 0))::text as backlog
   from (select queue from ready union select queue from blocked) as queues cross join lateral (
     select count(*) as jobs, sum(size) as bytes, min(created_at) filter (where isfinite(created_at)) as oldest_at
     from (${queuedJobsSql("queues.queue", `created_at, ${PAYLOAD_BYTES_SQL} as size`, "$limit::int")}) as queued

@@ -171,7 +171,7 @@ const jobsAndJournalSql = (readsJournal: boolean): string => {
 export const staleRequeueCheckCtes = (readsJournal: boolean): string => `
   debounced as materialized (
     select id, queue, name, ordering_key, finished_at, superseded_at is not null as is_superseded, ${tryLockOrderingKeySql("queue", "ordering_key")} as is_key_locked,
-      extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
+      extract(epoch from statement_timestamp() - finished_at) * 1000::numeric as age_ms,
       (${failureMetadataSql(readsJournal ? "historyMs" : "doneMs")})::float8 as retention_ms
     from {jobs}
     where id = any(array(select job_id from item where job_id is not null)) and ordering_key is not null
@@ -208,6 +208,6 @@ export const staleRequeueCheckCtes = (readsJournal: boolean): string => `
     where is_key_locked and (
       is_superseded or newest.id > debounced.id
       or ($force::boolean or debounced.id >= gapless.from_id
-        or coalesce(age_ms < retention_ms, debounced.finished_at >= oldest_done.since)) is not true
+        or coalesce(age_ms::float8 < retention_ms, debounced.finished_at >= oldest_done.since)) is not true
     )
   )`;

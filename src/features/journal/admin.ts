@@ -228,11 +228,11 @@ const toJournalCondition = (condition: string): string =>
 const FILTER_CONDITIONS = [
   ["id", ID_CONDITION],
   ["key", "idempotency_key = $key::text"],
-  ["beforeMs", "finished_at < to_timestamp($beforeMs::float8 / 1000)"],
+  ["beforeMs", "finished_at < to_timestamp($beforeMs::float8 / 1000::float8)"],
   [
     "after",
     `(finished_at, id) < (
-      'epoch'::timestamptz + split_part($after::text, '_', 1)::bigint * interval '1 microsecond',
+      'epoch'::timestamptz + split_part($after::text, '_', 1)::float8 * interval '1 microsecond',
       split_part($after::text, '_', 2)::bigint
     )`,
   ],
@@ -268,11 +268,11 @@ const taggedRowsSql = (table: JournalOrJobs, conditions: readonly string[]): str
  * moves between them concurrently appears exactly once.
  */
 const unionEntriesSql = (branches: readonly string[], order: string): string => `
-  select round(extract(epoch from finished_at) * 1000000) || '_' || id as cursor,
+  select round(extract(epoch from finished_at) * 1000000::numeric) || '_' || id as cursor,
     json_build_object(
       'id', job_id, 'name', name, 'queue', queue, 'idempotencyKey', idempotency_key, 'orderingKey', ordering_key,
-      'tags', tags, 'outcome', outcome, 'attempts', attempts, 'createdAt', extract(epoch from created_at) * 1000,
-      'startedAt', extract(epoch from started_at) * 1000, 'finishedAt', extract(epoch from finished_at) * 1000,
+      'tags', tags, 'outcome', outcome, 'attempts', attempts, 'createdAt', extract(epoch from created_at) * 1000::numeric,
+      'startedAt', extract(epoch from started_at) * 1000::numeric, 'finishedAt', extract(epoch from finished_at) * 1000::numeric,
       'worker', worker
     )::text as entry
   from (${branches.join(" union all ")}) as finished ${order}`;

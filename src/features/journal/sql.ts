@@ -23,7 +23,7 @@ function journalInsertCtes(deleted: string, worker: string): string {
   return `
   ${deleted}_entry as (
     ${insert}
-    on conflict (id) do update set id = -1 - floor(random() * 2 ^ 52)::bigint, reused_id = excluded.id
+    on conflict (id) do update set id = -1 - floor(random() * ${2 ** 52}::float8)::bigint, reused_id = excluded.id
     returning reused_id
   ),
   ${deleted}_later_entry as (

@@ -19,7 +19,7 @@ const idempotencyLookups = idempotencyKeyLookups("given.name", "given.idempotenc
  * job's `keepKey` durations applies, or the new job's if the old one had none.
  */
 const isKeyExpiredSql = (endedAt: string, keptMs = "null"): string =>
-  `(${endedAt} + ${msIntervalSql(`least(${keptMs}, given.keep_key_ms)`)} <= statement_timestamp()) is true`;
+  `(${endedAt} + ${msIntervalSql(`least(${keptMs}, given.keep_key_ms)::float8`)} <= statement_timestamp()) is true`;
 
 const JOB_KEY_EXPIRED_SQL = isKeyExpiredSql("finished_at", "keep_key_ms");
 

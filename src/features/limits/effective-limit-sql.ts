@@ -17,7 +17,7 @@ import { epochMicrosSql } from "../../row/fence.js";
 export const NOW_US = epochMicrosSql("statement_timestamp()");
 
 export const toTimestampSql = (us: string): string =>
-  `('epoch'::timestamptz + (${us}) * interval '1 microsecond')`;
+  `('epoch'::timestamptz + (${us})::float8 * interval '1 microsecond')`;
 
 /** The `limit_key` of an override or throttle that applies to the entire queue. */
 export const WHOLE_QUEUE_KEY = "''";

@@ -121,7 +121,7 @@ const IS_ACTIVE_THROTTLE = "limit_key is not null and held_until > statement_tim
 const LIST_THROTTLES = statement(
   "list_throttles",
   `
-  select json_build_object(${TARGET_JSON_FIELDS}, 'until', date_part('epoch', max(held_until)) * 1000)::text as found
+  select json_build_object(${TARGET_JSON_FIELDS}, 'until', date_part('epoch', max(held_until)) * 1000::float8)::text as found
   from {limits} where ${IS_ACTIVE_THROTTLE} and ${MATCHES_FILTER} group by limit_key, of_queue ${ORDER_AND_LIMIT}`,
 );
 

@@ -89,7 +89,7 @@ const LIST_BLOCKED_KEYS = statement(
       -- A job enqueued behind a failed job may be unblocked until a worker checks the order, so count it too.
       + (${hasStatus("failed")} and (${firstJobOfKeySql("key.queue", "key.ordering_key", 0)}) is not null)::int),
     'head', json_build_object('id', id, 'name', name, 'status', status, 'attempts', attempts, 'lastError', last_error,
-      'availableAt', date_part('epoch', due_at) * 1000, 'startedAt', date_part('epoch', started_at) * 1000)
+      'availableAt', date_part('epoch', due_at) * 1000::float8, 'startedAt', date_part('epoch', started_at) * 1000::float8)
   )::text as found
   from blocked_keys as key order by ${FAILED_THEN_OLDEST}`,
     "found",

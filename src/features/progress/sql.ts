@@ -142,7 +142,7 @@ export interface ReportedProgress extends Attempt {
  */
 const NEW_PROGRESS_SQL = `(
   select coalesce(case when not report ? 'run' then job.progress end, '{}') || report || case
-    when report ? 'steps' then jsonb_build_object('stepsAtMs', date_part('epoch', statement_timestamp()) * 1000) else '{}'
+    when report ? 'steps' then jsonb_build_object('stepsAtMs', date_part('epoch', statement_timestamp()) * 1000::float8) else '{}'
   end
   from (select (select by_id from reported) -> job.id::text as report) as own
 )`;

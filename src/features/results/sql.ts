@@ -113,7 +113,7 @@ const WRITING_TRANSACTIONS_SQL = `
   select coalesce(json_agg(distinct case when pid is null then '${PREPARED_TX_ID}' else virtualtransaction end), '[]')
   from pg_locks
   where locktype = 'relation' and mode = 'RowExclusiveLock' and granted
-    and relation = $table::text::regclass
+    and relation = $table::text::regclass::oid
     and database = (select oid from pg_database where datname = current_database())`;
 
 /**

@@ -214,8 +214,8 @@ const LIST_SCHEDULES = statement(
   "list_schedules",
   `
   select json_build_object(
-    'name', name, 'lastDueAt', date_part('epoch', last_due_at) * 1000, 'nextDueAt', date_part('epoch', next_due_at) * 1000,
-    'lastJobId', last_job_id, 'pausedAt', date_part('epoch', paused_at) * 1000, 'cron', cron, 'timeZone', time_zone
+    'name', name, 'lastDueAt', date_part('epoch', last_due_at) * 1000::float8, 'nextDueAt', date_part('epoch', next_due_at) * 1000::float8,
+    'lastJobId', last_job_id, 'pausedAt', date_part('epoch', paused_at) * 1000::float8, 'cron', cron, 'timeZone', time_zone
   )::text as schedule
   from {schedules} order by name`,
 );
@@ -345,7 +345,7 @@ const SCHEDULE_PAGE_SQL = schedulesOfJobSql(
 );
 
 const STUCK_SCHEDULES_SQL = `${schedulesOfJobSql("errors > 0", "id")} union all ${schedulesOfJobSql(
-  "errors = 0 and paused_at is null and next_due_at < statement_timestamp() - $overdueMs::int * interval '1 millisecond'",
+  "errors = 0 and paused_at is null and next_due_at < statement_timestamp() - $overdueMs::float8 * interval '1 millisecond'",
   "next_due_at",
 )}`;
 
@@ -358,8 +358,8 @@ const listSchedulesSql = (schedulesOfJob: string): string => `
   )
   select json_build_object(
     'id', id, 'name', job.name, 'key', key, 'cron', cron, 'timeZone', time_zone,
-    'lastDueAt', date_part('epoch', last_due_at) * 1000, 'nextDueAt', date_part('epoch', next_due_at) * 1000,
-    'lastJobId', last_job_id, 'lastError', last_error, 'pausedAt', date_part('epoch', paused_at) * 1000
+    'lastDueAt', date_part('epoch', last_due_at) * 1000::float8, 'nextDueAt', date_part('epoch', next_due_at) * 1000::float8,
+    'lastJobId', last_job_id, 'lastError', last_error, 'pausedAt', date_part('epoch', paused_at) * 1000::float8
   )::text as schedule
   from job cross join lateral (${schedulesOfJob}) as found
   where $names::text is null or job.name = any($names::text::text[])

@@ -32,7 +32,7 @@ export function createUserSchedules<M extends JobMap>(deps: UserScheduleDeps): U
 
 const READ_TRANSACTION_INFO = serverStatement(
   "mark_transaction",
-  "select pg_current_xact_id()::text as id, floor(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now",
+  "select pg_current_xact_id()::text as id, floor(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text as now",
 );
 
 /** Reads the current transaction id and server time. The statement is sent synchronously. */

@@ -24,11 +24,11 @@ export const clampTimestampSql = (column: string): string =>
 
 /** SQL that converts a timestamp to epoch milliseconds, as `text`. */
 export const toEpochMsSql = (time: string): string =>
-  `round(date_part('epoch', ${time}) * 1000)::bigint::text`;
+  `round(date_part('epoch', ${time}) * 1000::float8)::bigint::text`;
 
 /** SQL that converts epoch milliseconds to a timestamp. */
 export const fromEpochMsSql = (ms: string): string =>
-  `'epoch'::timestamptz + ${ms}::bigint * interval '1 millisecond'`;
+  `'epoch'::timestamptz + ${ms}::float8 * interval '1 millisecond'`;
 
 /**
  * Guards against writing after the caller's transaction has ended, when its connection may be
@@ -95,7 +95,7 @@ export function nextScheduleDueSql(
 const IN_FUTURE_SQL = "between statement_timestamp() and '9999-01-01 00:00:00+00'";
 const UPCOMING_SCHEDULES_SQL = `select name, next_due_at from {schedules} where paused_at is null and next_due_at ${IN_FUTURE_SQL}`;
 const msUntilNextDueSql = (schedules: string): string => `
-  select (date_part('epoch', min(next_due_at) - statement_timestamp()) * 1000)::float8 as due_in_ms
+  select (date_part('epoch', min(next_due_at) - statement_timestamp()) * 1000::float8)::float8 as due_in_ms
   from (${schedules}) as schedule`;
 
 const NEXT_STATIC_SCHEDULE_DUE = statement(
@@ -316,7 +316,7 @@ export interface UserScheduleUpdate
 const NEXT_DUE_USER_SCHEDULES = statement(
   "look_at_user_schedules",
   `
-  select name, date_part('epoch', ${clampTimestampSql("next_due_at")} - statement_timestamp()) * 1000 as due
+  select name, date_part('epoch', ${clampTimestampSql("next_due_at")} - statement_timestamp()) * 1000::float8 as due
   from (${earliestUserSchedulesSql("$names")}) as schedule order by next_due_at`,
 );
 

@@ -27,7 +27,7 @@ const READ_PAYLOADS = statement(
   `
   select json_build_object('id', id, 'name', name, 'queue', settings->'options'->>'queue', 'payload', payload,
     'cron', cron, 'timeZone', time_zone, 'settings', settings,
-    'nextDueMs', floor(date_part('epoch', coalesce(next_due_at, statement_timestamp())) * 1000))::text as schedule
+    'nextDueMs', floor(date_part('epoch', coalesce(next_due_at, statement_timestamp())) * 1000::float8))::text as schedule
   from {userSchedules} where id < $beforeId::bigint and (next_due_at is not null or paused_at is not null)
   order by id desc limit $limit::int`,
 );

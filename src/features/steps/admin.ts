@@ -312,8 +312,8 @@ const LIST_STEPS = statement(
     'steps', (select coalesce(json_agg(json_build_object(
       'kind', case kind when 'error' then 'step' when 'retry' then 'sleep' else kind end, 'name', ${STEP_NAME_SQL},
       'message', message, 'key', key, 'hasFailed', has_failed or kind = 'error', 'extras', ${OPTIONAL_FIELDS_SQL},
-      'startedAt', date_part('epoch', started_at) * 1000, 'dueAt', date_part('epoch', due_at) * 1000,
-      'endedAt', date_part('epoch', ended_at) * 1000,
+      'startedAt', date_part('epoch', started_at) * 1000::float8, 'dueAt', date_part('epoch', due_at) * 1000::float8,
+      'endedAt', date_part('epoch', ended_at) * 1000::float8,
       'valueBytes', case when ${STEP_STORES_VALUE} and value is not null then pg_column_size(value) else 0 end,
       'wrappedValue', case when ${STEP_STORES_VALUE} and pg_column_size(value) <= $value_bytes::int then jsonb_build_array(value) end,
       'children', case when children is not null then jsonb_build_object(

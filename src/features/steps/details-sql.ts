@@ -64,7 +64,7 @@ export interface FailedTryJson {
   readonly error: string;
 }
 
-const epochMsSql = (time: string): string => `date_part('epoch', ${time}) * 1000`;
+const epochMsSql = (time: string): string => `date_part('epoch', ${time}) * 1000::float8`;
 
 /**
  * SQL for all children of `step`. For a deleted child, it falls back to the outcome stored in the

@@ -110,9 +110,9 @@ const LOAD_STEPS = statement(
   left join lateral (
     select id::text, kind, name, position, races_lost, ended_at is null as open,
       case when position is not null then ${STEP_VALUE_TEXT_SQL} end as value,
-      date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
-      case when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took,
-      date_part('epoch', statement_timestamp() - case kind when 'start' then ended_at else started_at end) * 1000 as age
+      date_part('epoch', due_at - statement_timestamp()) * 1000::float8 as due,
+      case when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000::float8 end as took,
+      date_part('epoch', statement_timestamp() - case kind when 'start' then ended_at else started_at end) * 1000::float8 as age
     from {steps} as step where job_id = job.id and ${belongsToCurrentJob("step", "job.id")} offset 0
   ) as step on true`,
 );

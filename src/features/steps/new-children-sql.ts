@@ -101,7 +101,7 @@ const ENQUEUE_CHILDREN = statementByShape(
     -- A full join cannot be a nested loop, which would compare each item with each step.
     from allocated full join stored on stored.job_id = case when ids is not null then allocated.job_id end
   ),
-  new_step as (select * from item_step where stored_ids = ids),
+  new_step as (select * from item_step where stored_ids operator(pg_catalog.=) ids),
   written as (${insertChildrenSql(shape)}),
   -- Jobs that already reference a new step belong to an earlier step with that id (ADR 0001).
   detached as (

@@ -164,7 +164,7 @@ const insertStepsSql = (
     ${columnSql("message")}, ${columnSql("key")}${extraColumns}
   from locked_job
   ${onConflict}
-  returning step.id::text as id, step.value::text as value, (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due`;
+  returning step.id::text as id, step.value::text as value, (date_part('epoch', step.due_at - statement_timestamp()) * 1000::float8)::text as due`;
 
 /**
  * SQL condition: one of the job's waiting steps can finish, because its message has arrived or all

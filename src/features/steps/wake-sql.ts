@@ -266,7 +266,7 @@ const PRUNE_MESSAGES = statement(
   delete from {messages} where id = any(array(
     -- The lowest ids are the oldest messages.
     select id from (select id, sent_at from {messages} order by id limit 1000) as oldest
-    where sent_at < statement_timestamp() - $days::int * interval '1 day'
+    where sent_at < statement_timestamp() - $days::float8 * interval '1 day'
   ))
   returning id`,
 );

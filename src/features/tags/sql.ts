@@ -49,7 +49,7 @@ const RLS_CHECK_TARGET = {
  */
 const canUseTagIndexSql = (table: TaggedTable): string => `exists (
   select from pg_class as tagged join pg_index on indrelid = tagged.oid
-  where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::${table})) and indisvalid
+  where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::${table})::oid) and indisvalid
     and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'
     and (not row_security_active(tagged.oid) or ${allowsAllRowsSql(RLS_CHECK_TARGET)})
 )`;
@@ -58,13 +58,12 @@ const canUseTagIndexSql = (table: TaggedTable): string => `exists (
  * Selects the rows with the tags in one section (id range), or in all if `is_indexed` is false.
  *
  * "offset 0" stops other conditions and the sort order from being pushed into the scan, so the
- * planner cannot prefer another index. The operator is schema-qualified because the intarray
- * extension defines one of the same name that cannot use this index.
+ * planner cannot prefer another index.
  */
 const taggedInIdRangeSql = (table: TaggedTable, section: string, condition: string): string => `
   select * from (
     select * from ${table}
-    where is_indexed and tag_hashes operator(pg_catalog.@>) ${tagColumns(TAGS_PARAM_SQL).tag_hashes}
+    where is_indexed and tag_hashes @> ${tagColumns(TAGS_PARAM_SQL).tag_hashes}
       and array[${tagIndexKeySql(tagIdRangeSql("id"), "outcome")}] && array(
         select ${tagIndexKeySql(section, "wanted.outcome")} from unnest($outcomes::text::text[]) as wanted (outcome)
       )

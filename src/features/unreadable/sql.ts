@@ -89,6 +89,6 @@ export const badPayloadUpdateSql: FeatureSettlementSql = (item) => ({
 
 /** A worker skips a job for `skipMs` if its payload is invalid. This SQL says when that ends. */
 export const badPayloadRetryAtSql = (skipMs: number): NextDueFragment => ({
-  jobAvailableAt: `case when ${IS_PAYLOAD_INVALID_SQL} then available_at + $skip_unreadable_ms::int * interval '1 millisecond' end`,
+  jobAvailableAt: `case when ${IS_PAYLOAD_INVALID_SQL} then available_at + $skip_unreadable_ms::float8 * interval '1 millisecond' end`,
   values: { skip_unreadable_ms: skipMs },
 });

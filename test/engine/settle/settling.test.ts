@@ -82,7 +82,7 @@ describe("job completion", () => {
   test("a broken trigger delays only the affected job, which completes once the trigger is fixed", async () => {
     await fixture.rows(`
       create table alerts (job bigint);
-      create function alert() returns trigger language plpgsql as $$
+      create function alert() returns trigger language plpgsql set search_path = '' as $$
         begin insert into alerts values (new.id); return new; end $$;
       create trigger alert before update on queue_jobs for each row
         when (new.status = 'done' and new.priority = 0) execute function alert()`);

@@ -92,10 +92,11 @@ test("child jobs are enqueued in one transaction per parent if the role cannot u
   expect((await runParents({ db: drizzle(pool) })).transactions).toBe(PAYLOADS.length);
 });
 
-test("child jobs are enqueued in one transaction per parent if a trigger needs the app's search_path", async () => {
-  await fixture.rows(`create table audit (id bigint);
-    create function audit() returns trigger language plpgsql as 'begin insert into audit values (new.id); return new; end';
-    create trigger audit after insert on queue_jobs for each row execute function audit()`);
+test("child jobs are enqueued in one transaction per parent if a trigger fails on the worker's connection", async () => {
+  await fixture.rows(`
+    create function audit() returns trigger language plpgsql as 'begin insert into missing values (new.id); return new; end';
+    create trigger audit after insert on queue_jobs for each row
+      when (current_setting('application_name') = 'drizzle-queue main') execute function audit()`);
   onTestFinished(async () => void (await fixture.rows("drop function audit cascade")));
   expect((await runParents()).transactions).toBe(PAYLOADS.length);
 });

@@ -34,7 +34,7 @@ export const countQueueStatements = (sent: SentStatements): number =>
 
 /** Tokens in table position that need no schema: subqueries, keywords and built-in functions. */
 const NON_TABLE_PATTERN =
-  /^(\(|lateral\b|unnest\(|rows\b|jsonb?_\w+\(|pg_\w+\(|pg_catalog\.|only\b)/;
+  /^(\(|lateral\b|unnest\(|generate_series\(|rows\b|jsonb?_\w+\(|pg_\w+\(|pg_catalog\.|only\b)/;
 
 /** Finds table names without a schema, which an object earlier in `search_path` could shadow. */
 export function findUnqualifiedNames(sent: SentStatements): string[] {

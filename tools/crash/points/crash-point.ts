@@ -213,8 +213,12 @@ const POSTGRES_JS_POINTS: readonly CrashPoint[] = [
 
 /** Every statement that a worker or an enqueueing app sends. */
 export const CRASH_POINTS: readonly CrashPoint[] = [
-  { name: "session settings", by: "worker", statement: /^set / },
-  { name: "backend pid", by: "worker", statement: /^select pg_catalog\.pg_backend_pid/ },
+  {
+    name: "session settings",
+    by: "worker",
+    statement: /^select set_config\('drizzle_queue\.default_isolation'/,
+  },
+  { name: "backend pid", by: "worker", statement: /^select pg_backend_pid\(\) as pid/ },
   { name: "check for unserved queues", by: "worker", statement: /^find_unserved_jobs/ },
   { name: "check row-level security", by: "worker", statement: /^find_hidden_rows/ },
   { name: "check the migration", by: "worker", statement: /^find_missing/ },

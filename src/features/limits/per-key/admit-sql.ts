@@ -81,7 +81,7 @@ export const INDEX_DUE_JOBS_CTES = `
     select job.* from active_pairs cross join lateral (
       select id, line_checked_at from {jobs}
       where ${isReadyInQueueSql("active_pairs")} and ${isDue()}
-        and available_at > statement_timestamp() - $newest_ms::bigint * interval '1 millisecond'
+        and available_at > statement_timestamp() - $newest_ms::float8 * interval '1 millisecond'
       order by available_at desc, id desc limit ${INDEXING_BATCH_SIZE}
     ) as job
     where ${HAS_QUEUE_LOCK}

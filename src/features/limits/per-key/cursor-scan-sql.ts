@@ -99,7 +99,7 @@ const COMPUTE_KEY_CURSORS = statement(
       select json_agg(new_cursors order by priority, key) from new_cursors where (select count(*) from oldest_per_name) < ${MAX_SCANNED_BACKLOGS}
     ),
     'backlogs', (select count(id) from oldest_per_name),
-    'tookMs', date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
+    'tookMs', date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8
   )::text as result`,
 );
 

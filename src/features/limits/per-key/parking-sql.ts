@@ -110,7 +110,7 @@ const PARK_AND_UNPARK = statement(
     cross join lateral (${keyUsageSql("key_defaults", "backlog_id.key")}) as key_usage
   ),
   move_budget as materialized (
-    select ceil(${PARKING_BATCH_SIZE}.0 / greatest(1, count(*)))::int as max_jobs, clock_timestamp() as read_at from backlog
+    select ceil(${PARKING_BATCH_SIZE}.0 / greatest(1, count(*))::numeric)::int as max_jobs, clock_timestamp() as read_at from backlog
   ),
   planned_moves as materialized (
     select backlog.*, is_too_long, case when is_too_long then '{}'
@@ -142,7 +142,7 @@ const PARK_AND_UNPARK = statement(
     'nextPage', (select json_build_array(priority, key, name) from parked_page where nth = ${PAGE_SIZE}),
     'found', (select count(*) from parked_page where nth > 0),
     'hasUnparked', exists (select from unparked_jobs),
-    'readMs', (select date_part('epoch', read_at - statement_timestamp()) * 1000 from move_budget)
+    'readMs', (select date_part('epoch', read_at - statement_timestamp()) * 1000::float8 from move_budget)
   )::text as result`,
 );
 
