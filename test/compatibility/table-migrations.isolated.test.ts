@@ -71,6 +71,8 @@ test.for(["0.4.0", "0.5.0"] as const)(
     expect(statements.filter((statement) => !addsNullableColumn.test(statement))).toEqual([
       'DROP INDEX "queue_jobs_line_idx";',
     ]);
+    // Enqueues and schedulers also lock the jobs table first.
+    expect(statements[0]).toContain("queue_jobs");
   },
 );
 

@@ -21,11 +21,17 @@ import {
 const { path, text } = readPage("docs/upgrading.md");
 const [, busyDatabaseSection = ""] = text.split("\n## Migrate a busy database\n");
 /** The code blocks of the upgrade guide, in page order. */
-const [lockTimeoutSql, retryCommand, createIndexSql, customMigrationCommand, indexMigrationSql] =
-  codeBlocks({
-    path,
-    text: busyDatabaseSection,
-  }).map(({ code }) => code);
+const [
+  lockTimeoutSql,
+  lockTablesSql,
+  retryCommand,
+  createIndexSql,
+  customMigrationCommand,
+  indexMigrationSql,
+] = codeBlocks({
+  path,
+  text: busyDatabaseSection,
+}).map(({ code }) => code);
 
 const queue = createQueue({ jobs: defineJobs({ letter: defineJob({ payload: z.void() }) }) });
 
@@ -123,16 +129,16 @@ describe.each(DRIZZLE_MAJORS)(
       const { pool } = database;
       await writeMigration(
         "npx drizzle-kit generate --custom --name queue_upgrade",
-        `${lockTimeoutSql}ALTER TABLE "queue_jobs" ADD COLUMN "example" text;`,
+        `${lockTimeoutSql}${lockTablesSql}ALTER TABLE "queue_jobs" ADD COLUMN "example" text;`,
       );
       await using producer = startEnqueueLoop();
       await using report = await openLongTransaction();
       const migrated = shell(retryCommand);
-      const isAltering = () => isWaiting("alter table");
-      await waitUntil("ALTER TABLE waits for the open transaction", isAltering, {
+      const isLocking = () => isWaiting("lock table");
+      await waitUntil("LOCK TABLE waits for the open transaction", isLocking, {
         timeoutMs: 60_000,
       });
-      await waitUntil("ALTER TABLE has timed out", async () => !(await isAltering()), {
+      await waitUntil("LOCK TABLE has timed out", async () => !(await isLocking()), {
         timeoutMs: 60_000,
       });
       // The long transaction is still open, but the migration no longer blocks enqueues.

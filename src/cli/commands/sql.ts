@@ -40,10 +40,10 @@ With --grants, print the GRANT statements for one of these roles:
     ),
   },
   examples: [
-    "sql | psql $DATABASE_URL",
+    "sql | psql -v ON_ERROR_STOP=1 $DATABASE_URL",
     "sql > drizzle/0001_queue_extras.sql   # after: npx drizzle-kit generate --custom --name queue_extras",
-    "sql --grants worker --to app_worker | psql $DATABASE_URL",
-    "sql --enqueue | psql $DATABASE_URL",
+    "sql --grants worker --to app_worker | psql -v ON_ERROR_STOP=1 $DATABASE_URL",
+    "sql --enqueue | psql -v ON_ERROR_STOP=1 $DATABASE_URL",
     "sql --citus > drizzle/0002_queue_citus.sql",
   ],
   async run({ tables, options }) {

@@ -23,7 +23,7 @@ import {
   type OccurrenceJob,
 } from "./occurrence-job.js";
 import { parseStoredOccurrences } from "./occurrences.js";
-import { clampTimestampSql, toEpochMsSql } from "./sql.js";
+import { clampTimestampSql, toEpochMsSql, WAIT_FOR_MIGRATION } from "./sql.js";
 
 /**
  * What running a schedule did:
@@ -134,6 +134,7 @@ async function lockAndEnqueue(
     "key" in schedule
       ? [LOCK_USER_SCHEDULE, SET_LAST_USER_JOB, schedule]
       : [LOCK_SCHEDULE, SET_LAST_JOB, { name: schedule.name }];
+  await executor.run(WAIT_FOR_MIGRATION(tables));
   const [locked] = await executor.run(lock(tables, { ...target, wait_ms: LOCK_TIMEOUT_MS }));
   const row = readJson<LockedSchedule>(locked?.["schedule"]);
   if (row === null) return { outcome: "missing" };

@@ -6,7 +6,7 @@
  * transaction.
  */
 
-import type { Executor } from "../../db/executor.js";
+import type { Executor, Statement } from "../../db/executor.js";
 import { isPermissionDenied } from "../../db/sql-errors.js";
 import { pgIntArray, pgTextArray, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -241,6 +241,16 @@ export async function updateNextDue(
   return (await executor.run(UPDATE_NEXT_DUE(tables, values))).map((row) => String(row["name"]));
 }
 
+/**
+ * Precedes the lock of a schedule. A migration locks the jobs table first, so waiting for that
+ * table while holding a schedule table would deadlock with it. Unlike LOCK TABLE, this works with
+ * column grants.
+ */
+export const WAIT_FOR_MIGRATION: (tables: TableNames) => Statement = statement(
+  "wait_for_migration",
+  "select from {jobs} where false",
+);
+
 const LOCK_SCHEDULE = statement(
   "take_schedule",
   `
@@ -269,6 +279,7 @@ export async function lockSchedule(
   lastDueMs: number,
 ): Promise<ScheduleState | undefined> {
   const values = { name, last_ms: lastDueMs, wait_ms: LOCK_TIMEOUT_MS };
+  await executor.run(WAIT_FOR_MIGRATION(tables));
   const [row] = await executor.run(LOCK_SCHEDULE(tables, values));
   return row && { lastDueMs, nowMs: Number(row["now"]), isUnfinished: row["unfinished"] === true };
 }
@@ -364,6 +375,7 @@ export async function lockDueUserSchedules(
   limit: number,
 ): Promise<readonly DueUserSchedule[]> {
   const values = { name, limit, wait_ms: USER_SCHEDULE_LOCK_TIMEOUT_MS };
+  await executor.run(WAIT_FOR_MIGRATION(tables));
   const rows = await executor.run(LOCK_DUE_USER_SCHEDULES(tables, values));
   return rows.map((row) => JSON.parse(String(row["schedule"])));
 }
