@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Installs the programs that tests need and npm does not provide. They are named by Debian package.
+# Installs the programs that tests need and npm does not provide.
 
 runs() { "$1" --version >/dev/null 2>&1; }
 
@@ -9,9 +9,22 @@ has_program() {
   case $1 in
   pgbouncer) runs "${TEST_PGBOUNCER:-pgbouncer}" || runs "${TEST_PGBOUNCER:-/usr/sbin/pgbouncer}" ;;
   chromium) runs chromium || runs chromium-browser || runs google-chrome ;;
+  pgaudit) compgen -G '/usr/lib/postgresql/*/lib/pgaudit.so' >/dev/null ;;
   rabbitmq-server) [ -x /usr/lib/rabbitmq/bin/rabbitmq-server ] ;;
   *) command -v "$1" >/dev/null ;;
   esac
+}
+
+# Prints the Debian package of each program. That of pgaudit is named after the distribution's
+# version of PostgreSQL, and depends on that server.
+packages_of() {
+  local program
+  for program in "$@"; do
+    case $program in
+    pgaudit) apt-cache search --names-only '^postgresql-[0-9]+-pgaudit$' | cut -d ' ' -f 1 | sort -V | tail -n 1 ;;
+    *) echo "$program" ;;
+    esac
+  done
 }
 
 # Never asks for a password.
@@ -25,7 +38,8 @@ install_programs() {
   local program missing=() status=0
   for program in "$@"; do has_program "$program" || missing+=("$program"); done
   [ ${#missing[@]} = 0 ] && return
-  apt_get update && apt_get install "${missing[@]}" >/dev/null
+  # shellcheck disable=SC2046
+  apt_get update && apt_get install $(packages_of "${missing[@]}") >/dev/null
   for program in "${missing[@]}"; do
     has_program "$program" && continue
     echo "$program is missing. Install it, or run this script where apt-get works as root or with passwordless sudo." >&2

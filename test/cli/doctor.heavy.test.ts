@@ -1,9 +1,5 @@
-import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob } from "drizzle-queue";
 import { queueExtrasSql } from "drizzle-queue/schema";
-import { createWorker } from "drizzle-queue/worker";
 import { afterEach, beforeEach, expect, test } from "vitest";
-import { z } from "zod";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { hasPgBouncer, startPgBouncer } from "../support/pgbouncer.js";
 import { runCommand } from "./command-line.js";

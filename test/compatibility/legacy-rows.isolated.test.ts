@@ -1,5 +1,3 @@
-import { spawnSync } from "node:child_process";
-import { join } from "node:path";
 import { createDrain } from "drizzle-queue/drain";
 import type { WorkerOptions, WorkerSettings } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from "vitest";
@@ -15,7 +13,7 @@ import {
 import { createEventSpy } from "../support/events.js";
 import { releasedEnqueueSql } from "./database-0.2.0.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
-import { currentRelease, getReleaseFolder, importRelease, type Release } from "./releases.js";
+import { currentRelease, importRelease, type Release } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
