@@ -35,8 +35,6 @@ export const USES_TRANSACTION_SNAPSHOT =
 
 /**
  * SQL that tries to lock an ordering key. Two keys with the same hash only make each other wait.
- *
- * The functions are qualified, since the app may have functions of the same names.
  */
 export const tryLockOrderingKeySql = (queue: string, key: string): string =>
   `pg_catalog.pg_try_advisory_xact_lock(

@@ -15,12 +15,13 @@ import { compactSql, formatSql } from "../support/format-sql.js";
 import { createLookAlikes, findCapture } from "../support/look-alikes.js";
 import { STATEMENT_CALLS, STATEMENT_SHAPES } from "../support/statement-shapes.js";
 
-const { texts, shaped, caller } = vi.hoisted(() => {
+const { texts, labels, shaped, caller } = vi.hoisted(() => {
   // Test files in this Vitest project share a module cache. Reset it, so that the modules define
   // their statements again under the mock.
   vi.resetModules();
   return {
     texts: [] as { readonly name: string; readonly text: string; readonly file: string }[],
+    labels: new Set<string>(),
     shaped: [] as { readonly file: string; isUsed: boolean; note(shape: never): void }[],
     /** Returns the file in src that is defining or binding a statement. */
     caller(): string {
@@ -36,6 +37,7 @@ vi.mock("../../src/db/statement.js", async (original): Promise<typeof Statements
   const withRecording =
     <Defined>(define: (name: string, text: string) => Defined) =>
     (name: string, text: string): Defined => {
+      labels.add(name);
       texts.push({ name, text, file: caller() });
       return define(name, text);
     };
@@ -43,9 +45,10 @@ vi.mock("../../src/db/statement.js", async (original): Promise<typeof Statements
     ...real,
     statement: withRecording(real.statement),
     serverStatement: withRecording(real.serverStatement),
-    statementByShape(nameOf, textOf, label) {
+    statementByShape(nameOf, textOf, label = nameOf) {
       const note = (shape: Parameters<typeof nameOf>[0], file = definition.file): void => {
         definition.isUsed = true;
+        labels.add(typeof label === "string" ? label : label(shape));
         texts.push({ name: nameOf(shape), text: textOf(shape), file });
       };
       const definition: (typeof shaped)[number] = { file: caller(), isUsed: false, note };
@@ -120,6 +123,17 @@ test("different statements have different names, even after truncation to 63 byt
     ({ name, text }) => textOf.get(truncatedName(name)) !== compactSql(text),
   );
   expect(clashing.map(({ name, file }) => `${name} in ${file}`)).toEqual([]);
+});
+
+test("every label is short, and has no hash or number", () => {
+  expect([...labels].filter((label) => !/^[a-z_]{1,32}$/.test(label))).toEqual([]);
+});
+
+test("the statements that docs/dba.md names exist", () => {
+  const tables = readFileSync("docs/dba.md", "utf8").match(/^\| name \|.*?\n\n/gms) ?? [];
+  const names = tables.join("").match(/(?<=^\| [^|]*`)\w+(?=`)/gm) ?? [];
+  expect(names).toContain("claim");
+  expect(names.filter((name) => !labels.has(name))).toEqual([]);
 });
 
 /** Every statement as it is sent. Parameters are not bound, so any value will do. */
