@@ -168,7 +168,7 @@ function deepMerge(a: unknown, b: unknown): unknown {
  * Compares two values deeply. Instances of unrecognized classes are passed to `compare`, and count
  * as unequal if it is omitted.
  */
-function isDeepEqual(a: unknown, b: unknown, compare?: Comparator): boolean {
+export function isDeepEqual(a: unknown, b: unknown, compare?: Comparator): boolean {
   if (a === b) return true;
   if (!isObject(a) || !isObject(b)) return false;
   return getConstructor(a) === getConstructor(b) && areInstancesEqual(a, b, compare);

@@ -2,15 +2,14 @@
 import type { Statement } from "../db/executor.js";
 import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
 import type { TableNames } from "../db/table-names.js";
-import type { NewJob, UsedOptions } from "../row/insert.js";
+import type { NewJob } from "../row/insert.js";
 import { enqueueBatchCtes, enqueueBatchStatement, NOTIFY_WRITTEN_JOBS_SQL } from "./insert-many.js";
 import {
   canUseSingleInsert,
   idempotentInsertCtes,
   insertKeylessSql,
-  PAYLOAD_HASH_SQL,
+  KNOWN_INPUT_DIFFERS_SQL,
   singleInsertStatement,
-  type WakeMode,
 } from "./insert-one.js";
 import { BEING_CANCELLED_MESSAGE } from "./insert-rows.js";
 
@@ -28,23 +27,9 @@ const raiseContendedSql = (column: string): string => raiseErrorSql(RETRY_MESSAG
 const raiseConflictSql = (column: string): string =>
   raiseErrorSql("IDEMPOTENCY_CONFLICT, the idempotency key was used with different input", column);
 
-/** Inserts the job, or returns the existing job with its idempotency key. */
-const idempotentInsertSql = (shape: UsedOptions, wakeMode: WakeMode): string => `
-with ${idempotentInsertCtes(shape, wakeMode)}
-select case
-    when first is null then coalesce((select id from inserted), ${raiseContendedSql("hash")})
-    when split_part(first, ',', 3) in ('', hash::text, ${PAYLOAD_HASH_SQL}) then split_part(first, ',', 1)
-    else ${raiseConflictSql("hash")}
-  end as id, first is null as created from known where case when first is null then true else ${WAIT_FOR_STANDBY_SQL} end`;
-
-/**
- * Inserts a job without an idempotency key. Raises `KEY_CONTENDED` if a concurrent transaction has
- * just made another job with the same ordering key runnable.
- */
-const keylessJobInsertSql = (shape: UsedOptions, wakeMode: WakeMode): string => `
-with inserted as (${insertKeylessSql(shape, wakeMode)})
-select coalesce((select id from inserted), ${raiseContendedSql("clock")}) as id, true as created
-from (select statement_timestamp() as clock) as now`;
+/** Raises `KEY_CONTENDED` if a concurrent transaction has just taken one of the job's keys. */
+const insertedIdSql = (column: string): string =>
+  `coalesce((select split_part(id, ' ', 1) from inserted), ${raiseContendedSql(column)})`;
 
 /**
  * Inserts one job with the multi-row statement, which `debounce` and `keepKey` require. The WHERE
@@ -63,7 +48,13 @@ from item where ${NOTIFY_WRITTEN_JOBS_SQL} >= 0 and case when known_status is nu
 
 const INSERT_SINGLE_JOB = singleInsertStatement(
   (shape, wakeMode) =>
-    (shape.includes("keyed") ? idempotentInsertSql : keylessJobInsertSql)(shape, wakeMode),
+    shape.includes("keyed")
+      ? `with ${idempotentInsertCtes(shape, wakeMode)}
+        select case when first is null then ${insertedIdSql("hash")}
+          when ${KNOWN_INPUT_DIFFERS_SQL} then ${raiseConflictSql("hash")}
+          when ${WAIT_FOR_STANDBY_SQL} then first[1] end as id, first is null as created from known`
+      : `with inserted as (${insertKeylessSql(shape, wakeMode)})
+        select ${insertedIdSql("clock")} as id, true as created from (select statement_timestamp() as clock) as now`,
   "job_of_driver_batch",
 );
 

@@ -215,12 +215,11 @@ function parseBatchResults(row: Row, count: number): InsertResults {
     results[index] = { id, created: false, status: status ?? "queued", conflict: !!conflict };
   const newIds = (ids ?? "").split(",");
   let next = 0;
-  return results.map((result) => result ?? toInsertedJob(newIds[next++]));
+  return results.map((result) => {
+    const id = result ? undefined : newIds[next++];
+    return id ? { id: Number(id), created: true, status: "queued", conflict: false } : result;
+  });
 }
-
-/** Converts an id returned by the insert to a result. No id means that the job was not inserted. */
-const toInsertedJob = (id: string | undefined): InsertedJob | undefined =>
-  id ? { id: Number(id), created: true, status: "queued", conflict: false } : undefined;
 
 // A batch is sent as the first job's options, an array of payloads, and an array of each job's
 // differences from the first. Parsing every option of every job would cost 2 to 3 µs of the 13 µs

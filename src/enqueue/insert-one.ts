@@ -1,7 +1,7 @@
 /** Inserts a single job and notifies idle workers, unless a recent enqueue found none idle. */
 import { getDatabaseCacheKey } from "../db/destination.js";
 import { BACKEND_PID_COLUMN } from "../db/drivers/prepared-executor.js";
-import type { Executor, PgExecutor, Row, Statement } from "../db/executor.js";
+import type { Executor, PgExecutor, Statement } from "../db/executor.js";
 import { HAS_STANDBY_SQL } from "../db/standby.js";
 import { statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
@@ -65,20 +65,21 @@ async function insertAndWake(
   idleWorkers: IdleWorkerCache | undefined,
 ): Promise<InsertedJob | undefined> {
   const calledAt = readClocks();
-  const wake = idleWorkers?.wakeModeFor(job) ?? "now";
+  const wake = idleWorkers ? idleWorkers.wakeModeFor(job) : "now";
   const [row] = await executor.run(INSERT_JOB(tables, job, wake));
-  const result = parseInsertResult(row);
-  if (!result?.created) {
-    const found = { results: [result], hasStandby: !!row?.["standby"] };
+  if (typeof row?.["id"] !== "string") return undefined;
+  const [digits, note, standby, conflict] = row["id"].split(" ");
+  const id = Number(digits);
+  if (standby !== undefined) {
+    const results = [{ id, created: false, status: note as JobState, conflict: conflict === "t" }];
+    const found = { results, hasStandby: standby === "t" };
     return (await confirmDuplicates(executor, tables, [job], found))[0];
   }
-  if (result.foundNoWorker) idleWorkers?.recordNoIdleWorker(job, calledAt);
+  if (note === "no_worker") idleWorkers?.recordNoIdleWorker(job, calledAt);
   // The insert skipped NOTIFY because no worker was idle. If it was slow, one may be idle by now.
-  if (wake === "quiet" && !isCacheFresh(calledAt))
-    await executor.run(
-      NOTIFY_IDLE_WORKERS(tables, { id: result.id, queue: job.queue, name: job.name }),
-    );
-  return result;
+  if (wake === "quiet" && getAgeMs(calledAt) >= IDLE_WORKER_CACHE_TTL_MS)
+    await executor.run(NOTIFY_IDLE_WORKERS(tables, { id, queue: job.queue, name: job.name }));
+  return { id, created: true, status: "queued", conflict: false };
 }
 
 /**
@@ -89,19 +90,13 @@ export const canUseSingleInsert = ({ maxDelayMs, keepKeyMs }: NewJob): boolean =
   maxDelayMs === null && keepKeyMs === null;
 
 /**
- * How the insert of an immediately due job (the common case) wakes workers:
+ * Which workers an insert notifies. Each mode has its own minimal SQL, to save planning time.
  *
- * - `now`: notify idle workers.
- * - `telling`: notify them, and also report whether there were any, for the idle-worker cache.
- * - `quiet`: skip the notification.
+ * - `now`: idle ones. It also reports whether there were any, for the idle-worker cache.
+ * - `quiet`: none.
+ * - `later`: those that might not poll before the delayed job is due.
  */
-type ImmediateWakeMode = "now" | "telling" | "quiet";
-
-/**
- * How an insert notifies workers. `later`, for delayed jobs, notifies only workers that might not
- * poll before the job is due. Each mode has its own minimal SQL, to save planning time.
- */
-export type WakeMode = ImmediateWakeMode | "later";
+type WakeMode = "now" | "quiet" | "later";
 
 const DELAYED_DUE_AT_SQL = initialDueAtSql("$runAt::text", "$delayMs::float8");
 
@@ -113,13 +108,12 @@ const valuesFromParams = (wakeMode: WakeMode): InsertSource => ({
 });
 
 /**
- * The insert's RETURNING list, which also notifies workers. In `telling` mode, it appends
+ * The insert's RETURNING list, which also notifies workers. In `now` mode, it appends
  * "no_worker" to the id if it found no idle worker. It does so only under READ COMMITTED, since an
  * older snapshot may miss a worker.
  */
 const RETURNING_BY_WAKE_MODE = {
-  now: `job.id::text as id, ${notifyWorkersOfJobSql()} as woken`,
-  telling: `concat_ws(' ', job.id, case when cardinality(${notifyWorkersOfJobSql()}) > 0 then null when ${USES_TRANSACTION_SNAPSHOT} then null else 'no_worker' end) as id`,
+  now: `concat_ws(' ', job.id, case when cardinality(${notifyWorkersOfJobSql()}) > 0 then null when ${USES_TRANSACTION_SNAPSHOT} then null else 'no_worker' end) as id`,
   quiet: "job.id::text as id",
   later: `job.id::text as id, ${notifyWorkersOfJobSql(dueBeforeNextPollSql(DELAYED_DUE_AT_SQL))} as woken`,
 };
@@ -131,10 +125,10 @@ export const insertKeylessSql = (shape: UsedOptions, wakeMode: WakeMode): string
 const idempotencyLookups = idempotencyKeyLookups("$name::text", "$idempotencyKey::text");
 
 /**
- * SQL for the hash of the new job's payload with defaults applied. Reusing an idempotency key is no
- * conflict if the existing job's `input_hash` equals this hash (ADR 0006).
+ * SQL condition on `known`: the existing job's hash matches the new payload neither before nor after
+ * defaults are applied (ADR 0006). Null for a job that was inserted manually, without a hash.
  */
-export const PAYLOAD_HASH_SQL = `${sha256Sql("$payload::text::jsonb")}::text`;
+export const KNOWN_INPUT_DIFFERS_SQL = `first[3] <> hash::text and ($input::text is null or first[3] <> ${sha256Sql("$payload::text::jsonb")}::text)`;
 
 /**
  * The CTEs `known`, which looks up the idempotency key, and `inserted`, which inserts the job if
@@ -142,14 +136,13 @@ export const PAYLOAD_HASH_SQL = `${sha256Sql("$payload::text::jsonb")}::text`;
  *
  * The lookup comes first because a conflicting insert would consume an id, and wait for any
  * transaction that is deleting the existing job. The jobs table is checked before the processed
- * keys, since it has the job's actual status. The match is returned as one string for
- * {@link parseInsertResult} to compare, since every SQL expression adds planning time.
+ * keys, since it has the job's actual status. `first` is the match's id, status and hash.
  */
 export const idempotentInsertCtes = (shape: UsedOptions, wakeMode: WakeMode): string => `
 known as (
   select ${sha256Sql("coalesce($input::text, $payload::text)::jsonb")} as hash, coalesce(
-    (select concat_ws(',', id, status, input_hash) from ${idempotencyLookups.jobs}),
-    (select concat_ws(',', job_id, 'processed', input_hash) from ${idempotencyLookups.processedKeys})
+    (select array[id::text, status, input_hash::text] from ${idempotencyLookups.jobs}),
+    (select array[job_id::text, 'processed', input_hash::text] from ${idempotencyLookups.processedKeys})
   ) as first
 ), inserted as (${insertSql(shape, { ...valuesFromParams(wakeMode), from: "known where first is null" }, RETURNING_BY_WAKE_MODE[wakeMode])}
 )`;
@@ -163,7 +156,7 @@ known as (
 export function singleInsertStatement(
   buildSql: (shape: UsedOptions, wakeMode: WakeMode) => string,
   nameSuffix = "job",
-): (tables: TableNames, job: NewJob, wake: ImmediateWakeMode) => Statement {
+): (tables: TableNames, job: NewJob, wake: WakeMode) => Statement {
   const bind = statementByShape<readonly [WakeMode, UsedOptions]>(
     ([wakeMode, shape]) => ["insert", wakeMode, ...shape, nameSuffix].join("_"),
     ([wakeMode, shape]) => buildSql(shape, wakeMode),
@@ -175,12 +168,12 @@ export function singleInsertStatement(
   };
 }
 
+/** The facts about an existing job follow its id, since each column costs every enqueue time. */
 const INSERT_JOB = singleInsertStatement((shape, wakeMode) =>
   shape.includes("keyed")
     ? `with ${idempotentInsertCtes(shape, wakeMode)}
-      select (select id from inserted) as id, first as known, hash::text as hash, ${BACKEND_PID_COLUMN},
-        case when first is not null and $input::text is not null then ${PAYLOAD_HASH_SQL} end as payload_hash,
-        ${HAS_STANDBY_SQL} as standby from known`
+      select case when first is null then (select id from inserted)
+        else concat_ws(' ', first[1], first[2], ${HAS_STANDBY_SQL}, ${KNOWN_INPUT_DIFFERS_SQL}) end as id, ${BACKEND_PID_COLUMN} from known`
     : `${insertKeylessSql(shape, wakeMode)}, ${BACKEND_PID_COLUMN}`,
 );
 
@@ -190,21 +183,6 @@ const NOTIFY_IDLE_WORKERS = statement(
   `select ${notifyWorkersOfJobSql()} as woken from (select $id::bigint as id, $queue::text as queue) job`,
 );
 
-function parseInsertResult(row: Row | undefined): InsertedJob | undefined {
-  const existing = row?.["known"];
-  if (typeof existing === "string") {
-    const [id = "", status = ""] = existing.split(",", 2);
-    const hash = existing.slice(id.length + status.length + 2);
-    // A job that was inserted manually may have no input hash. Do not treat that as a conflict.
-    const conflict = !["", row?.["hash"], row?.["payload_hash"]].includes(hash);
-    return { id: Number(id), created: false, status: status as JobState, conflict };
-  }
-  if (typeof row?.["id"] !== "string") return undefined;
-  const [id, marker] = row["id"].split(" ");
-  const foundNoWorker = marker === "no_worker";
-  return { id: Number(id), created: true, status: "queued", conflict: false, foundNoWorker };
-}
-
 /**
  * Caches for 100 ms that no worker was idle, so that enqueues can skip searching for one to notify.
  *
@@ -213,23 +191,15 @@ function parseInsertResult(row: Row | undefined): InsertedJob | undefined {
  */
 export type IdleWorkerCache = ReturnType<typeof createIdleWorkerCache>;
 
-/**
- * A timestamp for cache expiry. It uses two clocks, because the monotonic clock stops during system
- * sleep and the wall clock can jump.
- */
-interface ClockReading {
-  readonly monotonicMs: number;
-  readonly wallMs: number;
+/** Two times, because the monotonic clock stops during system sleep and the wall clock can jump. */
+type ClockReading = readonly [monotonicMs: number, wallMs: number];
+
+const readClocks = (): ClockReading => [performance.now(), Date.now()];
+
+function getAgeMs([monotonicMs, wallMs]: ClockReading): number {
+  const ages = [performance.now() - monotonicMs, Date.now() - wallMs];
+  return Math.min(...ages) < 0 ? Infinity : Math.max(...ages);
 }
-
-const readClocks = (): ClockReading => ({ monotonicMs: performance.now(), wallMs: Date.now() });
-
-function isCacheFresh({ monotonicMs, wallMs }: ClockReading): boolean {
-  const now = readClocks();
-  return isWithinCacheTtl(now.monotonicMs - monotonicMs) && isWithinCacheTtl(now.wallMs - wallMs);
-}
-
-const isWithinCacheTtl = (ms: number): boolean => ms >= 0 && ms < IDLE_WORKER_CACHE_TTL_MS;
 
 /** The cache is emptied when it reaches this size: an app may have a queue for each customer. */
 const MAX_CACHE_ENTRIES = 1_000;
@@ -249,7 +219,7 @@ export function createIdleWorkerCaches(limits: QueueLimits): (db: PgExecutor) =>
 }
 
 function createIdleWorkerCache(limits: QueueLimits) {
-  const noIdleWorkerAt = new Map<string, ClockReading>();
+  const noIdleWorkerAt = new Map<string, { readonly at: ClockReading; quietMs: number }>();
   const cacheKey = ({ queue, name }: NewJob): string => `${queue}\0${name}`;
   /**
    * Whether this job's insert must look for idle workers, even if the cache says there are none.
@@ -264,13 +234,17 @@ function createIdleWorkerCache(limits: QueueLimits) {
      * Decides whether the insert notifies workers. Returns `quiet` (skip NOTIFY) if a recent
      * enqueue with the same queue and job name found no idle worker.
      */
-    wakeModeFor(job: NewJob): ImmediateWakeMode {
-      const at = noIdleWorkerAt.get(cacheKey(job));
-      return at !== undefined && isCacheFresh(at) && !bypassesCache(job) ? "quiet" : "telling";
+    wakeModeFor(job: NewJob): WakeMode {
+      const entry = noIdleWorkerAt.get(cacheKey(job));
+      if (entry === undefined || bypassesCache(job)) return "now";
+      if (getAgeMs(entry.at) < entry.quietMs) return "quiet";
+      // One enqueue refreshes the entry early. At its expiry, all concurrent ones would search.
+      entry.quietMs = IDLE_WORKER_CACHE_TTL_MS;
+      return "now";
     },
     recordNoIdleWorker(job: NewJob, calledAt: ClockReading): void {
       if (noIdleWorkerAt.size >= MAX_CACHE_ENTRIES) noIdleWorkerAt.clear();
-      noIdleWorkerAt.set(cacheKey(job), calledAt);
+      noIdleWorkerAt.set(cacheKey(job), { at: calledAt, quietMs: 0.8 * IDLE_WORKER_CACHE_TTL_MS });
     },
   };
 }

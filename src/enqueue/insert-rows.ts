@@ -116,11 +116,6 @@ const joinExistingJobsSql = (rowsSql: string, idColumn: string, shape: UsedOptio
 export const NEXT_JOB_ID =
   "nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass))";
 
-/** Allocates ids in input order, since jobs with the same due time run in id order. */
-const allocateIdsSql = (jobs: string): string => `
-  select ${NEXT_JOB_ID} as id, ordered.*
-  from (${jobs} order by place) ordered`;
-
 /**
  * Adds the `blockers` column, which makes a job wait for earlier jobs with its ordering key. Within
  * a batch, only the first job of each key may be inserted unblocked.
@@ -157,29 +152,24 @@ export const keylessInsertCte = (shape: UsedOptions, rowsSql: string): string =>
   `written as (${insertSql(shape, { ...VALUES_FROM_COLUMNS, from: `(${rowsSql}) given order by place` }, returningColumns(shape))})`;
 
 /**
- * Selects the jobs to insert. For a batch enqueue, also allocates ids and computes `blockers`,
- * which makes a job wait for earlier jobs with its ordering key.
+ * Selects the jobs to insert. For a batch enqueue, also computes `blockers`, and allocates ids in
+ * input order, since jobs with the same due time run in id order.
  */
 function jobsToAddSql(shape: UsedOptions, kind: InsertKind, jobs: string): string {
   if (kind === "follow-ups") return jobs;
-  const withIds = allocateIdsSql(jobs);
+  const withIds = `select ${NEXT_JOB_ID} as id, ordered.* from (${jobs} order by place) ordered`;
   return shape.includes("ordered") ? addBlockersColumnSql(withIds) : withIds;
-}
-
-/** CTEs that must act on existing jobs before the new jobs are inserted. */
-interface PreInsertCtes {
-  readonly ctes: string;
-  /**
-   * Expressions that depend on the CTEs. The insert references them to force the CTEs to run first.
-   */
-  readonly barrier: string;
 }
 
 /**
  * Lists the CTEs that run before the insert. One frees expired idempotency keys. The other locks
  * the jobs that `cancelsRunning` will cancel. A worker's inserts omit it, to avoid lock waits.
+ * The insert references each `barrier`, which forces its CTEs to run first.
  */
-const getPreInsertCtes = (shape: UsedOptions, kind: InsertKind): readonly PreInsertCtes[] => [
+const getPreInsertCtes = (
+  shape: UsedOptions,
+  kind: InsertKind,
+): (typeof RELEASE_EXPIRED_KEYS)[] => [
   ...(shape.includes("freeing") ? [RELEASE_EXPIRED_KEYS] : []),
   ...(shape.includes("cancelling") && kind === "batch" ? [LOCK_JOBS_TO_CANCEL] : []),
 ];

@@ -1,5 +1,5 @@
 /** Validates jobs against their definitions and converts them to insertable `NewJob` values. */
-import { assertKnownOptions, invalidOption, isObject } from "../base/options.js";
+import { assertKnownOptions, invalidOption } from "../base/options.js";
 import { getDefinition } from "../define/define-jobs.js";
 import { originalJobName } from "../define/earlier-names.js";
 import { contextToStore, type JobContext } from "../define/job-context.js";
@@ -7,6 +7,7 @@ import type { JobDefinition, JobMap, JobOwner, KeyInput } from "../define/job-de
 import { getOrderingFields, NO_ORDERING_FIELDS } from "../define/order-rules.js";
 import { type ParsedPayload, parsePayload } from "../define/parse-payload.js";
 import type { QueueLimits } from "../define/queue-limits.js";
+import { isDeepEqual } from "../define/stored-input.js";
 import { deriveTags } from "../define/tags.js";
 import { resolveKeyTenant, scopeKeyToTenant, tenantFromJson } from "../define/tenant.js";
 import { QueueError } from "../errors.js";
@@ -274,14 +275,6 @@ const queueAndOrderingKey = ({ queue, orderingKey }: NewJob): string => `${queue
 function hasSameInput(earlier: NewJob, { input, payload }: NewJob): boolean {
   const earlierInput = earlier.input ?? earlier.payload;
   return [input ?? payload, payload].some(
-    (text) => text === earlierInput || canonicalJson(text) === canonicalJson(earlierInput),
+    (text) => text === earlierInput || isDeepEqual(JSON.parse(text), JSON.parse(earlierInput)),
   );
 }
-
-const canonicalJson = (json: string): string =>
-  JSON.stringify(JSON.parse(json), (_, value: unknown) =>
-    isObject(value) && !Array.isArray(value) ? sortKeys(value) : value,
-  );
-
-const sortKeys = (value: object): object =>
-  Object.fromEntries(Object.entries(value).sort(([a], [b]) => (a < b ? -1 : 1)));

@@ -85,8 +85,6 @@ export interface InsertedJob {
    * it uses `keepKey` and is being cancelled.
    */
   readonly conflict: boolean;
-  /** Whether the insert searched for an idle worker to notify and found none. */
-  readonly foundNoWorker?: boolean | undefined;
 }
 
 /** Names a job option that needs extra SQL in an insert, such as `tagged` or `debounced`. */

@@ -125,3 +125,14 @@ test("accepts a payload of exactly the maximum size", async () => {
   });
   expect(await fixture.rows()).toHaveLength(2);
 });
+
+test("enqueueInBatch recognizes duplicates if bytea_output prints commas in their hashes", async () => {
+  await fixture.db.transaction(async (tx) => {
+    await tx.execute(sql`set local bytea_output = 'escape'`);
+    const item = { id: "3" };
+    const { id } = await queue.enqueue(tx, "keyed", item);
+    const db = Object.assign(tx, { batch: () => Promise.resolve([]) });
+    const { rows } = await queue.enqueueInBatch(db, "keyed", item);
+    expect(rows).toEqual([{ id: String(id), created: false }]);
+  });
+});

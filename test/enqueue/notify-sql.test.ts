@@ -210,10 +210,13 @@ describe("caching that no worker is idle for a queue and job name", () => {
     vi.useFakeTimers({ toFake: ["performance", "Date"] });
   });
 
-  test("skips the check for idle workers for 100 ms", async () => {
+  test("skips the check for idle workers for 100 ms, except for one early refresh", async () => {
     expect(await workersWokenBy(enqueue)).toEqual([]);
     await registerWorkers({ id: "w" });
-    vi.advanceTimersByTime(99);
+    vi.advanceTimersByTime(79);
+    expect(await workersWokenBy(enqueue)).toEqual([]);
+    vi.advanceTimersByTime(20);
+    expect(await workersWokenBy(enqueue)).toEqual(["w"]);
     expect(await workersWokenBy(enqueue)).toEqual([]);
     vi.advanceTimersByTime(1);
     expect(await workersWokenBy(enqueue)).toEqual(["w"]);

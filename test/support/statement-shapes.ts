@@ -142,14 +142,11 @@ const INSERTS: readonly Call[] = [
     (executor) => insertOrFind(executor, tables, job, undefined),
     (executor) => insertJobs(executor, tables, [job]),
   ]),
-  ...(["telling", "quiet"] as const).map(
-    (wake): Call =>
-      (executor) =>
-        insertOrFind(executor, tables, PLAIN_JOB, {
-          wakeModeFor: () => wake,
-          recordNoIdleWorker() {},
-        }),
-  ),
+  (executor) =>
+    insertOrFind(executor, tables, PLAIN_JOB, {
+      wakeModeFor: () => "quiet",
+      recordNoIdleWorker() {},
+    }),
   (executor) => insertJobs(executor, tables, [{ ...PLAIN_JOB, parentId: 1 }]),
   ...[PLAIN_JOB, KEYED_JOB, DEBOUNCED_JOB].map(
     (job): Call =>
