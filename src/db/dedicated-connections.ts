@@ -95,8 +95,12 @@ export function createDedicatedConnections(options: {
   };
   const readOnlyMonitor: ReadOnlyMonitor = createReadOnlyMonitor({
     // Behind a pooler LISTEN is not used, so avoid opening the `listen` connection.
-    check: () =>
-      getReadOnlyReason(throughPooler === true ? main : listen, !driver.hasDedicatedConnections),
+    check: (isRoutine) =>
+      getReadOnlyReason(
+        throughPooler === true ? main : listen,
+        !driver.hasDedicatedConnections,
+        isRoutine,
+      ),
     checkOnNewConnection: () => probeReadOnlyReason(driver),
     onWritable() {
       // Force a reconnect: sessions that began while the server was read-only may stay read-only.

@@ -27,6 +27,8 @@ export interface Statement {
   readonly name: string;
   readonly text: string;
   readonly values: readonly Value[];
+  /** Set on a frequent SELECT that returns one row and locks none (`pooled-executor.ts`). */
+  readonly isProbe?: true;
 }
 
 /** A row as a driver returns it: int8 is a string or a bigint, float8 a number. */

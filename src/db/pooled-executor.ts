@@ -11,6 +11,7 @@ import { ReadOnlyError } from "./read-only.js";
 import { beginWithSettingsSql } from "./session.js";
 import { markIfLostStatement, sqlState } from "./sql-errors.js";
 import { fingerprint } from "./table-names.js";
+import { markerLockSql } from "./transaction-settings.js";
 
 /** The SQLSTATE that a standby returns for BEGIN READ WRITE. */
 const STANDBY_ERROR_SQLSTATE = "0A000";
@@ -27,12 +28,17 @@ export function createPooledExecutor(
   const entries = new Map<string, PreparedEntry>();
   let abandonedNames = 0;
 
-  const transact = async (statement: Statement, isNamed: boolean): Promise<readonly Row[]> => {
+  const transact = async (statement: Statement, entry?: PreparedEntry): Promise<readonly Row[]> => {
+    const isPrepared = entry !== undefined;
+    const { name, text } = entry ?? statement;
+    // A prepared probe takes the marker itself. That is too late if the driver first waits for Parse.
+    const takesMarker = !(statement.isProbe && entry?.isParsed);
+    const begin = beginWithSettingsSql(deadlineMs, { isPrepared, takesMarker });
     try {
-      await connection.runScript(beginWithSettingsSql(deadlineMs, isNamed)).catch((error) => {
+      await connection.runScript(begin).catch((error) => {
         throw sqlState(error) === STANDBY_ERROR_SQLSTATE ? new ReadOnlyError(String(error)) : error;
       });
-      const rows = await connection.query(statement, isNamed);
+      const rows = await connection.query({ ...statement, name, text }, isPrepared);
       await connection.runScript("commit");
       return rows;
     } catch (error) {
@@ -42,16 +48,19 @@ export function createPooledExecutor(
   };
 
   const run = async (statement: Statement): Promise<readonly Row[]> => {
-    if (trust === undefined || trust.hasLostStatement) return transact(statement, false);
+    if (trust === undefined || trust.hasLostStatement) return transact(statement);
     const entry = entries.get(statement.text);
     if (entry === undefined) {
-      const rows = await transact(statement, false);
+      const rows = await transact(statement);
       if (entries.size + abandonedNames < maxPrepared)
-        entries.set(statement.text, toEntry(statement, abandonedNames));
+        entries.set(
+          statement.text,
+          toEntry(withMarkerIfProbe(statement, deadlineMs), abandonedNames),
+        );
       return rows;
     }
     try {
-      const rows = await transact({ ...statement, name: entry.name, text: entry.text }, true);
+      const rows = await transact(statement, entry);
       entry.isParsed = true;
       return rows;
     } catch (error) {
@@ -63,7 +72,7 @@ export function createPooledExecutor(
       }
       if (!markIfLostStatement(error)) throw error;
       trust.recordLoss();
-      return transact(statement, false);
+      return transact(statement);
     }
   };
 
@@ -76,11 +85,19 @@ interface PreparedEntry {
   isParsed: boolean;
 }
 
-function toEntry(statement: Statement, abandonedNames: number): PreparedEntry {
+/** A query of its own for the marker lock would add a third to the cost of a poll. */
+function withMarkerIfProbe({ text, isProbe }: Statement, deadlineMs: number): string {
+  if (!isProbe) return text;
+  const [label = ""] = /^\/\*.*?\*\/ /.exec(text) ?? [];
+  const marker = markerLockSql("transaction", deadlineMs);
+  return `${label}select *, ${marker} as marker from (${text.slice(label.length)}) as probe`;
+}
+
+function toEntry(sql: string, abandonedNames: number): PreparedEntry {
   // PgBouncer shares a plan between all clients that send the same text. One space keeps us from
   // using a plan that a `commit` has made without our planner settings. Further spaces yield a new
   // name, which postgres.js chooses by the text.
-  const text = statement.text + " ".repeat(1 + abandonedNames);
+  const text = sql + " ".repeat(1 + abandonedNames);
   // A pooler without support binds whatever another client has prepared under the name. That must
   // not be the statement of another release, or one for other tables.
   return { name: `drizzle_queue_${fingerprint(text).toString(36)}`, text, isParsed: false };

@@ -20,7 +20,7 @@ export function createReadOnlyMonitor(options: {
   /**
    * Queries, over an existing connection, why the server is read-only. Undefined if it is writable.
    */
-  readonly check: () => Promise<ReadOnlyReason | undefined>;
+  readonly check: (isRoutine: boolean) => Promise<ReadOnlyReason | undefined>;
   /**
    * Checks over a new connection. After a failover, the host name may resolve to a different
    * server.
@@ -84,11 +84,11 @@ export function createReadOnlyMonitor(options: {
    *
    * @returns Undefined if the server does not respond.
    */
-  const check = async (): Promise<boolean | undefined> => {
+  const check = async (isRoutine = false): Promise<boolean | undefined> => {
     lastCheckMs = monotonicMs();
     if (isStopped || readOnlySinceMs !== undefined) return checkOnNewConnection();
     // If the check fails, the connection itself may be broken, so try a new connection.
-    const isWritable = await options.check().then(
+    const isWritable = await options.check(isRoutine).then(
       (reason) => reason === undefined,
       () => false,
     );
@@ -106,7 +106,7 @@ export function createReadOnlyMonitor(options: {
      * read-only.
      */
     checkIfDue(): void {
-      if (monotonicMs() - lastCheckMs >= timing.checkEveryMs) void check();
+      if (monotonicMs() - lastCheckMs >= timing.checkEveryMs) void check(true);
     },
     /**
      * Stops monitoring. `isReadOnly` then returns false, so that a stopping worker always tries to

@@ -42,7 +42,8 @@ const ROLE_READ_ONLY_SQL = `
 const SERVER_READ_ONLY_SQL = `
   select case when $include_session::boolean then setting else reset_val end = 'on'
     and source not in ('database', 'user', 'database user', 'global')
-  from pg_settings where name = '${READ_ONLY_SETTING}'`;
+  from pg_settings where name = '${READ_ONLY_SETTING}'
+    and (not $is_routine::boolean or current_setting('${READ_ONLY_SETTING}')::boolean)`;
 
 const GET_READ_ONLY_REASON = serverStatement(
   "read_only_reason",
@@ -59,12 +60,15 @@ const GET_READ_ONLY_REASON = serverStatement(
  *
  * @param includeSession Whether a SET in the current session counts. It does on PGlite, which has
  * only one session.
+ * @param isRoutine Skips `pg_settings`, which costs as much as five polls, if this session can write.
  */
 export async function getReadOnlyReason(
   executor: Executor,
   includeSession: boolean,
+  isRoutine = false,
 ): Promise<ReadOnlyReason | undefined> {
-  const [row] = await executor.run(GET_READ_ONLY_REASON({ include_session: includeSession }));
+  const values = { include_session: includeSession, is_routine: isRoutine };
+  const [row] = await executor.run({ ...GET_READ_ONLY_REASON(values), isProbe: true });
   const reason = row?.["reason"];
   return reason === "standby" || reason === "setting" ? reason : undefined;
 }

@@ -148,14 +148,18 @@ export const sessionSetupSql = (applicationName: string, deadlineMs: number): st
     .join(" ");
 
 /** The SQL that begins a transaction with our settings, for use behind a transaction pooler. */
-export function beginWithSettingsSql(deadlineMs: number, isPrepared = false): string {
+export function beginWithSettingsSql(
+  deadlineMs: number,
+  { isPrepared = false, takesMarker = true } = {},
+): string {
   const settings = [...REQUIRED_PG_SETTINGS, statementTimeout(deadlineMs)];
   if (isPrepared) settings.push("plan_cache_mode = force_generic_plan");
   const setLocal = settings.map((setting) => `set local ${setting};`).join(" ");
+  const marker = takesMarker ? ` select ${markerLockSql("transaction", deadlineMs)}` : "";
   // READ WRITE is explicit because a pooled session that started while the server was read-only
   // stays read-only.
   return labelSql(
     "local_settings",
-    `begin isolation level read committed read write; ${setLocal} select ${markerLockSql("transaction", deadlineMs)}`,
+    `begin isolation level read committed read write; ${setLocal}${marker}`,
   );
 }

@@ -39,7 +39,7 @@ export interface DriverConnection {
    * reports a fake PID.
    */
   readonly handshakePid?: number | undefined;
-  /** Absent if this driver never prepares statements behind a pooler. */
+  /** Absent if this connection never prepares statements behind a pooler. */
   readonly getProxyTrust?: () => ProxyTrust;
   /** How many bytes were sent and received so far, if the driver knows. */
   readonly transferredBytes?: () => number;

@@ -127,7 +127,7 @@ export function postgresJsDriver(app: PostgresJs, trust: ProxyTrust = new ProxyT
       }
       return {
         handshakePid,
-        getProxyTrust: () => trust,
+        ...(Object(sql.options).prepare && { getProxyTrust: () => trust }),
         query: ({ text, values }, isNamed) => sql.unsafe(text, values, { prepare: isNamed }),
         runScript: async (text) => sql.unsafe(text),
         async listen(channel, listener) {

@@ -179,10 +179,7 @@ export async function discardOldPlans(
   const expiresAtMs = planExpiries.get(backend);
   if (expiresAtMs !== undefined && nowMs < expiresAtMs) return;
   if (planExpiries.size >= MAX_TRACKED_BACKENDS) planExpiries.clear();
-  // A pooler's clients share its backends, and discard each other's plans and those of workers. With
-  // periods that follow the wall clock, they do so together, and the plans last in between.
-  const elapsedMs = mode === "always" ? Date.now() % PLAN_TTL_MS : 0;
-  planExpiries.set(backend, nowMs + PLAN_TTL_MS - elapsedMs);
+  planExpiries.set(backend, nowMs + PLAN_TTL_MS);
   // Behind a pooler, a backend that is new to us may have the plans of an earlier client.
   if (expiresAtMs === undefined && mode !== "always") return;
   await awaitAtMost(DISCARD_WAIT_MS, executor.run(DISCARD_PLANS)).catch((error: unknown) => {

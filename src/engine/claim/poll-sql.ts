@@ -68,6 +68,6 @@ export async function pollQueues(
     names: pgTextArray(names),
     horizon_ms: lookaheadMs,
   };
-  const [row] = await executor.run(POLL_STATEMENT(tables, values));
+  const [row] = await executor.run({ ...POLL_STATEMENT(tables, values), isProbe: true });
   return () => ({ ...EMPTY_CLAIM_RESULT, ...readJson<Partial<ClaimResult>>(row?.["result"]) });
 }

@@ -72,9 +72,9 @@ function connectAsWorker(db: Db, prepareMode: "always" | "direct" = "always") {
   });
   readOnlyMonitor.stop();
   onTestFinished(() => main.close(1_000));
-  return async (query: string): Promise<unknown> => {
+  return async (query: string, options?: { isProbe: true }): Promise<unknown> => {
     const text = `select (${query})::int as value where $1::int = 1`;
-    return (await main.run({ name: "test", text, values: [1] }))[0]?.["value"];
+    return (await main.run({ name: "test", text, values: [1], ...options }))[0]?.["value"];
   };
 }
 
@@ -145,6 +145,17 @@ describe.each(stacks.map((stack) => [stack.title, stack] as const))("%s", (_, st
     const [plain, preparing] = [connectAsWorker(db, "direct"), connectAsWorker(db)];
     expect(await repeat(3, () => plain(OWN_RUNS))).toEqual([0, 0, 0]);
     expect(await repeat(3, () => preparing(OWN_RUNS))).toEqual([0, 1, 2]);
+  });
+
+  test("a prepared probe takes the marker lock by itself", async () => {
+    const run = connectAsWorker(await openDb(stack, database.url));
+    const query = `select count(*) from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()`;
+    expect(await repeat(3, () => run(query))).toEqual([1, 1, 1]);
+    // It reads the locks before it takes its own.
+    expect(await repeat(3, () => run(`${query} limit 1`, { isProbe: true }))).toEqual([1, 1, 0]);
+    const withMarker =
+      "select count(*) from pg_prepared_statements where statement like '%xact_lock_shared%'";
+    expect(await run(withMarker)).toBe(1);
   });
 
   test.runIf(pgBouncerTracksStatements())(
