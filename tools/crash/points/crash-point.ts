@@ -219,6 +219,8 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
     statement: /^select set_config\('drizzle_queue\.default_isolation'/,
   },
   { name: "backend pid", by: "worker", statement: /^select pg_backend_pid\(\) as pid/ },
+  { name: "check the default isolation level", by: "worker", statement: /^default_isolation/ },
+  { name: "check for stalled transactions", by: "worker", statement: /^find_stalled_transactions/ },
   { name: "check for unserved queues", by: "worker", statement: /^find_unserved_jobs/ },
   { name: "check row-level security", by: "worker", statement: /^find_hidden_rows/ },
   { name: "check the migration", by: "worker", statement: /^find_missing/ },
