@@ -93,7 +93,7 @@ export const BENCHMARKS: readonly PlannedBenchmark[] = [
   plan(dashboardPages, 100_000, 5, 2.7),
   plan(importTime, 0, 3, 0.2),
   { benchmark: snapshotBenchmark, reportSize: { jobs: 0, rounds: 1, seconds: 30, minutes: 2.3 } },
-  { benchmark: idleBehindPooler, reportSize: { jobs: 0, rounds: 3, seconds: 20, minutes: 1.5 } },
+  { benchmark: idleBehindPooler },
   { benchmark: soak, takesAnHour: true },
   { benchmark: steadyMemory, takesAnHour: true },
   { benchmark: enqueueInTransaction },
