@@ -315,7 +315,14 @@ describe("the fallback to an unprepared enqueue on drizzle-orm/node-postgres", (
   );
 
   test("does not prepare if a tracer adds a comment to the SQL", async () => {
-    instrumentPg({ addSqlCommenterCommentToQueries: true });
+    // OpenTelemetry leaves our statements alone, because they already have a comment.
+    const query = Reflect.get(pg.Client.prototype, "query");
+    const spy = vi.spyOn(pg.Client.prototype, "query");
+    spy.mockImplementation(function (this: pg.Client, config: unknown, ...rest: unknown[]) {
+      const { text } = Object(config);
+      const traced = text ? { ...Object(config), text: `${text} /* trace */` } : config;
+      return Reflect.apply(query, this, [traced, ...rest]);
+    });
     expect(await enqueueFive(createApp())).toEqual({ prepared: 0, jobs: 5 });
   });
 
