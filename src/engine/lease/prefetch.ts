@@ -6,6 +6,11 @@ export interface PrefetchOptions {
 /** Prefetch this much work: enough to hide a claim's latency without hoarding jobs. */
 const PREFETCH_WINDOW_MS = 50;
 /**
+ * A worker refills twice per window, and even a small claim costs the server as much as a commit. So
+ * between these numbers of jobs, the window is longer.
+ */
+const SMALL_PREFETCH = { minJobs: 4, maxJobs: 100, windowMs: 200 };
+/**
  * The prefetched jobs should take at most this fraction of a lease to run, so that they start long
  * before their leases expire.
  */
@@ -36,17 +41,14 @@ const SMOOTHING_FACTOR = 0.1;
 /** Sizes the prefetch. It starts at zero, and grows as handlers prove to be fast. */
 export class PrefetchSizer {
   readonly #concurrency: number;
-  readonly #prefetchWindowMs: number;
+  readonly #maxWindowMs: number;
   #meanHandlerMs = ASSUMED_HANDLER_MS;
   #meanPayloadLength: number | undefined;
   #meanBatchSize = 1;
 
   constructor({ concurrency, shortestLeaseMs }: PrefetchOptions) {
     this.#concurrency = concurrency;
-    this.#prefetchWindowMs = Math.min(
-      PREFETCH_WINDOW_MS,
-      shortestLeaseMs * PREFETCH_LEASE_FRACTION,
-    );
+    this.#maxWindowMs = shortestLeaseMs * PREFETCH_LEASE_FRACTION;
   }
 
   /** Adds a finished handler call to the moving averages. */
@@ -71,14 +73,21 @@ export class PrefetchSizer {
     // No handler has finished yet. Guessing would make a worker with many slots repeatedly prefetch
     // and release jobs.
     if (this.#meanPayloadLength === undefined) return 0;
-    const handlerMs = Math.max(this.#meanHandlerMs, 0.01);
-    // Estimate how many handler calls finish within the prefetch window. A batch is one call.
-    const calls = Math.floor((this.#concurrency * this.#prefetchWindowMs) / handlerMs);
-    // Round to nearest. The mean approaches the real batch size from below, so rounding down would
-    // fetch one job too few.
-    const byTime = Math.round(calls * this.#meanBatchSize);
+    const { minJobs, maxJobs, windowMs } = SMALL_PREFETCH;
+    let byTime = this.#countJobsDoneIn(PREFETCH_WINDOW_MS);
+    if (byTime >= minJobs && byTime < maxJobs)
+      byTime = Math.min(this.#countJobsDoneIn(windowMs), maxJobs);
     const byLength = MAX_PREFETCHED_CHARS / Math.max(this.#meanPayloadLength, 1);
     return Math.floor(Math.min(byTime, byLength, MAX_PREFETCHED_JOBS));
+  }
+
+  #countJobsDoneIn(windowMs: number): number {
+    const slotMs = this.#concurrency * Math.min(windowMs, this.#maxWindowMs);
+    // A batch is one call.
+    const calls = Math.floor(slotMs / Math.max(this.#meanHandlerMs, 0.01));
+    // Round to nearest. The mean approaches the real batch size from below, so rounding down would
+    // fetch one job too few.
+    return Math.round(calls * this.#meanBatchSize);
   }
 
   /** How many jobs the next claim should prefetch, given the number and size of those waiting. */

@@ -10,7 +10,7 @@ const ABORT_GRACE_MS = 5_000;
 
 /**
  * If a prefetched job waits this long for a slot, all prefetched jobs return to their queues. The
- * expected wait is 50 ms, so the handlers must be much slower than estimated.
+ * expected wait is at most 200 ms, so the handlers must be much slower than estimated.
  */
 const MAX_PREFETCH_WAIT_MS = 1_000;
 

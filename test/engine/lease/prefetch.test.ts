@@ -18,10 +18,16 @@ test("prefetches nothing until a handler duration has been measured", () => {
   expect(createPrefetch(1_000).size()).toBe(0);
 });
 
-test("prefetches as many jobs as the handlers can finish in about 50 ms", () => {
+test.for([
+  [3, 166, "50 ms of work"],
+  [15, 100, "the limit of the longer window"],
+  [30, 66, "200 ms of work"],
+  [120, 16, "200 ms of work"],
+  [130, 3, "50 ms of work"],
+] as const)("ten handlers of %i ms prefetch %i jobs, which is %s", ([handlerMs, jobs]) => {
   const sizer = createPrefetch(10);
-  observeMany(sizer, 5);
-  expect(sizer.size()).toBe(99);
+  observeMany(sizer, handlerMs);
+  expect(sizer.size()).toBe(jobs);
 });
 
 test("prefetches a multiple of the batch size for a batch handler", () => {
@@ -74,7 +80,7 @@ test("prefetches no more jobs than the handlers can finish in a tenth of the lea
 test("refills the prefetch buffer once it is half empty or 1,200 jobs short", () => {
   const short = createPrefetch(10);
   observeMany(short, 5);
-  expect([0, 49, 50].map((waiting) => short.refillSize(waiting))).toEqual([99, 50, 0]);
+  expect([0, 50, 51].map((waiting) => short.refillSize(waiting))).toEqual([100, 50, 0]);
   const long = createPrefetch(1_000);
   observeMany(long, 0);
   expect([0, 1_600, 1_601].map((waiting) => long.refillSize(waiting))).toEqual([1_200, 1_200, 0]);
