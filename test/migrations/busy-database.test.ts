@@ -112,6 +112,15 @@ test.for<[string, () => Promise<unknown>]>([
   expect(await fixture.rows("select from queue_jobs")).toHaveLength(1);
 });
 
+test("running a schedule now reports busy while a migration holds the jobs table", async () => {
+  await db.transaction((tx) => queue.schedule(tx, "plain", "a", { key: "a", cron }));
+  const result = await db.transaction(async (tx) => {
+    await tx.execute("lock table queue_jobs");
+    return runScheduleNow(db, queue, { name: "plain", key: "a" });
+  });
+  expect(result).toEqual({ outcome: "busy" });
+});
+
 describe.for(DRIVERS)("on $driver", ({ open }) => {
   test.for(["plain", "keyed", "unique", "ordered", "debounced"] as const)(
     "enqueueing %s jobs waits for a migration without holding a table",

@@ -6,7 +6,7 @@
  */
 import { drizzleExecutor, type PgDatabase, type PgTransaction } from "../../db/executor.js";
 import { isLockTimeout } from "../../db/sql-errors.js";
-import { readJson, statement } from "../../db/statement.js";
+import { readJson, serverStatement, statement } from "../../db/statement.js";
 import { capTimeoutSql, transactWithLimit } from "../../db/transaction-settings.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
@@ -45,12 +45,17 @@ export type ScheduleToRun = ValidSchedule | { readonly name: string; readonly ke
 
 const LOCK_TIMEOUT_MS = 2_000;
 
+const LIMIT_LOCK_WAITS = serverStatement(
+  "limit_lock_waits",
+  `select ${capTimeoutSql("lock_timeout", "$wait_ms")}`,
+);
+
 const lockSql = (table: string, condition: string, fields = ""): string => `
   select json_build_object(
     'lastJobId', last_job_id, 'lastDueMs', ${toEpochMsSql(clampTimestampSql("last_due_at"))}::bigint,
     'nowMs', ${toEpochMsSql("statement_timestamp()")}::bigint${fields}
   )::text as schedule
-  from ${table} as schedule, (select ${capTimeoutSql("lock_timeout", "$wait_ms")}) as timeout
+  from ${table} as schedule
   where ${condition} for no key update of schedule`;
 
 const IS_NAMED_SQL = "name = $name::text";
@@ -134,8 +139,9 @@ async function lockAndEnqueue(
     "key" in schedule
       ? [LOCK_USER_SCHEDULE, SET_LAST_USER_JOB, schedule]
       : [LOCK_SCHEDULE, SET_LAST_JOB, { name: schedule.name }];
+  await executor.run(LIMIT_LOCK_WAITS({ wait_ms: LOCK_TIMEOUT_MS }));
   await executor.run(WAIT_FOR_MIGRATION(tables));
-  const [locked] = await executor.run(lock(tables, { ...target, wait_ms: LOCK_TIMEOUT_MS }));
+  const [locked] = await executor.run(lock(tables, { ...target }));
   const row = readJson<LockedSchedule>(locked?.["schedule"]);
   if (row === null) return { outcome: "missing" };
   const source = toJobSource(queue, schedule, row);
