@@ -98,9 +98,11 @@ export function classifyError(thrown: unknown, leased: LeasedJob): Outcome {
 }
 
 function classifyRetryableError(error: unknown, leased: LeasedJob): Outcome {
-  // Preparing has ended, so the next run does not have this problem.
-  if (isCausedByLostStatement(error))
-    return { kind: "retry", error, delayMs: 0, isUncounted: true };
+  if (isCausedByLostStatement(error)) {
+    // Preparing has ended, so the next run should succeed. But the app may have cached the error.
+    const delayMs = Math.min(100 * (leased.job.leaseVersion - 1), 10_000);
+    return { kind: "retry", error, delayMs, isUncounted: true };
+  }
   return isOutOfResources(error, leased.job)
     ? postponeUntilFixed(error, leased)
     : retryOrFail(error, leased);

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
 import { SnoozeJob } from "../../../src/base/snooze-job.js";
+import { markIfLostStatement } from "../../../src/db/sql-errors.js";
 import { fixed } from "../../../src/define/backoff.js";
 import { defineJob } from "../../../src/define/define-job.js";
 import { classifyError } from "../../../src/engine/attempt/outcome.js";
@@ -26,6 +27,17 @@ const createLeasedJob = (attempts = 2): LeasedJob =>
 const boom = new Error("boom");
 
 describe("handler errors", () => {
+  test("a lost prepared statement uses no attempt, and its repeats slow down", () => {
+    const error = Object.assign(new Error("lost"), { code: "26000", severity: "ERROR" });
+    markIfLostStatement(error);
+    const outcomes = [1, 11, 500].map((leaseVersion) =>
+      classifyError(error, new LeasedJob(claimedJob({ id: 4, leaseVersion }), definition, 0)),
+    );
+    expect(outcomes).toMatchObject(
+      [0, 1_000, 10_000].map((delayMs) => ({ delayMs, isUncounted: true })),
+    );
+  });
+
   test("retries after the backoff, and passes the error and attempt to retryIf", () => {
     retryIfCalls.length = 0;
     expect(classifyError(boom, createLeasedJob())).toEqual({
