@@ -1,5 +1,4 @@
 /** Timers, deadlines and clocks. */
-import { withResolvers } from "./with-resolvers.js";
 
 /** The maximum delay of a Node timer. A timer with a longer delay fires immediately. */
 const MAX_TIMER_MS = 2_147_483_647;
@@ -95,30 +94,27 @@ export class DeadlineError extends Error {
  *
  * @throws {DeadlineError} on timeout. The message includes `label`.
  */
-export async function withDeadline<T>(ms: number, label: string, promise: Promise<T>): Promise<T> {
-  const { promise: deadline, reject } = withResolvers<never>();
-  const cancelTimer = startTimer(ms, () =>
+export const withDeadline = <T>(ms: number, label: string, promise: Promise<T>): Promise<T> =>
+  withTimer(ms, promise, (_, reject) =>
     // If the event loop was blocked, this timer may fire while the response sits unread in the
     // socket. Let pending I/O run before reporting a timeout.
     runAfterPendingIo(() => reject(new DeadlineError(`No response after ${ms} ms: ${label}.`))),
   );
-  try {
-    return await Promise.race([promise, deadline]);
-  } finally {
-    cancelTimer();
-  }
-}
 
 /** Waits at most `ms` for `promise`. Returns undefined on timeout. */
-export async function awaitAtMost<T>(ms: number, promise: Promise<T>): Promise<T | undefined> {
-  const { promise: timeout, resolve } = withResolvers<undefined>();
-  const cancelTimer = startTimer(ms, () => resolve(undefined));
-  try {
-    return await Promise.race([promise, timeout]);
-  } finally {
-    cancelTimer();
-  }
-}
+export const awaitAtMost = <T>(ms: number, promise: Promise<T>): Promise<T | undefined> =>
+  withTimer<T | undefined>(ms, promise, (resolve) => resolve(undefined));
+
+/** Settles like `promise`, unless `onTimeout` settles it first. */
+const withTimer = <T>(
+  ms: number,
+  promise: Promise<T>,
+  onTimeout: (resolve: (value: T) => void, reject: (error: Error) => void) => void,
+): Promise<T> =>
+  new Promise((resolve, reject) => {
+    const cancelTimer = startTimer(ms, () => onTimeout(resolve, reject));
+    void Promise.resolve(promise).then(resolve, reject).then(cancelTimer);
+  });
 
 /** Exponential backoff: each error doubles the delay, and a success resets it. */
 export type RetryBackoff = ReturnType<typeof createRetryBackoff>;

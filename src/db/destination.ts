@@ -119,8 +119,12 @@ const isNeonPoolPrototype = (client: Client, owner: object): boolean =>
   "hasFetchUnsupportedListeners" in client &&
   isUnmodifiedClient(Object.getPrototypeOf(owner) as Client);
 
-export const isProxy = (value: object): boolean =>
-  globalThis.process?.getBuiltinModule?.("node:util").types.isProxy(value) === true;
+let nativeIsProxy: ((value: object) => boolean) | undefined;
+
+export function isProxy(value: object): boolean {
+  nativeIsProxy ??= globalThis.process?.getBuiltinModule?.("node:util").types.isProxy;
+  return nativeIsProxy?.(value) === true;
+}
 
 /**
  * A subscriber that is notified when this process uses a database. Other installed versions of

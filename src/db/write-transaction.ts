@@ -144,8 +144,8 @@ export function createWriteTransactionRunner(
         staleReason = "standby";
         return [SET_READ_WRITE().text, setup];
       };
-      const run = async (tx: PgTransaction, { beginRow, ...connection }: TransactionConnection) => {
-        const info = parseTransactionInfo(beginRow);
+      const run = async (tx: PgTransaction, connection: TransactionConnection) => {
+        const info = parseTransactionInfo(connection.beginRow);
         staleReason = undefined;
         if (info.transactionId === null) {
           if (!(await isSessionStale())) throw new ReadOnlyError("The server is read-only.");
@@ -154,7 +154,7 @@ export function createWriteTransactionRunner(
           staleReason = "setting";
           throw new ReadOnlyError("The session is read-only, though the server is not.");
         }
-        return work(tx, { ...connection, ...info });
+        return work(tx, Object.assign(connection, info));
       };
       try {
         return await transact(db, opening, run);

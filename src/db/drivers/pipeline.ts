@@ -72,6 +72,11 @@ interface Column {
 
 const BOOLEAN_OID = 16;
 
+/** The result columns of our statements, so that the server describes each only once. */
+const columnsBySql = new Map<string, readonly Column[]>();
+
+const getText = (sql: Sql): string => (typeof sql === "string" ? sql : sql.text);
+
 /** Decodes a DataRow message. */
 function readRow(columns: readonly Column[], fields: readonly (string | null)[]): Row {
   const row: Record<string, unknown> = {};
@@ -92,11 +97,11 @@ function createPipeline(
   resolve: (result: PipelineResult) => void,
 ) {
   const results: Row[][] = [];
-  let columns: readonly Column[] = [];
+  const texts = statements.map(getText);
   let rows: Row[] = [];
   return {
     /** Used only by tracers, which display the SQL. */
-    text: statements.map((sql) => (typeof sql === "string" ? sql : sql.text)).join("; "),
+    text: texts.join("; "),
     /** The client and tracers wrap this callback to observe completion. */
     callback: (error?: Error): void => resolve({ rows: results, error: error ?? undefined }),
     submit(wire: WireProtocol): void {
@@ -105,17 +110,17 @@ function createPipeline(
         const statement = cache.parse(wire, sql);
         const values = typeof sql === "string" ? [] : sql.values;
         wire.bind({ statement, values: values.map((value) => value?.toString() ?? null) });
-        if (typeof sql !== "string") wire.describe({ type: "P" });
+        if (typeof sql !== "string" && !columnsBySql.has(sql.text)) wire.describe({ type: "P" });
         wire.execute({});
       }
       wire.sync();
       wire.stream?.uncork?.();
     },
     handleRowDescription({ fields }: { readonly fields: readonly Column[] }): void {
-      columns = fields;
+      columnsBySql.set(texts[results.length] ?? "", fields);
     },
     handleDataRow({ fields }: { readonly fields: readonly (string | null)[] }): void {
-      rows.push(readRow(columns, fields));
+      rows.push(readRow(columnsBySql.get(texts[results.length] ?? "") ?? [], fields));
     },
     handleCommandComplete(): void {
       results.push(rows);

@@ -94,7 +94,7 @@ export function prepareOnPostgresJs(
   const isPreparing = cache.shouldPrepare === true;
   /** Detects a proxy from the `backend` column, and keeps that backend's plans fresh. */
   const checkBackend = async (rows: Result): Promise<void> => {
-    const [row] = rows.flat();
+    const row = getFirstRow(rows);
     if (row?.["backend"] === undefined) return;
     const loginPid = getLoginPid(rows);
     if (loginPid !== undefined) cache.recordBackend(row, loginPid, mode);
@@ -129,7 +129,7 @@ export function suspectLostCommit(db: object, mode: PrepareMode): (() => Error) 
   if (trust.hasLostStatement) return undefined;
   return () => {
     const message =
-      "The transaction was rolled back, probably because a pooler lost the prepared COMMIT of postgres.js. Remove `prepareBehindProxy` from createQueue(), and give postgres.js `prepare: false`.";
+      "The transaction was rolled back without an error. Either a query that nobody awaited has failed, or a pooler lost the prepared COMMIT of postgres.js. If your pooler does not support prepared statements, remove `prepareBehindProxy` from createQueue(), and give postgres.js `prepare: false`.";
     const error = Object.assign(new Error(message), { code: "26000" });
     markIfLostStatement(error);
     trust.recordLoss();
@@ -144,7 +144,11 @@ export function suspectLostCommit(db: object, mode: PrepareMode): (() => Error) 
 const wasPreparedAsSent = ({ statement }: Result, { text }: Statement): boolean =>
   Boolean(statement?.name) && statement?.string === text;
 
-/** The PID that the connection received at login. Several statements yield an array of results. */
+/** Several statements yield an array of results. `flat` is slow on the driver's own array class. */
+export const getFirstRow = (rows: readonly Row[]): Row | undefined =>
+  Array.isArray(rows[0]) ? rows.flat()[0] : rows[0];
+
+/** The PID that the connection received at login. */
 const getLoginPid = (rows: Result): number | null | undefined =>
   (rows.state ?? (rows.at(-1) as Result | undefined)?.state)?.pid;
 

@@ -10,6 +10,7 @@ import { labelSql, type Sql, toInlinedSql } from "../statement.js";
 import type { Driver } from "./driver.js";
 import { parseRollback } from "./parse-rollback.js";
 import {
+  getFirstRow,
   type PreparingExecutor,
   prepareOnPostgresJs,
   suspectLostCommit,
@@ -173,7 +174,7 @@ export async function transactOnPostgresJs(
     }
     return withLossGuard(tx, ended.promise, async () => {
       const rows = await limitSetup(runOpening(tx, [...isolation, ...opening()], preparing));
-      const [beginRow = {}] = rows.flat();
+      const beginRow = getFirstRow(rows) ?? {};
       const pipelinesQueries = kind === "postgres.js" && !isWrapped;
       const methods = { isLost: () => hasEnded, abort, executor: preparing ?? plain };
       hasWorkStarted = true;

@@ -24,9 +24,11 @@ const getOwnKind = (prototype: object): unknown =>
 export function hasOriginalMethod(target: object, name: string): boolean {
   const methods: unknown[] = [];
   for (let owner = target; owner !== null; owner = Object.getPrototypeOf(owner)) {
+    if (isProxy(owner)) return false;
+    if (!Object.hasOwn(owner, name)) continue;
     const property = Object.getOwnPropertyDescriptor(owner, name);
-    if (isProxy(owner) || property?.enumerable) return false;
-    if (property !== undefined) methods.push(owner === target ? undefined : property.value);
+    if (owner === target || property?.enumerable) return false;
+    methods.push(property?.value);
     // This class of Drizzle 1.0 redeclares `transaction`, only to narrow its type.
     if (getOwnKind(owner) === "PostgresDatabase") break;
   }
@@ -49,21 +51,41 @@ export function isDatabaseWrapped(db: object): boolean {
   );
 }
 
+class MethodReplacer implements ProxyHandler<object> {
+  readonly #target: object;
+  readonly #methods: object;
+
+  constructor(target: object, methods: object) {
+    this.#target = target;
+    this.#methods = methods;
+  }
+
+  get(_: object, key: string | symbol): unknown {
+    if (Object.hasOwn(this.#methods, key)) return Reflect.get(this.#methods, key);
+    const value: unknown = Reflect.get(this.#target, key);
+    return typeof value === "function" && key !== "constructor" ? value.bind(this.#target) : value;
+  }
+
+  set(_: object, key: string | symbol, value: unknown): boolean {
+    return Reflect.set(this.#target, key, value);
+  }
+
+  has(standIn: object, key: string | symbol): boolean {
+    return key in this.#target || key in standIn;
+  }
+
+  /** `Object.create(target)` would do the same, but V8 slows down writes to a prototype. */
+  getPrototypeOf(): object {
+    return this.#target;
+  }
+}
+
 /** Returns a proxy of `target` with some methods replaced. `target` itself is not modified. */
 export const withMethods = <T extends object>(target: T, methods: object): T =>
   // A proxy may not replace a read-only property of its own target, so it gets a stand-in.
   new Proxy(
-    typeof target === "function"
-      ? Function.prototype.bind.call(target, undefined)
-      : Object.create(target),
-    {
-      get(_, key) {
-        if (Object.hasOwn(methods, key)) return Reflect.get(methods, key);
-        const value: unknown = Reflect.get(target, key);
-        return typeof value === "function" && key !== "constructor" ? value.bind(target) : value;
-      },
-      set: (_, key, value) => Reflect.set(target, key, value),
-    },
+    typeof target === "function" ? Function.prototype.bind.call(target, undefined) : {},
+    new MethodReplacer(target, methods),
   );
 
 /**

@@ -13,10 +13,14 @@ const MAX_FRAMES_ADDED = 3;
 /** Adds a recorded call to the stack of a SQL error, and ignores other errors. Never throws. */
 export type AddCallSite = (error: unknown) => void;
 
-/** Records who called `callee`. This is cheap, since V8 formats a stack only when it is read. */
+/** Records who called `callee`. V8 formats the stack only when it is read. */
 export function captureCallSite(callee: (...args: never[]) => unknown): AddCallSite {
   const site: { readonly stack?: string } = {};
+  const { stackTraceLimit } = Error;
+  // Each frame is costly. Unlike an assignment, this does not throw if `Error` is frozen.
+  Reflect.set(Error, "stackTraceLimit", MAX_FRAMES_ADDED);
   Error.captureStackTrace(site, callee);
+  Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
   return (error) => tryOrUndefined(() => addFrames(error, listFrames(site.stack)));
 }
 
