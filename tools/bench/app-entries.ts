@@ -26,6 +26,8 @@ export interface AppSettings {
    * Runs jobs in batches, whose insert has one array parameter or is built by Drizzle's `values`.
    */
   readonly batch?: "array" | "values";
+  /** Overrides `BATCH_SIZE` for drizzle-queue. */
+  readonly batchSize?: number;
   readonly hasTenants?: boolean;
   /** For graphile-worker: writes key and effect in one statement, without a transaction block. */
   readonly isOneStatement?: boolean;

@@ -155,7 +155,7 @@ export const QUEUED_DBOS = dbosEntry(30, true);
 /** The release that `--release` compares with. The compatibility tests install it. */
 export const LAST_RELEASE = "0.5.0";
 
-/** Derives an entry that runs on the last release and its tables, which are those of 0.3.0. */
+/** Derives an entry that runs on the last release and its tables. */
 export const onRelease = (entry: BenchEntry): BenchEntry => ({
   ...entry,
   name: `${entry.name}, ${LAST_RELEASE}`,
@@ -163,7 +163,6 @@ export const onRelease = (entry: BenchEntry): BenchEntry => ({
   family: `${entry.family}_release`,
   settings: {
     ...entry.settings,
-    alwaysPrepares: false,
-    migrations: "test/compatibility/fixtures/0.3.0/drizzle",
+    migrations: `test/compatibility/fixtures/${LAST_RELEASE}/drizzle`,
   },
 });

@@ -72,11 +72,28 @@ type Rate = Pick<
   "jobsPerSecond" | "poolRoundTrips" | "serverCpuUs" | "nodeCpuUs" | "walBytes"
 >;
 
+export const SERVER_CPU = "server CPU, µs/job";
+export const NODE_CPU = "node CPU, µs/job";
+
+/** The heading of the ratios beside a CPU column. */
+export const cpuAgainstPeer = (column: string, release?: string): string =>
+  column.replace(", µs/job", ` ${against(GRAPHILE.name, release)}`);
+
+const withPeerRatios = (
+  { release }: BenchContext,
+  table: ResultTable,
+  pairs: readonly Pair[],
+): ResultTable =>
+  [SERVER_CPU, NODE_CPU].reduce(
+    (result, column) => withRatios(result, column, cpuAgainstPeer(column, release), pairs),
+    withRatios(table, "jobs/s", against(GRAPHILE.name, release), pairs),
+  );
+
 const toSample = (rate: Rate): Sample => ({
   "jobs/s": rate.jobsPerSecond,
   "round trips/job": rate.poolRoundTrips,
-  "server CPU, µs/job": rate.serverCpuUs,
-  "node CPU, µs/job": rate.nodeCpuUs,
+  [SERVER_CPU]: rate.serverCpuUs,
+  [NODE_CPU]: rate.nodeCpuUs,
   "WAL, bytes/job": rate.walBytes,
 });
 
@@ -112,7 +129,7 @@ export const keyedEnqueues: Benchmark = {
         ...SETUP_NOTES,
       ],
     );
-    return withRatios(table, "jobs/s", against(GRAPHILE.name, bench.release), pairs);
+    return withPeerRatios(bench, table, pairs);
   },
 };
 
@@ -158,6 +175,12 @@ const drain = (bench: BenchContext, entry: BenchEntry, jobs: number): Promise<Dr
 export const ONE_STATEMENT = `${GRAPHILE.name} with one handwritten statement`;
 const GRAPHILE_ONE_STATEMENT = variant(GRAPHILE, { isOneStatement: true }, "one statement");
 
+export const SMALL_BATCHES = variant(
+  OURS,
+  { batch: "values", batchSize: 12, concurrency: POOL_SIZE },
+  "batches of 12",
+);
+
 /** On node-postgres, graphile-worker listens on a connection of the app's pool, so it gets one more. */
 const withListener = (entry: BenchEntry): BenchEntry =>
   entry.module === GRAPHILE.module && entry.settings["driver"] !== "postgres.js"
@@ -166,7 +189,7 @@ const withListener = (entry: BenchEntry): BenchEntry =>
 
 /**
  * @param share The fraction of `--jobs` to drain, chosen to take a few seconds at this latency.
- * @param hasAllPeers Whether to add pg-boss, and graphile-worker with one statement.
+ * @param hasAllPeers Whether to add our batches, pg-boss, and graphile-worker with one statement.
  */
 const createCommitBenchmark = (
   delayMs: number,
@@ -178,7 +201,10 @@ const createCommitBenchmark = (
   delayMs,
   async run(bench) {
     const jobs = Math.ceil(bench.jobs * share);
-    const pairs = pairsOnAllSetups(bench, GRAPHILE);
+    const batched = DIRECT_SETUPS.map((setup) =>
+      pair(bench, onSetup(SMALL_BATCHES, setup), onSetup(GRAPHILE, setup)),
+    );
+    const pairs = [...pairsOnAllSetups(bench, GRAPHILE), ...(hasAllPeers ? batched : [])];
     const handwritten = DIRECT_SETUPS.map(
       (setup): Pair => [onSetup(OURS, setup), onSetup(GRAPHILE_ONE_STATEMENT, setup)],
     );
@@ -195,12 +221,12 @@ const createCommitBenchmark = (
       ],
     );
     const withHandwritten = withRatios(table, "jobs/s", against(ONE_STATEMENT), handwritten);
-    return withRatios(withHandwritten, "jobs/s", against(GRAPHILE.name, bench.release), pairs);
+    return withPeerRatios(bench, withHandwritten, pairs);
   },
 });
 
 const OTHER_PEERS_NOTE =
-  '"One statement" does both inserts in a handwritten CTE, without a transaction block. pg-boss fetches two batches of 100 over its own pool, and completes each job in the app\'s transaction.';
+  '"Batches of 12" is a batch handler, with one batch for each connection of the pool. It is compared with graphile-worker\'s single jobs. "One statement" does both inserts in a handwritten CTE, without a transaction block. pg-boss fetches two batches of 100 over its own pool, and completes each job in the app\'s transaction.';
 
 export const commitsAt2Ms = createCommitBenchmark(2, 0.024, true);
 export const commitsAt10Ms = createCommitBenchmark(10, 0.006, false);

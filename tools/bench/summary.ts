@@ -15,8 +15,12 @@ import {
   batchCommits,
   commitsAt2Ms,
   commitsAt10Ms,
+  cpuAgainstPeer,
   keyedEnqueues,
+  NODE_CPU,
   ONE_STATEMENT,
+  SERVER_CPU,
+  SMALL_BATCHES,
 } from "./main-path-benchmarks.js";
 import { markdownTable } from "./markdown.js";
 import { BUSY_JOBS, FASTEST_PEER, FUNCTIONS, NO_OP_JOBS, overview } from "./overview-benchmark.js";
@@ -63,6 +67,12 @@ const rateWithoutOption = (benchmark: Benchmark): Metric => ({
   row: (driver, isProxied) => (isProxied ? onSetup(OURS, withoutOption(driver)).name : undefined),
 });
 
+const commitCost = (what: string, column: string): Metric => ({
+  ...rate(what, commitsAt2Ms),
+  column: cpuAgainstPeer(column),
+  isCost: true,
+});
+
 const drainRate = (what: string, workload: string, peer: string): Metric => ({
   ...rate(what, overview, peer),
   column: against(FASTEST_PEER),
@@ -81,6 +91,13 @@ const METRICS: readonly Metric[] = [
   rateWithoutOption(keyedEnqueues),
   rate("jobs per second that `commit` one insert, 2 ms away", commitsAt2Ms),
   rateWithoutOption(commitsAt2Ms),
+  commitCost("database CPU per job that commits one insert", SERVER_CPU),
+  commitCost("Node CPU per job that commits one insert", NODE_CPU),
+  {
+    ...rate("jobs per second in batches of 12 that commit one insert, 2 ms away", commitsAt2Ms),
+    peer: `${GRAPHILE.name}'s single jobs`,
+    row: direct((driver) => onSetup(SMALL_BATCHES, driver).name),
+  },
   rate("jobs per second that `commit` one insert, 10 ms away", commitsAt10Ms),
   rateWithoutOption(commitsAt10Ms),
   rate("jobs per second that `commit` one insert, 2 ms away", commitsAt2Ms, ONE_STATEMENT),

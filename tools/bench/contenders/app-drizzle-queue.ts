@@ -99,7 +99,7 @@ function createAdapter(app: App, migrate: Library["install"]): Library {
       const single: HandlerFor<typeof queue, string, Database> = ({ payload: { n }, commit }) =>
         run([n], () => commit((tx) => writeEffect(tx, n)));
       const batch: BatchHandlerFor<typeof queue, string, Database> = {
-        batch: { max: BATCH_SIZE },
+        batch: { max: settings.batchSize ?? BATCH_SIZE },
         run: ({ jobs, commit }) =>
           run(jobNumbers(jobs), () => commit((tx, leased) => writeBatch(tx, jobNumbers(leased)))),
       };
