@@ -21,6 +21,6 @@ export const WAL_FUNCTION_SQL = `coalesce(
  * that is not taken. In a VALUES list of several rows, it does so only on reaching the row.
  */
 export const WAIT_FOR_STANDBY_SQL: string = `case
-  when ${HAS_STANDBY_SQL} and has_function_privilege(${WAL_FUNCTION_SQL}::oid, 'execute') then (
-    select count(lsn) = 1 from (values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) as wal (lsn)
-  ) else true end`;
+  when ${HAS_STANDBY_SQL} and has_function_privilege(${WAL_FUNCTION_SQL}::oid, 'execute')
+  then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end`;

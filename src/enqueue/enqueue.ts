@@ -26,11 +26,12 @@ import type { JobMap } from "../define/job-definition.js";
 import { toJson } from "../define/json-value.js";
 import { CONFLICTING_JOB_ID, QueueError } from "../errors.js";
 import type { BacklogGuard } from "../features/backlog/enqueue.js";
+import { BEING_CANCELLED_MESSAGE } from "../features/keep-key/sql.js";
 import type { InsertedJob, NewJob } from "../row/insert.js";
 import { insertInDriverBatch } from "./in-driver-batch.js";
 import { insertOrFindMany } from "./insert-many.js";
 import { type IdleWorkerCache, insertOrFind } from "./insert-one.js";
-import { BEING_CANCELLED_MESSAGE, type InsertGuard } from "./insert-rows.js";
+import type { InsertGuard } from "./insert-rows.js";
 import type { EnqueueOptions } from "./options.js";
 import {
   findDuplicates,

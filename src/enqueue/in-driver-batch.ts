@@ -2,6 +2,8 @@
 import type { Statement } from "../db/executor.js";
 import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
 import type { TableNames } from "../db/table-names.js";
+import { raiseErrorSql } from "../db/undo.js";
+import { BEING_CANCELLED_MESSAGE } from "../features/keep-key/sql.js";
 import type { NewJob } from "../row/insert.js";
 import { enqueueBatchCtes, enqueueBatchStatement, NOTIFY_WRITTEN_JOBS_SQL } from "./insert-many.js";
 import {
@@ -11,14 +13,6 @@ import {
   KNOWN_INPUT_DIFFERS_SQL,
   singleInsertStatement,
 } from "./insert-one.js";
-import { BEING_CANCELLED_MESSAGE } from "./insert-rows.js";
-
-/**
- * Raises an error, which rolls back the whole batch. Plain SQL has no `raise`, so this casts the
- * message to an integer. Referencing a column stops the planner from constant-folding the cast.
- */
-const raiseErrorSql = (text: string, column: string): string =>
-  `('drizzle-queue: ${text}' || left(${column}::text, 0))::integer::text`;
 
 const RETRY_MESSAGE =
   "KEY_CONTENDED, another transaction has just taken the key: send the batch again";

@@ -1,9 +1,12 @@
 /** Atomically inserts a batch of jobs, normally in one statement, and notifies idle workers. */
 import type { Executor, Row, Statement } from "../db/executor.js";
-import { HAS_STANDBY_SQL } from "../db/standby.js";
+import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
 import { pgIntArray, statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
+import { runUndo, TRANSACTION_START_SQL, undoInsertSql } from "../db/undo.js";
 import { QueueError } from "../errors.js";
+import { markCancellations } from "../features/keep-key/enqueue.js";
+import { MAY_READ_CANCELLATION_SQL } from "../features/keep-key/sql.js";
 import {
   fieldParameterSql,
   fieldsToInsert,
@@ -17,7 +20,6 @@ import {
   type UsedOptions,
 } from "../row/insert.js";
 import type { JobState } from "../row/types.js";
-import { confirmDuplicates, type InsertResults } from "./duplicates.js";
 import {
   type InsertGuard,
   insertRowsCtes,
@@ -25,6 +27,7 @@ import {
   mustInsertBeforeReplace,
 } from "./insert-rows.js";
 import { assertNotRunningJobKey } from "./own-key-guard.js";
+import { type InsertResults, resolveProcessedStatus } from "./processed-status.js";
 import { dueBeforeNextPollSql, notifyWorkersSql, WORKER_IS_ALIVE } from "./wake.js";
 
 /**
@@ -60,13 +63,16 @@ export async function insertOrFindMany(
 ): Promise<InsertResults> {
   let results: InsertResults = [];
   let missing = jobs;
+  let began = "";
   /** Deletes the jobs inserted so far. They are uncommitted, so no worker has seen them. */
   const undoInserts = async (): Promise<void> => {
     const ids = results.flatMap((result) => (result?.created ? [result.id] : []));
-    if (ids.length > 0) await executor.run(DELETE_INSERTED_JOBS(tables, { ids: pgIntArray(ids) }));
+    if (ids.length > 0)
+      await runUndo(executor, DELETE_INSERTED_JOBS(tables, { ids: pgIntArray(ids), began }));
   };
   for (let round = 0; round < MAX_INSERT_TRIES; round += 1) {
-    const found = await insertJobs(executor, tables, missing, round === 0 ? guards : []);
+    const [found, start] = await insertJobs(executor, tables, missing, round === 0 ? guards : []);
+    began ||= start;
     if (found.length === 0) return found;
     let next = 0;
     results = jobs.map((_, index) => results[index] ?? found[next++]);
@@ -103,7 +109,7 @@ function preservesKeyOrder(jobs: readonly NewJob[], results: InsertResults): boo
 
 const DELETE_INSERTED_JOBS = statement(
   "withdraw_jobs",
-  "delete from {jobs} where id = any($ids::text::bigint[])",
+  undoInsertSql("{jobs} where id = any($ids::text::bigint[])"),
 );
 
 /** Notifies idle workers of the jobs in the `written` CTE that are due before their next poll. */
@@ -138,8 +144,10 @@ select (select string_agg(id::text, ',' order by id) from written) as ids, ${NOT
   return `
 with ${enqueueBatchCtes(shape, guards)}
 select (select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place) from ${newJobsSource}) as ids,
-  (select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) from item
-    where known_id is not null)::text as existing, ${HAS_STANDBY_SQL} as standby,
+  (select case when count(*) = 0 then null when ${WAIT_FOR_STANDBY_SQL}
+    then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end from item
+    where known_id is not null)::text as existing, ${TRANSACTION_START_SQL} as began,
+  ${shape.includes("freeing") ? `${MAY_READ_CANCELLATION_SQL} as readable,` : ""}
   ${[`${NOTIFY_WRITTEN_JOBS_SQL} as woken`, ...guards.map(({ resultColumns }) => resultColumns)].join(", ")}`;
 }
 
@@ -174,26 +182,22 @@ const INSERT_JOBS = enqueueBatchStatement(insertJobsSql);
  * Tries the batch insert once. Waits for concurrent inserts of the same keys, in a fixed key order
  * to avoid deadlocks.
  *
- * @returns An empty array if a guard blocks the insert.
+ * @returns The results, or none if a guard blocks the insert, and when the transaction began.
  */
 export async function insertJobs(
   executor: Executor,
   tables: TableNames,
   jobs: readonly NewJob[],
   guards: readonly InsertGuard[] = [],
-): Promise<InsertResults> {
-  if (jobs.length === 0) return [];
+): Promise<readonly [InsertResults, began: string]> {
+  if (jobs.length === 0) return [[], ""];
   const [row = {}] = await executor.run(INSERT_JOBS(tables, jobs, guards));
-  const results = parseBatchResults(row, jobs.length);
-  // A key's job is running, so nothing was written. Find out whether it is being cancelled.
-  if (
-    jobs.some((job, at) => results[at]?.conflict && job.keepKeyMs === 0 && !job.readsCancellation)
-  ) {
-    const checking = jobs.map((job) => ({ ...job, readsCancellation: true }));
-    return insertJobs(executor, tables, checking, guards);
-  }
-  if (guards.findLast((guard) => guard.wasInsertRejected(row))) return [];
-  return confirmDuplicates(executor, tables, jobs, { results, hasStandby: !!row["standby"] });
+  const began = String(row["began"]);
+  if (guards.findLast((guard) => guard.wasInsertRejected(row))) return [[], began];
+  let results = parseBatchResults(row, jobs.length);
+  if (row["readable"])
+    results = await markCancellations(executor, tables, jobs, { results, began });
+  return [await resolveProcessedStatus(executor, tables, jobs, results), began];
 }
 
 /**

@@ -2,7 +2,7 @@
 import { getDatabaseCacheKey } from "../db/destination.js";
 import { BACKEND_PID_COLUMN } from "../db/drivers/prepared-executor.js";
 import type { Executor, PgExecutor, Statement } from "../db/executor.js";
-import { HAS_STANDBY_SQL } from "../db/standby.js";
+import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
 import { statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { hasClaimLimit, type QueueLimits } from "../define/queue-limits.js";
@@ -20,8 +20,8 @@ import {
   type UsedOptions,
 } from "../row/insert.js";
 import type { JobState } from "../row/types.js";
-import { confirmDuplicates } from "./duplicates.js";
 import { insertOrFindMany, keyContendedError, MAX_INSERT_TRIES } from "./insert-many.js";
+import { resolveProcessedStatus } from "./processed-status.js";
 import { dueBeforeNextPollSql, IDLE_WORKER_CACHE_TTL_MS, notifyWorkersOfJobSql } from "./wake.js";
 
 /**
@@ -29,7 +29,7 @@ import { dueBeforeNextPollSql, IDLE_WORKER_CACHE_TTL_MS, notifyWorkersOfJobSql }
  *
  * This normally takes one statement, which locks no existing row. Four cases need more:
  *
- * - The job exists, and there is a synchronous standby or only its processed key remains.
+ * - Only a processed key remains of the existing job.
  * - A concurrent transaction commits the same key while the insert waits for it. The retry finds
  *   that job, or inserts if it is already gone.
  * - Another job became the head of the ordering key after the statement's snapshot.
@@ -68,12 +68,11 @@ async function insertAndWake(
   const wake = idleWorkers ? idleWorkers.wakeModeFor(job) : "now";
   const [row] = await executor.run(INSERT_JOB(tables, job, wake));
   if (typeof row?.["id"] !== "string") return undefined;
-  const [digits, note, standby, conflict] = row["id"].split(" ");
+  const [digits, note, duplicate, conflict] = row["id"].split(" ");
   const id = Number(digits);
-  if (standby !== undefined) {
+  if (duplicate !== undefined) {
     const results = [{ id, created: false, status: note as JobState, conflict: conflict === "t" }];
-    const found = { results, hasStandby: standby === "t" };
-    return (await confirmDuplicates(executor, tables, [job], found))[0];
+    return (await resolveProcessedStatus(executor, tables, [job], results))[0];
   }
   if (note === "no_worker") idleWorkers?.recordNoIdleWorker(job, calledAt);
   // The insert skipped NOTIFY because no worker was idle. If it was slow, one may be idle by now.
@@ -173,7 +172,7 @@ const INSERT_JOB = singleInsertStatement((shape, wakeMode) =>
   shape.includes("keyed")
     ? `with ${idempotentInsertCtes(shape, wakeMode)}
       select case when first is null then (select id from inserted)
-        else concat_ws(' ', first[1], first[2], ${HAS_STANDBY_SQL}, ${KNOWN_INPUT_DIFFERS_SQL}) end as id, ${BACKEND_PID_COLUMN} from known`
+        else concat_ws(' ', first[1], first[2], ${WAIT_FOR_STANDBY_SQL}, ${KNOWN_INPUT_DIFFERS_SQL}) end as id, ${BACKEND_PID_COLUMN} from known`
     : `${insertKeylessSql(shape, wakeMode)}, ${BACKEND_PID_COLUMN}`,
 );
 

@@ -7,7 +7,6 @@ import type { Values } from "../db/statement.js";
 import { jobsToReplaceCte, LOCK_JOBS_TO_CANCEL, replaceJobsCte } from "../features/debounce/sql.js";
 import {
   isBeingCancelled,
-  MAY_READ_CANCELLATION_SQL,
   markExpiredKeysSql,
   RELEASE_EXPIRED_KEYS,
 } from "../features/keep-key/sql.js";
@@ -82,17 +81,11 @@ const INPUT_DIFFERS_SQL = `case when known.input_hash is not null then
 /**
  * SQL condition: reusing the idempotency key is an error. Without `keepKey`, it is an error if the
  * input differs. With `keepKey: "while open"` (0 ms), it is an error if the existing job has been
- * cancelled but is still running. Without `checking`, that is assumed if the role could find out.
+ * cancelled but is still running. Without `checking`, `markCancellations` finds that out.
  */
 const keepKeyConflictSql = (shape: UsedOptions): string => `
     case when keep_key_ms is null then ${INPUT_DIFFERS_SQL}
-      when keep_key_ms = 0 and ${hasStatus("running", "known.")} then ${shape.includes("checking") ? isBeingCancelled("known.id") : MAY_READ_CANCELLATION_SQL} end`;
-
-/**
- * The error message when the key's job is being cancelled. Also embedded in SQL string literals.
- */
-export const BEING_CANCELLED_MESSAGE =
-  "the job with this idempotency key is being cancelled, but is still running. Enqueue again once it has ended. To restart a running job, replace keepKey with debounce: { key, cancelsRunning: true }";
+      when keep_key_ms = 0 and ${hasStatus("running", "known.")} then ${shape.includes("checking") ? isBeingCancelled("known.id") : "false"} end`;
 
 /**
  * Looks up each idempotency key in a lateral subquery. A plain join would be planned for 100 rows,

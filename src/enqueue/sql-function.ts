@@ -11,6 +11,7 @@ import {
   replaceJobsCte,
 } from "../features/debounce/sql.js";
 import {
+  BEING_CANCELLED_MESSAGE,
   isBeingCancelled,
   MAY_READ_CANCELLATION_SQL,
   markExpiredKeysSql,
@@ -27,7 +28,6 @@ import {
   type UsedOptions,
 } from "../row/insert.js";
 import { DEBOUNCED_JOB_HASH, hasStatus, UNVALIDATED_PAYLOAD_VERSION } from "../row/states.js";
-import { BEING_CANCELLED_MESSAGE } from "./insert-rows.js";
 import { dueBeforeNextPollSql, notifyWorkersOfJobSql } from "./wake.js";
 
 // jsonb stores numbers exactly, whereas JavaScript rounds them to the nearest double.

@@ -24,7 +24,7 @@ test.for(["one", "many"])("%s: only a processed key costs more statements", asyn
     const spy: Executor = {
       ...executor,
       run(statement) {
-        readsCatalog.push(JSON.stringify(statement).includes("_privilege"));
+        readsCatalog.push(JSON.stringify(statement).includes("deleted_outcome"));
         return executor.run(statement);
       },
     };

@@ -38,7 +38,7 @@ const ALL_ENTRIES = { id: null, names: null, key: null, tags: null, beforeMs: nu
 /** The variants of each statement, keyed by the name of the constant that defines it. */
 export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   COMPLETE_BATCH: BOOLEANS,
-  CONFIRM_DUPLICATES: [undefined, "both"],
+  READ_DELETED_OUTCOMES: ["both"],
   WRITE_OUTPUT: BOOLEANS,
   READ_RECENT_RUNS: BOOLEANS,
   IS_OUTDATED: BOOLEANS,
@@ -158,8 +158,7 @@ const INSERTS: readonly Call[] = [
     return (executor) =>
       insertJobs(executor, tables, [PLAIN_JOB], [backlogInsertGuard([check], () => {})]);
   }),
-  (executor) =>
-    insertJobs(executor, tables, [{ ...KEYED_JOB, keepKeyMs: 0, readsCancellation: true }]),
+  (executor) => executor.run(insertInDriverBatch(tables, { ...KEYED_JOB, keepKeyMs: 0 })),
   (executor) => insertJobs(executor, tables, [KEYED_JOB, DEBOUNCED_JOB]),
   ...[{}, { messageIdempotencyKey: "a", messageInput: "1" }].map((once): Call => {
     const message = { message: "a", messageKey: "a", messageValue: "1", ...once };

@@ -8,9 +8,9 @@ import { getDatabaseCacheKey, getDrizzleIdentity } from "../../db/destination.js
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { BacklogLimit, CheckedLimits } from "../../define/queue-limits.js";
-import type { InsertResults } from "../../enqueue/duplicates.js";
 import { insertOrFindMany } from "../../enqueue/insert-many.js";
 import type { InsertGuard } from "../../enqueue/insert-rows.js";
+import type { InsertResults } from "../../enqueue/processed-status.js";
 import { QueueError, usageError } from "../../errors.js";
 import type { InsertedJob, NewJob } from "../../row/insert.js";
 import { type BacklogSize, backlogInsertGuard, type MeasuredBacklog } from "./sql.js";

@@ -71,3 +71,9 @@ export const MAY_READ_CANCELLATION_SQL: string = `has_column_privilege(${JOBS_TA
 /** SQL for whether a job has been cancelled but is still running. */
 export const isBeingCancelled = (id: string): string =>
   `(select ${isUnfinished()} and cancel_requested_at is not null from {jobs} where id = ${id})`;
+
+/**
+ * The error message when the key's job is being cancelled. Also embedded in SQL string literals.
+ */
+export const BEING_CANCELLED_MESSAGE =
+  "the job with this idempotency key is being cancelled, but is still running. Enqueue again once it has ended. To restart a running job, replace keepKey with debounce: { key, cancelsRunning: true }";

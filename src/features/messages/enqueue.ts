@@ -26,7 +26,6 @@ import {
 import { isQueueError, QueueError, usageError } from "../../errors.js";
 import type { NewJob } from "../../row/insert.js";
 import {
-  CONFIRM_DUPLICATE_MESSAGE,
   DELETE_MESSAGE,
   messageInsertGuard,
   type NewMessage,
@@ -224,14 +223,12 @@ async function sendUnlessDuplicate(
   jobs: readonly NewJob[],
 ): Promise<boolean> {
   for (let round = 0; round < MAX_INSERT_TRIES; round += 1) {
-    const [{ earlier, standby } = {}]: readonly SendResult[] =
+    const [{ earlier } = {}]: readonly SendResult[] =
       jobs.length === 0
         ? await drizzleExecutor(tx).run(sendMessage(deps.tables, message))
         : [await insertWithSubscribers(deps, tx, message, jobs)];
     const reason = "Its idempotency key was used with a different key or value. Use another one";
     if (earlier === "other") throw conflictError(message, reason);
-    if (earlier === "same" && standby)
-      await drizzleExecutor(tx).run(CONFIRM_DUPLICATE_MESSAGE(deps.tables));
     if (earlier !== "unseen") return earlier !== "same";
   }
   throw keyContendedError();

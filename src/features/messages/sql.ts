@@ -3,7 +3,7 @@
  * subscribers.
  */
 import type { Row, Statement } from "../../db/executor.js";
-import { HAS_STANDBY_SQL, WAIT_FOR_STANDBY_SQL } from "../../db/standby.js";
+import { WAIT_FOR_STANDBY_SQL } from "../../db/standby.js";
 import { statement, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { InsertGuard } from "../../enqueue/insert-rows.js";
@@ -49,8 +49,6 @@ export interface SendResult {
    * - `unseen`: it was committed after this statement's snapshot. A retry will see it.
    */
   readonly earlier?: "same" | "other" | "unseen" | null;
-  /** Whether the server names a synchronous standby. */
-  readonly standby?: boolean;
 }
 
 const RETURN_AND_NOTIFY_SQL = `returning id::text as id, (
@@ -101,15 +99,10 @@ const keyedInsertCtes = (shape: MessageShape, mayWrite: string): string => `
   )`;
 
 const DUPLICATE_STATUS_SQL = `(
-  select case when is_same then 'same' when not is_same then 'other' when may_write and not exists (select from sent) then 'unseen' end
+  select case when is_same then case when ${WAIT_FOR_STANDBY_SQL} then 'same' end
+    when not is_same then 'other' when may_write and not exists (select from sent) then 'unseen' end
   from message
-) as earlier, ${HAS_STANDBY_SQL} as standby`;
-
-/** Makes COMMIT wait until the synchronous standby has the earlier message. */
-export const CONFIRM_DUPLICATE_MESSAGE = statement(
-  "confirm_duplicate_message",
-  `select ${WAIT_FOR_STANDBY_SQL} as durable`,
-);
+) as earlier`;
 
 const getMessageShape = (message: NewMessage): MessageShape => ({
   isKeyed: "messageIdempotencyKey" in message,

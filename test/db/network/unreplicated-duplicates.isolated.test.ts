@@ -6,10 +6,7 @@ import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import type { PostgresServer } from "../../../examples/support/postgres-server.js";
 import { runDoctorChecks } from "../../../src/admin/doctor/run-checks.js";
-import { drizzleExecutor, type Executor } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
-import { insertOrFind } from "../../../src/enqueue/insert-one.js";
-import { prepareJob } from "../../../src/enqueue/prepare-job.js";
 import { enqueueFunctionSql } from "../../../src/enqueue/sql-function.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 import { startPostgresServer } from "../../support/postgres-server.js";
@@ -102,19 +99,19 @@ describe.for(Object.entries(CALLS))("a duplicate %s", ([, call]) => {
     const withId = (tx: Tx) => tx.execute("select pg_current_xact_id()").then(() => call(tx));
     expect(await waitsForStandby(withId)).toBe(true);
   });
+
+  test("also waits if COMMIT follows its first statement", async () => {
+    const early = (tx: Tx) => Promise.all([call(tx), tx.execute("commit")]);
+    expect(await waitsForStandby(early)).toBe(true);
+  });
 });
 
-test("a job that is lost between the two statements of a duplicate is inserted again", async () => {
-  const { id } = await queue.enqueueNow(fixture.db, "work", "lost");
-  const losing: Executor = {
-    async run(statement) {
-      const rows = await drizzleExecutor(fixture.db).run(statement);
-      await fixture.rows("delete from queue_jobs where id = $1", [id]);
-      return rows;
-    },
-  };
-  const job = prepareJob(queue, "work", "lost");
-  expect(await insertOrFind(losing, queue.tables, job, undefined)).toMatchObject({ created: true });
+test("a duplicate of a job that is rolled back inserts nothing", async () => {
+  await fixture.db.transaction(async (tx) => {
+    await queue.enqueue(tx, "work", "undone");
+    await Promise.all([queue.enqueue(tx, "work", "undone"), tx.execute("rollback")]);
+  });
+  expect(await fixture.rows("select from queue_jobs where idempotency_key = 'undone'")).toEqual([]);
 });
 
 describe("where pg_logical_emit_message is revoked", () => {
@@ -127,6 +124,21 @@ describe("where pg_logical_emit_message is revoked", () => {
 
   test.for(Object.entries(CALLS))("a duplicate %s succeeds without waiting", async ([, call]) => {
     expect(await waitsForStandby(call)).toBe(false);
+  });
+
+  test("a prepared enqueue succeeds with a generic plan", async () => {
+    await fixture.db.transaction(async (tx) => {
+      await tx.execute("set local role app_web; set local plan_cache_mode = force_generic_plan");
+      const countPlans = async () => {
+        const { rows } = await tx.execute(`select sum(generic_plans) as plans
+          from pg_prepared_statements where statement like '%pg_logical_emit_message%'`);
+        return Number(rows[0]?.["plans"]);
+      };
+      const before = await countPlans();
+      for (const created of [true, false, false, false])
+        expect(await queue.enqueue(tx, "work", "generic")).toMatchObject({ created });
+      expect(await countPlans()).toBeGreaterThan(before);
+    });
   });
 
   test("doctor names the role, and its remedy restores the wait", async () => {
