@@ -4,7 +4,6 @@
  * a transaction, whose ROLLBACK would undo a job that we have confirmed.
  */
 import { getSession, withPoolMethods } from "./drivers/wrappers.js";
-import { labelSql } from "./statement.js";
 
 interface Client {
   query(...args: unknown[]): Promise<{ readonly rows: readonly unknown[] }>;
@@ -23,10 +22,8 @@ interface Pool {
 }
 
 /** In the simple protocol, the two times are equal only for the first statement of a transaction. */
-const FIND_OPEN_TRANSACTION = labelSql(
-  "find_open_transaction",
-  "select 1 where pg_catalog.transaction_timestamp() <> pg_catalog.statement_timestamp()",
-);
+const FIND_OPEN_TRANSACTION =
+  "/* drizzle-queue:find_open_transaction */ select 1 where pg_catalog.transaction_timestamp() <> pg_catalog.statement_timestamp()";
 
 /** The pending query rejects with the same error. Without a listener, the process would exit. */
 const ignoreError = (): void => {};

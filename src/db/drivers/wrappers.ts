@@ -26,9 +26,9 @@ export function hasOriginalMethod(target: object, name: string): boolean {
   for (let owner = target; owner !== null; owner = Object.getPrototypeOf(owner)) {
     if (isProxy(owner)) return false;
     if (!Object.hasOwn(owner, name)) continue;
-    const property = Object.getOwnPropertyDescriptor(owner, name);
-    if (owner === target || property?.enumerable) return false;
-    methods.push(property?.value);
+    const { enumerable, value } = Object(Object.getOwnPropertyDescriptor(owner, name));
+    if (owner === target || enumerable) return false;
+    methods.push(value);
     // This class of Drizzle 1.0 redeclares `transaction`, only to narrow its type.
     if (getOwnKind(owner) === "PostgresDatabase") break;
   }
