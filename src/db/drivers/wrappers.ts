@@ -52,41 +52,45 @@ export function isDatabaseWrapped(db: object): boolean {
 }
 
 class MethodReplacer implements ProxyHandler<object> {
-  readonly #target: object;
+  protected readonly target: object;
   readonly #methods: object;
 
   constructor(target: object, methods: object) {
-    this.#target = target;
+    this.target = target;
     this.#methods = methods;
   }
 
   get(_: object, key: string | symbol): unknown {
     if (Object.hasOwn(this.#methods, key)) return Reflect.get(this.#methods, key);
-    const value: unknown = Reflect.get(this.#target, key);
-    return typeof value === "function" && key !== "constructor" ? value.bind(this.#target) : value;
+    const value: unknown = Reflect.get(this.target, key);
+    return typeof value === "function" && key !== "constructor" ? value.bind(this.target) : value;
   }
 
   set(_: object, key: string | symbol, value: unknown): boolean {
-    return Reflect.set(this.#target, key, value);
+    return Reflect.set(this.target, key, value);
+  }
+}
+
+/** Inherits from its target as `Object.create` would. V8 slows down writes to a real prototype. */
+class ObjectMethodReplacer extends MethodReplacer {
+  has(_: object, key: string | symbol): boolean {
+    return key in this.target;
   }
 
-  has(standIn: object, key: string | symbol): boolean {
-    return key in this.#target || key in standIn;
-  }
-
-  /** `Object.create(target)` would do the same, but V8 slows down writes to a prototype. */
   getPrototypeOf(): object {
-    return this.#target;
+    return this.target;
   }
 }
 
 /** Returns a proxy of `target` with some methods replaced. `target` itself is not modified. */
 export const withMethods = <T extends object>(target: T, methods: object): T =>
   // A proxy may not replace a read-only property of its own target, so it gets a stand-in.
-  new Proxy(
-    typeof target === "function" ? Function.prototype.bind.call(target, undefined) : {},
-    new MethodReplacer(target, methods),
-  );
+  (typeof target === "function"
+    ? new Proxy(
+        Function.prototype.bind.call(target, undefined),
+        new MethodReplacer(target, methods),
+      )
+    : new Proxy({}, new ObjectMethodReplacer(target, methods))) as T;
 
 /**
  * Calls `begin` while the session of `db` has a proxy of its pool, which is the only way to reach a
