@@ -4,7 +4,7 @@ select 1,
 date_bin(
   '1 minute',
   greatest(
-    'epoch'::timestamptz + $minute_ms::bigint * interval '1 millisecond',
+    'epoch'::timestamptz + $minute_ms::float8 * interval '1 millisecond',
     statement_timestamp() - interval '2 minutes'
   ),
   'epoch'
@@ -33,10 +33,10 @@ took = array(
 
 -- read_activity
 with period as materialized (
-  select last, last - ($slices::int - 1) * $minutes::int * interval '1 minute' as first
+  select last, last - ($slices::int - 1)::float8 * $minutes::float8 * interval '1 minute' as first
   from date_bin(
-    $minutes::int * interval '1 minute',
-    statement_timestamp() - $delay_ms::int * interval '1 millisecond',
+    $minutes::float8 * interval '1 minute',
+    statement_timestamp() - $delay_ms::float8 * interval '1 millisecond',
     'epoch'
   ) as last
 ),
@@ -45,15 +45,15 @@ time_range as materialized (
   from period
   union all
   select 1,
-  greatest(first, (select 'epoch'::timestamptz + done * interval '1 minute' from {activity} where minutes = 0))
+  greatest(first, (select 'epoch'::timestamptz + done::float8 * interval '1 minute' from {activity} where minutes = 0))
   from period
   where $minutes::int > 1
 )
-select json_build_object('queue', queue, 'name', name, 'lastMinute', (select date_part('epoch', last) / 60 from period))::text as header,
+select json_build_object('queue', queue, 'name', name, 'lastMinute', (select date_part('epoch', last) / 60::float8 from period))::text as header,
 string_agg(
   concat(
     '[',
-    (date_part('epoch', begins_at) / 60)::bigint,
+    (date_part('epoch', begins_at) / 60::float8)::bigint,
     ',',
     done,
     ',',
@@ -86,7 +86,7 @@ cross join lateral (
   select queue,
   name,
   outcome,
-  date_part('epoch', finished_at) * 1000 as "atMs",
+  date_part('epoch', finished_at) * 1000::float8 as "atMs",
   date_part(
     'epoch',
     started_at - least(
@@ -127,9 +127,9 @@ cross join lateral (
         else '0' end end
       )
     )
-  ) * 1000 as "waitedMs",
+  ) * 1000::float8 as "waitedMs",
   case
-  when lease_version = 1 then date_part('epoch', finished_at - started_at) * 1000 end as "tookMs"
+  when lease_version = 1 then date_part('epoch', finished_at - started_at) * 1000::float8 end as "tookMs"
   from {jobs}
   where finished_at is not null
   and outcome = counted.outcome
@@ -148,7 +148,7 @@ with created_watermark as (
 ),
 watermark as materialized (
   select id,
-  'epoch'::timestamptz + done * interval '1 minute' as since,
+  'epoch'::timestamptz + done::float8 * interval '1 minute' as since,
   date_bin('5 minutes', statement_timestamp() - interval '3 minutes', 'epoch') as until
   from {activity}
   where minutes = 0
@@ -157,7 +157,7 @@ watermark as materialized (
 pending as materialized (select * from watermark where until > since),
 advanced as (
   update {activity} as activity
-  set done = date_part('epoch', until) / 60
+  set done = date_part('epoch', until) / 60::float8
   from pending
   where activity.id = pending.id
 ),
@@ -172,7 +172,7 @@ pruned as (
         select id
         from {activity}
         where minutes = retention.minutes
-        and begins_at < statement_timestamp() - retention.age * interval '1 minute'
+        and begins_at < statement_timestamp() - retention.age::float8 * interval '1 minute'
         and (minutes > 1 or begins_at < pending.since)
       ) as old
     )
@@ -180,7 +180,7 @@ pruned as (
 ),
 minute_rows as materialized (
   select granularity.minutes,
-  date_bin(granularity.minutes * interval '1 minute', begins_at, 'epoch') as begins_at,
+  date_bin(granularity.minutes::float8 * interval '1 minute', begins_at, 'epoch') as begins_at,
   queue,
   name,
   done,

@@ -279,17 +279,17 @@ from (
     select queue,
     name,
     coalesce(sum(jobs) filter (where state = 'due'), 0) as due,
-    date_part('epoch', min(oldest_at) filter (where state = 'due')) * 1000 as oldest_due_at,
+    date_part('epoch', min(oldest_at) filter (where state = 'due')) * 1000::float8 as oldest_due_at,
     coalesce(sum(jobs) filter (where state = 'scheduled'), 0) as scheduled,
     coalesce(sum(jobs) filter (where state = 'blocked'), 0) as blocked,
     coalesce(sum(jobs) filter (where state = 'running'), 0) as running,
     coalesce(sum(jobs) filter (where state = 'lost'), 0) as lost,
-    date_part('epoch', min(oldest_at) filter (where state = 'lost')) * 1000 as oldest_lost_at,
+    date_part('epoch', min(oldest_at) filter (where state = 'lost')) * 1000::float8 as oldest_lost_at,
     coalesce(sum(jobs) filter (where state = 'failed'), 0) as failed,
     coalesce(sum(unreadable) filter (where state = 'due'), 0) as unreadable,
     coalesce(sum(limited) filter (where state = 'due'), 0) as limited,
-    bool_or(max(scanned) >= $limit::int) over (partition by queue)
-    or sum(coalesce(sum(jobs) filter (where state = 'failed'), 0)) over () >= $failed_limit::int as is_at_least,
+    bool_or(max(scanned)::bigint >= $limit::int) over (partition by queue)
+    or sum(coalesce(sum(jobs) filter (where state = 'failed'), 0)) over () >= $failed_limit::int::numeric as is_at_least,
     exists (select from {controls} as control where control.queue = counted.queue and paused_at is not null) as is_paused
     from counted
     group by queue, name
@@ -412,7 +412,7 @@ from (
     when pg_column_size(result) > 99 then null
     when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
   ) is not null as "isDeleted",
-  date_part('epoch', processed_at) * 1000 as "finishedMs",
+  date_part('epoch', processed_at) * 1000::float8 as "finishedMs",
   coalesce(expires_at > statement_timestamp(), true)
   and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
   from {processedKeys}
@@ -449,7 +449,7 @@ from (
             select
             from pg_class as tagged
             join pg_index on indrelid = tagged.oid
-            where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs}))
+            where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs})::oid)
             and indisvalid
             and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'
             and (
@@ -463,8 +463,8 @@ from (
                   and exists (
                     select
                     from unnest(polroles) as policy_role
-                    where policy_role = 0
-                    or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                    where policy_role = 0::oid
+                    or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
                   )
                   and polpermissive
                   and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -477,8 +477,8 @@ from (
                   and exists (
                     select
                     from unnest(polroles) as policy_role
-                    where policy_role = 0
-                    or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                    where policy_role = 0::oid
+                    or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
                   )
                   and not polpermissive
                   and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -498,7 +498,7 @@ from (
           select *
           from {jobs}
           where is_indexed
-          and tag_hashes operator(pg_catalog.@>) (
+          and tag_hashes @> (
             select array_agg(
               ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
             )
@@ -541,7 +541,7 @@ from (
               ) || case
               when last_error like '%status%'
               or last_error like '%code%'
-              or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+              or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
               else '' end,
               0
             ) = $errorHash::bigint
@@ -702,7 +702,7 @@ deleted_jobs as (
   input_hash,
   outcome,
   finished_at,
-  finished_at + keep_key_ms * interval '1 millisecond' as expires_at
+  finished_at + keep_key_ms::float8 * interval '1 millisecond' as expires_at
 ),
 deleted_steps as (
   delete from {steps}
@@ -973,7 +973,7 @@ deleted_jobs as (
   input_hash,
   outcome,
   finished_at,
-  finished_at + keep_key_ms * interval '1 millisecond' as expires_at
+  finished_at + keep_key_ms::float8 * interval '1 millisecond' as expires_at
 ),
 deleted_steps as (
   delete from {steps}
@@ -1300,7 +1300,11 @@ and ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $tra
 returning 0 as notified
 
 -- exposed_objects
-with relation as ( select * from pg_class where oid in (select to_regclass(name) from unnest($tables::text::text[]) as name) )
+with relation as (
+  select *
+  from pg_class
+  where oid in (select to_regclass(name)::oid from unnest($tables::text::text[]) as name)
+)
 select json_build_object(
   'role',
   role,
@@ -1310,7 +1314,7 @@ select json_build_object(
   name,
   'grantee',
   case grantee
-  when 0 then 'public'
+  when 0::oid then 'public'
   else quote_ident(pg_get_userbyid(grantee)) end,
   'membership',
   quote_ident(pg_get_userbyid(roleid)),
@@ -1334,7 +1338,7 @@ select json_build_object(
           and exists (
             select
             from unnest(polroles) as policy_role
-            where policy_role = 0 or pg_has_role(untrusted.oid, nullif(policy_role, 0), 'usage')
+            where policy_role = 0::oid or pg_has_role(untrusted.oid, nullif(policy_role, 0::oid), 'usage')
           )
           and polpermissive
           and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -1347,7 +1351,7 @@ select json_build_object(
           and exists (
             select
             from unnest(polroles) as policy_role
-            where policy_role = 0 or pg_has_role(untrusted.oid, nullif(policy_role, 0), 'usage')
+            where policy_role = 0::oid or pg_has_role(untrusted.oid, nullif(policy_role, 0::oid), 'usage')
           )
           and not polpermissive
           and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -1382,9 +1386,9 @@ cross join (
   relation.oid,
   coalesce(owned.relacl, acldefault('s', owned.relowner))
   from relation
-  join pg_depend on refclassid = 'pg_class'::regclass
+  join pg_depend on refclassid = 'pg_class'::regclass::oid
   and refobjid = relation.oid
-  and classid = 'pg_class'::regclass
+  and classid = 'pg_class'::regclass::oid
   join pg_class as owned on owned.oid = objid and owned.relkind = 'S'
   union all
   select 'function',
@@ -1406,8 +1410,8 @@ cross join lateral (
 ) as granted
 left join pg_auth_members on member = untrusted.oid
 and grantee <> untrusted.oid
-and pg_has_role(roleid, nullif(grantee, 0), 'usage')
-where grantee = 0 or pg_has_role(untrusted.oid, nullif(grantee, 0), 'usage')
+and pg_has_role(roleid, nullif(grantee, 0::oid), 'usage')
+where grantee = 0::oid or pg_has_role(untrusted.oid, nullif(grantee, 0::oid), 'usage')
 order by role, name
 
 -- failure_facts
@@ -1425,7 +1429,7 @@ with latest as materialized (
     ) || case
     when last_error like '%status%'
     or last_error like '%code%'
-    or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+    or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
     else '' end,
     0
   ) as fingerprint
@@ -1642,7 +1646,7 @@ from (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end
-  ) * 1000 as available_at,
+  ) * 1000::float8 as available_at,
   case
   when status = 'queued'
   and not case
@@ -1677,11 +1681,11 @@ from (
   and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
   when parent_id is not null then interval '876576 hours'
   else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-  date_part('epoch', created_at) * 1000 as created_at,
-  date_part('epoch', started_at) * 1000 as started_at,
-  date_part('epoch', finished_at) * 1000 as finished_at,
-  date_part('epoch', lease_until) * 1000 as lease_until,
-  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at
+  date_part('epoch', created_at) * 1000::float8 as created_at,
+  date_part('epoch', started_at) * 1000::float8 as started_at,
+  date_part('epoch', finished_at) * 1000::float8 as finished_at,
+  date_part('epoch', lease_until) * 1000::float8 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at
   from {jobs}
   where id = any(array(select id from found where id > $afterId::bigint order by id limit $limit::int))
 ) as row
@@ -1805,7 +1809,7 @@ from (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end
-  ) * 1000 as available_at,
+  ) * 1000::float8 as available_at,
   case
   when status = 'queued'
   and not case
@@ -1840,11 +1844,11 @@ from (
   and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
   when parent_id is not null then interval '876576 hours'
   else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-  date_part('epoch', created_at) * 1000 as created_at,
-  date_part('epoch', started_at) * 1000 as started_at,
-  date_part('epoch', finished_at) * 1000 as finished_at,
-  date_part('epoch', lease_until) * 1000 as lease_until,
-  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at
+  date_part('epoch', created_at) * 1000::float8 as created_at,
+  date_part('epoch', started_at) * 1000::float8 as started_at,
+  date_part('epoch', finished_at) * 1000::float8 as finished_at,
+  date_part('epoch', lease_until) * 1000::float8 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at
   from {jobs}
   where id = any(array(select id from found where id > $afterId::bigint order by id limit $limit::int))
 ) as row
@@ -1858,7 +1862,7 @@ from (
   idempotency_key as key,
   outcome,
   false as "isDeleted",
-  date_part('epoch', finished_at) * 1000 as "finishedMs",
+  date_part('epoch', finished_at) * 1000::float8 as "finishedMs",
   false as "isKeyInUse"
   from {journal}
   where id = $id::bigint and idempotency_key is distinct from ''
@@ -1921,7 +1925,7 @@ from (
     when pg_column_size(result) > 99 then null
     when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
   ) is not null as "isDeleted",
-  date_part('epoch', processed_at) * 1000 as "finishedMs",
+  date_part('epoch', processed_at) * 1000::float8 as "finishedMs",
   coalesce(expires_at > statement_timestamp(), true)
   and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
   from {processedKeys}
@@ -1952,7 +1956,7 @@ from (
     when pg_column_size(result) > 99 then null
     when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
   ) is not null as "isDeleted",
-  date_part('epoch', processed_at) * 1000 as "finishedMs",
+  date_part('epoch', processed_at) * 1000::float8 as "finishedMs",
   coalesce(expires_at > statement_timestamp(), true)
   and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
   from {processedKeys}
@@ -1966,7 +1970,7 @@ select nspname::text as schema, left(relname, -4) as prefix
 from pg_attribute
 join pg_class as relation on relation.oid = attrelid
 join pg_namespace as namespace on namespace.oid = relnamespace
-where attname = 'lease_version' and relname like '%jobs' and relkind in ('r', 'p')
+where attname = 'lease_version' and relname like '%jobs'::text and relkind in ('r', 'p')
 order by 1, 2
 limit 5
 
@@ -1997,7 +2001,7 @@ from (
           select
           from pg_class as tagged
           join pg_index on indrelid = tagged.oid
-          where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs}))
+          where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs})::oid)
           and indisvalid
           and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'
           and (
@@ -2011,8 +2015,8 @@ from (
                 and exists (
                   select
                   from unnest(polroles) as policy_role
-                  where policy_role = 0
-                  or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                  where policy_role = 0::oid
+                  or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
                 )
                 and polpermissive
                 and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -2025,8 +2029,8 @@ from (
                 and exists (
                   select
                   from unnest(polroles) as policy_role
-                  where policy_role = 0
-                  or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                  where policy_role = 0::oid
+                  or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
                 )
                 and not polpermissive
                 and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -2046,7 +2050,7 @@ from (
         select *
         from {jobs}
         where is_indexed
-        and tag_hashes operator(pg_catalog.@>) (
+        and tag_hashes @> (
           select array_agg(
             ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
           )
@@ -2089,7 +2093,7 @@ from (
             ) || case
             when last_error like '%status%'
             or last_error like '%code%'
-            or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+            or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
             else '' end,
             0
           ) = $errorHash::bigint
@@ -2124,7 +2128,7 @@ from (
                 select
                 from pg_class as tagged
                 join pg_index on indrelid = tagged.oid
-                where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs}))
+                where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs})::oid)
                 and indisvalid
                 and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'
                 and (
@@ -2138,8 +2142,8 @@ from (
                       and exists (
                         select
                         from unnest(polroles) as policy_role
-                        where policy_role = 0
-                        or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                        where policy_role = 0::oid
+                        or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
                       )
                       and polpermissive
                       and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -2152,8 +2156,8 @@ from (
                       and exists (
                         select
                         from unnest(polroles) as policy_role
-                        where policy_role = 0
-                        or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                        where policy_role = 0::oid
+                        or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
                       )
                       and not polpermissive
                       and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -2179,7 +2183,7 @@ from (
                   select *
                   from {jobs}
                   where is_indexed
-                  and tag_hashes operator(pg_catalog.@>) (
+                  and tag_hashes @> (
                     select array_agg(
                       ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
                     )
@@ -2222,7 +2226,7 @@ from (
                       ) || case
                       when last_error like '%status%'
                       or last_error like '%code%'
-                      or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+                      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
                       else '' end,
                       0
                     ) = $errorHash::bigint
@@ -2281,7 +2285,7 @@ from (
         cross join lateral (
           select queue_row.queue as queue,
           queue_row.queue as overridden,
-          (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+          (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint as at_us,
           coalesce((override.limits -> 'perKey' ->> 'running')::int, queue_row.max_per_key) as max_running,
           coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, queue_row.max_key_starts) as max_starts,
           coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, queue_row.key_per_ms) as per_ms,
@@ -2289,7 +2293,10 @@ from (
             select jsonb_object_agg(key, starts::text)
             from (
               select key,
-              array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
+              array_agg(
+                least((select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint), call_by)
+                order by call_by
+              ) as starts
               from jsonb_to_recordset(queue_row.pending_key_starts) as start (key text, call_by bigint, number int)
               cross join pg_catalog.generate_series(1, number)
               group by key
@@ -2321,7 +2328,7 @@ from (
                 when stored.throttled_until_us > key_defaults.at_us then stored.throttled_until_us end as throttled_until_us,
                 coalesce(stored.starts, '{}') || (key_defaults.pending ->> waiting.display_key)::bigint[] as starts
                 from (
-                  select (extract(epoch from max(held_until)) * 1000000)::bigint as throttled_until_us,
+                  select (extract(epoch from max(held_until)) * 1000000::numeric)::bigint as throttled_until_us,
                   max(key_starts) as starts,
                   (select limits from {controls} where queue = array[key_defaults.overridden, waiting.display_key]::text) as override
                   from {limits}
@@ -2346,7 +2353,7 @@ from (
               greatest(
                 at,
                 least(
-                  (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+                  (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
                   coalesce((queue_row.pending_starts ->> at::text)::bigint, at)
                 )
               ) as counts_from
@@ -2354,7 +2361,7 @@ from (
             ) as start
             order by counts_from desc offset effective.max_starts - 1
             limit 1
-          ) > (extract(epoch from statement_timestamp()) * 1000000)::bigint
+          ) > (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint
           or key_usage.max_running <= (
             select count(*)
             from {jobs}
@@ -2473,7 +2480,7 @@ from (
       and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
       when parent_id is not null then interval '876576 hours'
       else '0' end end
-    ) * 1000 as available_at,
+    ) * 1000::float8 as available_at,
     case
     when status = 'queued'
     and not case
@@ -2508,11 +2515,11 @@ from (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-    date_part('epoch', created_at) * 1000 as created_at,
-    date_part('epoch', started_at) * 1000 as started_at,
-    date_part('epoch', finished_at) * 1000 as finished_at,
-    date_part('epoch', lease_until) * 1000 as lease_until,
-    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+    date_part('epoch', created_at) * 1000::float8 as created_at,
+    date_part('epoch', started_at) * 1000::float8 as started_at,
+    date_part('epoch', finished_at) * 1000::float8 as finished_at,
+    date_part('epoch', lease_until) * 1000::float8 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at,
     case
     when not status = 'queued' then null
     when finished_at is null
@@ -2859,7 +2866,7 @@ from (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end
-  ) * 1000 as available_at,
+  ) * 1000::float8 as available_at,
   case
   when status = 'queued'
   and not case
@@ -2894,11 +2901,11 @@ from (
   and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
   when parent_id is not null then interval '876576 hours'
   else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-  date_part('epoch', created_at) * 1000 as created_at,
-  date_part('epoch', started_at) * 1000 as started_at,
-  date_part('epoch', finished_at) * 1000 as finished_at,
-  date_part('epoch', lease_until) * 1000 as lease_until,
-  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at
+  date_part('epoch', created_at) * 1000::float8 as created_at,
+  date_part('epoch', started_at) * 1000::float8 as started_at,
+  date_part('epoch', finished_at) * 1000::float8 as finished_at,
+  date_part('epoch', lease_until) * 1000::float8 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at
   from {jobs}
   where id = any($ids::text::bigint[])
 ) as row
@@ -2969,7 +2976,7 @@ from (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end
-  ) * 1000 as available_at,
+  ) * 1000::float8 as available_at,
   case
   when status = 'queued'
   and not case
@@ -3004,11 +3011,11 @@ from (
   and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
   when parent_id is not null then interval '876576 hours'
   else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-  date_part('epoch', created_at) * 1000 as created_at,
-  date_part('epoch', started_at) * 1000 as started_at,
-  date_part('epoch', finished_at) * 1000 as finished_at,
-  date_part('epoch', lease_until) * 1000 as lease_until,
-  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+  date_part('epoch', created_at) * 1000::float8 as created_at,
+  date_part('epoch', started_at) * 1000::float8 as started_at,
+  date_part('epoch', finished_at) * 1000::float8 as finished_at,
+  date_part('epoch', lease_until) * 1000::float8 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at,
   coalesce(fair_key, limit_key) as limit_key,
   sequence_number,
   payload,
@@ -3028,7 +3035,7 @@ from (
     ) is not null
   ) as has_steps,
   case
-  when (payload_version = 0 and trace_context is null) is not true then date_part('epoch', start_by) * 1000 end as start_by,
+  when (payload_version = 0 and trace_context is null) is not true then date_part('epoch', start_by) * 1000::float8 end as start_by,
   context,
   case
   when (status = 'running' or (outcome = 'cancelled' and cancel_requested_at < finished_at))
@@ -3043,7 +3050,7 @@ from (
     )
     from pg_catalog.jsonb_array_elements(progress #> '{steps,named}') as running_step
   ) end as running_steps,
-  date_part('epoch', payload_edited_at) * 1000 as payload_edited_at,
+  date_part('epoch', payload_edited_at) * 1000::float8 as payload_edited_at,
   case
   when jsonb_typeof(error_history) = 'array' then error_history end as errors
   from {jobs} as job
@@ -3147,7 +3154,7 @@ from (
       and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
       when parent_id is not null then interval '876576 hours'
       else '0' end end
-    ) * 1000 as available_at,
+    ) * 1000::float8 as available_at,
     case
     when status = 'queued'
     and not case
@@ -3182,18 +3189,22 @@ from (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-    date_part('epoch', created_at) * 1000 as created_at,
-    date_part('epoch', started_at) * 1000 as started_at,
-    date_part('epoch', finished_at) * 1000 as finished_at,
-    date_part('epoch', lease_until) * 1000 as lease_until,
-    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+    date_part('epoch', created_at) * 1000::float8 as created_at,
+    date_part('epoch', started_at) * 1000::float8 as started_at,
+    date_part('epoch', finished_at) * 1000::float8 as finished_at,
+    date_part('epoch', lease_until) * 1000::float8 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at,
     error_history -> -1 ->> 'step' as error_step,
     case
-    when (payload_version = 0 and trace_context is null) is not true then date_part('epoch', start_by) * 1000 end as start_by,
-    date_part('epoch', statement_timestamp()) * 1000 as now,
-    (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
+    when (payload_version = 0 and trace_context is null) is not true then date_part('epoch', start_by) * 1000::float8 end as start_by,
+    date_part('epoch', statement_timestamp()) * 1000::float8 as now,
     (
-      select date_part('epoch', max(held_until)) * 1000
+      select date_part('epoch', paused_at) * 1000::float8
+      from {controls} as control
+      where control.queue = job.queue
+    ) as paused_at,
+    (
+      select date_part('epoch', max(held_until)) * 1000::float8
       from (
         select of_queue as queue, held_until
         from {limits}
@@ -3275,7 +3286,7 @@ from (
             greatest(
               at,
               least(
-                (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+                (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
                 coalesce((queue_row.pending_starts ->> at::text)::bigint, at)
               )
             ) as counts_from
@@ -3320,7 +3331,7 @@ from (
           last_error like 'STORED_PAYLOAD_INVALID%'
           and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
         ) then ((error_history -> -1) ->> 'at')::timestamptz end
-      ) * 1000,
+      ) * 1000::float8,
       'workers',
       jsonb_array_length((error_history -> -1) -> 'triedBy')
     ) end as unreadable,
@@ -3436,7 +3447,7 @@ from (
       ) || case
       when last_error like '%status%'
       or last_error like '%code%'
-      or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
       else '' end,
       0
     ) = $errorHash::bigint
@@ -3513,7 +3524,7 @@ from (
       and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
       when parent_id is not null then interval '876576 hours'
       else '0' end end
-    ) * 1000 as available_at,
+    ) * 1000::float8 as available_at,
     case
     when status = 'queued'
     and not case
@@ -3548,13 +3559,13 @@ from (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-    date_part('epoch', created_at) * 1000 as created_at,
-    date_part('epoch', started_at) * 1000 as started_at,
-    date_part('epoch', finished_at) * 1000 as finished_at,
-    date_part('epoch', lease_until) * 1000 as lease_until,
-    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+    date_part('epoch', created_at) * 1000::float8 as created_at,
+    date_part('epoch', started_at) * 1000::float8 as started_at,
+    date_part('epoch', finished_at) * 1000::float8 as finished_at,
+    date_part('epoch', lease_until) * 1000::float8 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at,
     case
-    when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000)::text
+    when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000::numeric)::text
     else finished_at::text end as at
     from (
       select *
@@ -3579,7 +3590,7 @@ from (
         ) || case
         when last_error like '%status%'
         or last_error like '%code%'
-        or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+        or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
         else '' end,
         0
       ) = $errorHash::bigint
@@ -3603,7 +3614,7 @@ from (
       finished_at is null
       and blockers = 1 as is_blocked,
       case
-      when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000)::text
+      when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000::numeric)::text
       else finished_at::text end as at
       from (
         select *
@@ -3700,7 +3711,7 @@ page as materialized (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end
-  ) * 1000 as available_at,
+  ) * 1000::float8 as available_at,
   case
   when status = 'queued'
   and not case
@@ -3735,13 +3746,13 @@ page as materialized (
   and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
   when parent_id is not null then interval '876576 hours'
   else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-  date_part('epoch', created_at) * 1000 as created_at,
-  date_part('epoch', started_at) * 1000 as started_at,
-  date_part('epoch', finished_at) * 1000 as finished_at,
-  date_part('epoch', lease_until) * 1000 as lease_until,
-  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+  date_part('epoch', created_at) * 1000::float8 as created_at,
+  date_part('epoch', started_at) * 1000::float8 as started_at,
+  date_part('epoch', finished_at) * 1000::float8 as finished_at,
+  date_part('epoch', lease_until) * 1000::float8 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at,
   case
-  when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000)::text
+  when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000::numeric)::text
   else finished_at::text end as at
   from (
     select job.*
@@ -3805,7 +3816,7 @@ from (
     else (
       select greatest(
         1,
-        $scan_limit::int / greatest(1, (select count(*) from source)) + sum(greatest(0, $scan_limit::int / greatest(1, (select count(*) from source)) - jobs)) / greatest(1, count(*) filter (where jobs > $scan_limit::int / greatest(1, (select count(*) from source))))
+        ($scan_limit::int / greatest(1, (select count(*) from source)))::numeric + sum(greatest(0, $scan_limit::int / greatest(1, (select count(*) from source)) - jobs)) / greatest(1, count(*) filter (where jobs > $scan_limit::int / greatest(1, (select count(*) from source))))::numeric
       )
       from size
     ) end as max_rows
@@ -3841,7 +3852,7 @@ from (
       ) || case
       when last_error like '%status%'
       or last_error like '%code%'
-      or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
       else '' end,
       0
     ) as error_hash
@@ -3886,7 +3897,7 @@ from (
             'jobs',
             jobs,
             'firstMs',
-            date_part('epoch', first_at) * 1000,
+            date_part('epoch', first_at) * 1000::float8,
             'of',
             (
               select json_agg(json_build_object('queue', queue, 'name', name) order by last_at desc, queue, name)
@@ -3895,7 +3906,16 @@ from (
             ),
             'latest',
             (
-              select json_build_object('id', id, 'name', name, 'ms', date_part('epoch', finished_at) * 1000, 'lastError', coalesce(last_error, ''))
+              select json_build_object(
+                'id',
+                id,
+                'name',
+                name,
+                'ms',
+                date_part('epoch', finished_at) * 1000::float8,
+                'lastError',
+                coalesce(last_error, '')
+              )
               from {jobs}
               where outcome = 'failed'
               and finished_at is not null
@@ -3912,7 +3932,7 @@ from (
                 ) || case
                 when last_error like '%status%'
                 or last_error like '%code%'
-                or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+                or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
                 else '' end,
                 0
               ) = found.error_hash
@@ -3999,7 +4019,7 @@ from (
       and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
       when parent_id is not null then interval '876576 hours'
       else '0' end end
-    ) * 1000 as available_at,
+    ) * 1000::float8 as available_at,
     case
     when status = 'queued'
     and not case
@@ -4034,13 +4054,13 @@ from (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-    date_part('epoch', created_at) * 1000 as created_at,
-    date_part('epoch', started_at) * 1000 as started_at,
-    date_part('epoch', finished_at) * 1000 as finished_at,
-    date_part('epoch', lease_until) * 1000 as lease_until,
-    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+    date_part('epoch', created_at) * 1000::float8 as created_at,
+    date_part('epoch', started_at) * 1000::float8 as started_at,
+    date_part('epoch', finished_at) * 1000::float8 as finished_at,
+    date_part('epoch', lease_until) * 1000::float8 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at,
     case
-    when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+    when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000::numeric)::text
     else available_at::text end as at
     from (
       select *
@@ -4068,7 +4088,7 @@ from (
         ) || case
         when last_error like '%status%'
         or last_error like '%code%'
-        or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+        or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
         else '' end,
         0
       ) = $errorHash::bigint
@@ -4092,7 +4112,7 @@ from (
       finished_at is null
       and blockers = 1 as is_blocked,
       case
-      when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+      when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000::numeric)::text
       else available_at::text end as at
       from (
         select *
@@ -4192,7 +4212,7 @@ page as materialized (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end
-  ) * 1000 as available_at,
+  ) * 1000::float8 as available_at,
   case
   when status = 'queued'
   and not case
@@ -4227,13 +4247,13 @@ page as materialized (
   and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
   when parent_id is not null then interval '876576 hours'
   else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-  date_part('epoch', created_at) * 1000 as created_at,
-  date_part('epoch', started_at) * 1000 as started_at,
-  date_part('epoch', finished_at) * 1000 as finished_at,
-  date_part('epoch', lease_until) * 1000 as lease_until,
-  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+  date_part('epoch', created_at) * 1000::float8 as created_at,
+  date_part('epoch', started_at) * 1000::float8 as started_at,
+  date_part('epoch', finished_at) * 1000::float8 as finished_at,
+  date_part('epoch', lease_until) * 1000::float8 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at,
   case
-  when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000)::text
+  when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000::numeric)::text
   else finished_at::text end as at
   from (
     select job.*
@@ -4248,7 +4268,7 @@ page as materialized (
         case
         when $at::text like '%infinity' then $at::text::timestamptz
         else (
-          'epoch'::timestamp + div($at::text::numeric, 86400000000)::int * interval '1 day' + mod($at::text::numeric, 86400000000)::bigint * interval '1 microsecond'
+          'epoch'::timestamp + div($at::text::numeric, 86400000000)::float8 * interval '1 day' + mod($at::text::numeric, 86400000000)::float8 * interval '1 microsecond'
         ) at time zone 'UTC' end,
         $after_id::bigint
       )
@@ -4271,7 +4291,7 @@ where oid in (
   select refobjid
   from pg_shdepend
   where dbid = (select oid from pg_database where datname = current_database())
-  and classid = 'pg_class'::regclass
+  and classid = 'pg_class'::regclass::oid
   and deptype = 'a'
   and objid = (
     select pg_class.oid
@@ -4307,7 +4327,7 @@ from (
       ) || case
       when last_error like '%status%'
       or last_error like '%code%'
-      or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
       else '' end,
       0
     ) = $errorHash::bigint
@@ -4335,7 +4355,7 @@ from (
       ) || case
       when last_error like '%status%'
       or last_error like '%code%'
-      or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
       else '' end,
       0
     ) = $errorHash::bigint
@@ -4412,7 +4432,7 @@ from (
       and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
       when parent_id is not null then interval '876576 hours'
       else '0' end end
-    ) * 1000 as available_at,
+    ) * 1000::float8 as available_at,
     case
     when status = 'queued'
     and not case
@@ -4447,13 +4467,13 @@ from (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-    date_part('epoch', created_at) * 1000 as created_at,
-    date_part('epoch', started_at) * 1000 as started_at,
-    date_part('epoch', finished_at) * 1000 as finished_at,
-    date_part('epoch', lease_until) * 1000 as lease_until,
-    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+    date_part('epoch', created_at) * 1000::float8 as created_at,
+    date_part('epoch', started_at) * 1000::float8 as started_at,
+    date_part('epoch', finished_at) * 1000::float8 as finished_at,
+    date_part('epoch', lease_until) * 1000::float8 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at,
     case
-    when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+    when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000::numeric)::text
     else available_at::text end as at
     from (
       select *
@@ -4478,7 +4498,7 @@ from (
         ) || case
         when last_error like '%status%'
         or last_error like '%code%'
-        or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+        or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
         else '' end,
         0
       ) = $errorHash::bigint
@@ -4502,7 +4522,7 @@ from (
       finished_at is null
       and blockers = 1 as is_blocked,
       case
-      when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+      when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000::numeric)::text
       else available_at::text end as at
       from (
         select *
@@ -4517,7 +4537,7 @@ from (
 limit 1000000
 
 -- list_paused_queues
-select queue, date_part('epoch', paused_at) * 1000 as at
+select queue, date_part('epoch', paused_at) * 1000::float8 as at
 from {controls}
 where paused_at is not null
 order by queue
@@ -4591,7 +4611,7 @@ from (
       and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
       when parent_id is not null then interval '876576 hours'
       else '0' end end
-    ) * 1000 as available_at,
+    ) * 1000::float8 as available_at,
     case
     when status = 'queued'
     and not case
@@ -4626,11 +4646,11 @@ from (
     and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
     when parent_id is not null then interval '876576 hours'
     else '0' end end <= statement_timestamp() then waits_for end as waits_for,
-    date_part('epoch', created_at) * 1000 as created_at,
-    date_part('epoch', started_at) * 1000 as started_at,
-    date_part('epoch', finished_at) * 1000 as finished_at,
-    date_part('epoch', lease_until) * 1000 as lease_until,
-    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at
+    date_part('epoch', created_at) * 1000::float8 as created_at,
+    date_part('epoch', started_at) * 1000::float8 as started_at,
+    date_part('epoch', finished_at) * 1000::float8 as finished_at,
+    date_part('epoch', lease_until) * 1000::float8 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000::float8 as cancel_requested_at
     from (select * from {jobs} where id < $before::bigint order by id desc limit 20000) as scanned
     where ($status::text is null or status = $status::text)
     and ($queue::text is null or queue = $queue::text)
@@ -4649,7 +4669,7 @@ from (
         ) || case
         when last_error like '%status%'
         or last_error like '%code%'
-        or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+        or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
         else '' end,
         0
       ) = $errorHash::bigint
@@ -4675,8 +4695,8 @@ from (
   select id,
   queues,
   names,
-  date_part('epoch', started_at) * 1000 as "startedAt",
-  date_part('epoch', least(seen_at, statement_timestamp())) * 1000 as "seenAt",
+  date_part('epoch', started_at) * 1000::float8 as "startedAt",
+  date_part('epoch', least(seen_at, statement_timestamp())) * 1000::float8 as "seenAt",
   seen_at > statement_timestamp() - interval '30 seconds' as "isAlive"
   from {workers}
 ) as worker
@@ -4684,6 +4704,15 @@ order by worker."startedAt", worker.id
 
 -- may_read_table
 select has_table_privilege(to_regclass($table::text), 'select')::text as may_read
+
+-- outdated_functions
+select proname::text as name
+from pg_proc
+where proname = any($functions::text::text[])
+and pronamespace = (select oid from pg_namespace where nspname = $schema::text)
+and strpos(prosrc, 'found_hash') > 0
+and strpos(prosrc, 'pg_logical_emit_message') = 0
+order by proname
 
 -- pause_queue
 insert into {controls} as control (queue, paused_at)
@@ -4885,7 +4914,7 @@ from (
                 'hasLostRace',
                 has_lost_race,
                 'endedAtUs',
-                date_part('epoch', ended_at) * 1e6,
+                date_part('epoch', ended_at) * 1e6::float8,
                 'isOverdue',
                 (message is not null and due_at <= statement_timestamp()) is true,
                 'isLastFailure',
@@ -5181,7 +5210,7 @@ from (
                 'hasLostRace',
                 has_lost_race,
                 'endedAtUs',
-                date_part('epoch', ended_at) * 1e6,
+                date_part('epoch', ended_at) * 1e6::float8,
                 'isOverdue',
                 (message is not null and due_at <= statement_timestamp()) is true,
                 'isLastFailure',
@@ -5334,7 +5363,7 @@ select json_build_object(
   ordering_key,
   'at',
   case
-  when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+  when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000::numeric)::text
   else available_at::text end,
   'payload',
   payload,
@@ -5427,7 +5456,7 @@ select json_build_object(
   ordering_key,
   'at',
   case
-  when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+  when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000::numeric)::text
   else available_at::text end,
   'payload',
   payload,
@@ -5496,7 +5525,7 @@ from (
     select queue,
     greatest(
       (array_agg(gap order by gap desc))[2],
-      max(least(gap, case when (select count(*) from finished) < 1000 then interval '5 minutes' end)) filter (where ran_at + 2 * gap > statement_timestamp())
+      max(least(gap, case when (select count(*) from finished) < 1000 then interval '5 minutes' end)) filter (where ran_at + 2::float8 * gap > statement_timestamp())
     ) as gap
     from run
     where gap is not null
@@ -5511,9 +5540,9 @@ from (
       case
       when max(ran_at) filter (where gap is not null) >= max(ran_at) - interval '1 minute' then max(ran_at) filter (where gap is not null)
       else max(ran_at) end
-    ) * 1000 as "lastRunMs",
-    date_part('epoch', max(available_at)) * 1000 as "reachedMs",
-    greatest(0, date_part('epoch', (select gap from usual where usual.queue = run.queue)) * 1000) as "usualGapMs"
+    ) * 1000::float8 as "lastRunMs",
+    date_part('epoch', max(available_at)) * 1000::float8 as "reachedMs",
+    greatest(0, date_part('epoch', (select gap from usual where usual.queue = run.queue)) * 1000::float8) as "usualGapMs"
     from run
     group by queue, name
   ) as runs
@@ -5553,7 +5582,7 @@ from (
     select queue,
     greatest(
       (array_agg(gap order by gap desc))[2],
-      max(least(gap, case when (select count(*) from finished) < 1000 then interval '5 minutes' end)) filter (where ran_at + 2 * gap > statement_timestamp())
+      max(least(gap, case when (select count(*) from finished) < 1000 then interval '5 minutes' end)) filter (where ran_at + 2::float8 * gap > statement_timestamp())
     ) as gap
     from run
     where gap is not null
@@ -5568,9 +5597,9 @@ from (
       case
       when max(ran_at) filter (where gap is not null) >= max(ran_at) - interval '1 minute' then max(ran_at) filter (where gap is not null)
       else max(ran_at) end
-    ) * 1000 as "lastRunMs",
-    date_part('epoch', max(available_at)) * 1000 as "reachedMs",
-    greatest(0, date_part('epoch', (select gap from usual where usual.queue = run.queue)) * 1000) as "usualGapMs"
+    ) * 1000::float8 as "lastRunMs",
+    date_part('epoch', max(available_at)) * 1000::float8 as "reachedMs",
+    greatest(0, date_part('epoch', (select gap from usual where usual.queue = run.queue)) * 1000::float8) as "usualGapMs"
     from run
     group by queue, name
   ) as runs
@@ -5597,7 +5626,7 @@ debounced as materialized (
   finished_at,
   superseded_at is not null as is_superseded,
   pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_key_locked,
-  extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
+  extract(epoch from statement_timestamp() - finished_at) * 1000::numeric as age_ms,
   (error_history -> -1 -> 'doneMs')::float8 as retention_ms
   from {jobs}
   where id = any(array(select job_id from item where job_id is not null))
@@ -5650,7 +5679,7 @@ rejected as materialized (
     or (
       $force::boolean
       or debounced.id >= gapless.from_id
-      or coalesce(age_ms < retention_ms, debounced.finished_at >= oldest_done.since)
+      or coalesce(age_ms::float8 < retention_ms, debounced.finished_at >= oldest_done.since)
     ) is not true
   )
 ),
@@ -6033,7 +6062,7 @@ debounced as materialized (
   finished_at,
   superseded_at is not null as is_superseded,
   pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_key_locked,
-  extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
+  extract(epoch from statement_timestamp() - finished_at) * 1000::numeric as age_ms,
   (error_history -> -1 -> 'historyMs')::float8 as retention_ms
   from {jobs}
   where id = any(array(select job_id from item where job_id is not null))
@@ -6109,7 +6138,7 @@ rejected as materialized (
     or (
       $force::boolean
       or debounced.id >= gapless.from_id
-      or coalesce(age_ms < retention_ms, debounced.finished_at >= oldest_done.since)
+      or coalesce(age_ms::float8 < retention_ms, debounced.finished_at >= oldest_done.since)
     ) is not true
   )
 ),
@@ -6492,7 +6521,7 @@ debounced as materialized (
   finished_at,
   superseded_at is not null as is_superseded,
   pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_key_locked,
-  extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
+  extract(epoch from statement_timestamp() - finished_at) * 1000::numeric as age_ms,
   (error_history -> -1 -> 'doneMs')::float8 as retention_ms
   from {jobs}
   where id = any(array(select job_id from item where job_id is not null))
@@ -6545,7 +6574,7 @@ rejected as materialized (
     or (
       $force::boolean
       or debounced.id >= gapless.from_id
-      or coalesce(age_ms < retention_ms, debounced.finished_at >= oldest_done.since)
+      or coalesce(age_ms::float8 < retention_ms, debounced.finished_at >= oldest_done.since)
     ) is not true
   )
 ),
@@ -6903,7 +6932,7 @@ debounced as materialized (
   finished_at,
   superseded_at is not null as is_superseded,
   pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_key_locked,
-  extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
+  extract(epoch from statement_timestamp() - finished_at) * 1000::numeric as age_ms,
   (error_history -> -1 -> 'historyMs')::float8 as retention_ms
   from {jobs}
   where id = any(array(select job_id from item where job_id is not null))
@@ -6979,7 +7008,7 @@ rejected as materialized (
     or (
       $force::boolean
       or debounced.id >= gapless.from_id
-      or coalesce(age_ms < retention_ms, debounced.finished_at >= oldest_done.since)
+      or coalesce(age_ms::float8 < retention_ms, debounced.finished_at >= oldest_done.since)
     ) is not true
   )
 ),
@@ -7402,7 +7431,7 @@ coalesce(
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due_at <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due_at <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -7420,6 +7449,29 @@ returning true as changed,
   select count(pg_notify('{channel}', 'controls'))
   from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
 ) as notified
+
+-- roles_that_cannot_wait
+select quote_ident(rolname) as role,
+coalesce(
+  to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+  to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+)::text as signature
+from pg_roles
+where current_setting('synchronous_standby_names') <> ''
+and rolname !~ '^pg_'
+and (
+  has_any_column_privilege(oid, $jobs::text, 'insert')
+  or has_any_column_privilege(oid, $messages::text, 'insert')
+)
+and not has_function_privilege(
+  oid,
+  coalesce(
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+  )::oid,
+  'execute'
+)
+order by rolname
 
 -- run_jobs_now
 with item as materialized (
@@ -7632,11 +7684,11 @@ from (
       order by queue, ordering_key
       limit 1
     )
-    from (select scope, key, substring(key from $tenant_pattern::text) as prefix from tenant_keys offset 0) as visited
+    from (select scope, key, substring(key, $tenant_pattern::text) as prefix from tenant_keys offset 0) as visited
     where prefix is not null
   ),
   tenants as materialized (
-    select scope, substring(key from $tenant_pattern::text) as prefix
+    select scope, substring(key, $tenant_pattern::text) as prefix
     from tenant_keys
     where $prefix::text is null and pg_catalog.starts_with(key, 'tenant:"')
     limit 2000
@@ -7723,11 +7775,11 @@ from (
       order by name, idempotency_key
       limit 1
     )
-    from (select scope, key, substring(key from $tenant_pattern::text) as prefix from tenant_keys offset 0) as visited
+    from (select scope, key, substring(key, $tenant_pattern::text) as prefix from tenant_keys offset 0) as visited
     where prefix is not null
   ),
   tenants as materialized (
-    select scope, substring(key from $tenant_pattern::text) as prefix
+    select scope, substring(key, $tenant_pattern::text) as prefix
     from tenant_keys
     where $prefix::text is null and pg_catalog.starts_with(key, 'tenant:"')
     limit 2000
@@ -7770,7 +7822,7 @@ from (
               when pg_column_size(result) > 99 then null
               when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
             ) is not null as "isDeleted",
-            date_part('epoch', processed_at) * 1000 as "finishedMs",
+            date_part('epoch', processed_at) * 1000::float8 as "finishedMs",
             coalesce(expires_at > statement_timestamp(), true)
             and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
             from {processedKeys}
@@ -7797,7 +7849,7 @@ from (
               when pg_column_size(result) > 99 then null
               when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
             ) is not null as "isDeleted",
-            date_part('epoch', processed_at) * 1000 as "finishedMs",
+            date_part('epoch', processed_at) * 1000::float8 as "finishedMs",
             coalesce(expires_at > statement_timestamp(), true)
             and idempotency_key !~ (' freed ' || '[0-9a-f-]{36}$') as "isKeyInUse"
             from {processedKeys}
@@ -7837,7 +7889,7 @@ where key <> 'output' or to_regclass(name) is not null
 -- server_facts
 select to_json(info)::text as info
 from (
-  select date_part('epoch', statement_timestamp()) * 1000 as now,
+  select date_part('epoch', statement_timestamp()) * 1000::float8 as now,
   current_setting('server_version') as version,
   current_database() as database,
   pg_is_in_recovery()
@@ -7969,10 +8021,10 @@ from (
   database,
   state,
   greatest(xid_age, xmin_age) as transactions,
-  date_part('epoch', statement_timestamp() - since) * 1000 as ms
+  date_part('epoch', statement_timestamp() - since) * 1000::float8 as ms
   from holder
   where coalesce(
-    since <= statement_timestamp() - $ms::int * interval '1 millisecond',
+    since <= statement_timestamp() - $ms::float8 * interval '1 millisecond',
     xid_age >= $transactions::int
     or xmin_age >= $transactions::int
     and xmin_age > all(select xid_age from holder where xid_age is not null)
@@ -8180,7 +8232,7 @@ from (
         ) || case
         when last_error like '%status%'
         or last_error like '%code%'
-        or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+        or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
         else '' end,
         0
       ) as error_hash
@@ -8214,7 +8266,7 @@ from (
             'jobs',
             jobs,
             'nextDueMs',
-            date_part('epoch', next_due_at) * 1000,
+            date_part('epoch', next_due_at) * 1000::float8,
             'latest',
             json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
           )
@@ -8256,9 +8308,9 @@ from (
               or attnum in (
                 select refobjsubid
                 from pg_depend
-                where classid = 'pg_class'::regclass
+                where classid = 'pg_class'::regclass::oid
                 and objid = indexrelid
-                and refclassid = 'pg_class'::regclass
+                and refclassid = 'pg_class'::regclass::oid
                 and refobjid = indrelid
               )
             )
@@ -8275,7 +8327,7 @@ from (
   coalesce(n_tup_hot_upd, 0) as "hotUpdates",
   coalesce(n_live_tup, 0) as "liveRows",
   coalesce(n_dead_tup, 0) as "deadRows",
-  date_part('epoch', greatest(last_vacuum, last_autovacuum)) * 1000 as "vacuumedAt"
+  date_part('epoch', greatest(last_vacuum, last_autovacuum)) * 1000::float8 as "vacuumedAt"
   from pg_class as relation
   left join pg_stat_all_tables as stats on stats.relid = relation.oid
   where relation.relnamespace = (select oid from pg_namespace where nspname = $schema::text)

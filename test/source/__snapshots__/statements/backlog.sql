@@ -40,7 +40,7 @@ from (
     'isAtLeast',
     jobs >= $limit::int,
     'oldestAgeMs',
-    greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000), 0)
+    greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000::float8), 0)
   )::text as backlog
   from (select queue from ready union select queue from blocked) as queues
   cross join lateral (

@@ -44,7 +44,7 @@ recorded as (
   result,
   statement_timestamp(),
   statement_timestamp() + coalesce(
-    keep_key_ms * interval '1 millisecond' + interval '24 hours',
+    keep_key_ms::float8 * interval '1 millisecond' + interval '24 hours',
     $processed_keys_ms::float8 * interval '1 millisecond'
   )
   from completed

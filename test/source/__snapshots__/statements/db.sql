@@ -1,25 +1,24 @@
 -- (begin through a pooler)
-begin isolation level read committed read write;
+/* drizzle-queue:local_settings */ begin isolation level read committed read write;
 set local enable_seqscan = off;
 set local enable_indexscan = on;
 set local enable_tidscan = on;
 set local enable_nestloop = on;
 set local jit = off;
-set local search_path = '';
 set local lock_timeout = '500ms';
 set local idle_in_transaction_session_timeout = '10s';
 set local array_nulls = on;
 set local extra_float_digits = 1;
 set local statement_timeout = 9000;
-select pg_catalog.pg_try_advisory_xact_lock_shared(1685224049, least(ceil(10000::float8), 2147483647)::int)
+select pg_catalog.pg_try_advisory_xact_lock_shared(1685224049, least(pg_catalog.ceil(10000::float8), 2147483647)::int)
 
 -- (session)
-select set_config('drizzle_queue.default_isolation', current_setting('default_transaction_isolation'), false);set enable_seqscan = off;
+/* drizzle-queue:session_settings */
+select pg_catalog.set_config('drizzle_queue.default_isolation', pg_catalog.current_setting('default_transaction_isolation'), false);set enable_seqscan = off;
 set enable_indexscan = on;
 set enable_tidscan = on;
 set enable_nestloop = on;
 set jit = off;
-set search_path = '';
 set lock_timeout = '500ms';
 set idle_in_transaction_session_timeout = '10s';
 set array_nulls = on;
@@ -29,9 +28,9 @@ set plan_cache_mode = force_generic_plan;
 set idle_session_timeout = 0;
 set application_name = 'drizzle-queue main';
 set statement_timeout = 9000;
-select pg_catalog.pg_try_advisory_lock_shared(1685224049, least(ceil(10000::float8), 2147483647)::int);
-select set_config(name, '0', false)
-from pg_settings
+select pg_catalog.pg_try_advisory_lock_shared(1685224049, least(pg_catalog.ceil(10000::float8), 2147483647)::int);
+select pg_catalog.set_config(name, '0', false)
+from pg_catalog.pg_settings
 where name = 'transaction_timeout'
 
 -- backend_state
@@ -43,31 +42,8 @@ and wait_event = 'ClientRead'
 and query not ilike 'copy%' then 'receiving'
 when state = 'idle' then 'idle'
 else 'working' end as activity,
-date_part('epoch', clock_timestamp() - state_change) * 1000 as for_ms
+date_part('epoch', clock_timestamp() - state_change) * 1000::float8 as for_ms
 from pg_catalog.pg_stat_get_activity(case pg_catalog.set_config('role', 'none', true) when 'none' then $pid::int end)
-
--- begin
-select pg_backend_pid() as backend,
-case current_setting('transaction_read_only')
-when 'off' then pg_current_xact_id()::text end as transaction,
-'read committed' not in (current_setting('default_transaction_isolation'), current_setting('transaction_isolation')) as strict,
-set_config('drizzle_queue.other_role', current_setting('role'), true) as role,
-pg_catalog.pg_try_advisory_xact_lock_shared(1685224049, least(ceil($ms::float8), 2147483647)::int) as marker,
-set_config(
-  'statement_timeout',
-  least(
-    date_part('epoch', nullif(current_setting('statement_timeout'), '0')::interval) * '1000', ceil($ms::float8)
-  )::bigint::text,
-  true
-) as statement,
-set_config(
-  'idle_in_transaction_session_timeout',
-  least(
-    date_part('epoch', nullif(current_setting('idle_in_transaction_session_timeout'), '0')::interval) * '1000',
-    ceil($ms::float8)
-  )::bigint::text,
-  true
-) as idle
 
 -- citus_layout
 with queue_table as (
@@ -87,7 +63,7 @@ source as (select prosrc from pg_proc where oid in (select function from queue_t
 target as (
   select logicalrelid
   from pg_dist_partition
-  join pg_class on pg_class.oid = logicalrelid
+  join pg_class on pg_class.oid = logicalrelid::oid
   where relnamespace = (select oid from pg_namespace where nspname = 'drizzle_queue_citus')
   and relname = case (select groupid from pg_dist_local_group)
   when 0 then 'on_coordinator'
@@ -100,11 +76,11 @@ shard as materialized (
   groupid = (select groupid from pg_dist_local_group) as is_local
   from pg_dist_shard
   join pg_dist_placement using (shardid)
-  where logicalrelid = (select logicalrelid from target)
+  where logicalrelid::oid = (select logicalrelid from target)::oid
 )
 select json_build_object(
   'managed',
-  array(select name from queue_table join pg_dist_partition on logicalrelid = relid order by nth),
+  array(select name from queue_table join pg_dist_partition on logicalrelid::oid = relid order by nth),
   'unguarded',
   array(select name from queue_table where function is null or not exists (select from target) order by nth),
   'hasOtherServers',
@@ -148,7 +124,7 @@ with complete_item as materialized (
   result,
   statement_timestamp(),
   statement_timestamp() + coalesce(
-    keep_key_ms * interval '1 millisecond' + interval '24 hours',
+    keep_key_ms::float8 * interval '1 millisecond' + interval '24 hours',
     $processed_keys_ms::float8 * interval '1 millisecond'
   )
   from (select id, name, idempotency_key, input_hash, keep_key_ms, result, status from complete_job) as job
@@ -205,7 +181,7 @@ requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -305,7 +281,7 @@ claimed as (
   update only {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -327,10 +303,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -393,12 +369,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < $claim_limit::int then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -424,7 +400,7 @@ claim_summary as (
       'hasScanned',
       false,
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least($claim_limit::int, (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -435,7 +411,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -443,7 +419,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -528,7 +504,7 @@ successor_job as (
   else available_at end,
   status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -542,10 +518,10 @@ successor_job as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -610,7 +586,7 @@ successors as (
       'successors',
       coalesce(json_agg(successor), '[]'),
       'tookWithSuccessorsMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8
     )
   ) as tagged_row
   from successor
@@ -659,7 +635,7 @@ with complete_item as materialized (
   result,
   statement_timestamp(),
   statement_timestamp() + coalesce(
-    keep_key_ms * interval '1 millisecond' + interval '24 hours',
+    keep_key_ms::float8 * interval '1 millisecond' + interval '24 hours',
     $processed_keys_ms::float8 * interval '1 millisecond'
   )
   from (select id, name, idempotency_key, input_hash, keep_key_ms, result, status from complete_job) as job
@@ -716,7 +692,7 @@ requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -816,7 +792,7 @@ claimed as (
   update only {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -838,10 +814,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -904,12 +880,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < $claim_limit::int then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -935,7 +911,7 @@ claim_summary as (
       'hasScanned',
       false,
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least($claim_limit::int, (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -946,7 +922,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -954,7 +930,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -1066,7 +1042,7 @@ successor_job as (
   else available_at end,
   status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -1080,10 +1056,10 @@ successor_job as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -1148,7 +1124,7 @@ successors as (
       'successors',
       coalesce(json_agg(successor), '[]'),
       'tookWithSuccessorsMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8
     )
   ) as tagged_row
   from successor
@@ -1189,13 +1165,13 @@ bool_or(
   and not exists (
     select
     from pg_policy
-    where polrelid = to_regclass(name)
+    where polrelid = to_regclass(name)::oid
     and polcmd::text in ('*', letter)
     and exists (
       select
       from unnest(polroles) as policy_role
-      where policy_role = 0
-      or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+      where policy_role = 0::oid
+      or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
     )
     and polpermissive
   )
@@ -1205,13 +1181,13 @@ bool_or(
   and not exists (
     select
     from pg_policy
-    where polrelid = to_regclass(name)
+    where polrelid = to_regclass(name)::oid
     and polcmd::text in ('*', letter)
     and exists (
       select
       from unnest(polroles) as policy_role
-      where policy_role = 0
-      or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+      where policy_role = 0::oid
+      or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
     )
     and polpermissive
   )
@@ -1223,13 +1199,13 @@ and not (
   exists (
     select
     from pg_policy
-    where polrelid = to_regclass(name)
+    where polrelid = to_regclass(name)::oid
     and polcmd::text in ('*', letter)
     and exists (
       select
       from unnest(polroles) as policy_role
-      where policy_role = 0
-      or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+      where policy_role = 0::oid
+      or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
     )
     and polpermissive
     and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -1237,13 +1213,13 @@ and not (
   and not exists (
     select
     from pg_policy
-    where polrelid = to_regclass(name)
+    where polrelid = to_regclass(name)::oid
     and polcmd::text in ('*', letter)
     and exists (
       select
       from unnest(polroles) as policy_role
-      where policy_role = 0
-      or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+      where policy_role = 0::oid
+      or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
     )
     and not polpermissive
     and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -1258,7 +1234,7 @@ order by ordinal
 -- find_stalled_transactions
 with waiting as materialized (
   select pid,
-  date_part('epoch', clock_timestamp() - state_change) * 1000 as stalled_ms,
+  date_part('epoch', clock_timestamp() - state_change) * 1000::float8 as stalled_ms,
   concat_ws(
     ' ',
     pid,
@@ -1277,18 +1253,18 @@ marker as materialized (
   select pid, max(objid::bigint) as limit_ms
   from pg_catalog.pg_locks
   where locktype = 'advisory'
-  and classid = 1685224049
+  and classid = 1685224049::oid
   and objsubid = 2
   and mode = 'ShareLock'
   and exists (select from waiting)
   group by pid
 )
-select pid, progress, stalled_ms as stalled, limit_ms - stalled_ms as remaining
+select pid, progress, stalled_ms as stalled, limit_ms::float8 - stalled_ms as remaining
 from waiting
 join marker using (pid)
 
 -- limit_transaction
-select pg_catalog.pg_try_advisory_xact_lock_shared(1685224049, least(ceil($ms::float8), 2147483647)::int) as marker,
+select pg_catalog.pg_try_advisory_xact_lock_shared(1685224049, least(pg_catalog.ceil($ms::float8), 2147483647)::int) as marker,
 set_config(
   'statement_timeout',
   least(
@@ -1317,9 +1293,9 @@ when coalesce(
     from pg_db_role_setting
     cross join unnest(setconfig) as setting_text
     where split_part(setting_text, '=', 1) = 'default_transaction_read_only'
-    and setdatabase in (0, (select oid from pg_database where datname = current_database()))
-    and setrole in (0, (select oid from pg_roles where rolname = session_user))
-    order by setrole = 0, setdatabase = 0
+    and setdatabase in (0::oid, (select oid from pg_database where datname = current_database()))
+    and setrole in (0::oid, (select oid from pg_roles where rolname = session_user))
+    order by setrole = 0::oid, setdatabase = 0::oid
     limit 1
   ),
   (
@@ -1329,6 +1305,7 @@ when coalesce(
     and source not in ('database', 'user', 'database user', 'global')
     from pg_settings
     where name = 'default_transaction_read_only'
+    and (not $is_routine::boolean or current_setting('default_transaction_read_only')::boolean)
   )
 ) then 'setting' end as reason
 
@@ -1360,7 +1337,7 @@ where pid = $pid::int and usename = session_user and application_name like 'driz
 select pg_catalog.pg_terminate_backend(pid) as terminated
 from (
   select pid,
-  date_part('epoch', clock_timestamp() - state_change) * 1000 as stalled_ms,
+  date_part('epoch', clock_timestamp() - state_change) * 1000::float8 as stalled_ms,
   concat_ws(
     ' ',
     pid,
@@ -1383,3 +1360,26 @@ from (
   select current_setting('role') as active, current_setting('drizzle_queue.other_role', true) as other offset 0
 ) as roles
 where other not in (active, '')
+
+-- transaction_setup
+select pg_backend_pid() as backend,
+case current_setting('transaction_read_only')
+when 'off' then pg_current_xact_id()::text end as transaction,
+'read committed' not in (current_setting('default_transaction_isolation'), current_setting('transaction_isolation')) as strict,
+set_config('drizzle_queue.other_role', current_setting('role'), true) as role,
+pg_catalog.pg_try_advisory_xact_lock_shared(1685224049, least(pg_catalog.ceil($ms::float8), 2147483647)::int) as marker,
+set_config(
+  'statement_timeout',
+  least(
+    date_part('epoch', nullif(current_setting('statement_timeout'), '0')::interval) * '1000', ceil($ms::float8)
+  )::bigint::text,
+  true
+) as statement,
+set_config(
+  'idle_in_transaction_session_timeout',
+  least(
+    date_part('epoch', nullif(current_setting('idle_in_transaction_session_timeout'), '0')::interval) * '1000',
+    ceil($ms::float8)
+  )::bigint::text,
+  true
+) as idle

@@ -4,7 +4,7 @@ with requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -104,7 +104,7 @@ claimed as (
   update only {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -126,10 +126,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -192,12 +192,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < $claim_limit::int then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -223,7 +223,7 @@ claim_summary as (
       'hasScanned',
       false,
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least($claim_limit::int, (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -234,7 +234,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -242,7 +242,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -261,7 +261,7 @@ with requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -369,7 +369,7 @@ claimed as (
   update only {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -391,10 +391,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -457,12 +457,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < $claim_limit::int then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -497,7 +497,7 @@ claim_summary as (
       'hasScanned',
       false,
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least($claim_limit::int, (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -508,7 +508,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -516,7 +516,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -535,7 +535,7 @@ with requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -649,7 +649,7 @@ claimed as (
   update only {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -684,10 +684,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -750,12 +750,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < $claim_limit::int then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -781,7 +781,7 @@ claim_summary as (
       'hasScanned',
       false,
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least($claim_limit::int, (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -792,7 +792,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -800,7 +800,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -817,7 +817,7 @@ from claim_summary
 update only {jobs} as job
 set status = 'running',
 attempts = attempts + 1,
-lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(($leases::text::jsonb ->> name)::bigint, $lease_ms::bigint),
+lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(($leases::text::jsonb ->> name)::bigint, $lease_ms::bigint)::float8,
 lease_version = lease_version + 1,
 locked_by = $worker,
 started_at = statement_timestamp()
@@ -859,10 +859,10 @@ returning concat_ws(
   max_attempts,
   priority,
   expired_leases,
-  round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+  round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
   case
   when created_at = available_at then 0
-  when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+  when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
   else 0 end,
   coalesce(null::jsonb ->> queue, to_json(queue)::text),
   coalesce(null::jsonb ->> name, to_json(name)::text),
@@ -918,7 +918,7 @@ returning concat_ws(
     when start_by is not null then '"hasDeadline":' || to_json(true)::text end
   ) || '}' end
 ) as tagged_row,
-(extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
+(extract(epoch from started_at) * 1000000::numeric)::bigint::text as claimed_us
 
 -- claim_by_id_missed
 select id
@@ -954,7 +954,7 @@ with requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -1054,7 +1054,7 @@ claimed as (
   update only {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp(),
@@ -1077,10 +1077,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -1144,12 +1144,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < $claim_limit::int then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -1175,7 +1175,7 @@ claim_summary as (
       'hasScanned',
       false,
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least($claim_limit::int, (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -1186,7 +1186,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -1194,7 +1194,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -1208,7 +1208,9 @@ select tagged_row
 from claim_summary
 
 -- find_unanswered_claim_in_turns
-select id, lease_version as version, (extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
+select id,
+lease_version as version,
+(extract(epoch from started_at) * 1000000::numeric)::bigint::text as claimed_us
 from {jobs}
 where id = any(array(select jsonb_array_elements_text(running)::bigint from {limits} where queue = $limited::text))
 and status = 'running'
@@ -1221,7 +1223,7 @@ with requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -1231,7 +1233,7 @@ with requested_pairs as materialized (
 )
 select job.id,
 job.lease_version as version,
-(extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
+(extract(epoch from started_at) * 1000000::numeric)::bigint::text as claimed_us
 from requested_pairs
 cross join lateral (
   select id, lease_version, started_at, locked_by, status
@@ -1278,7 +1280,7 @@ queue_state as materialized (
       jsonb_agg(
         case
         when unused is null then at::bigint
-        else (extract(epoch from statement_timestamp()) * 1000000)::bigint - 1 end
+        else (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint - 1 end
       ),
       '[]'
     )
@@ -1317,13 +1319,13 @@ recent_starts as materialized (
     greatest(
       at,
       least(
-        (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+        (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
         coalesce((queue_state.pending_starts ->> at::text)::bigint, at)
       )
     ) as counts_from
     from (select jsonb_array_elements_text(queue_state.starts)::bigint as at) as start
   ) as start
-  where abs((extract(epoch from statement_timestamp()) * 1000000)::bigint - counts_from) < $per_ms::bigint * 1000
+  where abs((extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint - counts_from) < $per_ms::bigint * 1000
 ),
 queue_capacity as materialized (
   select greatest(
@@ -1340,7 +1342,7 @@ requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -1440,7 +1442,7 @@ claimed as (
   update only {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -1462,10 +1464,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -1530,12 +1532,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < (select capacity from queue_capacity) then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -1561,7 +1563,7 @@ claim_summary as (
       'hasScanned',
       false,
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least((select capacity from queue_capacity), (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -1572,7 +1574,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -1580,7 +1582,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -1593,8 +1595,8 @@ starts_after_claim as materialized (
   select at, counts_from
   from recent_starts
   union all
-  select (extract(epoch from statement_timestamp()) * 1000000)::bigint,
-  (extract(epoch from statement_timestamp()) * 1000000)::bigint
+  select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
+  (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint
   from started_jobs
 ),
 updated_queue_row as (
@@ -1615,8 +1617,8 @@ updated_queue_row as (
     from jsonb_each(pending_starts)
     where key::bigint in (select at from recent_starts)
   ) || jsonb_build_object(
-    (extract(epoch from statement_timestamp()) * 1000000)::bigint::text,
-    (extract(epoch from clock_timestamp()) * 1000000)::bigint + 5000000
+    (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint::text,
+    (extract(epoch from clock_timestamp()) * 1000000::numeric)::bigint + 5000000
   ) end
   where ctid = (select * from queue_row_version) and exists (select from started_jobs)
 ),
@@ -1637,7 +1639,7 @@ limit_summary as (
         coalesce((select count(*) from running_after_claim) >= $max_running::int, false),
         'waitUs',
         (
-          select counts_from + $per_ms::bigint * 1000 - (extract(epoch from statement_timestamp()) * 1000000)::bigint
+          select counts_from + $per_ms::bigint * 1000 - (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint
           from starts_after_claim
           order by counts_from desc offset $max_starts::int - 1
           limit 1
@@ -1685,7 +1687,7 @@ queue_state as materialized (
       jsonb_agg(
         case
         when unused is null then at::bigint
-        else (extract(epoch from statement_timestamp()) * 1000000)::bigint - 1 end
+        else (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint - 1 end
       ),
       '[]'
     )
@@ -1726,13 +1728,13 @@ recent_starts as materialized (
     greatest(
       at,
       least(
-        (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+        (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
         coalesce((queue_state.pending_starts ->> at::text)::bigint, at)
       )
     ) as counts_from
     from (select jsonb_array_elements_text(queue_state.starts)::bigint as at) as start
   ) as start
-  where abs((extract(epoch from statement_timestamp()) * 1000000)::bigint - counts_from) < $per_ms::bigint * 1000
+  where abs((extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint - counts_from) < $per_ms::bigint * 1000
 ),
 queue_capacity as materialized (
   select greatest(
@@ -1749,7 +1751,7 @@ requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -1827,7 +1829,7 @@ newest_ready_jobs as materialized (
     and finished_at is null
     and blockers = 0
     and available_at <= statement_timestamp()
-    and available_at > statement_timestamp() - $newest_ms::bigint * interval '1 millisecond'
+    and available_at > statement_timestamp() - $newest_ms::float8 * interval '1 millisecond'
     order by available_at desc, id desc
     limit 100
   ) as job
@@ -1922,7 +1924,7 @@ parked_priorities as materialized (
 key_defaults as materialized (
   select $limited::text as queue,
   $overridden::text as overridden,
-  (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+  (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint as at_us,
   coalesce((override.limits -> 'perKey' ->> 'running')::int, $per_key::int) as max_running,
   coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, $key_starts::int) as max_starts,
   coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, $key_per_ms::bigint) as per_ms,
@@ -1930,7 +1932,10 @@ key_defaults as materialized (
     select jsonb_object_agg(key, starts::text)
     from (
       select key,
-      array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
+      array_agg(
+        least((select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint), call_by)
+        order by call_by
+      ) as starts
       from jsonb_to_recordset((select pending_key_starts from queue_state)) as start (key text, call_by bigint, number int)
       cross join pg_catalog.generate_series(1, number)
       group by key
@@ -2038,7 +2043,7 @@ keys_in_order as materialized (
               when stored.throttled_until_us > key_defaults.at_us then stored.throttled_until_us end as throttled_until_us,
               coalesce(stored.starts, '{}') || (key_defaults.pending ->> backlog.key)::bigint[] as starts
               from (
-                select (extract(epoch from max(held_until)) * 1000000)::bigint as throttled_until_us,
+                select (extract(epoch from max(held_until)) * 1000000::numeric)::bigint as throttled_until_us,
                 max(key_starts) as starts,
                 (select limits from {controls} where queue = array[key_defaults.overridden, backlog.key]::text) as override
                 from {limits}
@@ -2249,7 +2254,7 @@ claimed as (
   update {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -2263,10 +2268,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -2354,7 +2359,7 @@ recovered as (
   else 'cancelled' end end not in ('queued', 'running') then statement_timestamp() end,
   lease_until = case
   when attempts < max_attempts
-  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint) end,
+  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8 end,
   attempts = attempts + (attempts < max_attempts and cancel_requested_at is null)::int,
   expired_leases = least(expired_leases + (lease_until is not null)::int, 32767),
   lease_version = lease_version + 1,
@@ -2388,10 +2393,10 @@ recovered as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -2456,12 +2461,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < (select capacity from queue_capacity) then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -2487,7 +2492,7 @@ claim_summary as (
       'hasScanned',
       true,
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least((select capacity from queue_capacity), (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -2498,7 +2503,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -2506,7 +2511,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -2523,7 +2528,7 @@ earlier_key_starts as materialized (
   select *, unused is not null or counts_from = call_by as is_final
   from (
     select start.*,
-    least(call_by, (select (extract(epoch from clock_timestamp()) * 1000000)::bigint from queue_state)) as counts_from,
+    least(call_by, (select (extract(epoch from clock_timestamp()) * 1000000::numeric)::bigint from queue_state)) as counts_from,
     (select $unused_by_key::text::jsonb) -> at::text as unused
     from queue_state
     cross join jsonb_to_recordset(pending_key_starts) as start (at bigint, call_by bigint, key text, number int, per_ms bigint)
@@ -2541,10 +2546,10 @@ key_rows as materialized (
   per_ms,
   (
     select (max(key_starts))[width_bucket(
-      (select (extract(epoch from statement_timestamp()) * 1000000)::bigint) - final_key_starts.per_ms * 1000,
+      (select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint) - final_key_starts.per_ms * 1000,
       max(key_starts)
     ) + 1 : width_bucket(
-      (select (extract(epoch from statement_timestamp()) * 1000000)::bigint) + final_key_starts.per_ms * 1000,
+      (select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint) + final_key_starts.per_ms * 1000,
       max(key_starts)
     )]
     from {limits}
@@ -2576,8 +2581,8 @@ starts_after_claim as materialized (
   select at, counts_from
   from recent_starts
   union all
-  select (extract(epoch from statement_timestamp()) * 1000000)::bigint,
-  (extract(epoch from statement_timestamp()) * 1000000)::bigint
+  select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
+  (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint
   from started_jobs
 ),
 updated_queue_row as (
@@ -2598,8 +2603,8 @@ updated_queue_row as (
     from jsonb_each(pending_starts)
     where key::bigint in (select at from recent_starts)
   ) || jsonb_build_object(
-    (extract(epoch from statement_timestamp()) * 1000000)::bigint::text,
-    (extract(epoch from clock_timestamp()) * 1000000)::bigint + 5000000
+    (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint::text,
+    (extract(epoch from clock_timestamp()) * 1000000::numeric)::bigint + 5000000
   ) end,
   max_per_key = $per_key::int,
   max_key_starts = $key_starts::int,
@@ -2621,8 +2626,8 @@ updated_queue_row as (
       from earlier_key_starts
       where not is_final
       union all
-      select (select (extract(epoch from statement_timestamp()) * 1000000)::bigint),
-      (select (extract(epoch from clock_timestamp()) * 1000000)::bigint + 5000000),
+      select (select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint),
+      (select (extract(epoch from clock_timestamp()) * 1000000::numeric)::bigint + 5000000),
       key,
       count(*),
       min(per_ms)
@@ -2649,7 +2654,7 @@ limit_summary as (
         coalesce((select count(*) from running_after_claim) >= $max_running::int, false),
         'waitUs',
         (
-          select counts_from + $per_ms::bigint * 1000 - (extract(epoch from statement_timestamp()) * 1000000)::bigint
+          select counts_from + $per_ms::bigint * 1000 - (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint
           from starts_after_claim
           order by counts_from desc offset $max_starts::int - 1
           limit 1
@@ -2674,14 +2679,14 @@ limit_summary as (
         least(
           (select min(available_us) from visited_keys),
           (select min(refill_us) from candidate_jobs where nth_of_key >= starts_left)
-        ) - (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+        ) - (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
         'keyPerMs',
         (select min(per_ms) from new_key_starts),
         'backlogsToPark',
         (
           select json_agg(json_build_array(priority, key, first_name))
           from visited_keys
-          where available_us > (select (extract(epoch from statement_timestamp()) * 1000000)::bigint) + 1000000
+          where available_us > (select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint) + 1000000
           and running = 0
           and first_name <> ''
           having count(*) > 20
@@ -2732,7 +2737,7 @@ queue_state as materialized (
       jsonb_agg(
         case
         when unused is null then at::bigint
-        else (extract(epoch from statement_timestamp()) * 1000000)::bigint - 1 end
+        else (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint - 1 end
       ),
       '[]'
     )
@@ -2771,13 +2776,13 @@ recent_starts as materialized (
     greatest(
       at,
       least(
-        (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+        (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
         coalesce((queue_state.pending_starts ->> at::text)::bigint, at)
       )
     ) as counts_from
     from (select jsonb_array_elements_text(queue_state.starts)::bigint as at) as start
   ) as start
-  where abs((extract(epoch from statement_timestamp()) * 1000000)::bigint - counts_from) < $per_ms::bigint * 1000
+  where abs((extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint - counts_from) < $per_ms::bigint * 1000
 ),
 queue_capacity as materialized (
   select greatest(
@@ -2794,7 +2799,7 @@ requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -2827,10 +2832,10 @@ active_pairs as materialized (
       and (available_at, id) > (
         least(
           position_at,
-          (select coalesce(statement_timestamp() - $lookback_ms::bigint * interval '1 millisecond', '-infinity'))
+          (select coalesce(statement_timestamp() - $lookback_ms::float8 * interval '1 millisecond', '-infinity'))
         ),
         case
-        when position_at <= (select coalesce(statement_timestamp() - $lookback_ms::bigint * interval '1 millisecond', '-infinity')) then position_id
+        when position_at <= (select coalesce(statement_timestamp() - $lookback_ms::float8 * interval '1 millisecond', '-infinity')) then position_id
         else 0 end
       )
       order by available_at, id
@@ -2842,7 +2847,7 @@ lookup_maps as materialized (select $leases::text::jsonb as leases, $name_table:
 scan_lock as materialized ( select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as may_scan ),
 scan_starts as materialized (
   select active_pairs.*,
-  (select coalesce(statement_timestamp() - $lookback_ms::bigint * interval '1 millisecond', '-infinity')) as from_at
+  (select coalesce(statement_timestamp() - $lookback_ms::float8 * interval '1 millisecond', '-infinity')) as from_at
   from active_pairs
   cross join scan_lock
   where may_scan
@@ -3017,7 +3022,7 @@ claimed as (
   update {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -3031,10 +3036,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -3122,7 +3127,7 @@ recovered as (
   else 'cancelled' end end not in ('queued', 'running') then statement_timestamp() end,
   lease_until = case
   when attempts < max_attempts
-  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint) end,
+  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8 end,
   attempts = attempts + (attempts < max_attempts and cancel_requested_at is null)::int,
   expired_leases = least(expired_leases + (lease_until is not null)::int, 32767),
   lease_version = lease_version + 1,
@@ -3156,10 +3161,10 @@ recovered as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -3224,12 +3229,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < (select capacity from queue_capacity) then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -3255,7 +3260,7 @@ claim_summary as (
       'hasScanned',
       (select may_scan from scan_lock),
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least((select capacity from queue_capacity), (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -3266,7 +3271,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -3274,7 +3279,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -3287,8 +3292,8 @@ starts_after_claim as materialized (
   select at, counts_from
   from recent_starts
   union all
-  select (extract(epoch from statement_timestamp()) * 1000000)::bigint,
-  (extract(epoch from statement_timestamp()) * 1000000)::bigint
+  select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
+  (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint
   from started_jobs
 ),
 updated_queue_row as (
@@ -3309,8 +3314,8 @@ updated_queue_row as (
     from jsonb_each(pending_starts)
     where key::bigint in (select at from recent_starts)
   ) || jsonb_build_object(
-    (extract(epoch from statement_timestamp()) * 1000000)::bigint::text,
-    (extract(epoch from clock_timestamp()) * 1000000)::bigint + 5000000
+    (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint::text,
+    (extract(epoch from clock_timestamp()) * 1000000::numeric)::bigint + 5000000
   ) end
   where ctid = (select * from queue_row_version) and exists (select from started_jobs)
 ),
@@ -3331,7 +3336,7 @@ limit_summary as (
         coalesce((select count(*) from running_after_claim) >= $max_running::int, false),
         'waitUs',
         (
-          select counts_from + $per_ms::bigint * 1000 - (extract(epoch from statement_timestamp()) * 1000000)::bigint
+          select counts_from + $per_ms::bigint * 1000 - (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint
           from starts_after_claim
           order by counts_from desc offset $max_starts::int - 1
           limit 1
@@ -3377,7 +3382,7 @@ next_job as (
   select pair.queue, job.due_us
   from pair
   cross join lateral (
-    select round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint as due_us
+    select round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint as due_us
     from {jobs}
     where queue = pair.queue
     and priority = pair.priority
@@ -3398,9 +3403,9 @@ select json_build_object(
   'paused',
   array(table paused),
   'nowUs',
-  (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+  (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
   'tookMs',
-  date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
+  date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8
 )::text as result
 from next_job
 where not exists (select from {jobs} where false for no key update)
@@ -3411,7 +3416,7 @@ with requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -3444,10 +3449,10 @@ active_pairs as materialized (
       and (available_at, id) > (
         least(
           position_at,
-          (select coalesce(statement_timestamp() - $lookback_ms::bigint * interval '1 millisecond', '-infinity'))
+          (select coalesce(statement_timestamp() - $lookback_ms::float8 * interval '1 millisecond', '-infinity'))
         ),
         case
-        when position_at <= (select coalesce(statement_timestamp() - $lookback_ms::bigint * interval '1 millisecond', '-infinity')) then position_id
+        when position_at <= (select coalesce(statement_timestamp() - $lookback_ms::float8 * interval '1 millisecond', '-infinity')) then position_id
         else 0 end
       )
       order by available_at, id
@@ -3459,7 +3464,7 @@ lookup_maps as materialized (select $leases::text::jsonb as leases, $name_table:
 scan_lock as materialized ( select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as may_scan ),
 scan_starts as materialized (
   select active_pairs.*,
-  (select coalesce(statement_timestamp() - $lookback_ms::bigint * interval '1 millisecond', '-infinity')) as from_at
+  (select coalesce(statement_timestamp() - $lookback_ms::float8 * interval '1 millisecond', '-infinity')) as from_at
   from active_pairs
   cross join scan_lock
   where may_scan
@@ -3628,7 +3633,7 @@ claimed as (
   update {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -3642,10 +3647,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -3731,7 +3736,7 @@ recovered as (
   else 'cancelled' end end not in ('queued', 'running') then statement_timestamp() end,
   lease_until = case
   when attempts < max_attempts
-  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint) end,
+  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8 end,
   attempts = attempts + (attempts < max_attempts and cancel_requested_at is null)::int,
   expired_leases = least(expired_leases + (lease_until is not null)::int, 32767),
   lease_version = lease_version + 1,
@@ -3765,10 +3770,10 @@ recovered as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -3831,12 +3836,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < $claim_limit::int then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -3862,7 +3867,7 @@ claim_summary as (
       'hasScanned',
       (select may_scan from scan_lock),
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least($claim_limit::int, (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -3873,7 +3878,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -3881,7 +3886,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -3903,7 +3908,7 @@ with requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -3936,10 +3941,10 @@ active_pairs as materialized (
       and (available_at, id) > (
         least(
           position_at,
-          (select coalesce(statement_timestamp() - $lookback_ms::bigint * interval '1 millisecond', '-infinity'))
+          (select coalesce(statement_timestamp() - $lookback_ms::float8 * interval '1 millisecond', '-infinity'))
         ),
         case
-        when position_at <= (select coalesce(statement_timestamp() - $lookback_ms::bigint * interval '1 millisecond', '-infinity')) then position_id
+        when position_at <= (select coalesce(statement_timestamp() - $lookback_ms::float8 * interval '1 millisecond', '-infinity')) then position_id
         else 0 end
       )
       order by available_at, id
@@ -3951,7 +3956,7 @@ lookup_maps as materialized (select $leases::text::jsonb as leases, $name_table:
 scan_lock as materialized ( select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as may_scan ),
 scan_starts as materialized (
   select active_pairs.*,
-  (select coalesce(statement_timestamp() - $lookback_ms::bigint * interval '1 millisecond', '-infinity')) as from_at
+  (select coalesce(statement_timestamp() - $lookback_ms::float8 * interval '1 millisecond', '-infinity')) as from_at
   from active_pairs
   cross join scan_lock
   where may_scan
@@ -4120,7 +4125,7 @@ claimed as (
   update {jobs} as job
   set status = 'running',
   attempts = attempts + 1,
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   lease_version = lease_version + 1,
   locked_by = $worker,
   started_at = statement_timestamp()
@@ -4134,10 +4139,10 @@ claimed as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -4223,7 +4228,7 @@ recovered as (
   else 'cancelled' end end not in ('queued', 'running') then statement_timestamp() end,
   lease_until = case
   when attempts < max_attempts
-  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint) end,
+  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8 end,
   attempts = attempts + (attempts < max_attempts and cancel_requested_at is null)::int,
   expired_leases = least(expired_leases + (lease_until is not null)::int, 32767),
   lease_version = lease_version + 1,
@@ -4260,10 +4265,10 @@ recovered as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),
@@ -4326,12 +4331,12 @@ claim_summary as (
     '"summary"',
     json_build_object(
       'nowUs',
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
       'nextDueUs',
       case
       when not $has_backlog::boolean
       or (select number from due_count) < $claim_limit::int then (
-        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        select round(date_part('epoch', min(next.available_at)) * 1000000::float8)::bigint
         from active_pairs
         cross join lateral (
           select available_at
@@ -4357,7 +4362,7 @@ claim_summary as (
       'hasScanned',
       (select may_scan from scan_lock),
       'tookMs',
-      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8,
       'isFull',
       (select number from due_count) >= least($claim_limit::int, (select max_jobs from payload_cutoff)),
       'passedOver',
@@ -4368,7 +4373,7 @@ claim_summary as (
           'needsScan',
           needs_scan,
           'position',
-          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint, 'id', id )
         )
         from passed_over_job
       ),
@@ -4376,7 +4381,7 @@ claim_summary as (
       exists (select from jobs_without_slot where not needs_scan),
       'pausedPairs',
       (
-        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
         from stopped_queues
         join requested_pairs using (queue)
       )
@@ -4386,7 +4391,7 @@ claim_summary as (
 failing as (
   update {jobs} as job
   set status = 'running',
-  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint),
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from lookup_maps) ->> name)::bigint, $lease_ms::bigint)::float8,
   expired_leases = least(expired_leases + (lease_until is not null)::int, 32767),
   lease_version = lease_version + 1,
   locked_by = null,
@@ -4422,10 +4427,10 @@ failing as (
     max_attempts,
     priority,
     expired_leases,
-    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
     case
     when created_at = available_at then 0
-    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
     else 0 end,
     coalesce((select name_table from lookup_maps) ->> queue, to_json(queue)::text),
     coalesce((select name_table from lookup_maps) ->> name, to_json(name)::text),

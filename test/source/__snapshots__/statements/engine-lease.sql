@@ -30,7 +30,7 @@ lease as materialized (
 ),
 renewed as (
   update {jobs} as job
-  set lease_until = statement_timestamp() + interval '1 millisecond' * ((select lease_ms from list))[array_position((select ids from list), job.id)]
+  set lease_until = statement_timestamp() + interval '1 millisecond' * ((select lease_ms from list))[array_position((select ids from list), job.id)]::float8
   where id = any(array(select job_id from lease where job_id is not null))
   returning id, cancel_requested_at
 )

@@ -11,7 +11,10 @@ with page as materialized (
   when 'failed' then $failed_ms::float8
   when 'cancelled' then $cancelled_ms::float8 end * interval '1 millisecond' < coalesce(expires_at, 'infinity') as outlasts
   from {processedKeys}
-  where id > coalesce($after::bigint, (select (min(id) + (max(id) - min(id)) * $fraction::float8)::bigint from {processedKeys}))
+  where id > coalesce(
+    $after::bigint,
+    (select (min(id)::float8 + (max(id) - min(id))::float8 * $fraction::float8)::bigint from {processedKeys})
+  )
   order by id
   limit 5000
 ),
@@ -79,44 +82,44 @@ select case when count(*) = 5000 then max(id) else 0 end::text as next, exists (
 from page
 
 -- find_old_jobs
-select id, round(date_part('epoch', greatest(finished_at, 'epoch')) * 1000000)::bigint as at_us
+select id, round(date_part('epoch', greatest(finished_at, 'epoch')) * 1000000::float8)::bigint as at_us
 from {jobs}
 where outcome = $outcome::text
 and finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'
 and (finished_at, id) > (
-  coalesce('epoch'::timestamptz + $after_us::bigint * interval '1 microsecond', '-infinity'), $after_id::bigint
+  coalesce('epoch'::timestamptz + $after_us::float8 * interval '1 microsecond', '-infinity'), $after_id::bigint
 )
 order by finished_at, id
 limit $limit::int
 
 -- find_old_processed_keys
-select id, round(date_part('epoch', greatest(expires_at, 'epoch')) * 1000000)::bigint as at_us
+select id, round(date_part('epoch', greatest(expires_at, 'epoch')) * 1000000::float8)::bigint as at_us
 from {processedKeys}
 where expires_at <= statement_timestamp()
 and (expires_at, id) > (
-  coalesce('epoch'::timestamptz + $after_us::bigint * interval '1 microsecond', '-infinity'), $after_id::bigint
+  coalesce('epoch'::timestamptz + $after_us::float8 * interval '1 microsecond', '-infinity'), $after_id::bigint
 )
 order by expires_at, id
 limit $limit::int
 
 -- find_references
 select string_agg(
-  'not exists (select from ' || conrelid::regclass || ' as referrer where referrer.' || quote_ident(attname) || ' = old.id)',
+  'not exists (select from ' || (pg_identify_object('pg_class'::regclass, conrelid, 0)).identity || ' as referrer where referrer.' || quote_ident(attname) || ' = old.id)',
   ' and '
   order by con.oid
 ) as conditions
 from pg_catalog.pg_constraint as con
 join pg_catalog.pg_attribute on attrelid = conrelid and attnum = conkey[1]
 where contype = 'f'
-and confrelid = pg_typeof(null::{jobs})::text::regclass
+and confrelid = pg_typeof(null::{jobs})::text::regclass::oid
 and confdeltype in ('a', 'r')
 and cardinality(conkey) = 1
-and conparentid = 0
+and conparentid = 0::oid
 
--- find_unreferenced_jobs_3feytmfbav2ur
+-- find_unreferenced_jobs_10jlfcrag7hpb
 select id
 from unnest($ids::text::bigint[]) as old(id)
-where not exists (select from holder)
+where not exists (select from pg_class)
 
 -- prune_children
 delete from {jobs}
@@ -292,7 +295,7 @@ deleted_entry as (
   tag_hashes
   from deleted
   on conflict (id) do update
-  set id = -1 - floor(random() * 2 ^ 52)::bigint, reused_id = excluded.id
+  set id = -1 - floor(random() * 4503599627370496::float8)::bigint, reused_id = excluded.id
   returning reused_id
 ),
 deleted_later_entry as (

@@ -126,7 +126,7 @@ with complete_item as materialized (
   result,
   statement_timestamp(),
   statement_timestamp() + coalesce(
-    keep_key_ms * interval '1 millisecond' + interval '24 hours',
+    keep_key_ms::float8 * interval '1 millisecond' + interval '24 hours',
     $processed_keys_ms::float8 * interval '1 millisecond'
   )
   from (select id, name, idempotency_key, input_hash, keep_key_ms, result, status from complete_job) as job
@@ -213,7 +213,7 @@ complete_item as materialized (
   result,
   statement_timestamp(),
   statement_timestamp() + coalesce(
-    keep_key_ms * interval '1 millisecond' + interval '24 hours',
+    keep_key_ms::float8 * interval '1 millisecond' + interval '24 hours',
     $processed_keys_ms::float8 * interval '1 millisecond'
   )
   from (select id, name, idempotency_key, input_hash, keep_key_ms, result, status from complete_job) as job
@@ -356,7 +356,7 @@ end_item as materialized (
   and ordering_key is not null then statement_timestamp()
   else replaced_at end,
   available_at = case
-  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint
+  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint::float8
   else available_at end,
   waits_for = case
   when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then case
@@ -409,7 +409,7 @@ end_item as materialized (
   result,
   statement_timestamp(),
   statement_timestamp() + coalesce(
-    keep_key_ms * interval '1 millisecond' + interval '24 hours',
+    keep_key_ms::float8 * interval '1 millisecond' + interval '24 hours',
     $processed_keys_ms::float8 * interval '1 millisecond'
   )
   from (
@@ -614,7 +614,7 @@ end_item as materialized (
   and ordering_key is not null then statement_timestamp()
   else replaced_at end,
   available_at = case
-  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint
+  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint::float8
   else available_at end,
   waits_for = case
   when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then case
@@ -727,7 +727,7 @@ end_item as materialized (
   and ordering_key is not null then statement_timestamp()
   else replaced_at end,
   available_at = case
-  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint
+  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint::float8
   else available_at end,
   waits_for = case
   when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then case
@@ -967,7 +967,7 @@ end_item as materialized (
   and ordering_key is not null then statement_timestamp()
   else replaced_at end,
   available_at = case
-  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint
+  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint::float8
   else available_at end,
   waits_for = case
   when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then case
@@ -1272,7 +1272,7 @@ end_item as materialized (
   and ordering_key is not null then statement_timestamp()
   else replaced_at end,
   available_at = case
-  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint
+  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint::float8
   else available_at end,
   waits_for = case
   when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then case
@@ -1425,7 +1425,7 @@ remove_job_entry as (
   tag_hashes
   from remove_job
   on conflict (id) do update
-  set id = -1 - floor(random() * 2 ^ 52)::bigint, reused_id = excluded.id
+  set id = -1 - floor(random() * 4503599627370496::float8)::bigint, reused_id = excluded.id
   returning reused_id
 ),
 remove_job_later_entry as (
@@ -1696,7 +1696,7 @@ with remove_item as materialized (
   result,
   statement_timestamp(),
   statement_timestamp() + coalesce(
-    keep_key_ms * interval '1 millisecond' + interval '24 hours',
+    keep_key_ms::float8 * interval '1 millisecond' + interval '24 hours',
     $processed_keys_ms::float8 * interval '1 millisecond'
   )
   from (select id, name, idempotency_key, input_hash, keep_key_ms, result, status from remove_job) as job

@@ -106,11 +106,14 @@ if found_hash not in (new_hash, pg_catalog.sha256(pg_catalog.convert_to(("queue_
 );
 end if;
 if found_id is not null then perform case
-when true
-and current_setting('synchronous_standby_names') <> ''
-and pg_current_xact_id_if_assigned() is null
-and has_function_privilege('lo_create(oid)', 'execute')
-and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+when current_setting('synchronous_standby_names') <> ''
+and has_function_privilege(
+  coalesce(
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+  )::oid,
+  'execute'
+) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
 else true end;
 return found_id;
 end if;
@@ -204,7 +207,7 @@ perform array(
   and seen_at > statement_timestamp() - interval '30 seconds'
   and "queue_enqueue".queue::text = any(queues)
   and "queue_enqueue".name::text = any(names)
-  and new_due_at <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+  and new_due_at <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
   order by random()
   limit 2
 )
@@ -297,18 +300,20 @@ end if;
 end;
 if (is_per_key or "queue_enqueue_unique".limit_key is null) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, limit_key needs a queue with a limit for each key. Set limits.perKey in the app, and start a worker once';
 end if;
-for round in 1..100 loop new_keep_ms := ceil(date_part('epoch', "queue_enqueue_unique".keep_key) * 1000);
+for round in 1..100 loop new_keep_ms := ceil(date_part('epoch', "queue_enqueue_unique".keep_key) * 1000::float8);
 with added as (
   select given.*,
   keep_key_ms is not null
   and coalesce(
     (
-      select (finished_at + least(keep_key_ms, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+      select (
+        finished_at + least(keep_key_ms, given.keep_key_ms)::float8 * interval '1 millisecond' <= statement_timestamp()
+      ) is true
       from "public"."queue_jobs"
       where name = given.name and idempotency_key = given.idempotency_key
     ),
     (
-      select (processed_at + least(null, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+      select (processed_at + least(null, given.keep_key_ms)::float8 * interval '1 millisecond' <= statement_timestamp()) is true
       from "public"."queue_processed_keys"
       where name = given.name
       and idempotency_key = given.idempotency_key
@@ -334,7 +339,9 @@ freed_jobs as (
         from "public"."queue_jobs"
         where name = given.name
         and idempotency_key = given.idempotency_key
-        and (finished_at + least(keep_key_ms, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+        and (
+          finished_at + least(keep_key_ms, given.keep_key_ms)::float8 * interval '1 millisecond' <= statement_timestamp()
+        ) is true
         for no key update
       ) losing
     )
@@ -398,26 +405,22 @@ from (
 limit 1;
 if found_id is not null
 and new_keep_ms = 0
-and (
-  case
-  when has_column_privilege(pg_typeof(null::"public"."queue_jobs")::text, 'cancel_requested_at', 'select') then query_to_xml(
-    format(
-      'select from %s where id = %L and finished_at is null and cancel_requested_at is not null',
-      pg_typeof(null::"public"."queue_jobs")::text,
-      found_id
-    ),
-    false,
-    true,
-    ''
-  )::text <> '' end
+and has_column_privilege(pg_typeof(null::"public"."queue_jobs")::text, 'cancel_requested_at', 'select') then if (
+  select finished_at is null and cancel_requested_at is not null
+  from "public"."queue_jobs"
+  where id = found_id
 ) then raise unique_violation using message = 'drizzle-queue: IDEMPOTENCY_CONFLICT, the job with this idempotency key is being cancelled, but is still running. Enqueue again once it has ended. To restart a running job, replace keepKey with debounce: { key, cancelsRunning: true }';
 end if;
+end if;
 if found_id is not null then perform case
-when true
-and current_setting('synchronous_standby_names') <> ''
-and pg_current_xact_id_if_assigned() is null
-and has_function_privilege('lo_create(oid)', 'execute')
-and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
+when current_setting('synchronous_standby_names') <> ''
+and has_function_privilege(
+  coalesce(
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+  )::oid,
+  'execute'
+) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
 else true end;
 return found_id;
 end if;
@@ -513,7 +516,7 @@ perform array(
   and seen_at > statement_timestamp() - interval '30 seconds'
   and "queue_enqueue_unique".queue::text = any(queues)
   and "queue_enqueue_unique".name::text = any(names)
-  and new_due_at <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+  and new_due_at <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
   order by random()
   limit 2
 )
@@ -864,7 +867,7 @@ perform array(
   and seen_at > statement_timestamp() - interval '30 seconds'
   and "queue_debounce".queue::text = any(queues)
   and "queue_debounce".name::text = any(names)
-  and new_due_at <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+  and new_due_at <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
   order by random()
   limit 2
 )
@@ -938,7 +941,7 @@ select (select string_agg(id::text, ',' order by id) from written) as ids,
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -951,7 +954,7 @@ select (select string_agg(id::text, ',' order by id) from written) as ids,
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -1208,17 +1211,22 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -1227,7 +1235,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -1240,7 +1248,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -1454,7 +1462,7 @@ where (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -1467,19 +1475,24 @@ where (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
   ) worker
 ) >= 0
 and case
-when known_id is not null
-and current_setting('synchronous_standby_names') <> ''
-and pg_current_xact_id_if_assigned() is null
-and has_function_privilege('lo_create(oid)', 'execute')
-and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-else true end
+when known_status is null then true
+else case
+when current_setting('synchronous_standby_names') <> ''
+and has_function_privilege(
+  coalesce(
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+  )::oid,
+  'execute'
+) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+else true end end
 
 -- insert_debounced_ordered_jobs
 with listed as (
@@ -1672,17 +1685,22 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -1691,7 +1709,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -1704,7 +1722,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -1906,17 +1924,22 @@ select (
   where known_id is null
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -1925,7 +1948,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -1938,7 +1961,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -2185,17 +2208,22 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -2204,7 +2232,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -2217,7 +2245,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -2262,7 +2290,7 @@ select (select string_agg(id::text, ',' order by id) from written) as ids,
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -2275,7 +2303,7 @@ select (select string_agg(id::text, ',' order by id) from written) as ids,
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -2318,7 +2346,7 @@ select (select string_agg(id::text, ',' order by id) from written) as ids,
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -2331,7 +2359,7 @@ select (select string_agg(id::text, ',' order by id) from written) as ids,
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -2463,17 +2491,22 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -2482,7 +2515,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -2495,7 +2528,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -2631,17 +2664,22 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -2650,7 +2688,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -2663,7 +2701,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -2674,7 +2712,7 @@ select (
   from backlog
 )::text as backlogs
 
--- insert_keyed_freeing_jobs
+-- insert_keyed_freeing_checking_job_of_driver_batch
 with item as (
   select given.*,
   case
@@ -2688,28 +2726,20 @@ with item as (
     pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
   ) end
   when keep_key_ms = 0
-  and known.status = 'running' then case
-  when has_column_privilege(pg_typeof(null::{jobs})::text, 'cancel_requested_at', 'select') then query_to_xml(
-    format(
-      'select from %s where id = %L and finished_at is null and cancel_requested_at is not null',
-      pg_typeof(null::{jobs})::text,
-      known.id
-    ),
-    false,
-    true,
-    ''
-  )::text <> '' end end as is_conflict
+  and known.status = 'running' then (select finished_at is null and cancel_requested_at is not null from {jobs} where id = known.id) end as is_conflict
   from (
     select given.*,
     keep_key_ms is not null
     and coalesce(
       (
-        select (finished_at + least(keep_key_ms, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+        select (
+          finished_at + least(keep_key_ms, given.keep_key_ms)::float8 * interval '1 millisecond' <= statement_timestamp()
+        ) is true
         from {jobs}
         where name = given.name and idempotency_key = given.idempotency_key
       ),
       (
-        select (processed_at + least(null, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+        select (processed_at + least(null, given.keep_key_ms)::float8 * interval '1 millisecond' <= statement_timestamp()) is true
         from {processedKeys}
         where name = given.name
         and idempotency_key = given.idempotency_key
@@ -2764,7 +2794,205 @@ freed_jobs as (
         from {jobs}
         where name = given.name
         and idempotency_key = given.idempotency_key
-        and (finished_at + least(keep_key_ms, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+        and (
+          finished_at + least(keep_key_ms, given.keep_key_ms)::float8 * interval '1 millisecond' <= statement_timestamp()
+        ) is true
+        for no key update
+      ) losing
+    )
+  )
+  returning id
+),
+freed_keys as (
+  update {processedKeys}
+  set idempotency_key = idempotency_key || ' freed ' || pg_catalog.gen_random_uuid(),
+  expires_at = statement_timestamp() + interval '24 hours'
+  where id = any(
+    array(
+      select losing.id
+      from (select * from added where frees_key order by name collate "C", idempotency_key collate "C") given
+      cross join lateral (
+        select id
+        from {processedKeys}
+        where name = given.name
+        and idempotency_key = given.idempotency_key
+        and coalesce(expires_at > statement_timestamp(), true)
+        for no key update
+      ) losing
+    )
+  )
+  returning id
+),
+written as (
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    idempotency_key,
+    keep_key_ms,
+    available_at,
+    created_at,
+    input_hash,
+    id
+  ) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  idempotency_key,
+  keep_key_ms,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  hash,
+  id
+  from added
+  where concat((select count(*) from freed_jobs), (select count(*) from freed_keys)) <> ''
+  order by name collate "C", idempotency_key collate "C"
+  on conflict (name, idempotency_key)
+  where idempotency_key is not null do nothing
+  returning id, queue, name, available_at as due_at
+)
+select case
+when is_conflict then (
+  'drizzle-queue: IDEMPOTENCY_CONFLICT, the job with this idempotency key is being cancelled, but is still running. Enqueue again once it has ended. To restart a running job, replace keepKey with debounce: { key, cancelsRunning: true }' || left(place::text, 0)
+)::integer::text
+else coalesce(
+  known_id::text,
+  (select id::text from written),
+  (
+    'drizzle-queue: KEY_CONTENDED, another transaction has just taken the key: send the batch again' || left(place::text, 0)
+  )::integer::text
+) end as id,
+known_id is null as created
+from item
+where (
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) >= 0
+and case
+when known_status is null then true
+else case
+when current_setting('synchronous_standby_names') <> ''
+and has_function_privilege(
+  coalesce(
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+  )::oid,
+  'execute'
+) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+else true end end
+
+-- insert_keyed_freeing_jobs
+with item as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as known_id,
+  known.status as known_status,
+  case
+  when keep_key_ms is null then case
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end
+  when keep_key_ms = 0
+  and known.status = 'running' then false end as is_conflict
+  from (
+    select given.*,
+    keep_key_ms is not null
+    and coalesce(
+      (
+        select (
+          finished_at + least(keep_key_ms, given.keep_key_ms)::float8 * interval '1 millisecond' <= statement_timestamp()
+        ) is true
+        from {jobs}
+        where name = given.name and idempotency_key = given.idempotency_key
+      ),
+      (
+        select (processed_at + least(null, given.keep_key_ms)::float8 * interval '1 millisecond' <= statement_timestamp()) is true
+        from {processedKeys}
+        where name = given.name
+        and idempotency_key = given.idempotency_key
+        and coalesce(expires_at > statement_timestamp(), true)
+      ),
+      false
+    ) as frees_key
+    from (
+      select place,
+      coalesce((override->>'queue')::text, $queue::text) as queue,
+      coalesce((override->>'name')::text, $name::text) as name,
+      payload as payload,
+      coalesce((override->>'priority')::smallint, $priority::smallint) as priority,
+      coalesce((override->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+      (override->>'idempotencyKey')::text as idempotency_key,
+      (override->>'keepKeyMs')::bigint as keep_key_ms,
+      coalesce(
+        (override->>'runAt')::timestamptz,
+        statement_timestamp() + coalesce((override->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+      ) as due_at,
+      (override->>'input')::jsonb as input
+      from rows
+      from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($overrides::text::jsonb)) with ordinality as given (payload, override, place)
+    ) given
+  ) given
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'processed', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on not frees_key
+),
+added as (
+  select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+  from (select * from item where known_id is null and not exists (select from item where is_conflict) order by place) ordered
+),
+freed_jobs as (
+  update {jobs}
+  set freed_key = idempotency_key, idempotency_key = null
+  where id = any(
+    array(
+      select losing.id
+      from (select * from added where frees_key order by name collate "C", idempotency_key collate "C") given
+      cross join lateral (
+        select id
+        from {jobs}
+        where name = given.name
+        and idempotency_key = given.idempotency_key
+        and (
+          finished_at + least(keep_key_ms, given.keep_key_ms)::float8 * interval '1 millisecond' <= statement_timestamp()
+        ) is true
         for no key update
       ) losing
     )
@@ -2828,17 +3056,23 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
+has_column_privilege(pg_typeof(null::{jobs})::text, 'cancel_requested_at', 'select') as readable,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -2847,7 +3081,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -2860,7 +3094,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -2935,17 +3169,22 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -2954,7 +3193,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -2967,7 +3206,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -3021,7 +3260,7 @@ array(
   and seen_at > statement_timestamp() - interval '30 seconds'
   and $queue::text = any(queues)
   and $name::text = any(names)
-  and coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond') <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+  and coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond') <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
   order by random()
   limit 2
 ) as woken,
@@ -3039,17 +3278,25 @@ values (
   coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
   statement_timestamp() + $startWithinMs::float8 * interval '1 millisecond'
 )
-returning job.id::text as id,
-array(
-  select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
-  from {workers}
-  where waiting
-  and seen_at > statement_timestamp() - interval '30 seconds'
-  and $queue::text = any(queues)
-  and $name::text = any(names)
-  order by random()
-  limit 2
-) as woken,
+returning concat_ws(
+  ' ',
+  job.id,
+  case
+  when cardinality(
+    array(
+      select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and $queue::text = any(queues)
+      and $name::text = any(names)
+      order by random()
+      limit 2
+    )
+  ) > 0 then null
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then null
+  else 'no_worker' end
+) as id,
 pg_catalog.pg_backend_pid()::text as backend
 
 -- insert_now_job
@@ -3063,17 +3310,25 @@ values (
   statement_timestamp(),
   coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
 )
-returning job.id::text as id,
-array(
-  select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
-  from {workers}
-  where waiting
-  and seen_at > statement_timestamp() - interval '30 seconds'
-  and $queue::text = any(queues)
-  and $name::text = any(names)
-  order by random()
-  limit 2
-) as woken,
+returning concat_ws(
+  ' ',
+  job.id,
+  case
+  when cardinality(
+    array(
+      select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and $queue::text = any(queues)
+      and $name::text = any(names)
+      order by random()
+      limit 2
+    )
+  ) > 0 then null
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then null
+  else 'no_worker' end
+) as id,
 pg_catalog.pg_backend_pid()::text as backend
 
 -- insert_now_job_of_driver_batch
@@ -3088,20 +3343,28 @@ with inserted as (
     statement_timestamp(),
     coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
   )
-  returning job.id::text as id,
-  array(
-    select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
-    from {workers}
-    where waiting
-    and seen_at > statement_timestamp() - interval '30 seconds'
-    and $queue::text = any(queues)
-    and $name::text = any(names)
-    order by random()
-    limit 2
-  ) as woken
+  returning concat_ws(
+    ' ',
+    job.id,
+    case
+    when cardinality(
+      array(
+        select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and $queue::text = any(queues)
+        and $name::text = any(names)
+        order by random()
+        limit 2
+      )
+    ) > 0 then null
+    when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then null
+    else 'no_worker' end
+  ) as id
 )
 select coalesce(
-  (select id from inserted),
+  (select split_part(id, ' ', 1) from inserted),
   (
     'drizzle-queue: KEY_CONTENDED, another transaction has just taken the key: send the batch again' || left(clock::text, 0)
   )::integer::text
@@ -3114,12 +3377,12 @@ with known as (
   select pg_catalog.sha256(pg_catalog.convert_to((coalesce($input::text, $payload::text)::jsonb)::text, 'UTF8')) as hash,
   coalesce(
     (
-      select concat_ws(',', id, status, input_hash)
+      select array[id::text, status, input_hash::text]
       from {jobs}
       where name = $name::text and idempotency_key = $idempotencyKey::text
     ),
     (
-      select concat_ws(',', job_id, 'processed', input_hash)
+      select array[job_id::text, 'processed', input_hash::text]
       from {processedKeys}
       where name = $name::text
       and idempotency_key = $idempotencyKey::text
@@ -3142,32 +3405,49 @@ inserted as (
   where first is null
   on conflict (name, idempotency_key)
   where idempotency_key is not null do nothing
-  returning job.id::text as id,
-  array(
-    select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
-    from {workers}
-    where waiting
-    and seen_at > statement_timestamp() - interval '30 seconds'
-    and $queue::text = any(queues)
-    and $name::text = any(names)
-    order by random()
-    limit 2
-  ) as woken
+  returning concat_ws(
+    ' ',
+    job.id,
+    case
+    when cardinality(
+      array(
+        select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and $queue::text = any(queues)
+        and $name::text = any(names)
+        order by random()
+        limit 2
+      )
+    ) > 0 then null
+    when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then null
+    else 'no_worker' end
+  ) as id
 )
-select (select id from inserted) as id,
-first as known,
-hash::text as hash,
-pg_catalog.pg_backend_pid()::text as backend,
-case
-when first is not null
-and $input::text is not null then pg_catalog.sha256(pg_catalog.convert_to(($payload::text::jsonb)::text, 'UTF8'))::text end as payload_hash,
-case
-when first is not null
-and current_setting('synchronous_standby_names') <> ''
-and pg_current_xact_id_if_assigned() is null
-and has_function_privilege('lo_create(oid)', 'execute')
-and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-else true end as durable
+select case
+when first is null then (select id from inserted)
+else concat_ws(
+  ' ',
+  first[1],
+  first[2],
+  case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end,
+  first[3] <> hash::text
+  and (
+    $input::text is null
+    or first[3] <> pg_catalog.sha256(pg_catalog.convert_to(($payload::text::jsonb)::text, 'UTF8'))::text
+  )
+) end as id,
+pg_catalog.pg_backend_pid()::text as backend
 from known
 
 -- insert_now_keyed_job_of_driver_batch
@@ -3175,12 +3455,12 @@ with known as (
   select pg_catalog.sha256(pg_catalog.convert_to((coalesce($input::text, $payload::text)::jsonb)::text, 'UTF8')) as hash,
   coalesce(
     (
-      select concat_ws(',', id, status, input_hash)
+      select array[id::text, status, input_hash::text]
       from {jobs}
       where name = $name::text and idempotency_key = $idempotencyKey::text
     ),
     (
-      select concat_ws(',', job_id, 'processed', input_hash)
+      select array[job_id::text, 'processed', input_hash::text]
       from {processedKeys}
       where name = $name::text
       and idempotency_key = $idempotencyKey::text
@@ -3203,38 +3483,52 @@ inserted as (
   where first is null
   on conflict (name, idempotency_key)
   where idempotency_key is not null do nothing
-  returning job.id::text as id,
-  array(
-    select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
-    from {workers}
-    where waiting
-    and seen_at > statement_timestamp() - interval '30 seconds'
-    and $queue::text = any(queues)
-    and $name::text = any(names)
-    order by random()
-    limit 2
-  ) as woken
+  returning concat_ws(
+    ' ',
+    job.id,
+    case
+    when cardinality(
+      array(
+        select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and $queue::text = any(queues)
+        and $name::text = any(names)
+        order by random()
+        limit 2
+      )
+    ) > 0 then null
+    when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then null
+    else 'no_worker' end
+  ) as id
 )
 select case
 when first is null then coalesce(
-  (select id from inserted),
+  (select split_part(id, ' ', 1) from inserted),
   (
     'drizzle-queue: KEY_CONTENDED, another transaction has just taken the key: send the batch again' || left(hash::text, 0)
   )::integer::text
 )
-when split_part(first, ',', 3) in ('', hash::text, pg_catalog.sha256(pg_catalog.convert_to(($payload::text::jsonb)::text, 'UTF8'))::text) then split_part(first, ',', 1)
-else (
+when first[3] <> hash::text
+and (
+  $input::text is null
+  or first[3] <> pg_catalog.sha256(pg_catalog.convert_to(($payload::text::jsonb)::text, 'UTF8'))::text
+) then (
   'drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key was used with different input' || left(hash::text, 0)
-)::integer::text end as id,
+)::integer::text
+when case
+when current_setting('synchronous_standby_names') <> ''
+and has_function_privilege(
+  coalesce(
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+    to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+  )::oid,
+  'execute'
+) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+else true end then first[1] end as id,
 first is null as created
 from known
-where case
-when first is not null
-and current_setting('synchronous_standby_names') <> ''
-and pg_current_xact_id_if_assigned() is null
-and has_function_privilege('lo_create(oid)', 'execute')
-and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-else true end
 
 -- insert_now_ordered_job
 insert into {jobs} as job (queue, name, payload, priority, max_attempts, ordering_key, available_at, created_at, blockers)
@@ -3282,17 +3576,25 @@ values (
 )
 on conflict (queue, ordering_key)
 where ordering_key is not null and finished_at is null and blockers = 0 do nothing
-returning job.id::text as id,
-array(
-  select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
-  from {workers}
-  where waiting
-  and seen_at > statement_timestamp() - interval '30 seconds'
-  and $queue::text = any(queues)
-  and $name::text = any(names)
-  order by random()
-  limit 2
-) as woken,
+returning concat_ws(
+  ' ',
+  job.id,
+  case
+  when cardinality(
+    array(
+      select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and $queue::text = any(queues)
+      and $name::text = any(names)
+      order by random()
+      limit 2
+    )
+  ) > 0 then null
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then null
+  else 'no_worker' end
+) as id,
 pg_catalog.pg_backend_pid()::text as backend
 
 -- insert_now_ordered_ruled_job
@@ -3355,17 +3657,25 @@ values (
 )
 on conflict (queue, ordering_key)
 where ordering_key is not null and finished_at is null and blockers = 0 do nothing
-returning job.id::text as id,
-array(
-  select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
-  from {workers}
-  where waiting
-  and seen_at > statement_timestamp() - interval '30 seconds'
-  and $queue::text = any(queues)
-  and $name::text = any(names)
-  order by random()
-  limit 2
-) as woken,
+returning concat_ws(
+  ' ',
+  job.id,
+  case
+  when cardinality(
+    array(
+      select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and $queue::text = any(queues)
+      and $name::text = any(names)
+      order by random()
+      limit 2
+    )
+  ) > 0 then null
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then null
+  else 'no_worker' end
+) as id,
 pg_catalog.pg_backend_pid()::text as backend
 
 -- insert_ordered_jobs
@@ -3478,17 +3788,22 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -3497,7 +3812,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -3510,7 +3825,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -3644,17 +3959,22 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -3663,7 +3983,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -3676,7 +3996,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -3751,7 +4071,7 @@ select (select string_agg(id::text, ',' order by id) from written) as ids,
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -3764,7 +4084,7 @@ select (select string_agg(id::text, ',' order by id) from written) as ids,
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -3889,17 +4209,22 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -3908,7 +4233,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -3921,7 +4246,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -3930,18 +4255,21 @@ select (
 (select id from sent) as sent,
 (
   select case
-  when is_same then 'same'
+  when is_same then case
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then 'same' end
   when not is_same then 'other'
   when may_write
   and not exists (select from sent) then 'unseen' end
   from message
-  where case
-  when is_same
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 ) as earlier
 
 -- insert_subscriber_jobs_send_message
@@ -4030,17 +4358,22 @@ select (
   from added
 ) as ids,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
+  select case
+  when count(*) = 0 then null
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end
   from item
   where known_id is not null
-  having case
-  when count(*) > 0
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 )::text as existing,
+extract(epoch from transaction_timestamp())::text as began,
 (
   select count(pg_notify('{channel}', worker.id))
   from (
@@ -4049,7 +4382,7 @@ select (
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -4062,7 +4395,7 @@ select (
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -4070,60 +4403,37 @@ select (
 ) as woken,
 (select id from sent) as sent
 
--- insert_telling_job
-insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)
-values (
-  $queue::text,
-  $name::text,
-  $payload::text::jsonb,
-  $priority::smallint,
-  $maxAttempts::integer,
-  statement_timestamp(),
-  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
-)
-returning concat_ws(
-  ' ',
-  job.id,
-  case
-  when array(
-    select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
-    from {workers}
-    where waiting
-    and seen_at > statement_timestamp() - interval '30 seconds'
-    and $queue::text = any(queues)
-    and $name::text = any(names)
-    order by random()
-    limit 2
-  ) <> '{}' then null
-  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then null
-  else 'no_worker' end
-) as id,
-pg_catalog.pg_backend_pid()::text as backend
-
--- read_deleted_outcomes
-select (
-  select jsonb_object_agg(split_part(word, ',', 1), split_part(word, ',', 2))
-  from ts_stat(
-    format(
-      'select (place || '','' || coalesce(%s null))::tsvector from %s join unnest(%L::text[], %L::text[]) with ordinality as given (name, idempotency_key, place) using (name, idempotency_key)',
-      (
-        select concat(
-          case count(nullif(attname, 'result'))
-          when 2 then 'case deleted_job_id when job_id then deleted_outcome end,' end,
+-- read_deleted_outcomes_both
+select json_object_agg(
+  place,
+  coalesce(
+    (
+      select coalesce(
+        coalesce(
+          case deleted_job_id
+          when job_id then deleted_outcome end,
           case
-          when bool_or(attname = 'result') then 'case when pg_column_size(result) > 99 then null when result -> ''tombstone'' = ''9007199254740993'' then result ->> ''outcome'' end,' end
-        )
-        from pg_attribute
-        where attrelid = pg_typeof(null::{processedKeys})::text::regclass
-        and attname in ('deleted_job_id', 'deleted_outcome', 'result')
-        and has_column_privilege(attrelid, attnum, 'select')
-      ),
-      pg_typeof(null::{processedKeys})::text,
-      $names::text::text[],
-      $keys::text::text[]
-    )
+          when pg_column_size(result) > 99 then null
+          when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+        ),
+        'done'
+      )
+      from {processedKeys}
+      where name = given.name and idempotency_key = given.key
+    ),
+    'done'
   )
 )::text as outcomes
+from json_to_recordset($keys::text::json) as given (place integer, name text, key text)
+
+-- read_outcome_access
+select case
+when has_column_privilege(pg_typeof(null::{processedKeys})::text, 'deleted_outcome', 'select')
+and has_column_privilege(pg_typeof(null::{processedKeys})::text, 'deleted_job_id', 'select') then case
+when has_column_privilege(pg_typeof(null::{processedKeys})::text, 'result', 'select') then 'both'
+else 'columns' end
+when has_column_privilege(pg_typeof(null::{processedKeys})::text, 'result', 'select') then 'tombstone'
+else 'none' end as access
 
 -- wake_for_job
 select array(
@@ -4139,5 +4449,8 @@ select array(
 from (select $id::bigint as id, $queue::text as queue) job
 
 -- withdraw_jobs
-delete from {jobs}
-where id = any($ids::text::bigint[])
+with undone as (
+  delete from {jobs}
+  where id = any($ids::text::bigint[]) and extract(epoch from transaction_timestamp())::text = $began::text
+)
+select extract(epoch from transaction_timestamp())::text = $began::text as open

@@ -1,5 +1,5 @@
 -- read_journal_0
-select round(extract(epoch from finished_at) * 1000000) || '_' || id as cursor,
+select round(extract(epoch from finished_at) * 1000000::numeric) || '_' || id as cursor,
 json_build_object(
   'id',
   job_id,
@@ -18,11 +18,11 @@ json_build_object(
   'attempts',
   attempts,
   'createdAt',
-  extract(epoch from created_at) * 1000,
+  extract(epoch from created_at) * 1000::numeric,
   'startedAt',
-  extract(epoch from started_at) * 1000,
+  extract(epoch from started_at) * 1000::numeric,
   'finishedAt',
-  extract(epoch from finished_at) * 1000,
+  extract(epoch from finished_at) * 1000::numeric,
   'worker',
   worker
 )::text as entry
@@ -108,7 +108,7 @@ order by finished_at desc, id desc
 limit $limit::int + 1
 
 -- read_journal_1_id_key_beforeMs_after
-select round(extract(epoch from finished_at) * 1000000) || '_' || id as cursor,
+select round(extract(epoch from finished_at) * 1000000::numeric) || '_' || id as cursor,
 json_build_object(
   'id',
   job_id,
@@ -127,11 +127,11 @@ json_build_object(
   'attempts',
   attempts,
   'createdAt',
-  extract(epoch from created_at) * 1000,
+  extract(epoch from created_at) * 1000::numeric,
   'startedAt',
-  extract(epoch from started_at) * 1000,
+  extract(epoch from started_at) * 1000::numeric,
   'finishedAt',
-  extract(epoch from finished_at) * 1000,
+  extract(epoch from finished_at) * 1000::numeric,
   'worker',
   worker
 )::text as entry
@@ -155,9 +155,9 @@ from (
     and name = $name0::text
     and (id = $id::bigint or (id < 0 and reused_id = $id::bigint))
     and idempotency_key = $key::text
-    and finished_at < to_timestamp($beforeMs::float8 / 1000)
+    and finished_at < to_timestamp($beforeMs::float8 / 1000::float8)
     and (finished_at, id) < (
-      'epoch'::timestamptz + split_part($after::text, '_', 1)::bigint * interval '1 microsecond',
+      'epoch'::timestamptz + split_part($after::text, '_', 1)::float8 * interval '1 microsecond',
       split_part($after::text, '_', 2)::bigint
     )
     order by finished_at desc, id desc
@@ -183,9 +183,9 @@ from (
     and name = $name0::text
     and id = $id::bigint
     and idempotency_key = $key::text
-    and finished_at < to_timestamp($beforeMs::float8 / 1000)
+    and finished_at < to_timestamp($beforeMs::float8 / 1000::float8)
     and (finished_at, id) < (
-      'epoch'::timestamptz + split_part($after::text, '_', 1)::bigint * interval '1 microsecond',
+      'epoch'::timestamptz + split_part($after::text, '_', 1)::float8 * interval '1 microsecond',
       split_part($after::text, '_', 2)::bigint
     )
     order by finished_at desc, id desc
@@ -211,9 +211,9 @@ from (
     and name = $name0::text
     and id = $id::bigint
     and idempotency_key = $key::text
-    and finished_at < to_timestamp($beforeMs::float8 / 1000)
+    and finished_at < to_timestamp($beforeMs::float8 / 1000::float8)
     and (finished_at, id) < (
-      'epoch'::timestamptz + split_part($after::text, '_', 1)::bigint * interval '1 microsecond',
+      'epoch'::timestamptz + split_part($after::text, '_', 1)::float8 * interval '1 microsecond',
       split_part($after::text, '_', 2)::bigint
     )
     order by finished_at desc, id desc
@@ -239,9 +239,9 @@ from (
     and name = $name0::text
     and id = $id::bigint
     and idempotency_key = $key::text
-    and finished_at < to_timestamp($beforeMs::float8 / 1000)
+    and finished_at < to_timestamp($beforeMs::float8 / 1000::float8)
     and (finished_at, id) < (
-      'epoch'::timestamptz + split_part($after::text, '_', 1)::bigint * interval '1 microsecond',
+      'epoch'::timestamptz + split_part($after::text, '_', 1)::float8 * interval '1 microsecond',
       split_part($after::text, '_', 2)::bigint
     )
     order by finished_at desc, id desc
@@ -257,7 +257,7 @@ from (select generate_series(1, 1000000000000000) where (select false)) as nothi
 union all
 select *
 from (
-  select round(extract(epoch from finished_at) * 1000000) || '_' || id as cursor,
+  select round(extract(epoch from finished_at) * 1000000::numeric) || '_' || id as cursor,
   json_build_object(
     'id',
     job_id,
@@ -276,11 +276,11 @@ from (
     'attempts',
     attempts,
     'createdAt',
-    extract(epoch from created_at) * 1000,
+    extract(epoch from created_at) * 1000::numeric,
     'startedAt',
-    extract(epoch from started_at) * 1000,
+    extract(epoch from started_at) * 1000::numeric,
     'finishedAt',
-    extract(epoch from finished_at) * 1000,
+    extract(epoch from finished_at) * 1000::numeric,
     'worker',
     worker
   )::text as entry
@@ -315,7 +315,7 @@ from (
                   select
                   from pg_class as tagged
                   join pg_index on indrelid = tagged.oid
-                  where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{journal}))
+                  where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{journal})::oid)
                   and indisvalid
                   and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'
                   and (
@@ -329,8 +329,8 @@ from (
                         and exists (
                           select
                           from unnest(polroles) as policy_role
-                          where policy_role = 0
-                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                          where policy_role = 0::oid
+                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
                         )
                         and polpermissive
                         and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -343,8 +343,8 @@ from (
                         and exists (
                           select
                           from unnest(polroles) as policy_role
-                          where policy_role = 0
-                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                          where policy_role = 0::oid
+                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
                         )
                         and not polpermissive
                         and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -370,7 +370,7 @@ from (
                     select *
                     from {journal}
                     where is_indexed
-                    and tag_hashes operator(pg_catalog.@>) (
+                    and tag_hashes @> (
                       select array_agg(
                         ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
                       )
@@ -435,7 +435,7 @@ from (
                   select
                   from pg_class as tagged
                   join pg_index on indrelid = tagged.oid
-                  where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs}))
+                  where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs})::oid)
                   and indisvalid
                   and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'
                   and (
@@ -449,8 +449,8 @@ from (
                         and exists (
                           select
                           from unnest(polroles) as policy_role
-                          where policy_role = 0
-                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                          where policy_role = 0::oid
+                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
                         )
                         and polpermissive
                         and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -463,8 +463,8 @@ from (
                         and exists (
                           select
                           from unnest(polroles) as policy_role
-                          where policy_role = 0
-                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0), 'usage')
+                          where policy_role = 0::oid
+                          or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(policy_role, 0::oid), 'usage')
                         )
                         and not polpermissive
                         and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
@@ -490,7 +490,7 @@ from (
                     select *
                     from {jobs}
                     where is_indexed
-                    and tag_hashes operator(pg_catalog.@>) (
+                    and tag_hashes @> (
                       select array_agg(
                         ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
                       )

@@ -28,7 +28,7 @@ earlier_key_starts as materialized (
   select *, unused is not null or counts_from = call_by as is_final
   from (
     select start.*,
-    least(call_by, (select (extract(epoch from clock_timestamp()) * 1000000)::bigint from queue_state)) as counts_from,
+    least(call_by, (select (extract(epoch from clock_timestamp()) * 1000000::numeric)::bigint from queue_state)) as counts_from,
     (select $unused_by_key::text::jsonb) -> at::text as unused
     from queue_state
     cross join jsonb_to_recordset(pending_key_starts) as start (at bigint, call_by bigint, key text, number int, per_ms bigint)
@@ -46,10 +46,10 @@ key_rows as materialized (
   per_ms,
   (
     select (max(key_starts))[width_bucket(
-      (select (extract(epoch from statement_timestamp()) * 1000000)::bigint) - final_key_starts.per_ms * 1000,
+      (select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint) - final_key_starts.per_ms * 1000,
       max(key_starts)
     ) + 1 : width_bucket(
-      (select (extract(epoch from statement_timestamp()) * 1000000)::bigint) + final_key_starts.per_ms * 1000,
+      (select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint) + final_key_starts.per_ms * 1000,
       max(key_starts)
     )]
     from {limits}
@@ -82,7 +82,7 @@ starts = (
     jsonb_agg(
       case
       when unused is null then at::bigint
-      else (extract(epoch from statement_timestamp()) * 1000000)::bigint - 1 end
+      else (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint - 1 end
     ),
     '[]'
   )
@@ -246,7 +246,7 @@ from (
     cross join lateral (
       select queue_row.queue as queue,
       queue_row.queue as overridden,
-      (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+      (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint as at_us,
       coalesce((override.limits -> 'perKey' ->> 'running')::int, queue_row.max_per_key) as max_running,
       coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, queue_row.max_key_starts) as max_starts,
       coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, queue_row.key_per_ms) as per_ms,
@@ -254,7 +254,10 @@ from (
         select jsonb_object_agg(key, starts::text)
         from (
           select key,
-          array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
+          array_agg(
+            least((select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint), call_by)
+            order by call_by
+          ) as starts
           from jsonb_to_recordset(queue_row.pending_key_starts) as start (key text, call_by bigint, number int)
           cross join pg_catalog.generate_series(1, number)
           group by key
@@ -286,7 +289,7 @@ from (
             when stored.throttled_until_us > key_defaults.at_us then stored.throttled_until_us end as throttled_until_us,
             coalesce(stored.starts, '{}') || (key_defaults.pending ->> job_key.key)::bigint[] as starts
             from (
-              select (extract(epoch from max(held_until)) * 1000000)::bigint as throttled_until_us,
+              select (extract(epoch from max(held_until)) * 1000000::numeric)::bigint as throttled_until_us,
               max(key_starts) as starts,
               (select limits from {controls} where queue = array[key_defaults.overridden, job_key.key]::text) as override
               from {limits}
@@ -319,7 +322,14 @@ order by limit_key, of_queue
 limit $limit::int
 
 -- list_throttles
-select json_build_object('queue', of_queue, 'limitKey', nullif(limit_key, ''), 'until', date_part('epoch', max(held_until)) * 1000)::text as found
+select json_build_object(
+  'queue',
+  of_queue,
+  'limitKey',
+  nullif(limit_key, ''),
+  'until',
+  date_part('epoch', max(held_until)) * 1000::float8
+)::text as found
 from {limits}
 where limit_key is not null
 and held_until > statement_timestamp()
@@ -353,7 +363,7 @@ with recursive parked_page (priority, key, name, nth) as (
 key_defaults as materialized (
   select $limited::text as queue,
   $overridden::text as overridden,
-  (extract(epoch from statement_timestamp()) * 1000000)::bigint + 100000 as at_us,
+  (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint + 100000 as at_us,
   coalesce((override.limits -> 'perKey' ->> 'running')::int, $per_key::int) as max_running,
   coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, $key_starts::int) as max_starts,
   coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, $key_per_ms::bigint) as per_ms,
@@ -362,7 +372,7 @@ key_defaults as materialized (
     from (
       select key,
       array_agg(
-        least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint + 100000), call_by)
+        least((select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint + 100000), call_by)
         order by call_by
       ) as starts
       from jsonb_to_recordset(
@@ -423,7 +433,7 @@ backlog as materialized (
           when stored.throttled_until_us > key_defaults.at_us then stored.throttled_until_us end as throttled_until_us,
           coalesce(stored.starts, '{}') || (key_defaults.pending ->> backlog_id.key)::bigint[] as starts
           from (
-            select (extract(epoch from max(held_until)) * 1000000)::bigint as throttled_until_us,
+            select (extract(epoch from max(held_until)) * 1000000::numeric)::bigint as throttled_until_us,
             max(key_starts) as starts,
             (select limits from {controls} where queue = array[key_defaults.overridden, backlog_id.key]::text) as override
             from {limits}
@@ -434,7 +444,10 @@ backlog as materialized (
     ) as key_state
   ) as key_usage
 ),
-move_budget as materialized ( select ceil(5000.0 / greatest(1, count(*)))::int as max_jobs, clock_timestamp() as read_at from backlog ),
+move_budget as materialized (
+  select ceil(5000.0 / greatest(1, count(*))::numeric)::int as max_jobs, clock_timestamp() as read_at
+  from backlog
+),
 planned_moves as materialized (
   select backlog.*,
   is_too_long,
@@ -593,7 +606,7 @@ select json_build_object(
   'hasUnparked',
   exists (select from unparked_jobs),
   'readMs',
-  (select date_part('epoch', read_at - statement_timestamp()) * 1000 from move_budget)
+  (select date_part('epoch', read_at - statement_timestamp()) * 1000::float8 from move_budget)
 )::text as result
 
 -- prune_limits
@@ -607,7 +620,7 @@ with pruned as (
       and coalesce(
         held_until,
         (
-          'epoch'::timestamptz + (key_starts[cardinality(key_starts)] + per_ms::bigint * 1000) * interval '1 microsecond'
+          'epoch'::timestamptz + (key_starts[cardinality(key_starts)] + per_ms::bigint * 1000)::float8 * interval '1 microsecond'
         )
       ) < statement_timestamp()
       limit 1000
@@ -649,7 +662,7 @@ select json_build_object(
     and coalesce(
       held_until,
       (
-        'epoch'::timestamptz + (key_starts[cardinality(key_starts)] + per_ms::bigint * 1000) * interval '1 microsecond'
+        'epoch'::timestamptz + (key_starts[cardinality(key_starts)] + per_ms::bigint * 1000)::float8 * interval '1 microsecond'
       )
     ) < statement_timestamp()
   ),
@@ -726,7 +739,7 @@ from (
       cross join lateral (
         select queue_row.queue as queue,
         queue_row.queue as overridden,
-        (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+        (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint as at_us,
         coalesce((override.limits -> 'perKey' ->> 'running')::int, queue_row.max_per_key) as max_running,
         coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, queue_row.max_key_starts) as max_starts,
         coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, queue_row.key_per_ms) as per_ms,
@@ -734,7 +747,10 @@ from (
           select jsonb_object_agg(key, starts::text)
           from (
             select key,
-            array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
+            array_agg(
+              least((select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint), call_by)
+              order by call_by
+            ) as starts
             from jsonb_to_recordset(queue_row.pending_key_starts) as start (key text, call_by bigint, number int)
             cross join pg_catalog.generate_series(1, number)
             group by key
@@ -766,7 +782,7 @@ from (
               when stored.throttled_until_us > key_defaults.at_us then stored.throttled_until_us end as throttled_until_us,
               coalesce(stored.starts, '{}') || (key_defaults.pending ->> started.fair_key)::bigint[] as starts
               from (
-                select (extract(epoch from max(held_until)) * 1000000)::bigint as throttled_until_us,
+                select (extract(epoch from max(held_until)) * 1000000::numeric)::bigint as throttled_until_us,
                 max(key_starts) as starts,
                 (select limits from {controls} where queue = array[key_defaults.overridden, started.fair_key]::text) as override
                 from {limits}
@@ -910,5 +926,5 @@ select json_build_object(
   'backlogs',
   (select count(id) from oldest_per_name),
   'tookMs',
-  date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
+  date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000::float8
 )::text as result

@@ -36,18 +36,21 @@ sent as (
 )
 select (
   select case
-  when is_same then 'same'
+  when is_same then case
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then 'same' end
   when not is_same then 'other'
   when may_write
   and not exists (select from sent) then 'unseen' end
   from message
-  where case
-  when is_same
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 ) as earlier
 
 -- send_keyed_message_of_tenant
@@ -89,18 +92,21 @@ sent as (
 )
 select (
   select case
-  when is_same then 'same'
+  when is_same then case
+  when case
+  when current_setting('synchronous_standby_names') <> ''
+  and has_function_privilege(
+    coalesce(
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text, boolean)'),
+      to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, text, text)')
+    )::oid,
+    'execute'
+  ) then array(values (null), (pg_catalog.pg_logical_emit_message(true, 'drizzle-queue', ''))) is not null
+  else true end then 'same' end
   when not is_same then 'other'
   when may_write
   and not exists (select from sent) then 'unseen' end
   from message
-  where case
-  when is_same
-  and current_setting('synchronous_standby_names') <> ''
-  and pg_current_xact_id_if_assigned() is null
-  and has_function_privilege('lo_create(oid)', 'execute')
-  and has_function_privilege('lo_unlink(oid)', 'execute') then pg_catalog.query_to_xml('select from pg_catalog.lo_unlink(pg_catalog.lo_create(0))', false, false, '') is not null
-  else true end
 ) as earlier
 
 -- send_message

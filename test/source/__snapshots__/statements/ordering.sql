@@ -329,9 +329,9 @@ from (
       'lastError',
       last_error,
       'availableAt',
-      date_part('epoch', due_at) * 1000,
+      date_part('epoch', due_at) * 1000::float8,
       'startedAt',
-      date_part('epoch', started_at) * 1000
+      date_part('epoch', started_at) * 1000::float8
     )
   )::text as found
   from blocked_keys as key
@@ -369,7 +369,7 @@ requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -526,7 +526,7 @@ requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -690,7 +690,7 @@ requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],
@@ -843,7 +843,7 @@ requested_pairs as materialized (
   priority,
   rank,
   position_id,
-  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  coalesce('epoch'::timestamptz + position_us::float8 * interval '1 microsecond', '-infinity') as position_at
   from unnest(
     $queues::text::text[],
     $priorities::text::smallint[],

@@ -74,7 +74,7 @@ written as (
   update {jobs} as job
   set progress = (
     select coalesce(case when not report ? 'run' then job.progress end, '{}') || report || case
-    when report ? 'steps' then jsonb_build_object('stepsAtMs', date_part('epoch', statement_timestamp()) * 1000)
+    when report ? 'steps' then jsonb_build_object('stepsAtMs', date_part('epoch', statement_timestamp()) * 1000::float8)
     else '{}' end
     from (select (select by_id from reported) -> job.id::text as report) as own
   )

@@ -50,6 +50,7 @@ found as materialized (
     (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
     null::json as thrown,
     (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
+    false as needs_deletions,
     case
     when status = 'queued' then lease_version > 0
     when status = 'running' then lease_version > 1
@@ -77,10 +78,14 @@ found as materialized (
   deleted.result,
   deleted.has_result,
   null,
-  (extract(epoch from deleted.created_at) * 1000000)::bigint,
+  (extract(epoch from deleted.created_at) * 1000000::numeric)::bigint,
   false,
   null,
   false,
+  deleted.has_result
+  and deleted.result is null
+  and has_column_privilege(pg_typeof(null::{processedKeys})::text, 'deleted_outcome', 'select')
+  and has_column_privilege(pg_typeof(null::{processedKeys})::text, 'deleted_job_id', 'select'),
   false,
   deleted.extra
   from missing
@@ -103,32 +108,8 @@ found as materialized (
         idempotency_key,
         result,
         case
-        when result is null then (
-          select word
-          from ts_stat(
-            format(
-              'select (coalesce(%s null))::tsvector from %s where name = %L and idempotency_key = %L',
-              (
-                select concat(
-                  case count(nullif(attname, 'result'))
-                  when 2 then 'case deleted_job_id when job_id then deleted_outcome end,' end,
-                  case
-                  when bool_or(attname = 'result') then 'case when pg_column_size(result) > 99 then null when result -> ''tombstone'' = ''9007199254740993'' then result ->> ''outcome'' end,' end
-                )
-                from pg_attribute
-                where attrelid = pg_typeof(null::{processedKeys})::text::regclass
-                and attname in ('deleted_job_id', 'deleted_outcome', 'result')
-                and has_column_privilege(attrelid, attnum, 'select')
-              ),
-              pg_typeof(null::{processedKeys})::text,
-              name,
-              idempotency_key
-            )
-          )
-        )
-        else case
         when pg_column_size(result) > 99 then null
-        when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end end as deleted_as
+        when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end as deleted_as
         from {processedKeys}
         where job_id = missing.id offset 0
       ) as by_id
@@ -158,7 +139,7 @@ when not pg_is_in_recovery() then (
   where locktype = 'relation'
   and mode = 'RowExclusiveLock'
   and granted
-  and relation = $table::text::regclass
+  and relation = $table::text::regclass::oid
   and database = (select oid from pg_database where datname = current_database())
 )::text end,
 has_table_privilege($journal::text, 'select')
@@ -168,7 +149,7 @@ select null, null, has_table_privilege($journal::text, 'select')
 where not exists (select from found where status is null)
 and exists (select from found where owner -> 'keys' is not null and owner -> 'tag' is null)
 
--- look_at_jobs_read_and_output_and_journal_with_times_errors
+-- look_at_jobs_read_and_output_and_journal_with_times_errors_deletions
 select polled.*, null as page
 from (
   with requested as materialized (select unnest($ids::text::bigint[]) as id),
@@ -218,7 +199,7 @@ from (
       when status = 'done' then result end as result,
       true as has_result,
       last_error as error,
-      (extract(epoch from created_at) * 1000000)::bigint as created_us,
+      (extract(epoch from created_at) * 1000000::numeric)::bigint as created_us,
       (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
       case
       when status = 'failed'
@@ -249,6 +230,7 @@ from (
         where error ->> 'message' is not null
       ) end as thrown,
       (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
+      false as needs_deletions,
       case
       when status = 'queued' then lease_version > 0
       when status = 'running' then lease_version > 1
@@ -267,9 +249,10 @@ from (
     deleted.result,
     deleted.has_result,
     null,
-    (extract(epoch from deleted.created_at) * 1000000)::bigint,
+    (extract(epoch from deleted.created_at) * 1000000::numeric)::bigint,
     false,
     null,
+    false,
     false,
     false,
     deleted.extra
@@ -300,33 +283,13 @@ from (
           select name,
           idempotency_key,
           result,
-          case
-          when result is null then (
-            select word
-            from ts_stat(
-              format(
-                'select (coalesce(%s null))::tsvector from %s where name = %L and idempotency_key = %L',
-                (
-                  select concat(
-                    case count(nullif(attname, 'result'))
-                    when 2 then 'case deleted_job_id when job_id then deleted_outcome end,' end,
-                    case
-                    when bool_or(attname = 'result') then 'case when pg_column_size(result) > 99 then null when result -> ''tombstone'' = ''9007199254740993'' then result ->> ''outcome'' end,' end
-                  )
-                  from pg_attribute
-                  where attrelid = pg_typeof(null::{processedKeys})::text::regclass
-                  and attname in ('deleted_job_id', 'deleted_outcome', 'result')
-                  and has_column_privilege(attrelid, attnum, 'select')
-                ),
-                pg_typeof(null::{processedKeys})::text,
-                name,
-                idempotency_key
-              )
-            )
-          )
-          else case
-          when pg_column_size(result) > 99 then null
-          when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end end as deleted_as
+          coalesce(
+            case deleted_job_id
+            when job_id then deleted_outcome end,
+            case
+            when pg_column_size(result) > 99 then null
+            when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+          ) as deleted_as
           from {processedKeys}
           where job_id = missing.id offset 0
         ) as by_id
@@ -365,7 +328,7 @@ from (
     where locktype = 'relation'
     and mode = 'RowExclusiveLock'
     and granted
-    and relation = $table::text::regclass
+    and relation = $table::text::regclass::oid
     and database = (select oid from pg_database where datname = current_database())
   )::text end,
   has_table_privilege($journal::text, 'select')
@@ -413,13 +376,20 @@ from (
         and job_created_at = job.created_at
         and lease_version = reader.version
         and number = reader.number
-        and (extract(epoch from written_at) * 1000000)::bigint = reader.written_us
+        and (extract(epoch from written_at) * 1000000::numeric)::bigint = reader.written_us
         limit 1
       ) as last_read on true
       cross join lateral (
         select bool_or(not fits) is true as has_more,
         json_agg(
-          json_build_array(lease_version, number, (extract(epoch from written_at) * 1000000)::bigint, chunks_from, chunks, is_cut)
+          json_build_array(
+            lease_version,
+            number,
+            (extract(epoch from written_at) * 1000000::numeric)::bigint,
+            chunks_from,
+            chunks,
+            is_cut
+          )
           order by lease_version, number
         ) filter (where fits) as page_rows
         from (

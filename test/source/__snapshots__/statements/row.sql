@@ -48,7 +48,7 @@ select has_table_privilege($table::text, 'select') as can_read
 -- may_set_storage
 select pg_has_role(relowner, 'usage') and not pg_is_in_recovery() as may_be_set
 from pg_class
-where oid = $jobs::text::regclass and reloptions is null and relkind = 'r'
+where oid = $jobs::text::regclass::oid and reloptions is null and relkind = 'r'
 
 -- set_storage
 alter table {jobs}

@@ -23,18 +23,27 @@ select id
 from {jobs}
 where id = $id::bigint and finished_at is null
 
+-- limit_lock_waits
+select set_config(
+  'lock_timeout',
+  least(
+    date_part('epoch', nullif(current_setting('lock_timeout'), '0')::interval) * '1000', ceil($wait_ms::float8)
+  )::bigint::text,
+  true
+)
+
 -- list_schedules
 select json_build_object(
   'name',
   name,
   'lastDueAt',
-  date_part('epoch', last_due_at) * 1000,
+  date_part('epoch', last_due_at) * 1000::float8,
   'nextDueAt',
-  date_part('epoch', next_due_at) * 1000,
+  date_part('epoch', next_due_at) * 1000::float8,
   'lastJobId',
   last_job_id,
   'pausedAt',
-  date_part('epoch', paused_at) * 1000,
+  date_part('epoch', paused_at) * 1000::float8,
   'cron',
   cron,
   'timeZone',
@@ -65,15 +74,15 @@ select json_build_object(
   'timeZone',
   time_zone,
   'lastDueAt',
-  date_part('epoch', last_due_at) * 1000,
+  date_part('epoch', last_due_at) * 1000::float8,
   'nextDueAt',
-  date_part('epoch', next_due_at) * 1000,
+  date_part('epoch', next_due_at) * 1000::float8,
   'lastJobId',
   last_job_id,
   'lastError',
   last_error,
   'pausedAt',
-  date_part('epoch', paused_at) * 1000
+  date_part('epoch', paused_at) * 1000::float8
 )::text as schedule
 from job
 cross join lateral (
@@ -94,7 +103,7 @@ cross join lateral (
     and ($key::text is null or key = $key::text)
     and errors = 0
     and paused_at is null
-    and next_due_at < statement_timestamp() - $overdueMs::int * interval '1 millisecond'
+    and next_due_at < statement_timestamp() - $overdueMs::float8 * interval '1 millisecond'
     and ($prefix::text is null or starts_with(key, $prefix::text) = $hasPrefix::boolean)
     order by next_due_at
     limit $limit::int
@@ -126,15 +135,15 @@ select json_build_object(
   'timeZone',
   time_zone,
   'lastDueAt',
-  date_part('epoch', last_due_at) * 1000,
+  date_part('epoch', last_due_at) * 1000::float8,
   'nextDueAt',
-  date_part('epoch', next_due_at) * 1000,
+  date_part('epoch', next_due_at) * 1000::float8,
   'lastJobId',
   last_job_id,
   'lastError',
   last_error,
   'pausedAt',
-  date_part('epoch', paused_at) * 1000
+  date_part('epoch', paused_at) * 1000::float8
 )::text as schedule
 from job
 cross join lateral (
@@ -161,21 +170,12 @@ select json_build_object(
   last_job_id,
   'lastDueMs',
   round(
-    date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+    date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000::float8
   )::bigint::text::bigint,
   'nowMs',
-  round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text::bigint
+  round(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text::bigint
 )::text as schedule
-from {schedules} as schedule,
-(
-  select set_config(
-    'lock_timeout',
-    least(
-      date_part('epoch', nullif(current_setting('lock_timeout'), '0')::interval) * '1000', ceil($wait_ms::float8)
-    )::bigint::text,
-    true
-  )
-) as timeout
+from {schedules} as schedule
 where name = $name::text
 for no key update of schedule
 
@@ -185,10 +185,10 @@ select json_build_object(
   last_job_id,
   'lastDueMs',
   round(
-    date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+    date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000::float8
   )::bigint::text::bigint,
   'nowMs',
-  round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text::bigint,
+  round(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text::bigint,
   'cron',
   cron,
   'timeZone',
@@ -198,32 +198,23 @@ select json_build_object(
   'payload',
   payload
 )::text as schedule
-from {userSchedules} as schedule,
-(
-  select set_config(
-    'lock_timeout',
-    least(
-      date_part('epoch', nullif(current_setting('lock_timeout'), '0')::interval) * '1000', ceil($wait_ms::float8)
-    )::bigint::text,
-    true
-  )
-) as timeout
+from {userSchedules} as schedule
 where (name, key) = ($name::text, $key::text)
 for no key update of schedule
 
 -- look_at_schedules
 select name,
 round(
-  date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+  date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000::float8
 )::bigint::text as last,
 case
 when next_due_at is not null then round(
-  date_part('epoch', date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+  date_part('epoch', date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000::float8
 )::bigint::text end as next,
 paused_at is not null as paused,
 cron,
 time_zone as zone,
-round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now
+round(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text as now
 from (select) as clock
 left join {schedules} on name = any($names::text::text[])
 
@@ -232,7 +223,7 @@ select name,
 date_part(
   'epoch',
   date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00')) - statement_timestamp()
-) * 1000 as due
+) * 1000::float8 as due
 from (
   select job.name, first.next_due_at
   from unnest($names::text::text[]) as job (name)
@@ -248,12 +239,12 @@ order by next_due_at
 
 -- mark_transaction
 select pg_current_xact_id()::text as id,
-floor(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now
+floor(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text as now
 
 -- move_schedule_on
 update {schedules}
-set last_due_at = 'epoch'::timestamptz + $due_ms::bigint * interval '1 millisecond',
-next_due_at = 'epoch'::timestamptz + $next_ms::bigint * interval '1 millisecond',
+set last_due_at = 'epoch'::timestamptz + $due_ms::float8 * interval '1 millisecond',
+next_due_at = 'epoch'::timestamptz + $next_ms::float8 * interval '1 millisecond',
 last_job_id = coalesce($job_id::bigint, last_job_id)
 where name = $name::text
 
@@ -264,8 +255,8 @@ with locked_row as materialized (
   where id = any($ids::text::bigint[])
   for no key update skip locked
 ) update {userSchedules} as schedule
-set last_due_at = 'epoch'::timestamptz + item.last_ms::bigint * interval '1 millisecond',
-next_due_at = 'epoch'::timestamptz + item.next_ms::bigint * interval '1 millisecond',
+set last_due_at = 'epoch'::timestamptz + item.last_ms::float8 * interval '1 millisecond',
+next_due_at = 'epoch'::timestamptz + item.next_ms::float8 * interval '1 millisecond',
 last_job_id = coalesce(item.job_id, schedule.last_job_id),
 last_error = item.error,
 errors = case
@@ -283,7 +274,7 @@ join unnest(
 where schedule.id = locked_row.id
 
 -- next_occurrence
-select (date_part('epoch', min(next_due_at) - statement_timestamp()) * 1000)::float8 as due_in_ms
+select (date_part('epoch', min(next_due_at) - statement_timestamp()) * 1000::float8)::float8 as due_in_ms
 from (
   select name, next_due_at
   from {schedules}
@@ -291,7 +282,7 @@ from (
 ) as schedule
 
 -- next_occurrence_of_all
-select (date_part('epoch', min(next_due_at) - statement_timestamp()) * 1000)::float8 as due_in_ms
+select (date_part('epoch', min(next_due_at) - statement_timestamp()) * 1000::float8)::float8 as due_in_ms
 from (
   select name, next_due_at
   from {schedules}
@@ -313,10 +304,10 @@ from (
 
 -- note_next_occurrence
 update {schedules} as schedule
-set next_due_at = 'epoch'::timestamptz + item.next_ms::bigint * interval '1 millisecond',
+set next_due_at = 'epoch'::timestamptz + item.next_ms::float8 * interval '1 millisecond',
 cron = item.cron,
 time_zone = item.time_zone,
-last_due_at = greatest(last_due_at, 'epoch'::timestamptz + item.last_ms::bigint * interval '1 millisecond')
+last_due_at = greatest(last_due_at, 'epoch'::timestamptz + item.last_ms::float8 * interval '1 millisecond')
 from ( select name from {schedules} where name = any($names::text::text[]) for no key update skip locked ) as locked_row
 join unnest(
   $names::text::text[],
@@ -384,7 +375,7 @@ select json_build_object(
           '9999-01-01 00:00:00+00'
         )
       )
-    ) * 1000
+    ) * 1000::float8
   )::bigint::text::bigint
 )::text as pattern
 from {userSchedules}
@@ -408,7 +399,7 @@ select json_build_object(
   'settings',
   settings,
   'nextDueMs',
-  floor(date_part('epoch', coalesce(next_due_at, statement_timestamp())) * 1000)
+  floor(date_part('epoch', coalesce(next_due_at, statement_timestamp())) * 1000::float8)
 )::text as schedule
 from {userSchedules}
 where id < $beforeId::bigint and (next_due_at is not null or paused_at is not null)
@@ -461,7 +452,7 @@ changed as (
   last_error = null,
   last_due_at = greatest(last_due_at, date_trunc('milliseconds', statement_timestamp())),
   next_due_at = case
-  when (cron, time_zone) = ($cron::text, $timeZone::text) then 'epoch'::timestamptz + $nextDueMs::bigint * interval '1 millisecond'
+  when (cron, time_zone) = ($cron::text, $timeZone::text) then 'epoch'::timestamptz + $nextDueMs::float8 * interval '1 millisecond'
   else greatest(last_due_at, date_trunc('milliseconds', statement_timestamp())) end
   where id = any(array(select id from found where is_paused = true))
   returning id
@@ -504,8 +495,8 @@ $cron::text,
 $timeZone::text,
 $settings::text::jsonb,
 $payload::text::jsonb,
-'epoch'::timestamptz + $nowMs::bigint * interval '1 millisecond',
-'epoch'::timestamptz + $nextDueMs::bigint * interval '1 millisecond'
+'epoch'::timestamptz + $nowMs::float8 * interval '1 millisecond',
+'epoch'::timestamptz + $nextDueMs::float8 * interval '1 millisecond'
 where pg_current_xact_id_if_assigned()::text = $transactionId::text
 on conflict (name, key) do update
 set cron = excluded.cron,
@@ -526,7 +517,7 @@ returning id, paused_at is not null as paused
 
 -- take_schedule
 select exists (select from {jobs} where id = schedule.last_job_id and finished_at is null) as unfinished,
-round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now,
+round(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text as now,
 set_config(
   'lock_timeout',
   least(
@@ -536,7 +527,7 @@ set_config(
 ) as timeout
 from {schedules} as schedule
 where name = $name::text
-and date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00')) = 'epoch'::timestamptz + $last_ms::bigint * interval '1 millisecond'
+and date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00')) = 'epoch'::timestamptz + $last_ms::float8 * interval '1 millisecond'
 and paused_at is null
 for no key update skip locked
 
@@ -568,16 +559,16 @@ select json_build_object(
   errors,
   'lastDueMs',
   round(
-    date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+    date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000::float8
   )::bigint::text::bigint,
   'nextDueMs',
   round(
-    date_part('epoch', date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+    date_part('epoch', date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000::float8
   )::bigint::text::bigint,
   'isUnfinished',
   coalesce((select finished_at is null from {jobs} where id = due.last_job_id), false),
   'nowMs',
-  round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text::bigint
+  round(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text::bigint
 )::text as schedule,
 set_config(
   'lock_timeout',
@@ -588,3 +579,8 @@ set_config(
 ) as timeout
 from due
 order by next_due_at
+
+-- wait_for_migration
+select
+from {jobs}
+where false

@@ -61,10 +61,10 @@ returning concat_ws(
   max_attempts,
   priority,
   expired_leases,
-  round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+  round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000::float8)::bigint,
   case
   when created_at = available_at then 0
-  when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+  when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)::bigint
   else 0 end,
   coalesce(null::jsonb ->> queue, to_json(queue)::text),
   coalesce(null::jsonb ->> name, to_json(name)::text),
@@ -120,4 +120,4 @@ returning concat_ws(
     when start_by is not null then '"hasDeadline":' || to_json(true)::text end
   ) || '}' end
 ) as tagged_row,
-(extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
+(extract(epoch from started_at) * 1000000::numeric)::bigint::text as claimed_us

@@ -1203,7 +1203,7 @@ item_step as materialized (
   from allocated full
   join stored on stored.job_id = case when ids is not null then allocated.job_id end
 ),
-new_step as (select * from item_step where stored_ids = ids),
+new_step as (select * from item_step where stored_ids operator(pg_catalog.=) ids),
 written as (
   insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at, id, parent_id) overriding system value
   select child."queue"::text,
@@ -1262,7 +1262,7 @@ array_to_string(stored_ids, ',') as children,
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -1275,7 +1275,7 @@ array_to_string(stored_ids, ',') as children,
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -1372,7 +1372,7 @@ item_step as materialized (
   from allocated full
   join stored on stored.job_id = case when ids is not null then allocated.job_id end
 ),
-new_step as (select * from item_step where stored_ids = ids),
+new_step as (select * from item_step where stored_ids operator(pg_catalog.=) ids),
 written as (
   insert into {jobs} as job (
     queue,
@@ -1461,7 +1461,7 @@ array_to_string(stored_ids, ',') as children,
       select queue, name, count(*) as jobs, min(due_at) as due
       from written
       where due_at <= (
-        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        select statement_timestamp() + max(poll_interval_ms)::float8 * interval '1200 microseconds'
         from {workers}
         where waiting and seen_at > statement_timestamp() - interval '30 seconds'
       )
@@ -1474,7 +1474,7 @@ array_to_string(stored_ids, ',') as children,
       and seen_at > statement_timestamp() - interval '30 seconds'
       and job_group.queue = any(queues)
       and job_group.name = any(names)
-      and job_group.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      and job_group.due <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
       order by random()
       limit job_group.jobs + 1
     ) chosen
@@ -1642,7 +1642,7 @@ from (
     case
     when kind in ('error', 'retry') then value -> 'tries' end,
     'lastTryEndedMs',
-    date_part('epoch', case kind when 'retry' then started_at else ended_at end) * 1000,
+    date_part('epoch', case kind when 'retry' then started_at else ended_at end) * 1000::float8,
     'children',
     case
     when children is not null then (
@@ -1696,7 +1696,7 @@ from (
               'status',
               status,
               'createdAt',
-              date_part('epoch', created_at) * 1000,
+              date_part('epoch', created_at) * 1000::float8,
               'startedAt',
               date_part(
                 'epoch',
@@ -1708,9 +1708,9 @@ from (
                     where own.job_id = child.id and own.started_at >= child.created_at
                   )
                 )
-              ) * 1000,
+              ) * 1000::float8,
               'finishedAt',
-              date_part('epoch', finished_at) * 1000,
+              date_part('epoch', finished_at) * 1000::float8,
               'wasStopped',
               was_stopped is true,
               'lastError',
@@ -1885,11 +1885,11 @@ from (
               and ended_at is null then json_build_object('tenant', tenant) end
             ),
             'startedAt',
-            date_part('epoch', started_at) * 1000,
+            date_part('epoch', started_at) * 1000::float8,
             'dueAt',
-            date_part('epoch', due_at) * 1000,
+            date_part('epoch', due_at) * 1000::float8,
             'endedAt',
-            date_part('epoch', ended_at) * 1000,
+            date_part('epoch', ended_at) * 1000::float8,
             'valueBytes',
             case
             when kind in ('step', 'message')
@@ -2110,10 +2110,10 @@ left join lateral (
   when position is not null then case
   when kind = 'jobs' then value #>> '{}'
   else value::text end end as value,
-  date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
+  date_part('epoch', due_at - statement_timestamp()) * 1000::float8 as due,
   case
-  when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took,
-  date_part('epoch', statement_timestamp() - case kind when 'start' then ended_at else started_at end) * 1000 as age
+  when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000::float8 end as took,
+  date_part('epoch', statement_timestamp() - case kind when 'start' then ended_at else started_at end) * 1000::float8 as age
   from {steps} as step
   where job_id = job.id
   and not (
@@ -2129,7 +2129,7 @@ where id = any(
   array(
     select id
     from (select id, sent_at from {messages} order by id limit 1000) as oldest
-    where sent_at < statement_timestamp() - $days::int * interval '1 day'
+    where sent_at < statement_timestamp() - $days::float8 * interval '1 day'
   )
 )
 returning id
@@ -2791,7 +2791,7 @@ written as (
   from locked_job
   returning step.id::text as id,
   step.value::text as value,
-  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000::float8)::text as due
 )
 select written.*
 from (select) as one
@@ -2854,7 +2854,7 @@ written as (
   from locked_job
   returning step.id::text as id,
   step.value::text as value,
-  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000::float8)::text as due,
   (
     select id
     from {steps} as wait
@@ -3041,7 +3041,7 @@ written as (
   else step.due_at end
   returning step.id::text as id,
   step.value::text as value,
-  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000::float8)::text as due,
   job_id
 )
 select nth::int, rejection, written.id, written.value, due, is_cancelled as cancelled
@@ -3169,7 +3169,7 @@ written as (
   else step.due_at end
   returning step.id::text as id,
   step.value::text as value,
-  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000::float8)::text as due,
   job_id
 )
 select nth::int,
@@ -3363,7 +3363,7 @@ written as (
   else step.due_at end
   returning step.id::text as id,
   step.value::text as value,
-  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000::float8)::text as due,
   job_id
 )
 select nth::int,
@@ -3555,7 +3555,7 @@ written as (
   else step.due_at end
   returning step.id::text as id,
   step.value::text as value,
-  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000::float8)::text as due,
   job_id
 )
 select nth::int, rejection, written.id, written.value, due, is_cancelled as cancelled

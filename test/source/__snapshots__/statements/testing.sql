@@ -211,12 +211,12 @@ select json_build_object(
   parent_id is not null,
   'createdMs',
   case
-  when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)
+  when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8)
   else 0 end,
   'dueAtMs',
-  (date_part('epoch', available_at) * 1000),
+  (date_part('epoch', available_at) * 1000::float8),
   'dueInMs',
-  (date_part('epoch', available_at) * 1000) - (date_part('epoch', statement_timestamp()) * 1000),
+  (date_part('epoch', available_at) * 1000::float8) - (date_part('epoch', statement_timestamp()) * 1000::float8),
   'waitInMs',
   (
     date_part(
@@ -232,8 +232,8 @@ select json_build_object(
           ) is true
         )
       )
-    ) * 1000
-  ) - (date_part('epoch', statement_timestamp()) * 1000)
+    ) * 1000::float8
+  ) - (date_part('epoch', statement_timestamp()) * 1000::float8)
 )::text as found
 from {jobs} as job
 where finished_at is null
@@ -289,7 +289,7 @@ with later as materialized (
   where finished_at is null and status = 'queued' and available_at > statement_timestamp()
   for no key update of job skip locked
 ) update {jobs} as job
-set available_at = statement_timestamp() - ($count::int + 1 - later.ordinal) * interval '1 microsecond',
+set available_at = statement_timestamp() - ($count::int + 1 - later.ordinal)::float8 * interval '1 microsecond',
 waits_for = null,
 unshifted_at = null,
 start_by = case
@@ -308,7 +308,7 @@ select json_build_object(
   'leaseVersion',
   lease_version,
   'inMs',
-  (date_part('epoch', start_by - statement_timestamp()) * 1000)
+  (date_part('epoch', start_by - statement_timestamp()) * 1000::float8)
 )::text as found
 from {jobs}
 where start_by > statement_timestamp()
@@ -344,7 +344,7 @@ deadlines as (
 ),
 kept_keys as (
   update {jobs}
-  set keep_key_ms = greatest(keep_key_ms - $ms::float8, 0)
+  set keep_key_ms = greatest(keep_key_ms::float8 - $ms::float8, 0)
   where id = any(array(select id from {jobs} where keep_key_ms > 0 and finished_at is not null for no key update skip locked))
 ) update {steps}
 set due_at = due_at - $ms::float8 * interval '1 millisecond'

@@ -39,20 +39,20 @@ from (
         having count(*) >= effective.max_running
       ),
       (
-        select ('epoch'::timestamptz + (counts_from + effective.per_ms * 1000) * interval '1 microsecond')
+        select ('epoch'::timestamptz + (counts_from + effective.per_ms * 1000)::float8 * interval '1 microsecond')
         from (
           select at,
           greatest(
             at,
             least(
-              (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+              (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint,
               coalesce((limited.pending_starts ->> at::text)::bigint, at)
             )
           ) as counts_from
           from (select jsonb_array_elements_text(limited.starts)::bigint as at) as start
         ) as start
         where effective.max_starts is not null
-        and ('epoch'::timestamptz + (at) * interval '1 microsecond') <= statement_timestamp()
+        and ('epoch'::timestamptz + (at)::float8 * interval '1 microsecond') <= statement_timestamp()
         order by counts_from desc offset effective.max_starts - 1
         limit 1
       )
@@ -91,7 +91,7 @@ from (
       select array[queue_limit.queue,
       active_key.key]::text as name,
       greatest(
-        ('epoch'::timestamptz + (key_usage.available_us) * interval '1 microsecond'),
+        ('epoch'::timestamptz + (key_usage.available_us)::float8 * interval '1 microsecond'),
         case
         when active_key.running >= key_usage.max_running then active_key.lease_until end
       ) as opens_at
@@ -99,7 +99,7 @@ from (
       cross join lateral (
         select queue_limit.queue as queue,
         queue_limit.overridden as overridden,
-        (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+        (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint as at_us,
         coalesce((override.limits -> 'perKey' ->> 'running')::int, queue_limit.per_key) as max_running,
         coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, queue_limit.key_starts) as max_starts,
         coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, queue_limit.key_per_ms) as per_ms,
@@ -107,7 +107,10 @@ from (
           select jsonb_object_agg(key, starts::text)
           from (
             select key,
-            array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
+            array_agg(
+              least((select (extract(epoch from statement_timestamp()) * 1000000::numeric)::bigint), call_by)
+              order by call_by
+            ) as starts
             from jsonb_to_recordset(queue_limit.pending_key_starts) as start (key text, call_by bigint, number int)
             cross join pg_catalog.generate_series(1, number)
             group by key
@@ -158,7 +161,7 @@ from (
               when stored.throttled_until_us > key_defaults.at_us then stored.throttled_until_us end as throttled_until_us,
               coalesce(stored.starts, '{}') || (key_defaults.pending ->> active_key.key)::bigint[] as starts
               from (
-                select (extract(epoch from max(held_until)) * 1000000)::bigint as throttled_until_us,
+                select (extract(epoch from max(held_until)) * 1000000::numeric)::bigint as throttled_until_us,
                 max(key_starts) as starts,
                 (select limits from {controls} where queue = array[key_defaults.overridden, active_key.key]::text) as override
                 from {limits}
@@ -230,7 +233,7 @@ from (
           when (
             last_error like 'STORED_PAYLOAD_INVALID%'
             and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
-          ) then available_at + $skip_unreadable_ms::int * interval '1 millisecond' end
+          ) then available_at + $skip_unreadable_ms::float8 * interval '1 millisecond' end
         ) as at
         from {jobs}
         where queue = level.queue and priority = level.priority and finished_at is null and blockers = 0 and true
@@ -263,7 +266,7 @@ from (
             when (
               last_error like 'STORED_PAYLOAD_INVALID%'
               and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
-            ) then available_at + $skip_unreadable_ms::int * interval '1 millisecond' end
+            ) then available_at + $skip_unreadable_ms::float8 * interval '1 millisecond' end
           ) as at
           from {jobs}
           where queue = level.queue
@@ -292,7 +295,7 @@ from (
               when (
                 last_error like 'STORED_PAYLOAD_INVALID%'
                 and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
-              ) then available_at + $skip_unreadable_ms::int * interval '1 millisecond' end
+              ) then available_at + $skip_unreadable_ms::float8 * interval '1 millisecond' end
             ) as at
             from {jobs}
             where queue = level.queue
@@ -319,7 +322,7 @@ from (
               when (
                 last_error like 'STORED_PAYLOAD_INVALID%'
                 and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
-              ) then available_at + $skip_unreadable_ms::int * interval '1 millisecond' end
+              ) then available_at + $skip_unreadable_ms::float8 * interval '1 millisecond' end
             ) as at
             from {jobs}
             where queue = level.queue
@@ -502,24 +505,24 @@ from (
     'schedulesMs',
     (
       select case
-      when at <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000)::bigint
-      when at < to_timestamp(8640000000000) then ceil(date_part('epoch', at) * 1000)::bigint end
+      when at <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint
+      when at < to_timestamp(8640000000000) then ceil(date_part('epoch', at) * 1000::float8)::bigint end
       from schedule
     ),
     'nowMs',
     case
-    when statement_timestamp() <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000)::bigint
-    when statement_timestamp() < to_timestamp(8640000000000) then ceil(date_part('epoch', statement_timestamp()) * 1000)::bigint end,
+    when statement_timestamp() <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint
+    when statement_timestamp() < to_timestamp(8640000000000) then ceil(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint end,
     'jobsMs',
     case
-    when (case when cardinality(due_tasks.names) > 0 then statement_timestamp() else next.at end) <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000)::bigint
+    when (case when cardinality(due_tasks.names) > 0 then statement_timestamp() else next.at end) <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint
     when (case when cardinality(due_tasks.names) > 0 then statement_timestamp() else next.at end) < to_timestamp(8640000000000) then ceil(
-      date_part('epoch', (case when cardinality(due_tasks.names) > 0 then statement_timestamp() else next.at end)) * 1000
+      date_part('epoch', (case when cardinality(due_tasks.names) > 0 then statement_timestamp() else next.at end)) * 1000::float8
     )::bigint end,
     'laterMs',
     case
-    when next.later_at <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000)::bigint
-    when next.later_at < to_timestamp(8640000000000) then ceil(date_part('epoch', next.later_at) * 1000)::bigint end,
+    when next.later_at <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint
+    when next.later_at < to_timestamp(8640000000000) then ceil(date_part('epoch', next.later_at) * 1000::float8)::bigint end,
     'tasks',
     coalesce(due_tasks.names, '{}'),
     'isPartial',
