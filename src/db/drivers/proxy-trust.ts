@@ -11,6 +11,11 @@ export class ProxyTrust {
   }
 
   recordLoss(): void {
+    if (!this.#hasLostStatement)
+      // oxlint-disable-next-line no-console -- This concerns a pool, which has no listener.
+      console.warn(
+        "drizzle-queue: a prepared statement seems lost, so this pool prepares no more. If your pooler does not support prepared statements, remove prepareBehindProxy.",
+      );
     this.#hasLostStatement = true;
     if (this.#driverOptions) Reflect.set(this.#driverOptions, "prepare", false);
   }

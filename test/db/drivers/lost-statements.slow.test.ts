@@ -185,7 +185,9 @@ describe.each(stacks.map((stack) => [stack.title, stack] as const))("%s", (_, st
       const db = await openDb(stack, await behindForgetfulPooler());
       const [first, second] = [connectAsWorker(db), connectAsWorker(db)];
       const other = connectAsWorker(await openDb(stack, database.url));
+      const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
       expect(await repeat(4, () => first(OWN_RUNS))).toEqual([0, 1, 0, 0]);
+      expect(warn).toHaveBeenCalledExactlyOnceWith(expect.stringContaining("prepareBehindProxy"));
       expect(await repeat(2, () => second(OWN_RUNS))).toEqual([0, 0]);
       expect(await repeat(2, () => other(OWN_RUNS))).toEqual([0, 1]);
       await repeat(5, () => db.transaction((tx) => queue.enqueue(tx, "job", {})));
