@@ -31,8 +31,10 @@ export const keyOutcomeSql = (row = ""): string => `coalesce(${deletedOutcomeSql
 /** Which records of a deleted job's outcome a role may read. An app may have column grants. */
 export type OutcomeAccess = "both" | "columns" | "tombstone" | "none";
 
-const mayReadSql = (column: string): string =>
-  `has_column_privilege(pg_typeof(null::{processedKeys})::text, '${column}', 'select')`;
+/** False if the column is missing, since an app may enqueue before it has run the migration. */
+const mayReadSql = (column: string): string => `exists (
+  select from pg_catalog.pg_attribute where attrelid = pg_typeof(null::{processedKeys})::text::regclass::oid
+    and attname = '${column}' and has_column_privilege(attrelid, attnum, 'select'))`;
 
 /** SQL condition: the role may read the two `deleted_` columns. */
 export const MAY_READ_DELETIONS_SQL: string = `${mayReadSql("deleted_outcome")} and ${mayReadSql("deleted_job_id")}`;

@@ -4428,11 +4428,35 @@ from json_to_recordset($keys::text::json) as given (place integer, name text, ke
 
 -- read_outcome_access
 select case
-when has_column_privilege(pg_typeof(null::{processedKeys})::text, 'deleted_outcome', 'select')
-and has_column_privilege(pg_typeof(null::{processedKeys})::text, 'deleted_job_id', 'select') then case
-when has_column_privilege(pg_typeof(null::{processedKeys})::text, 'result', 'select') then 'both'
+when exists (
+  select
+  from pg_catalog.pg_attribute
+  where attrelid = pg_typeof(null::{processedKeys})::text::regclass::oid
+  and attname = 'deleted_outcome'
+  and has_column_privilege(attrelid, attnum, 'select')
+)
+and exists (
+  select
+  from pg_catalog.pg_attribute
+  where attrelid = pg_typeof(null::{processedKeys})::text::regclass::oid
+  and attname = 'deleted_job_id'
+  and has_column_privilege(attrelid, attnum, 'select')
+) then case
+when exists (
+  select
+  from pg_catalog.pg_attribute
+  where attrelid = pg_typeof(null::{processedKeys})::text::regclass::oid
+  and attname = 'result'
+  and has_column_privilege(attrelid, attnum, 'select')
+) then 'both'
 else 'columns' end
-when has_column_privilege(pg_typeof(null::{processedKeys})::text, 'result', 'select') then 'tombstone'
+when exists (
+  select
+  from pg_catalog.pg_attribute
+  where attrelid = pg_typeof(null::{processedKeys})::text::regclass::oid
+  and attname = 'result'
+  and has_column_privilege(attrelid, attnum, 'select')
+) then 'tombstone'
 else 'none' end as access
 
 -- wake_for_job

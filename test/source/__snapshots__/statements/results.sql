@@ -84,8 +84,20 @@ found as materialized (
   false,
   deleted.has_result
   and deleted.result is null
-  and has_column_privilege(pg_typeof(null::{processedKeys})::text, 'deleted_outcome', 'select')
-  and has_column_privilege(pg_typeof(null::{processedKeys})::text, 'deleted_job_id', 'select'),
+  and exists (
+    select
+    from pg_catalog.pg_attribute
+    where attrelid = pg_typeof(null::{processedKeys})::text::regclass::oid
+    and attname = 'deleted_outcome'
+    and has_column_privilege(attrelid, attnum, 'select')
+  )
+  and exists (
+    select
+    from pg_catalog.pg_attribute
+    where attrelid = pg_typeof(null::{processedKeys})::text::regclass::oid
+    and attname = 'deleted_job_id'
+    and has_column_privilege(attrelid, attnum, 'select')
+  ),
   false,
   deleted.extra
   from missing
