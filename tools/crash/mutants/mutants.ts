@@ -197,10 +197,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   {
     name: "statements have no deadline",
     changes: [
-      [
-        "return await Promise.race([promise, deadline]);",
-        "deadline.catch(() => undefined); return await promise;",
-      ],
+      ["withTimer(ms, promise, (_, reject) =>", "withTimer(Infinity, promise, (_, reject) =>"],
       [
         "return await Promise.race([response, lost]);",
         "lost.catch(() => undefined); return await response;",
