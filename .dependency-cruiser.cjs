@@ -17,7 +17,7 @@ const LAYERS = [
 /** Exceptions to the layer rule: the higher-layer modules that a folder may import. */
 const UPWARD = {
   // These features add checks or CTEs to the insert statement.
-  enqueue: ["features/backlog/enqueue", "features/(debounce|keep-key)/sql"],
+  enqueue: ["features/(backlog|keep-key)/enqueue", "features/(debounce|keep-key)/sql"],
   engine: [
     // Every job passes through the batch code, and calling it through a hook would be slower.
     "features/batches/(define|sql)",
