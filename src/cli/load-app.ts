@@ -13,7 +13,7 @@ import type { JobMap } from "../define/job-definition.js";
 import type * as WorkerApi from "../worker/index.js";
 import { type CommandContext, UsageError } from "./command.js";
 import { withAppEnvironment } from "./environment.js";
-import { importModules, type ModuleExports } from "./loader.js";
+import { importModules, type ModuleExports } from "./loader/import-modules.js";
 
 type AppWorkerOptions = WorkerApi.WorkerOptions<JobMap, PgDatabase, string>;
 

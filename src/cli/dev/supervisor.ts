@@ -12,7 +12,7 @@ import { pipeline } from "node:stream";
 import { withResolvers } from "../../base/with-resolvers.js";
 import { envFileNames } from "../env-files.js";
 import { selectEnvFiles } from "../environment.js";
-import { watchModule } from "../loader.js";
+import { watchModule } from "../loader/watch.js";
 import { createToken, listenLocally } from "../studio-server.js";
 
 /** Passes the studio's token to the child, which runs the same command line. */

@@ -1,7 +1,7 @@
 /** Reads the app's drizzle-kit config, and extends its filters. */
 import { existsSync, readFileSync } from "node:fs";
 import { UsageError } from "../command.js";
-import { importModule } from "../loader.js";
+import { importModule } from "../loader/import-modules.js";
 import { blankComments, type FileChange, matchesGlob, readJson, toAppPath } from "./app-files.js";
 
 type Patterns = string | readonly string[] | undefined;

@@ -1,4 +1,4 @@
-/** Imports and watches the app's modules (ADR 0066). */
+/** Imports the app's modules (ADR 0066). */
 import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
@@ -7,8 +7,8 @@ import process from "node:process";
 import { pathToFileURL } from "node:url";
 import { inspect } from "node:util";
 import * as esbuild from "esbuild";
-import { buildOptions, ENTRY_NAME } from "./build-options.js";
-import { UsageError } from "./command.js";
+import { UsageError } from "../command.js";
+import { buildOptions } from "./build-options.js";
 
 export type ModuleExports = Readonly<Record<string, unknown>>;
 
@@ -75,32 +75,7 @@ async function importUnbundled(files: readonly string[]): Promise<readonly Modul
   return modules;
 }
 
-/**
- * Calls `onChange` once at the start, and then whenever `file`, something that it imports or one of
- * `otherFiles` changes. That includes the creation of a file that was missing.
- */
-export async function watchModule(
-  file: string,
-  otherFiles: readonly string[],
-  onChange: () => void,
-): Promise<void> {
-  assertExists(file);
-  const { plugins = [], ...options } = buildOptions([file]);
-  const watchFiles = otherFiles.map((other) => resolve(other));
-  const watcher: esbuild.Plugin = {
-    name: "watcher",
-    setup(build) {
-      build.onResolve({ filter: /^/, namespace: "" }, ({ importer }) =>
-        importer.endsWith(ENTRY_NAME) ? { watchFiles } : undefined,
-      );
-      build.onEnd(onChange);
-    },
-  };
-  const context = await esbuild.context({ ...options, plugins: [watcher, ...plugins] });
-  await context.watch();
-}
-
-function assertExists(file: string): void {
+export function assertExists(file: string): void {
   if (!existsSync(file)) throw new UsageError(`File not found: ${resolve(file)}.`);
 }
 
