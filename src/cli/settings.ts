@@ -10,9 +10,11 @@ export interface Settings {
   readonly schema?: string;
   /** The default of `--prefix`. */
   readonly prefix?: string;
+  /** The environment variable that holds the URL of the app's database. */
+  readonly urlVariable?: string;
 }
 
-const SETTING_NAMES = ["worker", "schema", "prefix"];
+const SETTING_NAMES = ["worker", "schema", "prefix", "urlVariable"];
 
 /** @throws {UsageError} If the section is invalid. */
 export function readSettings(): Settings {
