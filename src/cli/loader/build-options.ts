@@ -8,6 +8,7 @@ import { dirname, extname, join, resolve } from "node:path";
 import process from "node:process";
 import { pathToFileURL } from "node:url";
 import type * as esbuild from "esbuild";
+import { resolveFrameworkModule, setUpFrameworkModules } from "./framework-modules.js";
 
 export const ENTRY_NAME = "drizzle-queue-entry.js";
 
@@ -69,6 +70,7 @@ function withLocation({ path }: esbuild.OnLoadArgs): esbuild.OnLoadResult {
 }
 
 function setUpPlugin(build: esbuild.PluginBuild): void {
+  setUpFrameworkModules(build);
   // A worker runs on a server, but the `react-server` condition would break `react-dom/server`.
   build.onResolve({ filter: /^server-only$|\.css$/ }, ({ path }) => ({ path, namespace: "empty" }));
   build.onLoad({ filter: /^/, namespace: "empty" }, () => ({ contents: "", loader: "js" }));
@@ -84,14 +86,19 @@ function setUpPlugin(build: esbuild.PluginBuild): void {
 /** Keeps an installed package out of the bundle. Returns undefined for the app's own files. */
 async function resolvePackage(
   build: esbuild.PluginBuild,
-  { path: specifier, kind, importer, resolveDir, pluginData }: esbuild.OnResolveArgs,
+  args: esbuild.OnResolveArgs,
 ): Promise<esbuild.OnResolveResult | undefined> {
+  const { path: specifier, kind, importer, resolveDir, pluginData } = args;
   if (pluginData === resolvePackage) return undefined;
   if (isBuiltin(specifier) || /^(bun$|(bun|npm|jsr):)/.test(specifier)) return { external: true };
   const options = { kind, importer, resolveDir, pluginData: resolvePackage };
   const { path, errors, external } = await build.resolve(specifier, options);
   // An optional package fails only if the code that needs it runs.
-  if (errors.length > 0) return kind === "import-statement" ? undefined : { external: true };
+  if (errors.length > 0)
+    return (
+      (await resolveFrameworkModule(build, args)) ??
+      (kind === "import-statement" ? undefined : { external: true })
+    );
   const isInstalled =
     /[\\/]node_modules[\\/]|\.node$/.test(path) || /^drizzle-queue(\/|$)/.test(specifier);
   if (external || !isInstalled || !/\.([cm]?js|node)$/.test(path)) return undefined;
