@@ -13,8 +13,8 @@ process.stdout.on("error", (error: NodeJS.ErrnoException) => {
 try {
   process.exitCode = await runCommandLine(process.argv.slice(2));
 } catch (error) {
-  const { formatCliError } = await import("./error-text.js");
-  process.stderr.write(`${formatCliError(error)}\n`);
+  const { describeFailure } = await import("./describe-failure.js");
+  process.stderr.write(`${await describeFailure(error)}\n`);
   process.exitCode = 2;
 }
 

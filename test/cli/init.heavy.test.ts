@@ -1,4 +1,4 @@
-import { execFile } from "node:child_process";
+import { execFile, spawnSync } from "node:child_process";
 import { mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import process from "node:process";
@@ -13,7 +13,12 @@ import {
   NOTHING_TO_PUSH,
   runNode,
 } from "../migrations/fixture-app.js";
-import { allPackages, createAppFolder, installOwnPackage } from "../support/app-folder.js";
+import {
+  allPackages,
+  createAppFolder,
+  installOwnPackage,
+  writeAppFiles,
+} from "../support/app-folder.js";
 import { createEmptyDatabase } from "../support/database.js";
 import { installFixture } from "../support/matrix/install-fixture.js";
 
@@ -146,6 +151,51 @@ describe.each(DRIZZLE_MAJORS)("with Drizzle %s", (major) => {
     expect(await app.kit("push", pushed.url)).toContain(NOTHING_TO_PUSH);
     expect([await pushed.has(jobs), await pushed.has(foreign)]).toEqual([true, true]);
   });
+});
+
+describe("with drizzle-kit 0.x", () => {
+  /** Returns an app whose only migration is dated in the future, and a database that has it. */
+  async function createMigratedApp() {
+    const app = createApp();
+    await app.kit("generate");
+    const journal = "drizzle/meta/_journal.json";
+    app.write(journal, app.read(journal).replace(/"when": \d+/, '"when": 9000000000000'));
+    const database = await openDatabase("select");
+    await app.kit("migrate", database.url);
+    return { app, database };
+  }
+
+  it("extends migrations that have no snapshot, for an existing and an empty database", async () => {
+    const { app, database } = await createMigratedApp();
+    rmSync(join(app.folder, "drizzle/meta/0000_snapshot.json"));
+    expect(await expectInit(app)).toContain("npx drizzle-kit migrate");
+    for (const { url, has } of [database, await openDatabase("select")]) {
+      await app.kit("migrate", url);
+      expect([await has("shop_posts"), await has("queue_jobs")]).toEqual([true, true]);
+    }
+  });
+
+  it("leaves the app's pending changes to its next migration", async () => {
+    const { app, database } = await createMigratedApp();
+    app.write("src/db/schema.ts", table("shop_posts").replace("id:", "likes: integer(), id:"));
+    expect(await expectInit(app)).toContain("in no migration yet");
+    await app.kit("migrate", database.url);
+    expect(await database.has("queue_jobs")).toBe(true);
+    const [file] = /0002_\w+\.sql/.exec(await app.kit("generate")) ?? [];
+    expect(app.read(`drizzle/${file}`)).toBe(
+      'ALTER TABLE "shop_posts" ADD COLUMN "likes" integer;',
+    );
+  });
+
+  it("leaves the migrations of another tool alone", async () => {
+    const app = createApp({ "drizzle/001_posts.sql": "select 1;" });
+    expect(await expectInit(app)).toContain("Move src/queue/tables.sql");
+    expect(readdirSync(join(app.folder, "drizzle"))).toEqual(["001_posts.sql"]);
+  });
+});
+
+describe("with drizzle-kit 1.0", () => {
+  const major = "1.0";
 
   it("waits for the app's pending changes, and then adds one migration", async () => {
     const app = createApp({ "pnpm-lock.yaml": "#" }, major);
@@ -224,25 +274,26 @@ it.each([
   expect(await expectInit(app, "--push")).toContain(change);
 });
 
-it.each<[string, Files]>([
-  ["needs PostgreSQL", { "drizzle.config.ts": config().replace("postgresql", "mysql") }],
-  ["pass --config", { "drizzle.config.ts": "" }],
-  ["Choose one with --db", { "src/replica.ts": DB }],
-  ["Pass --db", { "src/db/index.ts": `${DRIZZLE}export const db = () => drizzle("");` }],
-  ["cannot run a worker", { "src/db/index.ts": DB.replace("node-postgres", "neon-http") }],
-  ["init overwrites nothing", { "src/queue/worker.ts": "// Mine" }],
-  ["Pass another --prefix", { "src/db/schema.ts": table("queue_jobs") }],
-  ["tablesFilter excludes", { "drizzle.config.ts": config('tablesFilter: ["!queue_*"]') }],
-  ["Set schemaFilter:", { "drizzle.config.ts": config('schemaFilter: ["app"].slice()') }],
-  ["Pass --schema-file", { "drizzle.config.ts": config("", '"src/missing.ts"') }],
-  [
-    "install -D drizzle-kit@0.31",
-    { "node_modules/drizzle-kit/package.json": '{ "version": "0.30.6" }' },
-  ],
-  ["install zod@3.25", { "node_modules/zod/package.json": '{ "version": "3.9.0" }' }],
-])('changes nothing, and says "%s"', async (message, files) => {
-  expect(await refusal(createApp(files))).toContain(message);
-});
+it.each(["init", "status", "worker"])(
+  "%s names the missing packages, without a stack trace",
+  async (command) => {
+    const folder = createAppFolder(["croner", "esbuild", "drizzle-kit", "pg"]);
+    onTestFinished(() => rmSync(folder, { recursive: true, force: true }));
+    await installOwnPackage(folder);
+    writeAppFiles(folder, { ...BASE, "package-lock.json": "{}" });
+    const { stderr } = spawnSync(
+      process.execPath,
+      ["node_modules/drizzle-queue/dist/cli/main.js", command],
+      {
+        cwd: folder,
+        encoding: "utf8",
+        env: { ...process.env, DATABASE_URL: "postgres://127.0.0.1:1/unused" },
+      },
+    );
+    expect(stderr).toContain("Run: npm install drizzle-orm@0.45 zod@4\n");
+    expect(stderr).not.toContain("    at ");
+  },
+);
 
 it("writes code that compiles, in each app's import style", async () => {
   const styles: [Files, string, string][] = [
@@ -274,6 +325,18 @@ export const orm = drizzle('', { schema })`,
       "src/queue/worker.js",
       'import { db } from "../db/client.js";',
     ],
+    ...["pg", "postgres"].map((driver): [Files, string, string] => [
+      {
+        "package.json": JSON.stringify({ type: "module", dependencies: { [driver]: "*" } }),
+        "drizzle.config.ts": config('casing: "snake_case"').replace(
+          "_URL",
+          '_URL, ssl: process.env.CA ? { ca: process.env.CA } : "require"',
+        ),
+        "src/db/index.ts": "",
+      },
+      "src/queue/worker.ts",
+      'import { db } from "./db";',
+    ]),
   ];
   const apps: App[] = [];
   const workers: string[] = [];

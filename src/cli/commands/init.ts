@@ -1,8 +1,8 @@
 /** The `init` command, which adds a queue to a Drizzle app without connecting to its database. */
-import { existsSync, mkdirSync, writeFileSync } from "node:fs";
-import { dirname } from "node:path";
+import { existsSync } from "node:fs";
 import type { TableOptions } from "../../db/table-names.js";
 import { type CommandResult, defineCommand, stringOption } from "../command.js";
+import { writeChange } from "../init/app-files.js";
 import { type InitPlan, planInit } from "../init/plan.js";
 import { joinParagraphs, wrapText } from "../output.js";
 import { readSettings } from "../settings.js";
@@ -15,6 +15,7 @@ The command does not connect to a database, and overwrites nothing. A second run
     "dry-run": { type: "boolean", about: "Show what would change, and change nothing" },
     config: stringOption("file", "The drizzle-kit config (default: drizzle.config.*)"),
     db: stringOption("file", "The module that exports your Drizzle database"),
+    "new-db": { type: "boolean", about: "Write a db for the worker, even if the app exports one" },
     "schema-file": stringOption("file", "The schema file that gets the queue's tables"),
     dir: stringOption(
       "folder",
@@ -34,10 +35,7 @@ The command does not connect to a database, and overwrites nothing. A second run
     // `context.tables` cannot tell a default from a choice.
     const { schema = settings.schema, prefix = settings.prefix } = context.options as TableOptions;
     const plan = await planInit(context.options, { schema, prefix });
-    for (const { path, text } of isDryRun ? [] : plan.changes) {
-      mkdirSync(dirname(path), { recursive: true });
-      writeFileSync(path, text);
-    }
+    for (const change of isDryRun ? [] : plan.changes) writeChange(change);
     return report(plan, isDryRun);
   },
 });

@@ -1,6 +1,15 @@
 /** Reads the app's source as text, because importing its modules could connect to the database. */
-import { existsSync, readdirSync, readFileSync } from "node:fs";
-import { dirname, posix, relative, resolve, sep } from "node:path";
+import { isUtf8 } from "node:buffer";
+import {
+  type Dirent,
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  writeFileSync,
+} from "node:fs";
+import { dirname, posix, relative, sep } from "node:path";
+import { UsageError } from "../command.js";
 
 /** The code of each source file, by its path from the current folder, with forward slashes. */
 export type Sources = ReadonlyMap<string, string>;
@@ -18,8 +27,37 @@ const NOT_APP_CODE =
 
 export const toAppPath = (path: string): string => relative(".", path).replaceAll(sep, "/") || ".";
 
-export const readJson = <T>(path: string): T =>
-  JSON.parse(readFileSync(path, "utf8").replace(/^\uFEFF/, "")) as T;
+/** Latin-1 preserves every byte, whichever legacy encoding the file really has. */
+const encodingOf = (bytes: Uint8Array): BufferEncoding => (isUtf8(bytes) ? "utf8" : "latin1");
+
+/**
+ * Reads a file so that `writeChange` keeps the bytes that were not edited.
+ *
+ * @throws {UsageError} If it is in UTF-16.
+ */
+export function readText(path: string): string {
+  const bytes = readFileSync(path);
+  if (bytes.subarray(0, 4).includes(0))
+    throw new UsageError(
+      `${path} is in UTF-16, which Node and drizzle-kit cannot read. Save it as UTF-8.`,
+    );
+  return bytes.toString(encodingOf(bytes));
+}
+
+export function writeChange({ path, text, action }: FileChange): void {
+  mkdirSync(dirname(path), { recursive: true });
+  writeFileSync(path, text, action === "update" ? encodingOf(readFileSync(path)) : "utf8");
+}
+
+/** @throws {UsageError} If the file is invalid. JSON.parse's message might quote a password. */
+export function readJson<T>(path: string): T {
+  const text = readText(path);
+  try {
+    return JSON.parse(text.replace(/^\uFEFF/, "")) as T;
+  } catch {
+    throw new UsageError(`${path} is not valid JSON. Correct it, and run init again.`);
+  }
+}
 
 /** Replaces comments and a byte order mark with spaces, so that offsets stay the same. */
 export const blankComments = (text: string): string =>
@@ -29,32 +67,46 @@ export const blankComments = (text: string): string =>
 
 export const readCode = (path: string): string => blankComments(readFileSync(path, "utf8"));
 
-/**
- * Reads the package in the current folder, without its tests, build output and nested packages.
- * Adds those of `namedFiles` that exist, wherever they are.
- */
-export function readSources(namedFiles: readonly (string | undefined)[]): Sources {
+const readAll = (paths: readonly string[]): Sources =>
+  new Map(paths.map((path) => [path, readCode(path)]));
+
+/** Reads the package in the current folder, without its tests, build output and nested packages. */
+export const readSources = (): Sources => readAll(listSources("."));
+
+/** Adds those of `namedFiles` that exist, wherever they are. */
+export function addSources(sources: Sources, namedFiles: readonly (string | undefined)[]): Sources {
   const named = namedFiles.filter(
     (path): path is string => path !== undefined && SOURCE_EXTENSION.test(path) && existsSync(path),
   );
-  const paths = [...listSources("."), ...named.map(toAppPath)];
-  return new Map(paths.map((path) => [path, readCode(path)]));
+  return new Map([...sources, ...readAll(named.map(toAppPath))]);
 }
 
 function listSources(folder: string): string[] {
-  return readdirSync(folder, { withFileTypes: true })
-    .filter(({ name }) => !NOT_APP_CODE.test(name))
-    .flatMap((entry) => {
-      const path = posix.join(folder, entry.name);
-      if (entry.isDirectory()) return existsSync(`${path}/package.json`) ? [] : listSources(path);
-      return entry.isFile() && SOURCE_EXTENSION.test(path) ? [path] : [];
-    });
+  return readFolder(folder).flatMap((entry) => {
+    const path = posix.join(folder, entry.name);
+    if (entry.isDirectory()) return existsSync(`${path}/package.json`) ? [] : listSources(path);
+    return entry.isFile() && SOURCE_EXTENSION.test(path) ? [path] : [];
+  });
 }
 
-/** Finds the nearest of `names` in the current folder or above it. */
-export function findUpwards(names: readonly string[], folder = resolve()): string | undefined {
-  const found = names.map((name) => resolve(folder, name)).find((path) => existsSync(path));
-  return found ?? (dirname(folder) === folder ? undefined : findUpwards(names, dirname(folder)));
+/** Lists the Drizzle configs below a folder, including those of nested packages. */
+export const listConfigs = (folder: string, depth: number): string[] =>
+  readFolder(folder).flatMap((entry) => {
+    const path = posix.join(folder, entry.name);
+    if (entry.isDirectory()) return depth > 0 ? listConfigs(path, depth - 1) : [];
+    return /^drizzle.*\.config\./.test(entry.name) ? path : [];
+  });
+
+function readFolder(folder: string): Dirent[] {
+  try {
+    return readdirSync(folder, { withFileTypes: true }).filter(
+      ({ name }) => !NOT_APP_CODE.test(name),
+    );
+  } catch (error) {
+    // Such as the data folder of a PostgreSQL container.
+    if ((error as NodeJS.ErrnoException).code === "EACCES") return [];
+    throw error;
+  }
 }
 
 const GLOB_SYNTAX: Readonly<Record<string, string>> = {

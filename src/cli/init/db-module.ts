@@ -1,63 +1,138 @@
-/** Finds the app's `db`, and the style in which the app imports it. */
-import { existsSync, readFileSync } from "node:fs";
-import { posix } from "node:path";
+/** Finds the app's `db`, if it exports one that can run a worker. */
+import { existsSync } from "node:fs";
 import { UsageError } from "../command.js";
-import { lineEndingOf, readCode, SOURCE_EXTENSION, type Sources, toAppPath } from "./app-files.js";
+import { findFrameworkImport } from "../loader/analyze.js";
+import { findInstalled, isDeclared } from "../packages.js";
+import { readCode, type Sources, toAppPath } from "./app-files.js";
+import { isV1 } from "./app-package.js";
 
 export interface DbModule {
   readonly path: string;
   /** What follows `import`, such as `{ db }` or `{ database as db }`. */
   readonly importClause: string;
-  /** The extension of new files. */
-  readonly extension: string;
-  /** Returns the specifier with which a file in `folder` imports `file`. */
-  readonly specifier: (folder: string, file: string) => string;
-  /** Gives code the quotes, semicolons, indentation and line endings of the db module. */
-  readonly restyle: (code: string) => string;
 }
 
+export type Driver = "pg" | "postgres";
+
+/** The app's own `db`, or the reason to write one. */
+export type DbChoice =
+  | { readonly module: DbModule; readonly driver: Driver | undefined }
+  | { readonly module?: undefined; readonly driver: Driver; readonly reason: string };
+
+export const DRIZZLE_ADAPTERS: Readonly<Record<Driver, string>> = {
+  pg: "node-postgres",
+  postgres: "postgres-js",
+};
+const DRIVERS: readonly Driver[] = ["pg", "postgres"];
 const DRIVER_IMPORT = /\bdrizzle\b[^;"']*from\s*["']drizzle-orm\/([^"']+)["']/g;
-const CANNOT_RUN_WORKERS = /http|proxy|data-api|^bun-sql|^postgres\/pglite/;
+const CANNOT_RUN_WORKERS = /http|proxy|data-api|aurora|effect|^prisma|^bun-sql|^postgres\/pglite/;
+const SCRIPT_PATH = /(^|\/)(scripts?|migrat\w+|seed\w*|reset)\b/;
 
-/** @throws {UsageError} Unless there is exactly one `db`, whose driver can run a worker. */
-export function findDbModule(sources: Sources, option: string | undefined): DbModule {
-  if (option !== undefined && !existsSync(option))
-    throw new UsageError(`--db: file not found: ${option}.`);
-  const candidates: (readonly [string, string])[] =
-    option === undefined
-      ? [...sources].filter(([, code]) => driversOf(code).length > 0)
-      : [[toAppPath(option), readCode(option)]];
-  const found = candidates.flatMap(([path, code]) => {
-    const importClause = findImportClause(code);
-    return importClause === undefined ? [] : [{ path, code, importClause }];
-  });
-  const [db] = found;
-  if (found.length > 1)
+/** @throws {UsageError} If there are several databases, or `--db` names none that is usable. */
+export async function chooseDb(
+  sources: Sources,
+  flags: { readonly db?: string; readonly "new-db"?: boolean },
+): Promise<DbChoice> {
+  if (flags["new-db"]) {
+    if (flags.db !== undefined) throw new UsageError("Pass either --db or --new-db.");
+    return { driver: chooseDriver(sources), reason: "You passed --new-db" };
+  }
+  if (flags.db !== undefined) return useModule(readNamedModule(flags.db));
+  const usable: DbModule[] = [];
+  let reason = "Found no exported database";
+  for (const module of findModules(sources)) {
+    const obstacle = await findObstacle(module.path);
+    if (obstacle === undefined) usable.push(module);
+    else reason = `${module.path} ${obstacle}`;
+  }
+  if (usable.length > 1)
     throw new UsageError(
-      `Several files export a database: ${found.map(({ path }) => path).join(", ")}. Choose one with --db <file>.`,
+      `Several files export a database: ${usable.map(({ path }) => path).join(", ")}. Choose one with --db <file>, or pass --new-db to give the worker its own.`,
     );
-  if (db === undefined)
-    throw new UsageError(
-      `Found no exported database${option ? ` in ${option}` : ""}. Pass --db <file>, naming a module with: export const db = drizzle(…)`,
-    );
-  const drivers = driversOf(db.code);
-  if (drivers.length > 0 && drivers.every((driver) => CANNOT_RUN_WORKERS.test(driver)))
-    throw new UsageError(
-      `${db.path} uses drizzle-orm/${drivers[0]}, which cannot run a worker. Add a module that exports a second db on drizzle-orm/node-postgres, and pass it as --db <file>.`,
-    );
-  const extension = posix.extname(db.path).replace("x", "");
-  const specifier = detectImportStyle(sources, db.path, extension);
-  return { ...db, extension, specifier, restyle: (code) => restyleLike(db.path, code) };
+  return usable[0] ? useModule(usable[0]) : { driver: chooseDriver(sources), reason };
 }
 
-const driversOf = (code: string): string[] =>
-  [...code.matchAll(DRIVER_IMPORT)].map(([, driver = ""]) => driver);
+const useModule = (module: DbModule): DbChoice => ({
+  module,
+  driver: driversIn(readCode(module.path)).find((name) => findInstalled(name)),
+});
+
+/** Leaves out scripts, since importing one would run it. */
+const findModules = (sources: Sources): DbModule[] =>
+  [...sources].flatMap(([path, code]) => {
+    const isCandidate = adaptersOf(code).length > 0 && !SCRIPT_PATH.test(path);
+    const importClause = isCandidate ? findImportClause(code) : undefined;
+    return importClause === undefined ? [] : { path, importClause };
+  });
+
+function readNamedModule(file: string): DbModule {
+  if (!existsSync(file)) throw new UsageError(`--db: file not found: ${file}.`);
+  const code = readCode(file);
+  const importClause = findImportClause(code);
+  const obstacle = findAdapterObstacle(code);
+  if (importClause !== undefined && obstacle === undefined)
+    return { path: toAppPath(file), importClause };
+  throw new UsageError(
+    `${file} ${obstacle ?? "has no `export const db = drizzle(…)`"}. Name another module, or pass --new-db instead to give the worker its own db.`,
+  );
+}
+
+function findAdapterObstacle(code: string): string | undefined {
+  const adapters = adaptersOf(code);
+  return adapters.length > 0 && adapters.every((name) => CANNOT_RUN_WORKERS.test(name))
+    ? `uses drizzle-orm/${adapters[0]}, which cannot run a worker`
+    : undefined;
+}
+
+function findClientObstacle(code: string): string | undefined {
+  if (/Pool\(/.test(code)) return undefined;
+  const adapter = adaptersOf(code).join();
+  if (adapter === "vercel-postgres" && !isV1("drizzle-orm"))
+    return "uses @vercel/postgres without createPool(), so its transactions are not atomic";
+  return adapter !== "postgres-js" && /\bnew (pg\.)?Client\(/.test(code)
+    ? "uses a single Client, which cannot run a worker"
+    : undefined;
+}
+
+async function findObstacle(path: string): Promise<string | undefined> {
+  const code = readCode(path);
+  const obstacle = findAdapterObstacle(code) ?? findClientObstacle(code);
+  if (obstacle !== undefined) return obstacle;
+  // A function that is called but neither imported nor declared is a framework's auto-import.
+  const autoImport = code
+    .match(/(?<![.\w])use[A-Z]\w+(?=\()/g)
+    ?.find((name) => !new RegExp(String.raw`function ${name}|\b${name}\b(?!\()`).test(code));
+  const needed = autoImport ?? (await findFrameworkImport(path));
+  return needed && `needs ${needed}, which a worker cannot load`;
+}
+
+/** The code of the modules in which the running app connects to PostgreSQL. */
+export const findConnectingCode = (sources: Sources): Sources =>
+  new Map(
+    [...sources].filter(
+      ([path, code]) =>
+        !SCRIPT_PATH.test(path) &&
+        (adaptersOf(code).length > 0 || /\bfrom\s*["'](pg|postgres)["']/.test(code)),
+    ),
+  );
+
+/** An undeclared driver belongs to another package, and may be absent in production. */
+const chooseDriver = (sources: Sources): Driver =>
+  [...findConnectingCode(sources).values()].flatMap(driversIn)[0] ??
+  DRIVERS.find(isDeclared) ??
+  "pg";
+
+const adaptersOf = (code: string): string[] =>
+  [...code.matchAll(DRIVER_IMPORT)].map(([, adapter = ""]) => adapter);
+
+const driversIn = (code: string): Driver[] =>
+  DRIVERS.filter((name) => adaptersOf(code).includes(DRIZZLE_ADAPTERS[name]));
 
 function findImportClause(code: string): string | undefined {
   const assigned = /^(?:export )?(?:const|let) (\w+)[^=;]*=\s*(?:await )?drizzle\b/gm;
   const names = new Set([...code.matchAll(assigned)].map(([, name]) => name));
   // A `db` may also be cached or re-exported. A function of that name is a factory.
-  if (!/\bdb\s*=\s*(async\b|function\b|\([^)]*\)\s*(=>|:))|function db\b/.test(code))
+  if (!/\bdb\s*=\s*(async\b|cache\(|function\b|\([^)]*\)\s*(=>|:))|function db\b/.test(code))
     names.add("db");
   const exported = [...names].flatMap((name) => {
     if (new RegExp(String.raw`export (const|let) ${name}\b`).test(code)) return [name];
@@ -69,53 +144,4 @@ function findImportClause(code: string): string | undefined {
   if (exported.includes("db")) return "{ db }";
   if (exported[0] === "default" || /export default drizzle\b/.test(code)) return "db";
   return exported.length === 1 ? `{ ${exported[0]} as db }` : undefined;
-}
-
-const withoutExtension = (path: string): string => path.replace(SOURCE_EXTENSION, "");
-const moduleName = (path: string): string => withoutExtension(path).replace(/\/index$/, "");
-
-/** Learns from the app's own imports, which avoids resolving tsconfig.json and what it extends. */
-function detectImportStyle(sources: Sources, db: string, extension: string): DbModule["specifier"] {
-  const modules = new Set([...sources.keys()].map(moduleName));
-  const roots = db.split("/").map((_, depth, parts) => posix.join(...parts.slice(0, depth)));
-  const imports = [...sources]
-    .filter(([path]) => path.includes(extension) && !/\.config\.\w+$/.test(path))
-    .flatMap(([path, code]) =>
-      [...code.matchAll(/\bfrom\s*["'](\.\.?|[~@#]|\$lib)\/([^"']+)["']/g)].flatMap(
-        ([, alias = "", rest = ""]) =>
-          (alias.startsWith(".") ? [posix.join(path, "..", alias)] : roots)
-            .filter((root) => modules.has(moduleName(posix.join(root, rest))))
-            .map((root) => ({ alias, root, ending: SOURCE_EXTENSION.exec(rest)?.[0] ?? "" })),
-      ),
-    );
-  const count = (end: string): number => imports.filter(({ ending }) => ending === end).length;
-  const tsconfig = existsSync("tsconfig.json") ? readCode("tsconfig.json") : "";
-  const compiled = extension.replace("t", "j");
-  const endings = /"(bundler|preserve|commonjs)"/i.test(tsconfig) ? ["", compiled] : [compiled, ""];
-  const [ending] = [...endings, extension].sort((a, b) => count(b) - count(a));
-  const aliased = imports.filter(({ alias }) => !alias.startsWith("."));
-  // A name such as "~/utils" may exist under several folders. The real root explains most imports.
-  const uses = (root: string): number => aliased.filter((other) => other.root === root).length;
-  const [root] = [...roots].sort((a, b) => uses(b) - uses(a));
-  const alias = aliased.find((other) => other.root === root)?.alias;
-  return (folder, file) => {
-    const isAliased = alias !== undefined && posix.dirname(file) !== folder;
-    const path = posix.relative(isAliased ? (root ?? ".") : folder, file);
-    const start = isAliased ? `${alias}/` : path.startsWith("../") ? "" : "./";
-    if (ending !== "") return start + withoutExtension(path) + ending;
-    return (
-      start + (posix.basename(moduleName(path)) === ".." ? withoutExtension : moduleName)(path)
-    );
-  };
-}
-
-/** Formats generated code like the existing file `model`. */
-export function restyleLike(model: string, code: string): string {
-  const text = readFileSync(model, "utf8");
-  const [, quote = '"', semicolon = ";"] = /\bfrom\s*(["'])[^"']+\1(;?)/.exec(text) ?? [];
-  return code
-    .replaceAll('"', quote)
-    .replaceAll(/;$/gm, semicolon)
-    .replaceAll(/(?<=^ *) {2}/gm, /^\t/m.test(text) ? "\t" : "  ")
-    .replaceAll("\n", lineEndingOf(text));
 }

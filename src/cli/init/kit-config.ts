@@ -1,8 +1,18 @@
 /** Reads the app's drizzle-kit config, and extends its filters. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
+import { posix } from "node:path";
+import process from "node:process";
 import { UsageError } from "../command.js";
-import { importModule } from "../loader/import-modules.js";
-import { blankComments, type FileChange, matchesGlob, readJson, toAppPath } from "./app-files.js";
+import { importModule, type ModuleExports } from "../loader/import-modules.js";
+import {
+  blankComments,
+  type FileChange,
+  listConfigs,
+  matchesGlob,
+  readJson,
+  readText,
+  toAppPath,
+} from "./app-files.js";
 
 type Patterns = string | readonly string[] | undefined;
 
@@ -10,12 +20,16 @@ export interface KitConfig {
   readonly dialect?: string;
   readonly schema?: Patterns;
   readonly out?: string;
+  readonly driver?: string;
+  readonly casing?: string;
+  readonly migrations?: { readonly table?: string; readonly schema?: string };
   readonly tablesFilter?: Patterns;
   readonly schemaFilter?: Patterns;
   readonly dbCredentials?: {
     readonly url?: string;
     readonly host?: string;
     readonly port?: number;
+    readonly ssl?: unknown;
   };
   readonly entities?: { readonly roles?: { readonly provider?: string } };
 }
@@ -25,20 +39,67 @@ export type Filters = Readonly<Partial<Record<"tablesFilter" | "schemaFilter", r
 
 export const toList = (patterns: Patterns): readonly string[] => [patterns ?? []].flat();
 
-/** @throws {UsageError} If there is no such file. */
-export function findConfigFile(option: string | undefined): string {
-  const defaults = ["ts", "js", "json", "mts", "mjs", "cjs"].map((end) => `drizzle.config.${end}`);
-  const file = option ?? defaults.find((name) => existsSync(name));
-  if (file !== undefined) return toAppPath(file);
-  throw new UsageError(
-    "There is no drizzle.config.ts here. Run init in the package where you run drizzle-kit, or pass --config <file>.",
+/** The files in a folder count too, but not those in its subfolders. */
+export const isSchemaFile = (config: KitConfig, path: string): boolean =>
+  toList(config.schema)
+    .map(toAppPath)
+    .some((glob) => matchesGlob(path, glob) || matchesGlob(posix.dirname(path), glob));
+
+/** The configs that drizzle-kit finds without `--config`. */
+export const DEFAULT_CONFIGS: readonly string[] = ["ts", "js", "json"].map(
+  (end) => `drizzle.config.${end}`,
+);
+
+export function configOfScript(script: string): string | undefined {
+  const match = /drizzle-kit[^&;|]*--config[= ]+(?:["']([^"']+)|([^\s&;|"']+))/.exec(script);
+  return match ? toAppPath(match[1] ?? match[2] ?? "") : undefined;
+}
+
+/** @throws {UsageError} If there is no config, or the scripts name several. */
+export function findConfigFile(option: string | undefined, scripts: readonly string[]): string {
+  const defaults = [
+    ...DEFAULT_CONFIGS,
+    ...["mts", "mjs", "cjs"].map((end) => `drizzle.config.${end}`),
+  ];
+  const named = [...new Set(scripts.flatMap((script) => configOfScript(script) ?? []))].filter(
+    existsSync,
   );
+  const file = option ?? defaults.find(existsSync) ?? (named.length === 1 ? named[0] : undefined);
+  if (file !== undefined) return toAppPath(file);
+  const found = named.length > 0 ? named : listConfigs(".", 4);
+  const hint =
+    found.length > 0
+      ? `Found ${found.join(", ")}.`
+      : `If your framework generates the config, write one that names the same schema and migrations:
+  export default { dialect: "postgresql", schema: "<schema file>", out: "<migrations folder>", dbCredentials: { url: process.env.DATABASE_URL } };`;
+  throw new UsageError(
+    `There is no drizzle.config.ts here. Run init in the package where you run drizzle-kit, or pass --config <file>.\n${hint}`,
+  );
+}
+
+async function importConfig(file: string): Promise<ModuleExports> {
+  const advice = `init runs ${file}, as drizzle-kit does. If that needs variables, set them in .env, or name their file with --env <file>. Nothing was changed.`;
+  // Some validators of variables end the process instead of throwing.
+  const advise = (): boolean => process.stderr.write(`\n${advice}\n`);
+  process.once("exit", advise);
+  try {
+    return await importModule(file);
+  } catch (error) {
+    const message = (error as Error).message
+      .replaceAll(/(:\/\/[^\s:/]*:)\S+@/g, "$1***@")
+      .replaceAll(/\n\s+at .*node_modules.*/g, "");
+    throw new UsageError(`${message}\n\n${advice}`);
+  } finally {
+    process.off("exit", advise);
+  }
 }
 
 /** @throws {UsageError} If the file does not load, or is not for PostgreSQL. */
 export async function readKitConfig(file: string): Promise<KitConfig> {
   if (!existsSync(file)) throw new UsageError(`File not found: ${file}.`);
-  const exports = file.endsWith(".json") ? { default: readJson(file) } : await importModule(file);
+  // Explains a wrong encoding better than the syntax error would.
+  readText(file);
+  const exports = file.endsWith(".json") ? { default: readJson(file) } : await importConfig(file);
   const config = (exports["default"] ?? exports) as KitConfig;
   if (config.dialect === "postgresql") return config;
   throw new UsageError(
@@ -64,7 +125,7 @@ export function passesFilter(name: string, filter: readonly string[]): boolean {
 
 /** @throws {UsageError} If a filter is computed, so that its text cannot be edited. */
 export function planFilters(file: string, config: KitConfig, filters: Filters): FileChange[] {
-  const before = readFileSync(file, "utf8");
+  const before = readText(file);
   let text = before;
   for (const [key, patterns] of Object.entries(filters)) {
     const list = `[${patterns.map((glob) => JSON.stringify(glob)).join(", ")}]`;

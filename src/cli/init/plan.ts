@@ -1,9 +1,24 @@
 /** Works out everything that `init` will change, so that any doubt stops it before it writes. */
+import { existsSync } from "node:fs";
 import { posix } from "node:path";
 import type { TableOptions } from "../../db/table-names.js";
-import { type FileChange, readSources, type Sources } from "./app-files.js";
-import { type AppPackage, formatKitCommand, planSettings, readAppPackage } from "./app-package.js";
-import { findDbModule } from "./db-module.js";
+import { UsageError } from "../command.js";
+import { findInstalled, isDeclared } from "../packages.js";
+import { checkVersions, describeVersions } from "../versions.js";
+import {
+  addSources,
+  type FileChange,
+  readCode,
+  readSources,
+  type Sources,
+  toAppPath,
+} from "./app-files.js";
+import { isV1, planSettings, readAppPackage } from "./app-package.js";
+import { detectStyle } from "./code-style.js";
+import { findUrlVariable } from "./connection.js";
+import { planDbFile } from "./db-file.js";
+import { chooseDb, type DbChoice } from "./db-module.js";
+import { readHistory } from "./history.js";
 import {
   type Filters,
   findConfigFile,
@@ -13,8 +28,15 @@ import {
   readKitConfig,
   toList,
 } from "./kit-config.js";
-import { hasMigrations, planMigration } from "./migration.js";
-import { assertNamesAreFree, planSchemaFile } from "./schema-file.js";
+import {
+  type Migration,
+  type MigrationRequest,
+  outFolder,
+  planMigration,
+  sqlOf,
+} from "./migration.js";
+import { chooseNextStep, formatKitCommand, type NextStep, type Project } from "./next-step.js";
+import { assertNamesAreFree, listSchemaFiles, planSchemaFile } from "./schema-file.js";
 import {
   chooseTableOptions,
   findExistingTables,
@@ -27,6 +49,7 @@ import { chooseQueueFolder, formatTables, planQueueFiles } from "./templates.js"
 export interface InitFlags {
   readonly config?: string;
   readonly db?: string;
+  readonly "new-db"?: boolean;
   readonly dir?: string;
   readonly "schema-file"?: string;
   readonly push?: boolean;
@@ -41,54 +64,155 @@ export interface InitPlan {
 
 /** @throws {UsageError} If something is unclear, or would fail later. */
 export async function planInit(flags: InitFlags, chosen: TableOptions): Promise<InitPlan> {
-  const configFile = findConfigFile(flags.config);
   const app = readAppPackage();
+  const configFile = findConfigFile(flags.config, Object.values(app.scripts));
+  const ownSources = readSources();
+  const db = await chooseDb(ownSources, flags);
+  const warnings = checkPackages(db);
   const config = await readKitConfig(configFile);
-  const sources = readSources([...toList(config.schema), flags["schema-file"], flags.db]);
-  const db = findDbModule(sources, flags.db);
+  const sources = addSources(ownSources, [
+    ...toList(config.schema),
+    flags["schema-file"],
+    flags.db,
+  ]);
+  const project = { app, configFile, config, sources };
   const existing = findExistingTables(sources, config, chosen);
   const tableOptions = existing ?? chooseTableOptions(config, chosen);
   if (existing === undefined) assertNamesAreFree(sources, tableOptions);
-  const filters = widenFilters(config, tableOptions, app.kit.isV1);
+  const filters = widenFilters(config, tableOptions, isV1("drizzle-kit"));
   const tables = formatTables(tableOptions, definesSchema(sources, tableOptions));
-  const folder = chooseQueueFolder(db, flags.dir);
-  const code = [
+  const edits = [
     ...(existing ? [] : [planSchemaFile(sources, config, tables, flags["schema-file"])]),
     ...planFilters(configFile, config, filters),
-    ...planQueueFiles(folder, db, tableOptions),
   ];
+  const { worker, urlVariable, ...queue } = await planQueue(project, db, tableOptions, flags.dir);
   const request = {
     config: { ...config, ...filters },
-    kitBin: app.kit.bin,
+    kitBin: app.kitBin,
     tableOptions,
     tables,
     isInSchema: existing !== undefined,
-    generateCommand: formatKitCommand(app, "generate", configFile),
+    generateCommand: formatKitCommand(project, "generate"),
   };
-  const migration = flags.push ? [] : planMigration(request);
-  const worker = posix.join(folder, `worker${db.extension}`);
-  const isFirstMigration = !flags.push && !hasMigrations(config);
-  const apply = flags.push || isFirstMigration || onlyPushes(app) ? "push" : "migrate";
+  const step = flags.push
+    ? { changes: [], notes: [], command: formatKitCommand(project, "push") }
+    : planMigrationStep(project, request, posix.dirname(worker));
+  const settings = {
+    worker,
+    ...withoutDefaults(tableOptions),
+    ...(urlVariable && { urlVariable }),
+  };
   return {
-    changes: [...code, ...migration, planSettings({ worker, ...withoutDefaults(tableOptions) })],
+    changes: [...edits, ...queue.changes, ...step.changes, planSettings(settings)],
     notes: [
+      ...queue.notes,
       ...describeTableOptions(tableOptions, config, filters),
-      ...(isFirstMigration ? [PUSH_NOTE] : []),
+      ...step.notes,
+      ...warnings,
     ],
-    next: [formatKitCommand(app, apply, configFile), `${app.exec} drizzle-queue dev`],
+    next: [step.command, `${app.exec} drizzle-queue dev`],
   };
 }
 
-function onlyPushes({ scripts }: AppPackage): boolean {
-  const text = JSON.stringify(scripts);
-  return text.includes("drizzle-kit push") && !text.includes("migrat");
+/**
+ * Returns a warning if a version is unsupported, but may work.
+ *
+ * @throws {UsageError} If a package is missing or too old, with one command that installs them all.
+ */
+function checkPackages({ module, driver }: DbChoice): string[] {
+  const problems = checkVersions([
+    "drizzle-orm",
+    "drizzle-kit",
+    "zod",
+    ...(driver ? [driver] : []),
+  ]);
+  if (findInstalled("drizzle-queue") === undefined)
+    problems.push({
+      text: "drizzle-queue is not installed.",
+      install: "drizzle-queue",
+      isFatal: true,
+    });
+  if (module === undefined && !findInstalled(driver))
+    problems.push({
+      text: `The worker needs its own db, for which init uses ${driver}.`,
+      isFatal: true,
+    });
+  else if (module === undefined && !isDeclared(driver))
+    problems.push({
+      text: `The worker uses ${driver}, which package.json does not list.`,
+      install: driver,
+      isFatal: false,
+    });
+  const text = describeVersions(problems);
+  if (problems.some(({ isFatal }) => isFatal))
+    throw new UsageError(`${text}\nThen run init again.`);
+  return text === "" ? [] : `Warning: ${text}`.split("\n");
+}
+
+interface QueuePlan extends Omit<InitPlan, "next"> {
+  readonly worker: string;
+  readonly urlVariable: string | undefined;
+}
+
+async function planQueue(
+  project: Project,
+  db: DbChoice,
+  tableOptions: ResolvedTableOptions,
+  dir: string | undefined,
+): Promise<QueuePlan> {
+  const { sources, config, configFile } = project;
+  const model = db.module?.path ?? listSchemaFiles(sources, config)[0] ?? configFile;
+  const style = detectStyle(sources, model);
+  const folder = toAppPath(dir ?? chooseQueueFolder(model, config));
+  const worker = posix.join(folder, `worker${style.extension}`);
+  if (db.module !== undefined) {
+    const changes = planQueueFiles(folder, db.module, style, tableOptions);
+    return { worker, changes, notes: [], urlVariable: findUrlVariable(readCode(model)) };
+  }
+  const path = posix.join(folder, `db${style.extension}`);
+  const { code, notes, urlVariable } = await planDbFile({
+    ...project,
+    path,
+    style,
+    driver: db.driver,
+  });
+  const changes = planQueueFiles(
+    folder,
+    { path, importClause: "{ db }", code },
+    style,
+    tableOptions,
+  );
+  const note = `${db.reason}. The worker gets its own db in ${path}, to which your app's wrappers, logger and pool options do not apply.`;
+  return { worker, changes, notes: [note, ...notes], urlVariable };
+}
+
+function planMigrationStep(
+  project: Project,
+  request: MigrationRequest,
+  folder: string,
+): Migration & NextStep {
+  const out = outFolder(project.config);
+  const history = readHistory(out);
+  const { changes, notes } = planMigration(request);
+  if (history !== "foreign") {
+    const next = chooseNextStep(project, history);
+    return { changes, notes: [...notes, ...next.notes], command: next.command };
+  }
+  if (changes.length === 0) return { changes, notes, command: "# Apply your migrations as usual" };
+  const path = posix.join(folder, "tables.sql");
+  if (existsSync(path))
+    throw new UsageError(
+      `Found ${path}, and init overwrites nothing. Choose another folder with --dir <folder>.`,
+    );
+  return {
+    changes: [{ path, text: sqlOf(changes), action: "create" }],
+    notes: [`The SQL files in ${out} are not drizzle-kit's, so init left that folder alone.`],
+    command: `# Move ${path} into a new migration, and apply it as usual`,
+  };
 }
 
 const definesSchema = (sources: Sources, { schema }: ResolvedTableOptions): boolean =>
   [...sources.values()].some((code) => code.replaceAll("'", '"').includes(`pgSchema("${schema}")`));
-
-const PUSH_NOTE =
-  "This app had no migrations, so the next step is push. If you prefer migrate, run that instead: the new migration creates only the queue's tables, and leaves yours alone.";
 
 function describeTableOptions(
   tableOptions: ResolvedTableOptions,

@@ -1,24 +1,17 @@
 /** Adds the queue's tables to a file that drizzle-kit reads. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { posix } from "node:path";
 import { UsageError } from "../command.js";
-import {
-  blankComments,
-  type FileChange,
-  matchesGlob,
-  type Sources,
-  toAppPath,
-} from "./app-files.js";
-import { restyleLike } from "./db-module.js";
-import { type KitConfig, toList } from "./kit-config.js";
+import { blankComments, type FileChange, readText, type Sources, toAppPath } from "./app-files.js";
+import { restyleLike } from "./code-style.js";
+import { isSchemaFile, type KitConfig, toList } from "./kit-config.js";
 import { type ResolvedTableOptions, TABLES } from "./table-options.js";
 import { TABLE_EXPORTS, type TablesCode } from "./templates.js";
 
-/** The files in a folder count too, but not those in its subfolders. */
-const isSchemaFile = (config: KitConfig, path: string): boolean =>
-  toList(config.schema)
-    .map(toAppPath)
-    .some((glob) => matchesGlob(path, glob) || matchesGlob(posix.dirname(path), glob));
+export const listSchemaFiles = (sources: Sources, config: KitConfig): string[] =>
+  [...sources.keys()].filter(
+    (path) => isSchemaFile(config, path) && !path.includes("node_modules/"),
+  );
 
 /** @throws {UsageError} If one of the app's own tables has the name or export of a queue table. */
 export function assertNamesAreFree(
@@ -41,7 +34,7 @@ export function assertNamesAreFree(
 /**
  * Creates a file if the config's folder or glob would match it, and otherwise extends one.
  *
- * @throws {UsageError} If it is unclear which file to extend.
+ * @throws {UsageError} If no file matches the config.
  */
 export function planSchemaFile(
   sources: Sources,
@@ -49,7 +42,7 @@ export function planSchemaFile(
   { imports, exports }: TablesCode,
   option: string | undefined,
 ): FileChange {
-  const files = [...sources.keys()].filter((path) => isSchemaFile(config, path));
+  const files = listSchemaFiles(sources, config);
   const path = option ? toAppPath(option) : chooseFile(config, files);
   if (path === undefined || files[0] === undefined || !isSchemaFile(config, path))
     throw new UsageError(
@@ -59,7 +52,7 @@ export function planSchemaFile(
     const text = restyleLike(files[0], imports === "" ? exports : `${imports}\n${exports}`);
     return { path, text, action: "create" };
   }
-  const before = readFileSync(path, "utf8");
+  const before = readText(path);
   const at = /\bimport\s|\bexport\s|$/.exec(blankComments(before))?.index;
   const end = restyleLike(path, `${before.endsWith("\n") ? "" : "\n"}\n${exports}`);
   const text = before.slice(0, at) + restyleLike(path, imports) + before.slice(at) + end;
@@ -70,6 +63,5 @@ function chooseFile(config: KitConfig, files: readonly string[]): string | undef
   const added = files
     .map((path) => posix.join(path, "..", posix.basename(path).replace(/^[^.]*/, "queue")))
     .find((path) => isSchemaFile(config, path) && !existsSync(path));
-  const main = files.filter((path) => files.length === 1 || /(^|\/)schema\.\w+$/.test(path));
-  return added ?? (main.length === 1 ? main[0] : undefined);
+  return added ?? files.find((path) => /(^|\/)schema\.\w+$/.test(path)) ?? files[0];
 }

@@ -2,15 +2,25 @@
 import { existsSync } from "node:fs";
 import { posix } from "node:path";
 import { UsageError } from "../command.js";
-import { type FileChange, toAppPath } from "./app-files.js";
+import type { FileChange } from "./app-files.js";
+import type { CodeStyle } from "./code-style.js";
 import type { DbModule } from "./db-module.js";
+import { isSchemaFile, type KitConfig } from "./kit-config.js";
 import { type ResolvedTableOptions, TABLES, withoutDefaults } from "./table-options.js";
 
-/** Returns `queue` beside the db module, or beside its folder if that has a name such as `db`. */
-export function chooseQueueFolder(db: DbModule, option: string | undefined): string {
-  const folder = posix.dirname(db.path);
-  const isDbFolder = /(^|\/)(db|database|drizzle)$/.test(folder);
-  return toAppPath(option ?? posix.join(folder, isDbFolder ? ".." : ".", "queue"));
+/**
+ * Returns `queue` beside the db module or schema file `model`, or beside its folder if that has a
+ * name such as `db`. drizzle-kit must not take the new files for a part of the schema.
+ */
+export function chooseQueueFolder(model: string, config: KitConfig): string {
+  let parent = model.startsWith("../") ? "." : posix.dirname(model);
+  const isUnsuitable = (folder: string): boolean =>
+    /(^|\/)(db|database|drizzle|schemas?|models)$/.test(folder) ||
+    ["queue", "queue/worker"].some((name) =>
+      isSchemaFile(config, posix.join(folder, name + posix.extname(model))),
+    );
+  while (parent !== "." && isUnsuitable(parent)) parent = posix.dirname(parent);
+  return posix.join(parent, "queue");
 }
 
 function formatOptions(tableOptions: ResolvedTableOptions): string | undefined {
@@ -48,14 +58,16 @@ export function formatTables(
 /** @throws {UsageError} If a file would be overwritten or shadowed. */
 export function planQueueFiles(
   folder: string,
-  db: DbModule,
+  db: DbModule & { readonly code?: string },
+  style: CodeStyle,
   tableOptions: ResolvedTableOptions,
 ): FileChange[] {
-  const file = (name: string): string => posix.join(folder, name + db.extension);
+  const file = (name: string): string => posix.join(folder, name + style.extension);
   const options = formatOptions(tableOptions);
-  const importDb = `import ${db.importClause} from "${db.specifier(folder, db.path)}";`;
-  const importQueue = `import { queue } from "${db.specifier(folder, file("index"))}";`;
+  const importDb = `import ${db.importClause} from "${style.specifier(folder, db.path)}";`;
+  const importQueue = `import { queue } from "${style.specifier(folder, file("index"))}";`;
   const files = {
+    ...(db.code !== undefined && { db: db.code }),
     index: `import { createQueue, defineJob } from "drizzle-queue";
 import { z } from "zod";
 
@@ -87,21 +99,21 @@ export const handlers = defineHandlers(queue, db, {
 `,
     worker: `import { createWorker } from "drizzle-queue/worker";
 ${importDb}
-import { handlers } from "${db.specifier(folder, file("handlers"))}";
+import { handlers } from "${style.specifier(folder, file("handlers"))}";
 ${importQueue}
 
 // Started by \`drizzle-queue dev\`, and in production by \`drizzle-queue worker\`.
 export const worker = createWorker({ queue, db, handlers });
 `,
   };
-  const taken = [...Object.keys(files).map(file), folder + db.extension].filter(existsSync);
+  const taken = [...Object.keys(files).map(file), folder + style.extension].filter(existsSync);
   if (taken.length > 0)
     throw new UsageError(
       `Found ${taken.join(", ")}, and init overwrites nothing. Choose another folder with --dir <folder>. If you already have a worker, name its file in package.json: "drizzle-queue": { "worker": "${file("worker")}" }`,
     );
   return Object.entries(files).map(([name, code]) => ({
     path: file(name),
-    text: db.restyle(code),
+    text: style.restyle(code),
     action: "create",
   }));
 }

@@ -1,0 +1,69 @@
+/** Finds the app's installed packages and its package manager. */
+import { existsSync, readFileSync } from "node:fs";
+import { dirname, join, resolve } from "node:path";
+import process from "node:process";
+
+interface Manifest {
+  readonly version?: string;
+  readonly packageManager?: string;
+  readonly workspaces?: unknown;
+  readonly bin?: Readonly<Record<string, string>>;
+  readonly dependencies?: object;
+  readonly devDependencies?: object;
+}
+
+const LOCK_FILES = ["pnpm-lock.yaml", "bun.lock", "bun.lockb", "yarn.lock", "package-lock.json"];
+
+const foldersUpwards = (folder: string = resolve()): string[] =>
+  dirname(folder) === folder ? [folder] : [folder, ...foldersUpwards(dirname(folder))];
+
+function readManifest(folder: string): Manifest {
+  try {
+    return Object(JSON.parse(readFileSync(join(folder, "package.json"), "utf8").trim()));
+  } catch {
+    // Most folders have none, and the package manager reports an invalid one.
+    return {};
+  }
+}
+
+/** Finds the copy of a package that a file in the folder `from` would import. */
+export function findInstalled(
+  name: string,
+  from?: string,
+): (Manifest & { readonly folder: string }) | undefined {
+  const folder = foldersUpwards(from)
+    .map((parent) => join(parent, "node_modules", name))
+    .find((path) => existsSync(join(path, "package.json")));
+  return folder === undefined ? undefined : { ...readManifest(folder), folder };
+}
+
+/** Whether the app or its monorepo's root lists the package. */
+export const isDeclared = (name: string): boolean =>
+  foldersUpwards()
+    .map(readManifest)
+    .some(({ dependencies, devDependencies }) => name in { ...dependencies, ...devDependencies });
+
+/** The nearest `packageManager` or lock file decides. */
+export function detectManager(): string {
+  const hints = foldersUpwards().flatMap((folder) => [
+    readManifest(folder).packageManager,
+    [...LOCK_FILES, "pnpm-workspace.yaml"].find((name) => existsSync(join(folder, name))),
+  ]);
+  const hint = hints.find(Boolean) ?? process.env["npm_config_user_agent"] ?? "";
+  return /^(pnpm|yarn|bun)/.exec(hint)?.[0] ?? "npm";
+}
+
+/** Without `-D`, a package that is already a development dependency remains one. */
+export function formatInstall(packages: readonly string[]): string {
+  const manager = detectManager();
+  const isYarn1 = manager === "yarn" && !existsSync(".yarnrc.yml");
+  return [
+    manager === "npm" ? "npm install" : `${manager} add`,
+    manager === "pnpm" && existsSync("pnpm-workspace.yaml") && "-w",
+    isYarn1 && readManifest(".").workspaces !== undefined && "-W",
+    packages.every((name) => name.startsWith("drizzle-kit")) && "-D",
+    ...packages,
+  ]
+    .filter(Boolean)
+    .join(" ");
+}

@@ -1,0 +1,185 @@
+/** The `db` that `init` writes for an app that exports none. */
+import { existsSync } from "node:fs";
+import { expect, test } from "vitest";
+import {
+  config,
+  dbModule,
+  enterApp,
+  type Files,
+  init,
+  installed,
+  read,
+  SCHEMA,
+} from "./init-app.js";
+
+const URL = "postgres://ada:hunter2@127.0.0.1:1/app";
+const ENV = { ".env": `APP_DB=${URL}\nDIRECT_URL=${URL}2\nDB_HOST=127.0.0.1\nDB_PASS=hunter2` };
+const credentials = (code: string, before = ""): Files =>
+  config(`dbCredentials: { ${code} }`, before);
+const variable = (name: string): string => `\${process.env.${name}}`;
+const recordedVariable = (): unknown =>
+  JSON.parse(read("package.json"))["drizzle-queue"].urlVariable;
+
+/** Returns the file on one line, followed by the output, neither of which may hold the secret. */
+async function generate(files: Files, ...args: string[]): Promise<string> {
+  enterApp({ ...ENV, ...files });
+  const { errors, output } = await init(...args);
+  expect(errors).toBe("");
+  const text = (read("src/queue/db.ts") + output).replaceAll(/\s+/g, " ");
+  expect(text).not.toContain("hunter2");
+  return text;
+}
+
+test.each<[string, string, string?]>([
+  ["Found no exported", 'const db = drizzle("");'],
+  ["Found no exported", 'export const db = () => drizzle("");'],
+  ["uses drizzle-orm/neon-http", 'export const db = drizzle("");', "neon-http"],
+  ["not atomic", "export const db = drizzle({ client: sql });", "vercel-postgres"],
+  ["single Client", "export const db = drizzle(new Client());"],
+  ["needs useRuntimeConfig", "export const db = drizzle(useRuntimeConfig().url);"],
+  [
+    "needs cloudflare:workers",
+    'import { env } from "cloudflare:workers";\nexport const db = drizzle(env.URL);',
+  ],
+])('writes a db, and says "%s" for %s', async (reason, code, adapter) => {
+  expect(await generate(dbModule(code, adapter))).toMatch(new RegExp(`${reason}.*wrappers`));
+  expect(read("src/queue/worker.ts")).toContain('import { db } from "./db";');
+});
+
+test("--new-db ignores the app's db, but keeps its driver", async () => {
+  const files = dbModule(
+    'export const db = drizzle(postgres("", { prepare: false }));',
+    "postgres-js",
+  );
+  expect(await generate(files, "--new-db")).toMatch(/postgres-js.* url: .*prepare: false/);
+});
+
+test.each([
+  ["process.env.APP_DB", "APP_DB"],
+  ["env.POSTGRES_URL", "POSTGRES_URL"],
+  ["process.env.APP_DB ?? process.env.DIRECT_URL", undefined],
+  ["settings.url", undefined],
+])("uses the app's db on %s, and records %s", async (url, name) => {
+  enterApp({ ...ENV, ...dbModule(`export const db = drizzle(${url});`) });
+  await init();
+  expect([existsSync("src/queue/db.ts"), recordedVariable()]).toEqual([false, name]);
+});
+
+test.each<[string, Files, string]>([
+  ["unset", credentials('url: process.env["UNUSUAL"]!'), "UNUSUAL"],
+  ["with a default", credentials(`url: process.env.PG_URL ?? "${URL}3"`), "PG_URL"],
+  ["wrapped", credentials("url: env.APP_DB", "const env = { ...process.env };"), "APP_DB"],
+  ["destructured", credentials("url: PG_URL", "const { PG_URL } = process.env;"), "PG_URL"],
+  [
+    "transformed",
+    credentials("url", 'const url = process.env.APP_DB.replace(":1", ":2");'),
+    "APP_DB",
+  ],
+  [
+    "imported",
+    {
+      ...credentials("url", 'import { url } from "./url";'),
+      "url.ts": "export const url = process.env.APP_DB;",
+    },
+    "APP_DB",
+  ],
+  ["one of two", credentials("url: process.env.DIRECT_URL ?? process.env.APP_DB"), "APP_DB"],
+  [
+    "not the app's",
+    { ...credentials("url: process.env.DIRECT_URL"), ...dbModule("drizzle(process.env.APP_DB);") },
+    "APP_DB",
+  ],
+  ["a literal", credentials(`url: "${URL}3"`), "DATABASE_URL"],
+  ["in literal parts", credentials('host: "localhost", password: "hunter2_X"'), "DATABASE_URL"],
+  ["absent", config(""), "DATABASE_URL"],
+])("names a variable for a URL that is %s", async (_, files, name) => {
+  expect(await generate(files)).toContain(
+    `connection: { connectionString: requireEnv("${name}"), }`,
+  );
+  expect(recordedVariable()).toBe(name);
+});
+
+test.each([
+  [
+    'host: process.env.DB_HOST ?? "localhost", port: Number(process.env.DB_PORT ?? 5433), user: "ada", password: process.env.SECRET || "hunter2"',
+    'host: requireEnv("DB_HOST"), port: Number(process.env["DB_PORT"] || "5433"), user: "ada", password: requireEnv("SECRET")',
+  ],
+  [
+    `url: \`postgres://${variable("DB_USER")}:hunter2@${variable("DB_HOST")}:5433/app\``,
+    'host: requireEnv("DB_HOST"), port: 5433, user: requireEnv("DB_USER"), password: requireEnv("PGPASSWORD"), database: "app"',
+  ],
+  [
+    'url: process.env.NODE_ENV === "production" ? process.env.PROD_DB_URL : process.env.APP_DB',
+    'requireEnv(process.env["NODE_ENV"] === "production" ? "PROD_DB_URL" : "APP_DB")',
+  ],
+])("connects with several variables for %s", async (code, expected) => {
+  expect(await generate(credentials(code))).toContain(expected);
+  expect(recordedVariable()).toBeUndefined();
+});
+
+const UNLESS_DEVELOPMENT = 'process.env["NODE_ENV"] !== "development"';
+
+test.each([
+  [", ssl: false", undefined, false],
+  [', ssl: "verify-full"', "true", false],
+  [
+    ', ssl: isLive ? "require" : false',
+    '(process.env["NODE_ENV"] === "production") ? { rejectUnauthorized: false } : false',
+    false,
+  ],
+  [
+    ", ssl: { rejectUnauthorized: isLive, ca: process.env.CA }",
+    '{ rejectUnauthorized: (process.env["NODE_ENV"] === "production"), ca: process.env["CA"] }',
+    false,
+  ],
+  [
+    ', ssl: { ca: fs.readFileSync(".env").toString() }',
+    '{ ca: readFileSync(".env").toString() }',
+    false,
+  ],
+  [', ssl: { key: "hunter2" }', "true", true],
+  [", ssl: [isLive].at(0)", UNLESS_DEVELOPMENT, true],
+  [", ...(!isLive && { ssl: { rejectUnauthorized: false } })", "true", true],
+  [", ...(isLive ? { ssl: true } : {})", UNLESS_DEVELOPMENT, true],
+  [' + "?sslmode=require"', "true", true],
+  [' + (isLive ? "?sslmode=require" : "")', UNLESS_DEVELOPMENT, true],
+])("keeps the TLS of url%s", async (code, ssl, warns) => {
+  const before = 'import fs from "node:fs"; const isLive = process.env.NODE_ENV === "production";';
+  const text = await generate(credentials(`url: process.env.APP_DB${code}`, before));
+  expect([/const ssl = (.*?);/.exec(text)?.[1], text.includes("Warning")]).toEqual([ssl, warns]);
+});
+
+test("keeps TLS that only the app's own code sets", async () => {
+  expect(await generate(dbModule("drizzle(new Pool({ ssl: true }));"))).toContain(
+    "const ssl = true;",
+  );
+});
+
+test.each<[string, Files, string]>([
+  ['casing: "snake_case"', {}, 'schema, casing: "snake_case",'],
+  [
+    'schema: ["src/db/a-b.ts", "src/db/c.ts"]',
+    { "src/db/a-b.ts": SCHEMA, "src/db/c.ts": SCHEMA },
+    "schema: { ...aBSchema, ...cSchema, }",
+  ],
+  [
+    'schema: "src/t/**/*.ts"',
+    { "src/t/a/schema.ts": SCHEMA },
+    'import * as schema from "../t/a/schema"',
+  ],
+  [
+    'schema: "src/t"',
+    { "src/t/a.ts": SCHEMA, "src/t/index.ts": 'export * from "./a";' },
+    'import * as schema from "../t"',
+  ],
+  [
+    "",
+    {
+      ...installed({ "drizzle-orm": "1.0.0" }),
+      "src/r.ts": "export const relations = defineRelations({});",
+    },
+    "}, relations, });",
+  ],
+])("passes the schema for { %s }", async (properties, files, expected) => {
+  expect(await generate({ ...config(properties), ...files })).toContain(expected);
+});
