@@ -70,6 +70,12 @@ test.each<[string, Files]>([
   expect([readSources(), read("package.json")]).toEqual(before);
 });
 
+test("what the config prints stays out of --json", async () => {
+  enterApp(config("", 'process.stdout.write("Loaded .env");'));
+  const { output, errors } = await init("--json");
+  expect([JSON.parse(output).dryRun, errors]).toEqual([false, expect.stringContaining("Loaded")]);
+});
+
 test("init only warns of versions that may work", async () => {
   enterApp({ ...DB, ...installed({ pg: "8.10.0", "drizzle-orm": "1.0.0-beta.22" }) });
   expect(await init()).toMatchObject({
