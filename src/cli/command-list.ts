@@ -3,7 +3,8 @@ import { type Command, type CommandOptions, stringOption, UsageError } from "./c
 
 /** Options that every command takes. */
 export const COMMON_OPTIONS = {
-  url: stringOption("url", "Connection URL, postgres://… (default: DATABASE_URL, then env files)"),
+  url: stringOption("url", "Connection URL, postgres://… (default: your app's database)"),
+  "url-variable": stringOption("name", "The environment variable that holds the URL"),
   // Not named --env-file, because Node 20 intercepts that option anywhere on the command line.
   env: {
     ...stringOption("file", "Read variables from this file. If repeated, later files win"),

@@ -41,7 +41,9 @@ export interface CommandContext<O extends CommandOptions = CommandOptions> {
   /** The `--env` files. */
   readonly envFiles: readonly string[] | undefined;
   /** @throws {UsageError} If no database is specified, or env files disagree about it. */
-  readonly databaseUrl: () => string;
+  readonly findDatabase: () => { readonly url: string; readonly urlVariable: string };
+  /** The variable that holds the URL, if a flag or package.json names it. */
+  readonly urlVariable: string | undefined;
   /** Sets the variables of the env files, for the app's modules. Needs no DATABASE_URL. */
   readonly loadAppEnvironment: () => void;
   /**

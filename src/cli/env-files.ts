@@ -1,5 +1,5 @@
 /** Finds, parses and layers env files, following the conventions of Next.js. */
-import { existsSync, readFileSync, statSync } from "node:fs";
+import { accessSync, constants, existsSync, readFileSync, statSync } from "node:fs";
 import { dirname, join, relative, resolve } from "node:path";
 import process from "node:process";
 import { UsageError } from "./command.js";
@@ -15,11 +15,27 @@ export function findEnvFiles(mode: string): readonly string[] {
   const inFolder = (folder: string): string[] =>
     envFileNames(mode)
       .map((name) => relative(".", join(folder, name)))
-      // A Python virtual environment may be a folder named .env.
-      .filter((file) => statSync(file, { throwIfNoEntry: false })?.isDirectory() === false);
+      .filter(isReadableFile);
   const own = inFolder(".");
   const root = own.length === 0 ? findWorkspaceRoot(resolve()) : undefined;
   return root === undefined ? own : inFolder(root);
+}
+
+const reportedFiles = new Set<string>();
+
+/** An image may contain a file of another user, while the platform sets all the variables. */
+function isReadableFile(file: string): boolean {
+  try {
+    accessSync(file, constants.R_OK);
+    // A Python virtual environment may be a folder named .env.
+    return !statSync(file).isDirectory();
+  } catch (error) {
+    const { code, message } = error as NodeJS.ErrnoException;
+    if (code === "ENOENT" || reportedFiles.has(resolve(file))) return false;
+    reportedFiles.add(resolve(file));
+    process.stderr.write(`Skipped the env file ${file}, which cannot be read: ${message}\n`);
+    return false;
+  }
 }
 
 function findWorkspaceRoot(folder: string): string | undefined {
@@ -70,9 +86,7 @@ export function layerVariables(
  */
 export function unloadBunEnvFiles(): void {
   if (!("bun" in process.versions)) return;
-  const files = envFileNames(process.env["NODE_ENV"] || "development").filter((file) =>
-    statSync(file, { throwIfNoEntry: false })?.isFile(),
-  );
+  const files = envFileNames(process.env["NODE_ENV"] || "development").filter(isReadableFile);
   for (const [name, value] of Object.entries(layerVariables(files.map(readEnvFile))))
     if (process.env[name] === value) delete process.env[name];
 }

@@ -12,7 +12,8 @@ import type { PgDatabase } from "../db/executor.js";
 import type { JobMap } from "../define/job-definition.js";
 import type * as WorkerApi from "../worker/index.js";
 import { type CommandContext, UsageError } from "./command.js";
-import { withAppEnvironment } from "./environment.js";
+import { announceEnvFiles, loadAppEnvironment, withAppEnvironment } from "./environment.js";
+import { announceAppDatabase } from "./find-database.js";
 import { importModules, type ModuleExports } from "./loader/import-modules.js";
 
 type AppWorkerOptions = WorkerApi.WorkerOptions<JobMap, PgDatabase, string>;
@@ -29,7 +30,7 @@ export async function loadApp(
   context: CommandContext,
 ): Promise<Pick<CheckJobsOptions, "queue" | "handlers"> & Pick<DashboardOptions, "schedules">> {
   assertNoTableFlags(command, context);
-  const imported = await withAppEnvironment(context.databaseUrl(), context.envFiles, () =>
+  const imported = await withAppEnvironment(context.findDatabase(), context.envFiles, () =>
     importExports(files),
   );
   // A worker stands for the queue and the handlers that it was created with.
@@ -66,29 +67,18 @@ export interface AppWorker {
   readonly options: AppWorkerOptions;
   /** The app's own copy of "drizzle-queue/worker". In a monorepo, the CLI may belong to another. */
   readonly api: typeof WorkerApi;
-  /**
-   * The app's signal listeners, which have been detached. They typically close the pool or exit,
-   * which must wait until the worker has stopped.
-   */
-  readonly signalListeners: readonly {
-    readonly signal: NodeJS.Signals;
-    readonly listener: (signal: NodeJS.Signals) => unknown;
-  }[];
 }
 
-const SIGNALS = ["SIGINT", "SIGTERM"] as const;
-
 /** @throws {UsageError} Unless the file exports one worker that is not started, or one drain. */
-export async function loadWorker(file: string, context: CommandContext): Promise<AppWorker> {
-  context.loadAppEnvironment();
-  const own = new Set(SIGNALS.flatMap((signal) => process.listeners(signal)));
+export async function loadWorker(
+  file: string,
+  context: CommandContext,
+  defaultMode: "development" | "production",
+): Promise<AppWorker> {
+  const { envFiles: env, urlVariable } = context;
+  const environment = loadAppEnvironment({ env, urlVariable }, defaultMode);
+  announceEnvFiles(environment);
   const [exports = {}] = await importExports([file]);
-  const signalListeners = SIGNALS.flatMap((signal) =>
-    process
-      .listeners(signal)
-      .flatMap((listener) => (own.has(listener) ? [] : { signal, listener })),
-  );
-  for (const { signal, listener } of signalListeners) process.off(signal, listener);
   const all = findWorkers(exports);
   const workers = all.filter((each): each is WorkerApi.Worker => typeof each !== "function");
   const [found, ...others] = workers.length > 0 ? workers : all;
@@ -103,15 +93,18 @@ export async function loadWorker(file: string, context: CommandContext): Promise
   if (worker !== undefined && worker.health().status !== "new")
     throw new UsageError(`${file} starts its worker. ${DO_NOT_START}`);
   const api = await importWorkerApi(file);
-  return { worker, options: getWorkerOptions(found), api, signalListeners };
+  const options = getWorkerOptions(found);
+  announceAppDatabase(options.db, environment, urlVariable);
+  return { worker, options, api };
 }
 
 /** @throws {UsageError} If a flag names a database or tables, which the app's module decides. */
 export function assertNoDatabaseFlags(command: string, context: CommandContext): void {
   assertNoTableFlags(command, context);
-  if (context.options["url"] !== undefined)
+  const flag = ["url", "url-variable"].find((name) => context.options[name] !== undefined);
+  if (flag !== undefined)
     throw new UsageError(
-      `Omit --url: ${command} uses your app's db. Set the variable that it reads, or pass --env.`,
+      `Omit --${flag}: ${command} uses your app's db. Set the variable that it reads, or pass --env.`,
     );
 }
 

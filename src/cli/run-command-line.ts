@@ -4,6 +4,7 @@ import process from "node:process";
 import { parseArgs } from "node:util";
 import { toSanitizedJson } from "../admin-shared/format.js";
 import { tableNames } from "../db/table-names.js";
+import { REPORT_VARIABLE, reportUrlAndExit } from "./app-database.js";
 import {
   type Command,
   type CommandContext,
@@ -13,7 +14,8 @@ import {
 } from "./command.js";
 import { COMMON_OPTIONS, type CommandEntry, findCommand, RENAMED_FLAGS } from "./command-list.js";
 import { unloadBunEnvFiles } from "./env-files.js";
-import { type EnvironmentOptions, loadAppEnvironment, resolveDatabaseUrl } from "./environment.js";
+import { loadAppEnvironment } from "./environment.js";
+import { type DatabaseOptions, findDatabase } from "./find-database.js";
 import { formatCommandHelp, formatHelp, formatMainHelp } from "./help.js";
 import { detectTerminal, isolateRtlText } from "./output.js";
 import { readSettings } from "./settings.js";
@@ -42,7 +44,7 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
       `${name} takes no arguments, got "${positionals[0]}". See drizzle-queue ${name} --help`,
     );
   unloadBunEnvFiles();
-  const environment = toEnvironmentOptions(entry, values, positionals);
+  const environment = toDatabaseOptions(entry, values, positionals);
   const result = await executeCommand(command, values, positionals, environment);
   const output = values["json"] === true ? toSanitizedJson(result.data) : renderText(name, result);
   return print(output, result.isFailure === true ? 1 : 0);
@@ -54,19 +56,25 @@ function renderText(name: string, { text }: CommandResult): string {
   return name === "sql" ? rendered : isolateRtlText(rendered);
 }
 
-const toEnvironmentOptions = (
+function toDatabaseOptions(
   { name, isReadOnly }: CommandEntry,
   values: ParsedOptions,
   positionals: readonly string[],
-): EnvironmentOptions => ({
-  url: values["url"] as string | undefined,
-  env: values["env"] as string[] | undefined,
-  isReadOnly: isReadOnly === true || values["read-only"] === true,
-  importsApp:
-    name === "check" ||
-    (name === "studio" && positionals.length > 0) ||
-    (name === "requeue" && values["payload"] !== undefined),
-});
+): DatabaseOptions {
+  const settings = readSettings();
+  const { url, app, "url-variable": variable } = values as Record<string, string | undefined>;
+  const file = ["check", "studio"].includes(name) ? positionals[0] : app;
+  const correctsPayload = name === "requeue" && values["payload"] !== undefined;
+  return {
+    url,
+    env: values["env"] as string[] | undefined,
+    urlVariable: variable ?? settings.urlVariable,
+    hasVariableFlag: variable !== undefined,
+    worker: settings.worker ?? file,
+    isReadOnly: isReadOnly === true || values["read-only"] === true,
+    importsApp: name === "check" || correctsPayload || (name === "studio" && file !== undefined),
+  };
+}
 
 function version(): string {
   const packageJson = readFileSync(new URL("../../package.json", import.meta.url), "utf8");
@@ -93,7 +101,7 @@ function parseCommandArgs(name: string, command: Command, args: string[]) {
 
 /** Options that select what a command acts on. For any other option, the last value wins. */
 const TARGET_OPTION_PATTERN =
-  /^(url|schema|prefix|queue|name|status|error|id|grants|to|(ordering-|limit-)?key)$/;
+  /^(url|url-variable|schema|prefix|queue|name|status|error|id|grants|to|(ordering-|limit-)?key)$/;
 
 /** @throws {UsageError} If a target would be ignored. A URL may hold a password, so none is shown. */
 function assertOneTarget(
@@ -114,31 +122,40 @@ async function executeCommand(
   command: Command,
   values: ParsedOptions,
   args: string[],
-  environment: EnvironmentOptions,
+  environment: DatabaseOptions,
 ): Promise<CommandResult> {
   const { schema, prefix } = { ...readSettings(), ...values } as Record<string, string | undefined>;
   const tables = tableNames({ schema, prefix });
-  let url: string | undefined;
-  const databaseUrl = (): string => (url ??= resolveDatabaseUrl(environment));
+  let database: ReturnType<typeof findDatabase> | undefined;
+  const findOnce: CommandContext["findDatabase"] = () => (database ??= findDatabase(environment));
   const opened: QueueConnection[] = [];
   const open = async ({ allowHiddenRows = false } = {}): Promise<QueueConnection> => {
     const { connectToQueue } = await import("./connect.js");
-    const queue = await connectToQueue(databaseUrl(), tables);
+    const queue = await connectToQueue(findOnce().url, tables);
     opened.push(queue);
     if (!allowHiddenRows) await queue.assertJobsVisible();
     return queue;
   };
+  const context: CommandContext = {
+    args,
+    options: values as CommandContext["options"],
+    tables,
+    envFiles: environment.env,
+    urlVariable: environment.urlVariable,
+    findDatabase: findOnce,
+    loadAppEnvironment: () => void loadAppEnvironment(environment),
+    open,
+  };
+  const fileToReport = process.env[REPORT_VARIABLE];
+  if (fileToReport !== undefined) {
+    const { loadWorker } = await import("./load-app.js");
+    // The parent decides what to do about env files that disagree.
+    loadAppEnvironment({ ...environment, isReadOnly: true }, "development");
+    return reportUrlAndExit((await loadWorker(fileToReport, context, "development")).options.db);
+  }
   let result: CommandResult | undefined;
   try {
-    result = await command.run({
-      args,
-      options: values as CommandContext["options"],
-      tables,
-      envFiles: environment.env,
-      databaseUrl,
-      loadAppEnvironment: () => loadAppEnvironment(environment),
-      open,
-    });
+    result = await command.run(context);
     return result;
   } finally {
     if (result?.keepsRunning !== true) await Promise.all(opened.map((queue) => queue.close()));

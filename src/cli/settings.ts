@@ -30,7 +30,7 @@ export function readSettings(): Settings {
   for (const [name, value] of Object.entries(section))
     if (!SETTING_NAMES.includes(name) || typeof value !== "string")
       throw new UsageError(
-        `package.json has an invalid setting "${name}" under "drizzle-queue". The settings are "worker", "schema" and "prefix", and each is a string.`,
+        `package.json has an invalid setting "${name}" under "drizzle-queue". The settings are "worker", "schema", "prefix" and "urlVariable", and each is a string.`,
       );
   return section;
 }

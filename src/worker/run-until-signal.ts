@@ -61,6 +61,8 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
     stopRequested.resolve();
   };
   const onSignal = (signal: NodeJS.Signals): void => {
+    // The app's cleanup may raise the signal again.
+    if (!workers.has(worker)) return;
     // Even a short grace period is too long for `tsx watch`, which sends SIGKILL on the next save.
     if (isSecond || isDev()) exiting ??= releaseAndExit(signal === "SIGINT" ? 130 : 143);
     isSignalled = true;
@@ -137,6 +139,7 @@ function listenForSignals(callback: (signal: NodeJS.Signals) => void): () => voi
   };
 }
 
+/** `cli/signals.ts` recognizes this function by its name. */
 function dispatchSignal(signal: NodeJS.Signals): void {
   for (const callback of signalCallbacks) callback(signal);
 }

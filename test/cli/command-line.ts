@@ -54,8 +54,12 @@ export async function runCommand(
     text(child.stderr),
     once(child, "close"),
   ]);
-  return { code: code as number | null, output, errors };
+  return { code: code as number | null, output, errors: withoutDatabaseLine(errors) };
 }
+
+/** Removes the line with which every command names its database. */
+export const withoutDatabaseLine = (output: string): string =>
+  output.replace(/^Using .*, from .*\n/m, "");
 
 /** Returns the path of the CLI's release build. */
 export const getCliPath = async (): Promise<string> =>

@@ -109,6 +109,21 @@ describe("dev", () => {
     expect(await jobs()).toEqual([{ status: "queued", attempts: 0 }]);
   });
 
+  test("leaves the inspector to the worker, and a preloaded listener does not end it", async () => {
+    writeAppFiles(folder, {
+      "handlers.ts": handlersFile(HANGS),
+      "preload.cjs": `process.on("SIGTERM", () => process.exit(7));
+        process.on("exit", () => process.send || console.log("watcher:", require("inspector").url()));`,
+    });
+    await insertJob();
+    const NODE_OPTIONS = "--inspect=0 --require ./preload.cjs";
+    const cli = await startCli(folder, ["dev", "--port", "0"], { NODE_OPTIONS });
+    await sees(cli, "hanging");
+    expect(await cli.stop("SIGTERM")).toBe(0);
+    expect(await jobs()).toEqual([{ status: "queued", attempts: 0 }]);
+    expect(cli.output()).toContain("watcher: undefined");
+  });
+
   test.each(["SIGINT", "SIGKILL"] as const)("releases running jobs after %s", async (signal) => {
     writeAppFiles(folder, { "handlers.ts": handlersFile(HANGS) });
     await insertJob();
@@ -179,6 +194,26 @@ describe("worker", () => {
       expect(cli.output()).toContain("cleaning up");
     },
   );
+
+  test("a preloaded tracer flushes after the jobs, although it returns no promise and raises the signal again", async () => {
+    const body = `console.log("running"); await new Promise((end) => process.once("SIGTERM", end));
+      console.log("finished");`;
+    writeAppFiles(folder, {
+      "db.ts": dbFile("node-postgres").replace("process.exit(0);", ""),
+      "handlers.ts": handlersFile(body),
+      "tracer.mjs": `process.once("SIGTERM", () => {
+        console.log("flushing");
+        process.kill(process.pid, "SIGTERM");
+        setTimeout(() => { console.log("flushed"); process.exit(0); }, 1500);
+      });`,
+    });
+    await insertJob();
+    const cli = await startCli(folder, ["worker"], { NODE_OPTIONS: "--import ./tracer.mjs" });
+    await sees(cli, "running");
+    expect(await cli.stop("SIGTERM")).toBe(0);
+    expect(await jobs()).toEqual([{ status: "done", attempts: 1 }]);
+    expect(cli.output()).toMatch(/finished.*flushing.*flushed/s);
+  });
 
   test("after a forgotten await, finishes running jobs and exits with 1, although the app exits with 0", async () => {
     const body = `void Promise.reject(new Error("oops")); await new Promise((end) => setImmediate(end));`;
@@ -265,6 +300,24 @@ describe("worker", () => {
       output: expect.stringContaining(message),
     });
   });
+});
+
+test.each([
+  ["APP_URL in .env", `APP_URL=${fixture.url}`, "process.env.APP_URL"],
+  [
+    "the worker's db in worker.ts",
+    `DB_NAME=${fixture.name}`,
+    `"${fixture.url}".replace("${fixture.name}", process.env.DB_NAME)`,
+  ],
+])("status prefers %s to a DATABASE_URL that the app does not use", async (source, env, url) => {
+  writeAppFiles(folder, {
+    ".env": `DATABASE_URL=${fixture.url}_gone\n${env}`,
+    "db.ts": `${dbFile("postgres-js").replace("process.env.APP_URL!", url)} console.log("noise");`,
+  });
+  const cli = await startCli(folder, ["status", "--json"]);
+  expect(await cli.exited).toBe(0);
+  expect(cli.output()).toContain(`/${fixture.name}, from ${source}.`);
+  expect(cli.output()).not.toContain("noise");
 });
 
 test("check defaults to the worker's file, and uses its handlers", async () => {

@@ -5,7 +5,7 @@ import process from "node:process";
 import fc from "fast-check";
 import { afterAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { layerVariables, parseEnvFile } from "../../src/cli/env-files.js";
-import { resolveDatabaseUrl } from "../../src/cli/environment.js";
+import { findDatabase } from "../../src/cli/find-database.js";
 
 const URL = "postgres://app:secret@db.example/app?application_name=a";
 
@@ -91,7 +91,7 @@ test.each([
   vi.stubEnv("NODE_ENV", undefined);
   vi.stubEnv("DATABASE_URL", undefined);
   for (const file of [winner, loser]) writeFileSync(file, `DATABASE_URL=${URL}${file}`);
-  expect(resolveDatabaseUrl({ isReadOnly: true })).toBe(`${URL}${winner}`);
+  expect(findDatabase({ isReadOnly: true }).url).toBe(`${URL}${winner}`);
 });
 
 describe("database URL", () => {
@@ -102,13 +102,12 @@ describe("database URL", () => {
   test.each([`${URL}\r`, ` ${URL} `, `"${URL}"`, `'${URL}'`])(
     "strips whitespace and quotes from %j",
     (input) => {
-      expect(resolveDatabaseUrl({ url: input })).toBe(URL);
+      expect(findDatabase({ url: input }).url).toBe(URL);
     },
   );
 
   test.each([
     [`# DATABASE_URL=${URL}`, "does not set DATABASE_URL."],
-    [`POSTGRES_URL=${URL}`, "Found a connection URL in POSTGRES_URL."],
     ["DATABASE_URL=", "is empty."],
     [`DATABASE_URL=psql '${URL}'`, "does not start with postgres://"],
     [`DATABASE_URL="${URL}";`, "Add the closing quote"],
@@ -119,7 +118,7 @@ describe("database URL", () => {
     "rejects an env file containing %j, naming the file and the reason but not the password",
     (text, reason) => {
       writeFileSync(file, text);
-      const read = () => resolveDatabaseUrl({ env: [file] });
+      const read = () => findDatabase({ env: [file] }).url;
       expect(read).toThrow(reason);
       expect(read).toThrow(file);
       expect(read).toThrow(

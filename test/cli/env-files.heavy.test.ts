@@ -4,6 +4,7 @@ import { afterAll, beforeEach, expect, test } from "vitest";
 import { COMMANDS } from "../../src/cli/command-list.js";
 import { createAppFolder, installOwnPackage, writeAppFiles } from "../support/app-folder.js";
 import { openFixture } from "../support/fixture.js";
+import { withoutDatabaseLine } from "./command-line.js";
 import { startCli } from "./studio-process.js";
 
 const [shared, local] = await Promise.all([openFixture(), openFixture()]);
@@ -99,7 +100,7 @@ test("files disagree if one overrides a part of the URL, or a variable with anot
 
 test("a change names the database and the file that it found", async () => {
   writeAppFiles(folder, { ".env": `DATABASE_URL=${local.url}` });
-  expect((await run(CANCEL)).output).toContain(`/${local.name}, from .env.`);
+  expect((await run(CANCEL)).output).toContain(`/${local.name}, from DATABASE_URL in .env.`);
 });
 
 test.each(["postgres://h/a?password=sec@ret", "postgres://u:sec@ret@h1:1,h2:2/a"])(
@@ -135,7 +136,10 @@ test.each([
     ".env.development.local": "D=development.$C",
   });
   const { code, output } = await run(["check", "queue.ts", ...flags], env);
-  expect({ code, line: output.split("\n")[0] }).toEqual({ code: 0, line: seen });
+  expect({ code, line: withoutDatabaseLine(output).split("\n")[0] }).toEqual({
+    code: 0,
+    line: seen,
+  });
 });
 
 test("an --env file without a database does not fall back to the shell's for a change", async () => {

@@ -2,7 +2,7 @@ import process from "node:process";
 import { vi } from "vitest";
 import { formatCliError } from "../../src/cli/error-text.js";
 import { runCommandLine } from "../../src/cli/run-command-line.js";
-import type { CommandResult } from "./command-line.js";
+import { type CommandResult, withoutDatabaseLine } from "./command-line.js";
 
 /**
  * Runs a command in the test's process, which is much faster than `runCommand`. Calls must not
@@ -16,7 +16,7 @@ export async function runInProcess(args: readonly string[], url?: string): Promi
     process.stderr.write(`${formatCliError(error)}\n`);
     return 2;
   });
-  return { code, output: output.end(), errors: errors.end() };
+  return { code, output: output.end(), errors: withoutDatabaseLine(errors.end()) };
 }
 
 function capture(stream: NodeJS.WriteStream): { end(): string } {

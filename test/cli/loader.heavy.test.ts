@@ -3,6 +3,7 @@ import { join } from "node:path";
 import { afterAll, expect, test } from "vitest";
 import { createAppFolder, installOwnPackage, writeAppFiles } from "../support/app-folder.js";
 import { openFixture } from "../support/fixture.js";
+import { withoutDatabaseLine } from "./command-line.js";
 import { startCli } from "./studio-process.js";
 
 const fixture = await openFixture();
@@ -51,7 +52,7 @@ symlinkSync(join(folder, "packages/db"), join(folder, "node_modules/@acme/db"), 
 async function load(source: string): Promise<{ code: unknown; output: string }> {
   writeAppFiles(folder, { "apps/web/src/main.ts": `export * from "../../../queue";\n${source}` });
   const cli = await startCli(folder, ["check", "apps/web/src/main.ts", "--url", fixture.url]);
-  return { code: await cli.exited, output: cli.output() };
+  return { code: await cli.exited, output: withoutDatabaseLine(cli.output()) };
 }
 
 test.each([

@@ -2,6 +2,8 @@
 import process from "node:process";
 import { type Command, defineCommand } from "../command.js";
 import { superviseApp, TOKEN_VARIABLE } from "../dev/supervisor.js";
+import { envFileNames } from "../env-files.js";
+import { loadAppEnvironment } from "../environment.js";
 import { assertNoDatabaseFlags } from "../load-app.js";
 import { findWorkerModule } from "../settings.js";
 import { openBrowser, parsePort, STUDIO_OPTIONS } from "../studio-server.js";
@@ -19,7 +21,6 @@ attempt, and start again with the new code. After an error, dev waits for the ne
     assertNoDatabaseFlags("dev", context);
     const file = findWorkerModule("dev", context.args);
     const port = parsePort(context.options.port);
-    process.env["NODE_ENV"] ||= "development";
     const token = process.env[TOKEN_VARIABLE];
     if (token !== undefined) {
       const { runApp } = await import("../dev/app-process.js");
@@ -27,8 +28,10 @@ attempt, and start again with the new code. After an error, dev waits for the ne
     }
     // Each child reads the env files again. Loading them here rejects files that disagree.
     const shell = { ...process.env };
-    context.loadAppEnvironment();
-    const url = await superviseApp(file, { envFiles: context.envFiles, port, shell });
+    const { envFiles: env, urlVariable } = context;
+    const { files, mode } = loadAppEnvironment({ env, urlVariable }, "development");
+    const envFiles = env ?? [...files, ...envFileNames(mode)];
+    const url = await superviseApp(file, { envFiles, port, shell });
     if (context.options.open === true) openBrowser(url);
     return {
       data: { url },

@@ -1,5 +1,7 @@
 /** The `worker` command, which runs the app's worker under a process supervisor. */
+import { once } from "node:events";
 import process from "node:process";
+import { setTimeout } from "node:timers/promises";
 import { inspect } from "node:util";
 import { awaitAtMost } from "../../base/time.js";
 import { getClient } from "../../db/destination.js";
@@ -8,6 +10,7 @@ import { type Command, defineCommand, parseDuration, stringOption } from "../com
 import { type AppWorker, assertNoDatabaseFlags, loadWorker } from "../load-app.js";
 import { announceStart, readDatabaseName } from "../session.js";
 import { findWorkerModule } from "../settings.js";
+import { type HeldSignals, holdSignals } from "../signals.js";
 
 const HEALTH_POLL_MS = 250;
 const APP_CLEANUP_MS = 5_000;
@@ -33,30 +36,19 @@ Exit codes:
     const stopOptions = { gracePeriod: parseDuration("--grace-period", grace) };
     assertNoDatabaseFlags("worker", context);
     const file = findWorkerModule("worker", context.args);
-    process.env["NODE_ENV"] ||= "production";
     // As a container's first process, Node would ignore a signal that has no listener.
-    const exit = (): never => process.exit(0);
-    process.on("SIGINT", exit).on("SIGTERM", exit);
-    const app = await loadWorker(file, context);
-    const { options } = app;
-    process.off("SIGINT", exit).off("SIGTERM", exit);
+    const signals = holdSignals(() => process.exit(0));
+    const app = await loadWorker(file, context, "production");
 
     // The app may call process.exit(0) although jobs are unfinished.
     let isClean = false;
     process.on("exit", (code) => {
       if (code === 0 && !isClean) process.exitCode = 1;
     });
-    const { problem, signal } = await supervise(app, stopOptions);
+    const { problem, signal } = await supervise(app, stopOptions, signals);
     isClean = problem === null;
     if (problem !== null) process.stderr.write(`${problem}\n`);
-    const cleanups = app.signalListeners
-      .filter((each) => each.signal === signal)
-      // If the app calls runUntilSignal too, that listener is attached again and has had the signal.
-      .filter(({ listener }) => !process.listeners(signal).includes(listener))
-      .map(async ({ listener }) => listener(signal));
-    await awaitAtMost(APP_CLEANUP_MS, Promise.all(cleanups).catch(reportCleanupError));
-    const pool = getClient(options.db) as { end?: () => Promise<void> } | undefined;
-    await awaitAtMost(CLOSE_POOL_MS, Promise.allSettled([pool?.end?.()]));
+    await cleanUp(app, signals.deliver(signal));
     return {
       data: { problem },
       text: () => "Worker stopped.",
@@ -65,6 +57,21 @@ Exit codes:
   },
 });
 
+async function cleanUp(
+  { options }: AppWorker,
+  listeners: readonly Promise<unknown>[],
+): Promise<void> {
+  const deadline = setTimeout(APP_CLEANUP_MS, undefined, { ref: false });
+  await awaitAtMost(
+    APP_CLEANUP_MS,
+    Promise.all(listeners.map((each) => each.catch(reportCleanupError))),
+  );
+  const pool = getClient(options.db) as { end?: () => Promise<void> } | undefined;
+  await awaitAtMost(CLOSE_POOL_MS, Promise.allSettled([pool?.end?.()]));
+  // A listener need not return its promise. OpenTelemetry's documented one does not.
+  if (listeners.length > 0) await Promise.race([deadline, once(process, "beforeExit")]);
+}
+
 const reportCleanupError = (error: unknown): boolean =>
   process.stderr.write(`A signal listener of the app failed: ${inspect(error)}\n`);
 
@@ -72,6 +79,7 @@ const reportCleanupError = (error: unknown): boolean =>
 async function supervise(
   { api, options, worker = api.createWorker(options) }: AppWorker,
   stopOptions: StopOptions,
+  signals: HeldSignals,
 ): Promise<{ readonly problem: string | null; readonly signal: NodeJS.Signals }> {
   let problem: string | null = null;
   let report: Promise<StopReport> | undefined;
@@ -89,8 +97,8 @@ async function supervise(
     stop(signal);
   }, HEALTH_POLL_MS);
   const stopped = api.runUntilSignal(worker, stopOptions);
-  // Joins the shutdown of runUntilSignal, to get its report.
-  process.once("SIGINT", stop).once("SIGTERM", stop);
+  // Joins the shutdown of runUntilSignal, once that has had the signal, to get its report.
+  signals.markLoaded((received) => queueMicrotask(() => stop(received)));
   await stopped.finally(() => clearInterval(poll));
   // This is how runUntilSignal reports an uncaught error, which it has logged.
   if (process.exitCode === 1) problem ??= "The app had an uncaught error.";

@@ -8,8 +8,9 @@ import { requireInstalled } from "../../row/installed.js";
 import type { CommandContext } from "../command.js";
 import { type AppWorker, loadWorker } from "../load-app.js";
 import { announceStart, readDatabaseName } from "../session.js";
+import { holdSignals } from "../signals.js";
 import { createStudio, listenLocally } from "../studio-server.js";
-import { TOKEN_VARIABLE } from "./supervisor.js";
+import { closeInspector, TOKEN_VARIABLE } from "./supervisor.js";
 
 /** Runs the worker and the studio until the parent process disconnects. */
 export async function runApp(file: string, token: string, context: CommandContext): Promise<never> {
@@ -18,7 +19,11 @@ export async function runApp(file: string, token: string, context: CommandContex
   process.on("disconnect", () => stop());
   if (!process.connected) stop();
 
-  const { api, options } = await loadWorker(file, context);
+  const signals = holdSignals((signal) => process.exit(signal === "SIGINT" ? 130 : 143));
+  // Node would wait for an attached debugger to disconnect.
+  process.once("exit", closeInspector);
+
+  const { api, options } = await loadWorker(file, context, "development");
   const { queue, db, schedules } = options;
   const database = await readDatabaseName(options);
   const studio = createStudio(
@@ -44,6 +49,12 @@ export async function runApp(file: string, token: string, context: CommandContex
   });
   // With DRIZZLE_QUEUE_DEV set, the first signal releases the running jobs and exits.
   stop = () => process.emit("SIGTERM", "SIGTERM");
+  let isSignalled = false;
+  signals.markLoaded((signal) => {
+    // The handlers of released jobs are still running, so the app's listeners cannot be awaited.
+    if (!isSignalled) process.once("exit", () => void Promise.allSettled(signals.deliver(signal)));
+    isSignalled = true;
+  });
   await api.runUntilSignal(worker);
   process.exit(0);
 }

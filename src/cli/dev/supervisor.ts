@@ -10,9 +10,8 @@ import { type IncomingMessage, request, type ServerResponse } from "node:http";
 import process from "node:process";
 import { pipeline } from "node:stream";
 import { withResolvers } from "../../base/with-resolvers.js";
-import { envFileNames } from "../env-files.js";
-import { selectEnvFiles } from "../environment.js";
 import { watchModule } from "../loader/watch.js";
+import { holdSignals } from "../signals.js";
 import { createToken, listenLocally } from "../studio-server.js";
 
 /** Passes the studio's token to the child, which runs the same command line. */
@@ -28,7 +27,8 @@ interface Child {
 }
 
 interface SupervisorOptions {
-  readonly envFiles: readonly string[] | undefined;
+  /** The env files to watch, which need not exist yet. */
+  readonly envFiles: readonly string[];
   readonly port: number | undefined;
   /** The environment of each child, without the variables of the env files. */
   readonly shell: NodeJS.ProcessEnv;
@@ -39,21 +39,30 @@ export async function superviseApp(
   file: string,
   { envFiles, port, shell }: SupervisorOptions,
 ): Promise<string> {
+  // Each child inherits --inspect, and needs its port.
+  closeInspector();
   const token = createToken();
   const first = withResolvers<Child>();
   let current = first.promise;
   let isFirst = true;
   let isExiting = false;
+  let isReloadPending = false;
   const origin = await listenLocally((incoming, outgoing) => {
     void current.then((child) => child.origin).then((to) => forward(to, incoming, outgoing));
   }, port);
 
   const restart = (): void => {
-    if (isExiting) return;
+    // A child that has yet to start will read this change too.
+    if (isExiting || isReloadPending) return;
     if (isFirst) first.resolve(startChild(token, shell));
     else {
       process.stderr.write("Reloading.\n");
-      current = current.then((child) => child.stop()).then(() => startChild(token, shell));
+      isReloadPending = true;
+      current = current.then(async (child) => {
+        await child.stop();
+        isReloadPending = false;
+        return isExiting ? child : startChild(token, shell);
+      });
     }
     isFirst = false;
   };
@@ -62,10 +71,15 @@ export async function superviseApp(
     if (!isFirst) await (await current).stop();
     process.exit(0);
   };
-  process.on("SIGINT", () => void exit()).on("SIGTERM", () => void exit());
-  const mayAppear = envFiles ?? envFileNames(process.env["NODE_ENV"] ?? "");
-  await watchModule(file, [...selectEnvFiles(envFiles), ...mayAppear], restart);
+  holdSignals(exit);
+  await watchModule(file, envFiles, restart);
   return `${origin}/${token}/`;
+}
+
+export function closeInspector(): void {
+  if (!process.features.inspector) return;
+  const inspector = process.getBuiltinModule?.("node:inspector");
+  if (inspector?.url() !== undefined) inspector.close();
 }
 
 function startChild(token: string, shell: NodeJS.ProcessEnv): Child {

@@ -1,5 +1,6 @@
 /** Watches the files that a module of the app imports. */
 import { resolve } from "node:path";
+import process from "node:process";
 import * as esbuild from "esbuild";
 import { buildOptions, ENTRY_NAME } from "./build-options.js";
 import { assertExists } from "./import-modules.js";
@@ -26,5 +27,7 @@ export async function watchModule(
     },
   };
   const context = await esbuild.context({ ...options, plugins: [watcher, ...plugins] });
+  // While it is watching, the process of esbuild can outlive its parent.
+  process.once("exit", () => void esbuild.stop());
   await context.watch();
 }

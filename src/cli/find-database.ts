@@ -1,0 +1,226 @@
+/** Chooses the database of a command that has its own connection, and names it (ADR 0022). */
+import { existsSync, readFileSync } from "node:fs";
+import process from "node:process";
+import { askAppForUrl, getAppUrl } from "./app-database.js";
+import { UsageError } from "./command.js";
+import {
+  CONNECTION_URL_HINT,
+  describeDatabase,
+  isPostgresUrl,
+  isSameDatabase,
+  normalizeUrl,
+  parseAddress,
+} from "./database-url.js";
+import { layerVariables } from "./env-files.js";
+import {
+  checkFilesAgree,
+  type Environment,
+  type EnvironmentOptions,
+  readEnvironment,
+  type Variable,
+} from "./environment.js";
+import { toPrintable } from "./output.js";
+
+export interface DatabaseOptions extends EnvironmentOptions {
+  readonly url?: string | undefined;
+  /** If true, `urlVariable` comes from the flag, and not from package.json. */
+  readonly hasVariableFlag?: boolean;
+  /** The file that exports the app's worker. */
+  readonly worker?: string | undefined;
+  /** If true, the `--env` files may be meant for the app alone, and need not name a database. */
+  readonly importsApp?: boolean;
+}
+
+const DEFAULT_VARIABLE = "DATABASE_URL";
+/** Stands in for a variable's name if the app builds its URL in code. */
+const APP_DB = "the worker's db";
+const HOW_TO_CHOOSE = `Pass --url-variable NAME or --url, or set "drizzle-queue": { "urlVariable": "NAME" } in package.json.`;
+
+/**
+ * Returns the connection URL, and the variable in which the app expects it. An empty variable is an
+ * error: a script whose secret is missing must not change another database.
+ *
+ * @throws {UsageError} If there is no valid URL, or there are several candidates.
+ */
+export function findDatabase(options: DatabaseOptions): { url: string; urlVariable: string } {
+  const { urlVariable = DEFAULT_VARIABLE } = options;
+  const chosen =
+    options.url === undefined ? findVariable(options) : { name: "--url", value: options.url };
+  const url = normalizeUrl(chosen.value, describeSource(chosen));
+  tell(`Using ${describe(chosen)}.`);
+  return { url, urlVariable: ["--url", APP_DB].includes(chosen.name) ? urlVariable : chosen.name };
+}
+
+/** Names the database of `dev` or `worker`, and warns if package.json leads to another. */
+export function announceAppDatabase(
+  db: object,
+  { variables }: Environment,
+  urlVariable: string | undefined,
+): void {
+  const url = getAppUrl(db);
+  if (url === undefined) return;
+  tell(`Using ${describe(traceUrl(url, variables))}.`);
+  const recorded = variables.find(({ name }) => name === urlVariable);
+  if (recorded !== undefined && !isSameDatabase(recorded.value, url))
+    tell(`Other commands use ${describe(recorded)}. Check "urlVariable" in package.json.`);
+}
+
+function findVariable(options: DatabaseOptions): Variable {
+  const environment = readEnvironment(options);
+  // An operator who passes --env may have forgotten what the shell's variables are set to.
+  const variables = environment.variables.filter(
+    ({ file }) => file !== undefined || options.env === undefined || options.importsApp,
+  );
+  const choose = options.urlVariable === undefined ? inferVariable : findNamedVariable;
+  const chosen = choose(options, variables);
+  if (chosen === undefined) throw new UsageError(describeMissing(options, environment.files));
+  if (chosen.file === undefined) return chosen;
+  checkFilesAgree({ ...options, urlVariable: chosen.name }, environment);
+  applyTlsVariables(environment);
+  const reference = /\$\{(\w+)[^}]*\}|^\$(\w+)$/.exec(chosen.value);
+  if (reference === null) return chosen;
+  throw new UsageError(
+    `${describeSource(chosen)} refers to the variable ${reference[1] ?? reference[2]}, which is not set. Set it, or write out the full URL.`,
+  );
+}
+
+function findNamedVariable(
+  options: DatabaseOptions,
+  variables: readonly Variable[],
+): Variable | undefined {
+  const named = variables.find(({ name }) => name === options.urlVariable);
+  if (options.hasVariableFlag) return named;
+  const chosen = named ?? askApp(options, variables);
+  const override = listUrls(variables).find(({ name, file }) => name === DEFAULT_VARIABLE && !file);
+  if (!chosen?.file || !override || isSameDatabase(chosen.value, override.value)) return chosen;
+  // The shell's DATABASE_URL may be left over from another project, or meant for this command.
+  if (!options.isReadOnly) throw severalDatabases([chosen, override], "Pass --url-variable NAME.");
+  tell("Ignored the shell's DATABASE_URL. To use it, pass --url-variable DATABASE_URL.");
+  return chosen;
+}
+
+function inferVariable(
+  options: DatabaseOptions,
+  variables: readonly Variable[],
+): Variable | undefined {
+  const standard = variables.find(({ name }) => name === DEFAULT_VARIABLE);
+  const candidates = listCandidates(variables);
+  if (standard === undefined) return askApp(options, variables) ?? requireOne(candidates);
+  const others = candidates.filter(({ value }) => !isSameDatabase(value, standard.value));
+  if (others.length === 0 && !hasOtherParts(variables, standard.value)) return standard;
+  const app = askApp(options, variables);
+  if (app === undefined) return checkAgainstConfig(options, standard, others);
+  if (isSameDatabase(app.value, standard.value)) return standard;
+  if (standard.file !== undefined) return app;
+  // Scripts choose a database through DATABASE_URL, whichever variable their app reads.
+  tell(
+    `The shell's DATABASE_URL overrides your app's database, ${describe(app)}. Unset it to use that.`,
+  );
+  return standard;
+}
+
+/** The Drizzle config is enough to doubt DATABASE_URL, but may itself name a deployed database. */
+function checkAgainstConfig(
+  { env }: DatabaseOptions,
+  standard: Variable,
+  others: readonly Variable[],
+): Variable {
+  const config = ["ts", "js", "mts", "mjs", "cjs"]
+    .map((end) => `drizzle.config.${end}`)
+    .find(existsSync);
+  const words = new Set(config && readFileSync(config, "utf8").match(/\w+/g));
+  if (words.has(DEFAULT_VARIABLE) || others.length === 0) return standard;
+  if (
+    standard.file !== undefined &&
+    env === undefined &&
+    others.some(({ name }) => words.has(name))
+  )
+    throw severalDatabases([standard, ...others], HOW_TO_CHOOSE);
+  tell(`Ignored ${others.map(describeSource).join(" and ")}. To choose, pass --url-variable NAME.`);
+  return standard;
+}
+
+function requireOne(candidates: readonly Variable[]): Variable | undefined {
+  const [first] = candidates;
+  if (!first || candidates.every(({ value }) => isSameDatabase(value, first.value))) return first;
+  throw severalDatabases(candidates, HOW_TO_CHOOSE);
+}
+
+function askApp(
+  { worker, env }: DatabaseOptions,
+  variables: readonly Variable[],
+): Variable | undefined {
+  if (worker === undefined) return undefined;
+  const shell = Object.entries(process.env).filter(
+    ([, value = ""]) => env === undefined || !isPostgresUrl(value),
+  );
+  const url = askAppForUrl(worker, Object.fromEntries(shell));
+  if (url === undefined) return undefined;
+  const found = traceUrl(url, variables);
+  if (found.name !== APP_DB) return found;
+  // If its variable is unset, a driver defaults to the database that is named after the user.
+  const mayBeDefault = env !== undefined || /\/\/([^:]*):@localhost:5432\/\1$/.test(url);
+  return mayBeDefault && !hasOtherParts(variables, "") ? undefined : { ...found, file: worker };
+}
+
+/** Finds the variable that the app's URL came from. */
+const traceUrl = (url: string, variables: readonly Variable[]): Variable =>
+  listUrls(variables).find(({ value }) => value === url) ??
+  listUrls(variables).find(({ value }) => describeDatabase(value) === describeDatabase(url)) ?? {
+    name: APP_DB,
+    value: url,
+  };
+
+/** Lists the shortest name first, because providers add suffixes to that of the ordinary URL. */
+const listUrls = (variables: readonly Variable[]): readonly Variable[] =>
+  variables
+    .filter(({ value }) => isPostgresUrl(value))
+    .sort((a, b) => a.name.length - b.name.length);
+
+/** Leaves out scratch databases, and second routes to a database that is listed already. */
+function listCandidates(variables: readonly Variable[]): readonly Variable[] {
+  const urls = listUrls(variables).filter(({ name }) => !/(^|_)(TEST|SHADOW)(_|$)/.test(name));
+  const main = urls.filter(({ name }) => !/POOL|DIRECT(_|$)|MIGRAT|PRISMA|NO_SSL/.test(name));
+  const paths = new Set(main.map(({ value }) => parseAddress(value).path));
+  return urls.filter((each) => main.includes(each) || !paths.has(parseAddress(each.value).path));
+}
+
+const PART_PATTERN =
+  /(^|_)(PG|DB|DATABASE|POSTGRES|POSTGRESQL|RDS)_?(HOST|HOSTNAME|PORT|NAME|DB|DATABASE)$/;
+
+/** Whether variables such as DB_HOST may describe another database than `url`. */
+function hasOtherParts(variables: readonly Variable[], url: string): boolean {
+  const { host, path } = parseAddress(url);
+  const [hostname, port = "5432"] = host.split(":");
+  const parts = new Set([hostname, port, path.slice(1)]);
+  return variables.some(({ name, value }) => PART_PATTERN.test(name) && !parts.has(value));
+}
+
+/** Copies TLS settings from the env files, so that the CLI connects as the app does. */
+function applyTlsVariables({ layers }: Environment): void {
+  for (const [name, value] of Object.entries(layerVariables(layers)))
+    if (/^PG(SSL|CHANNELBINDING$|REQUIREAUTH$)/.test(name) && value) process.env[name] = value;
+}
+
+function describeMissing(
+  { urlVariable = DEFAULT_VARIABLE, worker }: DatabaseOptions,
+  files: readonly string[],
+): string {
+  return [
+    `No database specified. ${CONNECTION_URL_HINT.replace(DEFAULT_VARIABLE, urlVariable)}`,
+    ...files.map((file) => `${file} does not set ${urlVariable}.`),
+    worker === undefined
+      ? `To use your app's own db, set "drizzle-queue": { "worker": "FILE" } in package.json.`
+      : `If ${worker} should supply it, check that drizzle-queue dev starts.`,
+  ].join("\n");
+}
+
+const severalDatabases = (candidates: readonly Variable[], remedy: string): UsageError =>
+  new UsageError(`Found several databases:\n  ${candidates.map(describe).join("\n  ")}\n${remedy}`);
+
+const describeSource = ({ name, file }: Variable): string => (file ? `${name} in ${file}` : name);
+
+const describe = (variable: Variable): string =>
+  `${describeDatabase(variable.value)}, from ${describeSource(variable)}`;
+
+const tell = (message: string): boolean => process.stderr.write(`${toPrintable(message)}\n`);

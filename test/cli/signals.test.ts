@@ -1,0 +1,23 @@
+import { EventEmitter } from "node:events";
+import { expect, test, vi } from "vitest";
+import { holdSignals } from "../../src/cli/signals.js";
+
+test.each(["SIGINT", "SIGTERM"] as const)(
+  "%s is held back from the app's listeners",
+  async (signal) => {
+    const target = new EventEmitter();
+    const calls: string[] = [];
+    const listener = (name: string) => () => void calls.push(name);
+    const removed = listener("removed");
+    target.on(signal, listener("preloaded")).once(signal, listener("preloaded once"));
+    const signals = holdSignals(vi.fn(), target);
+    await Promise.resolve(target.once(signal, listener("imported once")).on(signal, removed));
+    signals.markLoaded(listener("command"));
+    await Promise.resolve(target.on(signal, listener("late")).once(signal, listener("handler")));
+
+    target.off(signal, removed).emit(signal, signal);
+    expect(calls.splice(0)).toEqual(["command", "handler"]);
+    await Promise.all(signals.deliver(signal));
+    expect(calls).toEqual(["preloaded", "preloaded once", "imported once", "late"]);
+  },
+);
