@@ -3,6 +3,7 @@ import { accessSync, constants, existsSync, readFileSync, statSync } from "node:
 import { dirname, join, relative, resolve } from "node:path";
 import process from "node:process";
 import { UsageError } from "./command.js";
+import { readSettings } from "./settings.js";
 
 /** The env files that apply in a mode such as "development", lowest precedence first. */
 export const envFileNames = (mode: string): readonly string[] =>
@@ -10,7 +11,10 @@ export const envFileNames = (mode: string): readonly string[] =>
     (name) => mode !== "test" || name !== ".env.local",
   );
 
-/** Returns the env files of the current folder or, if it has none, of its monorepo's root. */
+/**
+ * Returns the env files of the setting `envFolder`, and then those of the current folder or, if it
+ * has none, of its monorepo's root.
+ */
 export function findEnvFiles(mode: string): readonly string[] {
   const inFolder = (folder: string): string[] =>
     envFileNames(mode)
@@ -18,7 +22,9 @@ export function findEnvFiles(mode: string): readonly string[] {
       .filter(isReadableFile);
   const own = inFolder(".");
   const root = own.length === 0 ? findWorkspaceRoot(resolve()) : undefined;
-  return root === undefined ? own : inFolder(root);
+  const { envFolder } = readSettings();
+  const further = envFolder === undefined ? [] : inFolder(envFolder);
+  return [...new Set([...further, ...(root === undefined ? own : inFolder(root))])];
 }
 
 const reportedFiles = new Set<string>();
@@ -38,7 +44,7 @@ function isReadableFile(file: string): boolean {
   }
 }
 
-function findWorkspaceRoot(folder: string): string | undefined {
+export function findWorkspaceRoot(folder: string): string | undefined {
   const manifest = join(folder, "package.json");
   if (existsSync(join(folder, "pnpm-workspace.yaml"))) return folder;
   if (existsSync(manifest) && /"workspaces"\s*:/.test(readFileSync(manifest, "utf8")))

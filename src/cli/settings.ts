@@ -12,9 +12,11 @@ export interface Settings {
   readonly prefix?: string;
   /** The environment variable that holds the URL of the app's database. */
   readonly urlVariable?: string;
+  /** A further folder with env files, such as another package of a monorepo. */
+  readonly envFolder?: string;
 }
 
-const SETTING_NAMES = ["worker", "schema", "prefix", "urlVariable"];
+const SETTING_NAMES = ["worker", "schema", "prefix", "urlVariable", "envFolder"];
 
 /** @throws {UsageError} If the section is invalid. */
 export function readSettings(): Settings {
@@ -30,7 +32,7 @@ export function readSettings(): Settings {
   for (const [name, value] of Object.entries(section))
     if (!SETTING_NAMES.includes(name) || typeof value !== "string")
       throw new UsageError(
-        `package.json has an invalid setting "${name}" under "drizzle-queue". The settings are "worker", "schema", "prefix" and "urlVariable", and each is a string.`,
+        `package.json has an invalid setting "${name}" under "drizzle-queue". The settings are "worker", "schema", "prefix", "urlVariable" and "envFolder", and each is a string.`,
       );
   return section;
 }

@@ -1,6 +1,8 @@
 /** The `db` that `init` writes for an app that exports none. */
 import { existsSync } from "node:fs";
+import { join } from "node:path";
 import { expect, test } from "vitest";
+import { findEnvFiles } from "../../src/cli/env-files.js";
 import {
   config,
   dbModule,
@@ -115,6 +117,28 @@ test.each([
 ])("connects with several variables for %s", async (code, expected) => {
   expect(await generate(credentials(code))).toContain(expected);
   expect(recordedVariable()).toBeUndefined();
+});
+
+test("--url-variable chooses the variable", async () => {
+  expect(await generate({}, "--url-variable", "MINE")).toContain('requireEnv("MINE")');
+  expect(recordedVariable()).toBe("MINE");
+});
+
+test.each([
+  ["server/.env", "drizzle-queue dev", [join("server", ".env"), ".env"]],
+  [".env.dev", "drizzle-queue dev --env .env.dev", [".env"]],
+])("dev reads %s if the config loads it", async (file, command, found) => {
+  const loading = credentials("url: process.env.PG_URL", `process.env.PG_URL = "${URL}";`);
+  const text = await generate({ ...loading, [file]: `PG_URL=${URL}` });
+  expect([text.trim().split("npx ").at(-1), findEnvFiles("production")]).toEqual([command, found]);
+});
+
+test("avoids an alias that only a referenced tsconfig defines", async () => {
+  const files = {
+    "tsconfig.json": '{ "references": [] }',
+    "src/a.ts": 'export * from "~/db/schema";',
+  };
+  expect(await generate(files)).toContain('from "../db/schema"');
 });
 
 const UNLESS_DEVELOPMENT = 'process.env["NODE_ENV"] !== "development"';

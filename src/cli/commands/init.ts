@@ -34,7 +34,12 @@ The command does not connect to a database, and overwrites nothing. A second run
     context.loadAppEnvironment();
     // `context.tables` cannot tell a default from a choice.
     const { schema = settings.schema, prefix = settings.prefix } = context.options as TableOptions;
-    const plan = await planInit(context.options, { schema, prefix });
+    const flags = {
+      "url-variable": settings.urlVariable,
+      ...context.options,
+      env: context.envFiles,
+    };
+    const plan = await planInit(flags, { schema, prefix });
     for (const change of isDryRun ? [] : plan.changes) writeChange(change);
     return report(plan, isDryRun);
   },

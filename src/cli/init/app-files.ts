@@ -82,26 +82,26 @@ export function addSources(sources: Sources, namedFiles: readonly (string | unde
 }
 
 function listSources(folder: string): string[] {
-  return readFolder(folder).flatMap((entry) => {
-    const path = posix.join(folder, entry.name);
-    if (entry.isDirectory()) return existsSync(`${path}/package.json`) ? [] : listSources(path);
-    return entry.isFile() && SOURCE_EXTENSION.test(path) ? [path] : [];
-  });
+  return readFolder(folder)
+    .filter(({ name }) => !NOT_APP_CODE.test(name))
+    .flatMap((entry) => {
+      const path = posix.join(folder, entry.name);
+      if (entry.isDirectory()) return existsSync(`${path}/package.json`) ? [] : listSources(path);
+      return entry.isFile() && SOURCE_EXTENSION.test(path) ? [path] : [];
+    });
 }
 
-/** Lists the Drizzle configs below a folder, including those of nested packages. */
-export const listConfigs = (folder: string, depth: number): string[] =>
+/** Finds files by name, also in nested packages. */
+export const findFiles = (folder: string, name: RegExp, depth = 4): string[] =>
   readFolder(folder).flatMap((entry) => {
     const path = posix.join(folder, entry.name);
-    if (entry.isDirectory()) return depth > 0 ? listConfigs(path, depth - 1) : [];
-    return /^drizzle.*\.config\./.test(entry.name) ? path : [];
+    if (!entry.isDirectory()) return name.test(entry.name) ? path : [];
+    return depth > 0 && !NOT_APP_CODE.test(entry.name) ? findFiles(path, name, depth - 1) : [];
   });
 
 function readFolder(folder: string): Dirent[] {
   try {
-    return readdirSync(folder, { withFileTypes: true }).filter(
-      ({ name }) => !NOT_APP_CODE.test(name),
-    );
+    return readdirSync(folder, { withFileTypes: true });
   } catch (error) {
     // Such as the data folder of a PostgreSQL container.
     if ((error as NodeJS.ErrnoException).code === "EACCES") return [];

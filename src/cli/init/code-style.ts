@@ -19,6 +19,12 @@ export function detectStyle(sources: Sources, model: string): CodeStyle {
   return { extension, specifier, restyle: (code) => restyleLike(model, code) };
 }
 
+const readTsconfig = (): string => (existsSync("tsconfig.json") ? readCode("tsconfig.json") : "");
+
+/** Whether tsconfig.json leaves the aliases, and the list of folders, to other files. */
+export const hasOnlyReferences = (): boolean =>
+  readTsconfig().includes('"references"') && !readTsconfig().includes('"paths"');
+
 const withoutExtension = (path: string): string => path.replace(SOURCE_EXTENSION, "");
 const moduleName = (path: string): string => withoutExtension(path).replace(/\/index$/, "");
 
@@ -41,7 +47,7 @@ function detectImportStyle(
       ),
     );
   const count = (end: string): number => imports.filter(({ ending }) => ending === end).length;
-  const tsconfig = existsSync("tsconfig.json") ? readCode("tsconfig.json") : "";
+  const tsconfig = readTsconfig();
   const compiled = extension.replace("t", "j");
   const endings = /"(bundler|preserve|commonjs)"/i.test(tsconfig) ? ["", compiled] : [compiled, ""];
   const [ending] = [...endings, extension].sort((a, b) => count(b) - count(a));
@@ -49,7 +55,9 @@ function detectImportStyle(
   // A name such as "~/utils" may exist under several folders. The real root explains most imports.
   const uses = (root: string): number => aliased.filter((other) => other.root === root).length;
   const [root] = [...roots].sort((a, b) => uses(b) - uses(a));
-  const alias = aliased.find((other) => other.root === root)?.alias;
+  const alias = hasOnlyReferences()
+    ? undefined
+    : aliased.find((other) => other.root === root)?.alias;
   return (folder, file) => {
     const isInRoot = !posix.relative(root ?? ".", file).startsWith("../");
     const isAliased = alias !== undefined && isInRoot && posix.dirname(file) !== folder;

@@ -34,7 +34,7 @@ export function findUrlVariable(code: string): string | undefined {
   return names.length === 1 ? names[0] : undefined;
 }
 
-const fromVariable = (urlVariable: string): Connection => ({
+export const fromVariable = (urlVariable: string): Connection => ({
   options: { url: requiredVariable(urlVariable) },
   urlVariable,
 });

@@ -6,7 +6,7 @@ import { normalizeCode } from "../loader/analyze.js";
 import { readCode, SOURCE_EXTENSION, type Sources } from "./app-files.js";
 import { isV1 } from "./app-package.js";
 import type { CodeStyle } from "./code-style.js";
-import { type Connection, planConnection } from "./connection.js";
+import { type Connection, fromVariable, planConnection } from "./connection.js";
 import { DRIZZLE_ADAPTERS, type Driver, findConnectingCode } from "./db-module.js";
 import type { KitConfig } from "./kit-config.js";
 import { listSchemaFiles } from "./schema-file.js";
@@ -19,6 +19,8 @@ export interface DbFileRequest {
   readonly style: CodeStyle;
   readonly config: KitConfig;
   readonly configFile: string;
+  /** The variable that the user has chosen. */
+  readonly urlVariable: string | undefined;
 }
 
 export interface DbFile {
@@ -40,7 +42,9 @@ export async function planDbFile(request: DbFileRequest): Promise<DbFile> {
   const start = configFile.endsWith(".json") ? "export default " : "";
   const configCode = await normalizeCode(start + readCode(configFile));
   const found = { credentials: config.dbCredentials ?? {}, configCode, appCode };
-  const connection = planConnection(found);
+  const connection = request.urlVariable
+    ? fromVariable(request.urlVariable)
+    : planConnection(found);
   const tls = planTls(found, connection.urlVariable);
   return {
     code: formatFile(request, connection, tls, appCode),
@@ -62,7 +66,8 @@ function describeVariables({ options }: Connection): string[] {
 }
 
 function describeTls(tls: Tls | undefined, path: string): string[] {
-  if (tls === undefined) return [];
+  if (tls === undefined)
+    return ["It has no ssl option, so it uses TLS only if your variables ask for it."];
   if (!tls.isCopied)
     return [
       `Warning: your TLS settings could not be copied, so it requires a verified certificate${tls.code === "true" ? "" : ", except in development"}. Check ssl in ${path}.`,

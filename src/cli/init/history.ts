@@ -57,7 +57,8 @@ function updateJournal(change: FileChange): FileChange {
 /** The parts of a snapshot of drizzle-kit 0.x that the queue adds to. */
 interface Snapshot {
   readonly id: string;
-  readonly version: string;
+  /** Older formats, which need `drizzle-kit up`, lack this. */
+  readonly sequences?: object;
   readonly tables?: Readonly<Record<string, { readonly schema: string }>>;
   readonly schemas?: object;
 }
@@ -69,7 +70,7 @@ interface Snapshot {
 export function extendSnapshot(text: string, out: string): string | undefined {
   const ours = JSON.parse(text) as Snapshot;
   const last = readJson<Snapshot>(listFiles(out, SNAPSHOT).at(-1) ?? "");
-  if (ours.tables === undefined || ours.version !== last.version) return undefined;
+  if (ours.tables === undefined || last.sequences === undefined) return undefined;
   const schemas = { ...last.schemas, ...ours.schemas };
   const taken = { ...last.tables, ...last.schemas };
   const fits =

@@ -7,7 +7,7 @@ import { importModule, type ModuleExports } from "../loader/import-modules.js";
 import {
   blankComments,
   type FileChange,
-  listConfigs,
+  findFiles,
   matchesGlob,
   readJson,
   readText,
@@ -66,7 +66,7 @@ export function findConfigFile(option: string | undefined, scripts: readonly str
   );
   const file = option ?? defaults.find(existsSync) ?? (named.length === 1 ? named[0] : undefined);
   if (file !== undefined) return toAppPath(file);
-  const found = named.length > 0 ? named : listConfigs(".", 4);
+  const found = named.length > 0 ? named : findFiles(".", /^drizzle.*\.config\./);
   const hint =
     found.length > 0
       ? `Found ${found.join(", ")}.`

@@ -64,7 +64,10 @@ export function planMigration(request: MigrationRequest): Migration {
     throw new UsageError(
       `${problem}\n\nRun \`${generateCommand}\` first, check its SQL, and then run init again. If this app uses drizzle-kit push, pass --push.`,
     );
-  const note = `Your schema may have changes that are in no migration yet. The new migration leaves them out, and \`${generateCommand}\` will still find them.`;
+  const finding = sqlOf(generated.changes)
+    ? "Your schema has changes that are in no migration yet"
+    : "drizzle-kit could not compare your schema with your migrations";
+  const note = `${finding}, which \`${generateCommand}\` will show. The new migration creates only the queue's tables.`;
   return { changes, notes: [note] };
 }
 

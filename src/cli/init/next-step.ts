@@ -36,6 +36,8 @@ const plainScripts = ({ scripts }: AppPackage): [string, string][] =>
 const runsKit = (text: string, command: string): boolean =>
   new RegExp(String.raw`drizzle-kit\S* (--config[= ]\S+ )?${command}(\s|$)`).test(text);
 
+export const quotePath = (path: string): string => (path.includes(" ") ? `"${path}"` : path);
+
 const defaultConfig = (): string | undefined => DEFAULT_CONFIGS.find((name) => existsSync(name));
 
 function findKitScript({ app, configFile }: Project, command: string): string | undefined {
@@ -50,7 +52,7 @@ export function formatKitCommand(project: Project, command: string): string {
   const { app, configFile } = project;
   const script = findKitScript(project, command);
   if (script !== undefined) return `${app.manager} run ${script}`;
-  const path = configFile.includes(" ") ? `"${configFile}"` : configFile;
+  const path = quotePath(configFile);
   return `${app.exec} drizzle-kit ${command}${configFile === defaultConfig() ? "" : ` --config ${path}`}`;
 }
 
@@ -104,8 +106,9 @@ export function chooseNextStep(project: Project, history: History): NextStep {
     };
   return {
     command: migrate,
-    notes: pushes
-      ? [`If you created your database with push and never migrate it, run \`${push}\` instead.`]
-      : [],
+    notes:
+      pushes || !migrates
+        ? [`If you created your database with push and never migrate it, run \`${push}\` instead.`]
+        : [],
   };
 }

@@ -1,23 +1,15 @@
 /** Works out everything that `init` will change, so that any doubt stops it before it writes. */
 import { existsSync } from "node:fs";
 import { posix } from "node:path";
+import process from "node:process";
 import type { TableOptions } from "../../db/table-names.js";
 import { UsageError } from "../command.js";
 import { findInstalled, isDeclared } from "../packages.js";
 import { checkVersions, describeVersions } from "../versions.js";
-import {
-  addSources,
-  type FileChange,
-  readCode,
-  readSources,
-  type Sources,
-  toAppPath,
-} from "./app-files.js";
+import { addSources, type FileChange, readSources, type Sources } from "./app-files.js";
 import { isV1, planSettings, readAppPackage } from "./app-package.js";
-import { detectStyle } from "./code-style.js";
-import { findUrlVariable } from "./connection.js";
-import { planDbFile } from "./db-file.js";
 import { chooseDb, type DbChoice } from "./db-module.js";
+import { findEnvSource } from "./env-source.js";
 import { readHistory } from "./history.js";
 import {
   type Filters,
@@ -35,8 +27,15 @@ import {
   planMigration,
   sqlOf,
 } from "./migration.js";
-import { chooseNextStep, formatKitCommand, type NextStep, type Project } from "./next-step.js";
-import { assertNamesAreFree, listSchemaFiles, planSchemaFile } from "./schema-file.js";
+import {
+  chooseNextStep,
+  formatKitCommand,
+  type NextStep,
+  type Project,
+  quotePath,
+} from "./next-step.js";
+import { planQueue } from "./queue-folder.js";
+import { assertNamesAreFree, planSchemaFile } from "./schema-file.js";
 import {
   chooseTableOptions,
   findExistingTables,
@@ -44,7 +43,7 @@ import {
   widenFilters,
   withoutDefaults,
 } from "./table-options.js";
-import { chooseQueueFolder, formatTables, planQueueFiles } from "./templates.js";
+import { formatTables } from "./templates.js";
 
 export interface InitFlags {
   readonly config?: string;
@@ -52,6 +51,8 @@ export interface InitFlags {
   readonly "new-db"?: boolean;
   readonly dir?: string;
   readonly "schema-file"?: string;
+  readonly "url-variable"?: string | undefined;
+  readonly env?: readonly string[] | undefined;
   readonly push?: boolean;
 }
 
@@ -69,6 +70,7 @@ export async function planInit(flags: InitFlags, chosen: TableOptions): Promise<
   const ownSources = readSources();
   const db = await chooseDb(ownSources, flags);
   const warnings = checkPackages(db);
+  const knownVariables = Object.keys(process.env);
   const config = await readKitConfig(configFile);
   const sources = addSources(ownSources, [
     ...toList(config.schema),
@@ -85,7 +87,9 @@ export async function planInit(flags: InitFlags, chosen: TableOptions): Promise<
     ...(existing ? [] : [planSchemaFile(sources, config, tables, flags["schema-file"])]),
     ...planFilters(configFile, config, filters),
   ];
-  const { worker, urlVariable, ...queue } = await planQueue(project, db, tableOptions, flags.dir);
+  const { worker, urlVariable, ...queue } = await planQueue(project, db, tableOptions, flags);
+  const { envFolder, ...env } = findEnvSource(configFile, queue.variables, knownVariables);
+  const envFlags = [...env.files, ...toList(flags.env)].map((file) => ` --env ${quotePath(file)}`);
   const request = {
     config: { ...config, ...filters },
     kitBin: app.kitBin,
@@ -100,17 +104,19 @@ export async function planInit(flags: InitFlags, chosen: TableOptions): Promise<
   const settings = {
     worker,
     ...withoutDefaults(tableOptions),
-    ...(urlVariable && { urlVariable }),
+    urlVariable,
+    ...(envFolder && { envFolder }),
   };
   return {
     changes: [...edits, ...queue.changes, ...step.changes, planSettings(settings)],
     notes: [
       ...queue.notes,
+      ...env.notes,
       ...describeTableOptions(tableOptions, config, filters),
       ...step.notes,
       ...warnings,
     ],
-    next: [step.command, `${app.exec} drizzle-queue dev`],
+    next: [step.command, `${app.exec} drizzle-queue dev${envFlags.join("")}`],
   };
 }
 
@@ -147,43 +153,6 @@ function checkPackages({ module, driver }: DbChoice): string[] {
   if (problems.some(({ isFatal }) => isFatal))
     throw new UsageError(`${text}\nThen run init again.`);
   return text === "" ? [] : `Warning: ${text}`.split("\n");
-}
-
-interface QueuePlan extends Omit<InitPlan, "next"> {
-  readonly worker: string;
-  readonly urlVariable: string | undefined;
-}
-
-async function planQueue(
-  project: Project,
-  db: DbChoice,
-  tableOptions: ResolvedTableOptions,
-  dir: string | undefined,
-): Promise<QueuePlan> {
-  const { sources, config, configFile } = project;
-  const model = db.module?.path ?? listSchemaFiles(sources, config)[0] ?? configFile;
-  const style = detectStyle(sources, model);
-  const folder = toAppPath(dir ?? chooseQueueFolder(model, config));
-  const worker = posix.join(folder, `worker${style.extension}`);
-  if (db.module !== undefined) {
-    const changes = planQueueFiles(folder, db.module, style, tableOptions);
-    return { worker, changes, notes: [], urlVariable: findUrlVariable(readCode(model)) };
-  }
-  const path = posix.join(folder, `db${style.extension}`);
-  const { code, notes, urlVariable } = await planDbFile({
-    ...project,
-    path,
-    style,
-    driver: db.driver,
-  });
-  const changes = planQueueFiles(
-    folder,
-    { path, importClause: "{ db }", code },
-    style,
-    tableOptions,
-  );
-  const note = `${db.reason}. The worker gets its own db in ${path}, to which your app's wrappers, logger and pool options do not apply.`;
-  return { worker, changes, notes: [note, ...notes], urlVariable };
 }
 
 function planMigrationStep(

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { posix } from "node:path";
 import { UsageError } from "../command.js";
 import type { FileChange } from "./app-files.js";
-import type { CodeStyle } from "./code-style.js";
+import { type CodeStyle, hasOnlyReferences } from "./code-style.js";
 import type { DbModule } from "./db-module.js";
 import { isSchemaFile, type KitConfig } from "./kit-config.js";
 import { type ResolvedTableOptions, TABLES, withoutDefaults } from "./table-options.js";
@@ -14,8 +14,12 @@ import { type ResolvedTableOptions, TABLES, withoutDefaults } from "./table-opti
  */
 export function chooseQueueFolder(model: string, config: KitConfig): string {
   let parent = model.startsWith("../") ? "." : posix.dirname(model);
+  // A referenced project may not import from a new top-level folder, which it does not list.
+  const dbFolder = new RegExp(
+    `${hasOnlyReferences() ? "/" : "(^|/)"}(db|database|drizzle|schemas?|models)$`,
+  );
   const isUnsuitable = (folder: string): boolean =>
-    /(^|\/)(db|database|drizzle|schemas?|models)$/.test(folder) ||
+    dbFolder.test(folder) ||
     ["queue", "queue/worker"].some((name) =>
       isSchemaFile(config, posix.join(folder, name + posix.extname(model))),
     );

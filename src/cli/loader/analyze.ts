@@ -16,7 +16,7 @@ export async function findFrameworkImport(file: string): Promise<string | undefi
     .catch((failure: Partial<esbuild.BuildFailure>) => failure);
   return errors
     .map(
-      ({ location }) => /["']((?:[#$]|~~|[\w-]+:)[^"']+)["']/.exec(location?.lineText ?? "")?.[1],
+      ({ location }) => /["']((?:[#$~]|@\/|[\w-]+:)[^"']+)["']/.exec(location?.lineText ?? "")?.[1],
     )
     .find((specifier) => specifier !== undefined);
 }

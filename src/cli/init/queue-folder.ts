@@ -1,0 +1,65 @@
+/** Plans the files of the queue's folder, on the app's db or a new one. */
+import { posix } from "node:path";
+import { type FileChange, readCode, toAppPath } from "./app-files.js";
+import { detectStyle } from "./code-style.js";
+import { findUrlVariable } from "./connection.js";
+import { planDbFile } from "./db-file.js";
+import type { DbChoice } from "./db-module.js";
+import { variablesIn } from "./expressions.js";
+import { toList } from "./kit-config.js";
+import type { Project } from "./next-step.js";
+import { listSchemaFiles } from "./schema-file.js";
+import type { ResolvedTableOptions } from "./table-options.js";
+import { chooseQueueFolder, planQueueFiles } from "./templates.js";
+
+export interface QueuePlan {
+  readonly changes: readonly FileChange[];
+  readonly notes: readonly string[];
+  readonly worker: string;
+  /** The variables that the worker's db reads. */
+  readonly variables: readonly string[];
+  readonly urlVariable: string | undefined;
+}
+
+export async function planQueue(
+  project: Project,
+  db: DbChoice,
+  tableOptions: ResolvedTableOptions,
+  {
+    dir,
+    "url-variable": chosen,
+  }: { readonly dir?: string; readonly "url-variable"?: string | undefined },
+): Promise<QueuePlan> {
+  const { sources, config, configFile } = project;
+  const model = db.module?.path ?? listSchemaFiles(sources, config)[0] ?? configFile;
+  const style = detectStyle(sources, model);
+  const folder = toAppPath(dir ?? chooseQueueFolder(model, config));
+  const worker = posix.join(folder, `worker${style.extension}`);
+  if (db.module !== undefined) {
+    const changes = planQueueFiles(folder, db.module, style, tableOptions);
+    const urlVariable = chosen ?? findUrlVariable(readCode(model));
+    return { worker, changes, notes: [], urlVariable, variables: toList(urlVariable) };
+  }
+  const path = posix.join(folder, `db${style.extension}`);
+  const { code, notes, urlVariable } = await planDbFile({
+    ...project,
+    path,
+    style,
+    driver: db.driver,
+    urlVariable: chosen,
+  });
+  const changes = planQueueFiles(
+    folder,
+    { path, importClause: "{ db }", code },
+    style,
+    tableOptions,
+  );
+  const note = `${db.reason}. The worker gets its own db in ${path}, to which your app's wrappers, logger and pool options do not apply.`;
+  return {
+    worker,
+    changes,
+    notes: [note, ...notes],
+    urlVariable,
+    variables: toList(urlVariable ?? variablesIn(code)),
+  };
+}
