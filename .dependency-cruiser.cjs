@@ -36,6 +36,8 @@ const PACKAGES = {
   "@opentelemetry/api": "otel/",
   pg: "cli/",
   esbuild: "cli/loader",
+  acorn: "cli/loader",
+  "get-tsconfig": "cli/loader",
   // The driver adapter loads postgres.js only if the app already uses it.
   postgres: "cli/|db/drivers/postgres-js",
 };

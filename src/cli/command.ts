@@ -25,6 +25,11 @@ export const stringOption = (value: string, about: string): CommandOption & { ty
 
 export type CommandOptions = Readonly<Record<string, CommandOption>>;
 
+/** Belongs to each command that loads the app. */
+export const BUNDLE_OPTION = {
+  "no-bundle": { type: "boolean", about: "Let your app's tsx, or the runtime, load your files" },
+} as const satisfies CommandOptions;
+
 export type OptionValues<O extends CommandOptions> = {
   readonly [K in keyof O]?: O[K]["type"] extends "boolean"
     ? boolean

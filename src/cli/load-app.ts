@@ -31,7 +31,7 @@ export async function loadApp(
 ): Promise<Pick<CheckJobsOptions, "queue" | "handlers"> & Pick<DashboardOptions, "schedules">> {
   assertNoTableFlags(command, context);
   const imported = await withAppEnvironment(context.findDatabase(), context.envFiles, () =>
-    importExports(files),
+    importExports(files, context),
   );
   // A worker stands for the queue and the handlers that it was created with.
   const modules = imported.map((exports) => {
@@ -78,7 +78,7 @@ export async function loadWorker(
   const { envFiles: env, urlVariable } = context;
   const environment = loadAppEnvironment({ env, urlVariable }, defaultMode);
   announceEnvFiles(environment);
-  const [exports = {}] = await importExports([file]);
+  const [exports = {}] = await importExports([file], context);
   const all = findWorkers(exports);
   const workers = all.filter((each): each is WorkerApi.Worker => typeof each !== "function");
   const [found, ...others] = workers.length > 0 ? workers : all;
@@ -119,11 +119,14 @@ function assertNoTableFlags(command: string, { options }: CommandContext): void 
 const DO_NOT_START = "Export the worker without calling start() or runUntilSignal().";
 const SLOW_IMPORT_MS = 10_000;
 
-async function importExports(files: readonly string[]): Promise<readonly ModuleExports[]> {
+async function importExports(
+  files: readonly string[],
+  { options }: CommandContext,
+): Promise<readonly ModuleExports[]> {
   const warning = `Still importing ${files.join(", ")}. Does it run a worker? ${DO_NOT_START}\n`;
   const timer = setTimeout(() => process.stderr.write(warning), SLOW_IMPORT_MS);
   unrefTimer(timer);
-  const modules = await importModules(files).finally(() => clearTimeout(timer));
+  const modules = await importModules(files, options).finally(() => clearTimeout(timer));
   // A CommonJS module's exports appear under `default`.
   return modules.map((exports) => ({ ...Object(exports["default"]), ...exports }));
 }

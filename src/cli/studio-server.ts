@@ -8,7 +8,13 @@ import type { AddressInfo } from "node:net";
 import process from "node:process";
 import { nodeListener } from "../base/node-listener.js";
 import { createDashboard, type DashboardOptions } from "../dashboard/create-dashboard.js";
-import { type CommandOptions, parseIntegerOption, stringOption, UsageError } from "./command.js";
+import {
+  BUNDLE_OPTION,
+  type CommandOptions,
+  parseIntegerOption,
+  stringOption,
+  UsageError,
+} from "./command.js";
 
 const DEFAULT_PORT = 4984;
 
@@ -16,6 +22,7 @@ const DEFAULT_PORT = 4984;
 export const STUDIO_OPTIONS = {
   port: stringOption("number", `Port to listen on (default: ${DEFAULT_PORT}, or any free port)`),
   open: { type: "boolean", about: "Open the URL in your browser" },
+  ...BUNDLE_OPTION,
 } as const satisfies CommandOptions;
 
 export function parsePort(text: string | undefined): number | undefined {

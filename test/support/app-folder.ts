@@ -20,14 +20,16 @@ export const allPackages = (): readonly string[] =>
   readdirSync(nodeModules).filter((name) => !name.startsWith("."));
 
 /**
- * Creates a temporary app folder that links only the given `packages` from this project.
+ * Creates a temporary app folder that links only the given `packages` from this project. esbuild
+ * stands for all the packages that the command line needs to load an app.
  *
  * @returns The folder's path. The caller must remove it.
  */
 export function createAppFolder(packages: readonly string[]): string {
   const folder = mkdtempSync(join(realpathSync(tmpdir()), "drizzle-queue-app-"));
   writeFileSync(join(folder, "package.json"), JSON.stringify({ type: "module" }));
-  for (const name of packages) {
+  const loaderPackages = packages.includes("esbuild") ? ["acorn", "get-tsconfig"] : [];
+  for (const name of new Set([...packages, ...loaderPackages])) {
     const link = join(folder, "node_modules", name);
     mkdirSync(dirname(link), { recursive: true });
     symlinkSync(join(nodeModules, name), link, "junction");

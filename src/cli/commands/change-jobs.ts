@@ -22,7 +22,7 @@ import {
 } from "../../admin-shared/arguments.js";
 import { formatList } from "../../admin-shared/finding.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
-import { parseDuration, UsageError } from "../command.js";
+import { BUNDLE_OPTION, parseDuration, UsageError } from "../command.js";
 import { confirm, confirmDeletion, isInteractive } from "../confirm.js";
 import { defineJobChangeCommand } from "../job-change-command.js";
 import { toPrintable } from "../output.js";
@@ -125,6 +125,7 @@ steps, add --keep-steps, --from-start or --from.`,
       about: "With --payload, the file that exports your queue (default: your worker)",
       requiresOneOf: ["payload"],
     },
+    { name: "no-bundle", about: BUNDLE_OPTION["no-bundle"].about, requiresOneOf: ["payload"] },
   ],
   states: ["failed", "cancelled"],
   async change({ admin, db, tables, ids, isExplicitSelection, flags, correction }) {

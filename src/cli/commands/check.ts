@@ -6,7 +6,7 @@ import {
   checkJobs,
   type JobsCheck,
 } from "../../admin/index.js";
-import { defineCommand, stringOption } from "../command.js";
+import { BUNDLE_OPTION, defineCommand, stringOption } from "../command.js";
 import { loadApp } from "../load-app.js";
 import { formatTable, joinParagraphs, type Terminal, toPrintable, wrapText } from "../output.js";
 import { findWorkerModule } from "../settings.js";
@@ -23,6 +23,7 @@ command is read-only and never prints payload values.`,
   options: {
     queue: stringOption("queue", "Check only the jobs in this queue"),
     served: stringOption("a,b", "Additional queues that workers serve but no job definition uses"),
+    ...BUNDLE_OPTION,
   },
   examples: ["check", "check src/queue.ts", "check dist/queue.js dist/handlers.js --json"],
   async run(context) {

@@ -6,7 +6,13 @@ import { inspect } from "node:util";
 import { awaitAtMost } from "../../base/time.js";
 import { getClient } from "../../db/destination.js";
 import type { StopOptions, StopReport } from "../../worker/index.js";
-import { type Command, defineCommand, parseDuration, stringOption } from "../command.js";
+import {
+  BUNDLE_OPTION,
+  type Command,
+  defineCommand,
+  parseDuration,
+  stringOption,
+} from "../command.js";
 import { type AppWorker, assertNoDatabaseFlags, loadWorker } from "../load-app.js";
 import { announceStart, readDatabaseName } from "../session.js";
 import { findWorkerModule } from "../settings.js";
@@ -29,6 +35,7 @@ Exit codes:
   130, 143  A second signal released the running jobs`,
   options: {
     "grace-period": stringOption("time", "How long a stop waits for running jobs (default: 30s)"),
+    ...BUNDLE_OPTION,
   },
   examples: ["worker", "worker src/queue/worker.ts --grace-period 25s"],
   async run(context) {

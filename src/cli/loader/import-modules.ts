@@ -1,93 +1,91 @@
-/** Imports the app's modules (ADR 0066). */
-import { existsSync, mkdtempSync, rmSync } from "node:fs";
+/** Imports the app's modules, as a bundle or file by file (ADR 0066). */
+import { existsSync } from "node:fs";
 import { createRequire } from "node:module";
-import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
+import { resolve } from "node:path";
 import process from "node:process";
 import { pathToFileURL } from "node:url";
 import { inspect } from "node:util";
 import * as esbuild from "esbuild";
 import { UsageError } from "../command.js";
-import { buildOptions } from "./build-options.js";
+import { importBundle, type ModuleExports, warn } from "./bundle.js";
 
-export type ModuleExports = Readonly<Record<string, unknown>>;
+export type { ModuleExports };
+
+/** A command's options, of which `BUNDLE_OPTION` matters here. */
+export type LoadOptions = { readonly "no-bundle"?: unknown };
 
 /** @throws {UsageError} If the file cannot be imported. The message has the cause. */
-export const importModule = async (file: string): Promise<ModuleExports> =>
-  (await importModules([file]))[0] ?? {};
+export const importModule = async (file: string, options?: LoadOptions): Promise<ModuleExports> =>
+  (await importModules([file], options))[0] ?? {};
 
 /**
  * Imports several files, which share the modules that they import.
  *
  * @throws {UsageError} If a file cannot be imported. The message has the cause.
  */
-export async function importModules(files: readonly string[]): Promise<readonly ModuleExports[]> {
+export async function importModules(
+  files: readonly string[],
+  options: LoadOptions = {},
+): Promise<readonly ModuleExports[]> {
   for (const file of files) assertExists(file);
+  const isUnbundled = options["no-bundle"] === true;
   try {
-    return await importBundle(files).catch((error: unknown) => {
-      if (!isBeyondEsbuild(error)) throw error;
-      return importUnbundled(files).catch(() => Promise.reject(error));
-    });
+    return await (isUnbundled ? importUnbundled(files) : importBundleOrFiles(files));
   } catch (error) {
-    throw new UsageError(`${files.join(", ")} could not be imported:\n${await describe(error)}`);
+    const lacksTsx = isUnbundled && IS_NODE && findTsx(files) === undefined;
+    const advice = lacksTsx
+      ? "\nWith --no-bundle, TypeScript and path aliases need tsx. Install it in your app."
+      : "";
+    throw new UsageError(
+      `${files.join(", ")} could not be imported:\n${await describe(error)}${advice}`,
+    );
   }
 }
 
-async function importBundle(files: readonly string[]): Promise<readonly ModuleExports[]> {
-  const folder = createBundleFolder(resolve(files[0] ?? ""));
+async function importBundleOrFiles(files: readonly string[]): Promise<readonly ModuleExports[]> {
   try {
-    const outfile = join(folder, "app.mjs");
-    await esbuild.build({ ...buildOptions(files), outfile, write: true });
-    // Otherwise its process would stay in memory for as long as a worker runs.
-    await esbuild.stop();
-    process.setSourceMapsEnabled?.(true);
-    return ((await import(pathToFileURL(outfile).href)) as { default: ModuleExports[] }).default;
-  } finally {
-    rmSync(folder, { recursive: true, force: true });
+    return await importBundle(files);
+  } catch (error) {
+    if (!isBeyondEsbuild(error)) throw error;
+    const modules = await importUnbundled(files).catch(() => Promise.reject(error));
+    warn(
+      `${files.join(", ")} failed as a bundle, and was loaded again without one. Some modules may have run twice. Pass --no-bundle.`,
+    );
+    return modules;
   }
-}
-
-/**
- * Prefers the app's node_modules, because some libraries, such as pino, resolve package names from
- * the file that calls them.
- */
-function createBundleFolder(file: string): string {
-  const packages = createRequire(file).resolve.paths("drizzle-queue")?.find(existsSync);
-  try {
-    if (packages !== undefined) return mkdtempSync(join(packages, ".drizzle-queue-"));
-  } catch {
-    // A container's files may be read-only.
-  }
-  return mkdtempSync(join(tmpdir(), "drizzle-queue-"));
 }
 
 /** esbuild cannot follow every computed import, such as of each file in a folder. */
 const isBeyondEsbuild = (error: unknown): boolean =>
-  /MODULE_NOT_FOUND|ERR_UNKNOWN_FILE_EXTENSION|not found in bundle|No loader is configured/.test(
+  /MODULE_NOT_FOUND|ERR_UNKNOWN_FILE_EXTENSION|ERR_UNSUPPORTED_|not found in bundle|No loader is configured/.test(
     inspect(error),
   );
 
+const IS_NODE = !("bun" in process.versions || "deno" in process.versions);
+
 /** Lets the runtime load the files, with the app's tsx if it has that. */
 async function importUnbundled(files: readonly string[]): Promise<readonly ModuleExports[]> {
-  await registerTsx(resolve(files[0] ?? ""));
+  const tsx = IS_NODE ? findTsx(files) : undefined;
+  if (tsx !== undefined) {
+    await import(tsx);
+    // As under the tsx command, `fork` can then run TypeScript too.
+    process.execArgv.push("--import", tsx);
+  }
   const modules: ModuleExports[] = [];
   for (const file of files) modules.push(await import(pathToFileURL(file).href));
   return modules;
 }
 
-export function assertExists(file: string): void {
-  if (!existsSync(file)) throw new UsageError(`File not found: ${resolve(file)}.`);
+function findTsx([file = ""]: readonly string[]): string | undefined {
+  try {
+    return pathToFileURL(createRequire(resolve(file)).resolve("tsx")).href;
+  } catch {
+    return undefined;
+  }
 }
 
-async function registerTsx(resolveFrom: string): Promise<void> {
-  if ("bun" in process.versions || "deno" in process.versions) return;
-  let loader: string;
-  try {
-    loader = createRequire(resolveFrom).resolve("tsx");
-  } catch {
-    return;
-  }
-  await import(pathToFileURL(loader).href);
+export function assertExists(file: string): void {
+  if (!existsSync(file)) throw new UsageError(`File not found: ${resolve(file)}.`);
 }
 
 async function describe(error: unknown): Promise<string> {
@@ -101,6 +99,14 @@ async function describe(error: unknown): Promise<string> {
     /\n\s+at .*(\bnode:|drizzle-queue-\w+[\\/]app\.mjs|[\\/]dist[\\/]cli[\\/]).*?( \{)?$/gm,
     "$2",
   );
-  const needsBun = /\bBun is not defined|'bun'|'bun:/.test(text);
-  return needsBun ? `${text}\nThis app needs Bun. Run: bunx --bun drizzle-queue` : text;
+  const [, advice] = ADVICE.find(([pattern]) => pattern.test(text)) ?? [];
+  return advice === undefined ? text : `${text}\n${advice}`;
 }
+
+const ADVICE: readonly (readonly [RegExp, string])[] = [
+  [/\bBun is not defined|'bun'|'bun:/, "This app needs Bun. Run: bunx --bun drizzle-queue"],
+  [
+    /'server-only'|imported from a Client Component/,
+    'Outside the bundle, "server-only" must be installed, and needs NODE_OPTIONS=--conditions=react-server.',
+  ],
+];

@@ -1,14 +1,14 @@
 import { rmSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { afterAll, expect, test } from "vitest";
-import { createAppFolder, installOwnPackage, writeAppFiles } from "../support/app-folder.js";
-import { openFixture } from "../support/fixture.js";
-import { withoutDatabaseLine } from "./command-line.js";
-import { startCli } from "./studio-process.js";
+import { createAppFolder, installOwnPackage, writeAppFiles } from "../../support/app-folder.js";
+import { openFixture } from "../../support/fixture.js";
+import { withoutDatabaseLine } from "../command-line.js";
+import { startCli } from "../studio-process.js";
 
 const fixture = await openFixture();
 const packages = ["drizzle-orm", "zod", "croner", "pg", "esbuild", "react", "react-dom", "hono"];
-const folder = createAppFolder([...packages, "tsx"]);
+const folder = createAppFolder([...packages, "tsx", "@opentelemetry/instrumentation"]);
 afterAll(async () => {
   rmSync(folder, { recursive: true });
   await fixture.close();
@@ -49,7 +49,11 @@ writeAppFiles(folder, {
 symlinkSync(join(folder, "packages/db"), join(folder, "node_modules/@acme/db"), "junction");
 
 /** Runs `check` from the monorepo's root, on a module of the web app with this source. */
-async function load(source: string): Promise<{ code: unknown; output: string }> {
+async function load(
+  source: string,
+  flags: string[] = [],
+  env = {},
+): Promise<{ code: unknown; output: string }> {
   writeAppFiles(folder, { "apps/web/src/main.ts": `export * from "../../../queue";\n${source}` });
   const cli = await startCli(folder, ["check", "apps/web/src/main.ts", "--url", fixture.url]);
   return { code: await cli.exited, output: withoutDatabaseLine(cli.output()) };
@@ -99,11 +103,6 @@ test.each([
     `const name = "zod"; console.log(typeof (await import(name)).z, import.meta.resolve(name).includes(name));`,
     "object true",
   ],
-  [
-    "a computed import of TypeScript, through the app's tsx",
-    `const name = "mail"; console.log(require(\`./jobs/\${name}\`).name);`,
-    "mail",
-  ],
 ])("loads %s", async (_, source, printed) => {
   const { code, output } = await load(source);
   expect({ code, line: output.split("\n")[0], output }).toMatchObject({ code: 0, line: printed });
@@ -112,10 +111,51 @@ test.each([
 test.each([
   ["a syntax error", `import "~/broken";`, /Unexpected ";"[^]*broken\.ts:2:10/],
   ["a missing package", `import "absent";`, /Could not resolve "absent"[^]*main\.ts:2/],
+  ["a missing export", `export { absent } from "zod";`, /"zod" does not provide .* "absent"/],
   ["an exception", `import "~/throws";`, /No key[^]*throws\.ts:3[^]*Vault is down/],
   ["Bun's globals", "Bun.env.HOME;", /Bun is not defined[^]*bunx --bun/],
 ])("shows the cause and location of %s", async (_, source, pattern) => {
   const { code, output } = await load(source);
   expect({ code, output }).toEqual({ code: 2, output: expect.stringMatching(pattern) });
   expect(output).not.toMatch(/tsx|external/);
+});
+
+test("an import that the bundle cannot follow loads through tsx, and asks for --no-bundle", async () => {
+  const source = `console.log("ran"); console.log(require(require("node:path").join(__dirname, "jobs", "mail")).name);`;
+  const { code, output } = await load(source);
+  expect({ code, output }).toEqual({ code: 0, output: expect.stringMatching(/^mail$/m) });
+  expect(output).toMatch(/main\.ts: require\(.*--no-bundle/);
+  const unbundled = await load(source, ["--no-bundle"]);
+  expect(unbundled.output.match(/^(ran$|mail$|Warning)/gm)).toEqual(["ran", "mail"]);
+});
+
+test("a preloaded OpenTelemetry instruments packages of each kind", async () => {
+  const esPackage = (path: string, entry: object) => ({
+    [`${path}/package.json`]: JSON.stringify({ type: "module", version: "1.0.0", ...entry }),
+    [`${path}/lib/main.js`]: `export const call = () => "missed";`,
+  });
+  writeAppFiles(folder, {
+    ...esPackage("node_modules/hoisted", { exports: "./lib/main.js" }),
+    ...esPackage("node_modules/lazy", { main: "./lib/main.js" }),
+    ...esPackage("packages/db/node_modules/@own/sdk", { exports: "./lib/main.js" }),
+    "node_modules/required/package.json": `{ "version": "1.0.0" }`,
+    "node_modules/required/index.js": `exports.call = () => "missed";`,
+    "packages/db/lib/sdk.ts": `export { call } from "@own/sdk";`,
+    "tracing.mjs": `import { register } from "node:module";
+      import { InstrumentationBase, InstrumentationNodeModuleDefinition } from "@opentelemetry/instrumentation";
+      register("@opentelemetry/instrumentation/hook.mjs", import.meta.url);
+      new (class extends InstrumentationBase {
+        init() {
+          return ["hoisted", "lazy", "@own/sdk", "required"].map((name) => new InstrumentationNodeModuleDefinition(
+            name, ["*"], (exports) => (this._wrap(exports, "call", () => () => "traced"), exports)));
+        }
+      })("test", "1.0.0", {});`,
+  });
+  const { output } = await load(
+    `import { call as a } from "hoisted"; import { call as b } from "required";
+     import { call as c } from "../../../packages/db/lib/sdk"; console.log(a(), b(), c(), (await import("lazy")).call());`,
+    [],
+    { NODE_OPTIONS: "--import ./tracing.mjs" },
+  );
+  expect(output).toContain("traced traced traced traced");
 });

@@ -1,0 +1,125 @@
+/** Keeps installed packages out of the bundle, so that there is one copy of each. */
+import { existsSync, readFileSync } from "node:fs";
+import { isBuiltin } from "node:module";
+import { dirname, extname, join } from "node:path";
+import process from "node:process";
+import { pathToFileURL } from "node:url";
+import type * as esbuild from "esbuild";
+import { resolveFrameworkModule } from "./framework-modules.js";
+import { memoize } from "./memoize.js";
+
+/** Where an import leads. The app's files are left to esbuild, which also watches them. */
+type Resolution = esbuild.OnResolveResult | "app" | "missing";
+
+export type Resolver = (
+  build: esbuild.PluginBuild,
+  args: esbuild.OnResolveArgs,
+) => Promise<Resolution>;
+
+export function setUpPackages(
+  build: esbuild.PluginBuild,
+  resolve: (args: esbuild.OnResolveArgs) => Promise<Resolution>,
+): void {
+  build.onResolve({ filter: /^/, namespace: "commonjs" }, ({ path }) => ({ path, external: true }));
+  // Through `require`, all of a package's exports can be imported by name, as with any bundler.
+  build.onLoad({ filter: /^/, namespace: "commonjs" }, ({ path }) => ({
+    contents: `module.exports = require(${JSON.stringify(path)});`,
+  }));
+  build.onResolve({ filter: /^[^.]|\.node$/ }, async (args) => {
+    // Plugins mark their own calls of `build.resolve`.
+    if (args.pluginData !== undefined) return undefined;
+    const found = await resolve(args);
+    if (found !== "missing") return found === "app" ? undefined : found;
+    // An optional package fails only if the code that needs it runs.
+    const otherwise = args.kind === "import-statement" ? undefined : { external: true };
+    return (await resolveFrameworkModule(build, args)) ?? otherwise;
+  });
+}
+
+/** Below the nearest folder with one of these, a bare specifier means the same everywhere. */
+const SCOPE_FILES = ["package.json", "tsconfig.json", "jsconfig.json", "node_modules"];
+
+/** Each `build.resolve` reads the folders and their configs anew, so results are remembered. */
+export function createResolver(): Resolver {
+  const results = new Map<string, Promise<Resolution>>();
+  const findScope: (folder: string) => string = memoize((folder) =>
+    dirname(folder) === folder || SCOPE_FILES.some((name) => existsSync(join(folder, name)))
+      ? folder
+      : findScope(dirname(folder)),
+  );
+  return (build, args) => {
+    const { path, kind, resolveDir } = args;
+    const scope = path.startsWith(".") ? resolveDir : findScope(resolveDir);
+    const key = JSON.stringify([path, kind, scope, args.with]);
+    const result = results.get(key) ?? resolvePackage(build, args);
+    results.set(key, result);
+    return result;
+  };
+}
+
+async function resolvePackage(
+  build: esbuild.PluginBuild,
+  { path: specifier, kind, importer, resolveDir, with: attributes }: esbuild.OnResolveArgs,
+): Promise<Resolution> {
+  if (isBuiltin(specifier) || /^(bun$|(bun|npm|jsr):)/.test(specifier)) return { external: true };
+  const options = { kind, importer, resolveDir, pluginData: resolvePackage };
+  const { path, errors, external, suffix } = await build.resolve(specifier, options);
+  if (errors.length > 0) return "missing";
+  const isText = suffix === "?raw" || attributes["type"] === "text";
+  if (external || isText || !isInstalledCode(specifier, path)) return "app";
+  return linkInstalled(specifier, path, kind);
+}
+
+const isInstalledCode = (specifier: string, path: string): boolean =>
+  /\.([cm]?js|node)$/.test(path) &&
+  (/[\\/]node_modules[\\/]|\.node$/.test(path) || /^drizzle-queue(\/|$)/.test(specifier));
+
+function linkInstalled(specifier: string, path: string, kind: esbuild.ImportKind): Resolution {
+  const manifest = readManifest(dirname(path));
+  if (needsBundler(manifest)) return "app";
+  // An absolute path works from the bundle's folder, and with pnpm's isolated packages.
+  if (kind.startsWith("require")) return { path, external: true };
+  if (!isEsModule(path, manifest)) return { path, namespace: "commonjs" };
+  const url = pathToFileURL(path);
+  if (canImportByName(specifier, path)) url.hash = specifier;
+  return { path: `${ES_PACKAGE}${url.href}`, external: true };
+}
+
+/** Marks an installed ES module. Its URL follows, and after "#" the name to import it by, if any. */
+export const ES_PACKAGE = "package:";
+
+/**
+ * Tracers recognise an ES module by the name under which it is imported. But Node knows neither
+ * aliases, nor the `module` field, nor files without their extension.
+ */
+function canImportByName(specifier: string, path: string): boolean {
+  if ("bun" in process.versions || "deno" in process.versions) return false;
+  const [name = ""] = /^(@[^/]+\/)?[^/]+/.exec(specifier) ?? [];
+  const folder = join("/node_modules", name, "/");
+  if (!path.includes(folder)) return false;
+  const root = path.slice(0, path.lastIndexOf(folder) + folder.length);
+  const { exports, main = "index.js" } = readManifest(root);
+  return Boolean(exports) || path === join(root, specifier.slice(name.length) || main);
+}
+
+interface Manifest {
+  readonly type?: string;
+  readonly main?: string;
+  readonly exports?: unknown;
+  readonly dependencies?: object;
+  readonly peerDependencies?: object;
+}
+
+function readManifest(folder: string): Manifest {
+  const file = join(folder, "package.json");
+  if (existsSync(file)) return JSON.parse(readFileSync(file, "utf8").replace(/^\uFEFF/, ""));
+  return dirname(folder) === folder ? {} : readManifest(dirname(folder));
+}
+
+const needsBundler = ({ dependencies, peerDependencies }: Manifest): boolean =>
+  "server-only" in { ...dependencies, ...peerDependencies };
+
+const isEsModule = (path: string, { type }: Manifest): boolean =>
+  extname(path) === ".js"
+    ? type === "module" || /^(import|export)\s*[\s{*]/m.test(readFileSync(path, "utf8"))
+    : extname(path) === ".mjs";

@@ -1,0 +1,133 @@
+/** The functions that a bundle calls while it runs, which it knows as `__runtime`. */
+import { createRequire, isBuiltin, Module } from "node:module";
+import { basename, dirname } from "node:path";
+import process from "node:process";
+import { fileURLToPath, pathToFileURL } from "node:url";
+import { expandSpecifier, isFile, listCandidates } from "./app-paths.js";
+
+export const RUNTIME_KEY = "drizzle-queue.loader";
+
+export const installRuntime = (): boolean =>
+  Reflect.set(globalThis, Symbol.for(RUNTIME_KEY), { scopeOf, loadPackage, linkPackage });
+
+/** The bundled files that one computed import may mean, by path. */
+type ImportTable = Readonly<Record<string, () => unknown>>;
+
+/** Returns what depends on a file's location. The file knows it as `__source`. */
+function scopeOf(file: string, resolveInBundle: (specifier: string) => string): object {
+  const nativeRequire = createRequire(file);
+  const url = pathToFileURL(file).href;
+  const findFile = (specifier: string, table: ImportTable = {}): string | undefined =>
+    (isBuiltin(specifier) ? [] : expandSpecifier(specifier, file))
+      .flatMap(listCandidates)
+      .find((path) => path in table || isFile(path));
+  const resolvePath = (specifier: string, options?: { paths?: string[] }): string =>
+    nativeRequire.resolve((!options && findFile(specifier)) || specifier, options);
+  const resolveUrl = (specifier: string): string => {
+    const found = specifier.endsWith("/") ? undefined : findFile(specifier);
+    if (found !== undefined) return pathToFileURL(found).href;
+    if (specifier.startsWith(".")) return new URL(specifier, url).href;
+    try {
+      return resolveInBundle(specifier);
+    } catch {
+      return pathToFileURL(resolvePath(specifier)).href;
+    }
+  };
+  // `require` also finds a file without its extension.
+  const importUnbundled = (specifier: string, options?: object): Promise<object> =>
+    importFrom(file, specifier, options).catch((error: unknown) => {
+      if (!/^ERR_(MODULE_NOT_FOUND|UNSUPPORTED_DIR)/.test(Object(error).code)) throw error;
+      try {
+        return import(pathToFileURL(resolvePath(specifier)).href);
+      } catch {
+        throw error;
+      }
+    });
+  return {
+    meta: {
+      url,
+      filename: file,
+      dirname: dirname(file),
+      resolve: resolveUrl,
+      env: META_ENV,
+      // Bun's names.
+      path: file,
+      dir: dirname(file),
+      file: basename(file),
+      require: nativeRequire,
+    },
+    nativeRequire,
+    resolvePath: Object.assign(resolvePath, nativeRequire.resolve),
+    require(table: ImportTable, specifier: string): unknown {
+      const path = findFile(specifier, table) ?? "";
+      if (table[path] !== undefined) return table[path]();
+      return nativeRequire(path.endsWith(".json") ? path : specifier);
+    },
+    async import(table: ImportTable, target: string | URL, options?: object): Promise<unknown> {
+      const specifier = String(target);
+      const bundled = table[findFile(specifier.replace(/\?raw$/, ""), table) ?? ""];
+      if (bundled !== undefined) return bundled();
+      if (!specifier.endsWith(".json")) return importUnbundled(specifier, options);
+      const data: object = nativeRequire(resolvePath(specifier));
+      return { ...data, default: data };
+    },
+  };
+}
+
+/** Runs `import()` as if in `file`. Node has no stable function for that. */
+function importFrom(file: string, specifier: string, options?: object): Promise<object> {
+  const module = new Module(file) as Module & { _compile(code: string, file: string): void };
+  module.filename = file;
+  module._compile("module.exports = (specifier, options) => import(specifier, options);", file);
+  return module.exports(specifier, options);
+}
+
+function readViteConstants(): Record<string, unknown> {
+  const MODE = process.env["NODE_ENV"] || "development";
+  return { MODE, PROD: MODE === "production", DEV: MODE !== "production", SSR: true };
+}
+
+/** `import.meta.env` is the live `process.env`, as in Bun, with the constants that Vite adds. */
+const META_ENV: Record<string, unknown> = new Proxy(
+  {},
+  {
+    get: (_, name: string) => process.env[name] ?? readViteConstants()[name],
+    set: (_, name, value) => Reflect.set(process.env, name, value),
+    deleteProperty: (_, name) => Reflect.deleteProperty(process.env, name),
+    has: (_, name: string) => META_ENV[name] !== undefined,
+    ownKeys: () => Object.keys({ ...readViteConstants(), ...process.env }),
+    getOwnPropertyDescriptor: (_, name: string) =>
+      name in META_ENV
+        ? { value: META_ENV[name], enumerable: true, configurable: true, writable: true }
+        : undefined,
+  },
+);
+
+const loadedPackages = new Map<string, object>();
+
+/** Imports an installed ES module, by the name after the "#" of its URL if there is one. */
+async function loadPackage(url: string, importedNames: readonly string[] = []): Promise<object> {
+  const path = fileURLToPath(url);
+  const [, name] = url.split("#");
+  const namespace: object =
+    loadedPackages.get(url) ??
+    // A package's own files find it under its name, whatever the package manager.
+    (await (name === undefined ? import(url) : importFrom(`${path}.cjs`, decodeURI(name))));
+  const missing = importedNames.find((each) => !(each in namespace));
+  if (missing !== undefined)
+    throw new SyntaxError(`"${name ?? path}" does not provide an export named "${missing}".`);
+  loadedPackages.set(url, namespace);
+  return namespace;
+}
+
+/** Gives the bundle's stand-in for an installed ES module that module's live exports. */
+function linkPackage(url: string, standIn: object): void {
+  const path = fileURLToPath(url);
+  const namespace: object = loadedPackages.get(url) ?? createRequire(path)(path);
+  Object.setPrototypeOf(standIn, null);
+  for (const name of Reflect.ownKeys(namespace))
+    Object.defineProperty(standIn, name, {
+      get: () => Reflect.get(namespace, name),
+      enumerable: typeof name === "string",
+    });
+}

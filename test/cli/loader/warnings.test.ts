@@ -1,0 +1,84 @@
+import { expect, test } from "vitest";
+import { loadFiles } from "./in-process.js";
+
+const OTHER_FILES = {
+  "mails/a.ts": "export {};",
+  "drafts/broken.ts": "const = ;",
+  "mail.css": "",
+};
+const inHandler = (call: string) => ({
+  ...OTHER_FILES,
+  "main.ts": `export * from "./handler";`,
+  "handler.ts": `import { createRequire } from "node:module"; export const run = async (name: string) => { ${call} };`,
+});
+
+test.each([
+  "import(name)",
+  `import(join(__dirname, "mails", name))`,
+  `import(pathToFileURL(name).href)`,
+  `import("./mails/a.ts?v=" + name)`,
+  `import("@acme/mails/" + name)`,
+  `import("./drafts/" + name)`,
+  `let path = "zod"; path = name; import(path)`,
+  "require(name)",
+  `const load = createRequire(import.meta.url); load("./mails/a")`,
+  `const require = createRequire(import.meta.url); require("./mails/a")`,
+  `fork(new URL("./mails/a.ts", import.meta.url))`,
+  `const file = join(__dirname, "mails/a.ts"); new Worker(file)`,
+])("%s warns at startup, with the file and the flag", async (call) => {
+  const { warnings } = await loadFiles(inHandler(call));
+  expect(warnings).toEqual([expect.stringMatching(/handler\.ts: .*--no-bundle/)]);
+});
+
+test.each([
+  [`import.meta.glob("./mails/*.ts")`, "only Vite"],
+  [`import("./mail.css?inline")`, "Only your bundler"],
+])("%s warns that it needs the app's bundler", async (call, text) => {
+  const { warnings } = await loadFiles(inHandler(call));
+  expect(warnings).toEqual([expect.stringMatching(`handler\\.ts: .*${text}`)]);
+});
+
+test.each([
+  `import("./mails/" + name)`,
+  `import(name ? "./mails/a" : "absent")`,
+  `import("dates/" + name)`,
+  `const optional = "@scope/absent"; import(optional)`,
+  `require(join(name, "package.json"))`,
+  `createRequire(import.meta.url)("fs/promises")`,
+  `new Worker(new URL("./thread.js", import.meta.url))`,
+  `new Worker("mails", () => {})`,
+])("%s does not warn", async (call) => {
+  expect((await loadFiles(inHandler(call))).warnings).toEqual([]);
+});
+
+test("an app's own function named require is left alone", async () => {
+  const { exports, warnings } = await loadFiles({
+    "main.ts": `function require(role: string) { return role.length; }
+      export const lengths = ["admin"].map((role) => require(role));`,
+  });
+  expect([exports["lengths"], warnings]).toEqual([[5], []]);
+});
+
+test("an app still loads if a computed import matches a file that does not compile", async () => {
+  const { exports, warnings } = await loadFiles({
+    ...OTHER_FILES,
+    "mails/a.ts": `export default "mail" as string;`,
+    "main.ts": `export const draft = (name: string) => import("./drafts/" + name);
+      export const { default: mail } = await import("./mails/" + ["a"].join() + ".ts");`,
+  });
+  expect([exports["mail"], warnings]).toEqual(["mail", [expect.stringContaining("./drafts/")]]);
+});
+
+test.each([
+  ["at startup", `import "./prices";`],
+  ["in a lazy import", `export const run = () => import("./prices");`],
+])("a cycle that reads a constant too early %s warns, and still loads", async (_, main) => {
+  const { warnings } = await loadFiles({
+    "main.ts": main,
+    "prices.ts": `export * from "./totals"; export const { rate } = { rate: 2 };`,
+    "totals.ts": `import { rate } from "./prices"; export const total = rate * 10;`,
+  });
+  expect(warnings).toEqual([
+    expect.stringMatching(/totals\.ts reads rate before .*prices\.ts .*--no-bundle/),
+  ]);
+});
