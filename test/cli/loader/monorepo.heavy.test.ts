@@ -55,7 +55,11 @@ async function load(
   env = {},
 ): Promise<{ code: unknown; output: string }> {
   writeAppFiles(folder, { "apps/web/src/main.ts": `export * from "../../../queue";\n${source}` });
-  const cli = await startCli(folder, ["check", "apps/web/src/main.ts", "--url", fixture.url]);
+  const cli = await startCli(
+    folder,
+    ["check", "apps/web/src/main.ts", "--url", fixture.url, ...flags],
+    env,
+  );
   return { code: await cli.exited, output: withoutDatabaseLine(cli.output()) };
 }
 
