@@ -111,7 +111,10 @@ function inferVariable(
   const app = askApp(options, variables);
   if (app === undefined) return checkAgainstConfig(options, standard, others);
   if (isSameDatabase(app.value, standard.value)) return standard;
-  if (standard.file !== undefined) return app;
+  if (standard.file !== undefined) {
+    tell(`Ignored ${describeSource(standard)}, which your worker does not use.`);
+    return app;
+  }
   // Scripts choose a database through DATABASE_URL, whichever variable their app reads.
   tell(
     `The shell's DATABASE_URL overrides your app's database, ${describe(app)}. Unset it to use that.`,

@@ -263,7 +263,7 @@ describe("worker", () => {
       void runUntilSignal(createWorker({ queue: idle, db, handlers: { idle() {} } }));`;
     const slow = `console.log("running"); await new Promise((end) => process.once("SIGTERM", () => setTimeout(end, 400)));`;
     writeAppFiles(folder, {
-      "db.ts": dbFile("node-postgres").replace("process.exit(0);", ""),
+      "db.ts": dbFile("node-postgres").replace(/process\.exit\(0\);|setInterval.*/g, ""),
       "handlers.ts": handlersFile(slow),
       "worker.ts": workerFile("createWorker(options)") + other,
     });

@@ -1,5 +1,5 @@
 import { EventEmitter } from "node:events";
-import { expect, test, vi } from "vitest";
+import { expect, test } from "vitest";
 import { holdSignals } from "../../src/cli/signals.js";
 
 test.each(["SIGINT", "SIGTERM"] as const)(
@@ -10,7 +10,7 @@ test.each(["SIGINT", "SIGTERM"] as const)(
     const listener = (name: string) => () => void calls.push(name);
     const removed = listener("removed");
     target.on(signal, listener("preloaded")).once(signal, listener("preloaded once"));
-    const signals = holdSignals(vi.fn(), target);
+    const signals = holdSignals(listener("loading"), target);
     await Promise.resolve(target.once(signal, listener("imported once")).on(signal, removed));
     signals.markLoaded(listener("command"));
     await Promise.resolve(target.on(signal, listener("late")).once(signal, listener("handler")));
