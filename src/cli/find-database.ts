@@ -29,6 +29,7 @@ export interface DatabaseOptions extends EnvironmentOptions {
   readonly worker?: string | undefined;
   /** If true, the `--env` files may be meant for the app alone, and need not name a database. */
   readonly importsApp?: boolean;
+  readonly isJson?: boolean;
 }
 
 const DEFAULT_VARIABLE = "DATABASE_URL";
@@ -47,8 +48,14 @@ export function findDatabase(options: DatabaseOptions): { url: string; urlVariab
   const chosen =
     options.url === undefined ? findVariable(options) : { name: "--url", value: options.url };
   const url = normalizeUrl(chosen.value, describeSource(chosen));
-  tell(`Using ${describe(chosen)}.`);
+  if (!isQuiet(options, chosen)) tell(`Using ${describe(chosen)}.`);
   return { url, urlVariable: ["--url", APP_DB].includes(chosen.name) ? urlVariable : chosen.name };
+}
+
+/** A script may parse stdout and stderr together, so `--json` does not state the obvious. */
+function isQuiet({ isJson, isReadOnly, env }: DatabaseOptions, { name, file }: Variable): boolean {
+  const changesFoundDatabase = !isReadOnly && file !== undefined && env === undefined;
+  return isJson === true && ["--url", DEFAULT_VARIABLE].includes(name) && !changesFoundDatabase;
 }
 
 /** Names the database of `dev` or `worker`, and warns if package.json leads to another. */
@@ -124,7 +131,7 @@ function inferVariable(
 
 /** The Drizzle config is enough to doubt DATABASE_URL, but may itself name a deployed database. */
 function checkAgainstConfig(
-  { env }: DatabaseOptions,
+  { env, isJson }: DatabaseOptions,
   standard: Variable,
   others: readonly Variable[],
 ): Variable {
@@ -139,7 +146,10 @@ function checkAgainstConfig(
     others.some(({ name }) => words.has(name))
   )
     throw severalDatabases([standard, ...others], HOW_TO_CHOOSE);
-  tell(`Ignored ${others.map(describeSource).join(" and ")}. To choose, pass --url-variable NAME.`);
+  if (!isJson)
+    tell(
+      `Ignored ${others.map(describeSource).join(" and ")}. To choose, pass --url-variable NAME.`,
+    );
   return standard;
 }
 

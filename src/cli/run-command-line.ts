@@ -69,6 +69,7 @@ function toDatabaseOptions(
     url,
     env: values["env"] as string[] | undefined,
     urlVariable: variable ?? settings.urlVariable,
+    isJson: values["json"] === true,
     hasVariableFlag: variable !== undefined,
     worker: settings.worker ?? file,
     isReadOnly: isReadOnly === true || values["read-only"] === true,

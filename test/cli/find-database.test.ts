@@ -96,6 +96,17 @@ test.each(["u:77#77@h/a", "u:77/77@h/a", "u:77?77@h/a", "u:77@77@h/a", "h:1,i:2/
   },
 );
 
+test.each<[Case, string]>([
+  [{ url: A }, ""],
+  [{ shell: { DATABASE_URL: A } }, ""],
+  [{ env: [".env"] }, ""],
+  [{ isReadOnly: true }, ""],
+  [{}, "Using u@h/a, from DATABASE_URL in .env.\n"],
+])("with --json and %j, prints %j", (options, text) => {
+  find(`DATABASE_URL=${A}\nOTHER=${B}`, { ...options, isJson: true });
+  expect(printed).toBe(text);
+});
+
 test("reads the URL of a db that is built from parts", () => {
   const connection = { host: "h", port: 1, user: "u", password: "p@/", database: "a" };
   const client = new pg.Client(connection);
