@@ -132,7 +132,6 @@ test.each<[string, Files, RegExp]>([
   ['{ APP_KEY } from "$env/static/public"', {}, /has no APP_KEY/],
   ['{ env } from "$env/dynamic/public"', config("env: { publicPrefix }"), /plain string/],
   ['{ version } from "$app/environment"', config("version: { name: hash() }"), /is computed/],
-  ['{ APP_KEY } from "$app/env/private"', {}, /no src\/env\.ts/],
   [
     '{ APP_SIZE } from "$app/env/private"',
     declare("APP_UNSET: {}, APP_KEY: { schema: z.url() }, APP_SIZE: { schema: async () => 1 }"),
@@ -145,6 +144,7 @@ test.each<[string, Files, RegExp]>([
 
 test.each([
   ["$app/server", "in the payload"],
+  ["$app/env/private", "no src/env.ts"],
   ["$lib/absent", "no ./src/lib/absent"],
   ["$db/schema", "svelte-kit sync"],
   ["@ui/button", "svelte-kit sync"],

@@ -88,8 +88,13 @@ export async function resolveFrameworkModule(
   const { path, kind, resolveDir } = args;
   if (kind === "require-resolve") return undefined;
   const root = findAppRoot(resolveDir);
-  if (ENV_MODULE_PATTERN.test(path)) return { path, namespace: "sveltekit", pluginData: root };
-  if (/^\$lib(\/|$)/.test(path)) return await resolveLib(build, args, root);
+  if (ENV_MODULE_PATTERN.test(path)) {
+    const [problem] = loadEnvModule(path, root).errors ?? [];
+    return problem?.text
+      ? refuse(args, problem.text)
+      : { path, namespace: "sveltekit", pluginData: root };
+  }
+  if (/^\$lib(\/|$)/.test(path)) return resolveLib(build, args, root);
   const [, owner, advice] = UNAVAILABLE_MODULES.find(([pattern]) => pattern.test(path)) ?? [];
   if (owner !== undefined) return refuse(args, `It exists only inside ${owner}. ${advice}.`);
   if (!isConfiguredAlias(path, root)) return undefined;
