@@ -1,7 +1,7 @@
 /** The `init` command, which adds a queue to a Drizzle app without connecting to its database. */
 import { existsSync } from "node:fs";
 import type { TableOptions } from "../../db/table-names.js";
-import { type CommandResult, defineCommand, stringOption } from "../command.js";
+import { BUNDLE_OPTION, type CommandResult, defineCommand, stringOption } from "../command.js";
 import { writeChange } from "../init/app-files.js";
 import { type InitPlan, planInit } from "../init/plan.js";
 import { joinParagraphs, wrapText } from "../output.js";
@@ -22,6 +22,7 @@ The command does not connect to a database, and overwrites nothing. A second run
       "Where to write the job and the worker (default: queue, beside db)",
     ),
     push: { type: "boolean", about: "Generate no migration, because the app uses push" },
+    ...BUNDLE_OPTION,
   },
   examples: ["init", "init --dry-run", "init --db src/db/client.ts --schema jobs"],
   async run(context) {

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { posix } from "node:path";
 import process from "node:process";
 import { UsageError } from "../command.js";
-import { importModule, type ModuleExports } from "../loader/import-modules.js";
+import { importModule, type LoadOptions, type ModuleExports } from "../loader/import-modules.js";
 import {
   blankComments,
   type FileChange,
@@ -77,7 +77,7 @@ export function findConfigFile(option: string | undefined, scripts: readonly str
   );
 }
 
-async function importConfig(file: string): Promise<ModuleExports> {
+async function importConfig(file: string, options?: LoadOptions): Promise<ModuleExports> {
   const advice = `init runs ${file}, as drizzle-kit does. If that needs variables, set them in .env, or name their file with --env <file>. Nothing was changed.`;
   // Some validators of variables end the process instead of throwing.
   const advise = (): boolean => process.stderr.write(`\n${advice}\n`);
@@ -86,7 +86,7 @@ async function importConfig(file: string): Promise<ModuleExports> {
   const write: unknown = Reflect.get(process.stdout, "write");
   process.stdout.write = process.stderr.write.bind(process.stderr);
   try {
-    return await importModule(file);
+    return await importModule(file, options);
   } catch (error) {
     const message = (error as Error).message
       .replaceAll(/(:\/\/[^\s:/]*:)\S+@/g, "$1***@")
@@ -99,11 +99,13 @@ async function importConfig(file: string): Promise<ModuleExports> {
 }
 
 /** @throws {UsageError} If the file does not load, or is not for PostgreSQL. */
-export async function readKitConfig(file: string): Promise<KitConfig> {
+export async function readKitConfig(file: string, options?: LoadOptions): Promise<KitConfig> {
   if (!existsSync(file)) throw new UsageError(`File not found: ${file}.`);
   // Explains a wrong encoding better than the syntax error would.
   readText(file);
-  const exports = file.endsWith(".json") ? { default: readJson(file) } : await importConfig(file);
+  const exports = file.endsWith(".json")
+    ? { default: readJson(file) }
+    : await importConfig(file, options);
   const config = (exports["default"] ?? exports) as KitConfig;
   if (config.dialect === "postgresql") return config;
   throw new UsageError(

@@ -54,6 +54,7 @@ export interface InitFlags {
   readonly "url-variable"?: string | undefined;
   readonly env?: readonly string[] | undefined;
   readonly push?: boolean;
+  readonly "no-bundle"?: boolean;
 }
 
 export interface InitPlan {
@@ -71,7 +72,7 @@ export async function planInit(flags: InitFlags, chosen: TableOptions): Promise<
   const db = await chooseDb(ownSources, flags);
   const warnings = checkPackages(db);
   const knownVariables = Object.keys(process.env);
-  const config = await readKitConfig(configFile);
+  const config = await readKitConfig(configFile, flags);
   const sources = addSources(ownSources, [
     ...toList(config.schema),
     flags["schema-file"],

@@ -2,26 +2,15 @@
 import { statSync } from "node:fs";
 import { dirname, isAbsolute, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
-import { createPathsMatcher, getTsconfig } from "get-tsconfig";
-import { memoize } from "./memoize.js";
+import { expandAlias } from "./aliases.js";
 
 /** Returns the absolute paths that a relative path or an alias may mean in a file. */
 export function expandSpecifier(specifier: string, importer: string): readonly string[] {
   if (specifier.startsWith("file:")) return [fileURLToPath(specifier)];
   if (/^\.\.?(\/|$)/.test(specifier) || isAbsolute(specifier))
     return [resolve(dirname(importer), specifier)];
-  return (getAliases(dirname(importer))?.(specifier) ?? []).map((path) => resolve(path));
+  return expandAlias(specifier, importer);
 }
-
-const getAliases = memoize((folder): ReturnType<typeof createPathsMatcher> => {
-  try {
-    const config = getTsconfig(folder) ?? getTsconfig(folder, "jsconfig.json");
-    return config && createPathsMatcher(config);
-  } catch {
-    // The config that it extends may be generated, or a development dependency.
-    return null;
-  }
-});
 
 const EXTENSIONS = [".tsx", ".ts", ".jsx", ".js", ".json"];
 

@@ -15,11 +15,14 @@ export const ENTRY_NAME = "drizzle-queue-entry.js";
 
 /** What builds of the same files share. Both functions remember their results. */
 export interface BuildCache {
+  /** If false, the bundle omits the lazy imports that esbuild cannot resolve by itself. */
+  readonly followsAllImports: boolean;
   readonly resolve: Resolver;
   readonly loadSource: SourceLoader;
 }
 
 export const createBuildCache = (followsAllImports: boolean = true): BuildCache => ({
+  followsAllImports,
   resolve: createResolver(),
   loadSource: createSourceLoader(followsAllImports),
 });
@@ -64,7 +67,7 @@ function setUpPlugin(build: esbuild.PluginBuild, shared: BuildCache | undefined)
   });
   setUpAssets(build);
   setUpFrameworkModules(build);
-  setUpPackages(build, (args) => cache.resolve(build, args));
+  setUpPackages(build, (args) => cache.resolve(build, args), shared?.followsAllImports ?? true);
   build.onLoad({ filter: /\.[cm]?[jt]sx?$/, namespace: "file" }, ({ path }) =>
     cache.loadSource(path, build),
   );

@@ -1,10 +1,12 @@
 /** Keeps installed packages out of the bundle, so that there is one copy of each. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readFileSync, realpathSync } from "node:fs";
 import { isBuiltin } from "node:module";
 import { dirname, extname, join } from "node:path";
 import process from "node:process";
 import { pathToFileURL } from "node:url";
 import type * as esbuild from "esbuild";
+import { expandAlias } from "./aliases.js";
+import { isFile, listCandidates } from "./app-paths.js";
 import { resolveFrameworkModule } from "./framework-modules.js";
 import { memoize } from "./memoize.js";
 
@@ -19,6 +21,7 @@ export type Resolver = (
 export function setUpPackages(
   build: esbuild.PluginBuild,
   resolve: (args: esbuild.OnResolveArgs) => Promise<Resolution>,
+  followsAllImports: boolean,
 ): void {
   build.onResolve({ filter: /^/, namespace: "commonjs" }, ({ path }) => ({ path, external: true }));
   // Through `require`, all of a package's exports can be imported by name, as with any bundler.
@@ -30,10 +33,27 @@ export function setUpPackages(
     if (args.pluginData !== undefined) return undefined;
     const found = await resolve(args);
     if (found !== "missing") return found === "app" ? undefined : found;
+    const supplied = resolveReferencedAlias(args) ?? (await resolveFrameworkModule(build, args));
+    if (args.kind === "import-statement") return supplied;
     // An optional package fails only if the code that needs it runs.
-    const otherwise = args.kind === "import-statement" ? undefined : { external: true };
-    return (await resolveFrameworkModule(build, args)) ?? otherwise;
+    if (supplied?.path === undefined || followsAllImports) return supplied ?? { external: true };
+    const text = `Importing "${args.path}" will fail, because a lazily imported file does not compile. Import it statically to see the error.`;
+    return { external: true, warnings: [{ text }] };
   });
+}
+
+function resolveReferencedAlias({
+  path: specifier,
+  importer,
+  namespace,
+}: esbuild.OnResolveArgs): esbuild.OnResolveResult | undefined {
+  const [, name = "", suffix = ""] = /^([^?]*)(.*)/.exec(specifier) ?? [];
+  const paths = namespace === "file" ? expandAlias(name, importer) : [];
+  const path = paths.flatMap(listCandidates).find(isFile);
+  // Nuxt's projects map its virtual modules to declarations, and to its own package.
+  if (path === undefined || /\.d\.[cm]?ts$|[\\/](node_modules|\.nuxt)[\\/]/.test(path))
+    return undefined;
+  return { path: realpathSync(path), suffix };
 }
 
 /** Below the nearest folder with one of these, a bare specifier means the same everywhere. */

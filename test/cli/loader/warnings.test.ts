@@ -82,3 +82,25 @@ test.each([
     expect.stringMatching(/totals\.ts reads rate before .*prices\.ts .*--no-bundle/),
   ]);
 });
+
+test("aliases come from the referenced project that includes the file", async () => {
+  const project = (include: string, folder: string) =>
+    JSON.stringify({ include: [include], compilerOptions: { paths: { "~/*": [`${folder}/*`] } } });
+  const { exports, warnings } = await loadFiles({
+    "tsconfig.json": `{ "files": [], "references": [{ "path": "./absent" }, { "path": "./tools.json" }, { "path": "./app.json" }] }`,
+    "tools.json": project("tools", "./tools"),
+    "app.json": project("*.ts", "./app"),
+    "tools/name.ts": `export const name = "tools";`,
+    "app/name.ts": `export const name = "app";`,
+    "main.ts": `export { name } from "~/name";`,
+  });
+  expect([exports["name"], warnings]).toEqual(["app", []]);
+});
+
+test("an app still loads if a lazy import from $lib does not compile", async () => {
+  const { warnings } = await loadFiles({
+    "src/lib/request.ts": `export * from "$app/server";`,
+    "main.ts": `export const run = () => import("$lib/request");`,
+  });
+  expect(warnings).toEqual([expect.stringMatching(/main\.ts: .*\$lib\/request.* will fail/)]);
+});
