@@ -3,6 +3,7 @@ import { statSync } from "node:fs";
 import { dirname, isAbsolute, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { expandAlias } from "./aliases.js";
+import { orNone } from "./or-none.js";
 
 /** Returns the absolute paths that a relative path or an alias may mean in a file. */
 export function expandSpecifier(specifier: string, importer: string): readonly string[] {
@@ -32,10 +33,5 @@ export const listSpellings = (file: string): readonly string[] => [
   file.replace(/\/index\.([jt]sx?|json)$/, ""),
 ];
 
-export function isFile(path: string): boolean {
-  try {
-    return statSync(path).isFile();
-  } catch {
-    return false;
-  }
-}
+export const isFile = (path: string): boolean =>
+  orNone(() => statSync(path)).some((stats) => stats.isFile());

@@ -7,9 +7,9 @@ import process from "node:process";
 import { pathToFileURL } from "node:url";
 import * as esbuild from "esbuild";
 import { type BuildCache, buildOptions, createBuildCache } from "./build-options.js";
-import { checkCycles } from "./cycles.js";
-import { type Draft, orderedBuildOptions } from "./load-order.js";
-import { installRuntime } from "./runtime.js";
+import { checkCycles, isHangWarning } from "./cycles.js";
+import { type Draft, finalBuildOptions } from "./final-build.js";
+import { installRuntime, warn } from "./runtime.js";
 
 export type ModuleExports = Readonly<Record<string, unknown>>;
 
@@ -29,13 +29,10 @@ export async function importBundle(files: readonly string[]): Promise<readonly M
 }
 
 async function writeBundle(files: readonly string[], outfile: string): Promise<void> {
-  // A computed import may match a file that does not compile and is never used.
-  const draft = await buildDraft(files, createBuildCache()).catch(() =>
-    buildDraft(files, createBuildCache(false)),
-  );
-  checkCycles(draft).forEach(warn);
+  const draft = await chooseDraft(files);
+  draft.warnings.forEach(warn);
   await esbuild.build({
-    ...orderedBuildOptions(files, draft),
+    ...finalBuildOptions(files, draft),
     outfile,
     write: true,
     sourcemap: "inline",
@@ -43,21 +40,28 @@ async function writeBundle(files: readonly string[], outfile: string): Promise<v
   });
 }
 
-async function buildDraft(files: readonly string[], cache: BuildCache): Promise<Draft> {
-  const result = await esbuild.build({
-    ...buildOptions(files, cache),
-    write: false,
-    metafile: true,
-  });
-  for (const { id, pluginName, location, text } of result.warnings) {
-    // esbuild's own warnings are about style, and the user cannot change an installed package.
-    if (id !== "" || pluginName === "" || location?.file.includes("node_modules")) continue;
-    warn(location === null ? text : `${location.file}: ${text}`);
-  }
-  return { code: result.outputFiles[0]?.text ?? "", inputs: result.metafile.inputs, cache };
+type CheckedDraft = Draft & { readonly warnings: readonly string[] };
+
+/** A computed import may match a file that is never used, and would fail the build or hang it. */
+async function chooseDraft(files: readonly string[]): Promise<CheckedDraft> {
+  const full = await buildDraft(files, createBuildCache()).catch(() => undefined);
+  if (full !== undefined && !full.warnings.some(isHangWarning)) return full;
+  const narrow = await buildDraft(files, createBuildCache(false));
+  const countHangs = ({ warnings }: CheckedDraft): number => warnings.filter(isHangWarning).length;
+  return full !== undefined && countHangs(full) <= countHangs(narrow) ? full : narrow;
 }
 
-export const warn = (text: string): boolean => process.stderr.write(`Warning: ${text}\n`);
+async function buildDraft(files: readonly string[], cache: BuildCache): Promise<CheckedDraft> {
+  const options = buildOptions(files, cache);
+  const result = await esbuild.build({ ...options, write: false, metafile: true });
+  const draft = { code: result.outputFiles[0]?.text ?? "", inputs: result.metafile.inputs, cache };
+  const warnings = result.warnings
+    // esbuild's own warnings are about style, and the user cannot change an installed package.
+    .filter(({ id, pluginName }) => id === "" && pluginName !== "")
+    .filter(({ location }) => !location?.file.includes("node_modules"))
+    .map(({ location, text }) => (location === null ? text : `${location.file}: ${text}`));
+  return { ...draft, warnings: [...warnings, ...checkCycles(draft)] };
+}
 
 /**
  * Prefers the app's node_modules, because some libraries, such as pino, resolve package names from

@@ -6,7 +6,7 @@ import { existsSync, readdirSync, realpathSync } from "node:fs";
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
 import type * as esbuild from "esbuild";
-import { expandSpecifier, isFile, listSpellings } from "./app-paths.js";
+import { expandSpecifier, isFile, listCandidates, listSpellings } from "./app-paths.js";
 import { type Call, listCalls } from "./import-calls.js";
 
 interface FollowedFile {
@@ -33,7 +33,9 @@ export function followComputedImports(
     const problem = files.length === 0 && describeProblem(call, file);
     if (problem) warnings.unshift({ text: `${call.text} ${problem}`, location: { file } });
     watchDirs.push(...files.map(dirname));
-    if (isComputed) contents = addTable(contents, call, files);
+    // An `import(url)` may be in a function that is sent to a browser as text.
+    const mayBeUrl = /^import (\*$|https?:)/.test(`${call.name} ${call.pattern}`);
+    if (isComputed && !mayBeUrl) contents = addTable(contents, call, files);
   }
   return { ...(contents !== code && { contents }), warnings, watchDirs };
 }
@@ -42,11 +44,19 @@ export function followComputedImports(
 function findMatches(pattern: string, importer: string, followsAll: boolean): readonly string[] {
   const [, prefix, rest = ""] = /^([^*]*\/)(.*?)(\?raw)?$/.exec(pattern) ?? [];
   const hasExtension = /\.\w+$/.test(rest);
-  if (prefix === undefined || !(followsAll || (prefix.startsWith(".") && hasExtension))) return [];
+  if (
+    prefix === undefined ||
+    /^(file:|\/)/.test(prefix) ||
+    !(followsAll || (prefix.startsWith(".") && hasExtension))
+  )
+    return [];
   const matcher = new RegExp(`^${rest.replace(/[^\w*]/g, "\\$&").replace(/\*+/g, ".*")}$`);
   const isMatch = (name: string): boolean =>
-    (followsAll ? listSpellings(name) : [name]).some((spelling) => matcher.test(spelling)) &&
-    (hasExtension || /\.([cm]?[jt]sx?|json|txt)$/.test(name));
+    (hasExtension && matcher.test(name) && (prefix.startsWith(".") || !TEST_FILE.test(name))) ||
+    (followsAll &&
+      /\.([cm]?[jt]sx?|json|txt)$/.test(name) &&
+      !TEST_FILE.test(name) &&
+      listSpellings(name).some((spelling) => matcher.test(spelling)));
   const [start = ""] = rest.split(/[*.]/);
   return expandSpecifier(`${prefix}_`, importer)
     .map(dirname)
@@ -58,7 +68,8 @@ function findMatches(pattern: string, importer: string, followsAll: boolean): re
     );
 }
 
-const NEVER_IMPORTED = /^\.|^node_modules$|\.(d|test|spec|stories)\.[cm]?[jt]sx?$/;
+const NEVER_IMPORTED = /^\.|^node_modules$|\.d\.[cm]?ts$/;
+const TEST_FILE = /\.(test|spec|stories)\.[cm]?[jt]sx?$/;
 
 const listFiles = (folder: string, start: string = ""): readonly string[] =>
   readdirSync(folder, { withFileTypes: true })
@@ -88,19 +99,29 @@ function describeProblem({ name, text, pattern, isLiteral }: Call, file: string)
   if (name === "import.meta.glob")
     return "will fail, because only Vite has it. Use import() with a template literal instead.";
   if (name === "fork" || name === "Worker")
-    return /\.[cm]?ts$/.test(pattern) && !text.includes("execArgv") && NOT_BUNDLED;
+    return namesTypeScript(text, pattern, file) && !text.includes("execArgv") && NOT_BUNDLED;
   if (isLiteral && name !== "createRequire") return false;
   return !loadsWithoutBundle(pattern, file) && NOT_BUNDLED;
 }
 
+function namesTypeScript(text: string, pattern: string, file: string): boolean {
+  const [, specifier] = /"(\.\.?\/.*?)"/.exec(text) ?? [];
+  const found = specifier && expandSpecifier(specifier, file).flatMap(listCandidates).find(isFile);
+  return /\.[cm]?tsx?$/.test(found || pattern);
+}
+
 /** The runtime loads data and installed packages as well as tsx does. */
 function loadsWithoutBundle(pattern: string, file: string): boolean {
-  if (/\.(json|node|cjs)$|^(node|bun|npm|jsr|data):/.test(pattern)) return true;
-  const [name] = /^(@\w[\w.*-]*\/|\w)[\w.*-]*/.exec(pattern) ?? [];
-  if (name === undefined) return false;
-  if (!pattern.includes("*") || name === pattern) return true;
+  if (/^(node|bun|npm|jsr|data|https?):/.test(pattern)) return true;
+  const [name = ""] = /^(@\w[\w.*-]*\/|\w)[\w.*-]*/.exec(pattern) ?? [];
+  const folders = name === "" ? null : createRequire(file).resolve.paths(name);
+  const folder = folders?.map((each) => join(each, name)).find(existsSync);
+  if (/\.(json|node|cjs)$/.test(pattern)) return folder !== undefined || isPath(pattern, file);
   // A workspace package is a link to a folder outside node_modules.
-  return (createRequire(file).resolve.paths(name) ?? [])
-    .map((folder) => join(folder, name))
-    .some((folder) => existsSync(folder) && realpathSync(folder).includes("node_modules"));
+  if (folder !== undefined) return realpathSync(folder).includes("node_modules");
+  // An optional package, or one of several such as `plugin-${name}`.
+  return name === pattern || /^@?\w[^*]*$/.test(pattern);
 }
+
+const isPath = (pattern: string, file: string): boolean =>
+  /^([*#]|file:)/.test(pattern) || expandSpecifier(pattern, file).length > 0;

@@ -7,7 +7,7 @@
  *   such functions can wait for each other forever.
  */
 import type { AnyNode, Comment, FunctionExpression, Program } from "acorn";
-import type { Draft } from "./load-order.js";
+import type { Draft } from "./final-build.js";
 import { childrenOf, parseCode } from "./syntax.js";
 
 /** Something that a file does while it loads. To read the name of a wrapped file is to load it. */
@@ -30,6 +30,9 @@ interface Bundle {
   /** The file that initialises each top-level variable. */
   readonly owners: ReadonlyMap<string, string>;
 }
+
+const HANGS = "In a bundle, importing them never finishes.";
+export const isHangWarning = (warning: string): boolean => warning.includes(HANGS);
 
 /** Returns a warning for each harmful cycle. */
 export function checkCycles({ code, inputs }: Draft): readonly string[] {
@@ -84,7 +87,7 @@ function follow(start: readonly Effect[], bundle: Bundle, ready: Set<string>): s
       // Before its first await, the function has not yet returned a promise to wait for.
     } else if (isAsync && awaitsBefore.get(name) !== awaits)
       warnings.push(
-        `${importer} and ${file} are in an import cycle that depends on a top-level await. In a bundle, importing them never finishes. Break the cycle, or pass --no-bundle.`,
+        `${importer} and ${file} are in an import cycle that depends on a top-level await. ${HANGS} Break the cycle, or pass --no-bundle.`,
       );
   };
   const apply = (effect: Effect): void => {

@@ -7,7 +7,8 @@ import { pathToFileURL } from "node:url";
 import { inspect } from "node:util";
 import * as esbuild from "esbuild";
 import { UsageError } from "../command.js";
-import { importBundle, type ModuleExports, warn } from "./bundle.js";
+import { importBundle, type ModuleExports } from "./bundle.js";
+import { warn } from "./runtime.js";
 
 export type { ModuleExports };
 

@@ -35,11 +35,17 @@ export function setUpPackages(
     if (found !== "missing") return found === "app" ? undefined : found;
     const supplied = resolveReferencedAlias(args) ?? (await resolveFrameworkModule(build, args));
     if (args.kind === "import-statement") return supplied;
-    // An optional package fails only if the code that needs it runs.
-    if (supplied?.path === undefined || followsAllImports) return supplied ?? { external: true };
+    if (supplied === undefined) return leaveUnresolved(args.path);
+    if (supplied.path === undefined || followsAllImports) return supplied;
     const text = `Importing "${args.path}" will fail, because a lazily imported file does not compile. Import it statically to see the error.`;
     return { external: true, warnings: [{ text }] };
   });
+}
+
+/** An optional package fails only if the code that needs it runs. An alias is never optional. */
+function leaveUnresolved(specifier: string): esbuild.OnResolveResult {
+  const text = `Importing "${specifier}" will fail: there is no such file or alias.`;
+  return { external: true, warnings: /^(@\/|[~#$])/.test(specifier) ? [{ text }] : [] };
 }
 
 function resolveReferencedAlias({
@@ -107,6 +113,7 @@ function linkInstalled(specifier: string, path: string, kind: esbuild.ImportKind
 
 /** Marks an installed ES module. Its URL follows, and after "#" the name to import it by, if any. */
 export const ES_PACKAGE = "package:";
+export const isEsPackage = (path: string): boolean => path.startsWith(ES_PACKAGE);
 
 /**
  * Tracers recognise an ES module by the name under which it is imported. But Node knows neither

@@ -4,6 +4,7 @@ import { basename, dirname } from "node:path";
 import process from "node:process";
 import { fileURLToPath, pathToFileURL } from "node:url";
 import { expandSpecifier, isFile, listCandidates } from "./app-paths.js";
+import { orNone } from "./or-none.js";
 
 export const RUNTIME_KEY = "drizzle-queue.loader";
 
@@ -27,11 +28,11 @@ function scopeOf(file: string, resolveInBundle: (specifier: string) => string): 
     const found = specifier.endsWith("/") ? undefined : findFile(specifier);
     if (found !== undefined) return pathToFileURL(found).href;
     if (specifier.startsWith(".")) return new URL(specifier, url).href;
-    try {
-      return resolveInBundle(specifier);
-    } catch {
-      return pathToFileURL(resolvePath(specifier)).href;
-    }
+    // `require` finds this file's own version of a package, but not its entry for `import`.
+    const [required] = orNone(() => pathToFileURL(resolvePath(specifier)).href);
+    if (required === undefined || isBuiltin(specifier)) return resolveInBundle(specifier);
+    const [imported = ""] = orNone(() => resolveInBundle(specifier));
+    return toInstallFolder(imported) === toInstallFolder(required) ? imported : required;
   };
   // `require` also finds a file without its extension.
   const importUnbundled = (specifier: string, options?: object): Promise<object> =>
@@ -105,20 +106,34 @@ const META_ENV: Record<string, unknown> = new Proxy(
 
 const loadedPackages = new Map<string, object>();
 
+export const warn = (text: string): boolean => process.stderr.write(`Warning: ${text}\n`);
+
+/** A name that a file imports from a package. */
+export interface ImportedName {
+  readonly name: string;
+  readonly file: string;
+  /** Whether only a lazy import reaches the file, which may then never run. */
+  readonly isLazy: boolean;
+}
+
 /** Imports an installed ES module, by the name after the "#" of its URL if there is one. */
-async function loadPackage(url: string, importedNames: readonly string[] = []): Promise<object> {
-  const path = fileURLToPath(url);
-  const [, name] = url.split("#");
-  const namespace: object =
-    loadedPackages.get(url) ??
-    // A package's own files find it under its name, whatever the package manager.
-    (await (name === undefined ? import(url) : importFrom(`${path}.cjs`, decodeURI(name))));
-  const missing = importedNames.find((each) => !(each in namespace));
-  if (missing !== undefined)
-    throw new SyntaxError(`"${name ?? path}" does not provide an export named "${missing}".`);
+async function loadPackage(url: string, imported: readonly ImportedName[]): Promise<object> {
+  const [, specifier] = url.split("#");
+  const neighbour = fileURLToPath(`${toInstallFolder(url)}neighbour.cjs`);
+  const namespace: object = await (specifier
+    ? importFrom(neighbour, decodeURI(specifier))
+    : import(url));
+  for (const { name, file, isLazy } of imported.filter((each) => !(each.name in namespace))) {
+    const text = `${file}: "${specifier ?? url}" does not provide an export named "${name}".`;
+    if (!isLazy) throw new SyntaxError(text);
+    warn(text);
+  }
   loadedPackages.set(url, namespace);
   return namespace;
 }
+
+/** Shortens the URL of a package's file to that of the node_modules that holds the package. */
+const toInstallFolder = (url: string): string => url.replace(/^(.*\/node_modules\/).*/, "$1");
 
 /** Gives the bundle's stand-in for an installed ES module that module's live exports. */
 function linkPackage(url: string, standIn: object): void {

@@ -18,7 +18,7 @@ const READER = esPackage("reader", "export const value = process.env.HERE;");
 const MAILS = {
   "mails/welcome.ts": `import { state } from "../state"; export default (): string => state.word;`,
   "mails/reset/index.ts": `export default () => "reset";`,
-  "mails/welcome.test.ts": `import "a-test-library";`,
+  "mails/welcome.test.ts": `throw new Error("This is a test");`,
   "mails/README.md": "# Mails",
   "state.ts": `export const state = { word: "a second copy" };`,
 };
@@ -160,6 +160,43 @@ export const PROGRAMS: readonly Program[] = [
         export const run = async () => { await null; return heard; };`,
     },
     result: true,
+  },
+  {
+    name: "a timer of a module that is imported for its effect",
+    files: {
+      ...READER,
+      "registry.ts":
+        "export const names = [], count = new Promise((resolve) => setImmediate(() => resolve(names.length)));",
+      "plugin.ts": `import { names } from "./registry"; names.push("plugin");`,
+      "main.ts": `import "./plugin"; import { count, names } from "./registry"; export { value } from "reader";
+        names.push("main"); export const run = () => count;`,
+    },
+    result: 2,
+  },
+  {
+    name: "a polyfill for a package",
+    files: {
+      ...esPackage("modern", "export const value = globalThis.HERE;"),
+      "shim.ts": `Object.assign(globalThis, { HERE: "set" });`,
+      "main.ts": `import "./shim"; import { value } from "modern"; export const run = () => value;`,
+    },
+    result: "set",
+  },
+  {
+    name: "a function with import() that is sent as text",
+    files: {
+      "main.ts": `export const run = () => String((name) => import("https://example.test/" + name)).includes("__source");`,
+    },
+    result: false,
+  },
+  {
+    name: "computed imports that never run, and match a browser's code",
+    files: {
+      ...esPackage("charts", "export const width = window.innerWidth;"),
+      "widgets/chart.ts": `export { width } from "charts";`,
+      "main.ts": `export const run = (name) => name ? [import("@/HERE/widgets/" + name), require("@/HERE/widgets/" + name)] : "server";`,
+    },
+    result: "server",
   },
   {
     name: "a browser package behind an import that never runs",

@@ -21,6 +21,9 @@ test.each([
   `import("./drafts/" + name)`,
   `let path = "zod"; path = name; import(path)`,
   "require(name)",
+  `import("~/unknown/" + name + ".json")`,
+  `import("file://" + name)`,
+  `fork(fileURLToPath(import.meta.resolve("./mails/a")))`,
   `const load = createRequire(import.meta.url); load("./mails/a")`,
   `const require = createRequire(import.meta.url); require("./mails/a")`,
   `fork(new URL("./mails/a.ts", import.meta.url))`,
@@ -33,7 +36,8 @@ test.each([
 test.each([
   [`import.meta.glob("./mails/*.ts")`, "only Vite"],
   [`import("./mail.css?inline")`, "Only your bundler"],
-])("%s warns that it needs the app's bundler", async (call, text) => {
+  [`import("@/typo")`, "no such file"],
+])("%s warns, although --no-bundle would not help", async (call, text) => {
   const { warnings } = await loadFiles(inHandler(call));
   expect(warnings).toEqual([expect.stringMatching(`handler\\.ts: .*${text}`)]);
 });
@@ -103,4 +107,29 @@ test("an app still loads if a lazy import from $lib does not compile", async () 
     "main.ts": `export const run = () => import("$lib/request");`,
   });
   expect(warnings).toEqual([expect.stringMatching(/main\.ts: .*\$lib\/request.* will fail/)]);
+});
+
+test("a computed alias works although the config that tsconfig.json extends is not installed", async () => {
+  const { exports, warnings } = await loadFiles({
+    "tsconfig.json": `{ "extends": "@acme/tsconfig", /* Aliases */ "compilerOptions": { "paths": { "@/*": ["./*"] }, } }`,
+    "messages/de.json": `"Hallo"`,
+    "main.ts": `export const { default: text } = await import("@/messages/" + ["de"].join() + ".json");`,
+  });
+  expect([exports["text"], warnings]).toEqual(["Hallo", []]);
+});
+
+test.each([
+  ["would make a cycle hang", `import "../a";`, /main\.ts: import.*--no-bundle/],
+  ["imports a missing export", `export { gone } from "dates/index.mjs";`, /old\.ts: .*"gone"/],
+])("an app still loads if a computed import matches a file that %s", async (_, source, warning) => {
+  const { warnings } = await loadFiles({
+    "tsconfig.json": `{ "compilerOptions": { "paths": { "@/*": ["./*"] } } }`,
+    "node_modules/dates/index.mjs": "export const today = 1;",
+    "db.ts": `export { today } from "dates/index.mjs"; await null;`,
+    "a.ts": `import "./db"; import "./b"; export {};`,
+    "b.ts": `import "./db"; import "./a"; export {};`,
+    "mails/old.ts": source,
+    "main.ts": `import "./a"; export const run = (name: string) => import("@/mails/" + name);`,
+  });
+  expect(warnings).toEqual([expect.stringMatching(warning)]);
 });

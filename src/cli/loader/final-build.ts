@@ -1,0 +1,136 @@
+/**
+ * Configures the build that runs. In it, the app's files import a synchronous stand-in for each
+ * installed ES module. The entry, or a lazy import, awaits the real one when load-order.ts says so.
+ * No file of the app becomes asynchronous by that.
+ */
+import { isAbsolute, resolve } from "node:path";
+import process from "node:process";
+import type * as esbuild from "esbuild";
+import { type BuildCache, buildOptions, ENTRY_NAME } from "./build-options.js";
+import {
+  findSetups,
+  findWaiting,
+  type ImportGraph,
+  isCode,
+  listSteps,
+  walkImports,
+} from "./load-order.js";
+import { ES_PACKAGE, isEsPackage } from "./packages.js";
+import type { ImportedName } from "./runtime.js";
+
+/** A first build of the app, which is read but never run. */
+export interface Draft {
+  readonly code: string;
+  readonly inputs: ImportGraph;
+  readonly cache: BuildCache;
+}
+
+export function finalBuildOptions(files: readonly string[], draft: Draft): esbuild.BuildOptions {
+  const { stdin, plugins = [], ...options } = buildOptions(files, draft.cache);
+  const setups = findSetups(draft.inputs);
+  const steps = listSteps(ENTRY_NAME, draft.inputs, setups);
+  const firstFileAt = [...steps, ENTRY_NAME].findIndex((step) => !isEsPackage(step));
+  const waiting = findWaiting(draft.inputs, steps.slice(0, firstFileAt));
+  const listLazySteps = (file: string): readonly string[] =>
+    listSteps(file, draft.inputs, setups).filter((step) => !isEsPackage(step) || waiting.has(step));
+  const setup = (build: esbuild.PluginBuild): void => {
+    generateModules(build, draft, listLazySteps);
+    redirectImports(build, draft, waiting);
+  };
+  const imports = toSpecifiers(steps).map((specifier) => `import ${specifier};`);
+  return {
+    ...options,
+    stdin: { ...stdin, contents: imports.join("") + String(stdin?.contents) },
+    plugins: [{ name: "load-order", setup }, ...plugins],
+  };
+}
+
+const toSpecifiers = (steps: readonly string[]): readonly string[] =>
+  steps
+    .flatMap((step) => (isEsPackage(step) ? [`await:${step}`, step] : step))
+    .map((step) => JSON.stringify(`step:${step}`));
+
+function generateModules(
+  build: esbuild.PluginBuild,
+  draft: Draft,
+  listLazySteps: (file: string) => readonly string[],
+): void {
+  const names = findImportedNames(draft);
+  const load = (path: string, imported: readonly ImportedName[] = []): string =>
+    `await __runtime.loadPackage(...${JSON.stringify([path.slice(ES_PACKAGE.length), imported])})`;
+  const generate = (namespace: string, write: (path: string) => string): void =>
+    build.onLoad({ filter: /^/, namespace }, ({ path }) => ({
+      contents: write(path),
+      resolveDir: process.cwd(),
+    }));
+  generate("await", (path) => `export {}; ${load(path, [...(names.get(path)?.values() ?? [])])}`);
+  // After `export *` from CommonJS, esbuild looks up every name at run time.
+  generate("commonjs-exports", () => "module.exports = {};");
+  generate(
+    "package",
+    (url) => `import * as self from ${JSON.stringify(`step:${ES_PACKAGE}${url}`)};
+      export * from "step:commonjs-exports:none";
+      __runtime.linkPackage(${JSON.stringify(url)}, self);`,
+  );
+  // `import()` resolves to whatever a module's `then` export resolves to.
+  generate("lazy", (target) => {
+    const steps = isEsPackage(target)
+      ? [load(target)]
+      : toSpecifiers([...listLazySteps(target), target]).map((step) => `await import(${step})`);
+    return `let loading; export const then = (...callbacks) => (loading ??= (async () => (${steps.join()}))()).then(...callbacks);`;
+  });
+}
+
+function redirectImports(
+  build: esbuild.PluginBuild,
+  { inputs, cache }: Draft,
+  waiting: ReadonlySet<string>,
+): void {
+  const lazyFiles = new Map<string, string>();
+  for (const [importer, { imports }] of Object.entries(inputs))
+    for (const { path, original } of imports.filter(({ kind }) => kind === "dynamic-import"))
+      if (waiting.has(path) && isCode(path) && inputs[path]?.format === "esm")
+        lazyFiles.set(`${resolve(importer)}\0${original}`, path);
+
+  build.onResolve({ filter: /^step:/ }, ({ path }) => locate(path.slice("step:".length)));
+  build.onResolve({ filter: lazyFiles.size > 0 ? /^/ : /^[^.]/ }, async (args) => {
+    const { importer, kind, path, pluginData } = args;
+    if (pluginData !== undefined || kind === "require-call") return undefined;
+    const lazyFile = kind === "dynamic-import" && lazyFiles.get(`${importer}\0${path}`);
+    if (lazyFile) return { path: lazyFile, namespace: "lazy" };
+    const found = path.startsWith(".") ? "app" : await cache.resolve(build, args);
+    const target = String(Object(found).path);
+    if (!isEsPackage(target)) return undefined;
+    return locate(kind === "dynamic-import" ? `lazy:${target}` : target);
+  });
+}
+
+/** Splits a name in esbuild's metafile into its namespace and its path. */
+function locate(name: string): esbuild.OnResolveResult {
+  const [, namespace, path = ""] = (!isAbsolute(name) && /^([\w-]+):(.*)/.exec(name)) || [];
+  return namespace === undefined ? { path: resolve(name) } : { namespace, path };
+}
+
+/** Matches an import statement, or the comment with which esbuild names the file that follows. */
+const IMPORT_PATTERN = /^\/\/ (.*)|^import ([\w$]+)?[^{"\n]*(?:\{([^}]*)\})? from "(.*)";$/gm;
+
+/** Returns what the app imports from each package, so that a missing export is still noticed. */
+function findImportedNames({
+  code,
+  inputs,
+}: Draft): ReadonlyMap<string, ReadonlyMap<string, ImportedName>> {
+  const { needed } = walkImports(ENTRY_NAME, inputs);
+  const result = new Map<string, Map<string, ImportedName>>();
+  let file = "";
+  for (const [, heading, defaultName, list = "", path = ""] of code.matchAll(IMPORT_PATTERN)) {
+    file = heading ?? file;
+    const names = result.get(path) ?? new Map<string, ImportedName>();
+    const isLazy = !needed.has(file);
+    for (const [name] of `${defaultName ? "default," : ""}${list}`.matchAll(
+      /(?<=(?:^|,)\s*)[\w$]+/g,
+    ))
+      names.set(`${name} ${isLazy}`, { name, file, isLazy });
+    result.set(path, names);
+  }
+  return result;
+}
