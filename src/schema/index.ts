@@ -91,11 +91,14 @@ export type QueueControlRow = typeof queueControls.$inferSelect;
 /** A row of the schedules table. */
 export type QueueScheduleRow = WithOptional<
   typeof queueSchedules.$inferSelect,
-  "cron" | "timeZone"
+  "cron" | "timeZone" | "lastManualRunAt"
 >;
 
 /** A row of the user schedules table. */
-export type QueueUserScheduleRow = typeof queueUserSchedules.$inferSelect;
+export type QueueUserScheduleRow = WithOptional<
+  typeof queueUserSchedules.$inferSelect,
+  "extendedDueAt" | "lastManualRunAt"
+>;
 
 /** A row of the limits table, which tracks the usage of concurrency limits and rate limits. */
 export type QueueLimitRow = typeof queueLimits.$inferSelect;

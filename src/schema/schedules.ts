@@ -23,6 +23,7 @@ export type QueueSchedulesColumns = {
   pausedAt: Instant;
   cron: Text;
   timeZone: Text;
+  lastManualRunAt: Instant;
 };
 
 /** The schedules table. */
@@ -52,6 +53,8 @@ export function defineSchedulesTable<Name extends string>(
     // The pattern and its time zone as last seen by a scheduler, to detect a change.
     cron: text("cron"),
     timeZone: text("time_zone"),
+    // When an operator last ran the schedule, to recognize a repeated request.
+    lastManualRunAt: timestamptz("last_manual_run_at"),
   };
   return table(tableName, columns) as unknown as QueueSchedulesTable<Name>;
 }
@@ -71,6 +74,8 @@ export type QueueUserSchedulesColumns = {
   payload: NotNull<Json>;
   lastError: Text;
   pausedAt: Instant;
+  extendedDueAt: Instant;
+  lastManualRunAt: Instant;
 };
 
 /** The user schedules table. */
@@ -108,10 +113,18 @@ export function defineUserSchedulesTable<Name extends string>(
     lastError: text("last_error"),
     // When the schedule was paused. Null if it is not paused.
     pausedAt: timestamptz("paused_at"),
+    // Replaces `next_due_at` if the pattern has an interval, a start or an end. That hides the row
+    // from 0.5.0 schedulers, which cannot parse such a pattern.
+    extendedDueAt: timestamptz("extended_due_at"),
+    // When an operator last ran the schedule, to recognize a repeated request.
+    lastManualRunAt: timestamptz("last_manual_run_at"),
   };
   return table(tableName, columns, (schedule) => [
     uniqueIndex(`${tableName}_name_key_unique`).on(schedule.name, schedule.key),
     // `name` comes first, so that a scheduler scans only the job names that it knows.
+    // Both keys are written as drizzle-kit introspects them, so that `push` finds no change.
+    index(`${tableName}_next_idx`).on(sql`name`, sql`COALESCE(next_due_at, extended_due_at)`),
+    // Only 0.5.0 schedulers read this one.
     index(`${tableName}_due_idx`).on(schedule.name, schedule.nextDueAt),
     index(`${tableName}_errored_idx`).on(schedule.name, schedule.id).where(sql`errors > 0`),
   ]) as unknown as QueueUserSchedulesTable<Name>;
