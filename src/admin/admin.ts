@@ -301,7 +301,7 @@ export interface JobChanges<N extends string, T, Ref = never> {
 
   /**
    * Requeues multiple jobs in their original enqueue order, and returns the results in input order.
-   * An ordering key or tags select failed jobs.
+   * An ordering key or tags select failed jobs. A job that was delayed or snoozed keeps its time.
    *
    * Unlike `requeue`, it skips jobs whose rerun could duplicate a side effect. Their `answer` is
    * `handled` or `gave_up`, and `note` explains why. It is therefore safe to pass every id from

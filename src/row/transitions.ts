@@ -4,7 +4,7 @@
  *
  * String parameters are SQL expressions. Unqualified columns refer to the row before the update.
  */
-import { unshiftedDueAtSql } from "./legacy-due-times.js";
+import { realDueAtSql, unshiftedDueAtSql } from "./legacy-due-times.js";
 import { BLOCKED, NEVER_DUE } from "./states.js";
 
 /**
@@ -117,12 +117,19 @@ export const setBlocked = (condition?: string): string =>
  * The lease version is unchanged, since the next claim increments it and workers only write to
  * running jobs. The error history is kept. A job with an ordering key starts out blocked, since the
  * key may have another unfinished job.
+ *
+ * @param keepsTime Rows that match keep their due time and start deadline.
  */
-export const SET_REQUEUED = `
-  status = 'queued', outcome = null, finished_at = null, ${setDueAt("statement_timestamp()")},
+export const setRequeued = (keepsTime: string): string => `
+  status = 'queued', outcome = null, finished_at = null,
+  (available_at, unshifted_at, waits_for, start_by) = (
+    select coalesce(kept_at, statement_timestamp()), ${unshiftedDueAtSql("kept_at")},
+      case when kept_at is not null then waits_for end, case when kept_at is not null then start_by end
+    from (select case when ${keepsTime} then ${realDueAtSql("")} end as kept_at offset 0) as due
+  ),
   blockers = case when ordering_key is null then 0 else ${BLOCKED} end,
   attempts = 0, expired_leases = 0, cancel_requested_at = null, followed_up_at = null, started_at = null, locked_by = null,
-  start_by = null, replaced_at = null`;
+  replaced_at = null`;
 
 // Due times
 

@@ -55,7 +55,7 @@ export const DELETE_MESSAGES: ResultMessages<DeleteResult> = {
 };
 
 export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
-  requeued: { text: "will start when a worker has a free slot", summary: "requeued" },
+  requeued: { text: "will start when it is due and a worker is free", summary: "requeued" },
   open: { text: "nothing to do: already queued or running", summary: "already queued or running" },
   done: {
     text: "not changed: already done; enqueue a new job instead",

@@ -78,6 +78,12 @@ export interface RequeueOptions {
    * @default false
    */
   readonly reuseResults?: boolean | undefined;
+  /**
+   * Whether a job that was cancelled while it was delayed or snoozed waits for that time again,
+   * instead of being due now. Child jobs and sleeps keep their time in either case.
+   * @default true for `requeueMany` and with `payload`, otherwise false
+   */
+  readonly keepTime?: boolean | undefined;
 }
 
 /** The options of `requeue`. */
@@ -108,6 +114,7 @@ export const REQUEUE_OPTION_NAMES = [
   "evenIfHandled",
   "force",
   "reuseResults",
+  "keepTime",
 ] as const;
 
 /**
@@ -122,10 +129,10 @@ export function resolveRequeueOptions(
   options: RequeueOptions = {},
 ): ResolvedRequeueOptions {
   assertKnownOptions(`${method}()`, options, REQUEUE_OPTION_NAMES);
-  const { from, reuseResults = false } = options;
+  const { from, reuseResults = false, keepTime = method === "requeueMany" } = options;
   const { fromStart = false } = resolveRenamedOption(`${method}(): `, options, "fromStart", "anew");
   const { evenIfHandled = method === "requeue", force = false } = options;
-  const switches = { fromStart, evenIfHandled, force, reuseResults };
+  const switches = { fromStart, evenIfHandled, force, reuseResults, keepTime };
   for (const [name, value] of Object.entries(switches)) checkBoolean(`${method}(): ${name}`, value);
   const resolved = { ...switches, evenIfHandled: evenIfHandled || force, from };
   checkOptionConflicts(method, resolved);

@@ -66,9 +66,9 @@ export function requeueJobs(
 export function requeueCorrected(
   queue: AdminQueueConfig,
   payload: unknown,
-  { keepSteps = false, ...rest }: Omit<RequeueOneOptions, "payload">,
+  { keepSteps = false, keepTime = true, ...rest }: Omit<RequeueOneOptions, "payload">,
 ): JobOperation<RequeueResult> {
-  const options = resolveRequeueOptions("requeue", rest);
+  const options = resolveRequeueOptions("requeue", { ...rest, keepTime });
   checkBoolean("requeue(): keepSteps", keepSteps);
   if (keepSteps && discardsSteps(options))
     throw optionError(
@@ -91,7 +91,7 @@ function createRequeueOperation(
   options: ResolvedRequeueOptions,
   correction?: Correction,
 ): JobOperation<RequeueResult> {
-  const { fromStart, from, force } = options;
+  const { fromStart, from, force, keepTime } = options;
   const debounced = debouncedJobNames(jobs);
   return async (executor, tables, request) => {
     const results = new Map<number, RequeueResult>();
@@ -105,7 +105,7 @@ function createRequeueOperation(
       const { changeSets, plannedResults } = planNextBatch(found.jobsById, ids, options, awaiting);
       const readsJournal = await shouldReadJournal(executor, tables, found.jobsById);
       const corrected = await prepareCorrection(executor, tables, changeSets[0], correction);
-      const write = { debounced, transaction, readsJournal, force, corrected };
+      const write = { debounced, transaction, readsJournal, force, keepTime, corrected };
       const written = await applyRequeues(executor, tables, changeSets, write);
       for (const id of ids) {
         const plannedResult = found.jobsById.has(id) ? plannedResults.get(id) : JOB_MISSING_RESULT;

@@ -21,6 +21,7 @@ export interface ResolvedRequeueOptions {
   readonly from: string | undefined;
   readonly evenIfHandled: boolean;
   readonly force: boolean;
+  readonly keepTime: boolean;
   readonly reuseResults: boolean;
 }
 

@@ -23,8 +23,14 @@ import {
 import { firstJobOfKeySql, tryReserveKeySql } from "../../row/heads.js";
 import { sha256Sql, tagColumns } from "../../row/insert.js";
 import { detachedParentIdSql } from "../../row/legacy-due-times.js";
-import { isDue, isFailedOrCancelled, isFinished, isUnfinished } from "../../row/states.js";
-import { SET_CANCELLED, SET_REQUEUED, setBlocked, setDueAt } from "../../row/transitions.js";
+import {
+  displayDueAtSql,
+  isDue,
+  isFailedOrCancelled,
+  isFinished,
+  isUnfinished,
+} from "../../row/states.js";
+import { SET_CANCELLED, setBlocked, setDueAt, setRequeued } from "../../row/transitions.js";
 import { lockRequestedJobsCte, notifyCancellationsSql } from "../sql/change-jobs.js";
 import type { CorrectedJob } from "./correction.js";
 
@@ -222,10 +228,19 @@ const SET_CORRECTED = Object.entries({
   )
   .join(", ");
 
+/**
+ * SQL condition: `job` was delayed or snoozed until a time that is still ahead. A retry backoff
+ * ends, since the attempts are reset. A suspended function is replayed, and finds the end of its
+ * sleep in the step. Rows of 0.2.0 have no `waits_for`, so attempts and steps tell these apart.
+ */
+const KEEPS_TIME_SQL = `
+  ($keep_time::boolean or id not in (select root from applicable)) and ${displayDueAtSql()} > statement_timestamp()
+  and coalesce(waits_for = 'snooze', attempts = 0 and (select id from {steps} where job_id = job.id and ended_at is null limit 1) is null)`;
+
 const updateJobsCtes = (isCorrected: boolean): string => `
   requeued as (
     update {jobs} as job
-    set ${SET_REQUEUED}, parent_id = ${NEW_PARENT_ID_SQL}${isCorrected ? `, ${SET_CORRECTED}` : ""}
+    set ${setRequeued(KEEPS_TIME_SQL)}, parent_id = ${NEW_PARENT_ID_SQL}${isCorrected ? `, ${SET_CORRECTED}` : ""}
     where id = any(array(${idsWithActionSql(RERUN_ACTION_NAMES_SQL)}))
     returning queue, name
   ),
@@ -338,6 +353,7 @@ interface ApplyRequeuesOptions {
    * Whether to requeue a debounced job even if it is unknown whether a newer job has superseded it.
    */
   readonly force: boolean;
+  readonly keepTime: boolean;
   readonly corrected?: CorrectedJob | undefined;
 }
 
@@ -354,10 +370,15 @@ export async function applyRequeues(
   executor: Executor,
   tables: TableNames,
   changeSets: readonly RequeueChanges[],
-  { readsJournal, debounced, corrected, ...request }: ApplyRequeuesOptions,
+  { readsJournal, debounced, corrected, keepTime, ...request }: ApplyRequeuesOptions,
 ): Promise<ReadonlyMap<number, RequeueResult>> {
   if (changeSets.length === 0) return new Map();
-  const values = { ...toQueryParams(changeSets), ...request, debounced: pgTextArray(debounced) };
+  const values = {
+    ...toQueryParams(changeSets),
+    ...request,
+    keep_time: keepTime,
+    debounced: pgTextArray(debounced),
+  };
   const rows = await executor.run(
     corrected === undefined
       ? REQUEUE_JOBS(tables, readsJournal, values)

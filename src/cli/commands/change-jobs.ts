@@ -79,6 +79,7 @@ block their ordering key.`,
 export const requeue = defineJobChangeCommand({
   name: "requeue",
   about: `Requeue failed or cancelled jobs. They become due immediately, with their attempts reset.
+With a filter, several ids or --payload, a job that was delayed or snoozed keeps its time.
 Completed steps are kept, and failed child jobs are requeued too.
 A filter skips and reports jobs that could duplicate a side effect. Pass their ids to run them.
 In a terminal, the command asks for confirmation if a whenFailed follow-up has run.
@@ -134,6 +135,7 @@ steps, add --keep-steps, --from-start or --from.`,
       fromStart: flags.has("from-start"),
       from: flags.get("from"),
       evenIfHandled: isExplicitSelection,
+      keepTime: !isExplicitSelection || ids.length > 1 || correction !== undefined,
       reuseResults: flags.has("reuse-results"),
     };
     if (isInteractive() && !flags.has("yes")) {
