@@ -1,3 +1,4 @@
+export type { ActionDetails, AdminActionEvent } from "./base/action-event.js";
 export type { Duration } from "./base/duration.js";
 export type {
   AttemptEndEvent,

@@ -19,6 +19,7 @@ import { checkTenant, ensureTenantPrefix, hasTenantPrefix } from "../define/tena
 import { parseRequiredKey } from "../enqueue/options.js";
 import { usageError } from "../errors.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
+import type { ActionReporter } from "./report-action.js";
 
 /** The app's job definitions by job name, reduced to the fields that the admin API reads. */
 export type AnyJobDefinitions = Readonly<
@@ -37,7 +38,7 @@ export type AnyJobDefinitions = Readonly<
 >;
 
 /** The members of the queue object that the admin uses. */
-export interface AdminQueueConfig {
+export interface AdminQueueConfig extends ActionReporter {
   readonly tables: TableNames;
   readonly jobs: AnyJobDefinitions;
   /** The app's concurrency and rate limits. Absent in the CLI, which does not load the app. */

@@ -21,7 +21,9 @@ import {
   type JobRef,
   scopeIdsToTenant,
 } from "../admin-shared/job-tenants.js";
+import { reportAction } from "../admin-shared/report-action.js";
 import { omitSharedWork } from "../admin-shared/shared-work.js";
+import type { ActionDetails } from "../base/action-event.js";
 import { sleep } from "../base/time.js";
 import { type Executor, isTransaction, type PgExecutor } from "../db/executor.js";
 import { isSerializationFailure } from "../db/sql-errors.js";
@@ -54,20 +56,42 @@ export interface CallContext {
   readonly isInTransaction: boolean;
   /** The id of the caller's transaction, if known. Updates check that they still run inside it. */
   readonly transaction?: string | null;
+  /** Collects the jobs for the action's event. */
+  readonly changedIds?: Set<number> | undefined;
 }
+
+/** The results, of any operation, that mean that the job was changed. */
+const CHANGED_RESULTS: ReadonlySet<unknown> = new Set([
+  "cancelled",
+  "requested",
+  "requeued",
+  "updated",
+  "skipped",
+  "due",
+  "blocked",
+  "waits",
+  "rescheduled",
+  "deleted",
+]);
 
 /** Creates the single-job and bulk methods of an operation, such as `cancel` and `cancelMany`. */
 export function createOneAndManyMethods<A>(
   queue: AdminQueueConfig,
-  method: keyof typeof DEFAULT_STATES,
+  method: Exclude<keyof typeof DEFAULT_STATES, "findJobs">,
   change: JobOperation<A>,
 ) {
   const { tables } = queue;
-  const createCallContext = (caller: string, db: PgExecutor): CallContext => ({
-    executor: toWriteExecutor(caller, db),
-    tables,
-    isInTransaction: isTransaction(db),
-  });
+  const describe = (): ActionDetails => change.details ?? { action: method };
+  const act = (
+    caller: string,
+    db: PgExecutor,
+    run: (call: CallContext) => Promise<JobResults<A>>,
+  ): Promise<JobResults<A>> => {
+    const executor = toWriteExecutor(caller, db);
+    return reportAction(queue, db, describe, ({ jobIds }) =>
+      run({ executor, tables, isInTransaction: isTransaction(db), changedIds: jobIds }),
+    );
+  };
   const changeByKey = async (call: CallContext, key: KeyLookupRequest): Promise<JobResults<A>> => {
     const { executor, isInTransaction } = call;
     const { ids, transaction } = await findIdsByKey(executor, tables, key, isInTransaction);
@@ -94,11 +118,11 @@ export function createOneAndManyMethods<A>(
     ): Promise<A | "busy" | "missing"> {
       if (isKeySelector(job)) {
         const key = parseIdempotencyKeySelector(`${method}()`, job, queue);
-        const [found] = await changeByKey(createCallContext(method, db), key);
+        const [found] = await act(method, db, (call) => changeByKey(call, key));
         return found?.answer ?? "missing";
       }
       const ref = checkJobRef(`${method}(): id`, job);
-      const [first] = await changeByIds(createCallContext(method, db), [ref]);
+      const [first] = await act(method, db, (call) => changeByIds(call, [ref]));
       if (first === undefined) throw new TypeError("The statement returned no result for the job.");
       return first.answer;
     },
@@ -113,15 +137,16 @@ export function createOneAndManyMethods<A>(
       if (isTagSelector(jobs)) {
         const request = parseTagSelector(`${caller}()`, jobs, queue, DEFAULT_STATES[method]);
         const maxSearches = method === "cancel" ? 3 : 1;
-        const call = { ...createCallContext(caller, db), queue };
-        return changeJobsByTags(change, call, request, maxSearches);
+        return act(caller, db, (call) =>
+          changeJobsByTags(change, { ...call, queue }, request, maxSearches),
+        );
       }
       if (isKeySelector(jobs)) {
         const key = parseOrderingKeySelector(`${caller}()`, jobs, queue, DEFAULT_STATES[method]);
-        return changeByKey(createCallContext(caller, db), key);
+        return act(caller, db, (call) => changeByKey(call, key));
       }
       const refs = checkJobRefs(`${caller}(): ids`, jobs);
-      return changeByIds(createCallContext(caller, db), refs);
+      return act(caller, db, (call) => changeByIds(call, refs));
     },
   };
 }
@@ -169,7 +194,13 @@ const LOCK_RETRY_DELAYS_MS = [2, 3, 5, 10, 15, 20, 30, 40, 50];
  */
 export async function changeJobs<A>(
   change: JobOperation<A>,
-  { executor, tables, isInTransaction, transaction: knownTransaction = null }: CallContext,
+  {
+    executor,
+    tables,
+    isInTransaction,
+    changedIds,
+    transaction: knownTransaction = null,
+  }: CallContext,
   ids: readonly number[],
 ): Promise<JobResults<A>> {
   const results = new Map<number, JobResult<A | "busy">>();
@@ -185,7 +216,7 @@ export async function changeJobs<A>(
 
   const changeRemaining = async (): Promise<void> => {
     for (const chunk of splitIntoChunks(remaining, keyGroups)) {
-      const request = { ids: chunk, isInTransaction, transaction };
+      const request = { ids: chunk, isInTransaction, transaction, changedIds };
       const found = await change(executor, tables, request).catch(
         (error: unknown): JobChangeResult<A> => {
           // A serialization failure aborts the caller's transaction. Outside a transaction, the
@@ -195,8 +226,10 @@ export async function changeJobs<A>(
         },
       );
       transaction = found.transaction;
-      for (const [id, answer] of found.results)
+      for (const [id, answer] of found.results) {
         results.set(id, { id, answer, ...found.notesById?.get(id) });
+        if (CHANGED_RESULTS.has(answer)) changedIds?.add(id);
+      }
     }
   };
 

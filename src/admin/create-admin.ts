@@ -1,9 +1,16 @@
 /** Implements `QueueAdmin`: each method validates its arguments and delegates to a query. */
-import { type AnyJobDefinitions, toExecutor, toWriteExecutor } from "../admin-shared/arguments.js";
+import {
+  type AdminQueueConfig,
+  type AnyJobDefinitions,
+  toExecutor,
+  toWriteExecutor,
+} from "../admin-shared/arguments.js";
 import { type ById, scopeIdToTenant } from "../admin-shared/job-tenants.js";
+import { createEmitter, type Listeners } from "../base/instrumentation.js";
 import {
   assertKnownOptions,
   checkInteger,
+  checkListeners,
   checkString,
   invalidOption,
   isObject,
@@ -26,6 +33,7 @@ import {
 } from "./job-pages.js";
 import { createFindJobMethods } from "./key-lookup.js";
 import { explainJob } from "./report/explain-job.js";
+import { reportControls } from "./report-controls.js";
 import type { RequeueOneOptions } from "./requeue/options.js";
 import { getRequeueWarnings, requeueJobs } from "./requeue/requeue.js";
 import { rescheduleJobs } from "./reschedule.js";
@@ -72,16 +80,38 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
     readonly jobs: M;
     readonly tables: TableNames;
     readonly jobContext?: JobContext<C> | undefined;
+    readonly instrumentation?: Listeners | undefined;
   };
+  /**
+   * Who acts through this admin, for its `admin.action` events: 1 to 1,000 bytes. An admin is cheap
+   * to create, so make one for each request. @default none
+   */
+  readonly actor?: string | undefined;
+  /** Receives the `admin.action` events instead of the queue's listeners. @default the queue's */
+  readonly instrumentation?: Listeners | undefined;
 }): QueueAdmin<
   keyof M & string,
   TagFilter<TagNames<M, C>>,
   "tenant" extends TagNames<M, C> ? ById : never
 > {
-  assertKnownOptions("createAdmin()", options, ["queue"], QUEUE_OPTION_HINT);
-  const { queue } = options;
+  assertKnownOptions(
+    "createAdmin()",
+    options,
+    ["queue", "actor", "instrumentation"],
+    QUEUE_OPTION_HINT,
+  );
+  const { queue, actor, instrumentation } = options;
   if (!isObject(queue) || !isObject(queue.jobs) || !isObject(queue.tables))
     throw invalidOption("createAdmin(): queue", "a queue returned by createQueue()", queue);
+  if (actor !== undefined) checkString("createAdmin(): actor", actor, 1_000);
+  checkListeners("createAdmin()", instrumentation);
+  const { jobs, tables, jobContext } = queue;
+  const emitAction = createEmitter(instrumentation ?? queue.instrumentation);
+  return assembleAdmin({ ...queue, jobs, tables, jobContext, emitAction, actor });
+}
+
+/** Creates the admin of a validated queue, which says where its actions are reported. */
+export function assembleAdmin(queue: AdminQueueConfig): QueueAdmin<string, TagFilter, ById> {
   const { tables } = queue;
   const definedQueues = new Set(Object.values(queue.jobs).map((definition) => definition.queue));
   const cancel = createOneAndManyMethods(queue, "cancel", cancelJobs);
@@ -90,6 +120,17 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
   const skip = createOneAndManyMethods(queue, "skip", skipBlockingJobs);
   const runNow = createOneAndManyMethods(queue, "runNow", runJobsNow);
   const features = createFeatureAdmin(queue);
+  const controls = reportControls(queue, {
+    ...features,
+    async pauseQueue(db, name) {
+      checkString("pauseQueue(): queue", name);
+      return pauseQueue(toWriteExecutor("pauseQueue", db), tables, name, definedQueues.has(name));
+    },
+    async resumeQueue(db, name) {
+      checkString("resumeQueue(): queue", name);
+      return resumeQueue(toWriteExecutor("resumeQueue", db), tables, name);
+    },
+  });
   return Object.freeze<QueueAdmin<string, TagFilter, ById>>({
     async getJob(db, job) {
       const id = await scopeIdToTenant("getJob", db, queue, job);
@@ -129,7 +170,8 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
       return listFailures(toExecutor("listFailures", db), tables, request);
     },
     ...features,
-    ...aliasDeprecatedMethods(features),
+    ...controls,
+    ...aliasDeprecatedMethods({ ...features, ...controls }),
     ...createFindJobMethods(queue),
     deleteJob: (db, job, options) => deleteJob(queue, db, job, options),
     eraseTenant: (db, tenant, options) => eraseTenant(queue, db, tenant, options),
@@ -143,14 +185,6 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
     runNowMany: runNow.many,
     reschedule: async (db, job, options) =>
       createOneAndManyMethods(queue, "reschedule", rescheduleJobs(options)).one(db, job),
-    async pauseQueue(db, name) {
-      checkString("pauseQueue(): queue", name);
-      return pauseQueue(toWriteExecutor("pauseQueue", db), tables, name, definedQueues.has(name));
-    },
-    async resumeQueue(db, name) {
-      checkString("resumeQueue(): queue", name);
-      return resumeQueue(toWriteExecutor("resumeQueue", db), tables, name);
-    },
     listPausedQueues: async (db) => listPausedQueues(toExecutor("listPausedQueues", db), tables),
     listWorkers: async (db) => listWorkers(toExecutor("listWorkers", db), tables),
   });

@@ -1,4 +1,5 @@
 /** The events that the library emits to listeners. */
+import type { AdminActionEvent } from "./action-event.js";
 import type { EventError } from "./sanitize-error.js";
 
 /** The job that an event is about. Events never include the payload. */
@@ -120,6 +121,7 @@ export type QueueEvent =
       readonly queue: string;
     }
   | SchedulerEvent
+  | AdminActionEvent
   | (EventAttempt & { readonly type: "job.claimed"; readonly workerId: string })
   | (EventAttempt & {
       readonly type: "lease.expired";

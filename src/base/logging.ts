@@ -26,6 +26,7 @@ type EventLogLevel = "debug" | "info" | "warn" | "error";
 
 /** The log level of each event. Events that need attention are warnings or errors. */
 const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
+  "admin.action": "info",
   "job.enqueued": "debug",
   "backlog.full": "warn",
   "job.claimed": "debug",

@@ -1,12 +1,14 @@
 /** Connects the CLI to the database, using whichever driver the app has installed. */
 
-import { createAdmin } from "../admin/index.js";
+import { assembleAdmin } from "../admin/create-admin.js";
+import { createDeferringReporter } from "../admin-shared/report-action.js";
 import { drizzleExecutor, type PgDatabase } from "../db/executor.js";
 import { DEFAULT_MAX_PIPELINE, isPostgresJs3, warnOfLowMaxPipeline } from "../db/max-pipeline.js";
 import { assertRowsVisible } from "../db/row-security.js";
 import { labelSql } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { setTransactionTimeouts } from "../db/transaction-settings.js";
+import { withAuditLog } from "./audit-log.js";
 import { type QueueConnection, type TransactionRunner, UsageError } from "./command.js";
 import { readSession } from "./session.js";
 import { isTlsRejection, resolveTlsMode, type TlsMode, withStandardTlsMode } from "./tls-mode.js";
@@ -15,19 +17,22 @@ import { isTlsRejection, resolveTlsMode, type TlsMode, withStandardTlsMode } fro
 const STATEMENT_TIMEOUT_MS = 15_000;
 
 export async function connectToQueue(url: string, tables: TableNames): Promise<QueueConnection> {
+  const reporter = createDeferringReporter(withAuditLog({}));
   const { db, close } = await connect(url);
   const createTransactionRunner =
     (config: object): TransactionRunner =>
     async (callback) => {
       let result: Awaited<ReturnType<typeof callback>> | undefined;
-      await db.transaction(async (tx) => {
-        await setTransactionTimeouts(drizzleExecutor(tx), STATEMENT_TIMEOUT_MS);
-        result = await callback(tx, await readSession(tx, tables));
-      }, config);
+      await reporter.afterCommit(() =>
+        db.transaction(async (tx) => {
+          await setTransactionTimeouts(drizzleExecutor(tx), STATEMENT_TIMEOUT_MS);
+          result = await callback(tx, await readSession(tx, tables));
+        }, config),
+      );
       return result as Awaited<ReturnType<typeof callback>>;
     };
   return {
-    admin: createAdmin({ queue: { jobs: {}, tables } }),
+    admin: assembleAdmin({ ...reporter, jobs: {}, tables }),
     host: URL.canParse(url) ? new URL(url).host : "",
     db,
     readTransaction: createTransactionRunner({ accessMode: "read only" }),

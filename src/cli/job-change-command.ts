@@ -1,12 +1,14 @@
 /** Builds a command that changes jobs: selects them by id or filter, and reports each result. */
 
-import { createAdmin, type JobResult, type JobSelection, type QueueAdmin } from "../admin/index.js";
+import { assembleAdmin } from "../admin/create-admin.js";
+import { type JobResult, type JobSelection, type QueueAdmin } from "../admin/index.js";
 import { type ResultMessages } from "../admin/report/result-messages.js";
 import { type ByIdempotencyKey, type StateFilter } from "../admin-shared/arguments.js";
 import type { UnknownRecord } from "../base/options.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobState } from "../row/types.js";
+import { withAuditLog } from "./audit-log.js";
 import {
   type Command,
   type CommandContext,
@@ -154,7 +156,7 @@ async function connect(
   const correction = await loadCorrectedPayload(context);
   const { db } = await context.open();
   const { tables } = correction?.queue ?? context;
-  return { admin: createAdmin({ queue: { jobs: {}, tables } }), db, tables, correction };
+  return { admin: assembleAdmin(withAuditLog({ jobs: {}, tables })), db, tables, correction };
 }
 
 const findSelectedIds = <A extends string>(

@@ -8,6 +8,7 @@ import type { AddressInfo } from "node:net";
 import process from "node:process";
 import { nodeListener } from "../base/node-listener.js";
 import { createDashboard, type DashboardOptions } from "../dashboard/create-dashboard.js";
+import { getOsUser, openAuditLog, printActions } from "./audit-log.js";
 import {
   BUNDLE_OPTION,
   type CommandOptions,
@@ -55,6 +56,11 @@ export const createStudio = (
   nodeListener(
     createDashboard({
       ...app,
+      queue: {
+        ...app.queue,
+        instrumentation: [app.queue.instrumentation ?? [], openAuditLog(), printActions].flat(),
+      },
+      actor: getOsUser,
       showPayloads: true,
       allow: ["reschedule", "delete", ...(hasApp ? APP_ACTIONS : [])],
       basePath: `/${token}`,

@@ -1,12 +1,14 @@
 /** `createDashboard`: option validation and authorization. */
-import { createAdmin } from "../admin/index.js";
+import { assembleAdmin, createAdmin } from "../admin/create-admin.js";
 import { getJobTenants } from "../admin-shared/job-tenants.js";
+import type { Emit } from "../base/events.js";
 import { createEmitter, type Listeners } from "../base/instrumentation.js";
 import {
   assertKnownOptions,
   checkBoolean,
   checkFunction,
   checkString,
+  invalidOption,
   isObject,
 } from "../base/options.js";
 import { eventError } from "../base/sanitize-error.js";
@@ -34,7 +36,7 @@ export type DashboardAccess = boolean | "read-only" | Response;
 /** The options of {@link createDashboard}. */
 export interface DashboardOptions {
   /**
-   * The app's queue, from `createQueue`. The dashboard reports database errors to its
+   * The app's queue, from `createQueue`. The dashboard reports actions and database errors to its
    * instrumentation.
    */
   readonly queue: {
@@ -62,6 +64,14 @@ export interface DashboardOptions {
    * is handled. If it throws, the error propagates to your server.
    */
   readonly authorize: (request: Request) => DashboardAccess | Promise<DashboardAccess>;
+  /**
+   * Names the user for `admin.action` events. It is called after `authorize`, before a submitted
+   * form is handled. If it throws, nothing is changed and the error propagates to your server.
+   * @default none
+   */
+  readonly actor?:
+    | ((request: Request) => string | null | undefined | Promise<string | null | undefined>)
+    | undefined;
   /**
    * Additional actions to enable. Read-only users can use none of them.
    *
@@ -131,6 +141,7 @@ export function createDashboard(options: DashboardOptions): Dashboard {
     "db",
     "basePath",
     "authorize",
+    "actor",
     "allow",
     "schedules",
     "showPayloads",
@@ -163,6 +174,7 @@ export function createDashboard(options: DashboardOptions): Dashboard {
     schedules: checkRunnableSchedules(options, allow),
   };
   const emit = createEmitter(queue.instrumentation);
+  const getActionDeps = createActionDeps(options, emit);
   const onError = (error: unknown): void => {
     // Invalid input is not a database error, so it is not reported.
     if (isQueueError(error, "INVALID_OPTION")) return;
@@ -176,7 +188,23 @@ export function createDashboard(options: DashboardOptions): Dashboard {
     if (access !== true && access !== "read-only") return respond(403, layout(ACCESS_DENIED_PAGE));
     if (!ALLOWED_METHODS.includes(request.method))
       return new Response(null, { status: 405, headers: { allow: ALLOWED_METHODS.join(", ") } });
-    return handleRequest(request, { ...deps, ...formDeps }, access === true, onError);
+    const acting = access === true && request.method === "POST" && (await getActionDeps(request));
+    return handleRequest(request, { ...deps, ...formDeps, ...acting }, access === true, onError);
+  };
+}
+
+/** Returns a function that makes a request's admin and queue report actions in its user's name. */
+function createActionDeps(
+  { queue, actor: getActor = () => null }: DashboardOptions,
+  emitAction: Emit,
+): (request: Request) => Promise<Pick<DashboardDeps, "admin" | "appQueue">> {
+  checkFunction("createDashboard(): actor", getActor);
+  return async (request) => {
+    const actor = await getActor(request);
+    if (actor != null && typeof actor !== "string")
+      throw invalidOption("createDashboard(): the result of actor", "a string or null", actor);
+    const appQueue = { ...(queue as unknown as AppQueue), emitAction, actor };
+    return { appQueue, admin: assembleAdmin({ ...appQueue, jobContext: undefined }) };
   };
 }
 

@@ -1,6 +1,7 @@
 /** Request and page types, routing, link building and query parameter parsing. */
 import type { ActivityPeriod, ByTags, JobSelection, QueueAdmin } from "../admin/index.js";
 import { parseTagPairs } from "../admin-shared/format.js";
+import type { ActionReporter } from "../admin-shared/report-action.js";
 import { checkString, invalidOption } from "../base/options.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
@@ -34,7 +35,7 @@ export const mayUse = ({ mayAct, allow }: PageRequest, action: string): boolean 
   mayAct && allow.has(action);
 
 /** What the forms use of the app's queue, which may come from another copy of this package. */
-export interface AppQueue {
+export interface AppQueue extends ActionReporter {
   readonly jobs: JobMap;
   readonly tables: TableNames;
   readonly messages?: Schemas;

@@ -10,7 +10,9 @@ import {
   toWriteExecutor,
 } from "../../admin-shared/arguments.js";
 import { type ById, belongsToTenant, checkJobRef } from "../../admin-shared/job-tenants.js";
+import { type ActionReporter, reportAction } from "../../admin-shared/report-action.js";
 import { omitSharedWork } from "../../admin-shared/shared-work.js";
+import type { ActionDetails } from "../../base/action-event.js";
 import { assertKnownOptions, checkBoolean } from "../../base/options.js";
 import { isTransaction, type PgExecutor } from "../../db/executor.js";
 import type { KeyInput } from "../../define/job-definition.js";
@@ -34,14 +36,26 @@ export async function deleteJob(
   const selector = isKeySelector(job)
     ? parseIdempotencyKeySelector("deleteJob()", job, queue)
     : checkJobRef("deleteJob(): id", job);
-  const call = await prepareDelete(
-    toWriteExecutor("deleteJob", db),
-    queue.tables,
-    isTransaction(db),
-  );
-  if ("id" in selector && !(await belongsToTenant(call, queue, selector))) return "missing";
-  const ids = "id" in selector ? [selector.id] : await findByKey(call, queue, selector);
-  return (await deleteJobs(call, ids, { freeKey }, queue.jobs))[0]?.answer ?? "missing";
+  return runDeleteAction(queue, db, freeKey, async (call) => {
+    if ("id" in selector && !(await belongsToTenant(call, queue, selector))) return "missing";
+    const ids = "id" in selector ? [selector.id] : await findByKey(call, queue, selector);
+    return (await deleteJobs(call, ids, { freeKey }, queue.jobs))[0]?.answer ?? "missing";
+  });
+}
+
+/** Prepares the context that `deleteJobs` needs, and reports what `run` deletes as one action. */
+export function runDeleteAction<R>(
+  queue: ActionReporter & Pick<AdminQueueConfig, "tables">,
+  db: PgExecutor,
+  freeKey: boolean,
+  run: (call: DeleteContext) => Promise<R>,
+): Promise<R> {
+  const executor = toWriteExecutor("deleteJob", db);
+  const describe = (): ActionDetails => ({ action: "delete", ...(freeKey && { freeKey }) });
+  return reportAction(queue, db, describe, async ({ jobIds }) => {
+    const call = await prepareDelete(executor, queue.tables, isTransaction(db));
+    return run({ ...call, changedIds: jobIds });
+  });
 }
 
 /** A tenant's key does not reach the children of a job that tenants share. */

@@ -199,7 +199,7 @@ function eraseJobsSql({ dryRun, hasOutput }: EraseJobsShape): string {
       : `delete from {${table}} where ${condition} returning ${columns}`;
   const eraseDependents = (table: "steps" | "output"): string =>
     erase(table, belongsToTargetSql(table, "target.is_erased or target.version is null"));
-  const jobColumns = `queue, name, ordering_key, parent_id, ${isUnfinished()} or ${isFailedAndBlocksKey()} as is_awaited`;
+  const jobColumns = `id, queue, name, ordering_key, parent_id, ${isUnfinished()} or ${isFailedAndBlocksKey()} as is_awaited`;
   return `
   with target as materialized (
     select *, case when $owns_jobs::boolean and not is_running then ${dryRun ? "true" : LOCK_UNCHANGED_JOB_SQL} end as is_erased
@@ -217,6 +217,7 @@ function eraseJobsSql({ dryRun, hasOutput }: EraseJobsShape): string {
     'processedKeys', (select count(*) from erased_keys), 'steps', (select count(*) from erased_steps),
     'output', (select count(*) from erased_output)
   )::text as counts,
+    (select string_agg(id::text, ',') from (select id from erased_jobs union select id from erased_journal) as erased) as erased,
     (select string_agg(id::text, ',') from target where $owns_jobs::boolean and is_running) as running,
     ${dryRun ? "0" : WAKE_WAITING_JOBS_SQL} as notified`;
 }

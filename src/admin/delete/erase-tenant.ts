@@ -6,11 +6,13 @@
  */
 import { type AdminQueueConfig, toWriteExecutor } from "../../admin-shared/arguments.js";
 import { readPrunedJobEvidence, readTenants } from "../../admin-shared/job-tenants.js";
+import { type ActionChanges, reportAction } from "../../admin-shared/report-action.js";
 import { runningJobIds } from "../../admin-shared/running-jobs.js";
 import { findSharedWork } from "../../admin-shared/shared-work.js";
+import type { ActionDetails } from "../../base/action-event.js";
 import { assertKnownOptions, checkBoolean, invalidOption } from "../../base/options.js";
 import { tryOrUndefined } from "../../base/sanitize-error.js";
-import { isTransaction, type PgExecutor } from "../../db/executor.js";
+import { isTransaction, type PgExecutor, type Row } from "../../db/executor.js";
 import { findHiddenRows } from "../../db/row-security.js";
 import {
   pgIntArray,
@@ -64,6 +66,7 @@ interface Erasure extends DeleteContext {
   readonly queue: AdminQueueConfig;
   readonly tenant: string;
   readonly dryRun: boolean;
+  readonly changes: ActionChanges;
   /** The queues in which the limit key that equals the tenant is known to be the tenant's. */
   readonly limitQueues: readonly string[];
   readonly rows: Record<TenantTable, number>;
@@ -86,7 +89,7 @@ interface Batch {
   readonly isUntraced?: boolean;
 }
 
-type Search = DeleteContext & Pick<Erasure, "queue" | "tenant" | "limitQueues">;
+type Search = DeleteContext & Pick<Erasure, "queue" | "tenant" | "limitQueues" | "changes">;
 
 /** One pass erases, one catches what was written meanwhile, and one verifies. */
 const MAX_PASSES = 3;
@@ -118,14 +121,17 @@ export async function eraseTenant(
   assertKnownOptions("eraseTenant()", options, ["dryRun"]);
   const { dryRun = false } = options;
   checkBoolean("eraseTenant(): dryRun", dryRun);
-  const call = await prepareDelete(executor, queue.tables, isTransaction(db) && !dryRun);
-  const hidden = await findHiddenRows(executor, queue.tables);
-  if (hidden) throw new QueueError("TABLES_HIDDEN", `${hidden.summary} ${hidden.remedy}`);
-  const search: Search = { ...call, queue, tenant, limitQueues: [] };
-  if (!dryRun) await assertCallerIsNotErased(search);
-  const withLimits: Search = { ...search, limitQueues: await findLimitQueues(search) };
-  if (!dryRun) await assertMayEraseLimits(withLimits);
-  return runPasses(withLimits, dryRun);
+  const describe = (): ActionDetails => ({ action: "eraseTenant", tenant });
+  return reportAction(dryRun ? {} : queue, db, describe, async (changes) => {
+    const call = await prepareDelete(executor, queue.tables, isTransaction(db) && !dryRun);
+    const hidden = await findHiddenRows(executor, queue.tables);
+    if (hidden) throw new QueueError("TABLES_HIDDEN", `${hidden.summary} ${hidden.remedy}`);
+    const search: Search = { ...call, queue, tenant, changes, limitQueues: [] };
+    if (!dryRun) await assertCallerIsNotErased(search);
+    const withLimits: Search = { ...search, limitQueues: await findLimitQueues(search) };
+    if (!dryRun) await assertMayEraseLimits(withLimits);
+    return runPasses(withLimits, dryRun);
+  });
 }
 
 async function runPasses(search: Search, dryRun: boolean): Promise<EraseReport> {
@@ -295,6 +301,7 @@ async function eraseRows(
   const values = { ...tenantValues(erasure), ids: pgTextArray(ids) };
   const erased = dryRun ? ids : await executor.run(ERASE_ROWS(tables, scan, values));
   rows[scan.table] += erased.length;
+  erasure.changes.hasOthers ||= erased.length > 0;
 }
 
 /** Returns the ids of the jobs that were skipped because they are running. */
@@ -303,7 +310,7 @@ async function eraseJobs(
   scan: TenantScan,
   jobIds: readonly string[],
 ): Promise<readonly number[]> {
-  const { executor, tables, dryRun, rows, counted } = erasure;
+  const { executor, tables, dryRun, counted } = erasure;
   const ids = jobIds.filter((id) => !counted.has(id));
   if (ids.length === 0) return [];
   if (dryRun) for (const id of ids) counted.add(id);
@@ -313,7 +320,13 @@ async function eraseJobs(
     owns_jobs: scan.table === "jobs",
   };
   const [row] = await executor.run(ERASE_JOBS(tables, erasure, values));
+  recordErased(erasure, row);
+  return readIntegers(row?.["running"]);
+}
+
+function recordErased({ rows, changes }: Erasure, row: Row | undefined): void {
   const counts = readJson<Record<string, number>>(row?.["counts"]) ?? {};
   for (const [table, count] of Object.entries(counts)) rows[table as TenantTable] += count;
-  return readIntegers(row?.["running"]);
+  changes.hasOthers ||= Object.values(counts).some((count) => count > 0);
+  for (const id of readIntegers(row?.["erased"])) changes.jobIds.add(id);
 }

@@ -6,7 +6,8 @@ import type { TableNames } from "../../db/table-names.js";
 import { DISPLAY_IDEMPOTENCY_KEY_SQL } from "../../row/states.js";
 import type { CallContext } from "../change-jobs.js";
 
-export interface DeleteContext extends Required<CallContext> {
+export interface DeleteContext extends CallContext {
+  readonly transaction: string | null;
   /** Whether the optional output table exists. */
   readonly hasOutput: boolean;
 }

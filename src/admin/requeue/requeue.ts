@@ -31,6 +31,7 @@ import {
   type RequeueOptions,
   resolveRequeueOptions,
 } from "./options.js";
+import { describeRequeue, recordRequeued } from "./report.js";
 import {
   type AbandonedChild,
   decideRequeue,
@@ -93,7 +94,7 @@ function createRequeueOperation(
 ): JobOperation<RequeueResult> {
   const { fromStart, from, force, keepTime } = options;
   const debounced = debouncedJobNames(jobs);
-  return async (executor, tables, request) => {
+  const operation: JobOperation<RequeueResult> = async (executor, tables, request) => {
     const results = new Map<number, RequeueResult>();
     const notesById = new Map<number, Remark<RequeueResult>>();
     let { ids, transaction } = request;
@@ -107,6 +108,7 @@ function createRequeueOperation(
       const corrected = await prepareCorrection(executor, tables, changeSets[0], correction);
       const write = { debounced, transaction, readsJournal, force, keepTime, corrected };
       const written = await applyRequeues(executor, tables, changeSets, write);
+      recordRequeued(request, changeSets, written);
       for (const id of ids) {
         const plannedResult = found.jobsById.has(id) ? plannedResults.get(id) : JOB_MISSING_RESULT;
         if (plannedResult === undefined) continue;
@@ -120,6 +122,7 @@ function createRequeueOperation(
     }
     return { results, notesById, transaction, parents: [] };
   };
+  return Object.assign(operation, { details: describeRequeue(options, correction !== undefined) });
 }
 
 /**

@@ -6,6 +6,7 @@ import {
   IS_CALLER_TRANSACTION_SQL,
   TRANSACTION_ID_COLUMN,
 } from "../../admin-shared/transaction-id-sql.js";
+import type { ActionDetails } from "../../base/action-event.js";
 import type { Executor } from "../../db/executor.js";
 import { pgIntArray, readIntegers, statement, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -38,6 +39,8 @@ export interface JobChangeRequest {
   readonly transaction: string | null;
   /** Additional parameters of the statement. */
   readonly values?: Values;
+  /** Collects the jobs for the action's event. An operation adds those that `results` can omit. */
+  readonly changedIds?: Set<number> | undefined;
 }
 
 /** Additional information about an operation's result for one job. */
@@ -61,11 +64,14 @@ export interface JobChangeResult<A> {
 }
 
 /** An admin operation, such as cancel, that modifies jobs and returns a result for each. */
-export type JobOperation<A> = (
+export type JobOperation<A> = ((
   executor: Executor,
   tables: TableNames,
   request: JobChangeRequest,
-) => Promise<JobChangeResult<A>>;
+) => Promise<JobChangeResult<A>>) & {
+  /** Describes the operation in its event, if the name of the method is not enough. */
+  readonly details?: ActionDetails;
+};
 
 /**
  * The CTE `item`, with one row per id in `$ids`. It locks the jobs that match `condition`, using

@@ -1,8 +1,7 @@
 /** The commands that change jobs, such as `cancel` and `requeue`. */
 
 import { createOneAndManyMethods } from "../../admin/change-jobs.js";
-import { deleteJobs } from "../../admin/delete/delete-job.js";
-import { prepareDelete } from "../../admin/delete/sql.js";
+import { deleteJobs, runDeleteAction } from "../../admin/delete/delete-job.js";
 import { findLatestKeyUse } from "../../admin/key-match.js";
 import {
   CANCEL_MESSAGES,
@@ -22,6 +21,7 @@ import {
 } from "../../admin-shared/arguments.js";
 import { formatList } from "../../admin-shared/finding.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
+import { withAuditLog } from "../audit-log.js";
 import { BUNDLE_OPTION, parseDuration, UsageError } from "../command.js";
 import { confirm, confirmDeletion, isInteractive } from "../confirm.js";
 import { defineJobChangeCommand } from "../job-change-command.js";
@@ -151,7 +151,10 @@ steps, add --keep-steps, --from-start or --from.`,
       ...options,
       keepSteps: flags.has("keep-steps"),
     });
-    const results = await createOneAndManyMethods(queue, "requeue", change).many(db, ids);
+    const results = await createOneAndManyMethods(withAuditLog(queue), "requeue", change).many(
+      db,
+      ids,
+    );
     const note = "The payload was not saved. To correct it, cancel the job first.";
     return results.map((job) => (job.answer === "open" ? { ...job, note } : job));
   },
@@ -191,7 +194,10 @@ export const reschedule = defineJobChangeCommand({
         ? { delay: parseDuration("--delay", flags.get("delay") ?? "") }
         : { runAt: parseTimestamp("--run-at", runAt) },
     );
-    return createOneAndManyMethods({ tables, jobs: {} }, "reschedule", change).many(db, ids);
+    return createOneAndManyMethods(withAuditLog({ tables, jobs: {} }), "reschedule", change).many(
+      db,
+      ids,
+    );
   },
   messages: RESCHEDULE_MESSAGES,
 });
@@ -232,9 +238,10 @@ Without --status, --ordering-key and --tag select done, failed and cancelled job
   async change({ db, tables, ids, isExplicitSelection, flags }) {
     if (!isExplicitSelection && ids.length > 0 && !flags.has("yes"))
       await confirmDeletion(ids.length === 1 ? "1 job" : `${ids.length.toLocaleString("en")} jobs`);
-    return deleteJobs(await prepareDelete(toExecutor("delete", db), tables, false), ids, {
-      freeKey: flags.has("free-key"),
-    });
+    const freeKey = flags.has("free-key");
+    return runDeleteAction(withAuditLog({ tables }), db, freeKey, (call) =>
+      deleteJobs(call, ids, { freeKey }),
+    );
   },
   messages: DELETE_MESSAGES,
   async describeRelatedJobs({ db, tables, flags }, results) {

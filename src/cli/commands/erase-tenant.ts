@@ -1,6 +1,7 @@
 /** The `erase-tenant` command. */
 import { type EraseReport, eraseTenant as erase } from "../../admin/delete/erase-tenant.js";
 import { formatList } from "../../admin-shared/finding.js";
+import { withAuditLog } from "../audit-log.js";
 import { defineCommand, UsageError } from "../command.js";
 import { confirmDeletion } from "../confirm.js";
 import { formatTable, joinParagraphs, type Terminal, toPrintable } from "../output.js";
@@ -27,7 +28,7 @@ Untagged jobs whose context mentions the tenant are only reported: use admin.era
     if (!dryRun && !options.yes)
       await confirmDeletion(`all data of tenant "${toPrintable(tenant)}"`);
     const { db } = await open();
-    const report = await erase({ tables, jobs: {} }, db, tenant, { dryRun });
+    const report = await erase(withAuditLog({ tables, jobs: {} }), db, tenant, { dryRun });
     return {
       data: { tenant, dryRun, ...report },
       text: (output) => formatReport(output, report, dryRun),

@@ -1,5 +1,7 @@
 /** The form that enqueues a job: `/enqueue?name=report`, with `&job=7` to copy an earlier job. */
 import type { StoredJob } from "../../admin/index.js";
+import { reportAction } from "../../admin-shared/report-action.js";
+import type { ActionDetails } from "../../base/action-event.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import { CONFLICTING_JOB_ID, usageError } from "../../errors.js";
 import { type HtmlValue, html } from "../html.js";
@@ -38,7 +40,12 @@ async function enqueue(
   try {
     // A blank context is passed as null, or the job would inherit that of the operator's request.
     const options = appQueue.jobContext && { context };
-    const { id, created } = await appQueue.enqueueNow(db, name, payload, options);
+    const describe = (): ActionDetails => ({ action: "enqueue", target: name });
+    const { id, created } = await reportAction(appQueue, db, describe, async ({ jobIds }) => {
+      const job = await appQueue.enqueueNow(db, name, payload, options);
+      if (job.created || definitions.get(name)?.debounce) jobIds.add(job.id);
+      return job;
+    });
     if (created) return resultUrl(paths, id, "enqueued");
     if (definitions.get(name)?.debounce) return resultUrl(paths, id, "debounced");
     return await rejectDuplicate(request, id);

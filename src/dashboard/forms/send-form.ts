@@ -1,5 +1,7 @@
 /** The form that sends the message that a job waits for: `/send?job=7&message=approved&key=42`. */
 import type { StoredJob, StoredStep } from "../../admin/index.js";
+import { reportAction } from "../../admin-shared/report-action.js";
+import type { ActionDetails } from "../../base/action-event.js";
 import type { PgDatabase } from "../../db/executor.js";
 import { transactWithLimit } from "../../db/transaction-settings.js";
 import { messageSchema } from "../../define/messages.js";
@@ -36,9 +38,13 @@ export function sendForm({ appQueue, query, paths, admin, db }: PageRequest): Js
         context: toCurrentInput(jobContext.schema, job.context) ?? null,
         allTenants,
       };
-      await transactWithLimit(db as PgDatabase, (tx) =>
-        appQueue.send(tx, name, key, value, options),
-      );
+      const describe = (): ActionDetails => ({ action: "send", target: name });
+      await reportAction(appQueue, db, describe, async ({ jobIds }) => {
+        await transactWithLimit(db as PgDatabase, (tx) =>
+          appQueue.send(tx, name, key, value, options),
+        );
+        jobIds.add(id);
+      });
       return resultUrl(paths, id, "sent");
     },
   };

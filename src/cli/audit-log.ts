@@ -1,0 +1,58 @@
+/** Reports the actions of the CLI and the studio, which usually have no app to listen to them. */
+import { appendFileSync } from "node:fs";
+import { userInfo } from "node:os";
+import process from "node:process";
+import { formatList } from "../admin-shared/finding.js";
+import type { ActionReporter } from "../admin-shared/report-action.js";
+import type { AdminActionEvent } from "../base/action-event.js";
+import { createEmitter, type Instrumentation } from "../base/instrumentation.js";
+import { formatEvent } from "../base/log-format.js";
+import { eventError, tryOrUndefined } from "../base/sanitize-error.js";
+import { UsageError } from "./command.js";
+
+/** In a container, the user may have no name. */
+export const getOsUser = (): string | null =>
+  process.env["SUDO_USER"] || (tryOrUndefined(() => userInfo().username) ?? null);
+
+/**
+ * Returns a listener that appends actions to the file in `DRIZZLE_QUEUE_AUDIT_LOG`, if it is set.
+ *
+ * @throws {UsageError} If the file cannot be written, so that no action goes unrecorded.
+ */
+export function openAuditLog(): readonly Instrumentation[] {
+  const file = process.env["DRIZZLE_QUEUE_AUDIT_LOG"];
+  if (!file) return [];
+  try {
+    appendFileSync(file, "");
+  } catch (error) {
+    throw new UsageError(
+      `Cannot write to ${file} (${eventError(error).code}). Correct DRIZZLE_QUEUE_AUDIT_LOG, or unset it.`,
+    );
+  }
+  return [
+    onAction((event) => appendFileSync(file, `${JSON.stringify({ at: new Date(), ...event })}\n`)),
+  ];
+}
+
+const onAction = (listen: (event: AdminActionEvent) => unknown): Instrumentation => ({
+  event(event) {
+    if (event.type === "admin.action") listen(event);
+  },
+});
+
+/** Makes a command's actions on `queue` go to the audit log. */
+export const withAuditLog = <Q extends object>(queue: Q): Q & ActionReporter => ({
+  ...queue,
+  emitAction: createEmitter(openAuditLog()),
+  actor: getOsUser(),
+});
+
+const MAX_PRINTED_JOBS = 100;
+
+/** Prints the studio's actions. It uses stderr, because scripts read the URL from stdout. */
+export const printActions: Instrumentation = onAction((event) => {
+  const { type: _, inTransaction: __, jobIds, ...fields } = event;
+  const jobs =
+    jobIds.length > 0 ? ` jobs: ${formatList(jobIds.map(String), MAX_PRINTED_JOBS)}` : "";
+  process.stderr.write(`${new Date().toISOString()} ${formatEvent(fields)}${jobs}\n`);
+});
