@@ -69,6 +69,8 @@ export function assertKnownOptions<O extends object, const Keys extends KeyList<
   hints?: ReadonlyMap<string, string>,
 ): void {
   if (!isObject(options)) throw invalidOption(caller, "an object", options);
+  // Listing the keys of a file would create a string for each byte.
+  if (ArrayBuffer.isView(options)) throw optionError(caller, "a plain object");
   for (const option of Object.keys(options)) {
     if ((knownKeys as readonly string[]).includes(option)) continue;
     const hint =

@@ -134,9 +134,16 @@ export function unwrapDriverError(thrown: unknown, depth = 0): unknown {
     : { name: "DrizzleQueryError", message: "A query failed." };
 }
 
+/** `String` would join all the elements of an array or typed array. */
+function shortenList(value: unknown): unknown {
+  const isList = Array.isArray(value) || (ArrayBuffer.isView(value) && "slice" in value);
+  return isList ? (value as readonly unknown[]).slice(0, MAX_ERROR_LENGTHS.message) : value;
+}
+
 function describeNonError(thrown: unknown): string {
   const text =
-    tryOrUndefined(() => `: ${String(thrown)}`) ?? ", which cannot be converted to a string.";
+    tryOrUndefined(() => `: ${String(shortenList(thrown))}`) ??
+    ", which cannot be converted to a string.";
   const message = `A non-Error ${typeof thrown} was thrown${text}`;
   return sanitizeMessage(message, MAX_ERROR_LENGTHS.message);
 }

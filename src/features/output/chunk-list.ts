@@ -10,7 +10,7 @@ import { isRestartBoundary, keepNewestThatFit } from "./compaction.js";
 import type { OutputHistory, OutputRow, StoredOutputRow } from "./sql.js";
 
 /** Output limits per job. They reset at each `step.restart`. */
-const MAX_OUTPUT_BYTES = 8 * 1024 * 1024;
+export const MAX_OUTPUT_BYTES = 8 * 1024 * 1024;
 const MAX_CHUNKS = 250_000;
 /**
  * No more chunks are added to an output row once it has this many characters, so that readers can
@@ -113,16 +113,16 @@ export class ChunkList {
   /**
    * Adds an output chunk. A resumed handler runs from the top, so a chunk that it already wrote in
    * a previous run is skipped. If it writes something different, that replaces the stored chunks.
+   *
+   * @param text Null for a chunk that was too large to serialize.
    */
-  add(text: string, author: ChunkOrigin): void {
+  add(text: string | null, author: ChunkOrigin): void {
     this.#replaceFailedStepOutput(author);
     if (author === OUTSIDE_STEPS && this.#chunksToReplay.at(-1)?.text === text)
       return void this.#chunksToReplay.pop();
     this.dropUnreplayedChunks();
-    const bytes = this.#totalBytes + Buffer.byteLength(text);
-    const count = this.#chunks.length - this.#preRestartChunkCount;
-    // After one chunk exceeds the limit, drop all further chunks, so the output has no gaps.
-    if (this.#truncatedSteps.size > 0 || bytes > MAX_OUTPUT_BYTES || count >= MAX_CHUNKS) {
+    const bytes = this.#totalBytes + Buffer.byteLength(text ?? "");
+    if (text === null || !this.#canGrowTo(bytes)) {
       if (!this.#truncatedSteps.has(author)) this.#markChanged(this.#chunks.length);
       return void this.#truncatedSteps.add(author);
     }
@@ -132,6 +132,12 @@ export class ChunkList {
     this.#totalBytes = bytes;
     this.#markChanged(index);
     if (author === OUTSIDE_STEPS) this.#chunksSinceLastStep.add(chunk);
+  }
+
+  /** After one chunk exceeds the limit, all further chunks are dropped, so the output has no gaps. */
+  #canGrowTo(bytes: number): boolean {
+    const count = this.#chunks.length - this.#preRestartChunkCount;
+    return this.#truncatedSteps.size === 0 && bytes <= MAX_OUTPUT_BYTES && count < MAX_CHUNKS;
   }
 
   onStepRecorded(step: string): void {

@@ -11,6 +11,7 @@ import {
 } from "../../base/sanitize-error.js";
 import { readJson } from "../../db/statement.js";
 import type { LogLine } from "../../define/output.js";
+import { stringifyBounded } from "./bounded-json.js";
 import { keepNewestThatFit, rowsSinceCompaction } from "./compaction.js";
 import type { StoredOutputRow } from "./sql.js";
 
@@ -156,7 +157,8 @@ function parseLogArguments([first, second]: readonly unknown[]): LogContent {
 /** Separates the first `Error` value from the other log fields. */
 function extractError(input: unknown): { readonly error?: EventError; readonly fields?: unknown } {
   if (input instanceof Error) return { error: eventErrorWithStack(input) };
-  const entries = Object.entries(isObject(input) ? input : {});
+  if (!isObject(input) || ArrayBuffer.isView(input)) return { fields: input };
+  const entries = Object.entries(Array.isArray(input) ? input.slice(0, MAX_MESSAGE_LENGTH) : input);
   const at = entries.findIndex(([, value]) => value instanceof Error);
   if (at === -1) return { fields: input };
   const error = eventErrorWithStack(entries.splice(at, 1)[0]?.[1]);
@@ -175,16 +177,23 @@ function copyFields(fields: unknown): NonNullable<LogLine["fields"]> {
 
 function safeStringify(value: unknown): string {
   try {
-    return String(JSON.stringify(value, jsonReplacer));
+    return String(stringifyBounded(value, MAX_MESSAGE_LENGTH, toLoggable).text);
   } catch {
     return "(Not serializable as JSON; possibly circular.)";
   }
 }
 
 /** By default, `JSON.stringify` writes an Error, Map or Set as `{}`, and throws on a bigint. */
-function jsonReplacer(_: string, value: unknown): unknown {
+function toLoggable(value: unknown): unknown {
   if (typeof value === "string") return withoutQueryParameters(value);
   if (value instanceof Error) return eventErrorWithStack(value);
-  if (value instanceof Map || value instanceof Set) return [...value];
+  if (value instanceof BigInt64Array || value instanceof BigUint64Array) return [...value];
+  if (value instanceof Map || value instanceof Set) {
+    const items: Iterator<unknown> = value[Symbol.iterator]();
+    return Array.from(
+      { length: Math.min(value.size, MAX_MESSAGE_LENGTH) },
+      (): unknown => items.next().value,
+    );
+  }
   return typeof value === "bigint" ? String(value) : value;
 }

@@ -15,7 +15,8 @@ import type { RunOutput, StepExecution } from "../../engine/lease/run-output.js"
 import { QueueError, usageError } from "../../errors.js";
 import type { Attempt } from "../../row/fence.js";
 import { currentStepTry, sendWithRetry } from "../steps/step-rules.js";
-import { ChunkList } from "./chunk-list.js";
+import { stringifyBounded } from "./bounded-json.js";
+import { ChunkList, MAX_OUTPUT_BYTES } from "./chunk-list.js";
 import { COMPACTION_MARKER, RESTART_MARKER, shouldCompact } from "./compaction.js";
 import { compactedLogJson, LogBuffer } from "./log-lines.js";
 import { type PipeSource, readChunks } from "./read-source.js";
@@ -233,7 +234,7 @@ export class JobOutputWriter implements RunOutput {
     const text = serializeChunk(this.#leasedJob, chunk);
     this.#chunks.add(text, stepAttempt?.name ?? null);
     this.#flushSoon();
-    return text.length;
+    return text?.length ?? MAX_OUTPUT_BYTES;
   }
 
   async #pipe(source: PipeSource, pipe: PipedStream): Promise<void> {
@@ -336,8 +337,12 @@ export class JobOutputWriter implements RunOutput {
   }
 }
 
-/** Validates a chunk and returns it as JSON. @throws {QueueError} See `Output.write`. */
-function serializeChunk({ job, definition, commit }: LeasedJob, chunk: unknown): string {
+/**
+ * Validates a chunk and returns it as JSON, or null if it alone exceeds the limit on output.
+ *
+ * @throws {QueueError} See `Output.write`.
+ */
+function serializeChunk({ job, definition, commit }: LeasedJob, chunk: unknown): string | null {
   if (definition.output === undefined)
     throw usageError(
       `Job "${job.name}" has no output. Give its defineJob() a schema, such as output: z.string().`,
@@ -347,7 +352,10 @@ function serializeChunk({ job, definition, commit }: LeasedJob, chunk: unknown):
       `Job "${job.name}" wrote output after its commit, when readers already saw it as done. Write before or inside the commit.`,
     );
   const checked = validateValue(definition.output, chunk);
-  if (checked.success) return JSON.stringify(checked.data) ?? "null";
+  if (checked.success) {
+    const { text = "null", isCut } = stringifyBounded(checked.data, MAX_OUTPUT_BYTES);
+    return isCut ? null : text;
+  }
   const issues = checked.issues.map(({ path, message }) => ({ path, message }));
   const messages = issues.map(({ path, message }) => `${path.join(".") || "chunk"}: ${message}`);
   throw new QueueError(

@@ -288,6 +288,9 @@ function sensitiveFieldFilter(error: object): (name: string) => boolean {
  * that the reconstructed error will inherit.
  */
 function listFieldKeys(error: object, kept: object): readonly (readonly [string, FieldKey])[] {
+  // A file or a long list, thrown or given as a cause, has a key for each element.
+  if (ArrayBuffer.isView(error) || (Array.isArray(error) && error.length > MAX_FIELD_LENGTH))
+    return [];
   const inherited = getPrototypeChain(error)
     .filter((each) => findClassName(BUILT_IN_CLASSES, each) === undefined)
     .flatMap((each) => Reflect.ownKeys(each))
