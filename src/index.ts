@@ -9,6 +9,7 @@ export type {
   QueueEvent,
 } from "./base/events.js";
 export type {
+  ClaimTiming,
   EnqueuedJob,
   HandlerLogLine,
   Instrumentation,

@@ -86,6 +86,15 @@ export interface HandlerLogLine extends EventAttempt {
   readonly step?: string;
 }
 
+/** The duration of one statement with which a worker looked for jobs or leased them. */
+export interface ClaimTiming {
+  /** The kind of statement. `settle_and_claim` also records the outcomes of finished jobs. */
+  readonly statement: "claim" | "claim_by_id" | "claim_late" | "poll" | "scan" | "settle_and_claim";
+  /** The time from sending the statement to its response, by the worker's clock. */
+  readonly durationMs: number;
+  readonly hasErrored: boolean;
+}
+
 /** Listens to what happens in a queue. Logging, metrics and tracing are listeners. */
 export interface Instrumentation {
   /**
@@ -103,6 +112,11 @@ export interface Instrumentation {
    * lines may contain the app's data. Errors are handled as for `event`.
    */
   handlerLog?(line: HandlerLogLine): void;
+  /**
+   * Receives the duration of each claim, for metrics. Claims are timed only if a listener has this
+   * method. Errors are handled as for `event`.
+   */
+  claimTimed?(timing: ClaimTiming): void;
 }
 
 /** One or more listeners. Every listener receives all events. */
@@ -117,6 +131,12 @@ export type EmitLog = ((line: HandlerLogLine) => void) | undefined;
 /** Combines the listeners' `handlerLog` methods into one function that never throws. */
 export const createLogEmitter = (listeners: Listeners | undefined): EmitLog =>
   createSafeDispatcher(listeners, "handlerLog");
+
+export type EmitClaimTiming = ((timing: ClaimTiming) => void) | undefined;
+
+/** Combines the listeners' `claimTimed` methods into one function that never throws. */
+export const createClaimTimingEmitter = (listeners: Listeners | undefined): EmitClaimTiming =>
+  createSafeDispatcher(listeners, "claimTimed");
 
 export type AroundHook = ((work: QueueWork) => void) | undefined;
 

@@ -1,7 +1,7 @@
 /** The state shared by a worker's components, and the hooks for the modules in `features/`. */
 import type { ContextRunner } from "../base/async-context.js";
 import type { Emit } from "../base/events.js";
-import type { AroundHook, EmitLog } from "../base/instrumentation.js";
+import type { AroundHook, EmitClaimTiming, EmitLog } from "../base/instrumentation.js";
 import type { WakeableTimer } from "../base/time.js";
 import type { Connection } from "../db/connection.js";
 import type { Driver } from "../db/drivers/driver.js";
@@ -72,6 +72,7 @@ export interface WorkerSetup extends CheckedHooks {
   readonly drainEndsAtMs: () => number;
   readonly emit: Emit;
   readonly emitLog: EmitLog;
+  readonly emitClaimTiming?: EmitClaimTiming;
   readonly aroundHook: AroundHook;
   /**
    * Runs a callback in the worker's `AsyncLocalStorage` context instead of the caller's. Use it

@@ -80,6 +80,7 @@ export function createJobLoops(
     connectionFor,
     settle,
     piggybackOutcomes: settleLoop.piggybackOutcomes,
+    emitTiming: context.emitClaimTiming,
     adjustForOutcomes: (request, items) =>
       features.reduce((claim, hooks) => hooks.claimWithOutcomes?.(claim, items) ?? claim, request),
     onError,

@@ -23,6 +23,7 @@ export interface Meters {
   readonly processDuration: DurationHistogram;
   readonly waitDuration: DurationHistogram;
   readonly stepDuration: DurationHistogram;
+  readonly claimDuration: DurationHistogram;
 }
 
 /**
@@ -37,6 +38,8 @@ const HISTOGRAM_OPTIONS: MetricOptions = {
     ],
   },
 };
+/** A healthy claim takes about a millisecond. */
+const CLAIM_BUCKETS = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 5, 10];
 const COUNTER_OPTIONS: MetricOptions = { unit: "{message}" };
 
 /**
@@ -84,6 +87,11 @@ function createInstruments(provider: MeterProvider, queues: CardinalityLimiter):
       "How long jobs had been due when their handler was called.",
     ),
     stepDuration: histogram("messaging.drizzle_queue.step.duration", "How long steps ran."),
+    claimDuration: meter.createHistogram("messaging.drizzle_queue.claim.duration", {
+      unit: "s",
+      description: "How long the database took to answer a claim.",
+      advice: { explicitBucketBoundaries: CLAIM_BUCKETS },
+    }),
   };
 }
 
@@ -91,13 +99,14 @@ interface BacklogStats {
   readonly jobs: number;
   readonly bytes: number;
   readonly oldestAgeMs: number;
+  readonly readyAgeMs?: number | undefined;
 }
 
 const EMPTY_BACKLOG: BacklogStats = { jobs: 0, bytes: 0, oldestAgeMs: 0 };
 
 /**
- * Reports the job count, size and age of each queue's backlog as gauges. Call it in only one
- * process, after the SDK is registered.
+ * Reports the job count, size and age of each queue's backlog as gauges, and how long its oldest
+ * ready job has waited. Call it in only one process, after the SDK is registered.
  *
  * @param list Called whenever the SDK collects metrics. Its errors are passed to the SDK.
  * @returns A function that stops the reporting.
@@ -124,6 +133,11 @@ export function observeBacklogs(
     unit: "s",
     description: "How long ago the oldest queued job was enqueued.",
   });
+  const readyAge = meter.createObservableGauge("messaging.drizzle_queue.backlog.ready_age", {
+    unit: "s",
+    description: "How long the oldest job that is ready to run has waited. 0 in a paused queue.",
+  });
+  const gauges = [jobs, bytes, age, readyAge];
   const queues = createCardinalityLimiter();
   const series = new Map<string, BacklogStats>();
   const observe: BatchObservableCallback = async (result) => {
@@ -140,16 +154,18 @@ export function observeBacklogs(
       result.observe(jobs, stats.jobs, attributes);
       result.observe(bytes, stats.bytes, attributes);
       result.observe(age, stats.oldestAgeMs / 1_000, attributes);
+      result.observe(readyAge, (stats.readyAgeMs ?? 0) / 1_000, attributes);
     }
   };
-  meter.addBatchObservableCallback(observe, [jobs, bytes, age]);
-  return () => meter.removeBatchObservableCallback(observe, [jobs, bytes, age]);
+  meter.addBatchObservableCallback(observe, gauges);
+  return () => meter.removeBatchObservableCallback(observe, gauges);
 }
 
 const mergeBacklogStats = (a: BacklogStats, b: BacklogStats): BacklogStats => ({
   jobs: a.jobs + b.jobs,
   bytes: a.bytes + b.bytes,
   oldestAgeMs: Math.max(a.oldestAgeMs, b.oldestAgeMs),
+  readyAgeMs: Math.max(a.readyAgeMs ?? 0, b.readyAgeMs ?? 0),
 });
 
 /** The label for all queues beyond the cardinality limit, as in the semantic conventions. */

@@ -43,6 +43,13 @@ export function openTelemetry(options: OpenTelemetryOptions = {}): Instrumentati
         event.type === "handler.errored_after_commit" || event.type === "defer.errored";
       if (isLate && span) recordError(span, event.error);
     },
+    claimTimed({ statement, durationMs, hasErrored }) {
+      tracing.meters().claimDuration.record(durationMs / 1_000, {
+        "messaging.system": "drizzle_queue",
+        "messaging.drizzle_queue.statement": statement,
+        ...(hasErrored && { "error.type": "_OTHER" }),
+      });
+    },
     around(work) {
       switch (work.type) {
         case "enqueue":

@@ -203,7 +203,7 @@ const HAS_SELECT_PRIVILEGE = statement(
 export async function canReadTable(
   executor: Executor,
   tables: TableNames,
-  table: "journal" | "userSchedules" | "processedKeys",
+  table: "journal" | "userSchedules" | "processedKeys" | "controls",
 ): Promise<boolean> {
   const [row] = await executor.run(HAS_SELECT_PRIVILEGE(tables, { table: tables[table] }));
   return row?.["can_read"] === true;

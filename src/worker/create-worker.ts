@@ -4,6 +4,7 @@ import { withWorkerOptions } from "../base/app-options.js";
 import { captureContext } from "../base/async-context.js";
 import {
   createAroundHook,
+  createClaimTimingEmitter,
   createEmitter,
   createLogEmitter,
   runTraced,
@@ -208,6 +209,7 @@ export function createInternalWorker<
       drainEndsAtMs,
       emit,
       emitLog: createLogEmitter(instrumentation),
+      emitClaimTiming: createClaimTimingEmitter(instrumentation),
       aroundHook,
       inContext: (call) => inContext(call),
       emitsPerJobEvents: customListeners !== undefined,

@@ -162,3 +162,22 @@ test("reports queue names beyond the first 100 as _OTHER, except queues that a w
   const spans = await telemetry.spans("enqueue report", 152);
   expect(spans[149]?.attributes["messaging.destination.name"]).toBe("customer 150");
 });
+
+test.each([
+  ["no limit", undefined],
+  ["a limit", { default: { running: 1 } }],
+])("records the duration of claims in a queue with %s", async (_, limits) => {
+  const telemetry = registerTelemetry();
+  const instrumentation = [openTelemetry(), fixture.spy.listener];
+  const queue = createQueue({ jobs, limits, instrumentation });
+  await queue.enqueueNow(fixture.db, "report", { reportId: "1" });
+  await using worker = createWorker({ queue, db: fixture.db, handlers: { report() {} } });
+  await worker.start();
+  await fixture.spy.next("job.done");
+  const metric = "messaging.drizzle_queue.claim.duration";
+  expect(await getHistogramSum(telemetry, metric)).toBeGreaterThan(0);
+  expect((await telemetry.points(metric))[0]?.attributes).toEqual({
+    "messaging.system": "drizzle_queue",
+    "messaging.drizzle_queue.statement": expect.stringMatching(/claim|scan|poll/),
+  });
+});

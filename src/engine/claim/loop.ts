@@ -3,6 +3,7 @@
  * possible, the same statement also writes the outcomes of finished jobs.
  */
 
+import type { EmitClaimTiming } from "../../base/instrumentation.js";
 import { createRetryBackoff, monotonicMs, type WakeableTimer } from "../../base/time.js";
 import { runFragments, type SqlFragment } from "../../db/compose.js";
 import type { Connection } from "../../db/connection.js";
@@ -37,6 +38,7 @@ import { type ClaimResult, parseClaimResult } from "./result.js";
 import { RECOVERY_SCAN_CLAIM } from "./scan-sql.js";
 import { BULK_CLAIM, claimById, claimValues, PLAIN_CLAIM } from "./sql.js";
 import type { ClaimStrategies } from "./strategies.js";
+import { getClaimStatement, timeClaim } from "./timing.js";
 
 export interface ClaimLoopOptions {
   /** Woken when capacity may have become free, or there is a new reason to claim. */
@@ -257,6 +259,7 @@ interface ClaimSenderOptions {
   readonly featureSql: FeatureSql;
   readonly processedKeysMs: number | null;
   readonly settle: WriteOutcomes;
+  readonly emitTiming?: EmitClaimTiming;
   /** Chooses the connection for a statement. */
   readonly connectionFor: (kind: StatementKind) => Connection;
   /**
@@ -290,6 +293,13 @@ export function createClaimSender(options: ClaimSenderOptions): SendClaim {
   /** While this is false, job outcomes are not combined with a claim, which might fail again. */
   let lastClaimSucceeded = true;
 
+  const sendAlone = (connection: Connection, request: ClaimRequest): ClaimResponse =>
+    timeClaim(
+      options.emitTiming,
+      getClaimStatement(request),
+      claimJobs(connection, tables, request),
+    );
+
   const sendCombined = async (
     connection: Connection,
     items: readonly SettleItem[],
@@ -299,7 +309,8 @@ export function createClaimSender(options: ClaimSenderOptions): SendClaim {
       const extendedRequest = options.adjustForOutcomes(request, items);
       const settleSql = buildSettleFragment(items, featureSql, processedKeysMs);
       const claimSql = buildClaimFragment(extendedRequest, tables);
-      const readRows = await runFragments(connection, tables, [settleSql, claimSql]);
+      const response = runFragments(connection, tables, [settleSql, claimSql]);
+      const readRows = await timeClaim(options.emitTiming, "settle_and_claim", response);
       // Defer parsing until the next claim has been sent.
       const settled = nextImmediate().then(() => readSettleResult(readRows()));
       const claimed = (): ClaimResult => parseClaimResult(readRows(), request);
@@ -315,7 +326,7 @@ export function createClaimSender(options: ClaimSenderOptions): SendClaim {
         options.onError("settle", error, 0);
         return result;
       });
-      return { settled, claimed: claimJobs(connection, tables, request) };
+      return { settled, claimed: sendAlone(connection, request) };
     }
   };
 
@@ -329,7 +340,7 @@ export function createClaimSender(options: ClaimSenderOptions): SendClaim {
         return result.then((results) => results.settled);
       });
     try {
-      const read = await (claimed ?? claimJobs(connection, tables, request));
+      const read = await (claimed ?? sendAlone(connection, request));
       lastClaimSucceeded = true;
       return read;
     } catch (error) {

@@ -7,7 +7,8 @@ import type { Executor, PgExecutor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
-import { isBlocked, isReady } from "../../row/states.js";
+import { canReadTable } from "../../row/installed.js";
+import { hasStatus, isBlocked, isReady } from "../../row/states.js";
 import { PAYLOAD_BYTES_SQL, queuedJobsSql } from "./sql.js";
 
 /** The number, size and age of the jobs that are waiting in a queue. */
@@ -19,6 +20,12 @@ export interface Backlog {
   readonly bytes: number;
   /** Time since the oldest queued job was enqueued, in milliseconds. */
   readonly oldestAgeMs: number;
+  /**
+   * Time since the oldest ready job became due, in milliseconds, whatever the `limit`. Jobs that are
+   * delayed, sleeping or blocked by an ordering key are not ready. 0 if no job is ready, or the
+   * queue is paused. `listBacklogs` always sets it.
+   */
+  readonly readyAgeMs?: number;
   /** True if counting stopped at `limit`, so `jobs`, `bytes` and `oldestAgeMs` are lower bounds. */
   readonly isAtLeast: boolean;
 }
@@ -36,13 +43,25 @@ function distinctQueuesCte(cteName: string, indexPredicate: string): string {
   )`;
 }
 
+/** The earliest due time in a queue. It reads the first waiting job of each priority. */
+const FIRST_DUE_AT_SQL = `(
+  select min(first.available_at) from generate_series(0, 9) as level (priority) cross join lateral (
+    select available_at from {jobs}
+    where queue = queues.queue and priority = level.priority and ${isReady()} and ${hasStatus("queued")}
+      and available_at > '-infinity' and available_at <= statement_timestamp()
+    order by available_at, id limit 1
+  ) as first)`;
+
+const ageMsSql = (since: string): string =>
+  `greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', ${since})) * 1000::float8), 0)`;
+
 const LIST_BACKLOGS = statement(
   "list_backlogs",
   withoutJit(
     `
   with recursive ${distinctQueuesCte("ready", isReady())}, ${distinctQueuesCte("blocked", isBlocked())}
   select json_build_object('queue', queue, 'jobs', jobs, 'bytes', bytes, 'isAtLeast', jobs >= $limit::int,
-    'oldestAgeMs', greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000::float8), 0))::text as backlog
+    'oldestAgeMs', ${ageMsSql("oldest_at")}, 'readyAgeMs', ${ageMsSql(FIRST_DUE_AT_SQL)})::text as backlog
   from (select queue from ready union select queue from blocked) as queues cross join lateral (
     select count(*) as jobs, sum(size) as bytes, min(created_at) filter (where isfinite(created_at)) as oldest_at
     from (${queuedJobsSql("queues.queue", `created_at, ${PAYLOAD_BYTES_SQL} as size`, "$limit::int")}) as queued
@@ -62,6 +81,23 @@ async function listBacklogs(
 ): Promise<readonly Backlog[]> {
   const rows = await executor.run(LIST_BACKLOGS(tables, { limit }));
   return rows.map((row): Backlog => JSON.parse(String(row["backlog"])));
+}
+
+const LIST_PAUSED = statement(
+  "list_paused_backlogs",
+  "select queue from {controls} where paused_at is not null",
+);
+
+/** This is a statement of its own, because a role may read the jobs but not the pauses. */
+async function resetPausedAges(
+  executor: Executor,
+  tables: TableNames,
+  backlogs: readonly Backlog[],
+): Promise<readonly Backlog[]> {
+  const hasReadyJobs = backlogs.some(({ readyAgeMs }) => readyAgeMs !== 0);
+  if (!hasReadyJobs || !(await canReadTable(executor, tables, "controls"))) return backlogs;
+  const paused = new Set((await executor.run(LIST_PAUSED(tables))).map((row) => row["queue"]));
+  return backlogs.map((each) => (paused.has(each.queue) ? { ...each, readyAgeMs: 0 } : each));
 }
 
 /** The `QueueAdmin` method for inspecting backlogs. */
@@ -88,7 +124,8 @@ export const backlogAdmin = ({ tables }: AdminQueueConfig): BacklogAdmin => ({
     assertKnownOptions("listBacklogs()", options, ["limit"]);
     const { limit = 10_000 } = options;
     checkInteger("listBacklogs(): limit", limit, 1, 10_000_000);
-    return listBacklogs(toExecutor("listBacklogs", db), tables, limit);
+    const executor = toExecutor("listBacklogs", db);
+    return resetPausedAges(executor, tables, await listBacklogs(executor, tables, limit));
   },
 });
 

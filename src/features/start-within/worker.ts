@@ -8,6 +8,7 @@ import type { JobMap } from "../../define/job-definition.js";
 import { parseStoredPayload, parseStoredValue } from "../../define/parse-payload.js";
 import { type Outcome, postponeUntilFixed } from "../../engine/attempt/outcome.js";
 import type { ClaimedJob } from "../../engine/claim/result.js";
+import { timeClaim } from "../../engine/claim/timing.js";
 import type { WorkerContext } from "../../engine/context.js";
 import type { LeasedJob } from "../../engine/lease/leased-job.js";
 import type { AttemptLifecycle, RunJob } from "../../engine/lease/lifecycle.js";
@@ -149,7 +150,8 @@ export function addLateJobsTask(context: WorkerContext, lifecycle: AttemptLifecy
       while (!tasks.isStopping() && lifecycle.outcomes.isFull()) await sleep(BACKPRESSURE_DELAY_MS);
       if (tasks.isStopping()) return Infinity;
       const sentAtMs = monotonicMs();
-      const late = await claimLateJobs(connectionFor("background"), tables, settings.queues, names);
+      const response = claimLateJobs(connectionFor("background"), tables, settings.queues, names);
+      const late = await timeClaim(context.emitClaimTiming, "claim_late", response);
       for (const job of late) lifecycle.settleWithoutRun(job, sentAtMs, failAsLate(job));
       if (late.length === MAX_LATE_JOBS_PER_CLAIM) task.request();
       return withJitter(settings.pollIntervalMs);

@@ -163,6 +163,26 @@ describe("backlog statistics", () => {
     expect(await value("messages")).toBe(0);
   });
 
+  test.each([
+    ["due", "priority = 9", 2],
+    ["due next week", "available_at = now() + interval '7 days'", 0],
+    ["waiting for a message", "available_at = 'infinity'", 0],
+    ["blocked", "blockers = 1, ordering_key = 'a'", 0],
+    ["running", "status = 'running', locked_by = 'w', lease_until = now() + interval '1 hour'", 0],
+    ["in a paused queue", "queue = 'paused'", 0],
+  ])("the ready age counts only ready jobs: one that is %s", async (_, change, hours) => {
+    const telemetry = registerTelemetry();
+    onTestFinished(telemetry.unregister);
+    onTestFinished(observeBacklogs(() => admin.listBacklogs(fixture.db, { limit: 1 })));
+    await admin.pauseQueue(fixture.db, "paused");
+    await seed(1);
+    await fixture.rows("update queue_jobs set available_at = now() - interval '2 hours'");
+    await fixture.rows(`update queue_jobs set ${change}`);
+    await queue.enqueueNow(fixture.db, "plain", {}, { delay: { days: 7 } });
+    const points = await telemetry.points("messaging.drizzle_queue.backlog.ready_age");
+    expect(Math.max(...points.map(({ value }) => Math.round(Number(value) / 3_600)))).toBe(hours);
+  });
+
   test("the doctor command reports a queue with more than 10,000 waiting jobs", async () => {
     await seed(10_001);
     const { findings } = await runDoctorChecks(fixture.db, {
