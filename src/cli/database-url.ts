@@ -28,13 +28,14 @@ export function normalizeUrl(rawUrl: string, source: string): string {
 }
 
 /** `URL` rejects a list of hosts, and takes parts of an unescaped password for the port or path. */
-const ADDRESS_PATTERN =
-  /^\w+:\/\/(?:([^:/?#]*)(?::[^/?#]*)?@)?([^/?#@]*)(?:(\/[^?#@]*)(?:\?|$)|\?[^@]*$|$)/;
+const ADDRESS_PATTERN = /^\w+:\/\/(?:([^:/?#]*)(?::[^/?#]*)?@)?([^/?#@]*)(\/[^?#@]*)?(?:\?[^@]*)?$/;
+/** Anywhere else after the host, an `@` may be the end of an unescaped password. */
+const FREE_TEXT_PATTERN = /(?<=\?|\?.*&)(user|password|application_name|options|ssl\w+)=[^&]*/g;
 
 export function parseAddress(url: string): Readonly<Record<"user" | "host" | "path", string>> {
   const [, user = "", host = "a malformed URL", path = ""] =
-    ADDRESS_PATTERN.exec(unquote(url)) ?? [];
-  const socket = /[?&]host=([^&]+)/.exec(url)?.[1];
+    ADDRESS_PATTERN.exec(unquote(url).replaceAll(FREE_TEXT_PATTERN, "")) ?? [];
+  const socket = /[?&]host=([^&@]+)(?:&|$)/.exec(url)?.[1];
   return { user, host: (socket ?? host).replace(/:5432$/, ""), path };
 }
 

@@ -1,7 +1,7 @@
 /** Chooses the database of a command that has its own connection, and names it (ADR 0022). */
 import { existsSync, readFileSync } from "node:fs";
 import process from "node:process";
-import { askAppForUrl, getAppUrl } from "./app-database.js";
+import { getAppUrl } from "./app-database.js";
 import { UsageError } from "./command.js";
 import {
   CONNECTION_URL_HINT,
@@ -25,14 +25,14 @@ export interface DatabaseOptions extends EnvironmentOptions {
   readonly url?: string | undefined;
   /** If true, `urlVariable` comes from the flag, and not from package.json. */
   readonly hasVariableFlag?: boolean;
-  /** The file that exports the app's worker. */
-  readonly worker?: string | undefined;
   /** If true, the `--env` files may be meant for the app alone, and need not name a database. */
   readonly importsApp?: boolean;
   readonly isJson?: boolean;
 }
 
 const DEFAULT_VARIABLE = "DATABASE_URL";
+/** The names that Vercel and Nuxt give to the app's own database. */
+const CONVENTIONAL_VARIABLES = ["POSTGRES_URL", "NUXT_DATABASE_URL"];
 /** Stands in for a variable's name if the app builds its URL in code. */
 const APP_DB = "the worker's db";
 const HOW_TO_CHOOSE = `Pass --url-variable NAME or --url, or set "drizzle-queue": { "urlVariable": "NAME" } in package.json.`;
@@ -44,12 +44,12 @@ const HOW_TO_CHOOSE = `Pass --url-variable NAME or --url, or set "drizzle-queue"
  * @throws {UsageError} If there is no valid URL, or there are several candidates.
  */
 export function findDatabase(options: DatabaseOptions): { url: string; urlVariable: string } {
-  const { urlVariable = DEFAULT_VARIABLE } = options;
   const chosen =
     options.url === undefined ? findVariable(options) : { name: "--url", value: options.url };
   const url = normalizeUrl(chosen.value, describeSource(chosen));
   if (!isQuiet(options, chosen)) tell(`Using ${describe(chosen)}.`);
-  return { url, urlVariable: ["--url", APP_DB].includes(chosen.name) ? urlVariable : chosen.name };
+  const { urlVariable = options.url === undefined ? chosen.name : DEFAULT_VARIABLE } = options;
+  return { url, urlVariable };
 }
 
 /** A script may parse stdout and stderr together, so `--json` does not state the obvious. */
@@ -80,7 +80,7 @@ function findVariable(options: DatabaseOptions): Variable {
   );
   const choose = options.urlVariable === undefined ? inferVariable : findNamedVariable;
   const chosen = choose(options, variables);
-  if (chosen === undefined) throw new UsageError(describeMissing(options, environment.files));
+  if (chosen === undefined) throw new UsageError(describeMissing(options, environment));
   if (chosen.file === undefined) return chosen;
   checkFilesAgree({ ...options, urlVariable: chosen.name }, environment);
   applyTlsVariables(environment);
@@ -95,9 +95,13 @@ function findNamedVariable(
   options: DatabaseOptions,
   variables: readonly Variable[],
 ): Variable | undefined {
-  const named = variables.find(({ name }) => name === options.urlVariable);
-  if (options.hasVariableFlag) return named;
-  const chosen = named ?? askApp(options, variables);
+  const chosen = variables.find(({ name }) => name === options.urlVariable);
+  if (options.hasVariableFlag) return chosen;
+  const standard = variables.find(({ name }) => name === DEFAULT_VARIABLE);
+  const rank = (variable?: Variable): number =>
+    options.env?.lastIndexOf(variable?.file ?? "") ?? -1;
+  // The last --env file that sets either variable decides.
+  if (rank(standard) > rank(chosen)) return standard;
   const override = listUrls(variables).find(({ name, file }) => name === DEFAULT_VARIABLE && !file);
   if (!chosen?.file || !override || isSameDatabase(chosen.value, override.value)) return chosen;
   // The shell's DATABASE_URL may be left over from another project, or meant for this command.
@@ -111,22 +115,43 @@ function inferVariable(
   variables: readonly Variable[],
 ): Variable | undefined {
   const standard = variables.find(({ name }) => name === DEFAULT_VARIABLE);
-  const candidates = listCandidates(variables);
-  if (standard === undefined) return askApp(options, variables) ?? requireOne(candidates);
-  const others = candidates.filter(({ value }) => !isSameDatabase(value, standard.value));
-  if (others.length === 0 && !hasOtherParts(variables, standard.value)) return standard;
-  const app = askApp(options, variables);
-  if (app === undefined) return checkAgainstConfig(options, standard, others);
-  if (isSameDatabase(app.value, standard.value)) return standard;
-  if (standard.file !== undefined) {
-    tell(`Ignored ${describeSource(standard)}, which your worker does not use.`);
-    return app;
-  }
-  // Scripts choose a database through DATABASE_URL, whichever variable their app reads.
-  tell(
-    `The shell's DATABASE_URL overrides your app's database, ${describe(app)}. Unset it to use that.`,
+  if (standard === undefined) return findSubstitute(options, variables);
+  const others = listCandidates(variables).filter(
+    ({ value }) => !isSameDatabase(value, standard.value),
   );
-  return standard;
+  return others.length === 0 ? standard : checkAgainstConfig(options, standard, others);
+}
+
+/** Without DATABASE_URL, only a command that reads may use a URL that nothing ties to the app. */
+function findSubstitute(
+  { isReadOnly }: DatabaseOptions,
+  variables: readonly Variable[],
+): Variable | undefined {
+  const words = readConfigWords();
+  const named = listUrls(variables).filter(({ name }) => words.has(name));
+  const isTied = ({ name, value }: Variable): boolean =>
+    named.some((each) => isSameDatabase(each.value, value)) ||
+    (CONVENTIONAL_VARIABLES.includes(name) && !words.has(DEFAULT_VARIABLE));
+  const candidates = listCandidates(variables);
+  // A config may name a deployed database beside the local one.
+  const tied = candidates.filter(
+    (each) => isTied(each) && !/(^|_)(PROD|STAG|LIVE)/.test(each.name),
+  );
+  if (tied.length > 0) return requireOne(tied);
+  const only = requireOne(candidates);
+  if (only === undefined || isReadOnly) return only;
+  throw new UsageError(
+    `Found only ${describe(only)}, which may not be your app's database. Nothing was changed.\n${HOW_TO_CHOOSE}`,
+  );
+}
+
+/** Reads the Drizzle config as text, because running the app's code could change a database. */
+function readConfigWords(): ReadonlySet<string> {
+  const file = ["ts", "js", "mts", "mjs", "cjs"]
+    .map((end) => `drizzle.config.${end}`)
+    .find(existsSync);
+  const code = file === undefined ? "" : readFileSync(file, "utf8");
+  return new Set(code.replaceAll(/(^|\s)(\/\/.*|\/\*[^]*?\*\/)/g, " ").match(/\w+/g));
 }
 
 /** The Drizzle config is enough to doubt DATABASE_URL, but may itself name a deployed database. */
@@ -135,11 +160,8 @@ function checkAgainstConfig(
   standard: Variable,
   others: readonly Variable[],
 ): Variable {
-  const config = ["ts", "js", "mts", "mjs", "cjs"]
-    .map((end) => `drizzle.config.${end}`)
-    .find(existsSync);
-  const words = new Set(config && readFileSync(config, "utf8").match(/\w+/g));
-  if (words.has(DEFAULT_VARIABLE) || others.length === 0) return standard;
+  const words = readConfigWords();
+  if (words.has(DEFAULT_VARIABLE)) return standard;
   if (
     standard.file !== undefined &&
     env === undefined &&
@@ -157,23 +179,6 @@ function requireOne(candidates: readonly Variable[]): Variable | undefined {
   const [first] = candidates;
   if (!first || candidates.every(({ value }) => isSameDatabase(value, first.value))) return first;
   throw severalDatabases(candidates, HOW_TO_CHOOSE);
-}
-
-function askApp(
-  { worker, env }: DatabaseOptions,
-  variables: readonly Variable[],
-): Variable | undefined {
-  if (worker === undefined) return undefined;
-  const shell = Object.entries(process.env).filter(
-    ([, value = ""]) => env === undefined || !isPostgresUrl(value),
-  );
-  const url = askAppForUrl(worker, Object.fromEntries(shell));
-  if (url === undefined) return undefined;
-  const found = traceUrl(url, variables);
-  if (found.name !== APP_DB) return found;
-  // If its variable is unset, a driver defaults to the database that is named after the user.
-  const mayBeDefault = env !== undefined || /\/\/([^:]*):@localhost:5432\/\1$/.test(url);
-  return mayBeDefault && !hasOtherParts(variables, "") ? undefined : { ...found, file: worker };
 }
 
 /** Finds the variable that the app's URL came from. */
@@ -198,17 +203,6 @@ function listCandidates(variables: readonly Variable[]): readonly Variable[] {
   return urls.filter((each) => main.includes(each) || !paths.has(parseAddress(each.value).path));
 }
 
-const PART_PATTERN =
-  /(^|_)(PG|DB|DATABASE|POSTGRES|POSTGRESQL|RDS)_?(HOST|HOSTNAME|PORT|NAME|DB|DATABASE)$/;
-
-/** Whether variables such as DB_HOST may describe another database than `url`. */
-function hasOtherParts(variables: readonly Variable[], url: string): boolean {
-  const { host, path } = parseAddress(url);
-  const [hostname, port = "5432"] = host.split(":");
-  const parts = new Set([hostname, port, path.slice(1)]);
-  return variables.some(({ name, value }) => PART_PATTERN.test(name) && !parts.has(value));
-}
-
 /** Copies TLS settings from the env files, so that the CLI connects as the app does. */
 function applyTlsVariables({ layers }: Environment): void {
   for (const [name, value] of Object.entries(layerVariables(layers)))
@@ -216,15 +210,16 @@ function applyTlsVariables({ layers }: Environment): void {
 }
 
 function describeMissing(
-  { urlVariable = DEFAULT_VARIABLE, worker }: DatabaseOptions,
-  files: readonly string[],
+  { urlVariable = DEFAULT_VARIABLE }: DatabaseOptions,
+  { files, variables }: Environment,
 ): string {
+  const host = variables.find(({ name }) => /(PG|DB|DATABASE|POSTGRES)_?HOST/.test(name));
   return [
     `No database specified. ${CONNECTION_URL_HINT.replace(DEFAULT_VARIABLE, urlVariable)}`,
     ...files.map((file) => `${file} does not set ${urlVariable}.`),
-    worker === undefined
-      ? `To use your app's own db, set "drizzle-queue": { "worker": "FILE" } in package.json.`
-      : `If ${worker} should supply it, check that drizzle-queue dev starts.`,
+    ...(host
+      ? [`This command needs a whole URL, not parts such as ${host.name}. ${HOW_TO_CHOOSE}`]
+      : []),
   ].join("\n");
 }
 

@@ -4,7 +4,6 @@ import process from "node:process";
 import { parseArgs } from "node:util";
 import { toSanitizedJson } from "../admin-shared/format.js";
 import { tableNames } from "../db/table-names.js";
-import { REPORT_VARIABLE, reportUrlAndExit } from "./app-database.js";
 import {
   type Command,
   type CommandContext,
@@ -62,8 +61,7 @@ function toDatabaseOptions(
   positionals: readonly string[],
 ): DatabaseOptions {
   const settings = readSettings();
-  const { url, app, "url-variable": variable } = values as Record<string, string | undefined>;
-  const file = ["check", "studio"].includes(name) ? positionals[0] : app;
+  const { url, "url-variable": variable } = values as Record<string, string | undefined>;
   const correctsPayload = name === "requeue" && values["payload"] !== undefined;
   return {
     url,
@@ -71,9 +69,9 @@ function toDatabaseOptions(
     urlVariable: variable ?? settings.urlVariable,
     isJson: values["json"] === true,
     hasVariableFlag: variable !== undefined,
-    worker: settings.worker ?? file,
     isReadOnly: isReadOnly === true || values["read-only"] === true,
-    importsApp: name === "check" || correctsPayload || (name === "studio" && file !== undefined),
+    importsApp:
+      name === "check" || correctsPayload || (name === "studio" && positionals.length > 0),
   };
 }
 
@@ -147,13 +145,6 @@ async function executeCommand(
     loadAppEnvironment: () => void loadAppEnvironment(environment),
     open,
   };
-  const fileToReport = process.env[REPORT_VARIABLE];
-  if (fileToReport !== undefined) {
-    const { loadWorker } = await import("./load-app.js");
-    // The parent decides what to do about env files that disagree.
-    loadAppEnvironment({ ...environment, isReadOnly: true }, "development");
-    return reportUrlAndExit((await loadWorker(fileToReport, context, "development")).options.db);
-  }
   let result: CommandResult | undefined;
   try {
     result = await command.run(context);

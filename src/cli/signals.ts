@@ -11,8 +11,8 @@ const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 
 export interface HeldSignals {
   /**
-   * Replaces the command's own listener. From now on, new `once` listeners are not held back, so
-   * that a handler can wait for the signal.
+   * Holds back the listeners that exist now, and replaces the command's own. Later listeners get
+   * the signal at once, so that a handler can wait for it.
    */
   markLoaded(onSignal: Listener): void;
   /** Calls the listeners that were held back. */
@@ -29,10 +29,7 @@ export function holdSignals(
   const onSignal: Listener = (signal) => (onceLoaded ?? whileLoading)(signal);
   const listRaw = (signal: NodeJS.Signals): Listener[] => target.rawListeners(signal) as Listener[];
   // The app may have another copy of `runUntilSignal`, so its listener is known only by name.
-  const isExempt = (raw: Listener): boolean =>
-    raw === onSignal ||
-    raw.name === "dispatchSignal" ||
-    (onceLoaded !== undefined && raw.listener !== undefined);
+  const isExempt = (raw: Listener): boolean => raw === onSignal || raw.name === "dispatchSignal";
   const hold = (): void => {
     for (const signal of SIGNALS) {
       // tsx hides a listener from `listeners`, and kills the process unless that one answers.
@@ -51,10 +48,11 @@ export function holdSignals(
   };
   for (const signal of SIGNALS) target.on(signal, onSignal);
   hold();
-  // This event precedes the addition. No signal can arrive before the microtask.
-  target.on("newListener", () => queueMicrotask(hold));
   return {
-    markLoaded: (listener) => void (onceLoaded = listener),
+    markLoaded: (listener) => {
+      onceLoaded = listener;
+      hold();
+    },
     deliver: (signal) =>
       listRaw(signal)
         .flatMap((raw) => held.get(raw) ?? [])

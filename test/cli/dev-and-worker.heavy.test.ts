@@ -1,4 +1,5 @@
-import { rmSync } from "node:fs";
+import { existsSync, rmSync } from "node:fs";
+import { join } from "node:path";
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
 import { createAppFolder, installOwnPackage, writeAppFiles } from "../support/app-folder.js";
 import { openFixture } from "../support/fixture.js";
@@ -302,22 +303,13 @@ describe("worker", () => {
   });
 });
 
-test.each([
-  ["APP_URL in .env", `APP_URL=${fixture.url}`, "process.env.APP_URL"],
-  [
-    "the worker's db in worker.ts",
-    `DB_NAME=${fixture.name}`,
-    `"${fixture.url}".replace("${fixture.name}", process.env.DB_NAME)`,
-  ],
-])("status prefers %s to a DATABASE_URL that the app does not use", async (source, env, url) => {
+test("status runs none of the app's code", async () => {
   writeAppFiles(folder, {
-    ".env": `DATABASE_URL=${fixture.url}_gone\n${env}`,
-    "db.ts": `${dbFile("postgres-js").replace("process.env.APP_URL!", url)} console.log("noise");`,
+    ".env": "POSTGRES_DB=dev",
+    "db.ts": `${dbFile("postgres-js")} (await import("node:fs")).writeFileSync("imported", "");`,
   });
-  const cli = await startCli(folder, ["status", "--json"]);
-  expect(await cli.exited).toBe(0);
-  expect(cli.output()).toContain(`/${fixture.name}, from ${source}.`);
-  expect(cli.output()).not.toContain("noise");
+  const cli = await startCli(folder, ["status"], { DATABASE_URL: fixture.url });
+  expect([await cli.exited, existsSync(join(folder, "imported"))]).toEqual([0, false]);
 });
 
 test("check defaults to the worker's file, and uses its handlers", async () => {

@@ -41,8 +41,16 @@ function find(env: string, { shell = {}, config = "", ...options }: Case): strin
 test.each<[string, Case, string]>([
   [`POSTGRES_URL=${A}`, {}, "POSTGRES_URL in .env"],
   ["", { shell: { NUXT_DATABASE_URL: A } }, "NUXT_DATABASE_URL"],
-  [`PG=${A}`, { env: [".env"], shell: { DATABASE_URL: B, PG: B } }, "PG in .env"],
-  [`PG=${A}\nTEST_PG=${B}`, {}, "PG in .env"],
+  [`PG=${A}`, { config: "env.PG", env: [".env"], shell: { DATABASE_URL: B, PG: B } }, "PG in .env"],
+  [`PG=${A}\nTEST_PG=${B}`, { isReadOnly: true }, "PG in .env"],
+  [`PG=${A}\nOTHER=${B}`, { config: "env.PG" }, "PG in .env"],
+  [`DATABASE_URL=${A}`, { urlVariable: "PG", env: [".env"] }, "DATABASE_URL in .env"],
+  [
+    `DATABASE_URL=${A}`,
+    { urlVariable: "PG", env: [".env"], shell: { PG: B }, importsApp: true },
+    "DATABASE_URL in .env",
+  ],
+  [`DATABASE_URL=${B}\nPG=${A}`, { urlVariable: "PG", env: [".env"] }, "PG in .env"],
   [`DIRECT_URL=postgres://o@h:1/a\nPOSTGRES_URL=${A}`, {}, "POSTGRES_URL in .env"],
   [`DATABASE_URL=${A}\nPG=${B}`, {}, "DATABASE_URL in .env"],
   [`PG=${B}`, { shell: { DATABASE_URL: A }, config: "env.PG" }, "DATABASE_URL"],
@@ -64,7 +72,9 @@ test.each([
   ["u@ep-a-pooler.aws.neon.tech/db", "u@ep-a.aws.neon.tech/db"],
   ["postgres.a@aws-0.pooler.supabase.com:6543/postgres", "postgres@db.a.supabase.co/postgres"],
 ])("%s and %s are one database", (pooled, direct) => {
-  expect(find(`PG_2=postgres://${direct}\nPG=postgres://${pooled}`, {})).toContain(pooled);
+  expect(
+    find(`PG_2=postgres://${direct}\nPG=postgres://${pooled}`, { config: "env.PG_2" }),
+  ).toContain(pooled);
 });
 
 test.each<[string, Case, string]>([
@@ -84,17 +94,27 @@ test.each<[string, Case, string]>([
   [`PG=${A}`, { shell: { DATABASE_URL: "" } }, "DATABASE_URL is empty"],
   [`PG=${A}`, { urlVariable: "PG", shell: { PG: "" } }, "PG is empty"],
   ["", { env: [".env"], shell: { PG: A } }, "No database specified"],
+  [`#DATABASE_URL=${B}\nPROD_DATABASE_URL=${A}`, {}, "Pass --url-variable"],
+  [`PROD_URL=${A}`, { config: "isProd ? env.PROD_URL : env.DEV_URL" }, "Found only"],
+  [`PG=${A}`, { config: "// env.PG" }, "Found only"],
+  ["DB_HOST=h", {}, "not parts such as DB_HOST. Pass --url-variable"],
   [`TEST_DATABASE_URL=${A}`, {}, "No database specified"],
 ])("with %j in .env and %j, does not guess", (env, options, message) => {
   expect(() => find(env, options)).toThrow(message);
 });
 
-test.each(["u:77#77@h/a", "u:77/77@h/a", "u:77?77@h/a", "u:77@77@h/a", "h:1,i:2/a?password=77@77"])(
-  "the description of %s has no part of the password",
-  (address) => {
-    expect(describeDatabase(`postgres://${address}`)).not.toContain("77");
-  },
-);
+test.each([
+  "u:77#77@h/a",
+  "u:X77/k77?w@h/a",
+  "u:77/77?c=d@h",
+  "u:7@77/77?7@h/a",
+  "u:77/77@h/a",
+  "u:77?77@h/a",
+  "u:77@77@h/a",
+  "h:1,i:2/a?password=77@77",
+])("the description of %s has no part of the password", (address) => {
+  expect(describeDatabase(`postgres://${address}`)).not.toContain("77");
+});
 
 test.each<[Case, string]>([
   [{ url: A }, ""],
@@ -115,7 +135,7 @@ test("reads the URL of a db that is built from parts", () => {
     drizzle({ client }),
     drizzlePostgresJs({ connection }),
   ])
-    expect(getAppUrl(db)).toBe("postgres://u:p%40%2F@h:1/a");
+    expect(getAppUrl(db)).toBe("postgres://u@h:1/a");
 });
 
 test.each([
@@ -135,7 +155,7 @@ test.each([
 test("an unreadable env file causes one warning, or an error if --env names it", () => {
   // Permissions would not stop root.
   symlinkSync(".env.local", ".env.local", "junction");
-  expect(find(`PG=${A}`, {})).toBe(A);
+  expect(find(`POSTGRES_URL=${A}`, {})).toBe(A);
   expect(printed.match(/Skipped the env file \.env\.local/g)).toHaveLength(1);
   expect(() => findDatabase({ env: [".env.local"] })).toThrow("Cannot read the env file");
 });

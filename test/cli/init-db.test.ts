@@ -85,7 +85,6 @@ test.each<[string, Files, string]>([
     },
     "APP_DB",
   ],
-  ["one of two", credentials("url: process.env.DIRECT_URL ?? process.env.APP_DB"), "APP_DB"],
   [
     "not the app's",
     { ...credentials("url: process.env.DIRECT_URL"), ...dbModule("drizzle(process.env.APP_DB);") },
@@ -113,6 +112,10 @@ test.each([
   [
     'url: process.env.NODE_ENV === "production" ? process.env.PROD_DB_URL : process.env.APP_DB',
     'requireEnv(process.env["NODE_ENV"] === "production" ? "PROD_DB_URL" : "APP_DB")',
+  ],
+  [
+    "url: process.env.DATABASE_URL ?? process.env.APP_DB",
+    'process.env["DATABASE_URL"] || requireEnv("APP_DB")',
   ],
 ])("connects with several variables for %s", async (code, expected) => {
   expect(await generate(credentials(code))).toContain(expected);
@@ -172,6 +175,26 @@ test.each([
   const text = await generate(credentials(`url: process.env.APP_DB${code}`, before));
   expect([/const ssl = (.*?);/.exec(text)?.[1], text.includes("Warning")]).toEqual([ssl, warns]);
 });
+
+test.each([
+  ["postgres(process.env.APP_DB)", undefined],
+  ["postgres(process.env.APP_DB, options)", "true"],
+  ["new Pool(options)", "true"],
+])("the config's unverified TLS does not weaken %s", async (client, ssl) => {
+  const text = await generate({
+    ...credentials("url: process.env.APP_DB, ssl: { rejectUnauthorized: false }"),
+    ...dbModule(`drizzle(${client});`),
+  });
+  expect(/const ssl = (.*?);/.exec(text)?.[1]).toBe(ssl);
+});
+
+test.each(["env.DATABASE_URL ?? env.APP_DB", "env.DATABASE_URL"])(
+  "the config's variable does not replace the app's %s",
+  async (url) => {
+    const files = { ...credentials("url: process.env.APP_DB"), ...dbModule(`drizzle(${url});`) };
+    expect(await generate(files)).toContain('process.env["DATABASE_URL"] || requireEnv("APP_DB")');
+  },
+);
 
 test("keeps TLS that only the app's own code sets", async () => {
   expect(await generate(dbModule("drizzle(new Pool({ ssl: true }));"))).toContain(

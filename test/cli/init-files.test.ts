@@ -48,6 +48,14 @@ test.each<[string, Files]>([
     { "drizzle.config.ts": "", "packages/db/drizzle.config.ts": "//" },
   ],
   ["Choose one with --db", { ...DB, "src/replica.ts": DB["src/db/index.ts"] ?? "" }],
+  [
+    "Pass --url-variable",
+    config(
+      "dbCredentials: { url: isProd() ? process.env.PROD_URL : process.env.DEV_DB_URL }",
+      "const isProd = () => false;",
+    ),
+  ],
+  ["Pass --url-variable", dbModule("drizzle(isProd() ? env.PROD_URL : env.DEV_DB_URL);")],
   ["Pass --db", config('driver: "pglite"')],
   ["init overwrites nothing", { "src/queue/worker.ts": "// Mine" }],
   ["Found src/queue/db.ts", { "src/queue/db.ts": "// Mine" }],
@@ -68,6 +76,11 @@ test.each<[string, Files]>([
   const before = [readSources(), read("package.json")];
   expect(await init()).toMatchObject({ code: 2, errors: expect.stringContaining(message) });
   expect([readSources(), read("package.json")]).toEqual(before);
+});
+
+test("the queue goes into the fixed prefix of a schema glob", async () => {
+  enterApp({ ...config('schema: "./src/**/*.model.ts"'), "src/modules/a/a.model.ts": SCHEMA });
+  expect((await init("--dry-run")).output).toContain("Would create src/queue/worker.ts");
 });
 
 test("what the config prints stays out of --json", async () => {
@@ -133,7 +146,8 @@ const MIGRATOR = 'import { migrate } from "drizzle-orm/node-postgres/migrator";'
 
 test.each<[string, History, Files, string?]>([
   ["npx drizzle-kit push", "none", {}],
-  ["npm run db:push", "snapshots", PUSH],
+  ["npm run db:push", "none", PUSH],
+  ["npx drizzle-kit migrate", "snapshots", PUSH],
   ["npx drizzle-kit migrate", "no snapshots", {}],
   ["npx drizzle-kit migrate", "snapshots", PUSH, MIGRATOR],
   ["npm run db:migrate", "none", { ...PUSH, "db:migrate": "dotenv -- drizzle-kit migrate" }],

@@ -16,8 +16,8 @@ test.each(["SIGINT", "SIGTERM"] as const)(
     await Promise.resolve(target.on(signal, listener("late")).once(signal, listener("handler")));
 
     target.off(signal, removed).emit(signal, signal);
-    expect(calls.splice(0)).toEqual(["command", "handler"]);
+    expect(calls.splice(0)).toEqual(["command", "late", "handler"]);
     await Promise.all(signals.deliver(signal));
-    expect(calls).toEqual(["preloaded", "preloaded once", "imported once", "late"]);
+    expect(calls).toEqual(["preloaded", "preloaded once", "imported once"]);
   },
 );

@@ -1,5 +1,6 @@
 /** Works out from which variables a new db takes its address. It never copies a password. */
 import process from "node:process";
+import { UsageError } from "../command.js";
 import { optionalVariable, readProperty, requiredVariable, variablesIn } from "./expressions.js";
 import type { KitConfig } from "./kit-config.js";
 
@@ -39,14 +40,55 @@ export const fromVariable = (urlVariable: string): Connection => ({
   urlVariable,
 });
 
-/** The app's variable wins over the config's, which may be for the role that owns the tables. */
+/** Stands for code that chooses between variables in a way that cannot be copied. */
+const UNCLEAR: Connection = { options: {} };
+
+/**
+ * The app's variable wins over the config's, which may be for the role that owns the tables.
+ *
+ * @throws {UsageError} If it is unclear which variable applies in production.
+ */
 export function planConnection(sources: ConnectionSources): Connection {
   const fromConfig = readConfig(sources);
-  const own = findUrlVariable(sources.appCode);
-  if (own === undefined) return fromConfig ?? fromVariable("DATABASE_URL");
-  const isOnlyConfigSet = !isSet(own) && isSet(fromConfig?.urlVariable ?? "");
-  return fromConfig && isOnlyConfigSet ? fromConfig : fromVariable(own);
+  const connection = readApp(sources.appCode, fromConfig?.urlVariable) ?? fromConfig;
+  if (connection === UNCLEAR)
+    throw new UsageError(
+      "Your code chooses between several database URLs, and init cannot copy that choice. Pass --url-variable <name>, naming a variable that holds the worker's URL in every environment.",
+    );
+  return connection ?? fromVariable("DATABASE_URL");
 }
+
+function readApp(code: string, configVariable = ""): Connection | undefined {
+  const choice = code
+    .split(/[;,{}]| = /)
+    .find(
+      (part) =>
+        /\?\? |\|\| | \? /.test(part) &&
+        !/\bif \(/.test(part) &&
+        urlVariablesIn(part).length > 0 &&
+        alternativesIn(part).length > 1,
+    );
+  if (choice !== undefined) return readUrl(choice);
+  const own = findUrlVariable(code);
+  if (own === undefined) return undefined;
+  return !isSet(own) && isSet(configVariable)
+    ? fromChain([own, configVariable])
+    : fromVariable(own);
+}
+
+/** Includes names such as PROD_URL, which have no value on this machine to go by. */
+const alternativesIn = (code: string): string[] =>
+  variablesIn(code).filter(
+    (name) => /UR[LI](_|$)/.test(name) || urlVariablesIn(code).includes(name),
+  );
+
+const fromChain = (names: readonly string[]): Connection => ({
+  options: {
+    url: names
+      .map((name) => (name === names.at(-1) ? requiredVariable(name) : optionalVariable(name)))
+      .join(" || "),
+  },
+});
 
 function readConfig(sources: ConnectionSources): Connection | undefined {
   const { credentials, configCode } = sources;
@@ -63,16 +105,22 @@ function readConfig(sources: ConnectionSources): Connection | undefined {
 
 function readUrl(code: string): Connection | undefined {
   const isOneVariable = /^[\w.]*env\.\w+( \S\S "[^"]*")?$/i.test(code);
-  const names = isOneVariable ? variablesIn(code) : urlVariablesIn(code);
+  const names = isOneVariable ? variablesIn(code) : alternativesIn(code);
   const [first, second] = names;
   if (first === undefined) return undefined;
+  if (second === undefined) return fromVariable(first);
+  if (/\?\?|\|\|/.test(code) && !/ \? |&&/.test(code)) return fromChain(names);
+  return readCondition(code, names);
+}
+
+function readCondition(code: string, names: readonly string[]): Connection {
+  const [first, second] = names;
   const condition = /\.(\w+) ([!=]== "\w+")\)? \? /.exec(code);
   if (condition && names.length === 2 && !/!(?!=)|&&/.test(code)) {
     const test = `${optionalVariable(condition[1] ?? "")} ${condition[2]}`;
     return { options: { url: `requireEnv(${test} ? "${first}" : "${second}")` } };
   }
-  // In `DIRECT_URL ?? DATABASE_URL`, the last is the one that every environment has.
-  return fromVariable(names.findLast(isSet) ?? names.at(-1) ?? first);
+  return UNCLEAR;
 }
 
 /** Finds the variable of a URL that the config gets from a function or another module. */

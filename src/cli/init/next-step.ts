@@ -90,7 +90,7 @@ export function chooseNextStep(project: Project, history: History): NextStep {
   const migrates =
     scripts.some((text) => text.includes("migrat")) ||
     (findMigrator(project) ?? findCustomScript(project)) !== undefined;
-  if (!migrates && (pushes || history === "none"))
+  if (!migrates && history === "none")
     return {
       command: push,
       notes: [

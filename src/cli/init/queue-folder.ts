@@ -6,7 +6,7 @@ import { findUrlVariable } from "./connection.js";
 import { planDbFile } from "./db-file.js";
 import type { DbChoice } from "./db-module.js";
 import { variablesIn } from "./expressions.js";
-import { toList } from "./kit-config.js";
+import { type KitConfig, toList } from "./kit-config.js";
 import type { Project } from "./next-step.js";
 import { listSchemaFiles } from "./schema-file.js";
 import type { ResolvedTableOptions } from "./table-options.js";
@@ -33,7 +33,9 @@ export async function planQueue(
   const { sources, config, configFile } = project;
   const model = db.module?.path ?? listSchemaFiles(sources, config)[0] ?? configFile;
   const style = detectStyle(sources, model);
-  const folder = toAppPath(dir ?? chooseQueueFolder(model, config));
+  const folder = toAppPath(
+    dir ?? chooseQueueFolder(db.module ? model : liftToGlobRoot(model, config), config),
+  );
   const worker = posix.join(folder, `worker${style.extension}`);
   if (db.module !== undefined) {
     const changes = planQueueFiles(folder, db.module, style, tableOptions);
@@ -62,4 +64,12 @@ export async function planQueue(
     urlVariable,
     variables: toList(urlVariable ?? variablesIn(code)),
   };
+}
+
+/** Moves a match of a schema glob to the glob's fixed prefix, out of the folder of one feature. */
+function liftToGlobRoot(file: string, { schema }: KitConfig): string {
+  const root = toList(schema)
+    .flatMap((glob) => /^(.*?)[^/]*[*?{]/.exec(toAppPath(glob))?.[1] ?? [])
+    .find((prefix) => file.startsWith(prefix));
+  return root === undefined ? file : root + posix.basename(file);
 }

@@ -3,7 +3,7 @@
  * forms are copied, which keeps keys and certificates out. Anything else becomes verified TLS.
  */
 import process from "node:process";
-import type { ConnectionSources } from "./connection.js";
+import { type ConnectionSources, findUrlVariable } from "./connection.js";
 import { optionalVariable, readProperty, requiredVariable } from "./expressions.js";
 
 export interface Tls {
@@ -34,17 +34,35 @@ export function planTls(
   sources: ConnectionSources,
   urlVariable: string | undefined,
 ): Tls | undefined {
-  const { appCode, configCode, credentials } = sources;
+  const { appCode, configCode } = sources;
+  const own = readOption(appCode);
+  const ofConfig = readOption(configCode);
+  // In postgres.js, the config's option would even override sslmode=verify-full.
+  const mayWeaken = appCode !== "" && /rejectUnauthorized: (?!true)/.test(ofConfig ?? "");
+  if (mayWeaken && own === "false" && connectsByUrlAlone(appCode)) return undefined;
+  const options = [own, mayWeaken ? undefined : ofConfig].filter((code) => code !== "false");
+  const [code] = options;
+  if (code !== undefined) return { code, isCopied: true };
+  return planVerifiedTls(sources, urlVariable, options.length > 0);
+}
+
+/** Options may come from another module, and serverless drivers always use TLS. */
+const connectsByUrlAlone = (appCode: string): boolean =>
+  findUrlVariable(appCode) !== undefined &&
+  !/\.\.\.|Pool\(\w|postgres\(.*, \w+[.()]|neon|vercel/.test(appCode);
+
+function planVerifiedTls(
+  { configCode, credentials }: ConnectionSources,
+  urlVariable: string | undefined,
+  hasOption: boolean,
+): Tls | undefined {
   const isInUrl = ADDS_TLS_TO_URL.test(credentials.url ?? "");
   const isOn =
     Boolean(credentials.ssl) || (isInUrl && credentials.url !== process.env[urlVariable ?? ""]);
-  const options = [appCode, configCode].map(readOption).filter((code) => code !== "false");
-  const [code] = options;
-  if (code !== undefined) return { code, isCopied: true };
   if (isOn) return { code: "true", isCopied: false };
   // Imported credentials may turn TLS on elsewhere.
   const isImported = "ssl" in credentials && !configCode.match(SETS_TLS);
-  if (options.length === 0 && !isImported) return undefined;
+  if (!hasOption && !isImported) return undefined;
   return { code: `${optionalVariable("NODE_ENV")} !== "development"`, isCopied: false };
 }
 
