@@ -15,6 +15,9 @@ export type ModuleExports = Readonly<Record<string, unknown>>;
 
 export async function importBundle(files: readonly string[]): Promise<readonly ModuleExports[]> {
   const folder = createBundleFolder(resolve(files[0] ?? ""));
+  const remove = (): void => rmSync(folder, { recursive: true, force: true });
+  // The app may exit while it loads, and so does `dev` after another save.
+  process.once("exit", remove);
   try {
     const outfile = join(folder, "app.mjs");
     await writeBundle(files, outfile);
@@ -24,7 +27,8 @@ export async function importBundle(files: readonly string[]): Promise<readonly M
     process.setSourceMapsEnabled?.(true);
     return ((await import(pathToFileURL(outfile).href)) as { default: ModuleExports[] }).default;
   } finally {
-    rmSync(folder, { recursive: true, force: true });
+    process.off("exit", remove);
+    remove();
   }
 }
 

@@ -1,4 +1,4 @@
-import { rmSync, symlinkSync } from "node:fs";
+import { readdirSync, rmSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { afterAll, expect, test } from "vitest";
 import { createAppFolder, installOwnPackage, writeAppFiles } from "../../support/app-folder.js";
@@ -162,4 +162,9 @@ test("a preloaded OpenTelemetry instruments packages of each kind", async () => 
     { NODE_OPTIONS: "--import ./tracing.mjs" },
   );
   expect(output).toContain("traced traced traced traced");
+});
+
+test("an app that exits while it loads leaves no bundle behind", async () => {
+  expect((await load("process.exit(7);")).code).toBe(7);
+  expect(readdirSync(join(folder, "node_modules")).join()).not.toContain(".drizzle-queue-");
 });
