@@ -34,7 +34,7 @@ export function finalBuildOptions(files: readonly string[], draft: Draft): esbui
   const listLazySteps = (file: string): readonly string[] =>
     listSteps(file, draft.inputs, setups).filter((step) => !isEsPackage(step) || waiting.has(step));
   const setup = (build: esbuild.PluginBuild): void => {
-    generateModules(build, draft, listLazySteps);
+    generateModules(build, draft, steps.slice(firstFileAt), listLazySteps);
     redirectImports(build, draft, waiting);
   };
   const imports = toSpecifiers(steps).map((specifier) => `import ${specifier};`);
@@ -53,6 +53,7 @@ const toSpecifiers = (steps: readonly string[]): readonly string[] =>
 function generateModules(
   build: esbuild.PluginBuild,
   draft: Draft,
+  afterSetup: readonly string[],
   listLazySteps: (file: string) => readonly string[],
 ): void {
   const names = findImportedNames(draft);
@@ -63,7 +64,11 @@ function generateModules(
       contents: write(path),
       resolveDir: process.cwd(),
     }));
-  generate("await", (path) => `export {}; ${load(path, [...(names.get(path)?.values() ?? [])])}`);
+  generate("await", (path) => {
+    const url = JSON.stringify(path.slice(ES_PACKAGE.length));
+    const atOnce = afterSetup.includes(path) ? `__runtime.loadAtOnce(${url});` : "";
+    return `export {}; ${atOnce} ${load(path, [...(names.get(path)?.values() ?? [])])}`;
+  });
   // After `export *` from CommonJS, esbuild looks up every name at run time.
   generate("commonjs-exports", () => "module.exports = {};");
   generate(

@@ -8,7 +8,7 @@ import { inspect } from "node:util";
 import * as esbuild from "esbuild";
 import { UsageError } from "../command.js";
 import { importBundle, type ModuleExports } from "./bundle.js";
-import { warn } from "./runtime.js";
+import { IS_NODE, warn } from "./runtime.js";
 
 export type { ModuleExports };
 
@@ -61,8 +61,6 @@ const isBeyondEsbuild = (error: unknown): boolean =>
   /MODULE_NOT_FOUND|ERR_UNKNOWN_FILE_EXTENSION|ERR_UNSUPPORTED_|not found in bundle|No loader is configured/.test(
     inspect(error),
   );
-
-const IS_NODE = !("bun" in process.versions || "deno" in process.versions);
 
 /** Lets the runtime load the files, with the app's tsx if it has that. */
 async function importUnbundled(files: readonly string[]): Promise<readonly ModuleExports[]> {

@@ -2,13 +2,13 @@
 import { existsSync, readFileSync, realpathSync } from "node:fs";
 import { isBuiltin } from "node:module";
 import { dirname, extname, join } from "node:path";
-import process from "node:process";
 import { pathToFileURL } from "node:url";
 import type * as esbuild from "esbuild";
 import { expandAlias } from "./aliases.js";
 import { isFile, listCandidates } from "./app-paths.js";
 import { resolveFrameworkModule } from "./framework-modules.js";
 import { memoize } from "./memoize.js";
+import { IS_NODE } from "./runtime.js";
 
 /** Where an import leads. The app's files are left to esbuild, which also watches them. */
 type Resolution = esbuild.OnResolveResult | "app" | "missing";
@@ -28,6 +28,7 @@ export function setUpPackages(
   build.onLoad({ filter: /^/, namespace: "commonjs" }, ({ path }) => ({
     contents: `module.exports = require(${JSON.stringify(path)});`,
   }));
+  if (!followsAllImports) build.onResolve({ filter: /^\.[^?]*$/ }, allowMissingFile);
   build.onResolve({ filter: /^[^.]|\.node$/ }, async (args) => {
     // Plugins mark their own calls of `build.resolve`.
     if (args.pluginData !== undefined) return undefined;
@@ -42,10 +43,22 @@ export function setUpPackages(
   });
 }
 
-/** An optional package fails only if the code that needs it runs. An alias is never optional. */
+const allowMissingFile = ({
+  path,
+  kind,
+  resolveDir,
+  pluginData,
+}: esbuild.OnResolveArgs): esbuild.OnResolveResult | undefined =>
+  kind === "import-statement" ||
+  pluginData !== undefined ||
+  listCandidates(join(resolveDir, path)).some(existsSync)
+    ? undefined
+    : leaveUnresolved(path);
+
+/** An optional package fails only if the code that needs it runs. Only a package passes silently. */
 function leaveUnresolved(specifier: string): esbuild.OnResolveResult {
   const text = `Importing "${specifier}" will fail: there is no such file or alias.`;
-  return { external: true, warnings: /^(@\/|[~#$])/.test(specifier) ? [{ text }] : [] };
+  return { external: true, warnings: /^(@\/|[.~#$])/.test(specifier) ? [{ text }] : [] };
 }
 
 function resolveReferencedAlias({
@@ -120,7 +133,7 @@ export const isEsPackage = (path: string): boolean => path.startsWith(ES_PACKAGE
  * aliases, nor the `module` field, nor files without their extension.
  */
 function canImportByName(specifier: string, path: string): boolean {
-  if ("bun" in process.versions || "deno" in process.versions) return false;
+  if (!IS_NODE) return false;
   const [name = ""] = /^(@[^/]+\/)?[^/]+/.exec(specifier) ?? [];
   const folder = join("/node_modules", name, "/");
   if (!path.includes(folder)) return false;

@@ -8,8 +8,15 @@ import { orNone } from "./or-none.js";
 
 export const RUNTIME_KEY = "drizzle-queue.loader";
 
+export const IS_NODE: boolean = !("bun" in process.versions || "deno" in process.versions);
+
 export const installRuntime = (): boolean =>
-  Reflect.set(globalThis, Symbol.for(RUNTIME_KEY), { scopeOf, loadPackage, linkPackage });
+  Reflect.set(globalThis, Symbol.for(RUNTIME_KEY), {
+    scopeOf,
+    loadAtOnce,
+    loadPackage,
+    linkPackage,
+  });
 
 /** The bundled files that one computed import may mean, by path. */
 type ImportTable = Readonly<Record<string, () => unknown>>;
@@ -114,6 +121,18 @@ export interface ImportedName {
   readonly file: string;
   /** Whether only a lazy import reaches the file, which may then never run. */
   readonly isLazy: boolean;
+}
+
+/**
+ * Tries to load an ES module without letting timers fire between two of the app's files. `require`
+ * rejects top-level await, and would bypass the hooks of a preloaded tracer.
+ */
+function loadAtOnce(url: string): void {
+  const flags = [...process.execArgv, process.env["NODE_OPTIONS"]].join(" ");
+  if (/(^|\s)(-r|--import|--require|--(experimental-)?loader)\b/.test(flags)) return;
+  const path = fileURLToPath(url);
+  // `loadPackage` follows, and reports any error.
+  if (IS_NODE) orNone(() => createRequire(path)(path));
 }
 
 /** Imports an installed ES module, by the name after the "#" of its URL if there is one. */

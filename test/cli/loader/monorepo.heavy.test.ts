@@ -28,6 +28,8 @@ writeAppFiles(folder, {
   "apps/web/src/email.css": `@import "tailwindcss";`,
   "apps/web/src/where.ts": "export const where = [import.meta.url, __dirname];",
   "apps/web/src/counter.ts": "export let count = 0; export const add = () => count++;",
+  "apps/web/src/env.ts": `process.env.WORD = "loaded"; export const events = [process.env.WORD];
+    setImmediate(() => events.push("timer"));`,
   "apps/web/src/broken.ts": "const a = 1;\nconst b = ;",
   "apps/web/src/throws.ts": `type A = 1;\n\nthrow new Error("No key", { cause: new Error("Vault is down") });`,
   "packages/db/package.json": JSON.stringify({ name: "@acme/db", exports: "./lib/index.tsx" }),
@@ -96,6 +98,11 @@ test.each([
     `const [a, b] = await Promise.all([import("~/counter"), import("~/counter")]);
      console.log(b.count, a.add(), b.count);`,
     "0 0 1",
+  ],
+  [
+    "a package after a file that sets a variable, before that file's timer fires",
+    `import { events } from "~/env"; import { Hono } from "hono"; console.log(events.join(), typeof Hono);`,
+    "loaded function",
   ],
   [
     "an optional package that is not installed",

@@ -36,6 +36,7 @@ test.each([
 test.each([
   [`import.meta.glob("./mails/*.ts")`, "only Vite"],
   [`import("./mail.css?inline")`, "Only your bundler"],
+  [`import("./enterprise")`, "no such file"],
   [`import("@/typo")`, "no such file"],
 ])("%s warns, although --no-bundle would not help", async (call, text) => {
   const { warnings } = await loadFiles(inHandler(call));
