@@ -29,7 +29,8 @@ export async function startCli(
     child.kill(signal);
     return (await closed)[0];
   };
-  onTestFinished(async () => void (await stop("SIGKILL")));
+  // If `dev` is killed, the process of esbuild can outlive it and keep stderr open.
+  onTestFinished(async () => void (await stop(args[0] === "dev" ? "SIGTERM" : "SIGKILL")));
   let output = "";
   const printed = new Promise<string>((resolve) => {
     for (const stream of [child.stdout, child.stderr])
