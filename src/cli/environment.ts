@@ -1,4 +1,5 @@
 /** Combines the variables of the shell with those of the env files. */
+import { existsSync } from "node:fs";
 import process from "node:process";
 import { UsageError } from "./command.js";
 import { describeDatabase, isPostgresUrl } from "./database-url.js";
@@ -81,6 +82,16 @@ export function announceEnvFiles({ mode, files, variables }: Environment): void 
       ? ""
       : ` Ignored NODE_ENV=${stated.value} in ${stated.file}: to use it, set it in the shell.`;
   process.stderr.write(`Read ${files.join(", ")} with NODE_ENV=${mode}.${ignored}\n`);
+  // An app that picks its own file with dotenv would get a mix of two environments.
+  for (const { name, value } of variables.filter((each) =>
+    /(^|_)(ENV|ENVIRONMENT|STAGE)$/.test(each.name),
+  )) {
+    const other = `.env.${value}`;
+    if (name !== "NODE_ENV" && existsSync(other) && !files.some((file) => file.endsWith(other)))
+      process.stderr.write(
+        `Warning: ${name} is ${value}, but the values above take precedence if your app loads ${other}. Pass --env ${other}.\n`,
+      );
+  }
 }
 
 /** Runs `load` with the app's variables, and the URL's variable set to the CLI's own database. */

@@ -69,7 +69,9 @@ export function announceAppDatabase(
   tell(`Using ${describe(traceUrl(url, variables))}.`);
   const recorded = variables.find(({ name }) => name === urlVariable);
   if (recorded !== undefined && !isSameDatabase(recorded.value, url))
-    tell(`Other commands use ${describe(recorded)}. Check "urlVariable" in package.json.`);
+    tell(
+      `Other commands use ${describe(recorded)}. Your app overrides that variable, or "urlVariable" in package.json is wrong.`,
+    );
 }
 
 function findVariable(options: DatabaseOptions): Variable {

@@ -43,6 +43,6 @@ export function findWorkerModule(command: string, args: readonly string[]): stri
   const file = args[0] ?? readSettings().worker;
   if (file !== undefined) return file;
   throw new UsageError(
-    `${command} requires the file that exports your worker. Run drizzle-queue init in this folder, or name the file: drizzle-queue ${command} src/worker.ts`,
+    `${command} requires the file that exports your worker. Run it in the package where you ran drizzle-queue init, or name the file: drizzle-queue ${command} src/worker.ts`,
   );
 }

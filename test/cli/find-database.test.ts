@@ -159,3 +159,13 @@ test("an unreadable env file causes one warning, or an error if --env names it",
   expect(printed.match(/Skipped the env file \.env\.local/g)).toHaveLength(1);
   expect(() => findDatabase({ env: [".env.local"] })).toThrow("Cannot read the env file");
 });
+
+test.each([
+  [undefined, true],
+  [[".env.staging"], false],
+])("APP_ENV names an env file, and --env is %s: warns is %s", (env, warns) => {
+  writeAppFiles(".", { ".env": "", ".env.staging": "" });
+  vi.stubEnv("APP_ENV", "staging");
+  announceEnvFiles(readEnvironment({ env }));
+  expect(printed.includes("Pass --env .env.staging")).toBe(warns);
+});

@@ -25,11 +25,13 @@ export async function startCli(
     env: { ...process.env, DATABASE_URL: undefined, NODE_ENV: undefined, ...env },
   });
   const closed = once(child, "close");
+  // If `dev` is killed, the process of esbuild can outlive it and keep stderr open.
+  const killed = Promise.all([once(child, "exit"), once(child.stdout, "close")]);
   const stop = async (signal: NodeJS.Signals = "SIGINT"): Promise<unknown> => {
     child.kill(signal);
-    return (await closed)[0];
+    await (signal === "SIGKILL" ? killed : closed);
+    return child.exitCode;
   };
-  // If `dev` is killed, the process of esbuild can outlive it and keep stderr open.
   onTestFinished(async () => void (await stop(args[0] === "dev" ? "SIGTERM" : "SIGKILL")));
   let output = "";
   const printed = new Promise<string>((resolve) => {
