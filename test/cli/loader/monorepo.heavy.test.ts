@@ -1,4 +1,4 @@
-import { rmSync, symlinkSync } from "node:fs";
+import { readdirSync, rmSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { afterAll, expect, test } from "vitest";
 import { createAppFolder, installOwnPackage, writeAppFiles } from "../../support/app-folder.js";
@@ -28,6 +28,8 @@ writeAppFiles(folder, {
   "apps/web/src/email.css": `@import "tailwindcss";`,
   "apps/web/src/where.ts": "export const where = [import.meta.url, __dirname];",
   "apps/web/src/counter.ts": "export let count = 0; export const add = () => count++;",
+  "apps/web/src/env.ts": `process.env.WORD = "loaded"; export const events = [process.env.WORD];
+    setImmediate(() => events.push("timer"));`,
   "apps/web/src/broken.ts": "const a = 1;\nconst b = ;",
   "apps/web/src/throws.ts": `type A = 1;\n\nthrow new Error("No key", { cause: new Error("Vault is down") });`,
   "packages/db/package.json": JSON.stringify({ name: "@acme/db", exports: "./lib/index.tsx" }),
@@ -98,6 +100,11 @@ test.each([
     "0 0 1",
   ],
   [
+    "a package after a file that sets a variable, before that file's timer fires",
+    `import { events } from "~/env"; import { Hono } from "hono"; console.log(events.join(), typeof Hono);`,
+    "loaded function",
+  ],
+  [
     "an optional package that is not installed",
     `console.log(await import("absent").catch(() => "optional"));`,
     "optional",
@@ -162,4 +169,9 @@ test("a preloaded OpenTelemetry instruments packages of each kind", async () => 
     { NODE_OPTIONS: "--import ./tracing.mjs" },
   );
   expect(output).toContain("traced traced traced traced");
+});
+
+test("an app that exits while it loads leaves no bundle behind", async () => {
+  expect((await load("process.exit(7);")).code).toBe(7);
+  expect(readdirSync(join(folder, "node_modules")).join()).not.toContain(".drizzle-queue-");
 });
