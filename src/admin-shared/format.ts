@@ -24,6 +24,7 @@ export interface JobLinkFilter {
   readonly status: JobState;
   readonly queue: string;
   readonly name: string | undefined;
+  readonly phase?: "leased" | "lost" | "unreadable";
 }
 
 /** Template tag that builds a message from literal text and typed segments. */

@@ -33,3 +33,12 @@ export function parseTimestamp(label: string, text: string): Date {
   const offsetMs = (Number(hours) * 60 + Number(minutes)) * 60_000;
   return new Date(time.getTime() + (sign === "-" ? offsetMs : -offsetMs));
 }
+
+/** Parses the ends of a time range. In errors, their names start with `prefix`. */
+export const parseTimeBounds = (
+  prefix: string,
+  { since, until }: { readonly since?: string | undefined; readonly until?: string | undefined },
+): Readonly<Record<"since" | "until", Date | undefined>> => ({
+  since: since === undefined ? undefined : parseTimestamp(`${prefix}since`, since),
+  until: until === undefined ? undefined : parseTimestamp(`${prefix}until`, until),
+});

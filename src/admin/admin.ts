@@ -17,6 +17,7 @@ import type { JobReason } from "./report/explain-job.js";
 import type { RequeueOneOptions, RequeueOptions } from "./requeue/options.js";
 import type { RequeueResult } from "./requeue/sql.js";
 import type { RescheduleAdmin } from "./reschedule.js";
+import type { RunNowOptions } from "./run-now-many.js";
 import type { CancelResult, RunNowResult, SkipResult } from "./sql/change-jobs.js";
 import type { JobCounts } from "./sql/count-jobs.js";
 import type { FailureGroups } from "./sql/list-failures.js";
@@ -341,10 +342,15 @@ export interface JobChanges<N extends string, T, Ref = never> {
   /**
    * Makes multiple jobs due immediately, and returns the results in input order. If you pass an
    * ordering key or tags instead of ids, only queued jobs are selected.
+   *
+   * @example
+   * const ids = await admin.listJobIds(db, { status: "queued", retrying: true });
+   * await admin.runNowMany(db, ids, { skipScheduled: true });
    */
   runNowMany(
     db: PgExecutor,
     jobs: readonly (number | Ref)[] | ByOrderingKey<KeyInput> | (ByTags<T> & NamedFilter<N>),
+    options?: RunNowOptions,
   ): Promise<readonly JobResult<RunNowResult>[]>;
 
   /**

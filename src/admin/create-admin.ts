@@ -37,6 +37,7 @@ import { reportControls } from "./report-controls.js";
 import type { RequeueOneOptions } from "./requeue/options.js";
 import { getRequeueWarnings, requeueJobs } from "./requeue/requeue.js";
 import { rescheduleJobs } from "./reschedule.js";
+import { runNowMany } from "./run-now-many.js";
 import { cancelJobs, runJobsNow, skipBlockingJobs } from "./sql/change-jobs.js";
 import { countJobs } from "./sql/count-jobs.js";
 import { readJobDiagnostics } from "./sql/job-diagnostics.js";
@@ -182,7 +183,7 @@ export function assembleAdmin(queue: AdminQueueConfig): QueueAdmin<string, TagFi
     skip: skip.one,
     skipMany: skip.many,
     runNow: runNow.one,
-    runNowMany: runNow.many,
+    runNowMany: (db, jobs, options) => runNowMany(queue, db, jobs, options),
     reschedule: async (db, job, options) =>
       createOneAndManyMethods(queue, "reschedule", rescheduleJobs(options)).one(db, job),
     listPausedQueues: async (db) => listPausedQueues(toExecutor("listPausedQueues", db), tables),

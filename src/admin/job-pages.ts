@@ -18,9 +18,16 @@ import type {
   RecentJobsFilter,
   ValidatedJobFilter,
 } from "./sql/list-jobs.js";
+import {
+  parseStateFilters,
+  parseTimeRange,
+  STATE_FILTER_KEYS,
+  type StateFilters,
+  type TimeRange,
+} from "./state-filters.js";
 
 /** Selects jobs by state and optional further filters. */
-export interface JobSelection<K extends KeyInput = JobKey> {
+export interface JobSelection<K extends KeyInput = JobKey> extends StateFilters {
   /** The state of the jobs. */
   readonly status: JobState;
   /** Only jobs of this name, even if the app no longer defines it. @default any name */
@@ -29,6 +36,7 @@ export interface JobSelection<K extends KeyInput = JobKey> {
   readonly queue?: string | undefined;
   /**
    * Only failed jobs in this error group. Pass the `error` of a group from `listFailures`.
+   * With `retrying`, and without `tags`, it selects the retrying jobs that have this error.
    * @default any error
    */
   readonly error?: string | undefined;
@@ -77,7 +85,14 @@ export const TAGS_UNSUPPORTED_HINT: ReadonlyMap<string, string> = new Map([
  */
 const MAX_CURSOR_BYTES = 12_000;
 
-const JOB_FILTER_KEYS = ["status", "name", "queue", "error", "limitKey"] as const;
+const JOB_FILTER_KEYS = [
+  "status",
+  "name",
+  "queue",
+  "error",
+  "limitKey",
+  ...STATE_FILTER_KEYS,
+] as const;
 const LIST_JOBS_OPTION_NAMES = [...JOB_FILTER_KEYS, "limit", "after"] as const;
 
 /** @throws {QueueError} `INVALID_OPTION` if an option is unknown or invalid. */
@@ -113,14 +128,23 @@ export const parseRecentFilter = ({ limitKey, ...rest }: RecentSelection): Recen
 type OptionalFilters = Omit<JobSelection<KeyInput>, "status"> & Pick<RecentSelection, "status">;
 
 function validateOptionalFilters(caller: string, selection: OptionalFilters): RecentJobsFilter {
-  const { status = null, name, queue, error } = selection;
+  const { status = null, name, queue } = selection;
   if (name !== undefined) checkString(`${caller}: name`, name);
   if (queue !== undefined) checkString(`${caller}: queue`, queue);
-  if (error !== undefined && status !== "failed")
-    throw invalidOption(`${caller}: status`, '"failed" when filtering by error', status);
-  const errorHash = error === undefined ? null : parseErrorHash(`${caller}: error`, error);
+  const narrowed = parseStateFilters(caller, selection, status === null ? JOB_STATES : [status]);
+  const errorHash = parseErrorFilter(caller, selection);
   const limitKey = parseLimitKey(caller, selection);
-  return { status, name: name ?? null, queue: queue ?? null, errorHash, limitKey };
+  return { status, name: name ?? null, queue: queue ?? null, errorHash, limitKey, ...narrowed };
+}
+
+function parseErrorFilter(
+  caller: string,
+  { error, status, retrying }: OptionalFilters,
+): string | null {
+  if (error === undefined) return null;
+  if (status !== "failed" && retrying !== true)
+    throw invalidOption(`${caller}: status`, '"failed" when filtering by error', status);
+  return parseErrorHash(`${caller}: error`, error);
 }
 
 const parseLimitKey = (caller: string, selection: OptionalFilters): string | null =>
@@ -144,6 +168,7 @@ const cursorFilterValues = (filter: ValidatedJobFilter): readonly unknown[] => [
   filter.name,
   ...(filter.errorHash === null ? [] : [filter.errorHash]),
   ...(filter.limitKey === null ? [] : [{ limitKey: filter.limitKey }]),
+  ...STATE_FILTER_KEYS.filter((key) => filter[key] !== null).map((key) => [key, filter[key]]),
 ];
 
 /** Serializes a pagination cursor as a string that an app can put in a link. */
@@ -175,7 +200,7 @@ function parseCursor(cursor: string, expected: readonly unknown[]): PageCursor {
     return { id, at, queue, priority, key } as PageCursor;
   } catch (cause) {
     throw usageError(
-      `listJobs(): after must be the \`next\` cursor of a previous page with the same status, queue, name and error. The maximum id is ${Number.MAX_SAFE_INTEGER}.`,
+      `listJobs(): after must be the \`next\` cursor of a previous page with the same status, queue, name and other filters. The maximum id is ${Number.MAX_SAFE_INTEGER}.`,
       { cause },
     );
   }
@@ -188,7 +213,7 @@ function isCursorTimestamp(at: unknown): boolean {
 }
 
 /** The options of `listFailures`. */
-export interface FailuresFilter {
+export interface FailuresFilter extends TimeRange {
   /** Only jobs of this name. @default any name */
   readonly name?: string | undefined;
   /** Only jobs of this queue. @default any queue */
@@ -216,6 +241,8 @@ export function checkFailuresFilter(filter: FailuresFilter = {}): FailuresReques
     "name",
     "queue",
     "error",
+    "since",
+    "until",
     "limit",
     "scanLimit",
     "reach",
@@ -232,5 +259,6 @@ export function checkFailuresFilter(filter: FailuresFilter = {}): FailuresReques
   checkInteger("listFailures(): limit", limit, 1, 1_000);
   checkInteger("listFailures(): scanLimit", scanLimit, 1, 1_000_000);
   const errorHash = error === undefined ? null : parseErrorHash("listFailures(): error", error);
-  return { name: name ?? null, queue: queue ?? null, errorHash, limit, scanLimit };
+  const range = parseTimeRange("listFailures()", filter);
+  return { name: name ?? null, queue: queue ?? null, errorHash, limit, scanLimit, ...range };
 }

@@ -27,6 +27,12 @@ import {
 import { JOB_STATES, type JobOutcome, type JobState, type WaitsFor } from "../row/types.js";
 import { type JobSelection, parseErrorHash } from "./job-pages.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./sql/stored-job.js";
+import {
+  parseStateFilters,
+  STATE_FILTER_KEYS,
+  STATE_FILTERS_SQL,
+  type ValidStateFilters,
+} from "./state-filters.js";
 
 /** Selects the jobs that have all the given tags. */
 export interface ByTags<T = TagFilter> extends Omit<JobSelection, "status" | "limitKey"> {
@@ -57,7 +63,7 @@ export interface TaggedJob extends Omit<StoredJob, "waitsFor"> {
 }
 
 /** A validated tag filter. */
-export interface TagLookupRequest {
+export interface TagLookupRequest extends ValidStateFilters {
   readonly tags: string;
   readonly states: readonly StateFilter[];
   readonly names: readonly string[] | null;
@@ -83,12 +89,22 @@ export function parseTagSelector(
   config: TenantKeyConfig,
   defaultStates: readonly StateFilter[] = JOB_STATES,
 ): TagLookupRequest {
-  assertKnownOptions(caller, selector, ["tags", "status", "name", "queue", "error"]);
+  assertKnownOptions(caller, selector, [
+    "tags",
+    "status",
+    "name",
+    "queue",
+    "error",
+    ...STATE_FILTER_KEYS,
+  ]);
   const { status, name, queue, error } = selector;
   const states = status === undefined ? defaultStates : parseStates(`${caller}: status`, status);
   if (name !== undefined) checkString(`${caller}: name`, name);
   if (queue !== undefined) checkString(`${caller}: queue`, queue);
+  if (error !== undefined && selector.retrying === true)
+    throw optionError(`${caller}: error`, "omitted when filtering by both tags and retrying");
   return {
+    ...parseStateFilters(caller, selector, states),
     tags: serializeTagFilter(caller, config, selector),
     states,
     names: name === undefined ? null : allJobNames(config.jobs, name),
@@ -113,14 +129,13 @@ const OUTCOME_BY_STATE: Readonly<Record<StateFilter, JobOutcome | null>> = {
 };
 
 function toQueryParams(request: TagLookupRequest, beforeId = 0): Values {
-  const { tags, states, names, queue, errorHash } = request;
+  const { tags, states, names, ...filters } = request;
   const outcomes = [...new Set(states.map((state) => OUTCOME_BY_STATE[state]))];
   return {
     ...tagQueryParams(tags, outcomes, beforeId),
     states: pgTextArray(states),
     names: names && pgTextArray(names),
-    queue,
-    errorHash,
+    ...filters,
   };
 }
 
@@ -134,7 +149,8 @@ const STATES_PARAM_SQL = anyOfArraySql("$states");
 
 const JOB_FILTER_SQL = `(status = ${STATES_PARAM_SQL} or ('blocking' = ${STATES_PARAM_SQL} and ${isFailedAndBlocksKey()}))
   and ($names::text is null or name = ${anyOfArraySql("$names")}) and ($queue::text is null or queue = $queue::text)
-  and ($errorHash::bigint is null or (${hasStatus("failed")} and ${ERROR_FINGERPRINT_SQL} = $errorHash::bigint))`;
+  and ($errorHash::bigint is null or (${hasStatus("failed")} and ${ERROR_FINGERPRINT_SQL} = $errorHash::bigint))
+  and ${STATE_FILTERS_SQL}`;
 
 const FIND_TAGGED_JOBS_SQL = `
   with page as materialized (

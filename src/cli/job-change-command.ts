@@ -24,14 +24,22 @@ import {
   findJobIds,
   type JobSelector,
   keyOptions,
+  parseFilterOptions,
   parseJobId,
   parseKeyOptions,
   parseStatusOption,
   parseTagOption,
   tagOption,
+  unfinishedJobOptions,
   withTenantKeyHint,
 } from "./job-options.js";
 import { formatTable, joinParagraphs, type Terminal, toPrintable } from "./output.js";
+import {
+  chooseScheduledJobs,
+  describeDryRun,
+  SCHEDULED_JOB_OPTIONS,
+  type ScheduledJobsChoice,
+} from "./scheduled-jobs.js";
 
 interface JobCommandRequest {
   readonly admin: QueueAdmin;
@@ -40,6 +48,8 @@ interface JobCommandRequest {
   readonly ids: readonly number[];
   /** True if the jobs were selected individually by id or idempotency key, not by a filter. */
   readonly isExplicitSelection: boolean;
+  /** Whether to leave a job alone that has begun to sleep since it was selected. */
+  readonly skipScheduled?: boolean;
   /** The command-specific options that were passed, with their values. */
   readonly flags: ReadonlyMap<string, string | undefined>;
   readonly correction: CorrectedPayload | undefined;
@@ -60,7 +70,7 @@ interface CommandFlag {
 }
 
 /** A command that modifies jobs selected by id or by a filter. */
-interface JobChangeCommand<A extends string> extends Pick<Command, "about" | "examples"> {
+export interface JobChangeCommand<A extends string> extends Pick<Command, "about" | "examples"> {
   readonly name: string;
   /** The allowed values of `--status`. The first is the default. */
   readonly states: readonly [JobState, ...JobState[]];
@@ -69,6 +79,8 @@ interface JobChangeCommand<A extends string> extends Pick<Command, "about" | "ex
    * @default the first of `states`
    */
   readonly defaultStatusFilter?: readonly StateFilter[];
+  /** Whether the command affects when, or whether, a job that is due later runs. */
+  readonly changesSchedule?: boolean;
   readonly flags?: readonly CommandFlag[];
   /** Finds the job of `--name` and `--key`. @default only a job that is still stored */
   readonly findByKey?: (
@@ -91,12 +103,12 @@ interface JobChangeCommand<A extends string> extends Pick<Command, "about" | "ex
    * Returns notes about jobs that the filter missed, and how to include them.
    *
    * @param status The state that the filter selected.
-   * @param countRemaining Counts the unprocessed jobs in a state that match the filter's name and
-   * queue.
+   * @param countRemaining Counts the unprocessed jobs in a state that match the other filters.
    */
   readonly describeUnmatched?: (
     status: JobState,
     countRemaining: (status: JobState) => Promise<number>,
+    matched: number,
   ) => Promise<readonly string[]>;
 }
 
@@ -113,21 +125,24 @@ same options when the command starts. --status defaults to ${command.states[0]}.
       ...filterOptions(command.states),
       ...keyOptions,
       ...tagOption,
-      ...((command.states.includes("failed") ? errorGroupOption : {}) as Partial<
-        typeof errorGroupOption
-      >),
+      ...errorGroupOption,
+      ...(command.states.includes("queued") && (unfinishedJobOptions as CommandOptions)),
+      ...(command.changesSchedule && SCHEDULED_JOB_OPTIONS),
+      "dry-run": { type: "boolean", about: "Count the selected jobs, and change nothing" },
       ...toCommandOptions(command.flags),
     },
     examples: command.examples,
     async run(context) {
       const { args, options } = context;
       const ids = args.map(parseJobId);
-      const { name, queue, error } = options;
+      const filters = parseFilterOptions(options);
       const state = parseStatusOption(options, command.states);
       const tags = parseTagOption(options);
       const key =
-        parseKeyOptions(options, state) ?? (tags && { ...tags, status: state, name, queue, error });
-      const isFiltered = [state, name, queue, error, tags].some((part) => part !== undefined);
+        parseKeyOptions(options, state) ?? (tags && { ...tags, status: state, ...filters });
+      const isFiltered = [state, tags, ...Object.values(filters)].some(
+        (part) => part !== undefined,
+      );
       const passedFlags = getPassedFlags(options, command.flags);
       const flags = new Map(passedFlags.map((flag) => [flag.name, getFlagValue(options, flag)]));
       const isSingleJob = options.key !== undefined;
@@ -137,14 +152,14 @@ same options when the command starts. --status defaults to ${command.states[0]}.
       const connection = await connect(context as CommandContext);
       const request = { ...connection, isExplicitSelection, flags };
       const change = (jobIds: readonly number[], filter?: JobSelection): Promise<CommandResult> =>
-        executeJobChange(command, { ...request, ids: jobIds }, filter);
+        executeJobChange(command, { ...request, ids: jobIds }, filter, options);
       if (!isFiltered) return change(ids);
       if (key !== undefined) {
         const found = await findSelectedIds(command, request, key);
         if (found.length > 0) return change(found);
         return withTenantKeyHint(isSingleJob ? NOT_FOUND_RESULT : await change(found), options);
       }
-      const filter = { status: state ?? command.states[0], name, queue, error };
+      const filter = { status: state ?? command.states[0], ...filters };
       return change(await request.admin.listJobIds(request.db, filter), filter);
     },
   });
@@ -180,18 +195,36 @@ const getPassedFlags = (
  */
 async function executeJobChange<A extends string>(
   command: JobChangeCommand<A>,
-  request: JobCommandRequest,
+  selected: JobCommandRequest,
   filter: JobSelection | undefined,
+  options: UnknownRecord,
 ): Promise<CommandResult> {
-  const { admin, db } = request;
+  if (options["dry-run"]) return describeDryRun(selected);
+  const { note, ...choice }: Partial<ScheduledJobsChoice> = command.changesSchedule
+    ? await chooseScheduledJobs(selected, options)
+    : {};
+  const request = { ...selected, ...choice };
   const results = await command.change(request);
   const jobNotes = (await command.describeRelatedJobs?.(request, results)) ?? [];
-  const processedIds = new Set(results.map(({ id }) => id));
-  const countRemaining = async (status: JobState): Promise<number> =>
-    (await admin.listJobIds(db, { ...filter, status })).filter((id) => !processedIds.has(id))
-      .length;
-  const filterNotes = filter && (await command.describeUnmatched?.(filter.status, countRemaining));
-  return buildCommandResult(results, command, [...jobNotes, ...(filterNotes ?? [])], request);
+  const seenIds = new Set([...selected.ids, ...results.map(({ id }) => id)]);
+  const filterNotes = filter ? await describeUnmatched(command, request, filter, seenIds) : [];
+  const result = buildCommandResult(results, command, [...jobNotes, ...filterNotes], request);
+  return { ...result, text: (output) => joinParagraphs([result.text(output), note ?? false]) };
+}
+
+async function describeUnmatched<A extends string>(
+  command: JobChangeCommand<A>,
+  { admin, db }: JobCommandRequest,
+  filter: JobSelection,
+  seenIds: ReadonlySet<number>,
+): Promise<readonly string[]> {
+  const isForOneState = (filter.error ?? filter.retrying ?? filter.phase) !== undefined;
+  const countRemaining = async (status: JobState): Promise<number> => {
+    if (isForOneState && status !== filter.status) return 0;
+    const ids = await admin.listJobIds(db, { ...filter, status });
+    return ids.filter((id) => !seenIds.has(id)).length;
+  };
+  return (await command.describeUnmatched?.(filter.status, countRemaining, seenIds.size)) ?? [];
 }
 
 const NOT_FOUND_RESULT: CommandResult = {

@@ -1,12 +1,19 @@
 /** Defines and parses the CLI options that select jobs. */
 
-import type { ByIdempotencyKey, ByOrderingKey, ByTags } from "../admin/index.js";
+import type {
+  ByIdempotencyKey,
+  ByOrderingKey,
+  ByTags,
+  JobPhase,
+  StateFilters,
+} from "../admin/index.js";
 import { findIdsByKey } from "../admin/key-lookup.js";
 import {
   describeProcessedKey,
   describePrunedJob,
   findPrunedJobs,
 } from "../admin/search/search-jobs.js";
+import { getImpliedStatus, STATUS_BY_PHASE } from "../admin/state-filters.js";
 import { findTaggedIds, parseTagSelector } from "../admin/tag-lookup.js";
 import {
   parseIdempotencyKeySelector,
@@ -14,6 +21,7 @@ import {
   type StateFilter,
 } from "../admin-shared/arguments.js";
 import { parseTagPairs, shellQuote } from "../admin-shared/format.js";
+import { parseTimeBounds } from "../admin-shared/parse-timestamp.js";
 import { drizzleExecutor, type PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import { addTenantPrefix, hasTenantPrefix } from "../define/tenant.js";
@@ -29,12 +37,48 @@ import {
 } from "./command.js";
 import { toPrintable } from "./output.js";
 
+export const timeRangeOptions = (event: string) =>
+  ({
+    since: stringOption("time", `Only jobs that ${event} from then (UTC)`),
+    until: stringOption("time", `Only jobs that ${event} before then (UTC)`),
+  }) as const satisfies CommandOptions;
+
+/** The filters for queued and running jobs. */
+export const unfinishedJobOptions = {
+  retrying: { type: "boolean", about: "Only jobs that wait for a retry" },
+  phase: stringOption("phase", `One of ${[...STATUS_BY_PHASE.keys()].join(", ")}`),
+} as const satisfies CommandOptions;
+
+/** Parses the filters that combine with a state or with tags. The admin API validates them. */
+export const parseFilterOptions = (
+  options: FilterOptionValues,
+): StateFilters & Pick<ByTags, "name" | "queue" | "error"> => ({
+  name: options.name,
+  queue: options.queue,
+  error: options.error,
+  retrying: options.retrying,
+  phase: options.phase as JobPhase | undefined,
+  ...parseTimeBounds("--", options),
+});
+
+/** Whether a filter was passed that neither kind of key can be combined with. */
+const hasListFilter = ({
+  error,
+  tag,
+  retrying,
+  phase,
+  since,
+  until,
+}: FilterOptionValues): boolean =>
+  [error, tag, retrying, phase, since, until].some((value) => value !== undefined);
+
 /** The job filter options that all job commands share. */
 export const filterOptions = (states: readonly JobState[]) =>
   ({
     status: stringOption("state", `Filter by state: ${formatAlternatives(states)}`),
     name: stringOption("name", "Filter by job name"),
     queue: stringOption("queue", "Filter by queue"),
+    ...timeRangeOptions(states.includes("queued") ? "are due, started or finished" : "finished"),
   }) as const satisfies CommandOptions;
 
 export const tagOption = {
@@ -57,15 +101,17 @@ export const errorGroupOption = {
 } as const satisfies CommandOptions;
 
 /**
- * Parses `--status`, which defaults to "failed" if `--error` is given.
+ * Parses `--status`, which defaults to the state that `--retrying`, `--phase` or `--error` implies.
  *
  * @throws {UsageError} If the value is not one of `states`.
  */
 export function parseStatusOption(
-  { status, error }: OptionValues<ReturnType<typeof filterOptions> & typeof errorGroupOption>,
+  { status: given, error, retrying, phase }: FilterOptionValues,
   states: readonly JobState[],
 ): JobState | undefined {
-  if (status === undefined) return error === undefined ? undefined : "failed";
+  const status =
+    given ?? getImpliedStatus(retrying, phase) ?? (error === undefined ? undefined : "failed");
+  if (status === undefined) return undefined;
   const normalized = status.trim().toLowerCase().replace("canceled", "cancelled");
   const state = states.find((each) => each === normalized);
   if (state !== undefined) return state;
@@ -99,10 +145,18 @@ export const withTenantKeyHint = (
   text: (output) => result.text(output) + tenantKeyHint(options.key ?? options["ordering-key"]),
 });
 
-type FilterOptionName = keyof typeof keyOptions | "name" | "queue" | "status" | "error";
+type FilterOptionName =
+  | keyof typeof keyOptions
+  | "name"
+  | "queue"
+  | "status"
+  | "error"
+  | "since"
+  | "until";
 type FilterOptionValues = {
   readonly [K in FilterOptionName]?: string | undefined;
-} & TagOptionValues;
+} & TagOptionValues &
+  OptionValues<typeof unfinishedJobOptions>;
 
 /**
  * Parses `--key`. Undefined if the option is absent.
@@ -112,10 +166,10 @@ type FilterOptionValues = {
 export function parseIdempotencyKeyOption(
   options: FilterOptionValues,
 ): (ByIdempotencyKey & { readonly idempotencyKey: string }) | undefined {
-  const { key, name, queue, status, error, tag } = options;
+  const { key, name, queue, status } = options;
   if (key === undefined) return undefined;
-  const otherFilter = queue ?? status ?? error ?? tag ?? options["ordering-key"];
-  if (name === undefined || otherFilter !== undefined)
+  const otherFilter = queue ?? status ?? options["ordering-key"];
+  if (name === undefined || otherFilter !== undefined || hasListFilter(options))
     throw new UsageError(
       "--key requires --name and cannot be combined with other filters. Example: --name report --key 42",
     );
@@ -132,9 +186,9 @@ export function parseKeyOptions(
   options: FilterOptionValues,
   status: JobState | undefined,
 ): ByIdempotencyKey | ByOrderingKey | undefined {
-  const { "ordering-key": orderingKey, key, name, queue, error, tag } = options;
+  const { "ordering-key": orderingKey, key, name, queue } = options;
   if (key !== undefined || orderingKey === undefined) return parseIdempotencyKeyOption(options);
-  if (queue === undefined || (name ?? error ?? tag) !== undefined)
+  if (queue === undefined || name !== undefined || hasListFilter(options))
     throw new UsageError(
       "--ordering-key requires --queue and can only be combined with --status. Example: --queue default --ordering-key 42",
     );

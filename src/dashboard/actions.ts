@@ -3,13 +3,17 @@
 import type { JobResult, LimitTarget, QueueAdmin, RequeueOptions } from "../admin/index.js";
 import { getFailureHookWarning } from "../admin/requeue/requeue.js";
 import { toExecutor } from "../admin-shared/arguments.js";
+import { checkJobRefs } from "../admin-shared/job-tenants.js";
 import { parseTimestamp } from "../admin-shared/parse-timestamp.js";
 import type { PgExecutor } from "../db/executor.js";
 import { usageError } from "../errors.js";
+import { BULK_ACTIONS, previewPage, readConfirmedJobs } from "./bulk-preview.js";
 import { html } from "./html.js";
 import { encodeResults } from "./layout.js";
 import { freeKey } from "./removed-jobs.js";
 import {
+  describeFilter,
+  type JobsQuery,
   type Page,
   type PageRequest,
   parseJobsQuery,
@@ -24,10 +28,17 @@ import { confirmationPage, messagePage } from "./widgets.js";
 /** What an action did to each job, queue or schedule, such as "requeued" or "paused". */
 type ResultCodes = readonly string[];
 
+interface SelectedJobs {
+  readonly ids: readonly number[];
+  /** Why each other job of a confirmed preview is left alone. */
+  readonly omitted: ResultCodes;
+}
+
 type JobAction = (
   admin: QueueAdmin,
   db: PgExecutor,
   ids: readonly number[],
+  form: URLSearchParams,
 ) => Promise<ResultCodes>;
 
 const toResultCodes = (changed: readonly JobResult<string>[]): ResultCodes =>
@@ -45,7 +56,7 @@ const REQUEUE_ACTIONS: ReadonlyMap<string, GetRequeueOptions> = new Map<string, 
 async function requeue(
   request: PageRequest,
   form: URLSearchParams,
-  ids: readonly number[],
+  { ids, omitted }: SelectedJobs,
   options: RequeueOptions,
 ): Promise<string | Page> {
   const { admin, db, tables } = request;
@@ -57,7 +68,10 @@ async function requeue(
   // The "Requeue anyway" button for skipped jobs never repeats completed steps. So offer it only if
   // the user did not ask to repeat steps with `fromStart` or `from`.
   const resumes = options.fromStart === undefined && options.from === undefined;
-  return encodeResults(toResultCodes(results)) + (resumes ? encodeSkippedIds(results) : "");
+  return (
+    encodeResults([...toResultCodes(results), ...omitted]) +
+    (resumes ? encodeSkippedIds(results) : "")
+  );
 }
 
 /** Cancels jobs. Returns one result code per job, plus "child" for each unfinished child job. */
@@ -72,6 +86,12 @@ async function cancel(
   return [...results, ...children.filter((id) => !requestedIds.has(id)).map(() => "child")];
 }
 
+const runNow: JobAction = async (admin, db, ids, form) => {
+  const skipScheduled = form.has("preview") && !form.has("includeScheduled");
+  const results = await admin.runNowMany(db, ids, { skipScheduled });
+  return [...toResultCodes(results), ...ids.slice(results.length).map(() => "moved_on")];
+};
+
 const JOB_ACTIONS: ReadonlyMap<string, JobAction> = new Map<string, JobAction>([
   ["cancel", cancel],
   [
@@ -80,7 +100,7 @@ const JOB_ACTIONS: ReadonlyMap<string, JobAction> = new Map<string, JobAction>([
       cancel(admin, db, [...ids, ...(await admin.listOpenChildren(db, ids))]),
   ],
   ["skip", async (admin, db, ids) => toResultCodes(await admin.skipMany(db, ids))],
-  ["run-now", async (admin, db, ids) => toResultCodes(await admin.runNowMany(db, ids))],
+  ["run-now", runNow],
 ]);
 
 export function notEnabledPage(action: string): Page {
@@ -187,36 +207,73 @@ export async function performAction(
   if (["reschedule", "delete", "free-key", "run-schedule"].includes(action))
     return performOptInAction(request, form, action);
   const jobAction = JOB_ACTIONS.get(action);
-  if (jobAction !== undefined)
-    return encodeResults(await jobAction(admin, db, await resolveJobIds(request, form, scope)));
+  if (jobAction !== undefined) {
+    const { ids, omitted } = await selectJobs(request, form, scope);
+    return encodeResults([...(await jobAction(admin, db, ids, form)), ...omitted]);
+  }
   const options = REQUEUE_ACTIONS.get(action)?.(form.get("step") ?? "");
   if (options === undefined)
     return encodeResults([await actOnQueueOrSchedule(request, form, action)]);
-  const ids = await resolveJobIds(request, form, scope);
+  const jobs = await selectJobs(request, form, scope);
   // A requeue from a job list skips jobs whose failure has already been handled, for example by a
   // parent job. The job detail page has warned the operator about this, so it requeues them anyway.
-  return requeue(request, form, ids, { ...options, evenIfHandled: route.page === "job" });
+  return requeue(request, form, jobs, { ...options, evenIfHandled: route.page === "job" });
 }
 
-/**
- * Resolves the jobs that a form applies to: all that match the list's filter (scope "all"), all
- * that failed with the same error (scope "alike"), or the ids in the form.
- */
-async function resolveJobIds(
-  { admin, db, query }: PageRequest,
+/** Returns the page that confirms a bulk action, or undefined if the form needs none. */
+export async function previewBulkAction(
+  request: PageRequest,
+  form: URLSearchParams,
+  route: Route,
+): Promise<Page | undefined> {
+  const { db, tables, query } = request;
+  const [action = "", scope] = String(form.get("action")).split(":");
+  const isBulk = BULK_ACTIONS.has(action) && (scope !== undefined || route.page === "jobs");
+  if (!isBulk || form.has("preview")) return undefined;
+  const { ids } = await selectJobs(request, form, scope);
+  const filter = getScopeFilter(query, form, scope);
+  if (ids.length === 0 && filter === undefined) return undefined;
+  checkJobRefs("ids", ids);
+  const warning =
+    action === "requeue"
+      ? await getFailureHookWarning(toExecutor("requeue", db), tables, ids, {})
+      : undefined;
+  return previewPage(request, form, {
+    action,
+    ids,
+    warning,
+    filter: filter && describeFilter(filter),
+  });
+}
+
+/** The scope "all" applies the list's filter, and "alike" the error group in the form. */
+function getScopeFilter(
+  query: URLSearchParams,
   form: URLSearchParams,
   scope: string | undefined,
-): Promise<readonly number[]> {
-  if (scope === "alike") {
-    const getField = (field: string): string | undefined => form.get(field) ?? undefined;
-    const [error = "", queue, name] = ["error", "queue", "name"].map(getField);
-    const failedIds = await admin.listJobIds(db, { status: "failed", error, queue, name });
-    return rejectIfTooManyJobs(failedIds);
-  }
-  if (scope !== "all") return parseJobIds(form, scope);
-  const ids = await admin.listJobIds(db, toJobSelection(parseJobsQuery(query)));
-  query.delete("after");
-  return rejectIfTooManyJobs(ids);
+): JobsQuery | undefined {
+  if (scope !== "alike") return scope === "all" ? parseJobsQuery(query) : undefined;
+  const fields = ["error", "queue", "name", "since", "until"];
+  const [error = "", queue, name, since, until] = fields.map(
+    (field) => form.get(field) ?? undefined,
+  );
+  return { status: "failed", error, queue, name, since, until };
+}
+
+/** Returns the jobs of a confirmed preview, those that match the scope, or those in the form. */
+async function selectJobs(
+  request: PageRequest,
+  form: URLSearchParams,
+  scope: string | undefined,
+): Promise<SelectedJobs> {
+  const { admin, db, query } = request;
+  if (scope === "all") query.delete("after");
+  if (form.has("preview")) return readConfirmedJobs(request, form);
+  const filter = getScopeFilter(query, form, scope);
+  const ids = filter
+    ? await admin.listJobIds(db, toJobSelection(filter))
+    : parseJobIds(form, scope);
+  return { ids: rejectIfTooManyJobs(ids), omitted: [] };
 }
 
 /** Maximum number of jobs that one request may change. More could run into a proxy timeout. */

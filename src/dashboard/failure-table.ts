@@ -1,14 +1,14 @@
 /** The table of failed jobs grouped by error, used on the overview and the failed jobs page. */
-import type { FailureGroup, FailureGroups, FailuresFilter } from "../admin/index.js";
+import type { FailureGroup, FailureGroups } from "../admin/index.js";
 import { shellQuote } from "../admin-shared/format.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
-import type { PageRequest } from "./request.js";
+import type { JobsQuery, PageRequest } from "./request.js";
 import { button, formatCount, hiddenInput, relativeTime } from "./widgets.js";
 
 /** Maximum number of additional job names listed per error group. */
 const MAX_NAMES_PER_ERROR = 3;
 
-type ErrorGroupFilter = Pick<FailuresFilter, "queue" | "name" | "error">;
+type ErrorGroupFilter = Pick<JobsQuery, "queue" | "name" | "error" | "since" | "until">;
 
 /**
  * Renders failed jobs grouped by error, with a button to requeue each group.
@@ -33,11 +33,11 @@ ${omitted > 0 && html`<p class="none"><a href="${request.paths.jobsUrl({ status:
 function failureRow(
   request: PageRequest,
   group: FailureGroup,
-  { queue, name }: ErrorGroupFilter,
+  { queue, name, since, until }: ErrorGroupFilter,
 ): Markup {
   const { now, paths, mayAct } = request;
   const { error, jobs, isAtLeast, firstAt, latest } = group;
-  const groupFilter = { error, queue, name };
+  const groupFilter = { error, queue, name, since, until };
   // With many failed jobs, filter by queue and name too, so that the query can use an index.
   const narrowed = isAtLeast && group.of.length === 1 ? group.of[0] : undefined;
   const groupLink = paths.jobsUrl({ status: "failed", ...groupFilter, ...narrowed });

@@ -3,17 +3,17 @@ import { userFacingMessage } from "../admin-shared/format.js";
 import { eventError } from "../base/sanitize-error.js";
 import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
 import { isQueueError, usageError } from "../errors.js";
-import { notEnabledPage, performAction } from "./actions.js";
+import { notEnabledPage, performAction, previewBulkAction } from "./actions.js";
 import { activityPage } from "./activity-page.js";
 import { definitionsPage } from "./definitions-page.js";
 import { editPayloadForm } from "./forms/edit-payload-form.js";
 import { enqueueForm } from "./forms/enqueue-form.js";
-import { maxJsonFormBytes, showForm, submitForm } from "./forms/json-form.js";
+import { type JsonForm, maxJsonFormBytes, showForm, submitForm } from "./forms/json-form.js";
 import { sendForm } from "./forms/send-form.js";
 import { type Markup, markupToString } from "./html.js";
 import { jobPage } from "./job-page.js";
 import { jobsPage, recentJobsPage } from "./jobs-page.js";
-import { layout } from "./layout.js";
+import { encodeResults, layout } from "./layout.js";
 import { REFRESH_SCRIPT } from "./live-script.js";
 import { overviewPage } from "./overview-page.js";
 import {
@@ -30,6 +30,7 @@ import { withRescheduleForm } from "./reschedule-form.js";
 import { schedulesPage } from "./schedules-page.js";
 import { searchPage } from "./search-page.js";
 import { STYLE } from "./style.js";
+import { addFormTokens, type Submission, submitOnce, takeToken } from "./submit-once.js";
 import { messagePage } from "./widgets.js";
 
 /**
@@ -56,10 +57,13 @@ export async function handleRequest(
     app: deps.app,
     hasDefinitions: deps.definitions.size > 0,
   };
-  const send = async (page: Page | Response): Promise<Response> =>
+  const send = async (page: Page | Response, token?: string): Promise<Response> =>
     page instanceof Response
       ? page
-      : respond(page.status, layout(page, { ...navigation, encodedResults: query.get("told") }));
+      : respond(
+          page.status,
+          addFormTokens(layout(page, { ...navigation, encodedResults: query.get("told") }), token),
+        );
   if (route === undefined) {
     const text = `There is no page at ${url.pathname}. The dashboard is mounted at ${paths.basePath} (its basePath).`;
     return send(messagePage(404, "Page not found", text));
@@ -76,10 +80,9 @@ export async function handleRequest(
       return await send(await postJsonForm(request, page, route.page, onError));
     query.delete("told");
     form = await readForm(request, MAX_FORM_BYTES);
-    const result = await performAction(page, form, route);
-    if (typeof result !== "string") return await send(result);
-    query.set("told", result);
-    return redirect(`?${query.toString()}`);
+    const token = takeToken(form);
+    // A confirmation page inherits the token, so reaching it twice does not permit two actions.
+    return await send(await postAction(page, route, { form, token, onError }), token);
   } catch (error) {
     onError(error);
     return send(withRescheduleForm(errorPage(error), page, form));
@@ -88,6 +91,23 @@ export async function handleRequest(
 
 const redirect = (location: string): Response =>
   new Response(null, { status: 303, headers: { location, "cache-control": "no-store" } });
+
+const REPEATED = encodeResults(["repeated"]);
+
+async function postAction(
+  page: PageRequest,
+  route: Route,
+  submission: Submission,
+): Promise<Page | Response> {
+  const { form, token } = submission;
+  // A script sends no token, and expects its request to act.
+  const preview = token === undefined ? undefined : await previewBulkAction(page, form, route);
+  const result =
+    preview ?? (await submitOnce(page, submission, () => performAction(page, form, route)));
+  if (typeof result === "object") return result;
+  page.query.set("told", result ?? REPEATED);
+  return redirect(`?${page.query.toString()}`);
+}
 
 const FORMS = { enqueue: enqueueForm, send: sendForm, "edit-payload": editPayloadForm } as const;
 const isFormName = (page: string): page is FormName => Object.hasOwn(FORMS, page);
@@ -100,10 +120,15 @@ async function postJsonForm(
 ): Promise<Page | Response> {
   const form = FORMS[name](page);
   const texts = await readForm(request, maxJsonFormBytes(page.appQueue.maxPayloadBytes));
-  const outcome = await submitForm(form, texts, (error) => {
+  const report = (error: unknown): string => {
     onError(error);
     return describeError(error, "The database request failed.");
-  });
+  };
+  const submission = { form: texts, token: takeToken(texts), onError };
+  const submit: JsonForm["submit"] = async (...input) =>
+    (await submitOnce(page, submission, () => form.submit(...input))) ??
+    `${form.backUrl}?told=${REPEATED}`;
+  const outcome = await submitForm(form, texts, report, submit);
   return typeof outcome === "string" ? redirect(outcome) : outcome;
 }
 
@@ -150,8 +175,8 @@ function getActiveNavLink(paths: Paths, route: Route, query: URLSearchParams): s
   return status === undefined ? paths.to(route) : paths.jobsUrl({ status });
 }
 
-/** Maximum size of the body of an action's form, which contains at most 1,000 job ids. */
-const MAX_FORM_BYTES = 100_000;
+/** Maximum size of the body of an action's form, which contains up to 100,000 encoded job ids. */
+const MAX_FORM_BYTES = 1_000_000;
 
 /**
  * Reads the form fields. Returns none if a body parser has already consumed the request.

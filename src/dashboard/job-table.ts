@@ -20,6 +20,9 @@ const TIME_COLUMN_BY_STATUS = {
   cancelled: ["Cancelled", "finishedAt"],
 } as const satisfies Record<JobState, readonly [string, keyof TaggedJob]>;
 
+export const timeHeading = (status: JobState | undefined): string =>
+  status === undefined ? "Time" : TIME_COLUMN_BY_STATUS[status][0];
+
 export interface ListedJob extends TaggedJob {
   readonly tenant: string | undefined;
   readonly waitReason: string | undefined;
@@ -73,7 +76,7 @@ export function jobsTable(
   jobs: readonly ListedJob[],
   isSelectable: boolean,
 ): Markup {
-  const heading = status === undefined ? "Time" : TIME_COLUMN_BY_STATUS[status][0];
+  const heading = timeHeading(status);
   const hasTenants = jobs.some(({ tenant }) => tenant !== undefined);
   return html`<table class="jobs" aria-labelledby="title">
 <thead><tr>${isSelectable && html`<th scope="col" class="choice"><span class="unseen">Select</span></th>`}<th scope="col">Job</th>${hasTenants && html`<th scope="col" class="tenant">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}<th scope="col" class="wide queue">Queue</th><th scope="col" class="wide end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>

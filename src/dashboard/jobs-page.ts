@@ -5,21 +5,24 @@ import type { ScannedJobPage } from "../admin/report/fill-page.js";
 import { listFullJobPage } from "../admin/report/fill-page.js";
 import { listRecentJobs, MAX_SCANNED_ROWS } from "../admin/sql/list-jobs.js";
 import { toExecutor } from "../admin-shared/arguments.js";
+import { parseTimeBounds } from "../admin-shared/parse-timestamp.js";
 import { checkInteger } from "../base/options.js";
 import { JOB_STATES } from "../row/types.js";
 import { MAX_JOBS_PER_ACTION } from "./actions.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
-import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
+import { jobsTable, type ListedJob, loadListDetails, timeHeading } from "./job-table.js";
 import {
+  describeFilter,
   getQueryParam,
   type JobsQuery,
   type Page,
   type PageRequest,
   parseJobsQuery,
   toJobSelection,
+  toStateFilters,
 } from "./request.js";
-import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "./widgets.js";
+import { ACTIONS_BY_STATUS, button, capitalize, formatCount, hiddenInput } from "./widgets.js";
 
 const PAGE_SIZE = 50;
 /** Maximum number of failed jobs read for grouping by error. */
@@ -29,12 +32,15 @@ const MAX_FAILURES_TO_GROUP = 10_000;
 const SEARCH_BUDGET_MS = 100;
 /**
  * A longer time limit for finding jobs that match a filter. It applies where matches are likely:
- * after the first page, and when filtering by error or by the "running" status.
+ * after the first page, and when filtering by error, phase, `retrying` or the "running" status.
  */
 const LONG_SEARCH_BUDGET_MS = 2_000;
 
-const getSearchBudgetMs = ({ status, error }: JobsQuery, after: string | undefined): number =>
-  after !== undefined || status === "running" || error !== undefined
+const getSearchBudgetMs = (
+  { status, error, phase, retrying }: JobsQuery,
+  after: string | undefined,
+): number =>
+  after !== undefined || status === "running" || (error ?? phase ?? retrying) !== undefined
     ? LONG_SEARCH_BUDGET_MS
     : SEARCH_BUDGET_MS;
 
@@ -76,7 +82,11 @@ async function findRecentJobs(
     const page = { after: query.has("before") ? String(before) : undefined, limit: PAGE_SIZE };
     return listFullJobPage(admin, db, { ...toJobSelection(selection), ...page });
   }
-  const request = { ...parseRecentFilter(selection), before, limit: PAGE_SIZE };
+  const request = {
+    ...parseRecentFilter({ ...selection, ...toStateFilters(selection) }),
+    before,
+    limit: PAGE_SIZE,
+  };
   const { jobs, nextId } = await listRecentJobs(toExecutor("dashboard", db), tables, request);
   const searched = nextId !== null && jobs.length < PAGE_SIZE ? MAX_SCANNED_ROWS : 0;
   return { jobs, next: nextId?.toString() ?? null, searched };
@@ -103,8 +113,8 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
   const { jobs, next, searched } = await listFullJobPage(admin, db, filter);
   const failures = after === undefined ? await errorGroupsSection(request, selection) : undefined;
   const listed = await loadListDetails(request, jobs);
-  const { status, tag, limitKey } = selection;
-  const title = capitalize(describeFilter({ status, tag, limitKey }));
+  const { status, phase, retrying, tag, limitKey } = selection;
+  const title = capitalize(describeFilter({ status, phase, retrying, tag, limitKey }));
   return {
     status: 200,
     title,
@@ -137,7 +147,7 @@ const stateFilterLinks = ({ paths }: PageRequest, selection: JobsQuery): Markup 
     selection.tag === undefined ? JOB_STATES : [undefined, ...JOB_STATES]
   ).map(
     (status) =>
-      html`<a href="${paths.jobsUrl({ ...selection, status, error: undefined })}"${status === selection.status && html` aria-current="true"`}>${capitalize(status ?? "any state")}</a>`,
+      html`<a href="${paths.jobsUrl({ ...selection, status, error: undefined, phase: undefined, retrying: undefined })}"${status === selection.status && html` aria-current="true"`}>${capitalize(status ?? "any state")}</a>`,
   )}</nav>`;
 
 /** Maximum number of error groups shown above the list of failed jobs. */
@@ -159,6 +169,7 @@ async function errorGroupsSection(
     queue: filter.queue,
     name: filter.name,
     error: filter.error,
+    ...parseTimeBounds("", filter),
     limit: MAX_ERROR_GROUPS,
     scanLimit: countsAll ? MAX_JOBS_PER_ACTION : MAX_FAILURES_TO_GROUP,
   });
@@ -187,16 +198,28 @@ const formatScannedJobCount = (searched: number, next: string | null): string =>
   `${formatCount(searched)} jobs searched${next === null ? " per queue and priority. Filter by queue to search an entire queue" : ""}`;
 
 function filterForm({ defined }: PageRequest, selection: JobsQuery): Markup {
-  const { status, tag, queue, name, error, limitKey } = selection;
+  const { status, tag, queue, name, error, limitKey, phase } = selection;
   const options = (id: string, values: readonly string[]): Markup =>
     html`<datalist id="${id}">${values.map((value) => html`<option value="${value}">`)}</datalist>`;
   return html`<form class="filter">
-<input type="hidden" name="status" value="${status}">${error !== undefined && html`<input type="hidden" name="error" value="${error}">`}
+<input type="hidden" name="status" value="${status}">${error !== undefined && html`<input type="hidden" name="error" value="${error}">`}${phase && hiddenInput("phase", phase)}
 <label>Name <input name="name" value="${name}" list="names" maxlength="128" autocomplete="off"></label>${options("names", defined.names)}
 <label>Queue <input name="queue" value="${queue}" list="queues" maxlength="128" autocomplete="off"></label>${options("queues", defined.queues)}
 ${limitKey === undefined ? html`<label>Tag <input name="tag" value="${tag}" placeholder="name=value" pattern=".+=.+" autocomplete="off"></label>` : html`<label>Limit key <input name="limitKey" value="${limitKey}" autocomplete="off"></label>`}
+${timeField(selection, "since")}${timeField(selection, "until")}${retryingField(selection)}
 <button>Filter</button>
 </form>`;
+}
+
+/** A text field, because users would read a `datetime-local` picker as their local time. */
+const timeField = (selection: JobsQuery, end: "since" | "until"): Markup =>
+  html`<label>${timeHeading(selection.status)} ${end} (UTC) <input name="${end}" value="${selection[end]}" placeholder="YYYY-MM-DD hh:mm" autocomplete="off"></label>`;
+
+function retryingField({ status = "queued", retrying, error }: JobsQuery): Markup | false {
+  if (status !== "queued") return false;
+  // Of the queued jobs, only retrying ones can be filtered by error.
+  if (error !== undefined) return hiddenInput("retrying", "true");
+  return html`<label><input type="checkbox" name="retrying" value="${retrying ?? "true"}"${retrying && html` checked`}> ${retrying === "false" ? "Not retrying" : "Only retrying"}</label>`;
 }
 
 function bulkActionsForm(
@@ -222,14 +245,3 @@ ${actions.map(([action, text]) => button(`${action}:all`, text, `${text}: all ${
 </details>
 </form>`;
 }
-
-/** Describes a filter: 'queued jobs "report" in queue "default"'. */
-const describeFilter = ({ status, tag, queue, name, error, limitKey }: JobsQuery): string =>
-  [
-    status === undefined ? "jobs" : `${status} jobs`,
-    ...(name === undefined ? [] : [`"${name}"`]),
-    ...(tag === undefined ? [] : [`tagged ${tag}`]),
-    ...(limitKey === undefined ? [] : [`with limit key "${limitKey}"`]),
-    ...(queue === undefined ? [] : [`in queue "${queue}"`]),
-    ...(error === undefined ? [] : ["with this error"]),
-  ].join(" ");

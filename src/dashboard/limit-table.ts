@@ -7,7 +7,7 @@ import { toExecutor } from "../admin-shared/arguments.js";
 import { formatLimit, formatLimitTarget } from "../features/limits/admin.js";
 import { countWaitingJobs, MAX_COUNTED_JOBS } from "../features/limits/state-sql.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
-import type { PageRequest } from "./request.js";
+import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "./request.js";
 import { button, formatCount, relativeTime } from "./widgets.js";
 
 /**
@@ -63,14 +63,14 @@ ${lists.some((list) => list.length > MAX_ROWS_PER_QUERY) && html`<p class="none"
 
 function renderLimitRow(request: PageRequest, entry: LimitRow, waiting: number): Markup {
   const { queue, limitKey, saturated } = entry;
-  const link = (status: "queued" | "running", text: string): Markup =>
-    html`<a href="${request.paths.jobsUrl({ status, queue, limitKey: limitKey ?? undefined })}">${text}</a>`;
+  const link = (jobs: JobsQuery, text: string): Markup =>
+    html`<a href="${request.paths.jobsUrl({ ...jobs, queue, limitKey: limitKey ?? undefined })}">${text}</a>`;
   return html`<tr>
-<th scope="row"${limitKey === null && html` class="of-queue"`}>${link("queued", limitKey ?? "whole queue")}<small class="narrow">${queue}</small></th>
+<th scope="row"${limitKey === null && html` class="of-queue"`}>${link({ status: "queued" }, limitKey ?? "whole queue")}<small class="narrow">${queue}</small></th>
 <td class="wide">${queue}</td>
 <td>${renderOverrideAndThrottle(request, entry)}</td>
-<td class="end">${saturated && link("running", `${saturated.running} of ${saturated.maxRunning}`)}</td>
-<td class="end">${link("queued", formatCount(waiting, waiting >= MAX_COUNTED_JOBS))}</td>
+<td class="end">${saturated && link(COUNTED_JOBS.running, `${saturated.running} of ${saturated.maxRunning}`)}</td>
+<td class="end">${link(COUNTED_JOBS.due, formatCount(waiting, waiting >= MAX_COUNTED_JOBS))}</td>
 </tr>`;
 }
 

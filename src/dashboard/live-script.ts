@@ -9,6 +9,10 @@
  * s, the interval grows in proportion. Output or a log that is scrolled to the bottom follows new
  * content.
  *
+ * A submitted form's token is kept in the history entry, since "Back" fetches a page with a new
+ * one. The second click of a double click is ignored: it would hide the first one's result, or hit
+ * a button of the next page.
+ *
  * The script is a string, so that no build step transforms it.
  */
 export const REFRESH_SCRIPT = `
@@ -18,7 +22,14 @@ const main = document.querySelector("main");
 const pageIntervalSeconds = () => main.querySelector("[data-live]")?.dataset.live;
 const address = new URL(location);
 address.searchParams.delete("told");
-history.replaceState(null, "", address);
+let token = performance.getEntriesByType("navigation")[0]?.type === "back_forward" ? history.state : null;
+history.replaceState(token, "", address);
+addEventListener("submit", ({ target: { once } }) => {
+  if (once) history.replaceState((once.value = token ??= once.value), "");
+});
+addEventListener("click", (event) => {
+  if (event.detail > 1 && event.target.closest("button")) event.preventDefault();
+});
 const updateCheckbox = () => {
   label.hidden = pageIntervalSeconds() === "0";
   checkbox.checked = !label.hidden && (sessionStorage.getItem("live") ?? (pageIntervalSeconds() ? "on" : "off")) === "on";

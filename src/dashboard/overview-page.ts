@@ -13,9 +13,9 @@ import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
 import { limitTable } from "./limit-table.js";
 import { type JobTotals, queueTable, summarizeQueues } from "./queue-table.js";
-import type { Page, PageRequest } from "./request.js";
+import { COUNTED_JOBS, type Page, type PageRequest } from "./request.js";
 import { retryTable } from "./retry-table.js";
-import { button, formatCount, relativeTime, renderTextSegment } from "./widgets.js";
+import { button, capitalize, formatCount, relativeTime, renderTextSegment } from "./widgets.js";
 
 /** Counting stops at this many jobs per queue and priority, and at this many failed jobs. */
 const JOB_COUNT_CAP = 10_000;
@@ -93,29 +93,26 @@ function renderTotals(
   { mayRetryMore, hasUnregistered }: Readonly<Record<"mayRetryMore" | "hasUnregistered", boolean>>,
 ): Markup {
   const { oldestDueAt, lost, isCapped } = total;
-  const queued = paths.jobsUrl({ status: "queued" });
-  const running = paths.jobsUrl({ status: "running" });
   const renderTile = (name: string, value: string, href: string, note?: string | false): Markup =>
     html`<div><dt>${name}</dt><dd><a href="${href}">${value}</a>${note && html` <small>${note}</small>`}</dd></div>`;
   const renderCount = (
-    name: string,
+    figure: keyof typeof COUNTED_JOBS,
     [count, isAtLeast]: readonly [number, boolean],
-    href: string,
     note?: string | false,
   ): Markup =>
     renderTile(
-      name,
+      capitalize(figure),
       formatCount(count, isAtLeast),
-      href,
+      paths.jobsUrl(COUNTED_JOBS[figure]),
       note || (count === 0 && isAtLeast && "of those counted"),
     );
   return html`<dl class="figures">
-${renderCount("Due", [total.due, isCapped.due], queued, oldestDueAt !== null && `oldest ${formatDuration(Number(now) - Number(oldestDueAt))}`)}
-${renderCount("Running", [total.running, isCapped.due], running, lost > 0 && `${lost} lost`)}
-${renderCount("Scheduled", [total.scheduled, isCapped.scheduled], queued)}
-${renderCount("Retrying", [total.retrying, mayRetryMore], "#retrying")}
-${renderCount("Blocked", [total.blocked, isCapped.blocked], "#queues")}
-${renderCount("Failed", [total.failed, isCapped.failed], paths.jobsUrl({ status: "failed" }))}
+${renderCount("due", [total.due, isCapped.due], oldestDueAt !== null && `oldest ${formatDuration(Number(now) - Number(oldestDueAt))}`)}
+${renderCount("running", [total.running, isCapped.due], lost > 0 && `${lost} lost`)}
+${renderCount("scheduled", [total.scheduled, isCapped.scheduled])}
+${renderCount("retrying", [total.retrying, mayRetryMore])}
+${renderCount("blocked", [total.blocked, isCapped.blocked])}
+${renderCount("failed", [total.failed, isCapped.failed])}
 ${renderTile("Workers", hasUnregistered ? "Active" : formatCount(total.workers), "#workers", hasUnregistered && "not registered")}
 </dl>`;
 }

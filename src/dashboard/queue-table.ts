@@ -2,9 +2,8 @@
 import type { JobCounts, PausedQueue, StoredWorker } from "../admin/index.js";
 import type { WaitingCounts } from "../admin/sql/survey-waiting.js";
 import { formatDuration } from "../admin-shared/format.js";
-import type { JobState } from "../row/types.js";
 import { html, type Markup } from "./html.js";
-import type { PageRequest } from "./request.js";
+import { COUNTED_JOBS, type PageRequest } from "./request.js";
 import { button, DIMMED_ZERO, formatCount, relativeTime } from "./widgets.js";
 
 /** The table of queues, with the job names in each. */
@@ -51,18 +50,22 @@ function jobCountCells(
 ): Markup {
   const { isPaused, ...filter } = scope;
   const { due, oldestDueAt, running, lost, scheduled, blocked, failed, workers, isCapped } = tally;
-  const countLink = (count: number, status: JobState, isAtLeast: boolean): Markup => {
-    const href = paths.jobsUrl({ status, ...filter });
+  const countLink = (
+    count: number,
+    figure: keyof typeof COUNTED_JOBS,
+    isAtLeast: boolean,
+  ): Markup => {
+    const href = paths.jobsUrl({ ...COUNTED_JOBS[figure], ...filter });
     if (count > 0) return html`<a href="${href}">${formatCount(count, isAtLeast)}</a>`;
     return isAtLeast
       ? html`<a href="${href}" title="${NONE_COUNTED}" aria-label="${NONE_COUNTED}">–</a>`
       : DIMMED_ZERO;
   };
-  return html`<td>${countLink(due, "queued", isCapped.due)}</td>
+  return html`<td>${countLink(due, "due", isCapped.due)}</td>
 <td>${oldestDueAt && formatDuration(Number(now) - Number(oldestDueAt))}</td>
 <td class="wide">${countLink(running, "running", isCapped.due)}${lost > 0 && html` <small class="bad">+${lost} lost</small>`}</td>
-<td class="wide">${countLink(scheduled, "queued", isCapped.scheduled)}${tally.retrying > 0 && html` <small class="retrying">+${formatCount(tally.retrying)} retrying</small>`}</td>
-<td class="wide">${countLink(blocked, "queued", isCapped.blocked)}</td>
+<td class="wide">${countLink(scheduled, "scheduled", isCapped.scheduled)}${tally.retrying > 0 && html` <small class="retrying">+${formatCount(tally.retrying)} retrying</small>`}</td>
+<td class="wide">${countLink(blocked, "blocked", isCapped.blocked)}</td>
 <td>${countLink(failed, "failed", isCapped.failed)}</td>
 <td class="wide">${tally.hasNoWorker ? html`<strong class="bad">none</strong>` : !isPaused && workers}</td>`;
 }

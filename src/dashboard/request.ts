@@ -1,6 +1,15 @@
 /** Request and page types, routing, link building and query parameter parsing. */
-import type { ActivityPeriod, ByTags, JobSelection, QueueAdmin } from "../admin/index.js";
-import { parseTagPairs } from "../admin-shared/format.js";
+import type {
+  ActivityPeriod,
+  ByTags,
+  JobPhase,
+  JobSelection,
+  QueueAdmin,
+  StateFilters,
+} from "../admin/index.js";
+import { getImpliedStatus } from "../admin/state-filters.js";
+import { formatUtc, parseTagPairs } from "../admin-shared/format.js";
+import { parseTimeBounds } from "../admin-shared/parse-timestamp.js";
 import type { ActionReporter } from "../admin-shared/report-action.js";
 import { checkString, invalidOption } from "../base/options.js";
 import type { PgExecutor } from "../db/executor.js";
@@ -99,7 +108,12 @@ export interface JobsQuery {
   readonly queue?: string | undefined;
   readonly name?: string | undefined;
   readonly limitKey?: string | undefined;
-  /** Selects the failed jobs in one error group. */
+  readonly retrying?: "true" | "false" | undefined;
+  readonly phase?: JobPhase | undefined;
+  /** The time range, as the operator typed it. */
+  readonly since?: string | undefined;
+  readonly until?: string | undefined;
+  /** Selects the failed or retrying jobs in one error group. */
   readonly error?: string | undefined;
   /** Whether to count every job that failed with `error`, which may take a second. */
   readonly count?: "all" | undefined;
@@ -227,6 +241,9 @@ export function parseJobsQuery(query: URLSearchParams): JobsQuery {
   const status = parseStatus(query);
   if (status === undefined && getQueryParam(query, "status") !== undefined)
     throw invalidParamError(query, "status", JOB_STATES);
+  const retrying = getQueryParam(query, "retrying");
+  if (retrying !== undefined && retrying !== "true" && retrying !== "false")
+    throw invalidParamError(query, "retrying", ["true", "false"]);
   return {
     status,
     tag: getQueryParam(query, "tag"),
@@ -234,7 +251,54 @@ export function parseJobsQuery(query: URLSearchParams): JobsQuery {
     name: getQueryParam(query, "name"),
     limitKey: getQueryParam(query, "limitKey"),
     error: getQueryParam(query, "error"),
+    retrying,
+    // The admin API validates it.
+    phase: getQueryParam(query, "phase") as JobPhase | undefined,
+    since: getQueryParam(query, "since"),
+    until: getQueryParam(query, "until"),
   };
+}
+
+/** @throws {QueueError} `INVALID_OPTION` if a time is invalid. */
+export const toStateFilters = ({
+  retrying,
+  phase,
+  ...range
+}: JobsQuery): Required<StateFilters> => ({
+  retrying: retrying && retrying === "true",
+  phase,
+  ...parseTimeBounds("", range),
+});
+
+/** The filters that list exactly the jobs behind each figure of the overview. */
+export const COUNTED_JOBS = {
+  due: { status: "queued", phase: "due" },
+  running: { status: "running", phase: "leased" },
+  scheduled: { status: "queued", phase: "scheduled", retrying: "false" },
+  retrying: { status: "queued", retrying: "true" },
+  blocked: { status: "queued", phase: "blocked" },
+  failed: { status: "failed" },
+} as const satisfies Record<string, JobsQuery>;
+
+/** Describes a filter: 'queued jobs "report" in queue "default"'. */
+export function describeFilter(query: JobsQuery): string {
+  const { status, phase, retrying, tag, queue, name, error, limitKey } = query;
+  const { since, until } = parseTimeBounds("", query);
+  const part = (value: unknown, text: string): string => (value === undefined ? "" : text);
+  return [
+    retrying === "true" ? `${part(phase, `${phase} `)}retrying` : (phase ?? status),
+    "jobs",
+    part(name, `"${name}"`),
+    part(tag, `tagged ${tag}`),
+    part(limitKey, `with limit key "${limitKey}"`),
+    part(queue, `in queue "${queue}"`),
+    part(error, "with this error"),
+    since && `since ${formatUtc(since)}`,
+    until && `until ${formatUtc(until)}`,
+    retrying === "false" && "that are not retrying",
+  ]
+    .filter(Boolean)
+    .join(" ");
 }
 
 /**
@@ -244,7 +308,13 @@ export function parseJobsQuery(query: URLSearchParams): JobsQuery {
  */
 export function toJobSelection(query: JobsQuery): JobSelection | ByTags {
   const { status, tag, queue, name, error, limitKey } = query;
-  const rest = { queue, name, error, ...(limitKey !== undefined && { limitKey }) };
+  const rest = {
+    queue,
+    name,
+    error,
+    ...toStateFilters(query),
+    ...(limitKey !== undefined && { limitKey }),
+  };
   return tag === undefined
     ? { status: status ?? "failed", ...rest }
     : { tags: parseTagPairs([tag]), status, ...rest };
@@ -256,7 +326,9 @@ export function toJobSelection(query: JobsQuery): JobSelection | ByTags {
  */
 export function parseStatus(query: URLSearchParams): JobState | undefined {
   const input = getQueryParam(query, "status")?.toLowerCase();
-  if (input === undefined) return getQueryParam(query, "tag") === undefined ? "failed" : undefined;
+  const implied = getImpliedStatus(query.get("retrying") === "true", getQueryParam(query, "phase"));
+  if (input === undefined)
+    return implied ?? (getQueryParam(query, "tag") === undefined ? "failed" : undefined);
   return JOB_STATES.find((state) => state === (input === "canceled" ? "cancelled" : input));
 }
 

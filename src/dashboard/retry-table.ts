@@ -1,7 +1,7 @@
 /** The overview's table of retrying jobs, grouped by error. */
 import type { RetryGroup, WaitingSurvey } from "../admin/sql/survey-waiting.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
-import type { PageRequest } from "./request.js";
+import { COUNTED_JOBS, type PageRequest } from "./request.js";
 import { formatCount, relativeTime } from "./widgets.js";
 
 export function retryTable(request: PageRequest, survey: WaitingSurvey): Markup {
@@ -17,13 +17,13 @@ ${omitted > 0 && html`<p class="none">And ${formatCount(omitted, isAtLeast)} les
 }
 
 function retryRow({ paths, now }: PageRequest, group: RetryGroup, isAtLeast: boolean): Markup {
-  const { queue, name, jobs, nextDueAt, latest } = group;
+  const { queue, name, error, jobs, nextDueAt, latest } = group;
   const { id, attempts, maxAttempts, lastError } = latest;
   const href = paths.to({ page: "job", id });
   const next: HtmlValue = nextDueAt > now ? relativeTime(nextDueAt, now) : "due";
   return html`<tr>
 <th scope="row"><a class="error" href="${href}">${lastError || "No error recorded"}</a><small><a href="${href}">${name} #${id}</a> in <bdi>${queue}</bdi>${attempts > 0 && `, after attempt ${attempts} of ${maxAttempts}`}</small></th>
 <td class="wide end">${next}</td>
-<td class="end"><a href="${paths.jobsUrl({ status: "queued", queue, name })}">${formatCount(jobs, isAtLeast)}</a></td>
+<td class="end"><a href="${paths.jobsUrl({ ...COUNTED_JOBS.retrying, queue, name, error })}">${formatCount(jobs, isAtLeast)}</a></td>
 </tr>`;
 }

@@ -8,7 +8,7 @@ import { getQueryParam, type Page, type PageRequest } from "./request.js";
 import { hiddenInput, messagePage } from "./widgets.js";
 
 const SEARCH_HINT =
-  'Enter a job id, a whole key such as INV-7 or ["INV",7], or a tag as name=value.';
+  'Enter a job id, a whole key such as INV-7 or ["INV",7], a tenant, or a tag as name=value.';
 
 export async function searchPage(request: PageRequest): Promise<Page> {
   const { db, tables, query, paths, appQueue } = request;
@@ -17,7 +17,7 @@ export async function searchPage(request: PageRequest): Promise<Page> {
   const tenant = getQueryParam(query, "tenant");
   const executor = toExecutor("dashboard", db);
   const found = await searchJobs(executor, { tables, jobs: appQueue.jobs }, text, tenant);
-  const { jobs, pruned, hasMore, isTag } = found;
+  const { jobs, pruned, hasMore, tag } = found;
   const listed = await loadListDetails(request, jobs);
   const title = `Search for ${text.trim()}`;
   return {
@@ -27,7 +27,7 @@ export async function searchPage(request: PageRequest): Promise<Page> {
 ${jobs.length + pruned.length === 0 && html`<p class="none">No jobs found. ${SEARCH_HINT} Case matters.</p>`}
 ${jobs.length > 0 && jobsTable(request, undefined, listed, false)}
 ${hasMore && html`<p class="none">More jobs match than are shown.</p>`}
-${isTag && html`<nav class="pager" aria-label="Pagination"><a href="${paths.jobsUrl({ tag: text.trim() })}">All jobs with this tag</a></nav>`}
+${tag && html`<nav class="pager" aria-label="Pagination"><a href="${paths.jobsUrl({ tag })}">All jobs with this tag</a></nav>`}
 ${pruned.length > 0 && prunedTable(request, pruned)}
 ${!found.hasSearchedPruned && html`<p class="none">Pruned jobs were not searched, because this database role may not read the processed keys.</p>`}
 ${tenantForm(found, text, tenant)}`,
@@ -36,11 +36,11 @@ ${tenantForm(found, text, tenant)}`,
 
 /** Only so many tenants can be tried for a key, so the user can name the one that matters. */
 const tenantForm = (
-  { hasTenants, isTag }: SearchResult,
+  { hasTenants, tag }: SearchResult,
   text: string,
   tenant: string | undefined,
 ): Markup | false =>
-  (tenant !== undefined || (hasTenants && !isTag)) &&
+  (tenant !== undefined || (hasTenants && tag !== text.trim())) &&
   html`<h2>Keys of one tenant</h2>
 <p class="none">Without a tenant, the search may miss the keys of older jobs.</p>
 <form class="filter">${hiddenInput("q", text)}<label>Tenant <input name="tenant" value="${tenant}" autocomplete="off"></label><button>Search</button></form>`;

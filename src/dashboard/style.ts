@@ -102,6 +102,7 @@ table + .actions { position: sticky; bottom: 0; margin: 0; padding: 10px 0; max-
 .filter { display: flex; flex-wrap: wrap; align-items: center; gap: 8px 14px; margin-bottom: 12px; color: var(--soft); }
 .filter label { display: flex; align-items: center; gap: 6px; }
 .filter input { font: inherit; color: var(--ink); background: var(--card); border: 1px solid var(--line); border-radius: 5px; padding: 4px 8px; width: 160px; }
+.filter label input[name][type="checkbox"] { width: auto; align-self: center; }
 .filter [name="runAt"] { width: 230px; }
 .pager { display: flex; gap: 20px; margin-top: 12px; }
 

@@ -227,6 +227,24 @@ export const displayStateSql = (job = ""): string => `
   case when ${hasExpiredLease(job)} then 'lost' when ${hasLiveLease(job)} then 'running'
     when ${isDisplayedAsDue(job)} then 'due' else 'scheduled' end`;
 
+/** Release 0.2.0 does not set `waits_for`. */
+const waitsForRetry = (): string =>
+  `coalesce(waits_for = 'retry', attempts > 0 and last_error is not null and not ${isDisplayedAsDue("")})`;
+
+/** The job waits for another attempt or for a step's retry, which may be due. Never null. */
+export const isRetrying = (): string =>
+  `${hasStatus("queued")} and ${isUnblocked()} and ${waitsForRetry()}`;
+
+/** The queued or cancelled job is not due yet, for a reason other than a retry backoff. */
+export const isDelayedOnPurpose = (): string =>
+  `(status in ('queued', 'cancelled') and not ${isDisplayedAsDue("")} and not ${waitsForRetry()})`;
+
+export const hasFinishedAfter = (time: string): string => `finished_at > ${time}`;
+
+/** SQL for the time that lists show: when the job finished, started or is due. */
+export const listedAtSql = (): string =>
+  `coalesce(finished_at, case when ${hasStatus("running")} then started_at end, available_at)`;
+
 /** SQL for why a queued job is not due yet (`waits_for`). Null for any other job. */
 export const displayWaitsForSql = (job = ""): string =>
   `case when ${hasStatus("queued", job)} and not ${isDisplayedAsDue(job)} then ${job}waits_for end`;

@@ -144,7 +144,7 @@ describe("form submissions", () => {
       pull(form) {
         chunks += 1;
         if (chunks > 1_000) form.close();
-        else form.enqueue(new TextEncoder().encode("job=1&".repeat(1_000)));
+        else form.enqueue(new TextEncoder().encode("job=1&".repeat(10_000)));
       },
     });
     const init = { method: "POST", headers: SAME_ORIGIN_HEADERS, body, duplex: "half" } as const;
@@ -153,7 +153,7 @@ describe("form submissions", () => {
     );
     expect(page).toMatchObject({
       status: 400,
-      text: expect.stringContaining("exceeds the size limit of 100000 bytes"),
+      text: expect.stringContaining("exceeds the size limit of 1000000 bytes"),
     });
     expect(chunks).toBeLessThan(30);
   });

@@ -26,7 +26,7 @@ const listFailedNames = async (): Promise<readonly string[]> =>
 /** Returns the fields of the form whose button has the given label. */
 function getFormFields(body: string, text: string): Readonly<Record<string, string>> {
   const [form = ""] =
-    body.match(new RegExp(`<form [^>]*>(?:(?!</form>).)*>${text}</button></form>`, "s")) ?? [];
+    body.match(new RegExp(`<form [^>]*>(?:(?!</form>).)*>${text}</button>`, "s")) ?? [];
   const fields = [...form.matchAll(/name="([^"]*)" value="([^"]*)"/g)];
   return Object.fromEntries(fields.map(([, name, value]) => [name, value]));
 }
@@ -39,7 +39,8 @@ describe.each(["", "/jobs?status=failed"])("failure groups at %j", (path) => {
     const { body, text } = await browser.get(path);
     expect(text).toMatch(/Error: no paper for order 1 report #\d+ .* 12 Requeue 12/);
     expect(text).toMatch(/Error: no ink for order 1 letter #\d+ .* 3 Requeue 3/);
-    const response = await browser.post(path, getFormFields(body, "Requeue 12"));
+    const preview = await browser.post(path, getFormFields(body, "Requeue 12"));
+    const response = await browser.post(path, getFormFields(preview.body, "Requeue"));
     expect(response.text).toMatch(/^12 requeued\./);
     expect(response.text).toContain("Requeue 3");
     expect(await listFailedNames()).toEqual(["letter"]);
@@ -57,7 +58,8 @@ test("a failure group links to its jobs, and its requeue button respects the nam
   const page = await browser.get(group.replaceAll("&amp;", "&"));
   expect(page.text).toContain("Requeue 6");
   expect(page.text).toContain("All 6 shown: Requeue");
-  await browser.post("/jobs?status=failed&name=letter", getFormFields(filtered.body, "Requeue 2"));
+  const preview = await browser.post("/jobs", getFormFields(filtered.body, "Requeue 2"));
+  await browser.post("/jobs", getFormFields(preview.body, "Requeue"));
   expect(await listFailedNames()).toEqual(["report"]);
 });
 

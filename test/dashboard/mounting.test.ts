@@ -150,7 +150,7 @@ describe("on node:http", () => {
       const sent = { method: "POST", headers: { origin }, body };
       const response = await fetch(`${origin}${BASE_PATH}`, sent);
       expect(response.status).toBe(400);
-      expect(await response.text()).toContain("exceeds the size limit of 100000 bytes");
+      expect(await response.text()).toContain("exceeds the size limit of 1000000 bytes");
     });
   });
 

@@ -6,6 +6,7 @@ import type { QueueAdmin } from "../admin.js";
 import type { JobFilter, JobPage } from "../job-pages.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import { MAX_SCANNED_ROWS } from "../sql/list-jobs.js";
+import { parseStateFilters } from "../state-filters.js";
 import { type ByTags, isTagSelector, type TaggedJob } from "../tag-lookup.js";
 
 export interface PageScanOptions extends JobFilter {
@@ -42,6 +43,8 @@ export function listFullJobPage(
   { fillMs = 0, ...filter }: PageScanOptions | TaggedPageOptions,
 ): Promise<ScannedJobPage> {
   if (isTagSelector(filter)) return listTaggedPage(admin, db, filter);
+  // Validate here, since `listJobs` is not called if no job is running.
+  parseStateFilters("listJobs()", filter, [filter.status]);
   const deadlineMs = performance.now() + fillMs;
   if (filter.status === "running" && filter.queue === undefined)
     return fillPageOfRunningJobs(admin, db, filter, deadlineMs);
@@ -94,7 +97,7 @@ async function fillPageOfRunningJobs(
   if (cursorQueue === undefined)
     return { ...(await admin.listJobs(db, { ...filter, after })), searched: 0 };
   const counts = await admin.countJobs(db, { limit: MAX_COUNTED_JOBS });
-  const running = countRunningByQueue(counts, filter.name);
+  const running = countRunningByQueue(counts, filter);
   const jobs: TaggedJob[] = [];
   for (const queue of [...running.keys()].toSorted().filter((each) => each >= cursorQueue)) {
     const expectedCount = Math.min(limit - jobs.length, running.get(queue) ?? 0);
@@ -140,12 +143,13 @@ function parseCursorQueue(next: string): string | undefined {
 /** Counts running jobs per queue, including expired leases. Omits queues that have none. */
 function countRunningByQueue(
   counts: readonly JobCounts[],
-  nameFilter: string | undefined,
+  { name: nameFilter, phase }: Pick<JobFilter, "name" | "phase">,
 ): ReadonlyMap<string, number> {
   const running = new Map<string, number>();
   for (const { queue, name, running: leased, lost } of counts) {
-    if (leased + lost === 0 || (nameFilter !== undefined && nameFilter !== name)) continue;
-    running.set(queue, (running.get(queue) ?? 0) + leased + lost);
+    const count = (phase === "lost" ? 0 : leased) + (phase === "leased" ? 0 : lost);
+    if (count === 0 || (nameFilter !== undefined && nameFilter !== name)) continue;
+    running.set(queue, (running.get(queue) ?? 0) + count);
   }
   return running;
 }

@@ -261,14 +261,14 @@ const reportExpiredLeases = (count: JobCounts, now: Date): StuckWorkIssue => ({
   level: "warning",
   check: "lost_jobs",
   description: richText`${formatJobCount(count.lost)} ${jobAndQueueLabel(count)} lost ${count.lost === 1 ? "its" : "their"} worker ${formatRelativeTime(count.oldestLostAt ?? now, now)}.`,
-  remedy: richText`Either no other worker has a free slot, or these jobs crash their workers. ${viewJobsLink({ status: "running", queue: count.queue, name: count.name })}.`,
+  remedy: richText`Either no other worker has a free slot, or these jobs crash their workers. ${viewJobsLink({ status: "running", queue: count.queue, name: count.name, phase: "lost" })}.`,
 });
 
 const reportBadPayloads = (count: JobCounts): StuckWorkIssue => ({
   level: "warning",
   check: "payloads",
   description: richText`No worker can read the payload of ${formatJobCount(count.unreadable)} ${jobAndQueueLabel(count)}.`,
-  remedy: richText`Deploy a worker whose schema accepts them, or they will fail after a day. ${viewJobsLink({ status: "queued", queue: count.queue, name: count.name })}.`,
+  remedy: richText`Deploy a worker whose schema accepts them, or they will fail after a day. ${viewJobsLink({ status: "queued", queue: count.queue, name: count.name, phase: "unreadable" })}.`,
 });
 
 /** Reports a queue whose due jobs have waited too long, as one issue for all its job names. */
@@ -284,7 +284,7 @@ function reportQueueLag(
     level: "hint",
     check: "backlog",
     description: richText`${only ? jobAndQueueLabel(only) : richText`Queue ${highlightName(queue)}`} is behind. ${describeWaitingJobs(counts, now)}, and ${running.toLocaleString("en")} ${running === 1 ? "is running" : "are running"}.`,
-    remedy: richText`Add workers, or raise their concurrency or the queue limit. ${viewJobsLink({ status: "running", queue, name: only?.name })}.`,
+    remedy: richText`Add workers, or raise their concurrency or the queue limit. ${viewJobsLink({ status: "running", queue, name: only?.name, phase: "leased" })}.`,
   };
 }
 

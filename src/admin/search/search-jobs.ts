@@ -52,7 +52,8 @@ export interface SearchResult {
   readonly pruned: readonly PrunedJob[];
   /** Whether more jobs have the key or the tag. */
   readonly hasMore: boolean;
-  readonly isTag: boolean;
+  /** The tag that matched, as name=value. A text that is not a tag is tried as a tenant. */
+  readonly tag: string | undefined;
   /** Whether keys have tenant prefixes. Unless a tenant is given, some may have been missed. */
   readonly hasTenants: boolean;
   /** False if the role may not read processed keys, so that pruned jobs were not searched. */
@@ -68,7 +69,8 @@ interface SearchContext {
 }
 
 /**
- * Searches for `text` as an id, as a key of any kind, and as a tag. Never reads payloads or results.
+ * Searches for `text` as an id, as a key of any kind, a tag and a tenant. Never reads payloads or
+ * results.
  *
  * @param tenant The only tenant whose prefix is tried on the key.
  * @throws {QueueError} `INVALID_OPTION` if the text or the tenant cannot be stored.
@@ -95,14 +97,15 @@ export async function searchJobs(
     record.used_by === job.id && record.key === job.idempotencyKey;
   const found = rows.filter((job) => ids.has(job.id) || records.some((r) => isRecordOf(r, job)));
   const pruned = toPrunedJobs(records.filter((r) => !rows.some((job) => isRecordOf(r, job))));
-  const tagged = await findTag(context, text);
+  const tag = text.includes("=") ? text.trim() : `tenant=${text.trim()}`;
+  const tagged = await findTag(context, tag);
   const all = [...found.filter((job) => id.includes(job.id)), ...found, ...tagged];
   const jobs = all.filter((job, index) => all.findIndex((each) => each.id === job.id) === index);
   return {
     jobs: jobs.slice(0, MAX_RESULTS),
     pruned: pruned.slice(0, MAX_RESULTS),
     hasMore: Math.max(jobs.length, pruned.length) > MAX_RESULTS,
-    isTag: tagged.length > 0,
+    tag: tagged.length > 0 ? tag : undefined,
     hasTenants: byKey.hasTenants,
     hasSearchedPruned: recordTables.includes("processedKeys"),
   };
@@ -249,7 +252,7 @@ const toPrunedJobs = (records: readonly KeyUse[]): readonly PrunedJob[] =>
     .toSorted((a, b) => b.finishedMs - a.finishedMs);
 
 async function findTag(context: SearchContext, text: string): Promise<readonly TaggedJob[]> {
-  const request = parseTag(text.trim());
+  const request = parseTag(text);
   if (request === undefined) return [];
   const page = { limit: MAX_RESULTS + 1, afterId: 0 };
   return findTaggedJobs(context.executor, context.tables, request, page);

@@ -24,6 +24,7 @@ import {
 } from "../../row/states.js";
 import { endSleepsSql, IS_SLEEP, isSuspendedInWait } from "../../row/steps.js";
 import { SET_CANCELLED, setBlocked, setDueAt } from "../../row/transitions.js";
+import { isScheduledSql } from "./preview-change.js";
 
 export interface JobChangeRequest {
   readonly ids: readonly number[];
@@ -212,8 +213,9 @@ const WAITING_JOBS_CTE = `
     where (select ${isSuspendedInWait("job")} from {jobs} as job where id = wait.job_id limit 1)
   )`;
 
-const RUN_NOW_SQL = `
-  with ${lockRequestedJobsCte(`${isUnfinished()} and ${hasStatus("queued")}`)},
+/** @param isExempt SQL for the jobs to leave alone. It is checked under the row lock. */
+const runNowSql = (isExempt: (id: string) => string): string => `
+  with ${lockRequestedJobsCte(`${isUnfinished()} and ${hasStatus("queued")} and not ${isExempt("requested.id")}`)},
   locked_jobs as materialized (select job_id as id from item where job_id is not null),
   ${WAITING_JOBS_CTE},
   ended_sleeps as (${endSleepsSql("select id from locked_jobs")}),
@@ -227,7 +229,7 @@ const RUN_NOW_SQL = `
   select item.id::text as id, coalesce(
     case when item.id in (select id from waiting) then 'waits' end,
     case when ${jobWasUpdatedSql(isUnblocked())} then 'due' when ${jobWasUpdatedSql(`not ${isUnblocked()}`)} then 'blocked' end,
-    (select case when ${isFinished()} then 'ended' when ${hasStatus("running")} then 'running' else 'busy' end
+    (select case when ${isFinished()} then 'ended' when ${hasStatus("running")} then 'running' when ${isExempt("item.id")} then 'scheduled' else 'busy' end
       from {jobs} where id = item.id limit 1),
     'missing'
   ) as verdict, ${notifyWorkersSql("select queue, name, count(*) as jobs from changed group by queue, name")} as woken,
@@ -238,7 +240,16 @@ const RUN_NOW_SQL = `
  * Makes queued jobs due now, ends their sleeps and step retry backoffs, and wakes idle workers.
  * Never waits for a lock.
  */
-export const runJobsNow = defineJobOperation<RunNowResult>("run_jobs_now", RUN_NOW_SQL);
+export const runJobsNow = defineJobOperation<RunNowResult>(
+  "run_jobs_now",
+  runNowSql(() => "false"),
+);
+
+/** Like {@link runJobsNow}, but leaves jobs that are sleeping or due later alone. */
+export const runUnscheduledJobsNow = defineJobOperation<RunNowResult | "scheduled">(
+  "run_unscheduled_jobs_now",
+  runNowSql(isScheduledSql),
+);
 
 /**
  * The result of `skip`:

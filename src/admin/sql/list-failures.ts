@@ -6,12 +6,13 @@
  * do not hide another's.
  */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
 import { epochMsToDate } from "../../row/read.js";
 import { hasOutcome, isFinished } from "../../row/states.js";
+import { hasTimeRange, inTimeRangeSql, type ValidTimeRange } from "../state-filters.js";
 
 /**
  * CTEs that list the (queue, job name) pairs with failed jobs, filtered by `$queue` and `$name`.
@@ -68,7 +69,7 @@ export interface FailureGroups {
 }
 
 /** The validated options of `listFailures`. */
-export interface FailuresRequest {
+export interface FailuresRequest extends ValidTimeRange {
   readonly queue: string | null;
   readonly name: string | null;
   /** Restricts the result to this error hash, given as a signed decimal integer. */
@@ -82,8 +83,8 @@ export interface FailuresRequest {
 /**
  * The latest failed jobs per queue and job name. ORDER BY with LIMIT forces an index scan for each.
  */
-const latestFailuresSql = (limit: string): string => `
-        source cross join lateral (select id from {jobs} where ${FAILED_JOB_FILTER} ${ORDER_BY_LATEST_SQL} limit ${limit}) as job`;
+const latestFailuresSql = (filter: string, limit: string): string => `
+        source cross join lateral (select id from {jobs} where ${filter} ${ORDER_BY_LATEST_SQL} limit ${limit}) as job`;
 
 const SAMPLES_PER_JOB_NAME_SQL = "$scan_limit::int / greatest(1, (select count(*) from source))";
 
@@ -95,10 +96,10 @@ const SAMPLES_PER_JOB_NAME_SQL = "$scan_limit::int / greatest(1, (select count(*
  * 3. Read each pair's most recent failures, up to its quota.
  * 4. Group them by error hash, and fetch each group's most recent job.
  */
-const LIST_FAILURES_SQL = `
+const listFailuresSql = (filter: string): string => `
   with recursive ${FAILED_JOB_NAMES_CTES},
   size as materialized (
-    select count(*) as jobs from ${latestFailuresSql(`${SAMPLES_PER_JOB_NAME_SQL} + 1`)} group by source.queue, source.name
+    select count(*) as jobs from ${latestFailuresSql(filter, `${SAMPLES_PER_JOB_NAME_SQL} + 1`)} group by source.queue, source.name
   ),
   share as materialized (
     select total.exceeds_scan_limit as is_sampled, case when not total.exceeds_scan_limit then $scan_limit::int else (
@@ -107,13 +108,13 @@ const LIST_FAILURES_SQL = `
     ) end as max_rows
     from (
       select count(*) > $scan_limit::int as exceeds_scan_limit
-      from (select from ${latestFailuresSql("$scan_limit::int + 1")} limit $scan_limit::int + 1) as job
+      from (select from ${latestFailuresSql(filter, "$scan_limit::int + 1")} limit $scan_limit::int + 1) as job
     ) as total
   ),
   sampled as (
     select job.queue, job.name, finished_at, ${ERROR_FINGERPRINT_SQL} as error_hash
     from source cross join lateral (
-      select queue, name, finished_at, last_error from {jobs} where ${FAILED_JOB_FILTER} ${ORDER_BY_LATEST_SQL} limit (select max_rows::int from share)
+      select queue, name, finished_at, last_error from {jobs} where ${filter} ${ORDER_BY_LATEST_SQL} limit (select max_rows::int from share)
     ) as job
   ),
   source_group as materialized (
@@ -139,7 +140,14 @@ const LIST_FAILURES_SQL = `
     ) order by last_at desc, error_hash), '[]') from found)
   )::text as failures`;
 
-const LIST_FAILURES = statement("list_failures", withoutJit(LIST_FAILURES_SQL, "failures"));
+const LIST_FAILURES = statementByShape<boolean>(
+  (hasRange) => (hasRange ? "list_failures_in_range" : "list_failures"),
+  (hasRange) => {
+    const range = hasRange ? ` and ${inTimeRangeSql("finished_at")}` : "";
+    return withoutJit(listFailuresSql(FAILED_JOB_FILTER + range), "failures");
+  },
+  "list_failures",
+);
 
 type FailuresJson = Omit<FailureGroups, "groups"> & {
   readonly groups: readonly FailureGroupJson[];
@@ -157,7 +165,9 @@ export async function listFailures(
   tables: TableNames,
   { scanLimit, ...request }: FailuresRequest,
 ): Promise<FailureGroups> {
-  const [row] = await executor.run(LIST_FAILURES(tables, { ...request, scan_limit: scanLimit }));
+  const [row] = await executor.run(
+    LIST_FAILURES(tables, hasTimeRange(request), { ...request, scan_limit: scanLimit }),
+  );
   const { groups, count, isAtLeast }: FailuresJson = JSON.parse(String(row?.["failures"]));
   // Unexamined jobs could belong to any group, so truncation makes every count a lower bound.
   return { groups: groups.flatMap((group) => toFailureGroup(group, isAtLeast)), count, isAtLeast };

@@ -9,12 +9,20 @@ import {
   displayLimitKeySql,
   hasOutcome,
   isBlocked,
+  isDueLater,
   isFinished,
   isReady,
 } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
+import {
+  hasTimeRange,
+  inTimeRangeSql,
+  STATE_FILTERS_SQL,
+  type ValidStateFilters,
+} from "../state-filters.js";
 import { FAILED_JOB_FILTER, FAILED_JOB_NAMES_CTES, ORDER_BY_LATEST_SQL } from "./list-failures.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./stored-job.js";
+import { retryErrorSql } from "./survey-waiting.js";
 
 /** A keyset pagination cursor: the sort key of the last job scanned. */
 export interface PageCursor {
@@ -29,7 +37,7 @@ export interface PageCursor {
 }
 
 /** A validated job filter. */
-export interface ValidatedJobFilter {
+export interface ValidatedJobFilter extends ValidStateFilters {
   readonly status: JobState;
   /** The queue whose jobs to list, or null for all queues. */
   readonly queue: string | null;
@@ -40,12 +48,15 @@ export interface ValidatedJobFilter {
   readonly limitKey: string | null;
 }
 
-/** The WHERE conditions for all job filters except the state and the queue. */
-const OPTIONAL_FILTERS_SQL = `($name::text is null or name = $name::text)
-  and ($errorHash::bigint is null or ${ERROR_FINGERPRINT_SQL} = $errorHash::bigint)
-  and ($limit_key::text is null or ${displayLimitKeySql()} = $limit_key::text)`;
+const RETRY_FINGERPRINT_SQL = `(select ${ERROR_FINGERPRINT_SQL} from (select ${retryErrorSql("scanned")} as last_error offset 0) as retry)`;
 
-const JOB_FILTER_SQL = `status = $status::text and ${OPTIONAL_FILTERS_SQL}`;
+/** The WHERE conditions on `scanned` for all job filters except the state and the queue. */
+const optionalFiltersSql = (
+  fingerprint = ERROR_FINGERPRINT_SQL,
+): string => `($name::text is null or name = $name::text)
+  and ${STATE_FILTERS_SQL}
+  and ($errorHash::bigint is null or ${fingerprint} = $errorHash::bigint)
+  and ($limit_key::text is null or ${displayLimitKeySql()} = $limit_key::text)`;
 
 export interface ListJobsRequest extends ValidatedJobFilter {
   readonly limit: number;
@@ -118,6 +129,8 @@ export interface IndexScan {
   readonly where: string;
   readonly orderBy: string;
   readonly afterCursorSql: string;
+  /** SQL for the hash that the `error` filter compares. @default that of `last_error` */
+  readonly fingerprint?: string;
   readonly at: string;
 }
 
@@ -150,6 +163,22 @@ export const restrictToQueue = (scan: IndexScan): IndexScan => ({
   where: `${scan.where} and queue = $queue::text`,
 });
 
+/** Moves the filters that the index can check into the scan, so that it skips the other rows. */
+function narrowScan(scan: IndexScan, filter: ValidatedJobFilter): IndexScan {
+  let { name, where } = scan;
+  if (hasTimeRange(filter) && filter.status !== "running") {
+    name += "_range";
+    where += ` and ${inTimeRangeSql(scan.at)}`;
+  } else if (filter.phase === "scheduled") {
+    name += "_later";
+    where += ` and ${isDueLater()}`;
+  }
+  // Only this variant needs a grant on the steps table.
+  return filter.retrying === true && filter.errorHash !== null
+    ? { ...scan, name: `${name}_retry`, where, fingerprint: RETRY_FINGERPRINT_SQL }
+    : { ...scan, name, where };
+}
+
 /** Finished jobs, latest first. */
 const FINISHED_JOBS_SCAN: IndexScan = {
   name: "ended",
@@ -171,14 +200,15 @@ export interface PageQueryVariant extends IndexScan {
   readonly isFirst: boolean;
 }
 
-const jobPageSql = ({ where, orderBy, afterCursorSql, at, isFirst }: PageQueryVariant): string => {
+const jobPageSql = (variant: PageQueryVariant): string => {
+  const { where, orderBy, afterCursorSql, at, fingerprint, isFirst } = variant;
   // Select raw rows here, so that result columns are computed only for rows that pass the filter.
   const scanSql = `
     select * from {jobs} where ${where} ${isFirst ? "" : `and ${afterCursorSql}`} order by ${orderBy}`;
   const text = `
     with page as materialized (
       select ${STORED_JOB_COLUMNS}, ${epochMicrosTextSql(at)} as at from (${scanSql} limit ${MAX_SCANNED_ROWS}) as scanned
-      where ${JOB_FILTER_SQL} and ($queue::text is null or queue = $queue::text)
+      where status = $status::text and ${optionalFiltersSql(fingerprint)} and ($queue::text is null or queue = $queue::text)
       limit $limit::int
     )
     select to_json(page)::text as job, null as last from page
@@ -212,15 +242,16 @@ export async function listJobs(
   tables: TableNames,
   request: ListJobsRequest,
 ): Promise<ListJobsResult> {
-  const { status, queue, limit, after } = request;
+  const { status, queue, phase, retrying, limit, after } = request;
   if (status !== "queued" && status !== "running")
     return listFinishedJobs(executor, tables, request);
   const withQueueFilter = (scan: IndexScan): IndexScan =>
     queue === null ? scan : restrictToQueue(scan);
-  if (after !== null && after.key !== null)
+  if (phase === "blocked" || typeof after?.key === "string")
     return scanPage(executor, tables, withQueueFilter(BLOCKED_JOBS_SCAN), request);
   const found = await scanPage(executor, tables, withQueueFilter(UNBLOCKED_JOBS_SCAN), request);
-  if (status === "running" || found.next !== null) return found;
+  const mayBeBlocked = status === "queued" && phase === null && retrying !== true;
+  if (!mayBeBlocked || found.next !== null) return found;
   const rest = { ...request, after: null, limit: limit - found.jobs.length };
   const blockedPage = await scanPage(executor, tables, withQueueFilter(BLOCKED_JOBS_SCAN), rest);
   return { jobs: [...found.jobs, ...blockedPage.jobs], next: blockedPage.next };
@@ -234,7 +265,7 @@ async function listFinishedJobs(
   const { status, queue, name, errorHash, limitKey } = request;
   if (status !== "failed" || (queue ?? name) === null)
     return scanPage(executor, tables, FINISHED_JOBS_SCAN, request);
-  if ((errorHash ?? limitKey) !== null) {
+  if ((errorHash ?? limitKey) !== null || hasTimeRange(request)) {
     const scan = queue === null || name === null ? FINISHED_JOBS_SCAN : FAILED_JOBS_BY_NAME_SCAN;
     return scanPage(executor, tables, scan, request);
   }
@@ -257,7 +288,7 @@ async function scanPage(
   scan: IndexScan,
   request: ListJobsRequest,
 ): Promise<ListJobsResult> {
-  const shape = { ...scan, isFirst: request.after === null };
+  const shape = { ...narrowScan(scan, request), isFirst: request.after === null };
   const rows = await executor.run(LIST_JOBS(tables, shape, toQueryParams(request)));
   return parsePage(await addChildProgress(executor, tables, rows), request.limit);
 }
@@ -309,7 +340,7 @@ const LIST_RECENT_JOBS = statement(
     `
     with page as materialized (
       select ${STORED_JOB_COLUMNS} from (${RECENT_JOBS_SQL} limit ${MAX_SCANNED_ROWS}) as scanned
-      where ($status::text is null or status = $status::text) and ($queue::text is null or queue = $queue::text) and ${OPTIONAL_FILTERS_SQL}
+      where ($status::text is null or status = $status::text) and ($queue::text is null or queue = $queue::text) and ${optionalFiltersSql()}
       limit $limit::int + 1
     )
     select to_json(page)::text as job, null as last from page
@@ -339,18 +370,13 @@ export async function listRecentJobs(
   return { jobs, nextId: (found.length > jobs.length ? jobs.at(-1)?.id : lastScanned) ?? null };
 }
 
-/**
- * Lists the ids of matching jobs. The queue filter has its own variant of the statement, because an
- * optional condition might keep the planner from using the index on the queue.
- */
-const LIST_JOB_IDS = statementByShape<Readonly<{ isOpen: boolean; hasQueueFilter: boolean }>>(
-  ({ isOpen, hasQueueFilter }) =>
-    `list_${isOpen ? "open" : "ended"}_job_ids${hasQueueFilter ? "_of_queue" : ""}`,
-  ({ isOpen, hasQueueFilter }) => {
-    const branches = (isOpen ? [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN] : [FINISHED_JOBS_SCAN]).map(
-      (scan) => `
-      select id from {jobs}
-      where ${(hasQueueFilter ? restrictToQueue(scan) : scan).where} and ${JOB_FILTER_SQL}`,
+const LIST_JOB_IDS = statementByShape<readonly IndexScan[]>(
+  ([first]) => `list_${first?.name}_job_ids`,
+  (scans) => {
+    const branches = scans.map(
+      ({ where, fingerprint }) => `
+      select id from {jobs} as scanned
+      where ${where} and status = $status::text and ${optionalFiltersSql(fingerprint)}`,
     );
     return `select string_agg(id::text, ',' order by id) as ids from (${branches.join(" union all ")}) as job`;
   },
@@ -365,11 +391,15 @@ const LIST_JOB_IDS = statementByShape<Readonly<{ isOpen: boolean; hasQueueFilter
 export async function listJobIds(
   executor: Executor,
   tables: TableNames,
-  { limitKey, ...selection }: ValidatedJobFilter,
+  filter: ValidatedJobFilter,
 ): Promise<readonly number[]> {
+  const { limitKey, ...selection } = filter;
   const { status, queue } = selection;
   const isOpen = status === "queued" || status === "running";
-  const shape = { isOpen, hasQueueFilter: queue !== null };
+  const scans = isOpen ? [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN] : [FINISHED_JOBS_SCAN];
+  const shape = scans.map((scan) =>
+    narrowScan(queue === null ? scan : restrictToQueue(scan), filter),
+  );
   const values = { ...selection, limit_key: limitKey };
   const [row] = await executor.run(LIST_JOB_IDS(tables, shape, values));
   return readIntegers(row?.["ids"]);

@@ -10,7 +10,14 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { ERROR_FINGERPRINT_SQL, STEP_NAME_MARKER } from "../../row/error-fingerprint.js";
 import { epochMsToDate } from "../../row/read.js";
-import { displayStateSql, isDue, isDueLater, isReady, READY_PAIRS_CTE } from "../../row/states.js";
+import {
+  displayStateSql,
+  isDue,
+  isDueLater,
+  isReady,
+  isRetrying,
+  READY_PAIRS_CTE,
+} from "../../row/states.js";
 
 /** Counts of the examined jobs of one queue and job name. */
 export interface WaitingCounts {
@@ -28,6 +35,8 @@ export interface WaitingCounts {
 export interface RetryGroup {
   readonly queue: string;
   readonly name: string;
+  /** Selects the group, as the `error` of a filter with `retrying`. */
+  readonly error: string;
   readonly jobs: number;
   /** When the first of their retries is or was due. */
   readonly nextDueAt: Date;
@@ -59,37 +68,36 @@ const DUE_LIMIT_SQL = "least($limit::int, 2000)";
 /** Reads up to `limit` jobs of one queue and priority, on one side of the present. */
 const scanSql = (condition: string, direction: string, limit: string): string => `
       select *, row_number() over () = ${limit} as is_at_limit from (
-        select id, name, attempts, max_attempts, available_at, started_at, last_error, waits_for, ${displayStateSql()} as state
+        select id, name, attempts, max_attempts, available_at, started_at, last_error, ${isRetrying()} as is_retrying, ${displayStateSql()} as state
         from {jobs} where queue = pair.queue and priority = pair.priority and ${isReady()} and ${condition}
         order by available_at ${direction}, id ${direction} limit ${limit}
       ) as nearest`;
 
-/** Release 0.2.0 does not set `waits_for`. */
-const IS_RETRYING_SQL = `state in ('due', 'scheduled') and (waits_for = 'retry'
-      or (waits_for is null and attempts > 0 and last_error is not null and state = 'scheduled'))`;
+/** SQL for the error of a retrying job. A step with its own retries keeps it in the step's row. */
+export const retryErrorSql = (job: string): string => `coalesce((
+      select concat(coalesce(value #>> '{error,code}', value #>> '{error,name}'), ': ',
+        split_part(left(value #>> '{error,message}', 500), chr(10), 1), '${STEP_NAME_MARKER}', name, '")')
+      from {steps} where job_id = ${job}.id and ended_at is null and kind = 'retry' order by due_at, id limit 1
+    ), ${job}.last_error, '')`;
 
 /**
  * 1. Scan each queue and priority in both directions from the present.
- * 2. Pick the retrying jobs. A step with its own retries keeps the error in the step's row.
+ * 2. Pick the retrying jobs.
  * 3. Group them by error.
  */
 const SURVEY_SQL = `
   with recursive ${READY_PAIRS_CTE},
   examined as materialized (
-    select pair.queue, job.*, ${IS_RETRYING_SQL} as is_retrying
+    select pair.queue, job.*
     from pair cross join lateral ((${scanSql(isDueLater(), "asc", "$limit::int")}) union all (${scanSql(isDue(), "desc", DUE_LIMIT_SQL)})) as job
   ),
-  retry as (
-    select queue, name, id, attempts, max_attempts, available_at, started_at, coalesce(step.error, last_error, '') as last_error
-    from examined left join lateral (
-      select concat(coalesce(value #>> '{error,code}', value #>> '{error,name}'), ': ',
-        split_part(left(value #>> '{error,message}', 500), chr(10), 1), '${STEP_NAME_MARKER}', name, '")') as error
-      from {steps} where job_id = examined.id and ended_at is null and kind = 'retry' order by due_at, id limit 1
-    ) as step on true
+  retry as materialized (
+    select queue, name, id, attempts, max_attempts, available_at, started_at, ${retryErrorSql("examined")} as last_error
+    from examined
     where is_retrying
   ),
   retry_group as materialized (
-    select distinct on (queue, name, error_hash) queue, name, id, attempts, max_attempts, last_error,
+    select distinct on (queue, name, error_hash) queue, name, error_hash, id, attempts, max_attempts, last_error,
       count(*) over alike as jobs, min(available_at) over alike as next_due_at
     from (select *, ${ERROR_FINGERPRINT_SQL} as error_hash from retry) as hashed
     window alike as (partition by queue, name, error_hash)
@@ -102,7 +110,7 @@ const SURVEY_SQL = `
       from examined group by queue, name
     ) as counts),
     'groups', (select coalesce(json_agg(json_build_object(
-      'queue', queue, 'name', name, 'jobs', jobs, 'nextDueMs', date_part('epoch', next_due_at) * 1000::float8,
+      'queue', queue, 'name', name, 'error', to_hex(error_hash), 'jobs', jobs, 'nextDueMs', date_part('epoch', next_due_at) * 1000::float8,
       'latest', json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
     ) order by jobs desc, id desc), '[]') from (select * from retry_group order by jobs desc, id desc limit ${MAX_GROUPS}) as largest),
     'groupCount', (select count(*) from retry_group),

@@ -21,15 +21,29 @@ import {
 } from "../../admin-shared/arguments.js";
 import { formatList } from "../../admin-shared/finding.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
+import type { JobState } from "../../row/types.js";
 import { withAuditLog } from "../audit-log.js";
 import { BUNDLE_OPTION, parseDuration, UsageError } from "../command.js";
 import { confirm, confirmDeletion, isInteractive } from "../confirm.js";
-import { defineJobChangeCommand } from "../job-change-command.js";
+import { defineJobChangeCommand, type JobChangeCommand } from "../job-change-command.js";
 import { toPrintable } from "../output.js";
 
 const MAX_LISTED_CHILDREN = 10;
 
 const WITH_CHILDREN_FLAG = "with-children";
+
+/** If a filter matched nothing, names the states in which it would match. */
+const suggestStates =
+  (...states: readonly JobState[]): NonNullable<JobChangeCommand<never>["describeUnmatched"]> =>
+  async (status, countRemaining, matched) => {
+    const notes: string[] = [];
+    for (const other of states.filter((state) => matched === 0 && state !== status)) {
+      const count = await countRemaining(other);
+      if (count > 0)
+        notes.push(`Matching ${other} jobs: ${count}. Select them with --status ${other}.`);
+    }
+    return notes;
+  };
 
 export const cancel = defineJobChangeCommand({
   name: "cancel",
@@ -50,6 +64,7 @@ block their ordering key.`,
     const children = flags.has(WITH_CHILDREN_FLAG) ? await admin.listOpenChildren(db, ids) : [];
     return admin.cancelMany(db, [...new Set([...ids, ...children])]);
   },
+  changesSchedule: true,
   messages: CANCEL_MESSAGES,
   // Operators often cancel a parent, and then repeat the command with --with-children. It is then
   // no error that the parent has already ended.
@@ -89,6 +104,7 @@ steps, add --keep-steps, --from-start or --from.`,
   examples: [
     "requeue 4711",
     "requeue --status failed --name report",
+    "requeue --since 2030-11-01T02:00 --until 2030-11-01T02:40",
     "requeue 4711 --from charge",
     "requeue 4711 --payload @fixed.json --app src/queue.ts",
   ],
@@ -158,6 +174,8 @@ steps, add --keep-steps, --from-start or --from.`,
     const note = "The payload was not saved. To correct it, cancel the job first.";
     return results.map((job) => (job.answer === "open" ? { ...job, note } : job));
   },
+  changesSchedule: true,
+  describeUnmatched: suggestStates("failed", "cancelled"),
   messages: REQUEUE_MESSAGES,
   isFailure: (answer, { isExplicitSelection, correction }) =>
     correction ? answer !== "requeued" : answer === "replaced" ? isExplicitSelection : undefined,
@@ -168,9 +186,10 @@ export const runNow = defineJobChangeCommand({
   about: `Run jobs now that are delayed, waiting for a retry, or sleeping. A sleep ends early.
 A job that is waiting for a message or for child jobs is replayed, and continues only if that
 wait has been removed from its code.`,
-  examples: ["run-now 4711", "run-now --name report"],
+  examples: ["run-now 4711", "run-now --retrying --name report"],
   states: ["queued"],
-  change: ({ admin, db, ids }) => admin.runNowMany(db, ids),
+  change: ({ admin, db, ids, skipScheduled }) => admin.runNowMany(db, ids, { skipScheduled }),
+  changesSchedule: true,
   messages: RUN_NOW_MESSAGES,
 });
 
@@ -199,6 +218,7 @@ export const reschedule = defineJobChangeCommand({
       ids,
     );
   },
+  changesSchedule: true,
   messages: RESCHEDULE_MESSAGES,
 });
 
@@ -243,6 +263,7 @@ Without --status, --ordering-key and --tag select done, failed and cancelled job
       deleteJobs(call, ids, { freeKey }),
     );
   },
+  describeUnmatched: suggestStates("done", "failed", "cancelled"),
   messages: DELETE_MESSAGES,
   async describeRelatedJobs({ db, tables, flags }, results) {
     const ids = results.flatMap(({ id, answer }) => (answer === "deleted" ? id : []));

@@ -21,7 +21,7 @@ import {
   isNeverDue,
 } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
-import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
+import { parseTimeBounds, parseTimestamp } from "../../admin-shared/parse-timestamp.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
@@ -40,11 +40,14 @@ import {
   filterOptions,
   type JobSelector,
   keyOptions,
+  parseFilterOptions,
   parseKeyOptions,
   parseStatusOption,
   parseTagOption,
   tagOption,
   tenantKeyHint,
+  timeRangeOptions,
+  unfinishedJobOptions,
   withTenantKeyHint,
 } from "../job-options.js";
 import { formatTable, joinParagraphs, type TableColumn, type Terminal, widen } from "../output.js";
@@ -53,7 +56,11 @@ import { formatTable, joinParagraphs, type TableColumn, type Terminal, widen } f
 const PREVIEW_JOBS_PER_STATE = 5;
 const PAGE_SCAN_BUDGET_MS = 2_000;
 
-const FILTER_OPTIONS = { ...filterOptions(JOB_STATES), ...errorGroupOption };
+const FILTER_OPTIONS = {
+  ...filterOptions(JOB_STATES),
+  ...unfinishedJobOptions,
+  ...errorGroupOption,
+};
 const PAGE_OPTIONS = {
   limit: stringOption("n", "Maximum number of jobs, 1 to 1000 (default: 20)"),
   after: stringOption("cursor", "Continue from the cursor printed by the previous page"),
@@ -77,27 +84,20 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
     "jobs --status failed --json | jq '.jobs[].lastError'",
   ],
   async run({ options, open, tables }) {
-    const { name, queue, error } = options;
+    const filters = parseFilterOptions(options);
     const status = parseStatusOption(options, JOB_STATES);
     const key = parseKeyOptions(options, status);
     if (key !== undefined) return listJobsByKeyOrTags(await open(), tables, key, options);
     const tags = parseTagOption(options);
     if (tags !== undefined)
-      return listJobsByKeyOrTags(
-        await open(),
-        tables,
-        { ...tags, status, name, queue, error },
-        options,
-      );
+      return listJobsByKeyOrTags(await open(), tables, { ...tags, status, ...filters }, options);
     if (status === undefined && options.after !== undefined)
-      throw new UsageError(
-        "--after requires the same --status, --name and --queue as the previous page.",
-      );
+      throw new UsageError("--after requires the same --status and filters as the previous page.");
     const limit = parseIntegerOption("--limit", options.limit);
     const after = options.after === undefined ? undefined : decodeCursor(options.after);
     const { admin, readTransaction } = await open();
     const { pages, now } = await readTransaction(async (tx, session) => {
-      const filter = { name, queue, error, after, fillMs: PAGE_SCAN_BUDGET_MS };
+      const filter = { ...filters, after, fillMs: PAGE_SCAN_BUDGET_MS };
       const found: JobStatePage[] = [];
       for (const each of status === undefined ? JOB_STATES : [status]) {
         const pageSize = limit ?? (status === undefined ? PREVIEW_JOBS_PER_STATE : 20);
@@ -285,15 +285,16 @@ Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to
   options: {
     name: stringOption("name", "Filter by job name"),
     queue: stringOption("queue", "Filter by queue"),
+    ...timeRangeOptions("failed"),
     limit: stringOption("n", "Maximum number of groups, 1 to 1000 (default: 20)"),
   },
   examples: ["failures", "requeue --error 3b1f09c2d4e5a687"],
   async run({ options, open }) {
-    const { name, queue } = options;
+    const filter = { name: options.name, queue: options.queue, ...parseTimeBounds("--", options) };
     const limit = parseIntegerOption("--limit", options.limit);
     const { admin, readTransaction } = await open();
     const { found, now } = await readTransaction(async (tx, session) => ({
-      found: await admin.listFailures(tx, { name, queue, limit, scanLimit: MAX_SCANNED_FAILURES }),
+      found: await admin.listFailures(tx, { ...filter, limit, scanLimit: MAX_SCANNED_FAILURES }),
       now: session.now,
     }));
     const { groups, count, isAtLeast } = found;

@@ -74,10 +74,11 @@ export async function submitForm(
   form: JsonForm,
   texts: URLSearchParams,
   report: (error: unknown) => string,
+  submit: JsonForm["submit"],
 ): Promise<string | Page> {
   try {
     const values = form.fields.map(([name]) => [name, parseField(name, texts.get(name))]);
-    const result = await form.submit(Object.fromEntries(values), texts);
+    const result = await submit(Object.fromEntries(values), texts);
     return typeof result === "string" ? result : renderForm(form, texts, result);
   } catch (error) {
     if (isDefinitionError(error))

@@ -241,7 +241,8 @@ describe("the dashboard", () => {
         ["a", "b", "c", "d", "e", "f"].map((as) => step.job("effect", "mail", { as })),
       ).then(() => null),
     );
-    const skipped = await click(await browse(fixture).get(), "Requeue 6", "");
+    const preview = await click(await browse(fixture).get(), "Requeue 6", "");
+    const skipped = await click(preview, "Requeue", "");
     const later = await shop.add("effect", "mail");
     await shop.drain();
     expect((await click(skipped, "Requeue anyway", "")).text).toContain("6 requeued");

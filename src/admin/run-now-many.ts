@@ -1,0 +1,33 @@
+/** `admin.runNowMany`, which can leave sleeping and delayed jobs alone. */
+import type { AdminQueueConfig, ByOrderingKey } from "../admin-shared/arguments.js";
+import type { ById } from "../admin-shared/job-tenants.js";
+import { assertKnownOptions, checkBoolean } from "../base/options.js";
+import type { PgExecutor } from "../db/executor.js";
+import type { KeyInput } from "../define/job-definition.js";
+import { createOneAndManyMethods, type JobResult } from "./change-jobs.js";
+import { type RunNowResult, runJobsNow, runUnscheduledJobsNow } from "./sql/change-jobs.js";
+import { type ByTags, isTagSelector } from "./tag-lookup.js";
+
+/** The options of `runNowMany`. */
+export interface RunNowOptions {
+  /**
+   * Only ends retry backoffs. Jobs that are sleeping or due later are left alone and omitted from
+   * the results, even if they began to sleep after you listed them.
+   * @default true if the jobs are selected by tags with `retrying: true`, otherwise false
+   */
+  readonly skipScheduled?: boolean | undefined;
+}
+
+export async function runNowMany(
+  queue: AdminQueueConfig,
+  db: PgExecutor,
+  jobs: readonly (number | ById)[] | ByOrderingKey<KeyInput> | ByTags,
+  options: RunNowOptions = {},
+): Promise<readonly JobResult<RunNowResult>[]> {
+  assertKnownOptions("runNowMany()", options, ["skipScheduled"]);
+  const { skipScheduled = isTagSelector(jobs) && jobs.retrying === true } = options;
+  checkBoolean("runNowMany(): skipScheduled", skipScheduled);
+  const change = skipScheduled ? runUnscheduledJobsNow : runJobsNow;
+  const results = await createOneAndManyMethods(queue, "runNow", change).many(db, jobs);
+  return results.filter((job): job is JobResult<RunNowResult> => job.answer !== "scheduled");
+}

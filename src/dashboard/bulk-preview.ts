@@ -1,0 +1,83 @@
+/** The page that confirms a bulk action. Its form names the jobs, so later matches are left out. */
+import {
+  type ChangePreview,
+  describePreview,
+  formatJobs,
+  previewChange,
+  recheckPreview,
+} from "../admin/sql/preview-change.js";
+import { toExecutor } from "../admin-shared/arguments.js";
+import { usageError } from "../errors.js";
+import { html } from "./html.js";
+import type { Page, PageRequest } from "./request.js";
+import { hiddenInput } from "./widgets.js";
+
+/** The label of each bulk action, and what it does to jobs that are sleeping or due later. */
+export const BULK_ACTIONS: ReadonlyMap<string, readonly [label: string, effect: string]> = new Map([
+  ["run-now", ["Run now", "Their sleeps and delays end, so they run early."]],
+  ["cancel", ["Cancel jobs", "They will not run."]],
+  ["requeue", ["Requeue", "They keep their time."]],
+]);
+
+interface BulkAction {
+  readonly action: string;
+  readonly ids: readonly number[];
+  /** Describes the filter, if one selected the jobs. */
+  readonly filter: string | undefined;
+  readonly warning: string | undefined;
+}
+
+export async function previewPage(
+  { db, tables, query }: PageRequest,
+  form: URLSearchParams,
+  { action, ids, filter, warning }: BulkAction,
+): Promise<Page> {
+  const preview = await previewChange(toExecutor("dashboard", db), tables, ids);
+  const { ready, scheduled } = preview;
+  const [label = "", effect] = BULK_ACTIONS.get(action) ?? [];
+  const title = `Confirm ${label.toLowerCase()}`;
+  const content = html`<h1 data-live="0">${title}</h1>
+${filter && html`<p>All ${filter}.</p>`}<p>${describePreview(preview)}</p>${warning && html`<p>${warning}</p>`}
+<form method="post">${[...form].map(([name, value]) => hiddenInput(name, value))}${hiddenInput("preview", encodePreview(preview))}
+${scheduled.length > 0 && html`<p>This affects <b>${formatJobs(ready.length)}</b>, and leaves the rest alone.</p><p><label><input type="checkbox" name="includeScheduled"> Include the ${formatJobs(scheduled.length)} sleeping or due later. ${effect}</label></p>`}
+<button name="confirmed" value="yes">${label}</button> <a href="?${query.toString()}">Back</a></form>`;
+  return { status: 200, title, content };
+}
+
+/** Returns the jobs that a submitted preview applies to, and a result code for each of the others. */
+export async function readConfirmedJobs(
+  { db, tables }: PageRequest,
+  form: URLSearchParams,
+): Promise<{ readonly ids: readonly number[]; readonly omitted: readonly string[] }> {
+  const preview = decodePreview(form.get("preview") ?? "");
+  const includes = form.has("includeScheduled");
+  const ids = await recheckPreview(toExecutor("dashboard", db), tables, preview, includes);
+  const kept = new Set(ids);
+  const toCodes = (seen: readonly number[], code: string): readonly string[] =>
+    seen.filter((id) => !kept.has(id)).map(() => code);
+  const omitted = [
+    ...toCodes(preview.scheduled, includes ? "moved_on" : "scheduled"),
+    ...toCodes(preview.ready, "moved_on"),
+  ];
+  return { ids, omitted };
+}
+
+/** Writes the differences between ascending ids, which take about two bytes a job. */
+const encodeIds = (ids: readonly number[]): string =>
+  ids.map((id, index) => (id - (ids[index - 1] ?? 0)).toString(36)).join(".");
+
+const encodePreview = ({ seenAt, ready, scheduled }: ChangePreview): string =>
+  [seenAt, encodeIds(ready), encodeIds(scheduled)].join("_");
+
+function decodeIds(text = ""): readonly number[] {
+  let id = 0;
+  return text === "" ? [] : text.split(".").map((gap) => (id += Number.parseInt(gap, 36)));
+}
+
+function decodePreview(text: string): ChangePreview {
+  const match = /^(\d{1,11}(?:\.\d+)?)_([\da-z.]*)_([\da-z.]*)$/.exec(text);
+  const [ready, scheduled] = [decodeIds(match?.[2]), decodeIds(match?.[3])];
+  if (match === null || ![...ready, ...scheduled].every(Number.isSafeInteger))
+    throw usageError("The form's list of jobs is damaged. Select the jobs again.");
+  return { seenAt: Number(match[1]), ready, scheduled };
+}
