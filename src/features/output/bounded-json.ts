@@ -30,55 +30,52 @@ export function stringifyBounded(
     convert,
     ancestors: new Set(),
   };
-  const text = JSON.stringify(copy(value, "", budget));
+  const text = write(value, "", budget);
   return { text, isCut: budget.hasOmittedBinary || budget.remaining < 0 };
 }
 
-function copy(input: unknown, key: string, budget: Budget): unknown {
+function write(input: unknown, key: string | number, budget: Budget): string | undefined {
   const value = budget.convert(callToJson(omitLargeBinary(input, budget), key));
-  if (value === undefined || typeof value === "function") return undefined;
-  if (typeof value === "string") {
-    const start = value.slice(0, budget.remaining + 1);
-    budget.remaining -= start.length + 2;
-    return start;
-  }
-  if (!isObject(value) || isWrappedPrimitive(value)) return value;
+  if (!isObject(value) || ArrayBuffer.isView(value) || isWrappedPrimitive(value))
+    return writeLeaf(value, budget);
   if (budget.ancestors.has(input)) throw new TypeError("Converting circular structure to JSON");
   budget.ancestors.add(input);
-  const copied = Array.isArray(value) ? copyItems(value, budget) : copyFields(value, budget);
+  budget.remaining -= 1;
+  const text = Array.isArray(value) ? writeItems(value, budget) : writeFields(value, budget);
   budget.ancestors.delete(input);
-  return copied;
+  return text;
+}
+
+function writeLeaf(value: unknown, budget: Budget): string | undefined {
+  const start = typeof value === "string" ? value.slice(0, Math.max(budget.remaining, 0)) : value;
+  const text: string | undefined = Number.isFinite(start) ? String(start) : JSON.stringify(start);
+  budget.remaining -= text?.length ?? 0;
+  return text;
 }
 
 const isWrappedPrimitive = (value: object): boolean =>
   [String, Number, Boolean].some((box) => value instanceof box) ||
   (JSON as { isRawJSON?(value: object): boolean }).isRawJSON?.(value) === true;
 
-function copyItems(items: readonly unknown[], budget: Budget): readonly unknown[] {
-  const copies: unknown[] = [];
+function writeItems(items: readonly unknown[], budget: Budget): string {
+  const parts: (string | undefined)[] = [];
   for (let index = 0; index < items.length && budget.remaining >= 0; index += 1) {
-    const item = copy(items[index], String(index), budget);
-    budget.remaining -= typeof item === "number" || item == null ? 2 : 1;
-    copies.push(item);
+    parts.push(write(items[index], index, budget) ?? writeLeaf(null, budget));
+    budget.remaining -= 1;
   }
-  return copies;
+  return `[${parts.join(",")}]`;
 }
 
-function copyFields(fields: object, budget: Budget): object {
-  // Its length has been checked, and listing its keys would create a string for each element.
-  if (ArrayBuffer.isView(fields)) {
-    budget.remaining -= minBinaryLength(fields);
-    return fields;
-  }
-  const entries: [string, unknown][] = [];
+function writeFields(fields: object, budget: Budget): string {
+  const parts: string[] = [];
   for (const key of Object.keys(fields)) {
     if (budget.remaining < 0) break;
-    const field = copy(Reflect.get(fields, key), key, budget);
-    if (field === undefined) continue;
-    budget.remaining -= key.length + 3;
-    entries.push([key, field]);
+    const text = write(Reflect.get(fields, key), key, budget);
+    if (text === undefined) continue;
+    budget.remaining -= key.length + 4;
+    parts.push(`${JSON.stringify(key)}:${text}`);
   }
-  return Object.fromEntries(entries);
+  return `{${parts.join(",")}}`;
 }
 
 /** An element takes `0,` in a Buffer, and `"0":0,` in other typed arrays. */
@@ -92,5 +89,5 @@ function omitLargeBinary(value: unknown, budget: Budget): unknown {
   return `(${value.constructor.name} of ${value.byteLength} bytes)`;
 }
 
-const callToJson = (value: unknown, key: string): unknown =>
-  isObject(value) && typeof value["toJSON"] === "function" ? value["toJSON"](key) : value;
+const callToJson = (value: unknown, key: string | number): unknown =>
+  isObject(value) && typeof value["toJSON"] === "function" ? value["toJSON"](String(key)) : value;
