@@ -118,6 +118,7 @@ export type {
   WatchOptions,
 } from "./features/results/define.js";
 export type {
+  IntervalUserScheduleOptions,
   PauseScheduleAnswer,
   PauseScheduleResult,
   ResumeScheduleAnswer,

@@ -18,6 +18,7 @@ import type { RequeueOneOptions, RequeueOptions } from "./requeue/options.js";
 import type { RequeueResult } from "./requeue/sql.js";
 import type { RescheduleAdmin } from "./reschedule.js";
 import type { RunNowOptions } from "./run-now-many.js";
+import type { ScheduleActionsAdmin } from "./schedule-actions.js";
 import type { CancelResult, RunNowResult, SkipResult } from "./sql/change-jobs.js";
 import type { JobCounts } from "./sql/count-jobs.js";
 import type { FailureGroups } from "./sql/list-failures.js";
@@ -43,6 +44,7 @@ export type QueueAdmin<N extends string = string, T = TagFilter, Ref = never> = 
   RescheduleAdmin<N, Ref> &
   LimitStateAdmin &
   OrderingAdmin &
+  ScheduleActionsAdmin &
   // This gives each method a second overload, without `{ id, tenant }` arguments. `Parameters` and
   // mock types see only the last overload, so wrappers and mocks may take plain ids.
   Admin<N, T>;

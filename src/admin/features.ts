@@ -22,6 +22,7 @@ import {
   schedulesAdmin,
 } from "../features/schedules/admin.js";
 import { type StepsAdmin, stepsAdmin } from "../features/steps/admin.js";
+import { type ScheduleActionsAdmin, scheduleActionsAdmin } from "./schedule-actions.js";
 
 /** The features' part of `Admin`, which cannot grow. Add new methods to `QueueAdmin` instead. */
 export interface FeatureAdmin<T = TagFilter, Ref = never>
@@ -35,7 +36,7 @@ export interface FeatureAdmin<T = TagFilter, Ref = never>
 
 export const createFeatureAdmin = (
   queue: AdminQueueConfig,
-): FeatureAdmin<TagFilter, ById> & LimitStateAdmin & OrderingAdmin => ({
+): FeatureAdmin<TagFilter, ById> & LimitStateAdmin & OrderingAdmin & ScheduleActionsAdmin => ({
   ...activityAdmin(queue),
   ...backlogAdmin(queue),
   ...journalAdmin(queue),
@@ -44,6 +45,7 @@ export const createFeatureAdmin = (
   ...outputAdmin(queue),
   ...stepsAdmin(queue),
   ...schedulesAdmin(queue),
+  ...scheduleActionsAdmin(queue),
 });
 
 export const FEATURE_DOCTOR_CHECKS: readonly DoctorCheck[] = [

@@ -25,6 +25,7 @@ export type {
   ResumeScheduleAnswer,
   ResumeScheduleResult,
 } from "../features/schedules/define.js";
+export type { RunScheduleResult } from "../features/schedules/run-now.js";
 export type {
   ChildDetails,
   StepDetails,
@@ -61,6 +62,11 @@ export type { RequeueOneOptions, RequeueOptions } from "./requeue/options.js";
 export type { RequeueResult } from "./requeue/sql.js";
 export type { RescheduleAdmin, RescheduleOptions, RescheduleResult } from "./reschedule.js";
 export type { RunNowOptions } from "./run-now-many.js";
+export type {
+  RemoveScheduleResult,
+  RunScheduleOptions,
+  RunUserScheduleOptions,
+} from "./schedule-actions.js";
 export type { CancelResult, RunNowResult, SkipResult } from "./sql/change-jobs.js";
 export type { JobCounts } from "./sql/count-jobs.js";
 export type { FailureGroup, FailureGroups } from "./sql/list-failures.js";

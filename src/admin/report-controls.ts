@@ -10,7 +10,11 @@ import type { QueueAdmin } from "./admin.js";
 
 type Controls = Pick<
   QueueAdmin,
-  `${"pause" | "resume"}${"Queue" | "Schedule" | "UserSchedule"}` | "setLimit" | "clearThrottle"
+  | `${"pause" | "resume"}${"Queue" | "Schedule" | "UserSchedule"}`
+  | "removeSchedule"
+  | "removeUserSchedule"
+  | "setLimit"
+  | "clearThrottle"
 >;
 
 type Target =
@@ -41,6 +45,8 @@ export function reportControls(reporter: ActionReporter, controls: Controls): Co
     resumeSchedule: report("resumeSchedule", controls.resumeSchedule),
     pauseUserSchedule: report("pauseSchedule", controls.pauseUserSchedule),
     resumeUserSchedule: report("resumeSchedule", controls.resumeUserSchedule),
+    removeSchedule: report("removeSchedule", controls.removeSchedule),
+    removeUserSchedule: report("removeSchedule", controls.removeUserSchedule),
     clearThrottle: report("clearThrottle", controls.clearThrottle),
     setLimit: (db, target, limit) =>
       report(limit === null ? "resetLimit" : "setLimit", controls.setLimit)(db, target, limit),

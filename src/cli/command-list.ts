@@ -169,6 +169,16 @@ export const COMMANDS: readonly CommandEntry[] = [
     load: async () => (await import("./commands/pause.js")).resumeSchedule,
   },
   {
+    name: "run-schedule",
+    summary: "Enqueue a schedule's job now",
+    load: async () => (await import("./commands/run-schedule.js")).runSchedule,
+  },
+  {
+    name: "remove-schedule",
+    summary: "Delete a user schedule, or one that is no longer in the code",
+    load: async () => (await import("./commands/pause.js")).removeSchedule,
+  },
+  {
     name: "delete",
     summary: "Delete finished jobs with their steps, output and results",
     load: async () => (await import("./commands/change-jobs.js")).deleteCommand,

@@ -16,7 +16,7 @@ import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobContext } from "../define/job-context.js";
 import { isQueueError, usageError } from "../errors.js";
-import type { ScheduleSettings } from "../features/schedules/define.js";
+import type { ScheduleSettings, UntypedSchedules } from "../features/schedules/define.js";
 import { handleRequest, respond } from "./handle-request.js";
 import { layout } from "./layout.js";
 import { type AppQueue, createPaths, type DashboardDeps, OPT_IN_ACTIONS } from "./request.js";
@@ -33,8 +33,17 @@ import { messagePage } from "./widgets.js";
  */
 export type DashboardAccess = boolean | "read-only" | Response;
 
+/** A worker's schedules, if all of them have a cron pattern. */
+type CronSchedules = Readonly<
+  Record<
+    string,
+    | { readonly job: string; readonly cron: string; readonly [option: string]: unknown }
+    | ScheduleSettings<string>
+  >
+>;
+
 /** The options of {@link createDashboard}. */
-export interface DashboardOptions {
+export interface DashboardOptions<Scheduled = CronSchedules> {
   /**
    * The app's queue, from `createQueue`. The dashboard reports actions and database errors to its
    * instrumentation.
@@ -90,15 +99,7 @@ export interface DashboardOptions {
    * The worker's `schedules`, which `run-schedule` needs for schedules defined in code.
    * @default none
    */
-  readonly schedules?:
-    | Readonly<
-        Record<
-          string,
-          | { readonly job: string; readonly cron: string; readonly [option: string]: unknown }
-          | ScheduleSettings<string>
-        >
-      >
-    | undefined;
+  readonly schedules?: Scheduled | undefined;
   /**
    * Whether to show payloads, contexts, results, step values, output and log fields. These may
    * contain private data.
@@ -135,7 +136,7 @@ export type Dashboard = (request: Request) => Promise<Response>;
  *   authorize: (request) => isOperator(request),
  * });
  */
-export function createDashboard(options: DashboardOptions): Dashboard {
+export function createDashboard(options: DashboardOptions<UntypedSchedules>): Dashboard {
   assertKnownOptions("createDashboard()", options, [
     "queue",
     "db",
@@ -195,7 +196,7 @@ export function createDashboard(options: DashboardOptions): Dashboard {
 
 /** Returns a function that makes a request's admin and queue report actions in its user's name. */
 function createActionDeps(
-  { queue, actor: getActor = () => null }: DashboardOptions,
+  { queue, actor: getActor = () => null }: DashboardOptions<unknown>,
   emitAction: Emit,
 ): (request: Request) => Promise<Pick<DashboardDeps, "admin" | "appQueue">> {
   checkFunction("createDashboard(): actor", getActor);
@@ -210,7 +211,7 @@ function createActionDeps(
 
 /** The `queue` option also accepts a plain object, whose jobs may have no schemas. */
 function createFormDeps(
-  { queue, db }: DashboardOptions,
+  { queue, db }: DashboardOptions<unknown>,
   allow: ReadonlySet<string>,
 ): Pick<DashboardDeps, "appQueue" | "definitions"> {
   const appQueue = queue as unknown as AppQueue;

@@ -1,18 +1,18 @@
 /** The "Run now" action of the schedules page. */
+import { SCHEDULE_RUN_MESSAGES } from "../admin/report/schedule-run.js";
+import { runAndReport } from "../admin/schedule-actions.js";
+import { formatUtc } from "../admin-shared/format.js";
 import { checkFunction } from "../base/options.js";
 import type { PgDatabase } from "../db/executor.js";
 import { currentJobName } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { SchedulerQueue } from "../features/schedules/create-scheduler.js";
 import { checkSchedules, type ValidSchedule } from "../features/schedules/define.js";
-import {
-  type RunScheduleResult,
-  runScheduleNow,
-  type ScheduleToRun,
-} from "../features/schedules/run-now.js";
+import { type RunScheduleResult, type ScheduleToRun } from "../features/schedules/run-now.js";
 import { type HtmlValue, html } from "./html.js";
 import { encodeResults } from "./layout.js";
 import type { Page, PageRequest } from "./request.js";
+import { confirmationPage } from "./widgets.js";
 
 /**
  * Validates what "Run now" needs of the dashboard's options.
@@ -57,31 +57,49 @@ export async function runSchedule(
     const text = html`The code that this dashboard has loaded does not define <b>${name}</b>. Pass it the app's queue and schedules.`;
     return notRunPage(request, 404, text);
   }
+  // The page's button asks first. A script that posts only the name runs the schedule at once.
+  if (form.has("ask")) return confirmRun(request, schedule);
   const queue = request.appQueue as unknown as SchedulerQueue<JobMap>;
-  const result = await runScheduleNow(request.db as PgDatabase, queue, schedule);
+  const dueAt = form.get("dueAt");
+  const requestedAt = dueAt === null ? undefined : new Date(dueAt);
+  return showResult(
+    request,
+    await runAndReport(request.db as PgDatabase, queue, schedule, requestedAt),
+  );
+}
+
+/** The form fixes the run's `dueAt`, by which a second submission is recognized. */
+function confirmRun(request: PageRequest, schedule: ScheduleToRun): Page {
+  const { name } = schedule;
+  const dueAt = request.now.toISOString();
+  const form = new URLSearchParams({ action: "run-schedule", name, dueAt });
+  if ("key" in schedule) form.set("key", schedule.key);
+  const label = "key" in schedule ? `${name} ${schedule.key}` : name;
+  const text = `Enqueue one extra job of the schedule ${label}, due at ${formatUtc(request.now)}? Its regular runs do not change.`;
+  return confirmationPage(request, form, "run", text);
+}
+
+function showResult(request: PageRequest, result: RunScheduleResult): string | Page {
   const { outcome } = result;
   if (outcome === "enqueued" || outcome === "debounced") return encodeResults([outcome]);
-  return notRunPage(request, outcome === "missing" ? 404 : 409, explainRefusal(request, result));
+  const [before, after] = SCHEDULE_RUN_MESSAGES[outcome].split("<job>");
+  const job =
+    "jobId" in result &&
+    html`<a href="${request.paths.to({ page: "job", id: result.jobId })}">job #${result.jobId}</a>`;
+  const reason = html`${before}${job}${after}`;
+  // After a double click, this is the only response that the operator sees.
+  if (outcome === "repeated") return notRunPage(request, 200, reason, "Already enqueued");
+  return notRunPage(request, outcome === "missing" ? 404 : 409, reason);
 }
 
-function explainRefusal({ paths }: PageRequest, result: RunScheduleResult): HtmlValue {
-  if ("jobId" in result) {
-    const job = html`<a href="${paths.to({ page: "job", id: result.jobId })}">job #${result.jobId}</a>`;
-    return result.outcome === "overlap"
-      ? html`This schedule skips overlapping runs, and its ${job} has not finished. Wait for that job, or cancel it.`
-      : html`The job would be a duplicate: its idempotency key belongs to ${job}.`;
-  }
-  return {
-    reserved:
-      "The job would have the same idempotency key as the next occurrence, which would then be dropped as a duplicate.",
-    busy: "Another transaction has locked the schedule or the job's key. Try again.",
-    missing: "The schedule was removed, or no scheduler has registered it yet.",
-  }[result.outcome];
-}
-
-const notRunPage = ({ paths }: PageRequest, status: number, reason: HtmlValue): Page => ({
+const notRunPage = (
+  { paths }: PageRequest,
+  status: number,
+  reason: HtmlValue,
+  title: string = "Nothing was enqueued",
+): Page => ({
   status,
-  title: "Nothing was enqueued",
-  content: html`<h1>Nothing was enqueued</h1><p>${reason}</p>
+  title,
+  content: html`<h1>${title}</h1><p>${reason}</p>
 <p><a href="${paths.to({ page: "schedules" })}">Back to the schedules</a></p>`,
 });

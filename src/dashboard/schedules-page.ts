@@ -1,6 +1,7 @@
 /** The page that lists schedules: those defined in code, and those created at run time. */
 import type { StoredSchedule, StoredUserSchedule } from "../admin/index.js";
 import { emptyIfNotGranted, getLastOccurrence, isOverdue } from "../features/schedules/admin.js";
+import { describeZoneAndBounds } from "../features/schedules/timing.js";
 import { html, type Markup } from "./html.js";
 import { getQueryParam, mayUse, type Page, type PageRequest } from "./request.js";
 import { findRunnableSchedule } from "./run-schedule.js";
@@ -45,12 +46,13 @@ function actionsCell(
   const mayRun =
     mayUse(request, "run-schedule") && findRunnableSchedule(request, name, key) !== undefined;
   const runButton =
-    mayRun && html`${button("run-schedule", "Run now", `Run now: ${scheduleLabel}`)} `;
+    mayRun &&
+    html`${hiddenInput("ask", "yes")}${button("run-schedule", "Run now", `Run now: ${scheduleLabel}`)} `;
   return html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${keyField}${runButton}${button(action, label, `${label} ${scheduleLabel}`)}</form></td>`;
 }
 
-const patternCell = ({ cron, timeZone }: Pick<StoredSchedule, "cron" | "timeZone">): Markup =>
-  html`<td class="wide">${cron && html`<code>${cron}</code> <small>${timeZone}</small>`}</td>`;
+const patternCell = (schedule: StoredSchedule | StoredUserSchedule): Markup =>
+  html`<td class="wide">${schedule.cron && html`<code>${schedule.cron}</code> <small>${describeZoneAndBounds(schedule)}</small>`}</td>`;
 
 function scheduleRow(request: PageRequest, schedule: StoredSchedule): Markup {
   const { now, paths, mayAct } = request;
@@ -77,7 +79,9 @@ async function userScheduleList(request: PageRequest): Promise<Markup | undefine
   const { admin, db, query } = request;
   const key = query.get("key") || undefined;
   const find = (searchKey: string | undefined): Promise<readonly StoredUserSchedule[]> =>
-    admin.listUserSchedules(db, { key: searchKey, limit: PAGE_SIZE }).catch(emptyIfNotGranted);
+    admin
+      .listUserSchedules(db, { key: searchKey, anyTenant: true, limit: PAGE_SIZE })
+      .catch(emptyIfNotGranted);
   let first = await find(key);
   // If the key matches nothing as typed, retry without its leading and trailing whitespace.
   if (first.length === 0 && key !== key?.trim()) first = await find(getQueryParam(query, "key"));

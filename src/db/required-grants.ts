@@ -28,6 +28,7 @@ export const GRANTS = {
     ["schedules", "select, insert, update"],
     ["jobs", "select (id, finished_at)"],
   ],
+  "remove schedules": [["schedules", "select, delete"]],
   "run user schedules": [["user_schedules", "select, update"]],
   "read user schedules": [["user_schedules", "select"]],
   "store user schedules": [["user_schedules", ALL_PRIVILEGES]],

@@ -46,6 +46,7 @@ export const ROLES: Readonly<Record<Role, Operations>> = {
   operator: [
     ...APP,
     "run schedules",
+    "remove schedules",
     "pause queues or change limits",
     "remove limit keys and throttles",
     "delete jobs",

@@ -18,6 +18,7 @@ import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
 import { HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
 import { isQueueError, QueueError } from "../errors.js";
+import type { AnySchedules, Schedules } from "../features/schedules/define.js";
 import { requireInstalled } from "../row/installed.js";
 import type { SchedulerOptions } from "../scheduler/index.js";
 import { createInternalWorker } from "../worker/create-worker.js";
@@ -41,8 +42,9 @@ interface DrainParts<
   S extends MessageMap = NoMessages,
   C = unknown,
   D = unknown,
+  Scheduled = Schedules<NoInfer<M>>,
 > extends Pick<
-      WorkerOptions<M, DB, N, S, C, D>,
+      WorkerOptions<M, DB, N, S, C, D, Scheduled>,
       | "db"
       | "handlers"
       | "only"
@@ -75,7 +77,8 @@ export interface DrainConfig<
   S extends MessageMap = NoMessages,
   C = unknown,
   D = unknown,
-> extends DrainParts<M, DB, N, S, C, D> {
+  Scheduled = Schedules<NoInfer<M>>,
+> extends DrainParts<M, DB, N, S, C, D, Scheduled> {
   /**
    * The maximum duration of a call, from 5 seconds to 24 days. Choose a few seconds less than your
    * platform's timeout.
@@ -101,7 +104,8 @@ export interface CreateDrainOptions<
   S extends MessageMap = NoMessages,
   C = unknown,
   D = unknown,
-> extends DrainParts<M, DB, N, S, C, D> {
+  Scheduled = Schedules<NoInfer<M>>,
+> extends DrainParts<M, DB, N, S, C, D, Scheduled> {
   readonly maxDuration?: undefined;
   /** @deprecated Use `maxDuration`, which takes a duration instead of milliseconds. */
   readonly maxDurationMs: number;
@@ -203,7 +207,11 @@ export function createDrain<
   S extends MessageMap = NoMessages,
   C = unknown,
   D = unknown,
->(options: DrainConfig<M, DB, N, S, C, D> | CreateDrainOptions<M, DB, N, S, C, D>): Drain {
+>(
+  options:
+    | DrainConfig<M, DB, N, S, C, D, AnySchedules<NoInfer<M>>>
+    | CreateDrainOptions<M, DB, N, S, C, D, AnySchedules<NoInfer<M>>>,
+): Drain {
   const caller = "createDrain()";
   assertKnownOptions(caller, options, OPTION_NAMES);
   const maxDurationMs = requireTimeOption(
@@ -284,7 +292,10 @@ function createDrainComponents<
   S extends MessageMap,
   C,
   D,
->(options: DrainParts<M, DB, N, S, C, D>, maxDurationMs: number): DrainComponents {
+>(
+  options: DrainParts<M, DB, N, S, C, D, AnySchedules<NoInfer<M>>>,
+  maxDurationMs: number,
+): DrainComponents {
   const { queue, db, schedules, userSchedules = false } = options;
   const timer = createWakeableTimer();
   const tally = createDrainStats(timer.wake);

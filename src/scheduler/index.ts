@@ -10,6 +10,8 @@ export {
   type SchedulerOptions,
 } from "../features/schedules/create-scheduler.js";
 export type {
+  AnySchedules,
+  IntervalScheduleSettings,
   Occurrence,
   OccurrenceOptions,
   ScheduleOf,

@@ -21,6 +21,7 @@ import { type CheckedHandlers, checkHandlers } from "../engine/attempt/handlers.
 import { checkHooks } from "../engine/attempt/hooks.js";
 import type { WorkMonitor } from "../engine/workload.js";
 import { QueueError } from "../errors.js";
+import type { AnySchedules } from "../features/schedules/define.js";
 import { createHealthCheck, notRunningSnapshot, type WorkerHealth } from "./health.js";
 import {
   checkRequiredOptions,
@@ -105,7 +106,7 @@ export function createWorker<
   S extends MessageMap = NoMessages,
   C = unknown,
   D = unknown,
->(options: WorkerOptions<M, DB, N, S, C, D>): Worker {
+>(options: WorkerOptions<M, DB, N, S, C, D, AnySchedules<NoInfer<M>>>): Worker {
   return createInternalWorker({ purpose: "app" }, options).worker;
 }
 
@@ -137,7 +138,10 @@ export function createInternalWorker<
   S extends MessageMap = NoMessages,
   C = unknown,
   D = unknown,
->(internal: InternalWorkerOptions, options: WorkerOptions<M, DB, N, S, C, D>): DrainWorker {
+>(
+  internal: InternalWorkerOptions,
+  options: WorkerOptions<M, DB, N, S, C, D, AnySchedules<NoInfer<M>>>,
+): DrainWorker {
   const { purpose, drainEndsAtMs = () => Infinity, wrapHandlers } = internal;
   assertKnownOptions("createWorker()", options, WORKER_OPTION_NAMES, MISPLACED_OPTION_HINTS);
   checkRequiredOptions(options);

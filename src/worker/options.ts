@@ -136,6 +136,7 @@ export interface WorkerOptions<
   S extends MessageMap = NoMessages,
   C = unknown,
   D = unknown,
+  Scheduled = Schedules<NoInfer<M>>,
 > extends WorkerSettings,
     Hooks<TxOf<DB>, C, D, N> {
   /** The queue object returned by `createQueue`. */
@@ -159,7 +160,7 @@ export interface WorkerOptions<
    *
    * @default none
    */
-  readonly schedules?: Schedules<NoInfer<M>> | undefined;
+  readonly schedules?: Scheduled | undefined;
   /** Whether to run the schedules that `queue.schedule` has stored. @default false */
   readonly userSchedules?: boolean | undefined;
 }

@@ -147,7 +147,7 @@ test.each([
   expect(await cli.stop("SIGTERM")).toBe(0);
 });
 
-test("dev and the studio run a schedule now, and the schedules command shows its pattern", async () => {
+test("dev, the studio and run-schedule run a schedule now, and the schedules command shows its pattern", async () => {
   const yearly = `{ job: "greet", cron: "0 0 1 1 *", timeZone: "Asia/Tokyo", payload: {} }`;
   writeAppFiles(folder, {
     "worker.ts": workerFile(`createWorker({ ...options, schedules: { yearly: ${yearly} } })`),
@@ -178,6 +178,14 @@ test("dev and the studio run a schedule now, and the schedules command shows its
   const listing = await startCli(folder, ["schedules", "--url", fixture.url]);
   // The column between the next due time and the last job is blank.
   await expect.poll(listing.output, SLOW).toMatch(/yearly +0 0 1 1 \* Asia\/Tokyo +(\S+ )+ +2\n/);
+  const command = await startCli(folder, [
+    "run-schedule",
+    "yearly",
+    "worker.ts",
+    "--url",
+    fixture.url,
+  ]);
+  await expect.poll(command.output, SLOW).toContain("yearly: Enqueued job 3.");
 });
 
 describe("worker", () => {

@@ -142,3 +142,31 @@ test.for<[string, Partial<DashboardOptions>, number]>([
   expect((await run("plain", {}, client)).status).toBe(status);
   expect(await storedJobs()).toEqual([]);
 });
+
+test.each(["plain", "report ada"])(
+  "Run now confirms, and runs %s once however often that is submitted",
+  async (label) => {
+    await storeUserSchedule();
+    const fieldsOf = (body: string, text: string): Record<string, string> => {
+      const form = body.split("<form").find((each) => each.includes(text)) ?? "";
+      return Object.fromEntries(
+        [...form.matchAll(/type="hidden" name="(.*?)" value="(.*?)"/g)].map((match) =>
+          match.slice(1),
+        ),
+      );
+    };
+    const button = fieldsOf((await browser.get("/schedules")).body, `Run now: ${label}`);
+    const confirmation = await browser.post("/schedules", { ...button, action: "run-schedule" });
+    expect(await storedJobs()).toEqual([]);
+    const fields = fieldsOf(confirmation.body, 'name="confirmed"');
+    // Each submission reaches another instance of the app.
+    const submit = () =>
+      browse(fixture, options).post("/schedules", { ...fields, confirmed: "yes" });
+    await Promise.all([submit(), submit()]);
+    expect(await rows("delete from queue_jobs returning payload")).toEqual([
+      { payload: { at: fields["dueAt"] } },
+    ]);
+    expect((await submit()).text).toContain("Already enqueued");
+    expect(await storedJobs()).toEqual([]);
+  },
+);

@@ -277,6 +277,7 @@ test("the operator role pauses, changes limits, runs a schedule, deletes and era
   const browser = browse({ ...fixture, db }, { queue, schedules, allow: ["run-schedule"] });
   await browser.post("/schedules", { action: "run-schedule", name: "yearly" });
   expect(await fixture.rows(`select from queue_jobs where payload = '"yearly"'`)).toHaveLength(1);
+  expect(await admin.removeSchedule(db, "yearly")).toBe("removed");
 
   expect(await admin.deleteJob(db, work.id)).toBe("deleted");
   expect(await admin.eraseTenant(db, "acme")).toMatchObject({ isComplete: true });

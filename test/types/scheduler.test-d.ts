@@ -1,6 +1,13 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
-import { createScheduler, type Occurrence, type Schedules } from "drizzle-queue/scheduler";
+import { createDashboard } from "drizzle-queue/dashboard";
+import {
+  type AnySchedules,
+  createScheduler,
+  type Occurrence,
+  type Schedules,
+} from "drizzle-queue/scheduler";
+import { createWorker, type WorkerOptions } from "drizzle-queue/worker";
 import pg from "pg";
 import { describe, expectTypeOf, test } from "vitest";
 import { z } from "zod";
@@ -16,6 +23,23 @@ const jobs = defineJobs({
 const queue = createQueue({ jobs });
 const db = drizzle(new pg.Pool());
 const cron = "0 3 * * *";
+
+test("intervals are accepted, while the types of earlier releases still have a cron string", () => {
+  const every = { minutes: 90 };
+  const schedules: AnySchedules<typeof jobs> = {
+    derived: { job: "report", every, payload: ({ dueAt }) => ({ day: dueAt.toISOString() }) },
+    // @ts-expect-error: both cron and every
+    both: { job: "tick", every, cron },
+    // @ts-expect-error: an interval has no time zone
+    zoned: { job: "tick", every, timeZone: "UTC" },
+    // @ts-expect-error: the payload is missing
+    empty: { job: "report", every },
+  };
+  createWorker({ queue, db, only: ["tick"], handlers: { tick() {} }, schedules });
+  createDashboard({ queue, db, basePath: "/", authorize: () => true, schedules });
+  type Declared = NonNullable<WorkerOptions<typeof jobs, typeof db, "tick">["schedules"]>;
+  expectTypeOf<Declared[string]["cron"]>().toEqualTypeOf<string>();
+});
 
 describe("createScheduler", () => {
   test("accepts the scheduled job's payload, or a function that returns it", () => {

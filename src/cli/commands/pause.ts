@@ -1,11 +1,16 @@
-/** The commands that pause and resume queues and schedules. */
+/** The commands that pause and resume queues and schedules, and remove schedules. */
 
 import type { QueueAdmin } from "../../admin/index.js";
 import { formatUtc, shellQuote } from "../../admin-shared/format.js";
 import type { PgExecutor } from "../../db/executor.js";
-import { type Command, defineCommand, stringOption, UsageError } from "../command.js";
-import { tenantKeyHint } from "../job-options.js";
+import { type Command, defineCommand, UsageError } from "../command.js";
 import { toPrintable } from "../output.js";
+import {
+  describeMissingSchedule,
+  parseUserScheduleKey,
+  USER_SCHEDULE_OPTIONS,
+  type UserScheduleKey,
+} from "../schedule-options.js";
 
 /** The result of pausing or resuming one queue or schedule. */
 interface PauseChange {
@@ -14,12 +19,12 @@ interface PauseChange {
   readonly isFailure?: boolean;
 }
 
-/** Pauses or resumes one queue or schedule. `key` is the value of `--key`, if given. */
+/** Pauses or resumes one queue or schedule. `user` is set if `--key` is given. */
 type SetPaused = (
   admin: QueueAdmin,
   tx: PgExecutor,
   name: string,
-  key?: string,
+  user?: UserScheduleKey,
 ) => Promise<PauseChange>;
 
 /** A command that pauses or resumes queues or schedules by name. */
@@ -35,7 +40,8 @@ const definePauseCommand = ({ kind, options = {}, change, ...help }: PauseComman
     usage: `<${kind}> …`,
     ...help,
     options,
-    async run({ args, options: { key }, open }) {
+    async run({ args, options: values, open }) {
+      const user = parseUserScheduleKey(values);
       if (args.length === 0)
         throw new UsageError(`Specify a ${kind}. Example: drizzle-queue ${help.examples[0]}`);
       const queue = await open();
@@ -43,7 +49,7 @@ const definePauseCommand = ({ kind, options = {}, change, ...help }: PauseComman
       // Use one transaction, so that an error leaves no partial changes.
       await queue.writeTransaction(async (tx) => {
         for (const name of args)
-          results.push({ name, ...(await change(queue.admin, tx, name, key)) });
+          results.push({ name, ...(await change(queue.admin, tx, name, user)) });
       });
       return {
         data: { [`${kind}s`]: results.map(({ name, answer }) => ({ name, answer })) },
@@ -86,26 +92,18 @@ export const resumeQueue = definePauseCommand({
   },
 });
 
-const USER_SCHEDULE_KEY_OPTION = {
-  key: stringOption("key", "Select a user schedule by key; pass its job name as the argument"),
-} as const;
-
-const scheduleNotFoundText = (key: string | undefined): string =>
-  key === undefined
-    ? "schedule not found. See drizzle-queue schedules"
-    : `no user schedule found with this key. See drizzle-queue user-schedules.${tenantKeyHint(key)}`;
-
 export const pauseSchedule = definePauseCommand({
   kind: "schedule",
   about: `Stop a schedule from enqueuing jobs until it is resumed. The pause survives restarts.
 Jobs that are already enqueued still run.`,
-  options: USER_SCHEDULE_KEY_OPTION,
+  options: USER_SCHEDULE_OPTIONS,
   examples: ["pause-schedule nightly", "pause-schedule digest --key ada"],
-  async change(admin, tx, name, key) {
-    const answer = await (key === undefined
+  async change(admin, tx, name, user) {
+    const answer = await (user === undefined
       ? admin.pauseSchedule(tx, name)
-      : admin.pauseUserSchedule(tx, { name, key }));
-    if (answer === "missing") return { answer, text: scheduleNotFoundText(key), isFailure: true };
+      : admin.pauseUserSchedule(tx, { name, ...user }));
+    if (answer === "missing")
+      return { answer, text: describeMissingSchedule(user), isFailure: true };
     return { answer, text: answer === "paused" ? "paused" : "already paused" };
   },
 });
@@ -113,13 +111,31 @@ Jobs that are already enqueued still run.`,
 export const resumeSchedule = definePauseCommand({
   kind: "schedule",
   about: "Resume a paused schedule. Occurrences missed during the pause are skipped.",
-  options: USER_SCHEDULE_KEY_OPTION,
+  options: USER_SCHEDULE_OPTIONS,
   examples: ["resume-schedule nightly", "resume-schedule digest --key ada"],
-  async change(admin, tx, name, key) {
-    const answer = await (key === undefined
+  async change(admin, tx, name, user) {
+    const answer = await (user === undefined
       ? admin.resumeSchedule(tx, name)
-      : admin.resumeUserSchedule(tx, { name, key }));
-    if (answer === "missing") return { answer, text: scheduleNotFoundText(key), isFailure: true };
+      : admin.resumeUserSchedule(tx, { name, ...user }));
+    if (answer === "missing")
+      return { answer, text: describeMissingSchedule(user), isFailure: true };
     return { answer, text: answer === "resumed" ? "resumed" : "not paused" };
+  },
+});
+
+export const removeSchedule: Command = definePauseCommand({
+  kind: "schedule",
+  about: `Delete a user schedule, or the record of a schedule that is no longer in your code.
+A worker that still has the schedule registers it again, unpaused. Enqueued jobs still run.`,
+  options: USER_SCHEDULE_OPTIONS,
+  examples: ["remove-schedule nightly", "remove-schedule digest --key ada"],
+  async change(admin, tx, name, user) {
+    const answer = await (user === undefined
+      ? admin.removeSchedule(tx, name)
+      : admin.removeUserSchedule(tx, { name, ...user }));
+    if (answer === "missing")
+      return { answer, text: describeMissingSchedule(user), isFailure: true };
+    const note = user === undefined ? ". If it is still in a worker's code, it starts again." : "";
+    return { answer, text: `removed${note}` };
   },
 });

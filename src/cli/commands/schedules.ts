@@ -3,12 +3,12 @@
 import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
 import { formatRelativeTime, formatTime } from "../../admin-shared/format.js";
 import { getLastOccurrence } from "../../features/schedules/admin.js";
+import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import { defineCommand, parseIntegerOption, stringOption } from "../command.js";
-import { tenantKeyHint } from "../job-options.js";
 import { formatTable } from "../output.js";
 
-const formatPattern = ({ cron, timeZone }: Pick<StoredSchedule, "cron" | "timeZone">): string =>
-  cron ? `${cron} ${timeZone}` : "";
+const formatPattern = (schedule: StoredSchedule | StoredUserSchedule): string =>
+  schedule.cron ? `${schedule.cron} ${describeZoneAndBounds(schedule)}`.trim() : "";
 
 export const schedules = defineCommand({
   usage: "",
@@ -51,7 +51,8 @@ export const userSchedules = defineCommand({
   about: "List the schedules created with queue.schedule(), ordered by job name and key.",
   options: {
     name: stringOption("name", "Filter by job name"),
-    key: stringOption("key", "Filter by schedule key"),
+    key: stringOption("key", "Filter by schedule key, whichever tenant it belongs to"),
+    tenant: stringOption("id", "Filter by tenant"),
     stuck: {
       type: "boolean",
       about: "Show only schedules that are failing or more than 10 minutes overdue",
@@ -60,11 +61,12 @@ export const userSchedules = defineCommand({
   },
   examples: ["user-schedules --key ada", "user-schedules --stuck"],
   async run({ options, open }) {
-    const { name, key, stuck } = options;
+    const { name, key, tenant, stuck } = options;
+    const anyTenant = tenant === undefined;
     const limit = parseIntegerOption("--limit", options.limit) ?? 50;
     const { admin, readTransaction } = await open();
     const { found, now } = await readTransaction(async (tx, session) => ({
-      found: await admin.listUserSchedules(tx, { name, key, stuck, limit }),
+      found: await admin.listUserSchedules(tx, { name, key, tenant, anyTenant, stuck, limit }),
       now: session.now,
     }));
     const next = ({ nextDueAt, pausedAt }: StoredUserSchedule): string => {
@@ -76,7 +78,7 @@ export const userSchedules = defineCommand({
       data: { userSchedules: found },
       text: (output) =>
         found.length === 0
-          ? `No user schedules found.${tenantKeyHint(key)}`
+          ? "No user schedules found."
           : formatTable(output, found, [
               { header: "id", value: (row) => String(row.id) },
               { header: "name", value: (row) => row.name, mayShrink: true },

@@ -13,13 +13,21 @@ import type { PgExecutor, Row } from "../../db/executor.js";
 import { pgTextArray, statement, type Values } from "../../db/statement.js";
 import { allJobNames } from "../../define/earlier-names.js";
 import type { KeyInput } from "../../define/job-definition.js";
-import { addTenantPrefix, checkTenant, MAX_KEY_BYTES, TENANT_PREFIX } from "../../define/tenant.js";
+import {
+  addTenantPrefix,
+  checkTenant,
+  hasTenantPrefix,
+  MAX_KEY_BYTES,
+  TENANT_PREFIX,
+} from "../../define/tenant.js";
 import { parseRequiredKey } from "../../enqueue/options.js";
 import { isQueueError, usageError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
 import { epochMsToDate, epochMsToDateOrNull } from "../../row/read.js";
 import type { PauseScheduleResult, ResumeScheduleResult } from "./define.js";
 import { pauseUserSchedule, resumeUserSchedule, type UserScheduleRef } from "./pause.js";
+import { USER_DUE_AT_SQL } from "./sql.js";
+import { parseTiming, type ScheduleTiming } from "./timing.js";
 
 /** The `QueueAdmin` methods for schedules. */
 export interface SchedulesAdmin {
@@ -48,7 +56,7 @@ export interface SchedulesAdmin {
    * and its last and next due times.
    *
    * If an unpaused schedule's `nextDueAt` is well in the past, either no scheduler is running or
-   * the schedule was removed from the code. In the latter case you can pause it or delete its row.
+   * the schedule was removed from the code. In the latter case call `removeSchedule`.
    */
   readonly listSchedules: (db: PgExecutor) => Promise<readonly StoredSchedule[]>;
 
@@ -90,14 +98,14 @@ export interface SchedulesAdmin {
 }
 
 /** Identifies a user schedule by its job name and key. */
-interface ByScheduleKey extends OfTenant {
+export interface ByScheduleKey extends OfTenant {
   /** The job's name. */
   readonly name: string;
   /** The key that was passed to `queue.schedule`. */
   readonly key: KeyInput;
 }
 
-function toScheduleRef(
+export function toScheduleRef(
   caller: string,
   queue: AdminQueueConfig,
   db: PgExecutor,
@@ -148,7 +156,7 @@ export const schedulesAdmin = (queue: AdminQueueConfig): SchedulesAdmin => ({
 });
 
 /** The stored state of a code-defined schedule. */
-export interface StoredSchedule {
+export interface StoredSchedule extends ScheduleTiming {
   readonly name: string;
   /**
    * All occurrences up to this time were enqueued or skipped. For a new, changed or resumed
@@ -174,10 +182,16 @@ export interface StoredSchedule {
 
 /**
  * Returns `lastDueAt` if it is an occurrence, and null if it is when the schedule began or resumed.
- * Occurrences are whole seconds.
+ * The occurrences of a cron pattern are whole seconds.
  */
-export const getLastOccurrence = ({ lastDueAt, lastJobId }: StoredSchedule): Date | null =>
-  lastJobId !== null && lastDueAt.getUTCMilliseconds() === 0 ? lastDueAt : null;
+export function getLastOccurrence(schedule: StoredSchedule): Date | null {
+  const { lastDueAt, lastJobId, everyMs, startAt = 0 } = schedule;
+  const offsetMs =
+    everyMs === undefined
+      ? lastDueAt.getUTCMilliseconds()
+      : (Number(lastDueAt) - Number(startAt)) % everyMs;
+  return lastJobId !== null && offsetMs === 0 ? lastDueAt : null;
+}
 
 /**
  * SQL that applies `change` if the schedule's paused state equals `isPaused`. Returns no row if the
@@ -245,6 +259,11 @@ export interface UserScheduleFilter<K extends KeyInput = string> extends OfTenan
   readonly name?: string | undefined;
   /** Only schedules with this key. @default any key */
   readonly key?: K | undefined;
+  /**
+   * Matches `key` whichever tenant it belongs to, by scanning the schedules. Cannot be combined
+   * with `tenant`. @default false
+   */
+  readonly anyTenant?: boolean | undefined;
   /** Only schedules that fail to enqueue or are more than ten minutes overdue. @default false */
   readonly stuck?: boolean | undefined;
   /**
@@ -286,17 +305,39 @@ function tenantPrefixParams({ key, tenant: tenantOption }: UserScheduleFilter<Ke
   return { prefix: addTenantPrefix(tenant, ""), hasPrefix: true };
 }
 
+/** Matches what `addTenantPrefix` adds. */
+const TENANT_PREFIX_PATTERN = /^tenant:"(\\.|[^"\\])*":/.source;
+
+function keyParams(filter: UserScheduleFilter<KeyInput>, queue: TenantKeyConfig): Values {
+  const { anyTenant = false } = filter;
+  checkBoolean(`${METHOD_NAME}: anyTenant`, anyTenant);
+  if (anyTenant && filter.tenant !== undefined)
+    throw usageError(`${METHOD_NAME}: tenant and anyTenant cannot be combined.`);
+  const anyKey = { key: null, plainKey: null, prefixPattern: TENANT_PREFIX_PATTERN };
+  if (filter.key === undefined) return anyKey;
+  const key = parseRequiredKey(`${METHOD_NAME}: key`, filter.key);
+  if (anyTenant && !hasTenantPrefix(key)) return { ...anyKey, plainKey: key };
+  return { ...anyKey, key: toStoredKey(METHOD_NAME, queue, filter, key) };
+}
+
 /** @returns The parameters of the list query. A null parameter matches everything. */
 function checkFilter(filter: UserScheduleFilter<KeyInput>, queue: TenantKeyConfig): Values {
-  assertKnownOptions(METHOD_NAME, filter, ["name", "key", "tenant", "stuck", "after", "limit"]);
-  const { name, key, stuck = false, limit = 50 } = filter;
+  assertKnownOptions(METHOD_NAME, filter, [
+    "name",
+    "key",
+    "tenant",
+    "anyTenant",
+    "stuck",
+    "after",
+    "limit",
+  ]);
+  const { name, stuck = false, limit = 50 } = filter;
   if (name !== undefined) checkString(`${METHOD_NAME}: name`, name);
-  const unscopedKey = key === undefined ? null : parseRequiredKey(`${METHOD_NAME}: key`, key);
   checkBoolean(`${METHOD_NAME}: stuck`, stuck);
   checkInteger(`${METHOD_NAME}: limit`, limit, 1, 1_000);
   return {
     names: name === undefined ? null : pgTextArray(allJobNames(queue.jobs, name)),
-    key: unscopedKey === null ? null : toStoredKey(METHOD_NAME, queue, filter, unscopedKey),
+    ...keyParams(filter, queue),
     ...tenantPrefixParams(filter),
     overdueMs: OVERDUE_AFTER_MS,
     ...parsePageCursor(filter),
@@ -305,7 +346,7 @@ function checkFilter(filter: UserScheduleFilter<KeyInput>, queue: TenantKeyConfi
 }
 
 /** A schedule that `queue.schedule` has stored, without its payload. */
-export interface StoredUserSchedule {
+export interface StoredUserSchedule extends ScheduleTiming {
   /** The schedule's id, reported as `scheduleId` in events. */
   readonly id: number;
   /** The name of the scheduled job. */
@@ -336,6 +377,7 @@ export interface StoredUserSchedule {
 const schedulesOfJobSql = (condition: string, order: string): string => `(
   select * from {userSchedules}
   where name = job.name and ($key::text is null or key = $key::text) and ${condition}
+    and ($plainKey::text is null or strpos(key, $plainKey::text) > 0 and regexp_replace(key, $prefixPattern::text, '') = $plainKey::text)
     and ($prefix::text is null or starts_with(key, $prefix::text) = $hasPrefix::boolean)
   order by ${order} limit $limit::int)`;
 
@@ -345,8 +387,8 @@ const SCHEDULE_PAGE_SQL = schedulesOfJobSql(
 );
 
 const STUCK_SCHEDULES_SQL = `${schedulesOfJobSql("errors > 0", "id")} union all ${schedulesOfJobSql(
-  "errors = 0 and paused_at is null and next_due_at < statement_timestamp() - $overdueMs::float8 * interval '1 millisecond'",
-  "next_due_at",
+  `errors = 0 and paused_at is null and ${USER_DUE_AT_SQL} < statement_timestamp() - $overdueMs::float8 * interval '1 millisecond'`,
+  USER_DUE_AT_SQL,
 )}`;
 
 const listSchedulesSql = (schedulesOfJob: string): string => `
@@ -358,7 +400,7 @@ const listSchedulesSql = (schedulesOfJob: string): string => `
   )
   select json_build_object(
     'id', id, 'name', job.name, 'key', key, 'cron', cron, 'timeZone', time_zone,
-    'lastDueAt', date_part('epoch', last_due_at) * 1000::float8, 'nextDueAt', date_part('epoch', next_due_at) * 1000::float8,
+    'lastDueAt', date_part('epoch', last_due_at) * 1000::float8, 'nextDueAt', date_part('epoch', case when paused_at is null then ${USER_DUE_AT_SQL} end) * 1000::float8,
     'lastJobId', last_job_id, 'lastError', last_error, 'pausedAt', date_part('epoch', paused_at) * 1000::float8
   )::text as schedule
   from job cross join lateral (${schedulesOfJob}) as found
@@ -376,6 +418,7 @@ function parseScheduleRow<T extends StoredSchedule | StoredUserSchedule>(row: Ro
   const json = JSON.parse(String(row["schedule"]));
   return {
     ...json,
+    ...(json.cron !== null && parseTiming(json.cron)),
     lastDueAt: epochMsToDate(json.lastDueAt),
     nextDueAt: epochMsToDateOrNull(json.nextDueAt),
     pausedAt: epochMsToDateOrNull(json.pausedAt),
@@ -392,7 +435,7 @@ const STUCK_SCHEDULE_WARNINGS = [
     hasError: false,
     fact: "User schedules for these jobs are overdue, and no scheduler has picked them up",
     remedy:
-      "Run a scheduler or a drain with userSchedules: true. If the job was removed from the code, delete its schedules.",
+      "Run a scheduler or a drain with userSchedules: true. If the job was removed from the code, delete its schedules with remove-schedule.",
   },
 ] as const;
 

@@ -36,7 +36,8 @@ import {
 import { type JobTemplate, payloadForDueTime, validateOccurrence } from "./occurrence-job.js";
 import { parseOccurrences } from "./occurrences.js";
 import { pauseUserSchedule, resumeUserSchedule, type UserScheduleRef } from "./pause.js";
-import { fromEpochMsSql, IS_SAME_TRANSACTION_SQL } from "./sql.js";
+import { fromEpochMsSql, IS_SAME_TRANSACTION_SQL, setUserDueAtSql } from "./sql.js";
+import { isExtendedPattern, type TimingOptions, toStoredPattern } from "./timing.js";
 
 /** The context of one schedule method call, inside the app's transaction. */
 interface ScheduleTxContext extends UserScheduleDeps {
@@ -44,22 +45,23 @@ interface ScheduleTxContext extends UserScheduleDeps {
   readonly transaction: TransactionInfo;
 }
 
-const OPTION_NAMES = ["key", "cron", "timeZone", "dueAtField", ...SCHEDULE_OPTION_KEYS] as const;
+const OPTION_NAMES = ["key", "dueAtField", ...SCHEDULE_OPTION_KEYS] as const;
 
 /** `queue.schedule`: validates and stores a user schedule. */
 export async function schedule(
   call: ScheduleTxContext,
   name: string,
   input: unknown,
-  options: UserScheduleOptions<string>,
+  options: Omit<UserScheduleOptions<string>, "cron"> & TimingOptions,
 ): Promise<Scheduled> {
   const { jobs, executor, tables, transaction } = call;
   assertKnownOptions("schedule()", options, OPTION_NAMES, MISPLACED_OPTION_HINTS);
-  const { key, cron, timeZone = "UTC", maxLate, ...others } = options;
+  const { key, cron, every, timeZone, startAt, endAt, maxLate, ...others } = options;
   const { maxLateMs } = checkRules("schedule()", options);
   // Store `maxLate` in milliseconds, which schedulers of every version can read.
   const settings = { ...others, ...(maxLate && { maxLateMs }) };
-  const occurrences = parseOccurrences("schedule()", cron, timeZone);
+  const pattern = toStoredPattern("schedule()", { cron, every, timeZone, startAt, endAt });
+  const occurrences = parseOccurrences("schedule()", pattern);
   const nextDueMs = occurrences.nextAfter(transaction.nowMs) ?? null;
   const sampleDueMs = nextDueMs ?? transaction.nowMs;
   const template = { name, payload: input, settings };
@@ -72,8 +74,8 @@ export async function schedule(
     names: pgTextArray(allJobNames(jobs, name)),
     originalName: originalJobName(jobs[name], name),
     key: toStoredKey("schedule()", key, getKeyTenant(call, name, context)),
-    cron,
-    timeZone,
+    ...pattern,
+    isExtended: isExtendedPattern(pattern.cron),
     settings: JSON.stringify(stored),
     payload,
     nextDueMs,
@@ -193,14 +195,27 @@ const transactionEndedError = (caller: string): QueueError =>
     `${caller} had no effect because its transaction has ended. Await it inside db.transaction().`,
   );
 
-const SAME_CRON_AND_ZONE_SQL =
-  "(stored.cron, stored.time_zone) = (excluded.cron, excluded.time_zone)";
+const STORED_DUE_AT_SQL = "coalesce(stored.next_due_at, stored.extended_due_at)";
+
+/**
+ * True if the timing is unchanged, or only the end has changed while an occurrence is due. So a
+ * renewal loses no occurrence, and a schedule that had ended does not catch up.
+ */
+const KEEPS_DUE_TIMES_SQL = `(stored.time_zone = excluded.time_zone and (stored.cron = excluded.cron
+      or split_part(stored.cron, ' until ', 1) = split_part(excluded.cron, ' until ', 1)
+        and (stored.errors > 0 or ${STORED_DUE_AT_SQL} <= excluded.last_due_at)))`;
+
+const REPLACED_DUE_AT_SQL = `case when stored.paused_at is not null then null
+      when ${KEEPS_DUE_TIMES_SQL} is not true then ${fromEpochMsSql("$nextDueMs")}
+      -- The new payload may fix the error, so retry immediately.
+      when stored.errors > 0 then excluded.last_due_at
+      else ${STORED_DUE_AT_SQL} end`;
 
 const MATCHES_JOB_NAME_SQL = "name = any($names::text::text[])";
 
 /**
- * Upserts a user schedule by job name and key. If the cron pattern and time zone are unchanged, it
- * keeps its due times; otherwise it starts now. A paused schedule stays paused. A new row uses the
+ * Upserts a user schedule by job name and key. A row that does not keep its due times
+ * starts now. A paused schedule stays paused. A new row uses the
  * job's original name, which all versions of the app recognize.
  *
  * Writes nothing and returns no row if the caller's transaction has ended.
@@ -216,22 +231,20 @@ const STORE_USER_SCHEDULE = statement(
     delete from {userSchedules}
     where key = $key::text and ${MATCHES_JOB_NAME_SQL} and name <> (select name from existing) and ${IS_SAME_TRANSACTION_SQL}
   )
-  insert into {userSchedules} as stored (name, key, cron, time_zone, settings, payload, last_due_at, next_due_at)
+  insert into {userSchedules} as stored (name, key, cron, time_zone, settings, payload, last_due_at, next_due_at, extended_due_at)
   select coalesce((select name from existing), $originalName::text),
     $key::text, $cron::text, $timeZone::text, $settings::text::jsonb, $payload::text::jsonb,
-    ${fromEpochMsSql("$nowMs")}, ${fromEpochMsSql("$nextDueMs")}
+    ${fromEpochMsSql("$nowMs")},
+    case when not $isExtended::boolean then ${fromEpochMsSql("$nextDueMs")} end,
+    case when $isExtended::boolean then ${fromEpochMsSql("$nextDueMs")} end
   where ${IS_SAME_TRANSACTION_SQL}
   on conflict (name, key) do update set
     cron = excluded.cron, time_zone = excluded.time_zone, settings = excluded.settings, payload = excluded.payload,
     errors = 0, last_error = null,
-    last_due_at = case when ${SAME_CRON_AND_ZONE_SQL} then stored.last_due_at
+    last_due_at = case when ${KEEPS_DUE_TIMES_SQL} then stored.last_due_at
       -- Never move backwards: a scheduler may have advanced the row while this statement waited.
       else greatest(stored.last_due_at, excluded.last_due_at) end,
-    next_due_at = case when stored.paused_at is not null then null
-      when not ${SAME_CRON_AND_ZONE_SQL} then excluded.next_due_at
-      -- The new payload may fix the error, so retry immediately.
-      when stored.errors > 0 then excluded.last_due_at
-      else stored.next_due_at end
+    ${setUserDueAtSql(REPLACED_DUE_AT_SQL, "$isExtended::boolean")}
   returning id, paused_at is not null as paused`,
 );
 

@@ -8,8 +8,14 @@
  * keep storing their patterns, and each would skip the occurrence that it has just woken up for.
  */
 import type { ValidSchedule } from "./define.js";
-import { type Occurrences, parseStoredOccurrences, switchOccurrences } from "./occurrences.js";
+import {
+  limitOccurrences,
+  type Occurrences,
+  parseOccurrences,
+  switchOccurrences,
+} from "./occurrences.js";
 import type { ScheduleRow } from "./sql.js";
+import { parseTiming } from "./timing.js";
 
 export const hasOtherPattern = (row: ScheduleRow, { cron, timeZone }: ValidSchedule): boolean =>
   row.cron !== null && (row.cron !== cron || row.timeZone !== timeZone);
@@ -22,7 +28,7 @@ export function getEffectiveOccurrences(
 ): Occurrences {
   if (!hasOtherPattern(row, schedule)) return schedule.occurrences;
   const switchMs = getSwitchMs(row, schedule, startedMs);
-  return switchOccurrences(parseRowPattern(row), switchMs, schedule.occurrences);
+  return switchOccurrences(parseRowPattern(row, schedule), switchMs, schedule.occurrences);
 }
 
 /** Some platforms call a cron trigger at any time within its hour. */
@@ -32,16 +38,26 @@ const MAX_TRIGGER_DELAY_MS = 3_600_000;
  * If a drain's trigger was moved earlier together with the schedule, its first call comes just after
  * the new time. That occurrence replaces the old pattern's next one, unless it is nearer to the last.
  */
-function getSwitchMs(row: ScheduleRow, { isInDrain }: ValidSchedule, startedMs: number): number {
-  const oldNextMs = isInDrain ? parseRowPattern(row)?.nextAfter(row.lastDueMs) : undefined;
+function getSwitchMs(row: ScheduleRow, schedule: ValidSchedule, startedMs: number): number {
+  const oldNextMs = schedule.isInDrain
+    ? parseRowPattern(row, schedule)?.nextAfter(row.lastDueMs)
+    : undefined;
   if (oldNextMs === undefined || oldNextMs <= startedMs) return startedMs;
   const halfwayMs = Math.round((row.lastDueMs + oldNextMs) / 2);
   return Math.min(startedMs, Math.max(startedMs - MAX_TRIGGER_DELAY_MS, halfwayMs));
 }
 
-function parseRowPattern({ cron, timeZone }: ScheduleRow): Occurrences | undefined {
+/** The new start and end also apply to the occurrences that the old pattern missed. */
+function parseRowPattern(
+  { cron, timeZone }: ScheduleRow,
+  schedule: ValidSchedule,
+): Occurrences | undefined {
+  if (cron === null || timeZone === null) return undefined;
   try {
-    return parseStoredOccurrences("schedule", cron, timeZone);
+    return limitOccurrences(
+      parseOccurrences("schedule", { cron, timeZone }),
+      parseTiming(schedule.cron),
+    );
   } catch {
     // The pattern is being replaced, so one that was edited into nonsense need not be reported.
     return undefined;
@@ -59,7 +75,7 @@ export function reconcileRow(
   const switchMs = getSwitchMs(row, schedule, startedMs);
   const wasDueAtStart = (pattern: Occurrences | undefined): boolean =>
     (pattern?.nextAfter(row.lastDueMs) ?? Infinity) <= switchMs;
-  if (isChanged && !row.isPaused && wasDueAtStart(parseRowPattern(row))) return undefined;
+  if (isChanged && !row.isPaused && wasDueAtStart(parseRowPattern(row, schedule))) return undefined;
   const lastDueMs = isChanged && wasDueAtStart(occurrences) ? switchMs : row.lastDueMs;
   const nextDueMs = occurrences.nextAfter(lastDueMs) ?? null;
   const isCurrent = nextDueMs === row.nextDueMs && cron === row.cron && timeZone === row.timeZone;

@@ -27,7 +27,12 @@ import type { JobMap } from "../../define/job-definition.js";
 import type { Enqueued } from "../../enqueue/types.js";
 import { QueueError } from "../../errors.js";
 import { checkDatabaseSleep } from "../idle-mode/define.js";
-import { checkSchedules, type OccurrenceOptions, type Schedules } from "./define.js";
+import {
+  type AnySchedules,
+  checkSchedules,
+  type OccurrenceOptions,
+  type Schedules,
+} from "./define.js";
 import { createScheduleLoop } from "./loop.js";
 import { buildScheduledJob } from "./occurrence-job.js";
 import { watchPoolEnd } from "./pool-end.js";
@@ -53,7 +58,7 @@ export interface SchedulerQueue<M extends JobMap> {
 }
 
 /** The options of {@link createScheduler}. */
-export interface SchedulerOptions<M extends JobMap> {
+export interface SchedulerOptions<M extends JobMap, Scheduled = Schedules<NoInfer<M>>> {
   /** The app's queue, made by `createQueue`. */
   readonly queue: SchedulerQueue<M>;
   /** The app's Drizzle database. The scheduler borrows a pool connection for each transaction. */
@@ -62,7 +67,7 @@ export interface SchedulerOptions<M extends JobMap> {
    * The schedules defined in code, by name. At least one is required, unless `userSchedules` is
    * set.
    */
-  readonly schedules: Schedules<NoInfer<M>>;
+  readonly schedules: Scheduled;
   /**
    * Whether to run the schedules stored by `queue.schedule`. New ones are picked up within five
    * seconds. Schedules for jobs that this queue does not define are ignored.
@@ -159,7 +164,7 @@ const OPTION_NAMES = [
  * await scheduler.start();
  */
 export function createScheduler<const M extends JobMap>(
-  options: SchedulerOptions<M> | UserSchedulerOptions<M>,
+  options: SchedulerOptions<M, AnySchedules<NoInfer<M>>> | UserSchedulerOptions<M>,
 ): Scheduler {
   assertKnownOptions("createScheduler()", options, OPTION_NAMES);
   const createRun = prepareScheduler("createScheduler()", options);

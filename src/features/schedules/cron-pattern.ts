@@ -62,7 +62,7 @@ const COMMON_CRON_MISTAKES: readonly (readonly [RegExp, string])[] = [
   ],
   [
     /^(@every|rate\(|every )/i,
-    'is an interval. Write it as a step: every five minutes is "*/5 * * * *".',
+    "is an interval. Replace cron with the option every, such as { minutes: 5 }.",
   ],
   [/^["'`“”‘’]/, "has quotes around it. Remove them."],
   [/\s#/, "has a comment. Remove it."],

@@ -21,6 +21,7 @@ import type { PayloadOf } from "../../enqueue/types.js";
 import { QueueError, usageError } from "../../errors.js";
 import type { NewJob } from "../../row/insert.js";
 import { type Occurrences, parseOccurrences } from "./occurrences.js";
+import { type TimingOptions, toStoredPattern } from "./timing.js";
 
 /** How a schedule handles missed, late and overlapping occurrences. */
 export interface ScheduleRules {
@@ -64,7 +65,16 @@ export interface ValidScheduleRules {
 
 const TIMING_OPTION_NAMES = ["overlap", "maxLate", "maxLateMs", "missed", "maxMissed"] as const;
 /** Options that code-defined and user schedules both accept. */
-export const SCHEDULE_OPTION_KEYS = ["context", "options", ...TIMING_OPTION_NAMES] as const;
+export const SCHEDULE_OPTION_KEYS = [
+  "cron",
+  "every",
+  "timeZone",
+  "startAt",
+  "endAt",
+  "context",
+  "options",
+  ...TIMING_OPTION_NAMES,
+] as const;
 
 /**
  * Validates a schedule's options for missed, late and overlapping runs, and applies defaults.
@@ -165,8 +175,7 @@ export interface ScheduleSettings<N extends string> extends ScheduleRules {
    * For example, `"30 2 * * 1-5"` is 02:30 on weekdays. AWS syntax, such as `"0 8 * * ? *"`, is
    * rejected with an error that suggests the equivalent pattern.
    *
-   * A changed pattern takes effect when the new version of the app starts. If it matches a time
-   * since the last occurrence, that time counts as missed and is caught up on. While old and new
+   * A changed pattern takes effect when the new version of the app starts. While old and new
    * versions both run, each enqueues by its own pattern.
    */
   readonly cron: string;
@@ -180,6 +189,13 @@ export interface ScheduleSettings<N extends string> extends ScheduleRules {
    */
   readonly timeZone?: string | undefined;
   /**
+   * No occurrence is before this time. A start in the past does not make a new schedule catch up.
+   * @default no start
+   */
+  readonly startAt?: Date | null | undefined;
+  /** No occurrence is after this time. One at exactly this time still runs. @default no end */
+  readonly endAt?: Date | null | undefined;
+  /**
    * The context of the scheduled jobs, if the queue defines one, or null for none. @default none
    * for a code-defined schedule; for a user schedule, the caller's current context, as in `enqueue`
    */
@@ -189,11 +205,51 @@ export interface ScheduleSettings<N extends string> extends ScheduleRules {
 }
 
 /**
- * An app's schedules, keyed by name (1 to 128 bytes). Keep names stable: the database tracks each
- * schedule's last occurrence by its name.
+ * An app's cron schedules, keyed by name (1 to 128 bytes). Keep names stable: the database tracks
+ * each schedule's last occurrence by its name.
  */
 export type Schedules<M extends JobMap> = Readonly<
   Record<string, { [N in keyof M & string]: ScheduleOf<M, N> }[keyof M & string]>
+>;
+
+/** The option that replaces `cron` and `timeZone` in an interval schedule. */
+interface Interval {
+  /**
+   * The time between occurrences: one second to ten years. It counts from `startAt`, or else from
+   * midnight UTC on 1 January 1970, so restarts and slow jobs never shift the times.
+   */
+  readonly every: Duration;
+  /** Cannot be combined with `every`. @default none */
+  readonly cron?: undefined;
+  /** Cannot be combined with `every`, which counts elapsed time. @default none */
+  readonly timeZone?: undefined;
+}
+
+/** The settings of a schedule that enqueues a job at a fixed interval. */
+export interface IntervalScheduleSettings<N extends string>
+  extends Interval,
+    Omit<ScheduleSettings<N>, "cron" | "timeZone"> {}
+
+/** Like {@link Schedules}, but each schedule has either `cron` or `every`. */
+export type AnySchedules<M extends JobMap> = Readonly<
+  Record<
+    string,
+    {
+      [N in keyof M & string]:
+        | ScheduleOf<M, N>
+        | (IntervalScheduleSettings<N> & SchedulePayload<PayloadInput<M[N]>>);
+    }[keyof M & string]
+  >
+>;
+
+/** A worker's schedules, where the types of its jobs are not known. */
+export type UntypedSchedules = Readonly<
+  Record<
+    string,
+    | { readonly job: string; readonly [option: string]: unknown }
+    | ScheduleSettings<string>
+    | IntervalScheduleSettings<string>
+  >
 >;
 
 /** A validated schedule, with defaults applied. */
@@ -202,6 +258,7 @@ export interface ValidSchedule {
   readonly isInDrain?: boolean;
   readonly name: string;
   readonly job: string;
+  /** The stored pattern, which includes any interval, start and end. */
   readonly cron: string;
   readonly timeZone: string;
   readonly occurrences: Occurrences;
@@ -210,9 +267,10 @@ export interface ValidSchedule {
   readonly rules: ValidScheduleRules;
 }
 
-type ScheduleInput = ScheduleSettings<string> & { readonly payload?: unknown };
+type ScheduleInput = Omit<ScheduleSettings<string>, "cron"> &
+  TimingOptions & { readonly payload?: unknown };
 
-const OPTION_NAMES = ["job", "cron", "timeZone", "payload", ...SCHEDULE_OPTION_KEYS] as const;
+const OPTION_NAMES = ["job", "payload", ...SCHEDULE_OPTION_KEYS] as const;
 
 /** The options of `enqueue` that a scheduled job may have. */
 export const ENQUEUE_OPTIONS = ["priority", "idempotencyKey", "maxAttempts", "queue"] as const;
@@ -225,6 +283,9 @@ export const MISPLACED_OPTION_HINTS = new Map([
   ...ENQUEUE_OPTIONS.map((option) => [option, "It belongs in the schedule's `options`."] as const),
   ["context", "It belongs next to `cron`."],
   ["timezone", "Use `timeZone`."],
+  ["interval", "Use `every`."],
+  ["startDate", "Use `startAt`."],
+  ["endDate", "Use `endAt`."],
 ]);
 
 /**
@@ -281,14 +342,14 @@ function withScheduleNameInErrors(name: string, check: () => void): void {
 function checkSchedule(app: PrepareJobConfig, name: string, input: ScheduleInput): ValidSchedule {
   const optionPath = `schedules.${name}`;
   assertKnownOptions(optionPath, input, OPTION_NAMES, MISPLACED_OPTION_HINTS);
-  const { job, cron, timeZone = "UTC", payload, context = null, options = {} } = input;
+  const { job, payload, context = null, options = {} } = input;
   assertKnownOptions(`${optionPath}.options`, options, ENQUEUE_OPTIONS, MISPLACED_OPTION_HINTS);
+  const pattern = toStoredPattern(optionPath, input);
   return {
     name,
     job,
-    cron,
-    timeZone,
-    occurrences: parseOccurrences(optionPath, cron, timeZone),
+    ...pattern,
+    occurrences: parseOccurrences(optionPath, pattern),
     payloadAt(dueMs) {
       if (typeof payload !== "function") return payload;
       const occurrence: Occurrence = { schedule: name, dueAt: new Date(dueMs) };
@@ -314,7 +375,9 @@ export function hasFixedIdempotencyKey(
   const { idempotencyKey: key, keepKeyMs } = jobAt(dueMs);
   // With `keepKey`, an idempotency key expires after a set time, so a schedule may reuse one.
   if (key === null || keepKeyMs !== null) return false;
-  const later = occurrences.nextAfter(dueMs + YEAR_MS - 1) ?? occurrences.nextAfter(dueMs);
+  // The end is ignored, so that a valid schedule does not become invalid as its end approaches.
+  const all = occurrences.unbounded ?? occurrences;
+  const later = all.nextAfter(dueMs + YEAR_MS - 1) ?? all.nextAfter(dueMs);
   return later !== undefined && key === jobAt(later).idempotencyKey;
 }
 
@@ -348,12 +411,19 @@ export interface UserScheduleOptions<Field extends string = never, K extends Key
   readonly dueAtField?: Field | undefined;
 }
 
+/** The options of {@link UserSchedules.schedule} for a fixed interval. */
+export interface IntervalUserScheduleOptions<
+  Field extends string = never,
+  K extends KeyInput = JobKey,
+> extends Interval,
+    Omit<UserScheduleOptions<Field, K>, "cron" | "timeZone"> {}
+
 /** The result of `queue.schedule`. */
 export interface Scheduled {
   /** The schedule's id, reported as `scheduleId` in events. Updating the schedule keeps the id. */
   readonly id: number;
   /**
-   * The next occurrence. Null if the schedule is paused, or its pattern only matches past years.
+   * The next occurrence. Null if the schedule is paused, or has no more occurrences.
    */
   readonly nextDueAt: Date | null;
 }
@@ -401,9 +471,9 @@ export interface UserSchedules<M extends JobMap> {
    * Stores a schedule in the caller's transaction. A scheduler or drain with `userSchedules: true`
    * enqueues its jobs.
    *
-   * Replaces any schedule with the same job name, tenant and key. If `cron` and `timeZone` are
-   * unchanged, a due occurrence stays due; otherwise the schedule starts now. A paused schedule
-   * stays paused.
+   * Replaces any schedule with the same job name, tenant and key. If `cron` or `every`, `timeZone`
+   * and `startAt` are unchanged, a due occurrence stays due; otherwise the schedule starts now. A
+   * paused schedule stays paused.
    *
    * The payload is validated at each occurrence, but its defaults are applied once, by this call.
    * If your app enqueues the same idempotency key, pass random or time-based values explicitly.
@@ -425,7 +495,7 @@ export interface UserSchedules<M extends JobMap> {
     tx: T & RequireTx<T>,
     name: N,
     payload: NoInfer<Without<PayloadOf<M, N>, F>>,
-    options: UserScheduleOptions<F, KeyInput>,
+    options: UserScheduleOptions<F, KeyInput> | IntervalUserScheduleOptions<F, KeyInput>,
   ): Promise<Scheduled>;
   /**
    * Removes a schedule in the caller's transaction. After the commit, it enqueues no more jobs.

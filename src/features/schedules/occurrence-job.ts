@@ -16,9 +16,10 @@ import {
 import { QueueError, usageError } from "../../errors.js";
 import { hasFixedIdempotencyKey, type UserScheduleOptions, type ValidSchedule } from "./define.js";
 import type { Occurrences } from "./occurrences.js";
+import type { TimingOptions } from "./timing.js";
 
 /** The options of `queue.schedule` that are stored in the `settings` JSON column. */
-export type StoredScheduleOptions = Omit<UserScheduleOptions<string>, "key" | "cron" | "timeZone">;
+export type StoredScheduleOptions = Omit<UserScheduleOptions<string>, "key" | keyof TimingOptions>;
 
 /** The template from which a user schedule builds its jobs. */
 export interface JobTemplate {

@@ -1,13 +1,7 @@
-/** Computes a schedule's occurrences: the times that match a cron pattern in a time zone. */
+/** Computes a schedule's occurrences: those of a cron pattern in a time zone, or of an interval. */
 import { usageError } from "../../errors.js";
-import {
-  assertNotAwsOrQuartz,
-  assertUnambiguousZone,
-  type FindClockChange,
-  type ParsedCron,
-  parseCron,
-  parseTimeZone,
-} from "./cron-pattern.js";
+import { type FindClockChange, type ParsedCron, parseCron, parseTimeZone } from "./cron-pattern.js";
+import { parseTiming, type ScheduleTiming, type StoredPattern } from "./timing.js";
 
 /** Missed runs of a schedule are counted only up to this number, since the count is only logged. */
 export const MAX_REPORTED_MISSES = 100;
@@ -22,6 +16,8 @@ export interface Occurrences {
   latestBetween(afterMs: number, untilMs: number, limit: number): readonly number[];
   /** Counts the occurrences strictly between two times, up to {@link MAX_REPORTED_MISSES}. */
   countBetween(afterMs: number, beforeMs: number): number;
+  /** The same pattern without its start and end, if it has either. */
+  readonly unbounded?: Occurrences;
 }
 
 /**
@@ -36,20 +32,10 @@ export interface Occurrences {
  * pattern that only matches past years is valid, since its last occurrence may have been missed.
  *
  * @param option The schedule's name in error messages, such as `schedules.nightly`.
- * @throws {QueueError} `INVALID_OPTION` if the pattern or zone is invalid or would be
- * misinterpreted, or the pattern never matches.
+ * @throws {QueueError} `INVALID_OPTION` if the pattern or zone is invalid, or the pattern never
+ * matches.
  */
-export function parseOccurrences(option: string, cron: unknown, timeZone: unknown): Occurrences {
-  assertNotAwsOrQuartz(`${option}.cron`, cron);
-  assertUnambiguousZone(`${option}.timeZone`, timeZone);
-  return parseStoredOccurrences(option, cron, timeZone);
-}
-
-/**
- * Like `parseOccurrences`, but accepts AWS-style patterns and ambiguous zone abbreviations. Version
- * 0.2.0 may have stored such schedules, and they must keep running.
- */
-export function parseStoredOccurrences(option: string, cron: unknown, zone: unknown): Occurrences {
+function parseCronOccurrences(option: string, cron: string, zone: string): Occurrences {
   const pattern = parseCron(`${option}.cron`, cron);
   const findClockChange = parseTimeZone(`${option}.timeZone`, zone);
   const nextAfter = memoizeNextDue((ms) => nextOccurrenceInZone(pattern, findClockChange, ms));
@@ -58,6 +44,41 @@ export function parseStoredOccurrences(option: string, cron: unknown, zone: unkn
       `${option}.cron is never due: its dates do not exist. Correct its day, month or year.`,
     );
   return toOccurrences(nextAfter);
+}
+
+/**
+ * Parses a stored pattern. An interval counts from its start, or else from the epoch, so its times
+ * depend on the pattern alone.
+ *
+ * Unlike `toStoredPattern`, it accepts AWS-style patterns and ambiguous zone abbreviations. Version
+ * 0.2.0 may have stored such schedules, and they must keep running.
+ *
+ * @throws {QueueError} `INVALID_OPTION` if the pattern or zone is invalid.
+ */
+export function parseOccurrences(
+  option: string,
+  stored: StoredPattern,
+  parse: typeof parseCronOccurrences = parseCronOccurrences,
+): Occurrences {
+  const { cron, everyMs, ...bounds } = parseTiming(stored.cron);
+  if (everyMs === undefined) return limitOccurrences(parse(option, cron, stored.timeZone), bounds);
+  const originMs = Number(bounds.startAt ?? 0);
+  const next: FindNextDue = (ms) =>
+    originMs + (Math.floor((ms - originMs) / everyMs) + 1) * everyMs;
+  return limitOccurrences(toOccurrences(next), bounds);
+}
+
+/** The occurrences from `startAt` to `endAt`, including both. */
+export function limitOccurrences(
+  unbounded: Occurrences,
+  { startAt, endAt }: ScheduleTiming,
+): Occurrences {
+  if (startAt === undefined && endAt === undefined) return unbounded;
+  const next: FindNextDue = (ms) => {
+    const nextMs = unbounded.nextAfter(Math.max(ms, Number(startAt ?? 0) - 1));
+    return nextMs !== undefined && nextMs <= Number(endAt ?? Infinity) ? nextMs : undefined;
+  };
+  return { ...toOccurrences(next), unbounded };
 }
 
 /** The occurrences of `before` up to and including `atMs`, followed by those of `after`. */
@@ -80,14 +101,15 @@ function toOccurrences(nextAfter: FindNextDue): Occurrences {
 }
 
 /** Creates a memoized parser. Many user schedules share a pattern, and croner is the bottleneck. */
-export function createCachedCronParser(): (row: { cron: string; timeZone: string }) => Occurrences {
+export function createCachedCronParser(): (row: StoredPattern) => Occurrences {
   const cache = new Map<string, Occurrences>();
-  return ({ cron, timeZone }) => {
+  const parse: typeof parseCronOccurrences = (option, cron, timeZone) => {
     const pattern = `${timeZone}\0${cron}`;
-    const occurrences = cache.get(pattern) ?? parseStoredOccurrences("schedule", cron, timeZone);
+    const occurrences = cache.get(pattern) ?? parseCronOccurrences(option, cron, timeZone);
     cache.set(pattern, occurrences);
     return occurrences;
   };
+  return (row) => parseOccurrences("schedule", row, parse);
 }
 
 type FindNextDue = Occurrences["nextAfter"];

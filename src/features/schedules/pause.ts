@@ -9,7 +9,14 @@ import { pgTextArray, readJson, statement, type Values } from "../../db/statemen
 import type { TableNames } from "../../db/table-names.js";
 import type { PauseScheduleResult, ResumeScheduleResult } from "./define.js";
 import { createCachedCronParser } from "./occurrences.js";
-import { clampTimestampSql, fromEpochMsSql, IS_SAME_TRANSACTION_SQL, toEpochMsSql } from "./sql.js";
+import {
+  clampTimestampSql,
+  fromEpochMsSql,
+  IS_SAME_TRANSACTION_SQL,
+  setUserDueAtSql,
+  toEpochMsSql,
+} from "./sql.js";
+import { isExtendedPattern } from "./timing.js";
 
 /** Identifies a user schedule, and the connection on which to change it. */
 export interface UserScheduleRef {
@@ -43,7 +50,8 @@ const pauseOrResumeSql = (isPaused: boolean, change: string, result: string): st
   where ${IS_CALLER_TX_OPEN_SQL}`;
 
 /** Keeps `last_error`, since it may explain why the schedule was paused. */
-const SET_PAUSED_SQL = "paused_at = statement_timestamp(), next_due_at = null, errors = 0";
+const SET_PAUSED_SQL =
+  "paused_at = statement_timestamp(), next_due_at = null, extended_due_at = null, errors = 0";
 const PAUSE_USER_SCHEDULE = statement(
   "pause_user_schedule",
   pauseOrResumeSql(false, SET_PAUSED_SQL, "paused"),
@@ -64,13 +72,15 @@ const READ_CRON_PATTERN = statement(
   from {userSchedules} where ${MATCHES_SCHEDULE_SQL} limit 1`,
 );
 
+/** If the pattern has changed since it was read, a scheduler calculates the next occurrence. */
+const RESUMED_DUE_AT_SQL = `case when (cron, time_zone) = ($cron::text, $timeZone::text) then ${fromEpochMsSql("$nextDueMs")} else ${RESUMED_AT_SQL} end`;
+
 const RESUME_USER_SCHEDULE = statement(
   "resume_user_schedule",
   pauseOrResumeSql(
     true,
     `paused_at = null, last_error = null, last_due_at = ${RESUMED_AT_SQL},
-      -- If the pattern has changed since it was read, a scheduler calculates the next occurrence.
-      next_due_at = case when (cron, time_zone) = ($cron::text, $timeZone::text) then ${fromEpochMsSql("$nextDueMs")} else ${RESUMED_AT_SQL} end`,
+    ${setUserDueAtSql(RESUMED_DUE_AT_SQL, "$isExtended::boolean")}`,
     "resumed",
   ),
 );
@@ -105,13 +115,14 @@ interface StoredCronPattern {
   readonly resumedMs: number;
 }
 
-const UNKNOWN_NEXT_OCCURRENCE = { cron: null, timeZone: null, nextDueMs: null };
+const UNKNOWN_NEXT_OCCURRENCE = { cron: null, timeZone: null, nextDueMs: null, isExtended: false };
 
 function nextOccurrenceParams(pattern: StoredCronPattern | null): Values {
   if (pattern === null) return UNKNOWN_NEXT_OCCURRENCE;
   try {
     const nextDueMs = createCachedCronParser()(pattern).nextAfter(pattern.resumedMs) ?? null;
-    return { cron: pattern.cron, timeZone: pattern.timeZone, nextDueMs };
+    const { cron, timeZone } = pattern;
+    return { cron, timeZone, nextDueMs, isExtended: isExtendedPattern(cron) };
   } catch {
     // Resume anyway: the scheduler will report the invalid pattern.
     return UNKNOWN_NEXT_OCCURRENCE;

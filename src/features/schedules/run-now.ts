@@ -2,13 +2,20 @@
  * Enqueues a schedule's job on an operator's request.
  *
  * Invariant: the schedule's due times do not change, and the job never takes the idempotency key of
- * the next occurrence. The row is locked, so `overlap: "skip"` also holds against a scheduler.
+ * the next occurrence. The row is locked, so `overlap: "skip"` also holds against a scheduler,
+ * and only one of two identical requests enqueues.
  */
 import { drizzleExecutor, type PgDatabase, type PgTransaction } from "../../db/executor.js";
 import { isLockTimeout } from "../../db/sql-errors.js";
-import { readJson, serverStatement, statement } from "../../db/statement.js";
+import {
+  pgTextArray,
+  readJson,
+  serverStatement,
+  statement,
+  type Values,
+} from "../../db/statement.js";
 import { capTimeoutSql, transactWithLimit } from "../../db/transaction-settings.js";
-import { currentJobName } from "../../define/earlier-names.js";
+import { allJobNames, currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";
 import { prepareJob } from "../../enqueue/prepare-job.js";
@@ -22,8 +29,8 @@ import {
   type JobTemplate,
   type OccurrenceJob,
 } from "./occurrence-job.js";
-import { parseStoredOccurrences } from "./occurrences.js";
-import { clampTimestampSql, toEpochMsSql, WAIT_FOR_MIGRATION } from "./sql.js";
+import { parseOccurrences } from "./occurrences.js";
+import { clampTimestampSql, fromEpochMsSql, toEpochMsSql, WAIT_FOR_MIGRATION } from "./sql.js";
 
 /**
  * What running a schedule did:
@@ -33,14 +40,15 @@ import { clampTimestampSql, toEpochMsSql, WAIT_FOR_MIGRATION } from "./sql.js";
  * - `duplicate`: the idempotency key belongs to the job `jobId`.
  * - `overlap`: the schedule has `overlap: "skip"`, and its job `jobId` has not finished.
  * - `reserved`: the next occurrence needs the idempotency key.
+ * - `repeated`: the schedule has been run manually since `requestedAt`.
  * - `busy`: another transaction has locked the schedule or the key.
  * - `missing`: the schedule has no row.
  */
 export type RunScheduleResult =
   | { readonly outcome: "enqueued" | "debounced" | "duplicate" | "overlap"; readonly jobId: number }
-  | { readonly outcome: "reserved" | "busy" | "missing" };
+  | { readonly outcome: "reserved" | "repeated" | "busy" | "missing" };
 
-/** A code-defined schedule, or the stored job name and key of a user schedule. */
+/** A code-defined schedule, or the job name and stored key of a user schedule. */
 export type ScheduleToRun = ValidSchedule | { readonly name: string; readonly key: string };
 
 const LOCK_TIMEOUT_MS = 2_000;
@@ -50,16 +58,20 @@ const LIMIT_LOCK_WAITS = serverStatement(
   `select ${capTimeoutSql("lock_timeout", "$wait_ms")}`,
 );
 
+const REQUESTED_AT_SQL = fromEpochMsSql("$requestedMs");
+
 const lockSql = (table: string, condition: string, fields = ""): string => `
   select json_build_object(
     'lastJobId', last_job_id, 'lastDueMs', ${toEpochMsSql(clampTimestampSql("last_due_at"))}::bigint,
+    'isRepeated', coalesce(last_manual_run_at >= ${REQUESTED_AT_SQL}, false),
+    'dueMs', ${toEpochMsSql(`coalesce(${REQUESTED_AT_SQL}, statement_timestamp())`)}::bigint,
     'nowMs', ${toEpochMsSql("statement_timestamp()")}::bigint${fields}
   )::text as schedule
   from ${table} as schedule
-  where ${condition} for no key update of schedule`;
+  where ${condition} order by name limit 1 for no key update of schedule`;
 
 const IS_NAMED_SQL = "name = $name::text";
-const HAS_KEY_SQL = "(name, key) = ($name::text, $key::text)";
+const HAS_KEY_SQL = "name = any($names::text::text[]) and key = $key::text";
 const USER_FIELDS_SQL =
   ", 'cron', cron, 'timeZone', time_zone, 'settings', settings, 'payload', payload";
 
@@ -73,19 +85,23 @@ const FIND_UNFINISHED_JOB = statement(
   "find_unfinished_scheduled_job",
   `select id from {jobs} where id = $id::bigint and ${isUnfinished()}`,
 );
+const RECORD_RUN_SQL = `last_job_id = coalesce($id::bigint, last_job_id),
+  last_manual_run_at = greatest(last_manual_run_at, ${fromEpochMsSql("$ranMs")})`;
 const SET_LAST_JOB = statement(
   "set_schedule_job",
-  `update {schedules} set last_job_id = $id::bigint where ${IS_NAMED_SQL}`,
+  `update {schedules} set ${RECORD_RUN_SQL} where ${IS_NAMED_SQL}`,
 );
 const SET_LAST_USER_JOB = statement(
   "set_user_schedule_job",
-  `update {userSchedules} set last_job_id = $id::bigint where ${HAS_KEY_SQL}`,
+  `update {userSchedules} set ${RECORD_RUN_SQL} where ${HAS_KEY_SQL}`,
 );
 
 /** The result of the lock statements. Only a user schedule has a pattern and a template. */
 interface LockedSchedule extends Omit<JobTemplate, "name"> {
   readonly lastJobId: number | null;
   readonly lastDueMs: number;
+  readonly isRepeated: boolean;
+  readonly dueMs: number;
   readonly nowMs: number;
   readonly cron: string;
   readonly timeZone: string;
@@ -107,7 +123,7 @@ function toJobSource(
     };
   const template = { ...row, name: currentJobName(queue.jobs, schedule.name) };
   return {
-    occurrences: parseStoredOccurrences("schedule", row.cron, row.timeZone),
+    occurrences: parseOccurrences("schedule", row),
     rules: checkRules("schedule", row.settings),
     jobAt: (dueMs) => buildOccurrenceJob(queue, template, dueMs),
   };
@@ -128,32 +144,45 @@ function takesNextKey(
   return prepareJob(queue, name, payload, options).idempotencyKey === idempotencyKey;
 }
 
+function selectStatements(
+  { jobs }: SchedulerQueue<JobMap>,
+  schedule: ScheduleToRun,
+): Readonly<{ lock: typeof LOCK_SCHEDULE; setLastJob: typeof SET_LAST_JOB; target: Values }> {
+  const { name } = schedule;
+  if (!("key" in schedule))
+    return { lock: LOCK_SCHEDULE, setLastJob: SET_LAST_JOB, target: { name } };
+  const target = { names: pgTextArray(allJobNames(jobs, name)), key: schedule.key };
+  return { lock: LOCK_USER_SCHEDULE, setLastJob: SET_LAST_USER_JOB, target };
+}
+
 async function lockAndEnqueue(
   tx: PgTransaction,
   queue: SchedulerQueue<JobMap>,
   schedule: ScheduleToRun,
+  requestedMs: number | null,
 ): Promise<RunScheduleResult> {
   const { tables } = queue;
   const executor = drizzleExecutor(tx);
-  const [lock, setLastJob, target] =
-    "key" in schedule
-      ? [LOCK_USER_SCHEDULE, SET_LAST_USER_JOB, schedule]
-      : [LOCK_SCHEDULE, SET_LAST_JOB, { name: schedule.name }];
+  const { lock, setLastJob, target } = selectStatements(queue, schedule);
   await executor.run(LIMIT_LOCK_WAITS({ wait_ms: LOCK_TIMEOUT_MS }));
   await executor.run(WAIT_FOR_MIGRATION(tables));
-  const [locked] = await executor.run(lock(tables, { ...target }));
+  const [locked] = await executor.run(lock(tables, { ...target, requestedMs }));
   const row = readJson<LockedSchedule>(locked?.["schedule"]);
   if (row === null) return { outcome: "missing" };
+  if (row.isRepeated) return { outcome: "repeated" };
   const source = toJobSource(queue, schedule, row);
   if (source.rules.skipsOverlap && row.lastJobId !== null) {
     const unfinished = await executor.run(FIND_UNFINISHED_JOB(tables, { id: row.lastJobId }));
     if (unfinished.length > 0) return { outcome: "overlap", jobId: row.lastJobId };
   }
-  const job = source.jobAt(row.nowMs);
+  const job = source.jobAt(row.dueMs);
   if (takesNextKey(queue, source, row, job)) return { outcome: "reserved" };
   const result = await enqueueJob(tx, queue, job);
-  if (result.outcome === "enqueued")
-    await executor.run(setLastJob(tables, { ...target, id: result.jobId }));
+  if (result.outcome === "duplicate") return result;
+  const id = result.outcome === "enqueued" ? result.jobId : null;
+  // Requests are timed by the app's clock, so the run is too.
+  const ranMs = Math.max(Date.now(), Number(requestedMs));
+  await executor.run(setLastJob(tables, { ...target, id, ranMs }));
   return result;
 }
 
@@ -174,7 +203,7 @@ async function enqueueJob(
 }
 
 /**
- * Enqueues a schedule's job as if it were due now, even if the schedule is paused.
+ * Enqueues a schedule's job as if it were due at `requestedAt` or now, even if the schedule is paused.
  *
  * @throws Errors of the payload function, `enqueue` or the database.
  */
@@ -182,9 +211,12 @@ export async function runScheduleNow(
   db: PgDatabase,
   queue: SchedulerQueue<JobMap>,
   schedule: ScheduleToRun,
+  requestedAt?: Date,
 ): Promise<RunScheduleResult> {
   try {
-    return await transactWithLimit(db, (tx) => lockAndEnqueue(tx, queue, schedule));
+    return await transactWithLimit(db, (tx) =>
+      lockAndEnqueue(tx, queue, schedule, requestedAt?.getTime() ?? null),
+    );
   } catch (error) {
     if (isLockTimeout(error)) return { outcome: "busy" };
     const jobId: unknown = Object(error)[CONFLICTING_JOB_ID];

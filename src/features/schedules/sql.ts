@@ -14,6 +14,7 @@ import { capTimeoutSql } from "../../db/transaction-settings.js";
 import type { NextDueFragment } from "../../engine/next-due.js";
 import { dueEpochMsSql, isUnfinished } from "../../row/states.js";
 import type { ScheduleState, ScheduleUpdate } from "./due.js";
+import { isExtendedPattern, type TimingOptions, toStoredPattern } from "./timing.js";
 
 /**
  * SQL that clamps a timestamp to a finite range and truncates it to milliseconds. A manually edited
@@ -38,14 +39,27 @@ export const IS_SAME_TRANSACTION_SQL =
   "pg_current_xact_id_if_assigned()::text = $transactionId::text";
 
 /**
+ * A user schedule's next due time, as it is indexed. A row with an interval, a start or an end has
+ * it in `extended_due_at`, so that 0.5.0 schedulers do not take the row and postpone it as invalid.
+ * `next_due_at` comes first, because 0.5.0 sets only that when it replaces the schedule.
+ */
+export const USER_DUE_AT_SQL = "coalesce(next_due_at, extended_due_at)";
+
+/** SQL assignments that store a user schedule's next due time. See {@link USER_DUE_AT_SQL}. */
+export const setUserDueAtSql = (time: string, isExtended: string): string =>
+  `next_due_at = case when not ${isExtended} then ${time} end,
+    extended_due_at = case when ${isExtended} then ${time} end`;
+
+/**
  * SQL for the `name` and earliest `next_due_at` of each listed job's user schedules. Reads one
  * index entry per job.
  */
 const earliestUserSchedulesSql = (names: string, condition = "is not null"): string => `
   select job.name, first.next_due_at from unnest(${names}::text::text[]) as job (name)
   cross join lateral (
-    select next_due_at from {userSchedules} where name = job.name and next_due_at ${condition} and paused_at is null
-    order by next_due_at limit 1
+    select ${USER_DUE_AT_SQL} as next_due_at from {userSchedules}
+    where name = job.name and ${USER_DUE_AT_SQL} ${condition} and paused_at is null
+    order by ${USER_DUE_AT_SQL} limit 1
   ) as first`;
 
 const SCHEDULE_SUMMARY_SQL = `
@@ -54,9 +68,7 @@ const SCHEDULE_SUMMARY_SQL = `
   from {schedules} where name = any($schedules::text::text[])`;
 
 /** The patterns of code-defined schedules, by schedule name. */
-export type SchedulePatterns = Readonly<
-  Record<string, { readonly cron: string; readonly timeZone?: string | undefined }>
->;
+export type SchedulePatterns = Readonly<Record<string, TimingOptions>>;
 
 /**
  * A SQL fragment that finds the next due time, and counts the schedules whose row exists and holds
@@ -70,9 +82,10 @@ export function nextScheduleDueSql(
   userScheduleJobs: readonly string[] | undefined,
 ): NextDueFragment {
   const names = Object.keys(schedules);
-  const patterns = Object.entries(schedules).map(
-    ([name, { cron, timeZone }]) => `${name} ${cron} ${timeZone ?? "UTC"}`,
-  );
+  const patterns = Object.entries(schedules).map(([name, timing]) => {
+    const { cron, timeZone } = toStoredPattern(`schedules.${name}`, timing);
+    return `${name} ${cron} ${timeZone}`;
+  });
   const withUserSchedules = `
     select number, least(at, (select min(next_due_at) from (${earliestUserSchedulesSql("$scheduled_jobs")}) as user_schedule)) as at
     from (${SCHEDULE_SUMMARY_SQL}) as code_schedule`;
@@ -319,7 +332,7 @@ export interface DueUserSchedule extends ScheduleState {
 /** The values to write to a user schedule's row after running it. */
 export interface UserScheduleUpdate
   extends ScheduleUpdate,
-    Pick<DueUserSchedule, "id" | "version"> {
+    Pick<DueUserSchedule, "id" | "version" | "cron"> {
   /** Why the enqueue failed. Null on success. */
   readonly error: string | null;
 }
@@ -351,20 +364,20 @@ const LOCK_DUE_USER_SCHEDULES = statement(
   "take_user_schedules",
   `
   with due as materialized (
-    select xmin::text as version, * from {userSchedules}
-    where name = $name::text and next_due_at <= statement_timestamp() and paused_at is null
-    order by next_due_at limit $limit::int
+    select xmin::text as version, ${USER_DUE_AT_SQL} as due_at, * from {userSchedules}
+    where name = $name::text and ${USER_DUE_AT_SQL} <= statement_timestamp() and paused_at is null
+    order by due_at limit $limit::int
     for no key update skip locked
   )
   select json_build_object(
     'id', id, 'version', version, 'name', name, 'cron', cron, 'timeZone', time_zone,
     'settings', settings, 'payload', payload, 'errors', errors,
     'lastDueMs', ${toEpochMsSql(clampTimestampSql("last_due_at"))}::bigint,
-    'nextDueMs', ${toEpochMsSql(clampTimestampSql("next_due_at"))}::bigint,
+    'nextDueMs', ${toEpochMsSql(clampTimestampSql("due_at"))}::bigint,
     'isUnfinished', coalesce((select ${isUnfinished()} from {jobs} where id = due.last_job_id), false),
     'nowMs', ${toEpochMsSql("statement_timestamp()")}::bigint
   )::text as schedule, ${capTimeoutSql("lock_timeout", "$wait_ms")} as timeout
-  from due order by next_due_at`,
+  from due order by due_at`,
 );
 
 /** Locks and returns a job's due user schedules, earliest first. Skips locked rows. */
@@ -388,13 +401,14 @@ const ADVANCE_USER_SCHEDULES = statement(
     for no key update skip locked
   )
   update {userSchedules} as schedule set
-    last_due_at = ${fromEpochMsSql("item.last_ms")}, next_due_at = ${fromEpochMsSql("item.next_ms")},
+    last_due_at = ${fromEpochMsSql("item.last_ms")},
+    ${setUserDueAtSql(fromEpochMsSql("item.next_ms"), "item.is_extended")},
     last_job_id = coalesce(item.job_id, schedule.last_job_id), last_error = item.error,
     errors = case when item.error is null then 0 else schedule.errors + 1 end
   from locked_row join unnest(
     $ids::text::bigint[], $versions::text::text[], $last_ms::text::bigint[], $next_ms::text::bigint[],
-    $job_ids::text::bigint[], $errors::text::text[]
-  ) as item (id, version, last_ms, next_ms, job_id, error) using (id, version)
+    $job_ids::text::bigint[], $errors::text::text[], $extended::text::boolean[]
+  ) as item (id, version, last_ms, next_ms, job_id, error, is_extended) using (id, version)
   where schedule.id = locked_row.id`,
 );
 
@@ -415,6 +429,7 @@ export async function advanceUserSchedules(
     next_ms: pgIntArray(updates.map(({ nextDueMs }) => nextDueMs)),
     job_ids: pgIntArray(updates.map(({ jobId }) => jobId)),
     errors: pgTextArray(updates.map(({ error }) => error)),
+    extended: pgTextArray(updates.map(({ cron }) => String(isExtendedPattern(cron)))),
   };
   await executor.run(ADVANCE_USER_SCHEDULES(tables, values));
 }

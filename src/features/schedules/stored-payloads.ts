@@ -7,6 +7,7 @@ import type { PrepareJobConfig } from "../../enqueue/prepare-job.js";
 import { isQueueError } from "../../errors.js";
 import { repeatsIdempotencyKey } from "./occurrence-job.js";
 import { createCachedCronParser, type Occurrences } from "./occurrences.js";
+import { USER_DUE_AT_SQL } from "./sql.js";
 
 /** A user schedule's stored payload and settings. */
 export interface SchedulePayload {
@@ -27,8 +28,8 @@ const READ_PAYLOADS = statement(
   `
   select json_build_object('id', id, 'name', name, 'queue', settings->'options'->>'queue', 'payload', payload,
     'cron', cron, 'timeZone', time_zone, 'settings', settings,
-    'nextDueMs', floor(date_part('epoch', coalesce(next_due_at, statement_timestamp())) * 1000::float8))::text as schedule
-  from {userSchedules} where id < $beforeId::bigint and (next_due_at is not null or paused_at is not null)
+    'nextDueMs', floor(date_part('epoch', coalesce(${USER_DUE_AT_SQL}, statement_timestamp())) * 1000::float8))::text as schedule
+  from {userSchedules} where id < $beforeId::bigint and (${USER_DUE_AT_SQL} is not null or paused_at is not null)
   order by id desc limit $limit::int`,
 );
 

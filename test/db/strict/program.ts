@@ -216,7 +216,16 @@ async function runSchedules(app: App): Promise<void> {
   await app.app.transaction(async (tx) => {
     expect(await queue.pauseSchedule(tx, "scheduled", schedule)).toBe("paused");
     expect(await queue.unschedule(tx, "scheduled", schedule)).toBe(true);
+    await queue.schedule(tx, "scheduled", text, {
+      ...schedule,
+      every: { days: 1 },
+      startAt: new Date("2070-01-01Z"),
+    });
   });
+  const found = await admin.listUserSchedules(app.operator, { key: text, anyTenant: true });
+  expect(found).toHaveLength(1);
+  for (const row of found)
+    expect(await admin.removeUserSchedule(app.operator, row)).toBe("removed");
 }
 
 const drain = (app: App, done: "keep" | "journal" | 0): Promise<unknown> =>

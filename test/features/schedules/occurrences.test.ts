@@ -5,14 +5,18 @@ import {
   MAX_REPORTED_MISSES,
   type Occurrences,
   parseOccurrences,
-  parseStoredOccurrences,
 } from "../../../src/features/schedules/occurrences.js";
+import { toStoredPattern } from "../../../src/features/schedules/timing.js";
 
+const parseOptions = (cron: unknown, timeZone: unknown) =>
+  parseOccurrences(
+    "schedules.nightly",
+    toStoredPattern("schedules.nightly", { cron, timeZone } as never),
+  );
 const DAY_MS = 86_400_000;
 const parseTime = (iso: string): number => Date.parse(iso);
 
-const parsePattern = (cron: string, zone = "UTC"): Occurrences =>
-  parseOccurrences("schedules.nightly", cron, zone);
+const parsePattern = (cron: string, zone = "UTC"): Occurrences => parseOptions(cron, zone);
 
 /** Returns the latest occurrence in a range, and the number of missed occurrences before it. */
 function findLatest(occurrences: Occurrences, fromMs: number, untilMs: number) {
@@ -318,7 +322,7 @@ describe("cron and time zone validation", () => {
     ["H 8 * * *", "the minute (H) contains illegal characters"],
     ["0 0 * * MON-", "schedules.nightly.cron must be a cron pattern"],
   ])("rejects the pattern %j", (cron, text) => {
-    expect(() => parseOccurrences("schedules.nightly", cron, "UTC")).toThrow(invalidOption(text));
+    expect(() => parseOptions(cron, "UTC")).toThrow(invalidOption(text));
   });
 
   test.each([
@@ -352,7 +356,7 @@ describe("cron and time zone validation", () => {
   });
 
   test.each([
-    [undefined, "schedules.nightly.timeZone must be a string"],
+    [null, "schedules.nightly.timeZone must be a string"],
     ["", "schedules.nightly.timeZone must be 1 to 64 bytes"],
     ["Europe/Atlantis", "schedules.nightly.timeZone must be the IANA name"],
     ["+01:00", "schedules.nightly.timeZone must be the IANA name"],
@@ -363,9 +367,7 @@ describe("cron and time zone validation", () => {
     ["berlin", "Write Europe/Berlin in place"],
     ["local", "schedules.nightly.timeZone must be the IANA name"],
   ])("rejects the zone %j", (zone, text) => {
-    expect(() => parseOccurrences("schedules.nightly", "* * * * *", zone)).toThrow(
-      invalidOption(text),
-    );
+    expect(() => parseOptions("* * * * *", zone)).toThrow(invalidOption(text));
   });
 
   test.each(["0 0 30 2 *", "0 0 31 4,6,9,11 *", "* * * 30 2 * 2026-9999", "0 0 0 29 2 * 2027"])(
@@ -400,7 +402,7 @@ test.each([
 ])(
   "a stored cron pattern still yields occurrences even if a new schedule could not use it: %j in %s",
   (cron, zone, expected) => {
-    const stored = parseStoredOccurrences("schedule", cron, zone);
+    const stored = parseOccurrences("schedule", { cron, timeZone: zone });
     expect(stored.nextAfter(parseTime("2026-07-01T00:00Z"))).toBe(parseTime(expected));
   },
 );
