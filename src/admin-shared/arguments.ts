@@ -230,4 +230,5 @@ export const DEFAULT_STATES = {
   skip: ["blocking"],
   runNow: ["queued"],
   reschedule: ["queued"],
+  updateJob: ["queued"],
 } as const satisfies Record<string, readonly StateFilter[]>;

@@ -106,13 +106,6 @@ const UNSAFE_CHARACTERS = /[^\P{Cc}\t\n\r]|[\u061C\u200E\u200F\u2028-\u202E\u206
 /** Replaces control characters, including bidirectional controls, with U+FFFD. */
 export const sanitizeText = (text: string): string => text.replaceAll(UNSAFE_CHARACTERS, "\uFFFD");
 
-/** Pretty-prints JSON, escaping control characters, including bidirectional controls. */
-export const toSanitizedJson = (value: unknown): string =>
-  JSON.stringify(value, null, 2).replaceAll(
-    UNSAFE_CHARACTERS,
-    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
-  );
-
 /** Formats each tag as `name=value`, such as "tenant=acme". */
 export const formatTags = (tags: StoredJob["tags"]): readonly string[] =>
   Object.entries(tags).map(([name, value]) => `${name}=${value}`);

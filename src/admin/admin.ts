@@ -24,6 +24,7 @@ import type { JobCounts } from "./sql/count-jobs.js";
 import type { FailureGroups } from "./sql/list-failures.js";
 import type { PausedQueue, PauseResult, StoredWorker } from "./sql/queue-controls.js";
 import type { ByTags } from "./tag-lookup.js";
+import type { UpdateAdmin } from "./update-job.js";
 
 /**
  * What `createAdmin` returns: operations for inspecting and managing jobs, queues and schedules.
@@ -38,10 +39,17 @@ import type { ByTags } from "./tag-lookup.js";
  *
  * A plain id matches a job of any tenant. If the queue has a context or a `tenant` tag, `Ref` is
  * `ById`: you can then pass `{ id, tenant }`, which treats another tenant's job as missing.
+ *
+ * `P` maps job names to their payloads, for `updateJob`.
  */
-export type QueueAdmin<N extends string = string, T = TagFilter, Ref = never> = Admin<N, T, Ref> &
+export type QueueAdmin<N extends string = string, T = TagFilter, Ref = never, P = unknown> = Admin<
+  N,
+  T,
+  Ref
+> &
   DeleteAdmin<N, Ref> &
   RescheduleAdmin<N, Ref> &
+  UpdateAdmin<N, Ref, P> &
   LimitStateAdmin &
   OrderingAdmin &
   ScheduleActionsAdmin &
@@ -292,7 +300,8 @@ export interface JobChanges<N extends string, T, Ref = never> {
    *
    * @throws {QueueError} `INVALID_OPTION` if `job` is neither an id nor a key. Database errors
    * propagate. With `payload`, also the errors of `enqueue`, `INVALID_PAYLOAD` if a key or the
-   * tenant would change, and `INVALID_OPTION` if the job's steps need a choice.
+   * tenant would change, and `INVALID_OPTION` if the job's steps need a choice, or if unfinished
+   * work would keep the old payload.
    * @example
    * await admin.requeue(db, jobId, { payload: { reportId } });
    */

@@ -81,7 +81,8 @@ export function createOneAndManyMethods<A>(
   change: JobOperation<A>,
 ) {
   const { tables } = queue;
-  const describe = (): ActionDetails => change.details ?? { action: method };
+  const describe = (): ActionDetails =>
+    change.details ?? { action: method === "updateJob" ? "update" : method };
   const act = (
     caller: string,
     db: PgExecutor,

@@ -1,4 +1,5 @@
 /** Implements `QueueAdmin`: each method validates its arguments and delegates to a query. */
+
 import {
   type AdminQueueConfig,
   type AnyJobDefinitions,
@@ -17,7 +18,7 @@ import {
 } from "../base/options.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobContext } from "../define/job-context.js";
-import type { TagFilter } from "../define/job-definition.js";
+import type { PayloadInput, TagFilter } from "../define/job-definition.js";
 import type { QueueAdmin } from "./admin.js";
 import { createOneAndManyMethods } from "./change-jobs.js";
 import { deleteJob } from "./delete/delete-job.js";
@@ -46,6 +47,7 @@ import { listJobIds, listJobs } from "./sql/list-jobs.js";
 import { listPausedQueues, listWorkers, pauseQueue, resumeQueue } from "./sql/queue-controls.js";
 import { getJob } from "./sql/stored-job.js";
 import { countTaggedJobs, findTaggedIds, isTagSelector, parseTagSelector } from "./tag-lookup.js";
+import { updateJobs } from "./update-job.js";
 
 /**
  * Adds "tenant" to the tag names `T`, unless the job context type `C` is unknown. In an app with a
@@ -93,7 +95,8 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
 }): QueueAdmin<
   keyof M & string,
   TagFilter<TagNames<M, C>>,
-  "tenant" extends TagNames<M, C> ? ById : never
+  "tenant" extends TagNames<M, C> ? ById : never,
+  { readonly [Name in keyof M]: PayloadInput<M[Name]> }
 > {
   assertKnownOptions(
     "createAdmin()",
@@ -184,6 +187,8 @@ export function assembleAdmin(queue: AdminQueueConfig): QueueAdmin<string, TagFi
     skipMany: skip.many,
     runNow: runNow.one,
     runNowMany: (db, jobs, options) => runNowMany(queue, db, jobs, options),
+    updateJob: async (db, job, changes) =>
+      createOneAndManyMethods(queue, "updateJob", updateJobs(queue, changes)).one(db, job),
     reschedule: async (db, job, options) =>
       createOneAndManyMethods(queue, "reschedule", rescheduleJobs(options)).one(db, job),
     listPausedQueues: async (db) => listPausedQueues(toExecutor("listPausedQueues", db), tables),

@@ -73,3 +73,4 @@ export type { FailureGroup, FailureGroups } from "./sql/list-failures.js";
 export type { PausedQueue, PauseResult, StoredWorker } from "./sql/queue-controls.js";
 export type { JobPhase, StateFilters, TimeRange } from "./state-filters.js";
 export type { ByTags, TaggedJob } from "./tag-lookup.js";
+export type { JobUpdate, UpdateResult } from "./update-job.js";

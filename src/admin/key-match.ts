@@ -4,10 +4,12 @@
  * A key matches exactly, in its stored form, under any name that its job has had.
  * `parseIdempotencyKeySelector` computes that form and those names.
  */
+
 import type { KeyLookupRequest } from "../admin-shared/arguments.js";
 import type { Executor } from "../db/executor.js";
 import { pgTextArray, readIntegers, statement } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
+import { processedKeyMatchesSql, RELEASED_KEY_RETENTION } from "../row/outcome-sql.js";
 
 /** The tables that record keys, each with an index on `(name, idempotency_key)`. */
 export type KeyTable = "jobs" | "processedKeys" | "journal";
@@ -33,13 +35,31 @@ export const keyUsesSql = (
   select ${JOB_ID_COLUMNS[table]} as used_by, ${columns} from {${table}} where name = ${name} and idempotency_key = ${key} offset 0
 )`;
 
+/**
+ * `keepKey` frees a processed key by adding a suffix. The key's index cannot search for a prefix in
+ * every collation, so the short life of these rows narrows the search instead.
+ */
+const RELEASED_KEY_USES_SQL = `(
+  select job_id as used_by, name from {processedKeys}
+  where expires_at <= statement_timestamp() + ${RELEASED_KEY_RETENTION} and name = any($scope::text::text[]) and ${processedKeyMatchesSql("$key::text")} offset 0
+)`;
+
+const latestPrunedUseSql = (uses: string): string => `(
+  select max(used_by) from ${uses} as pruned
+  -- If the id has been reused, it now names an unrelated job.
+  where (select id from {jobs} where id = pruned.used_by limit 1) is null
+)`;
+
 const FIND_LATEST_KEY_USE = statement(
   "find_latest_key_use",
   `
-  select coalesce((select max(used_by) from ${keyUsesSql("jobs")} as job), max(used_by))::text as id
-  from (${keyUsesSql("processedKeys")} union ${keyUsesSql("journal")}) as pruned
-  -- If the id has been reused, it now names an unrelated job.
-  where (select id from {jobs} where id = pruned.used_by limit 1) is null`,
+  select coalesce(
+    (select max(used_by) from ${keyUsesSql("jobs")} as job),
+    greatest(
+      coalesce(${latestPrunedUseSql(keyUsesSql("processedKeys"))}, ${latestPrunedUseSql(RELEASED_KEY_USES_SQL)}),
+      ${latestPrunedUseSql(keyUsesSql("journal"))}
+    )
+  )::text as id`,
 );
 
 /**

@@ -85,9 +85,17 @@ export interface RescheduleAdmin<N extends string = string, Ref = never> {
  * `started_at` cannot decide this, because a job that was prefetched and released has one too.
  * Snoozes and waits use no attempt, and waking a durable function clears its `waits_for`.
  */
-const hasNotStartedSql = (id: string): string => `
+export const hasNotStartedSql = (id: string): string => `
   ${hasStatus("queued")} and attempts = 0 and waits_for is null
   and (select id from {steps} as step where job_id = ${id} and ${belongsToCurrentJob("step", id)} limit 1) is null`;
+
+/** SQL for the result of a change that applies only to jobs that have not started. */
+export const unstartedVerdictSql = (success: string): string => `coalesce(
+    case when ${jobWasUpdatedSql()} then '${success}' end,
+    (select case when ${isFinished()} then 'ended' when ${hasNotStartedSql("item.id")} then 'busy' else 'started' end
+      from {jobs} where id = item.id limit 1),
+    'missing'
+  )`;
 
 const RESCHEDULE_SQL = `
   with ${lockRequestedJobsCte(hasNotStartedSql("requested.id"))},
@@ -96,12 +104,7 @@ const RESCHEDULE_SQL = `
     where id = any(array(select job_id from item where job_id is not null))
     returning id, queue, name, available_at
   )
-  select item.id::text as id, coalesce(
-    case when ${jobWasUpdatedSql()} then 'rescheduled' end,
-    (select case when ${isFinished()} then 'ended' when ${hasNotStartedSql("item.id")} then 'busy' else 'started' end
-      from {jobs} where id = item.id limit 1),
-    'missing'
-  ) as verdict, ${notifyWorkersSql(
+  select item.id::text as id, ${unstartedVerdictSql("rescheduled")} as verdict, ${notifyWorkersSql(
     "select queue, name, count(*) as jobs, min(available_at) as due_at from changed group by queue, name",
     dueBeforeNextPollSql("job_group.due_at"),
   )} as woken, ${TRANSACTION_ID_COLUMN}

@@ -106,6 +106,11 @@ export const COMMANDS: readonly CommandEntry[] = [
     load: async () => (await import("./commands/change-jobs.js")).skip,
   },
   {
+    name: "update",
+    summary: "Change the payload or priority of jobs that have not started",
+    load: async () => (await import("./commands/change-jobs.js")).update,
+  },
+  {
     name: "reschedule",
     summary: "Change the due time of jobs that have not started",
     load: async () => (await import("./commands/change-jobs.js")).reschedule,

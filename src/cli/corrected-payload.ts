@@ -1,9 +1,12 @@
-/** The `--payload` option of `requeue`, which needs the app's job definitions. */
-import { readFileSync } from "node:fs";
+/** The `--payload` option of `requeue` and `update`, which needs the app's job definitions. */
+
 import type { CheckJobsOptions } from "../admin/index.js";
+import { parseTypedJson } from "../admin-shared/json-text.js";
+import { isQueueError } from "../errors.js";
 import { type CommandContext, UsageError } from "./command.js";
 import { loadApp } from "./load-app.js";
 import { readSettings } from "./settings.js";
+import { readExactText } from "./text-files.js";
 
 export interface CorrectedPayload {
   readonly queue: CheckJobsOptions["queue"];
@@ -23,15 +26,16 @@ export async function loadCorrectedPayload(
     throw new UsageError(
       "--payload needs the job's schema. Name the file that exports your queue or worker: --app src/queue.ts",
     );
-  const { queue } = await loadApp("requeue --payload", [file], context);
+  const { queue } = await loadApp("--payload", [file], context);
   return { queue, payload };
 }
 
 function parsePayloadArgument(argument: string): unknown {
   try {
-    const text = argument.startsWith("@") ? readFileSync(argument.slice(1), "utf8") : argument;
-    return JSON.parse(text.replace(/^\uFEFF/, ""));
+    const text = argument.startsWith("@") ? readExactText(argument.slice(1)) : argument;
+    return parseTypedJson("--payload", text.replace(/^\uFEFF/, ""));
   } catch (error) {
+    if (isQueueError(error)) throw new UsageError(error.message);
     throw new UsageError(
       `--payload must be JSON, or @ and the name of a JSON file: ${(error as Error).message}`,
     );

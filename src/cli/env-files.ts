@@ -1,9 +1,11 @@
 /** Finds, parses and layers env files, following the conventions of Next.js. */
+
 import { accessSync, constants, existsSync, readFileSync, statSync } from "node:fs";
 import { dirname, join, relative, resolve } from "node:path";
 import process from "node:process";
 import { UsageError } from "./command.js";
 import { readSettings } from "./settings.js";
+import { decodeText, readTextFile } from "./text-files.js";
 
 /** The env files that apply in a mode such as "development", lowest precedence first. */
 export const envFileNames = (mode: string): readonly string[] =>
@@ -47,8 +49,7 @@ function isReadableFile(file: string): boolean {
 export function findWorkspaceRoot(folder: string): string | undefined {
   const manifest = join(folder, "package.json");
   if (existsSync(join(folder, "pnpm-workspace.yaml"))) return folder;
-  if (existsSync(manifest) && /"workspaces"\s*:/.test(readFileSync(manifest, "utf8")))
-    return folder;
+  if (existsSync(manifest) && /"workspaces"\s*:/.test(readTextFile(manifest))) return folder;
   const isTop = existsSync(join(folder, ".git")) || dirname(folder) === folder;
   return isTop ? undefined : findWorkspaceRoot(dirname(folder));
 }
@@ -125,22 +126,11 @@ const ENV_ASSIGNMENT_PATTERN = new RegExp(
 
 /** Parses the contents of a `.env` file. If a variable is repeated, the last value wins. */
 export function parseEnvFile(bytes: Uint8Array): EnvVariables {
-  const text = decodeFileContents(bytes).replace(/\r\n?/g, "\n");
+  const text = decodeText(bytes).replace(/\r\n?/g, "\n");
   return Object.fromEntries(
     [...text.matchAll(ENV_ASSIGNMENT_PATTERN)].map(([, name = "", quote, quoted = "", bare]) => [
       name,
       bare?.trim() ?? (quote === '"' ? quoted.replaceAll("\\n", "\n") : quoted),
     ]),
   );
-}
-
-/**
- * Decodes a file as UTF-8 or as UTF-16, which Windows PowerShell writes. A byte order mark or a
- * zero in the first two bytes indicates UTF-16.
- */
-function decodeFileContents(bytes: Uint8Array): string {
-  const [first, second] = bytes;
-  if (first === 0xff || second === 0) return new TextDecoder("utf-16le").decode(bytes);
-  if (first === 0xfe || first === 0) return new TextDecoder("utf-16be").decode(bytes);
-  return new TextDecoder().decode(bytes);
 }

@@ -1,5 +1,6 @@
 /** Chooses the database of a command that has its own connection, and names it (ADR 0022). */
-import { existsSync, readFileSync } from "node:fs";
+
+import { existsSync } from "node:fs";
 import process from "node:process";
 import { getAppUrl } from "./app-database.js";
 import { UsageError } from "./command.js";
@@ -20,6 +21,7 @@ import {
   type Variable,
 } from "./environment.js";
 import { toPrintable } from "./output.js";
+import { readTextFile } from "./text-files.js";
 
 export interface DatabaseOptions extends EnvironmentOptions {
   readonly url?: string | undefined;
@@ -152,7 +154,7 @@ function readConfigWords(): ReadonlySet<string> {
   const file = ["ts", "js", "mts", "mjs", "cjs"]
     .map((end) => `drizzle.config.${end}`)
     .find(existsSync);
-  const code = file === undefined ? "" : readFileSync(file, "utf8");
+  const code = file === undefined ? "" : readTextFile(file);
   return new Set(code.replaceAll(/(^|\s)(\/\/.*|\/\*[^]*?\*\/)/g, " ").match(/\w+/g));
 }
 

@@ -58,10 +58,12 @@ const RTL_PHRASE_PATTERN = new RegExp(
 /**
  * Wraps right-to-left words in Unicode isolates (U+2068, U+2069). Otherwise a terminal with
  * bidirectional support would reorder the columns between two such words. Other terminals ignore
- * the isolates.
+ * the isolates. The lines that show a job's data are left alone, since users copy them.
  */
 export const isolateRtlText = (text: string): string =>
-  text.replaceAll(RTL_PHRASE_PATTERN, "\u2068$&\u2069");
+  text.replaceAll(/^(?! {2}(?:payload|context|result) {2}).+/gm, (line) =>
+    line.replaceAll(RTL_PHRASE_PATTERN, "\u2068$&\u2069"),
+  );
 
 /** Joins paragraphs with blank lines, skipping entries that are `false`. */
 export const joinParagraphs = (parts: readonly (string | false)[]): string =>

@@ -1,7 +1,9 @@
 /** Finds the app's installed packages and its package manager. */
-import { existsSync, readFileSync } from "node:fs";
+
+import { existsSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import process from "node:process";
+import { readTextFile } from "./text-files.js";
 
 interface Manifest {
   readonly version?: string;
@@ -19,7 +21,7 @@ const foldersUpwards = (folder: string = resolve()): string[] =>
 
 function readManifest(folder: string): Manifest {
   try {
-    return Object(JSON.parse(readFileSync(join(folder, "package.json"), "utf8").trim()));
+    return Object(JSON.parse(readTextFile(join(folder, "package.json"))));
   } catch {
     // Most folders have none, and the package manager reports an invalid one.
     return {};

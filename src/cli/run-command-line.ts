@@ -2,7 +2,7 @@
 import { readFileSync } from "node:fs";
 import process from "node:process";
 import { parseArgs } from "node:util";
-import { toSanitizedJson } from "../admin-shared/format.js";
+import { toSanitizedJson } from "../admin-shared/json-text.js";
 import { tableNames } from "../db/table-names.js";
 import {
   type Command,
@@ -62,7 +62,7 @@ function toDatabaseOptions(
 ): DatabaseOptions {
   const settings = readSettings();
   const { url, "url-variable": variable } = values as Record<string, string | undefined>;
-  const correctsPayload = name === "requeue" && values["payload"] !== undefined;
+  const correctsPayload = typeof values["payload"] === "string";
   return {
     url,
     env: values["env"] as string[] | undefined,

@@ -1,7 +1,9 @@
 /** Reads the "drizzle-queue" section of the app's package.json, which `init` writes. */
-import { existsSync, readFileSync } from "node:fs";
+
+import { existsSync } from "node:fs";
 import { isObject } from "../base/options.js";
 import { UsageError } from "./command.js";
+import { readTextFile } from "./text-files.js";
 
 export interface Settings {
   /** The file that exports the worker or the drain. */
@@ -20,11 +22,11 @@ const SETTING_NAMES = ["worker", "schema", "prefix", "urlVariable", "envFolder"]
 
 /** @throws {UsageError} If the section is invalid. */
 export function readSettings(): Settings {
-  const text = existsSync("package.json") ? readFileSync("package.json", "utf8") : "";
+  const text = existsSync("package.json") ? readTextFile("package.json") : "";
   if (!/"drizzle-queue"\s*:\s*\{/.test(text)) return {};
   let section: unknown;
   try {
-    section = JSON.parse(text.replace(/^\uFEFF/, ""))["drizzle-queue"];
+    section = JSON.parse(text)["drizzle-queue"];
   } catch (error) {
     throw new UsageError(`package.json is not valid JSON: ${(error as Error).message}`);
   }

@@ -8,8 +8,9 @@ import type {
 } from "../admin/index.js";
 import { getJobFields, type JobField } from "../admin/report/job-fields.js";
 import { formatJobOutput, parseModelToken } from "../admin/report/job-output.js";
-import { formatUtc, toSanitizedJson } from "../admin-shared/format.js";
+import { formatUtc } from "../admin-shared/format.js";
 import { hidePayloads } from "../admin-shared/hidden-data.js";
+import { toSanitizedJson } from "../admin-shared/json-text.js";
 import { listStepsIfAny } from "../features/steps/admin.js";
 import type { JobState } from "../row/types.js";
 import { editPayloadHint, editPayloadLink } from "./forms/edit-payload-form.js";
@@ -68,8 +69,8 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     content: html`<div class="job-head" data-live="${refreshIntervalSeconds(job, now)}">
 <h1>${name} <small>#${id}</small> <span class="badge ${status}">${status}</span></h1>
 ${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${text}</p>`)}
-${editPayloadHint(request, job)}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
-${request.mayAct && actionButtons(job, steps, reasons, mayRerun && editPayloadLink(request, job))}${optInForm(request, job, steps)}</div>
+${editPayloadHint(request, job, hasStarted(job, steps))}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
+${request.mayAct && actionButtons(job, steps, reasons, mayRerun && editPayloadLink(request, job, hasStarted(job, steps)))}${optInForm(request, job, steps)}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>
 ${renderWaterfall(request, { job, entries, details, lines: output.log, renderAction })}
 ${mayHaveDroppedErrors(job) && html`<p class="none">Only the last 10 failed attempts are kept.</p>`}
@@ -168,6 +169,9 @@ const isRedundantReason = (job: StoredJobDetails, { reason }: JobReason): boolea
 const hasReason = (reasons: readonly JobReason[], code: JobReason["reason"]): boolean =>
   reasons.some(({ reason }) => reason === code);
 
+const hasStarted = (job: StoredJobDetails, steps: readonly StoredStep[]): boolean =>
+  job.status !== "queued" || job.attempts > 0 || job.waitsFor !== null || steps.length > 0;
+
 const mayBeRequeued = (status: JobState): boolean => status === "failed" || status === "cancelled";
 
 /** Renders the action buttons, omitting those that would have no effect. */
@@ -200,14 +204,14 @@ function actionButtons(
 /** Renders the form that the `allow` option enables for a job in this state, if any. */
 function optInForm(
   { mayAct, allow }: PageRequest,
-  { id, status, attempts, waitsFor, availableAt, finishedAt }: StoredJobDetails,
+  job: StoredJobDetails,
   steps: readonly StoredStep[],
 ): HtmlValue {
+  const { id, availableAt, finishedAt } = job;
   if (!mayAct) return undefined;
   if (finishedAt !== null)
     return allow.has("delete") && jobActionForm(id, button("delete", "Delete"));
-  const hasStarted = status !== "queued" || attempts > 0 || waitsFor !== null || steps.length > 0;
-  if (hasStarted || !allow.has("reschedule")) return undefined;
+  if (hasStarted(job, steps) || !allow.has("reschedule")) return undefined;
   return html`<details class="asks" id="reschedule"><summary>Reschedule</summary>${rescheduleForm(String(id), formatUtc(availableAt))}</details>`;
 }
 

@@ -188,7 +188,7 @@ function groupByFirstKey(paths: readonly Path[]): ReadonlyMap<string, readonly P
  *
  * @returns The same reference if nothing was converted.
  */
-function withTimesInUtc(value: unknown, paths: readonly Path[], depth = 0): unknown {
+export function withTimesInUtc(value: unknown, paths: readonly Path[], depth = 0): unknown {
   if (paths.length === 0 || depth > MAX_DEPTH) return value;
   if (typeof value === "string") return toUtc(value);
   if (!isObject(value)) return value;

@@ -179,7 +179,11 @@ async function insertMany(
   assertClientNotShared(tx);
   if (results.length === 0) return [];
   const rejected = uniqueIndexes.flatMap((first, at) => (results[first]?.conflict ? [at] : []));
-  assertNoConflicts(jobs, rejected);
+  assertNoConflicts(
+    jobs,
+    rejected,
+    results.find((result) => result?.conflict),
+  );
   return jobs.map((job, index) => {
     const first = uniqueIndexes[index] ?? -1;
     // Conflicts have thrown above, so every job has a result.
@@ -194,13 +198,24 @@ export const inputConflictMessage = (name: string | undefined): string =>
 const conflictMessage = ({ name, keepKeyMs }: NewJob): string =>
   keepKeyMs === null ? inputConflictMessage(name) : `Job "${name}": ${BEING_CANCELLED_MESSAGE}`;
 
-function assertNoConflicts(jobs: readonly NewJob[], indexes: readonly number[]): void {
+function describeKeyOwner({ id, status }: InsertedJob): string {
+  const owner = ` The key belongs to job ${id} (${status}).`;
+  if (status !== "failed" && status !== "cancelled") return owner;
+  return `${owner} Correct that job, or free its key: drizzle-queue delete ${id} --free-key`;
+}
+
+/** @param owner The stored job that has the key of the first conflict. */
+function assertNoConflicts(
+  jobs: readonly NewJob[],
+  indexes: readonly number[],
+  owner?: InsertedJob,
+): void {
   const messageAt = (index: number): string => conflictMessage(jobs[index] as NewJob);
   const issues = indexes.map((index) => ({ path: [index], message: messageAt(index) }));
   const [first] = issues;
   if (first === undefined) return;
   const more = issues.length > 1 ? ` (and ${issues.length - 1} more)` : "";
-  const message = `enqueueMany(), job ${first.path[0]}: ${first.message}${more}. Nothing was inserted.`;
+  const message = `enqueueMany(), job ${first.path[0]}: ${first.message}${more}. Nothing was inserted.${owner ? describeKeyOwner(owner) : ""}`;
   throw new QueueError("IDEMPOTENCY_CONFLICT", message, { issues });
 }
 

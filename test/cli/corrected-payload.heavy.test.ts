@@ -35,8 +35,11 @@ test("requeue --payload validates with the app's module, and exits although the 
   ]);
   expect(again).toMatchObject({ code: 1, output: expect.stringContaining("cancel the job first") });
   expect(shown.output).toContain("payload edited");
+  expect(await run("update", "1", "--payload", '{"recipients": ["bo"]}', ...APP)).toMatchObject({
+    code: 0,
+  });
   expect(await fixture.rows("select status, payload from queue_jobs")).toEqual([
-    { status: "queued", payload: { recipients: ["ada"] } },
+    { status: "queued", payload: { recipients: ["bo"] } },
   ]);
 });
 

@@ -42,6 +42,7 @@ test.each([
   ["pause", "Did you mean pause-queue or pause-schedule?"],
   ["status --verbose", "For usage, run: drizzle-queue status --help"],
   ["cancel --name a --name b", "--name was given different values"],
+  ["update 1 --priority high", "a --priority from 0 to 9"],
   ["reschedule 1", "requires either --run-at or --delay"],
   ["requeue 1 2 --payload {}", "--payload takes a single job."],
   ["requeue 1 --payload {", "--payload must be JSON"],

@@ -175,6 +175,7 @@ test.for(["app", "worker", "operator"] as const)(
     expect(again.created).toBe(true);
 
     expect(await admin.reschedule(db, debounced.id, { delay: { hours: 3 } })).toBe("rescheduled");
+    expect(await admin.updateJob(db, debounced.id, { priority: 0 })).toBe("updated");
     expect(await admin.runNow(db, debounced.id)).toBe("due");
     expect(await admin.skip(db, failing.id)).toBe("skipped");
     expect(await admin.requeue(db, failing.id, { payload: "text" })).toBe("requeued");

@@ -55,6 +55,7 @@ const WRITES: Readonly<Record<string, (tx: Tx) => Promise<unknown>>> = {
   cancel: (tx) => admin.cancel(tx, 1),
   requeueMany: (tx) => admin.requeueMany(tx, [1]),
   reschedule: (tx) => admin.reschedule(tx, 1, { runAt: new Date() }),
+  updateJob: (tx) => admin.updateJob(tx, 1, { priority: 0 }),
   deleteJob: (tx) => admin.deleteJob(tx, 1),
   pauseQueue: (tx) => admin.pauseQueue(tx, "default"),
   resumeQueue: (tx) => admin.resumeQueue(tx, "default"),

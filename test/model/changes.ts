@@ -1,4 +1,4 @@
-/** Operator actions that move or remove jobs: reschedule, delete and erase. */
+/** Operator actions that change or remove jobs: reschedule, update, delete and erase. */
 import { setTimeout as sleep } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import type { Random } from "../../tools/crash/plan/random.js";
@@ -32,6 +32,19 @@ export async function createChanges(
         return answer;
       },
     );
+
+  /** Rewrites the payload as it is, since the ledger knows a job's effects by it. */
+  const update = onRandomJob(
+    (job) =>
+      isUnfinished(job) && ["order", "charge", "keyedCharge", "book", "sync"].includes(job.name),
+    async ({ id, isChild, payload }) => {
+      const hasStarted = ledger.started.has(id) && !ledger.requeued.has(id) && !isChild;
+      const answer = await admin.updateJob(db, id, { payload, priority: id % 10 });
+      if (answer === "updated")
+        ledger.check("only a job that has not started is updated", !hasStarted, `job ${id}`);
+      return answer;
+    },
+  );
 
   /** Repeats the enqueue of a deleted job, and rolls it back. */
   const checkDeletedKey = async ({ id, name, status, payload }: ListedJob): Promise<void> => {
@@ -108,6 +121,7 @@ export async function createChanges(
   };
 
   return {
+    update,
     postpone: reschedule(LONG_DELAY_MS),
     "reschedule to now": reschedule(0),
     delete: onRandomJob((job) => !job.isChild && !isUnfinished(job), deleteJob),

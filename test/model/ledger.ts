@@ -24,6 +24,7 @@ export type Invariant =
   | "no job is lost"
   | "a postponed job does not start"
   | "only a job that has not started is rescheduled"
+  | "only a job that has not started is updated"
   | "a deleted job's key reports its outcome"
   | "deleted data is gone"
   | "queueConcurrency is never exceeded"

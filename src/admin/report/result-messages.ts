@@ -4,6 +4,7 @@ import type { DeleteResult } from "../delete/delete-sql.js";
 import type { RequeueResult } from "../requeue/sql.js";
 import type { RescheduleResult } from "../reschedule.js";
 import type { CancelResult, RunNowResult, SkipResult } from "../sql/change-jobs.js";
+import type { UpdateResult } from "../update-job.js";
 
 export interface ResultMessage {
   /** The message shown after a single job's id, such as "will not run". */
@@ -138,6 +139,19 @@ export const RUN_NOW_MESSAGES: ResultMessages<RunNowResult> = {
   missing,
 };
 
+export const UPDATE_MESSAGES: ResultMessages<UpdateResult> = {
+  updated: { text: "changed, and due at the same time", summary: "updated" },
+  started: {
+    text: "not changed: already started",
+    summary: "not changed: already started",
+    advice: 'to correct its payload, cancel the job and use "drizzle-queue requeue --payload".',
+    isFailure: true,
+  },
+  ended: CANCEL_MESSAGES.ended,
+  busy,
+  missing,
+};
+
 export const RESCHEDULE_MESSAGES: ResultMessages<RescheduleResult> = {
   rescheduled: { text: "due at the new time", summary: "rescheduled" },
   started: {
@@ -172,6 +186,7 @@ export const ALL_RESULT_MESSAGES: ResultMessages<string> = {
   ...DELETE_MESSAGES,
   ...CANCEL_MESSAGES,
   ...REQUEUE_MESSAGES,
+  ...UPDATE_MESSAGES,
   ...RESCHEDULE_MESSAGES,
   ...RUN_NOW_MESSAGES,
   ...SKIP_MESSAGES,

@@ -1,23 +1,36 @@
-/** Validates the corrected payload of a requeue against the job's definition and stored keys. */
+/** Validates a corrected payload against the job's definition and stored keys. */
+import type { AdminQueueConfig } from "../../admin-shared/arguments.js";
+import { keepStoredDigits, stringifyAnyDepth } from "../../admin-shared/json-text.js";
+import { TRANSACTION_ID_COLUMN } from "../../admin-shared/transaction-id-sql.js";
+import {
+  assertNothingLost,
+  findSchemaVersion,
+  type Loss,
+  toCurrentInput,
+  valueAt,
+} from "../../admin-shared/typed-input.js";
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { getDefinition } from "../../define/define-jobs.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import { parseStoredPayload } from "../../define/parse-payload.js";
+import type { Schema } from "../../define/schema.js";
+import { isDeepEqual } from "../../define/stored-input.js";
 import { serializeTags } from "../../define/tags.js";
 import { PREPARSED_PAYLOAD, type PrepareJobConfig, prepareJob } from "../../enqueue/prepare-job.js";
 import { QueueError, usageError } from "../../errors.js";
-import type { NewJob } from "../../row/insert.js";
+import { type NewJob, tagColumns } from "../../row/insert.js";
 import { displayLimitKeySql, hasOutcome } from "../../row/states.js";
 import { belongsToCurrentJob } from "../../row/steps.js";
+import { isQueue } from "../check-jobs.js";
 
-/** A request to replace the payload of the job that is being requeued. */
+/** A request to replace the payload of a job. */
 export interface Correction {
   readonly queue: PrepareJobConfig;
   readonly payload: unknown;
-  /** Whether the caller has said what happens to the job's steps. */
-  readonly hasStepsChoice: boolean;
+  /** Whether an operator typed the payload, in the CLI or the dashboard. */
+  readonly isTyped: boolean;
 }
 
 /** The values that a correction writes, as JSON text. */
@@ -37,7 +50,12 @@ export interface JobToCorrect extends DerivedValues {
   readonly name: string;
   readonly queue: string;
   readonly payload: unknown;
+  readonly payloadText: string;
   readonly context: unknown;
+  /** The row's `xmin`. */
+  readonly version: string;
+  /** The id of the caller's transaction. */
+  readonly transaction: string | null;
   /** Whether it may have used a step key. */
   readonly hasSteps: boolean;
 }
@@ -55,11 +73,11 @@ const READ_JOB_TO_CORRECT = statement(
   "read_job_to_correct",
   `
   select json_build_object(
-    'id', id, 'name', name, 'queue', queue, 'payload', payload, 'context', context, 'tags', tags,
+    'id', id, 'name', name, 'queue', queue, 'version', xmin::text, 'context', context, 'tags', tags,
     'idempotencyKey', idempotency_key, 'orderingKey', ordering_key, 'limitKey', ${displayLimitKeySql()}, 'sequenceNumber', sequence_number,
     'hasSteps', ${MAY_HAVE_UNSTORED_STEP_SQL}
       or (select id from {steps} as step where job_id = job.id and kind <> 'start' and ${belongsToCurrentJob("step")} limit 1) is not null
-  )::text as job
+  )::text as job, payload::text as payload, ${TRANSACTION_ID_COLUMN}
   from {jobs} as job where id = $id::bigint`,
 );
 
@@ -68,38 +86,82 @@ export async function readJobToCorrect(
   executor: Executor,
   tables: TableNames,
   id: number,
+  isInTransaction = false,
 ): Promise<JobToCorrect | undefined> {
-  const [row] = await executor.run(READ_JOB_TO_CORRECT(tables, { id }));
-  return row && JSON.parse(String(row["job"]));
+  const [row] = await executor.run(
+    READ_JOB_TO_CORRECT(tables, { id, in_transaction: isInTransaction }),
+  );
+  if (row === undefined) return undefined;
+  const payloadText = String(row["payload"]);
+  return {
+    ...JSON.parse(String(row["job"])),
+    payloadText,
+    payload: JSON.parse(payloadText),
+    transaction: row["transaction"],
+  };
 }
 
 /**
- * Validates the correction, if any, of a planned requeue. The job is read after its row version,
- * so if it has changed or gone in between, the requeue writes nothing.
+ * The assignments that correct the payload of job `$id`.
+ *
+ * A key has room for one input hash, but both the original and the corrected request may be
+ * repeated. Without a hash, producers of every version take either as a duplicate. A job with
+ * `keepKey` never compares its hash, and needs it to be recognized once its key is freed.
  */
-export async function prepareCorrection(
-  executor: Executor,
-  tables: TableNames,
-  planned: { readonly id: number } | undefined,
-  correction: Correction | undefined,
-): Promise<CorrectedJob | undefined> {
-  if (planned === undefined || correction === undefined) return undefined;
-  const job = await readJobToCorrect(executor, tables, planned.id);
-  return job && correctJob(job, correction);
+export const SET_CORRECTED: string = Object.entries({
+  payload: "$payload::text::jsonb",
+  payload_version: "1",
+  payload_edited_at: "statement_timestamp()",
+  input_hash: "case when idempotency_key is null or keep_key_ms is not null then input_hash end",
+  ...tagColumns("$tags::text"),
+})
+  .map(
+    ([column, value]) => `${column} = case when id = $id::bigint then ${value} else ${column} end`,
+  )
+  .join(", ");
+
+/** @throws {QueueError} `INVALID_OPTION` if the admin was created without the job definitions. */
+export function requireSchemas(method: string, queue: AdminQueueConfig): PrepareJobConfig {
+  if (isQueue(queue)) return queue;
+  throw usageError(`${method}(): payload needs the job's schema. Pass a queue from createQueue().`);
+}
+
+/**
+ * Returns the input to store. Displays show the stored JSON, so a correction may have the same
+ * earlier version. Any other version is more likely a mistake in the current one.
+ */
+function toCheckedInput(
+  schema: Schema,
+  job: JobToCorrect,
+  { payload, isTyped }: Correction,
+): unknown {
+  const version = findSchemaVersion(schema, payload) ?? schema;
+  if (version !== schema && version !== findSchemaVersion(schema, job.payload)) return payload;
+  // Code may rely on the schema to convert values, and to drop what it copied from the old payload.
+  const isAccepted = ({ path, entered, stored }: Loss): boolean =>
+    !isTyped && (stored !== undefined || isDeepEqual(entered, valueAt(job.payload, path)));
+  assertNothingLost(
+    `Payload of job ${job.id}`,
+    version,
+    toCurrentInput(version, payload),
+    isAccepted,
+  );
+  return toCurrentInput(schema, payload);
 }
 
 /**
  * Checks a corrected payload as an enqueue with the job's queue and context would.
  *
- * @throws {QueueError} The errors of `enqueue`, `INVALID_PAYLOAD` if a key would change, or
- * `INVALID_OPTION` if the job has steps and the caller made no choice about them.
+ * @throws {QueueError} The errors of `enqueue`, or `INVALID_PAYLOAD` if a key would change or a
+ * field would be lost.
  */
-function correctJob(job: JobToCorrect, correction: Correction): CorrectedJob {
-  const { queue: config, payload, hasStepsChoice } = correction;
+export function correctJob(job: JobToCorrect, correction: Correction): CorrectedJob {
+  const { queue: config } = correction;
   const name = currentJobName(config.jobs, job.name);
+  const payload = toCheckedInput(getDefinition(config.jobs, name).payload, job, correction);
   const options = {
     queue: job.queue,
-    [PREPARSED_PAYLOAD]: { context: JSON.stringify(job.context) },
+    [PREPARSED_PAYLOAD]: { context: stringifyAnyDepth(job.context) },
   };
   const { prepared, listedTags } = prepareAndListTags(config, name, payload, options);
   const [before, after] = [deriveFromStoredPayload(config, name, job), toDerivedValues(prepared)];
@@ -112,16 +174,12 @@ function correctJob(job: JobToCorrect, correction: Correction): CorrectedJob {
     if (wanted === stored || wanted === previous) continue;
     throw new QueueError(
       "INVALID_PAYLOAD",
-      `Payload of job ${job.id} would change its ${label} from ${formatValue(previous)} to ${formatValue(wanted)}, which a requeue cannot do. Keep the fields that it is derived from, or enqueue a new job.`,
+      `Payload of job ${job.id} would change its ${label} from ${formatValue(previous)} to ${formatValue(wanted)}, which a correction cannot do. Keep the fields that it is derived from, or enqueue a new job.`,
     );
   }
-  if (job.hasSteps && !hasStepsChoice)
-    throw usageError(
-      `Job ${job.id} may have run steps with its old payload. Choose keepSteps (--keep-steps) to keep their results, fromStart (--from-start) to run them all again, or from (--from) to run some again.`,
-    );
   return {
     id: job.id,
-    payload: prepared.payload,
+    payload: keepStoredDigits(prepared.payload, job.payloadText),
     tags: mergeTags(name, job, before, { ...after, listedTags }),
   };
 }
@@ -177,7 +235,7 @@ function deriveFromStoredPayload(
   const read = parseStoredPayload(getDefinition(config.jobs, name), payload);
   // Even an invalid payload usually has the fields that the keys need.
   const output = read.ok ? read.output : payload;
-  const parsed = { output, stored: "", input: "", context: JSON.stringify(context) };
+  const parsed = { output, stored: "", input: "", context: stringifyAnyDepth(context) };
   try {
     return toDerivedValues(
       prepareJob(config, name, payload, { queue, [PREPARSED_PAYLOAD]: parsed }),

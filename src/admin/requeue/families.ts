@@ -61,6 +61,8 @@ export interface JobForRequeue {
   readonly isExpired: boolean;
   readonly hasIdempotencyKey: boolean;
   readonly hasOrderingKey: boolean;
+  /** Whether a step or a wait has completed. Loaded only if the requeue deletes steps. */
+  readonly hasCompletedStep?: boolean;
   /** Whether the job has failed and blocks its ordering key. */
   readonly blocksOrderingKey: boolean;
   /** The last error of a failed job. */
@@ -109,6 +111,8 @@ export interface StepForRequeue {
   readonly hasLaterSuccess: boolean;
   /** Whether `requeue({ from })` reruns this step: it is the `from` step, or started after it. */
   readonly isRewound: boolean;
+  /** Whether a correction discards this wait, because it began with the old payload. */
+  readonly isOutdated?: boolean;
   /**
    * The child jobs that the step waits for, if any. Not loaded for the requeued job's ancestors.
    */
@@ -128,6 +132,8 @@ interface StepChildren {
    * steps.
    */
   readonly doneWithKey: readonly number[];
+  /** Whether any child is known to be done. */
+  readonly hasDone?: boolean;
   /** True if every child job was deleted or can never run again, and none is known to be done. */
   readonly areAllDeleted: boolean;
 }
@@ -175,6 +181,7 @@ const stepChildrenSql = (readsJournal: boolean): string => `
     'doneWithKey', coalesce(json_agg(listed.id) filter (
       where $from_start::boolean and ${KEEPS_IDEMPOTENCY_KEY_SQL} and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
     ), '[]'),
+    'hasDone', bool_or(${hasStatus("done")} or listed.recorded ->> 'status' = 'done'${readsJournal ? ` or ${CHILD_DONE_IN_JOURNAL_SQL}` : ""}) is true,
     'areAllDeleted', bool_or(child.id is not null or listed.recorded ->> 'status' = 'done'${readsJournal ? ` or ${CHILD_DONE_IN_JOURNAL_SQL}` : ""}) is not true
   )
   from rows from (
@@ -306,6 +313,10 @@ const relatedJobsSql = (readsJournal: boolean): string => `
     'isReplaced', is_replaced, 'hasIdempotencyKey', idempotency_key is not null, 'hasOrderingKey', ordering_key is not null,
     'hasFreedKey', freed_key is not null, 'hasCancelFollowUp', has_cancel_follow_up, 'blocksOrderingKey', blocks_key, 'parentStepId', parent_id, 'steps', (${jobStepsSql(readsJournal)}),
     'whenFailed', when_failed, 'isExpired', is_expired,
+    'hasCompletedStep', $from_start::boolean and (
+      select id from {steps} as step where job_id = job.id and kind in ('step', 'message', 'sleep') and position is not null and not has_failed
+        and ${belongsToCurrentJob("step")} limit 1
+    ) is not null,
     'error', case when error is not null then
       json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep'))
     end
@@ -324,6 +335,8 @@ interface RelatedJobsRequest {
   readonly fromStart: boolean;
   /** The name of the step to rerun from. */
   readonly from?: string | undefined;
+  /** Whether the payload is corrected, which may discard steps and needs all descendants. */
+  readonly isCorrection?: boolean;
   /** Whether to also return the caller's transaction id. */
   readonly isInTransaction: boolean;
 }
@@ -352,11 +365,11 @@ const getParentIds = (job: JobForRequeue): readonly number[] =>
 export async function readRelatedJobs(
   executor: Executor,
   tables: TableNames,
-  { ids, fromStart, from, isInTransaction }: RelatedJobsRequest,
+  { ids, fromStart, from, isCorrection, isInTransaction }: RelatedJobsRequest,
 ): Promise<RelatedJobsResult> {
   const jobsById = new Map<number, JobForRequeue>();
   // Restarting at one step (`from`) discards stored steps, as a full restart (`fromStart`) does.
-  const discardsSteps = fromStart || from !== undefined;
+  const discardsSteps = fromStart || from !== undefined || isCorrection === true;
   let transaction: string | null = null;
 
   const read = async (

@@ -91,7 +91,7 @@ export interface RequeueOneOptions extends RequeueOptions {
   /**
    * A corrected payload, which replaces the stored one if the result is `requeued`. It is validated
    * like an enqueue, and must not change the job's keys, sequence number or tenant. Tags are derived
-   * again.
+   * again. A new field that the schema would drop is an error.
    *
    * From then on, an enqueue with the job's idempotency key is a duplicate whatever its payload, so
    * that both the original and the corrected request can be repeated.
@@ -101,7 +101,9 @@ export interface RequeueOneOptions extends RequeueOptions {
    */
   readonly payload?: unknown;
   /**
-   * With `payload`, keeps the successful steps, although they ran with the old payload.
+   * With `payload`, keeps the successful steps, although they ran with the old payload. Unfinished
+   * waits for messages and child jobs begin again. An unfinished sleep, or children that are running
+   * or partly done, cause an error that names the step.
    * @default false
    */
   readonly keepSteps?: boolean | undefined;

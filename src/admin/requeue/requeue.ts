@@ -13,11 +13,16 @@ import { usageError } from "../../errors.js";
 import { debouncedJobNames } from "../../features/debounce/superseded-sql.js";
 import { findAwaitingFollowUp } from "../../features/follow-ups/cancelled-sql.js";
 import { canReadTable } from "../../row/installed.js";
-import { isQueue } from "../check-jobs.js";
 import type { JobReason } from "../report/explain-job.js";
 import type { JobOperation, Remark } from "../sql/change-jobs.js";
 import type { JobDiagnostics } from "../sql/job-diagnostics.js";
-import { type Correction, prepareCorrection } from "./correction.js";
+import {
+  type CorrectedJob,
+  type Correction,
+  correctJob,
+  readJobToCorrect,
+  requireSchemas,
+} from "./correction.js";
 import {
   type JobForRequeue,
   type RelatedJobs,
@@ -31,6 +36,11 @@ import {
   type RequeueOptions,
   resolveRequeueOptions,
 } from "./options.js";
+import {
+  assertNoOutdatedSteps,
+  assertNoUnfinishedFollowUp,
+  markOutdatedSteps,
+} from "./outdated-work.js";
 import { describeRequeue, recordRequeued } from "./report.js";
 import {
   type AbandonedChild,
@@ -58,7 +68,7 @@ export function requeueJobs(
     return createRequeueOperation(queue, resolveRequeueOptions(method, options));
   assertKnownOptions("requeue()", options, [...REQUEUE_OPTION_NAMES, "payload", "keepSteps"]);
   const { payload, keepSteps, ...rest } = options;
-  if (payload !== undefined) return requeueCorrected(queue, payload, { ...rest, keepSteps });
+  if (payload !== undefined) return requeueCorrected(queue, payload, { ...rest, keepSteps }, false);
   if (keepSteps) throw optionError("requeue(): keepSteps", "combined with payload");
   return createRequeueOperation(queue, resolveRequeueOptions(method, rest));
 }
@@ -68,6 +78,7 @@ export function requeueCorrected(
   queue: AdminQueueConfig,
   payload: unknown,
   { keepSteps = false, keepTime = true, ...rest }: Omit<RequeueOneOptions, "payload">,
+  isTyped = true,
 ): JobOperation<RequeueResult> {
   const options = resolveRequeueOptions("requeue", { ...rest, keepTime });
   checkBoolean("requeue(): keepSteps", keepSteps);
@@ -76,10 +87,38 @@ export function requeueCorrected(
       "requeue(): keepSteps",
       "omitted with fromStart or from, which discard steps",
     );
-  if (!isQueue(queue))
-    throw usageError("requeue(): payload needs the job's schema. Pass a queue from createQueue().");
   const hasStepsChoice = keepSteps || discardsSteps(options);
-  return createRequeueOperation(queue, options, { queue, payload, hasStepsChoice });
+  const correction = { queue: requireSchemas("requeue", queue), payload, isTyped, hasStepsChoice };
+  return createRequeueOperation(queue, options, correction);
+}
+
+interface RequeueCorrection extends Correction {
+  /** Whether the caller has said what happens to the job's steps. */
+  readonly hasStepsChoice: boolean;
+}
+
+/**
+ * Validates the correction, if any, of a planned requeue. The job is read after its row version,
+ * so if it has changed or gone in between, the requeue writes nothing.
+ */
+async function prepareCorrection(
+  executor: Executor,
+  tables: TableNames,
+  { families, changeSets: [changes] }: RequeuePlan,
+  correction: RequeueCorrection | undefined,
+): Promise<CorrectedJob | undefined> {
+  if (changes === undefined || correction === undefined) return undefined;
+  const job = await readJobToCorrect(executor, tables, changes.id);
+  if (job === undefined) return undefined;
+  const corrected = correctJob(job, correction);
+  if (job.hasSteps && !correction.hasStepsChoice)
+    throw usageError(
+      `Job ${job.id} may have run steps with its old payload. Choose keepSteps (--keep-steps) to keep their results, fromStart (--from-start) to run them all again, or from (--from) to run some again.`,
+    );
+  assertNoOutdatedSteps(families, changes);
+  const changed = changes.jobs.flatMap(({ id }) => families.get(id) ?? []);
+  await assertNoUnfinishedFollowUp(executor, tables, correction.queue.jobs, changed);
+  return corrected;
 }
 
 /**
@@ -90,22 +129,26 @@ export function requeueCorrected(
 function createRequeueOperation(
   { jobs }: AdminQueueConfig,
   options: ResolvedRequeueOptions,
-  correction?: Correction,
+  correction?: RequeueCorrection,
 ): JobOperation<RequeueResult> {
   const { fromStart, from, force, keepTime } = options;
+  const scope = { fromStart, from, isCorrection: correction !== undefined };
+  const markSteps = (families: RelatedJobs, ids: readonly number[]): RelatedJobs =>
+    correction ? markOutdatedSteps(families, ids, options) : families;
   const debounced = debouncedJobNames(jobs);
   const operation: JobOperation<RequeueResult> = async (executor, tables, request) => {
     const results = new Map<number, RequeueResult>();
     const notesById = new Map<number, Remark<RequeueResult>>();
     let { ids, transaction } = request;
     while (ids.length > 0) {
-      const found = await readRelatedJobs(executor, tables, { ...request, ids, fromStart, from });
+      const found = await readRelatedJobs(executor, tables, { ...request, ...scope, ids });
       transaction ??= found.transaction;
       const candidates = getIdsAwaitingCleanup(found.jobsById, ids, options);
       const awaiting = await findAwaitingFollowUp(executor, tables, candidates);
-      const { changeSets, plannedResults } = planNextBatch(found.jobsById, ids, options, awaiting);
+      const plan = planNextBatch(markSteps(found.jobsById, ids), ids, options, awaiting);
+      const { changeSets, plannedResults } = plan;
       const readsJournal = await shouldReadJournal(executor, tables, found.jobsById);
-      const corrected = await prepareCorrection(executor, tables, changeSets[0], correction);
+      const corrected = await prepareCorrection(executor, tables, plan, correction);
       const write = { debounced, transaction, readsJournal, force, keepTime, corrected };
       const written = await applyRequeues(executor, tables, changeSets, write);
       recordRequeued(request, changeSets, written);
@@ -204,6 +247,12 @@ const getIdsAwaitingCleanup = (
  */
 const MAX_RELATED_JOBS_PER_STATEMENT = 10_000;
 
+interface RequeuePlan {
+  readonly families: RelatedJobs;
+  readonly changeSets: readonly RequeueChanges[];
+  readonly plannedResults: ReadonlyMap<number, PlannedResult>;
+}
+
 /**
  * Plans as many requeues as fit in one SQL statement, which is usually all of them.
  *
@@ -215,10 +264,7 @@ function planNextBatch(
   ids: readonly number[],
   options: ResolvedRequeueOptions,
   awaiting: readonly number[],
-): {
-  readonly changeSets: readonly RequeueChanges[];
-  readonly plannedResults: ReadonlyMap<number, PlannedResult>;
-} {
+): RequeuePlan {
   const changeSets: RequeueChanges[] = [];
   const plannedResults = new Map(awaiting.map((id) => [id, CLEANUP_PENDING_RESULT]));
   const restartedIds = new Set<number>();
@@ -243,7 +289,7 @@ function planNextBatch(
         plannedResults.set(member.id, { answer, changeSetId: id });
     }
   }
-  return { changeSets, plannedResults };
+  return { families, changeSets, plannedResults };
 }
 
 const RESULT_BY_ACTION: Readonly<Partial<Record<RequeueAction, RequeueResult>>> = {
@@ -263,8 +309,12 @@ function toRequeueResult(
   }
   if (decision.answer !== "requeued") return decision;
   const { objections } = decision;
+  const outdated = job.steps.flatMap(({ name, isOutdated }) => (isOutdated ? name : []));
   const note = [
     ...(from === undefined ? [] : [describeRerunSteps(job, from)]),
+    ...(outdated.length === 0
+      ? []
+      : [`These unfinished steps begin again: ${formatQuotedList(outdated)}.`]),
     ...objections.map((objection) => describeRequeueRisk(job, objection)),
   ].join(" ");
   const despite = objections[0] && { despite: objections[0].answer };

@@ -107,7 +107,7 @@ export const getStepNames = ({ steps, error }: JobForRequeue): readonly string[]
 const getJobs = (families: RelatedJobs, ids: Iterable<number>): readonly JobForRequeue[] =>
   [...ids].flatMap((id) => families.get(id) ?? []);
 
-const getChildren = (
+export const getChildren = (
   jobs: RelatedJobs,
   steps: readonly StepForRequeue[],
 ): readonly JobForRequeue[] => steps.flatMap(({ children }) => getJobs(jobs, children?.ids ?? []));
@@ -130,8 +130,8 @@ const rerunsJob = (action?: RequeueAction): boolean =>
 
 /** Whether this requeue action drops the step's stored result, so that it cannot be replayed. */
 const discardsStep = (action?: RequeueAction, step?: StepForRequeue): boolean =>
-  action === "rewind"
-    ? step?.isRewound === true
+  keepsStepResults(action)
+    ? step?.isOutdated === true || (action === "rewind" && step?.isRewound === true)
     : action === "from_start" || action === "replace" || action === "repeat";
 
 const getDiscardedSteps = (job: JobForRequeue, members: ActionsById): readonly StepForRequeue[] =>
@@ -173,7 +173,11 @@ const causedJobFailure = (job: JobForRequeue, step: StepForRequeue): boolean =>
  * could run both branches, such as a charge and its fallback. The exception is a step that caused
  * the job to fail: a requeue without `from` always retries it.
  */
-function shouldRunStep(job: JobForRequeue, step: StepForRequeue, action?: RequeueAction): boolean {
+export function shouldRunStep(
+  job: JobForRequeue,
+  step: StepForRequeue,
+  action?: RequeueAction,
+): boolean {
   if (!keepsStepResults(action) || discardsStep(action, step)) return false;
   if (step.isPending) return true;
   if (!step.hasFailed) return false;
@@ -195,15 +199,17 @@ const findRollbackCauses = (job: JobForRequeue): readonly string[] => [
   ...(job.error?.afterStep !== undefined ? [job.error.afterStep] : []),
 ];
 
+export const getRootAction = ({ fromStart, from }: ResolvedRequeueOptions): RequeueAction =>
+  fromStart ? "from_start" : from === undefined ? "resume" : "rewind";
+
 /** Chooses an action for the requeued job and each descendant that the requeue affects. */
 function planJobActions(
   families: RelatedJobs,
   root: JobForRequeue,
-  { fromStart, from }: ResolvedRequeueOptions,
+  options: ResolvedRequeueOptions,
   restartedIds: ReadonlySet<number>,
 ): ActionsById {
-  const rootAction = fromStart ? "from_start" : from === undefined ? "resume" : "rewind";
-  const members = new Map<number, RequeueAction>([[root.id, rootAction]]);
+  const members = new Map<number, RequeueAction>([[root.id, getRootAction(options)]]);
 
   /** Decides what happens to a child job when the requeue deletes the step that enqueued it. */
   const chooseOrphanAction = (child: JobForRequeue): RequeueAction => {

@@ -21,7 +21,7 @@ import {
   restartStateSql,
 } from "../../features/steps/messages-sql.js";
 import { firstJobOfKeySql, tryReserveKeySql } from "../../row/heads.js";
-import { sha256Sql, tagColumns } from "../../row/insert.js";
+import { sha256Sql } from "../../row/insert.js";
 import { detachedParentIdSql } from "../../row/legacy-due-times.js";
 import {
   displayDueAtSql,
@@ -32,7 +32,7 @@ import {
 } from "../../row/states.js";
 import { SET_CANCELLED, setBlocked, setDueAt, setRequeued } from "../../row/transitions.js";
 import { lockRequestedJobsCte, notifyCancellationsSql } from "../sql/change-jobs.js";
-import type { CorrectedJob } from "./correction.js";
+import { type CorrectedJob, SET_CORRECTED } from "./correction.js";
 
 /**
  * The result of a requeue. The job is changed only with `requeued`.
@@ -208,25 +208,6 @@ const idsWithActionSql = (actions: string): string =>
   `select id from job_actions where action in (${actions})`;
 
 const NEW_PARENT_ID_SQL = "((select by_id from new_parents) ->> job.id::text)::bigint";
-
-/**
- * The assignments that correct the payload of one of the requeued jobs.
- *
- * A key has room for one input hash, but both the original and the corrected request may be
- * repeated. Without a hash, producers of every version take either as a duplicate. A job with
- * `keepKey` never compares its hash, and needs it to be recognized once its key is freed.
- */
-const SET_CORRECTED = Object.entries({
-  payload: "$payload::text::jsonb",
-  payload_version: "1",
-  payload_edited_at: "statement_timestamp()",
-  input_hash: "case when idempotency_key is null or keep_key_ms is not null then input_hash end",
-  ...tagColumns("$tags::text"),
-})
-  .map(
-    ([column, value]) => `${column} = case when id = $id::bigint then ${value} else ${column} end`,
-  )
-  .join(", ");
 
 /**
  * SQL condition: `job` was delayed or snoozed until a time that is still ahead. A retry backoff

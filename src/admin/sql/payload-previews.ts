@@ -1,4 +1,5 @@
 /** Reads the start of each job's payload, for job lists. */
+import { escapeJsonLine } from "../../admin-shared/json-text.js";
 import type { Executor } from "../../db/executor.js";
 import { pgIntArray, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -33,5 +34,6 @@ export async function readPayloadPreviews(
 function formatPreview(start: unknown): string {
   if (typeof start !== "string") return "(large payload)";
   const characters = Array.from(start);
-  return characters.length > PREVIEW_LENGTH ? `${characters.slice(0, -1).join("")}…` : start;
+  const isCut = characters.length > PREVIEW_LENGTH;
+  return escapeJsonLine(isCut ? `${characters.slice(0, -1).join("")}…` : start);
 }

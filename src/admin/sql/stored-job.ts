@@ -1,4 +1,5 @@
 /** Selects and parses job rows for the admin API, including progress and child job counts. */
+import { stringifyAnyDepth } from "../../admin-shared/json-text.js";
 import type { Executor, Row } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -167,7 +168,7 @@ export async function addChildProgress(
   return rows.map((row, index) => {
     const job = jobs[index];
     const progress = job && progressByJobId.get(job.id);
-    return progress ? { ...row, job: JSON.stringify({ ...job, progress }) } : row;
+    return progress ? { ...row, job: stringifyAnyDepth({ ...job, progress }) } : row;
   });
 }
 

@@ -10,10 +10,12 @@ import {
   RESCHEDULE_MESSAGES,
   RUN_NOW_MESSAGES,
   SKIP_MESSAGES,
+  UPDATE_MESSAGES,
 } from "../../admin/report/result-messages.js";
 import { getFailureHookWarning, requeueCorrected } from "../../admin/requeue/requeue.js";
 import { rescheduleJobs } from "../../admin/reschedule.js";
 import { countKeysInUse } from "../../admin/search/search-jobs.js";
+import { updateJobs } from "../../admin/update-job.js";
 import {
   DEFAULT_STATES,
   parseIdempotencyKeySelector,
@@ -91,6 +93,27 @@ block their ordering key.`,
   },
 });
 
+const PAYLOAD_FLAGS = [
+  {
+    name: "payload",
+    value: "json",
+    about: "The corrected payload, or @file to read it",
+    requiresIds: true,
+  },
+  {
+    name: "app",
+    value: "file",
+    about: "With --payload, the file that exports your queue (default: your worker)",
+    requiresOneOf: ["payload"],
+  },
+  { name: "no-bundle", about: BUNDLE_OPTION["no-bundle"].about, requiresOneOf: ["payload"] },
+] as const;
+
+function assertSingleJob(ids: readonly number[]): void {
+  if (ids.length > 1)
+    throw new UsageError(`--payload takes a single job, but these match: ${ids.join(", ")}.`);
+}
+
 export const requeue = defineJobChangeCommand({
   name: "requeue",
   about: `Requeue failed or cancelled jobs. They become due immediately, with their attempts reset.
@@ -124,25 +147,13 @@ steps, add --keep-steps, --from-start or --from.`,
       about: "With --from-start or --from, reuse results of children with idempotency keys",
       requiresOneOf: ["from-start", "from"],
     },
-    {
-      name: "payload",
-      value: "json",
-      about: "The corrected payload, or @file to read it",
-      requiresIds: true,
-    },
+    ...PAYLOAD_FLAGS,
     {
       name: "keep-steps",
       about: "With --payload, keep the completed steps",
       requiresOneOf: ["payload"],
       conflictsWith: "from-start",
     },
-    {
-      name: "app",
-      value: "file",
-      about: "With --payload, the file that exports your queue (default: your worker)",
-      requiresOneOf: ["payload"],
-    },
-    { name: "no-bundle", about: BUNDLE_OPTION["no-bundle"].about, requiresOneOf: ["payload"] },
   ],
   states: ["failed", "cancelled"],
   async change({ admin, db, tables, ids, isExplicitSelection, flags, correction }) {
@@ -160,8 +171,7 @@ steps, add --keep-steps, --from-start or --from.`,
         throw new UsageError("No jobs were requeued.");
     }
     if (correction === undefined) return admin.requeueMany(db, ids, options);
-    if (ids.length > 1)
-      throw new UsageError(`--payload takes a single job, but these match: ${ids.join(", ")}.`);
+    assertSingleJob(ids);
     const { queue, payload } = correction;
     const change = requeueCorrected(queue, payload, {
       ...options,
@@ -171,7 +181,8 @@ steps, add --keep-steps, --from-start or --from.`,
       db,
       ids,
     );
-    const note = "The payload was not saved. To correct it, cancel the job first.";
+    const note =
+      'The payload was not saved. To correct it, cancel the job first. If it has not started, use "drizzle-queue update".';
     return results.map((job) => (job.answer === "open" ? { ...job, note } : job));
   },
   changesSchedule: true,
@@ -191,6 +202,26 @@ wait has been removed from its code.`,
   change: ({ admin, db, ids, skipScheduled }) => admin.runNowMany(db, ids, { skipScheduled }),
   changesSchedule: true,
   messages: RUN_NOW_MESSAGES,
+});
+
+export const update = defineJobChangeCommand({
+  name: "update",
+  about: `Change the payload or priority of jobs that have not started. They keep their time and keys.
+--payload takes one job, and imports your app to validate it.`,
+  examples: ["update 4711 --payload @fixed.json", "update --name report --priority 0"],
+  states: ["queued"],
+  flags: [{ name: "priority", value: "number", about: "0 (first) to 9 (last)" }, ...PAYLOAD_FLAGS],
+  change({ db, tables, ids, flags, correction }) {
+    const text = flags.get("priority");
+    if (text === undefined ? correction === undefined : !/^\d$/.test(text))
+      throw new UsageError("update requires --payload, or a --priority from 0 to 9.");
+    if (correction !== undefined) assertSingleJob(ids);
+    const queue = correction?.queue ?? { tables, jobs: {} };
+    const priority = text === undefined ? undefined : Number(text);
+    const change = updateJobs(queue, { payload: correction?.payload, priority }, true);
+    return createOneAndManyMethods(withAuditLog(queue), "updateJob", change).many(db, ids);
+  },
+  messages: UPDATE_MESSAGES,
 });
 
 export const reschedule = defineJobChangeCommand({

@@ -13,6 +13,7 @@ import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
 import { formatJobOutput } from "../../admin/report/job-output.js";
 import { formatPreciseDuration, formatTime } from "../../admin-shared/format.js";
 import { hidePayloads, type Shown } from "../../admin-shared/hidden-data.js";
+import { escapeJsonLine, stringifyAnyDepth } from "../../admin-shared/json-text.js";
 import { flattenCauses } from "../../errors.js";
 import { describeJournalEntry } from "../../features/journal/admin.js";
 import { formatStepError, formatStepState, listStepsIfAny } from "../../features/steps/admin.js";
@@ -118,7 +119,7 @@ function formatJob(output: Terminal, report: JobReport, contents: object): strin
   const fields = [
     ...getJobFields(details, parent, now),
     ...Object.entries(contents).map(
-      ([name, value]): JobField => ({ name, text: JSON.stringify(value) }),
+      ([name, value]): JobField => ({ name, text: escapeJsonLine(stringifyAnyDepth(value)) }),
     ),
   ];
   const lines = fields.map(({ name, text, isInline }) =>
@@ -232,7 +233,7 @@ function formatStepTime({ endedAt, dueAt, startedAt }: StoredStep, now: Date): s
 function formatStepDetail({ children, error, ...step }: StoredStep): string {
   if (error !== undefined) return formatStepError(error);
   if (children !== null) return formatChildren(children);
-  return "value" in step ? JSON.stringify(step.value) : "";
+  return "value" in step ? stringifyAnyDepth(step.value) : "";
 }
 
 function formatChildren({ name, count, open, first }: StoredChildren): string {

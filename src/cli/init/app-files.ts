@@ -1,5 +1,5 @@
 /** Reads the app's source as text, because importing its modules could connect to the database. */
-import { isUtf8 } from "node:buffer";
+
 import {
   type Dirent,
   existsSync,
@@ -10,6 +10,7 @@ import {
 } from "node:fs";
 import { dirname, posix, relative, sep } from "node:path";
 import { UsageError } from "../command.js";
+import { detectEncoding } from "../text-files.js";
 
 /** The code of each source file, by its path from the current folder, with forward slashes. */
 export type Sources = ReadonlyMap<string, string>;
@@ -28,7 +29,8 @@ const NOT_APP_CODE =
 export const toAppPath = (path: string): string => relative(".", path).replaceAll(sep, "/") || ".";
 
 /** Latin-1 preserves every byte, whichever legacy encoding the file really has. */
-const encodingOf = (bytes: Uint8Array): BufferEncoding => (isUtf8(bytes) ? "utf8" : "latin1");
+const encodingOf = (bytes: Uint8Array): BufferEncoding =>
+  detectEncoding(bytes) === "legacy" ? "latin1" : "utf8";
 
 /**
  * Reads a file so that `writeChange` keeps the bytes that were not edited.
@@ -37,7 +39,7 @@ const encodingOf = (bytes: Uint8Array): BufferEncoding => (isUtf8(bytes) ? "utf8
  */
 export function readText(path: string): string {
   const bytes = readFileSync(path);
-  if (bytes.subarray(0, 4).includes(0))
+  if (detectEncoding(bytes).startsWith("utf-16"))
     throw new UsageError(
       `${path} is in UTF-16, which Node and drizzle-kit cannot read. Save it as UTF-8.`,
     );

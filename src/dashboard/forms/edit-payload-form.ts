@@ -1,9 +1,14 @@
-/** The form that requeues a job with a corrected payload: `/edit-payload?job=7&name=invoice`. */
+/**
+ * The form that requeues a job with a corrected payload: `/edit-payload?job=7&name=invoice`. With
+ * `&waiting=1` it updates a job that has not started, and never revives one that has ended since.
+ */
+
 import { createOneAndManyMethods } from "../../admin/change-jobs.js";
-import type { StoredJob } from "../../admin/index.js";
-import { REQUEUE_MESSAGES } from "../../admin/report/result-messages.js";
+import type { StoredJob, StoredJobDetails } from "../../admin/index.js";
+import { REQUEUE_MESSAGES, UPDATE_MESSAGES } from "../../admin/report/result-messages.js";
 import { type JobToCorrect, readJobToCorrect } from "../../admin/requeue/correction.js";
 import { getFailureHookWarning, requeueCorrected } from "../../admin/requeue/requeue.js";
+import { updateJobs } from "../../admin/update-job.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { Schema } from "../../define/schema.js";
@@ -18,28 +23,30 @@ export function editPayloadForm(request: PageRequest): JsonForm {
   const name = query.get("name") ?? "";
   const schema = findSchema(request, name);
   if (schema === undefined) throw usageError(`No job named "${name}" is defined.`);
-  let stored: StoredJob | undefined;
+  const isWaiting = query.has("waiting");
+  let stored: StoredJobDetails | undefined;
   const loadJob = async (texts: URLSearchParams): Promise<JobToCorrect> => {
     const job = await readJobToCorrect(toExecutor("requeue", db), tables, id);
     if (job === undefined || currentJobName(appQueue.jobs, job.name) !== name)
       throw usageError(`There is no job ${id} named "${name}". It may have been pruned.`);
-    if (job.hasSteps) texts.set("hasSteps", "1");
     stored = await admin.getJob(db, id);
+    if (stored && job.hasSteps && !isWaiting) await loadStepNames(request, stored, texts);
     return job;
   };
   return {
-    verb: "Requeue",
+    verb: isWaiting ? "Update" : "Requeue",
     name: `${name} #${id}`,
     get intro() {
-      return html`${stored && keyAndError(stored)}<p class="none">Replaces the job's payload and runs the job again. The old payload is not kept. Fields that a key or the tenant is derived from cannot change.</p>`;
+      return html`${stored && keyAndError(stored)}<p class="none">Replaces the job's payload${!isWaiting && " and runs the job again"}. A delayed job keeps its time. The old payload is not kept. Fields that a key or the tenant is derived from cannot change.</p>`;
     },
     backUrl: paths.to({ page: "job", id }),
     fields: [["payload", schema]],
     prefill: loadJob,
     controls: (texts) =>
-      html`${(texts.has("hasSteps") || texts.has("steps")) && stepsChoice(texts.get("steps"))}${texts.has("confirmed") && html`<input type="hidden" name="confirmed">`}`,
+      html`${(texts.has("hasSteps") || texts.has("steps")) && stepsChoice(texts)}${texts.has("confirmed") && html`<input type="hidden" name="confirmed">`}`,
     async submit({ payload }, texts) {
       const { hasSteps } = await loadJob(texts);
+      if (isWaiting) return update(request, id, payload);
       if (hasSteps && !texts.has("steps"))
         return { status: 400, message: "Choose what happens to the job's steps." };
       return requeue(request, id, payload, texts);
@@ -57,7 +64,8 @@ async function requeue(
   texts: URLSearchParams,
 ): Promise<string | Rejection> {
   const steps = texts.get("steps");
-  const options = { fromStart: steps === "discard", evenIfHandled: true };
+  const from = steps?.startsWith(FROM_PREFIX) ? steps.slice(FROM_PREFIX.length) : undefined;
+  const options = { from, fromStart: steps === "discard", evenIfHandled: true };
   const warning = texts.has("confirmed")
     ? undefined
     : await getFailureHookWarning(toExecutor("requeue", db), tables, [id], options);
@@ -74,16 +82,46 @@ async function requeue(
   return { status: 409, message };
 }
 
-const STEPS_CHOICES = [
-  ["keep", "Keep the completed steps, whose results came from the old payload"],
-  ["discard", "Discard them and run every step again, which repeats their side effects"],
-] as const;
+async function update(
+  { appQueue, db, paths }: PageRequest,
+  id: number,
+  payload: unknown,
+): Promise<string | Rejection> {
+  const change = updateJobs(appQueue, { payload: payload ?? null }, true);
+  const answer = await createOneAndManyMethods(appQueue, "updateJob", change).one(db, id);
+  if (answer === "updated") return resultUrl(paths, id, answer);
+  const message = `The payload was not saved (${UPDATE_MESSAGES[answer].summary}). ${answer === "started" ? CANCEL_FIRST : ""}`;
+  return { status: 409, message };
+}
 
-const stepsChoice = (chosen: string | null): HtmlValue =>
-  html`<fieldset><legend>Steps</legend>${STEPS_CHOICES.map(
-    ([value, text]) =>
-      html`<label><input type="radio" name="steps" value="${value}" required${value === chosen && html` checked`}> ${text}</label>`,
-  )}</fieldset>`;
+/** A function can have a thousand steps. The form offers the latest. */
+const MAX_STEP_CHOICES = 100;
+const FROM_PREFIX = "from:";
+
+/** The names travel in the form, so that it can be shown again without a query. */
+async function loadStepNames(
+  { admin, db }: PageRequest,
+  { id, status, errors }: StoredJobDetails,
+  texts: URLSearchParams,
+): Promise<void> {
+  const { steps } = await admin.listSteps(db, id, { maxValueBytes: 0 });
+  const thrown = status === "failed" ? errors.at(-1)?.step : undefined;
+  const names = new Set(steps.map(({ name }) => name).concat(thrown ?? []));
+  texts.set("hasSteps", "1");
+  texts.delete("stepName");
+  for (const name of [...names].slice(-MAX_STEP_CHOICES)) texts.append("stepName", name);
+}
+
+function stepsChoice(texts: URLSearchParams): HtmlValue {
+  const choice = (value: string, text: HtmlValue): HtmlValue =>
+    html`<label><input type="radio" name="steps" value="${value}" required${value === texts.get("steps") && html` checked`}> ${text}</label>`;
+  const fromStep = (name: string): HtmlValue => [
+    choice(FROM_PREFIX + name, html`Run again from this step: <b>${name}</b>`),
+    html`<input type="hidden" name="stepName" value="${name}">`,
+  ];
+  return html`<fieldset><legend>Steps</legend>${choice("keep", "Keep the completed steps, whose results came from the old payload")}${texts.getAll("stepName").map(fromStep)}${choice("discard", "Run every step again")}
+<p class="none">A step that runs again repeats its side effects. Unfinished waits and child jobs begin again.</p></fieldset>`;
+}
 
 const findSchema = ({ appQueue: { jobs } }: PageRequest, name: string): Schema | undefined =>
   Object.hasOwn(jobs, name) ? jobs[name]?.payload : undefined;
@@ -92,18 +130,28 @@ const mayEdit = (request: PageRequest, { name }: StoredJob): boolean =>
   mayUse(request, "edit-payload") &&
   findSchema(request, currentJobName(request.appQueue.jobs, name)) !== undefined;
 
-/** Tells how to reach the form from a job that is waiting for a retry. */
-export const editPayloadHint = (request: PageRequest, job: StoredJob): HtmlValue =>
-  job.status === "queued" &&
-  job.waitsFor === "retry" &&
-  mayEdit(request, job) &&
-  html`<p class="remark">To correct its payload, cancel the job first, then edit and requeue it.</p>`;
+const CANCEL_FIRST = "To correct its payload, cancel the job first, then edit and requeue it.";
 
-/** The link from a failed or cancelled job's page to the form. */
-export function editPayloadLink(request: PageRequest, job: StoredJob): HtmlValue {
+/** Tells how to reach the form from a job that has started and is waiting, as for a retry. */
+export const editPayloadHint = (
+  request: PageRequest,
+  job: StoredJob,
+  hasStarted: boolean,
+): HtmlValue =>
+  job.status === "queued" &&
+  hasStarted &&
+  mayEdit(request, job) &&
+  html`<p class="remark">${CANCEL_FIRST}</p>`;
+
+/** The link to the form from a job that has failed, was cancelled or has not started. */
+export function editPayloadLink(
+  request: PageRequest,
+  job: StoredJob,
+  hasStarted: boolean,
+): HtmlValue {
   const name = currentJobName(request.appQueue.jobs, job.name);
   const canRequeue = job.status === "failed" || job.status === "cancelled";
-  if (!canRequeue || !mayEdit(request, job)) return undefined;
-  const url = request.paths.formUrl("edit-payload", { job: String(job.id), name });
-  return html` <a class="button" href="${url}">Edit payload and requeue</a>`;
+  if ((hasStarted && !canRequeue) || !mayEdit(request, job)) return undefined;
+  const query = { job: String(job.id), name, ...(!canRequeue && { waiting: "1" }) };
+  return html` <a class="button" href="${request.paths.formUrl("edit-payload", query)}">Edit payload${canRequeue && " and requeue"}</a>`;
 }

@@ -1,7 +1,7 @@
 /** Renders and submits forms whose fields contain JSON. */
-import { toSanitizedJson } from "../../admin-shared/format.js";
-import { parseStoredValue } from "../../define/parse-payload.js";
-import { type Schema, validateValue } from "../../define/schema.js";
+import { parseTypedJson, toSanitizedJson } from "../../admin-shared/json-text.js";
+import { assertNothingLost, toCurrentInput } from "../../admin-shared/typed-input.js";
+import type { Schema } from "../../define/schema.js";
 import {
   describeDefinitionError,
   describeSchemaError,
@@ -53,16 +53,9 @@ export async function showForm(form: JsonForm): Promise<Page> {
   for (const [name, schema] of form.fields) {
     const value = name in values ? toCurrentInput(schema, values[name]) : sampleInput(schema);
     const text = value === undefined ? "" : toSanitizedJson(value);
-    texts.set(name, text.length > MAX_INDENTED_CHARS ? JSON.stringify(value) : text);
+    texts.set(name, text.length > MAX_INDENTED_CHARS ? toSanitizedJson(value, 0) : text);
   }
   return renderForm(form, texts);
-}
-
-/** Stored JSON is already an input, unless it predates `migratePayload` or stands for undefined. */
-export function toCurrentInput(schema: Schema, stored: unknown): unknown {
-  const read = parseStoredValue(schema, stored);
-  if (read.ok && read.lifted) return read.lifted.input;
-  return stored === null && !validateValue(schema, null).success ? undefined : stored;
 }
 
 /**
@@ -77,7 +70,10 @@ export async function submitForm(
   submit: JsonForm["submit"],
 ): Promise<string | Page> {
   try {
-    const values = form.fields.map(([name]) => [name, parseField(name, texts.get(name))]);
+    const values = form.fields.map(([name, schema]) => [
+      name,
+      parseField(name, schema, texts.get(name)),
+    ]);
     const result = await submit(Object.fromEntries(values), texts);
     return typeof result === "string" ? result : renderForm(form, texts, result);
   } catch (error) {
@@ -100,14 +96,17 @@ const STATUS_BY_CODE: Readonly<Record<string, number>> = {
   BACKLOG_FULL: 429,
 };
 
-function parseField(name: string, text: string | null): unknown {
+function parseField(name: string, schema: Schema, text: string | null): unknown {
   const invalid = (reason: string): QueueError =>
     new QueueError("INVALID_PAYLOAD", `${capitalize(name)} ${reason}.`);
   if (text === null) throw invalid("was not received. Mount the dashboard before body parsers");
   try {
-    return text.trim() === "" ? undefined : JSON.parse(text);
+    const value = text.trim() === "" ? undefined : parseTypedJson(capitalize(name), text);
+    assertNothingLost(capitalize(name), schema, value);
+    return value;
   } catch (error) {
-    throw invalid(`is not valid JSON: ${(error as Error).message}`);
+    if (!(error instanceof SyntaxError)) throw error;
+    throw invalid(`is not valid JSON: ${error.message}`);
   }
 }
 

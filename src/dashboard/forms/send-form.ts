@@ -1,6 +1,8 @@
 /** The form that sends the message that a job waits for: `/send?job=7&message=approved&key=42`. */
+
 import type { StoredJob, StoredStep } from "../../admin/index.js";
 import { reportAction } from "../../admin-shared/report-action.js";
+import { toCurrentInput } from "../../admin-shared/typed-input.js";
 import type { ActionDetails } from "../../base/action-event.js";
 import type { PgDatabase } from "../../db/executor.js";
 import { transactWithLimit } from "../../db/transaction-settings.js";
@@ -9,7 +11,7 @@ import { resolveTenant } from "../../define/tenant.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";
 import { type HtmlValue, html } from "../html.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
-import { type JsonForm, type Rejection, resultUrl, toCurrentInput } from "./json-form.js";
+import { type JsonForm, type Rejection, resultUrl } from "./json-form.js";
 
 export function sendForm({ appQueue, query, paths, admin, db }: PageRequest): JsonForm {
   const id = parseJobId(query.get("job"));

@@ -6,8 +6,9 @@ import type {
   StoredLogLine,
   StoredStep,
 } from "../../admin/index.js";
-import { formatPreciseDuration, formatUtc, toSanitizedJson } from "../../admin-shared/format.js";
+import { formatPreciseDuration, formatUtc } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
+import { toSanitizedJson } from "../../admin-shared/json-text.js";
 import { flattenCauses } from "../../errors.js";
 import { formatStepError } from "../../features/steps/admin.js";
 import { type HtmlValue, html, type Markup } from "../html.js";

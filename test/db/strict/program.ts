@@ -245,6 +245,7 @@ async function operate(app: App): Promise<void> {
   await queue.enqueueNow(db, "throttled", text, options);
   await queue.enqueueNow(db, "debounced", text, options);
   const { id } = await queue.enqueueNow(db, "debounced", text, options);
+  expect(await admin.updateJob(db, id, { payload: text })).toBe("updated");
   expect(await admin.reschedule(db, id, { delay: hour })).toBe("rescheduled");
   expect(await admin.runNow(db, id)).toBe("due");
   await drain(app, "keep");

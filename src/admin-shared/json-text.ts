@@ -1,0 +1,136 @@
+/**
+ * JSON as operators read and type it.
+ *
+ * Invariant: displayed JSON parses to the value that it shows, also after a copy from a page or a
+ * terminal. Typed JSON is refused if parsing would lose any of it.
+ */
+import { isObject } from "../base/options.js";
+import { QueueError } from "../errors.js";
+
+/** Characters that are invisible, or that a display or the clipboard may replace. */
+const FRAGILE_CHARACTERS = /(?![\n ])[\p{C}\p{Z}\uFFFD]/gu;
+
+const toEscapes = (text: string): string =>
+  text.replaceAll(/[^]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
+/** Pretty-prints JSON, escaping control characters, including bidirectional controls. */
+export const toSanitizedJson = (value: unknown, indent = 2): string =>
+  stringifyAnyDepth(value, indent).replaceAll(FRAGILE_CHARACTERS, toEscapes);
+
+/** Escapes a line of JSON for a display that collapses repeated spaces. */
+export const escapeJsonLine = (json: string): string =>
+  json.replaceAll(FRAGILE_CHARACTERS, toEscapes).replaceAll(/(?<= ) +/g, toEscapes);
+
+/** PostgreSQL stores values that are too deep for `JSON.stringify`. Those are not indented. */
+export function stringifyAnyDepth(value: unknown, indent = 0): string {
+  try {
+    return JSON.stringify(value, null, indent);
+  } catch (error) {
+    if (!(error instanceof RangeError)) throw error;
+  }
+  let text = "";
+  const pending = [toPart(value)];
+  for (let part = pending.pop(); part !== undefined; part = pending.pop())
+    if (typeof part === "string") text += part;
+    else for (const inner of splitContainer(part).toReversed()) pending.push(inner);
+  return text;
+}
+
+/** Finished JSON text, or an object or array that is yet to be written. */
+type Part = string | object;
+
+const toPart = (value: unknown): Part =>
+  isObject(value) && !(value instanceof Date) ? value : JSON.stringify(value);
+
+function splitContainer(container: object): readonly Part[] {
+  const isArray = Array.isArray(container);
+  const members = Object.entries(container)
+    .filter(([, value]) => value !== undefined)
+    .flatMap(([key, value]) => [",", isArray ? "" : `${JSON.stringify(key)}:`, toPart(value)])
+    .slice(1);
+  return isArray ? ["[", ...members, "]"] : ["{", ...members, "}"];
+}
+
+/**
+ * Parses JSON that an operator typed or pasted.
+ *
+ * @param label Names the value in error messages.
+ * @throws {QueueError} `INVALID_PAYLOAD` if a field is repeated, a number would be rounded, or the
+ * text was damaged on its way. Invalid JSON throws a `SyntaxError`.
+ */
+export function parseTypedJson(label: string, text: string): unknown {
+  const refuse = (reason: string): never => {
+    throw new QueueError("INVALID_PAYLOAD", `${label} ${reason}.`);
+  };
+  const value: unknown = JSON.parse(text);
+  const [stray] = /[\u2068\u2069\uFFFD]/.exec(text) ?? [];
+  if (stray !== undefined)
+    refuse(
+      `contains a character that comes from a terminal or a wrong encoding. Copy the payload from "job --payload", or write ${toEscapes(stray)} if you mean it`,
+    );
+  mapNumbers(
+    text,
+    (literal) =>
+      isExact(literal)
+        ? literal
+        : refuse(
+            `has the number ${literal}, which JavaScript reads as ${Number(literal)}. Use fewer digits, or a string`,
+          ),
+    (key) => refuse(`has the field "${key}" twice. Remove one`),
+  );
+  return value;
+}
+
+/**
+ * SQL can store numbers that JavaScript rounds, for handlers and displays alike. This restores the
+ * digits of those that `corrected` has left unchanged.
+ */
+export function keepStoredDigits(corrected: string, stored: string): string {
+  const literals = new Map<string, string>();
+  const identify = (literal: string, path: readonly Level[]): string =>
+    JSON.stringify([Number(literal), path.map(({ key }) => key)]);
+  mapNumbers(stored, (literal, path) => {
+    if (!isExact(literal)) literals.set(identify(literal, path), literal);
+    return literal;
+  });
+  if (literals.size === 0) return corrected;
+  return mapNumbers(corrected, (literal, path) => literals.get(identify(literal, path)) ?? literal);
+}
+
+const significantDigits = (literal: string): string =>
+  /[1-9](?:\d*[1-9])?/.exec(literal.replaceAll(/e.*|\./gi, ""))?.[0] ?? "";
+
+const isExact = (literal: string): boolean =>
+  significantDigits(literal) === significantDigits(String(Number(literal)));
+
+/** The current member of an enclosing object or array, and the object's keys so far. */
+interface Level {
+  key: string | number;
+  readonly keys: Set<string>;
+}
+
+const JSON_TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|-?\d[\d.e+-]*|[{}[\],]/gi;
+
+/** Replaces the numbers in valid JSON. `JSON.parse` does not expose their text before Node 21. */
+function mapNumbers(
+  json: string,
+  replace: (literal: string, path: readonly Level[]) => string,
+  onRepeatedKey?: (key: string) => void,
+): string {
+  const path: Level[] = [];
+  const enterField = (level: Level, key: string): void => {
+    if (level.keys.has(key)) onRepeatedKey?.(key);
+    level.keys.add(key);
+    level.key = key;
+  };
+  return json.replaceAll(JSON_TOKEN, (token, quoted: string, colon: string | undefined) => {
+    if (/^[-\d]/.test(token)) return replace(token, path);
+    // In valid JSON, colons and commas are inside an object or array.
+    const level = path.at(-1) as Level;
+    if (colon !== undefined) enterField(level, JSON.parse(quoted));
+    else if ("{[".includes(token)) path.push({ key: 0, keys: new Set() });
+    else if ("}]".includes(token)) path.pop();
+    else if (token === "," && typeof level.key === "number") level.key += 1;
+    return token;
+  });
+}

@@ -1,0 +1,38 @@
+/** Decodes the text files that the CLI reads. */
+import { isUtf8 } from "node:buffer";
+import { readFileSync } from "node:fs";
+
+/** `legacy` is a code page such as Windows-1252. The bytes do not tell which. */
+type Encoding = "utf-8" | "utf-16le" | "utf-16be" | "legacy";
+
+/** Windows PowerShell writes UTF-16, which has a byte order mark or a zero in the first two bytes. */
+export function detectEncoding(bytes: Uint8Array): Encoding {
+  const [first, second] = bytes;
+  if (first === 0xff || second === 0) return "utf-16le";
+  if (first === 0xfe || first === 0) return "utf-16be";
+  return isUtf8(bytes) ? "utf-8" : "legacy";
+}
+
+/** Drops a byte order mark. Bytes that are not Unicode become U+FFFD, as they do in Node and dotenv. */
+export function decodeText(bytes: Uint8Array): string {
+  const encoding = detectEncoding(bytes);
+  return new TextDecoder(encoding === "legacy" ? "utf-8" : encoding).decode(bytes);
+}
+
+/** Reads a file in which to look something up. */
+export const readTextFile = (path: string): string => decodeText(readFileSync(path));
+
+/**
+ * Reads a file whose text will be stored.
+ *
+ * @throws {Error} If it has a legacy encoding, since a wrong guess would store other letters.
+ */
+export function readExactText(path: string): string {
+  const bytes = readFileSync(path);
+  const text = decodeText(bytes);
+  if (detectEncoding(bytes) !== "legacy") return text;
+  const line = text.slice(0, text.indexOf("\uFFFD")).split("\n").length;
+  throw new Error(
+    `line ${line} of ${path} is not in UTF-8, but in an encoding such as Windows-1252 (ANSI). Save the file as UTF-8.`,
+  );
+}
