@@ -88,6 +88,7 @@ export type {
   StartLimit,
   StartRate,
 } from "./define/queue-limits.js";
+export type { JobRetention } from "./define/retention.js";
 export type { Schema, SchemaInput, SchemaOutput } from "./define/schema.js";
 export type { EnqueueOptions } from "./enqueue/options.js";
 export type { BatchDatabase, Enqueue, Enqueued, EnqueueItem, PayloadOf } from "./enqueue/types.js";

@@ -101,6 +101,15 @@ export type QueueEvent =
       readonly advice: string;
     }
   | {
+      /**
+       * This worker's `retention`, or that of one of its jobs, is shorter than that of another
+       * worker or drain in the past day.
+       */
+      readonly type: "retention.differs";
+      readonly workerId: string;
+      readonly advice: string;
+    }
+  | {
       /** The jobs table had no storage parameters, so the worker applied the recommended ones. */
       readonly type: "storage.set";
       readonly table: string;

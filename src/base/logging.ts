@@ -73,6 +73,7 @@ const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
   "queue.paused": "info",
   "queue.resumed": "info",
   "queue.unserved": "warn",
+  "retention.differs": "warn",
   "scheduler.started": "info",
   "scheduler.stopped": "info",
   "schedule.enqueued": "info",

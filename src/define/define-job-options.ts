@@ -1,9 +1,11 @@
 /** The options of `defineJob`. */
+
 import type { DebounceKey, DebounceOptions } from "./debounce.js";
 import type { Debounce, JobKey, JobOwner, JobSettings, KeyInput, Tags } from "./job-definition.js";
 import type { CheckedSchema } from "./json-check.js";
 import type { KeepKey } from "./keep-key.js";
 import type { OrderRules } from "./order-rules.js";
+import type { JobRetention } from "./retention.js";
 import type { Schema, SchemaOutput } from "./schema.js";
 
 /** The object form of `whenFailed`. */
@@ -75,6 +77,16 @@ export interface JobSpec<
    * @default the key stays reserved
    */
   readonly keepKey?: KeepKey | undefined;
+  /**
+   * How long finished jobs of this name are kept, such as `{ done: { days: 365 } }` or `{ done: 0 }`.
+   * Workers store it in the database when they start. It then applies to jobs that have already
+   * finished too, and on workers that do not know the job.
+   *
+   * A longer period applies at once, and a shorter one when no worker has had the longer one for a
+   * day. Removing the option never shortens the period.
+   * @default the worker's `retention`
+   */
+  readonly retention?: JobRetention | undefined;
   /**
    * Derives the ordering key from the parsed payload: 1 to 512 bytes, or null for no key. Within a
    * queue, jobs with the same key run one at a time in enqueue order, regardless of their names.

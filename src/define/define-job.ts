@@ -14,6 +14,7 @@ import {
 import type { CheckedSchema, JsonCheck } from "./json-check.js";
 import { parseKeepKeyMs } from "./keep-key.js";
 import { parseOrderingOptions } from "./order-rules.js";
+import { parseJobRetention } from "./retention.js";
 import { checkSchema, type Schema, type SchemaOutput } from "./schema.js";
 import { parseSubscriptions } from "./subscriptions.js";
 
@@ -34,6 +35,7 @@ const JOB_OPTION_NAMES = [
   "whenCancelled",
   "on",
   "earlierNames",
+  "retention",
   ...JOB_SETTING_NAMES,
 ] as const;
 
@@ -206,6 +208,7 @@ export function defineJob(options: AnyJobSpec): JobDefinition {
     ...parseFollowUps(spec),
     ...parseSubscriptions(spec.on),
     ...parseEarlierNames(spec.earlierNames),
+    ...parseJobRetention(spec.retention),
     ...parseJobSettings(spec),
   });
 }

@@ -9,6 +9,7 @@ import {
   optionError,
 } from "../base/options.js";
 import { type Backoff, type BackoffOption, parseBackoff } from "./backoff.js";
+import type { JobRetention } from "./retention.js";
 import type { AnySchema, Schema, SchemaInput, SchemaOutput } from "./schema.js";
 
 /**
@@ -256,6 +257,8 @@ export interface JobDefinition<
   readonly whenCancelled: C;
   /** The messages that the job subscribes to. */
   readonly on?: readonly O[];
+  /** How long finished jobs are kept, where that differs from the worker's `retention`. */
+  readonly retention?: JobRetention;
   /** The job's former names, oldest first. */
   readonly earlierNames?: readonly string[];
   /**

@@ -27,6 +27,7 @@ import type { ArrivalRate, PausedQueues } from "./listen/arrivals.js";
 import type { PoolMonitor } from "./pool-monitor.js";
 import type { PrunePass, Pruner } from "./prune/prune-pass.js";
 import type { CheckedRetention } from "./prune/retention.js";
+import type { RetentionPolicy } from "./prune/retention-policy.js";
 import type { OutcomeWriteOptions } from "./settle/outcome-mapping.js";
 import type { SettleItem, SettleResult } from "./settle/sql.js";
 import type { PerPool } from "./slot-pools.js";
@@ -92,6 +93,7 @@ export interface WorkerContext extends WorkerSetup {
   readonly connectionFor: (kind: StatementKind) => Connection;
   readonly transact: GuardedTransaction;
   readonly pool: PoolMonitor;
+  readonly retentionPolicy: RetentionPolicy;
   /** Emits `statement.errored`, unless the worker is stopping. */
   readonly reportError: (statement: string, error: unknown, retryInMs?: number) => void;
   readonly tasks: BackgroundTasks;

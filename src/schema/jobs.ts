@@ -120,6 +120,11 @@ export function defineJobsTable<Name extends string>(
     index(`${tableName}_outcome_idx`)
       .on(job.outcome, job.finishedAt, job.id)
       .where(sql`finished_at is not null`),
+    // Prunes the jobs of one name without reading those of others. The key is an expression, so
+    // that the planner never takes this index and `outcome_idx` for each other.
+    index(`${tableName}_retention_idx`)
+      .on(sql`(outcome || ' ' || name)`, sql`finished_at`, sql`id`)
+      .where(sql`finished_at is not null`),
     uniqueIndex(`${tableName}_name_key_unique`)
       .on(job.name, job.idempotencyKey)
       .where(sql`idempotency_key is not null`),

@@ -30,6 +30,7 @@ export type QueueLimitsColumns = {
   limitKey: Text;
   heldUntil: Instant;
   keyStarts: BigIntList;
+  retention: Json;
 };
 
 /** The table that tracks the usage of concurrency limits and rate limits. */
@@ -85,6 +86,8 @@ export function defineLimitUsageTable<Name extends string>(
     // When jobs of the limit key were started in the last `per_ms`, in microseconds since 1970,
     // ascending.
     keyStarts: bigint("key_starts", { mode: "number" }).array(),
+    // The retention settings that workers share. Set only in the row whose `queue` is empty.
+    retention: jsonb("retention"),
   };
   return table(tableName, columns, (limit) => [
     // Finds the queues and keys whose claims are temporarily blocked. `held_until` comes before

@@ -193,7 +193,7 @@ const createTestContext = (
 ): LifecycleContext => ({
   workerId: "test",
   limits: {},
-  settings: { retention: { onDone: "keep" } },
+  retentionPolicy: { onDone: () => "keep" },
   leasedJobs: new LeasedJobs(jobs),
   capacity: new PerPool(
     new WorkerCapacity(handlers, {

@@ -64,12 +64,14 @@ async function readDefinitions({ pool }: TestDatabase): Promise<readonly string[
 }
 
 test.for(["0.4.0", "0.5.0"] as const)(
-  "the migration from %s drops one index, and otherwise only adds nullable columns",
+  "the migration from %s drops one index, creates two, and otherwise only adds nullable columns",
   async (version) => {
     const addsNullableColumn = /^ALTER TABLE "\w+" ADD COLUMN "\w+" [a-z ]+;$/;
     const statements = await generateUpgrade(version);
     expect(statements.filter((statement) => !addsNullableColumn.test(statement))).toEqual([
       'DROP INDEX "queue_jobs_line_idx";',
+      expect.stringContaining('CREATE INDEX "queue_jobs_retention_idx"'),
+      expect.stringContaining('CREATE INDEX "queue_user_schedules_next_idx"'),
     ]);
     // Enqueues and schedulers also lock the jobs table first.
     expect(statements[0]).toContain("queue_jobs");

@@ -18,82 +18,85 @@ const payload = { key: "a" };
 const REMEDY = "run drizzle-kit generate and migrate";
 
 // 0.3.0 has the tables of 0.4.0.
-describe.for(["0.1.0", "0.2.0", "0.4.0"] as const)("unmigrated tables of %s", (version) => {
-  let database: ReleasedTables;
-  beforeAll(async () => {
-    database = await createReleasedTables(version);
-  });
-  afterAll(() => database.drop());
-
-  const options = () => ({
-    queue,
-    db: database.db,
-    only: ["digest"] as const,
-    handlers: { digest: () => undefined },
-  });
-  const schedules = { tick: { job: "digest", payload, cron: "0 8 * * *" } } as const;
-
-  test.for<[string, () => Promise<unknown>]>([
-    ["a worker", () => createWorker(options()).start()],
-    ["a drain", () => createDrain({ ...options(), maxDurationMs: 20_000 }).now()],
-    ["drainJobs", () => drainJobs(options())],
-    ["a scheduler", () => createScheduler({ queue, db: database.db, schedules }).start()],
-    ["an operator's call", () => admin.deleteJob(database.db, 1)],
-  ])("%s throws an error that names the migration commands", async ([, call]) => {
-    await expect(call()).rejects.toMatchObject({
-      code: "TABLES_MISSING",
-      message: expect.stringContaining(REMEDY),
+describe.for(["0.1.0", "0.2.0", "0.4.0", "0.5.0"] as const)(
+  "unmigrated tables of %s",
+  (version) => {
+    let database: ReleasedTables;
+    beforeAll(async () => {
+      database = await createReleasedTables(version);
     });
-  });
+    afterAll(() => database.drop());
 
-  test("an enqueue with a limit key needs the columns of 0.3.0", async () => {
-    const missing = { code: "TABLES_MISSING", message: expect.stringContaining(REMEDY) };
-    expect(
-      await queue.enqueueNow(database.db, "sync", payload).catch((e: unknown) => e),
-    ).toMatchObject(version === "0.4.0" ? { created: true } : missing);
-  });
+    const options = () => ({
+      queue,
+      db: database.db,
+      only: ["digest"] as const,
+      handlers: { digest: () => undefined },
+    });
+    const schedules = { tick: { job: "digest", payload, cron: "0 8 * * *" } } as const;
 
-  test("an enqueue finds a processed key", async () => {
-    const { id } = await queue.enqueueNow(database.db, "charge", payload);
-    await database.pool.query(`with job as (delete from queue_jobs where id = ${id} returning *)
+    test.for<[string, () => Promise<unknown>]>([
+      ["a worker", () => createWorker(options()).start()],
+      ["a drain", () => createDrain({ ...options(), maxDurationMs: 20_000 }).now()],
+      ["drainJobs", () => drainJobs(options())],
+      ["a scheduler", () => createScheduler({ queue, db: database.db, schedules }).start()],
+    ])("%s throws an error that names the migration commands", async ([, call]) => {
+      await expect(call()).rejects.toMatchObject({
+        code: "TABLES_MISSING",
+        message: expect.stringContaining(REMEDY),
+      });
+    });
+
+    test("an enqueue with a limit key needs the columns of 0.3.0", async () => {
+      const missing = { code: "TABLES_MISSING", message: expect.stringContaining(REMEDY) };
+      expect(
+        await queue.enqueueNow(database.db, "sync", payload).catch((e: unknown) => e),
+      ).toMatchObject(version >= "0.4.0" ? { created: true } : missing);
+    });
+
+    test("an enqueue finds a processed key", async () => {
+      const { id } = await queue.enqueueNow(database.db, "charge", payload);
+      await database.pool.query(`with job as (delete from queue_jobs where id = ${id} returning *)
       insert into queue_processed_keys (job_id, name, idempotency_key) select id, name, idempotency_key from job`);
-    expect(await queue.enqueueNow(database.db, "charge", payload)).toMatchObject({
-      id,
-      status: "done",
+      expect(await queue.enqueueNow(database.db, "charge", payload)).toMatchObject({
+        id,
+        status: "done",
+      });
     });
-  });
 
-  test("the dashboard and doctor name the migration commands", async () => {
-    const { db } = database;
-    const dashboard = createDashboard({ queue, db, basePath: "/q", authorize: () => true });
-    expect(await (await dashboard(new Request("http://localhost/q"))).text()).toContain(REMEDY);
-    const { findings } = await runDoctorChecks(db, {
-      admin,
-      tables: queue.tables,
-      isPooled: false,
+    test("deleting a job and the dashboard's overview need the columns of 0.5.0", async () => {
+      const { db } = database;
+      const missing = expect.objectContaining({
+        code: "TABLES_MISSING",
+        message: expect.stringContaining(REMEDY),
+      });
+      expect(await admin.deleteJob(db, 1_000).catch((e: unknown) => e)).toEqual(
+        version === "0.5.0" ? "missing" : missing,
+      );
+      const dashboard = createDashboard({ queue, db, basePath: "/q", authorize: () => true });
+      const page = await (await dashboard(new Request("http://localhost/q"))).text();
+      expect(page.includes(REMEDY)).toBe(version !== "0.5.0");
     });
-    expect(findings[0]).toMatchObject({
-      check: "tables",
-      remedy: expect.stringContaining("run drizzle-kit generate and drizzle-kit migrate"),
+
+    test("doctor names the migration commands", async () => {
+      const { db } = database;
+      const { findings } = await runDoctorChecks(db, {
+        admin,
+        tables: queue.tables,
+        isPooled: false,
+      });
+      expect(findings[0]).toMatchObject({
+        check: "tables",
+        remedy: expect.stringContaining("run drizzle-kit generate and drizzle-kit migrate"),
+      });
     });
-  });
 
-  test("an enqueue without options succeeds before the migration, and its job runs afterwards", async () => {
-    await using own = await createReleasedTables(version);
-    await own.db.transaction((tx) => queue.enqueue(tx, "digest", payload));
-    await upgradeTables(own);
-    const drain = createDrain({ ...options(), db: own.db, maxDurationMs: 20_000 });
-    expect(await drain.now()).toMatchObject({ done: 1 });
-  });
-});
-
-test("the unmigrated tables of 0.5.0 lack nothing, so jobs run on them", async () => {
-  await using database = await createReleasedTables("0.5.0");
-  const { db } = database;
-  await queue.enqueueNow(db, "digest", payload);
-  const handlers = { digest: () => undefined };
-  const drain = createDrain({ queue, db, only: ["digest"], handlers, maxDurationMs: 20_000 });
-  expect(await drain.now()).toMatchObject({ done: 1 });
-  const { findings } = await runDoctorChecks(db, { admin, tables: queue.tables, isPooled: false });
-  expect(findings.filter(({ check }) => check === "tables")).toEqual([]);
-});
+    test("an enqueue without options succeeds before the migration, and its job runs afterwards", async () => {
+      await using own = await createReleasedTables(version);
+      await own.db.transaction((tx) => queue.enqueue(tx, "digest", payload));
+      await upgradeTables(own);
+      const drain = createDrain({ ...options(), db: own.db, maxDurationMs: 20_000 });
+      expect(await drain.now()).toMatchObject({ done: 1 });
+    });
+  },
+);

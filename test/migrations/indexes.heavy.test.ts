@@ -81,6 +81,7 @@ describe("the indexes of the jobs table", () => {
           "priority",
           "queue",
         ],
+        queue_jobs_retention_idx: ["finished_at", "id", "name", "outcome"],
         queue_jobs_sequence_idx: [
           "blockers",
           "finished_at",

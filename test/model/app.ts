@@ -110,10 +110,14 @@ export function createApp(
   };
   /** 0.2.0 has no per-key rate limits, limit overrides or throttling. */
   const hasRates = release !== release020;
+  const ownRetention = (period: "keep" | 0) =>
+    release !== release020 && {
+      retention: { done: period, failed: "keep", cancelled: "keep" } as const,
+    };
 
   const queue = createQueue({
     jobs: defineJobs({
-      order: defineJob({ ...defaults, payload: order }),
+      order: defineJob({ ...defaults, ...ownRetention("keep"), payload: order }),
       charge: defineJob({ ...payment, whenFailed: "alert" }),
       keyedCharge: defineJob({ ...payment, idempotencyKey: ({ ref }) => ref }),
       alert: defineJob({ ...tagged, payload: failedJob(refPayload) }),
@@ -164,7 +168,7 @@ export function createApp(
       }),
       sync: defineJob({ ...limitedByTenant, payload: tenantPayload }),
       import: defineJob({ ...limitedByTenant, payload: tenantPayload }),
-      mail: defineJob({ ...defaults, payload: tenantPayload }),
+      mail: defineJob({ ...defaults, ...ownRetention(0), payload: tenantPayload }),
       call: defineJob({ ...defaults, payload: refPayload, queue: "calls" }),
       export: defineJob({
         ...defaults,

@@ -139,10 +139,13 @@ export function createChecker({ db, queue, admin, ledger, hasTags }: App, retent
     }
   };
 
-  const isOutcomeKept = (name: string, isDone: boolean): boolean =>
-    isDone
+  const isOutcomeKept = (name: string, isDone: boolean): boolean => {
+    const own = queue.jobs[name as "order"].retention;
+    if (own !== undefined) return own[isDone ? "done" : "failed"] === "keep";
+    return isDone
       ? retention.done !== 0 || name === "keyedCharge" || name === "refresh"
       : retention.failed === undefined || retention.done === "journal";
+  };
 
   const checkOutcome = async ({ id, name, ref }: EnqueuedJob, effects: Effects): Promise<void> => {
     const isDone = effects.has(`${ref}: done`);

@@ -17,7 +17,7 @@ export function createUnsettledJob(id: number, overrides: Partial<ClaimedJob> = 
 /** Creates an `OutcomeBuffer` with no-op callbacks and no events. */
 export const createSilentOutcomes = (): OutcomeBuffer =>
   createOutcomeBuffer({
-    retention: "keep",
+    retention: () => "keep",
     hasJobs: () => false,
     hasFreeSlot: () => true,
     onSettled: () => undefined,

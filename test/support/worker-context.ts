@@ -59,6 +59,13 @@ export function createTestContext(
     ),
     pauses: createPausedQueues({ workerId: "w", queues, emit: undefined }),
     pool: { isAvailable: () => true } as WorkerContext["pool"],
+    retentionPolicy: {
+      refresh: async () => undefined,
+      isKnown: () => true,
+      getPeriods: () => new Map(),
+      onDone: () => overrides.settings?.retention?.onDone ?? "keep",
+      getHistory: () => ({}),
+    },
     arrivals: createArrivalRate(),
     ...overrides,
     settings: { queues, pollIntervalMs: 1_000, retention: checkRetention(), ...overrides.settings },

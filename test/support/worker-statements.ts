@@ -285,6 +285,14 @@ export const WORKER_STATEMENTS: readonly (readonly [
   ...(
     [
       ["jobs", expiredJobs(tables, FEATURE_SQL, { outcome: "done", olderThanMs: 60_000 })],
+      [
+        "jobs by name",
+        expiredJobs(tables, FEATURE_SQL, {
+          outcome: "done",
+          olderThanMs: 60_000,
+          kind: "done note",
+        }),
+      ],
       ["processed keys", expiredProcessedKeys(tables)],
     ] as const
   ).flatMap(([what, rows]) => [
@@ -302,7 +310,7 @@ export const WORKER_STATEMENTS: readonly (readonly [
       createDeletedKeysPass(
         executor,
         tables,
-        { done: null, failed: 1, cancelled: 1 },
+        { done: null, failed: 1, cancelled: 1, isKnown: () => true, getPeriods: () => new Map() },
         () => false,
       )(),
   ],

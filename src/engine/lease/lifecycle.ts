@@ -57,7 +57,7 @@ export interface LifecycleContext
     WorkerContext,
     "workerId" | "limits" | "leasedJobs" | "capacity" | "emit" | "emitsPerJobEvents" | "inContext"
   > {
-  readonly settings: { readonly retention: { readonly onDone: OutcomeWriteOptions["retention"] } };
+  readonly retentionPolicy: Pick<WorkerContext["retentionPolicy"], "onDone">;
   readonly connections: Pick<WorkerContext["connections"], "canWrite">;
   readonly pool: Pick<WorkerContext["pool"], "isAvailable">;
   readonly loops: Pick<WorkerContext["loops"], "wake" | "starvedPriority">;
@@ -122,7 +122,7 @@ export class AttemptLifecycle {
     });
     const rules = features.reduce<OutcomeWriteOptions>(
       (others, { settleRules }) => ({ ...others, ...settleRules }),
-      { retention: context.settings.retention.onDone },
+      { retention: context.retentionPolicy.onDone },
     );
     this.outcomes = createOutcomeBuffer({
       ...rules,

@@ -8,15 +8,23 @@
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { FOREVER_MS } from "../../define/retention.js";
 import { deletedOutcomeSql } from "../../row/deleted-key.js";
 import { msIntervalSql } from "../../row/insert.js";
 import type { PrunePass } from "./prune-pass.js";
 import type { CheckedRetention } from "./retention.js";
+import type { RetentionPolicy } from "./retention-policy.js";
+import { jobKindSql } from "./stored-retention.js";
 
 const PAGE_SIZE = 5_000;
 
+const PERIOD_MS_SQL = `coalesce(
+  ((select $periods::text::jsonb) ->> ${jobKindSql(deletedOutcomeSql())})::float8,
+  case ${deletedOutcomeSql()} when 'failed' then $failed_ms::float8 when 'cancelled' then $cancelled_ms::float8 end
+)`;
+
 /** Null unless the job was deleted and its outcome has a retention period. */
-const RETENTION_END_SQL = `processed_at + ${msIntervalSql(`case ${deletedOutcomeSql()} when 'failed' then $failed_ms::float8 when 'cancelled' then $cancelled_ms::float8 end`)}`;
+const RETENTION_END_SQL = `processed_at + ${msIntervalSql(`nullif(${PERIOD_MS_SQL}, ${FOREVER_MS}::float8)`)}`;
 
 const OUTLASTS_RETENTION_SQL = `${RETENTION_END_SQL} < coalesce(expires_at, 'infinity')`;
 
@@ -48,13 +56,30 @@ const SET_EXPIRY = statement(
 export function createDeletedKeysPass(
   executor: Executor,
   tables: TableNames,
-  { failed, cancelled }: CheckedRetention["keepJobsMs"],
+  {
+    failed,
+    cancelled,
+    isKnown,
+    getPeriods,
+  }: CheckedRetention["keepJobsMs"] & Pick<RetentionPolicy, "isKnown" | "getPeriods">,
   isStopped: () => boolean,
 ): PrunePass {
   let after: number | null = null;
   return async () => {
-    for (let hasMore = failed !== null || cancelled !== null; hasMore && !isStopped(); ) {
-      const values = { after, fraction: Math.random(), failed_ms: failed, cancelled_ms: cancelled };
+    if (!isKnown()) return;
+    const ownPeriods = [...getPeriods("failed"), ...getPeriods("cancelled")];
+    const periods = JSON.stringify(Object.fromEntries(ownPeriods));
+    for (
+      let hasMore = (failed ?? cancelled) !== null || ownPeriods.length > 0;
+      hasMore && !isStopped();
+    ) {
+      const values = {
+        after,
+        fraction: Math.random(),
+        failed_ms: failed,
+        cancelled_ms: cancelled,
+        periods,
+      };
       const [row] = await executor.run(SET_EXPIRY(tables, values));
       after = Number(row?.["next"] ?? 0);
       // A bulk delete leaves many such keys next to each other.

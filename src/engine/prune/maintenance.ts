@@ -10,6 +10,7 @@ import type { WorkerContext, WorkerFeature } from "../context.js";
 import type { FeatureSql } from "../settle/sql.js";
 import { watchUnservedQueues } from "../unserved-queues.js";
 import { createDeletedKeysPass } from "./deleted-keys.js";
+import { createJobsPass } from "./jobs-pass.js";
 import { createPrunePass, type PrunePass, type Pruner, RESCAN_INTERVAL_MS } from "./prune-pass.js";
 import {
   type ExpiredRowQueries,
@@ -31,7 +32,7 @@ export function createMaintenanceTask(
   features: readonly WorkerFeature[],
   featureSql: FeatureSql,
 ): BackgroundTask {
-  const { tables, connections, reportError, emit } = context;
+  const { tables, connections, retentionPolicy, reportError, emit } = context;
   const { keepJobsMs, keepsJournal } = context.settings.retention;
   const connection = connections.hasSecondConnection ? connections.listen : connections.main;
   /** With `letDatabaseSleep`, all tables are pruned in one burst, not spread over a minute. */
@@ -86,20 +87,25 @@ export function createMaintenanceTask(
     isStopped: isStopping,
     rows: createPass,
     jobs: (ageMs, filter) =>
-      JOB_OUTCOMES.flatMap((outcome) => {
-        const olderThanMs = ageMs[outcome];
-        if (olderThanMs === null) return [];
-        const retention = { outcome, olderThanMs, keepsJournal };
-        const rows = withCascade(expiredJobs(tables, featureSql, retention, filter), olderThanMs);
-        const event = (count: number): QueueEvent => ({ type: "jobs.pruned", outcome, count });
-        return [createPass(rows, event, filterUnreferenced)];
-      }),
+      JOB_OUTCOMES.map((outcome) =>
+        createJobsPass(context, pruner, {
+          outcome,
+          defaultMs: ageMs[outcome],
+          createPass(olderThanMs, kind) {
+            const expiry = { outcome, olderThanMs, keepsJournal, kind };
+            const rows = withCascade(expiredJobs(tables, featureSql, expiry, filter), olderThanMs);
+            const event = (count: number): QueueEvent => ({ type: "jobs.pruned", outcome, count });
+            return createPass(rows, event, filterUnreferenced);
+          },
+        }),
+      ),
   };
 
   const expiredKeys = expiredProcessedKeys(tables);
   const prunePasses = [
+    () => retentionPolicy.refresh(connection),
     ...pruner.jobs(keepJobsMs),
-    createDeletedKeysPass(connection, tables, keepJobsMs, isStopping),
+    createDeletedKeysPass(connection, tables, { ...keepJobsMs, ...retentionPolicy }, isStopping),
     // Runs regardless of the retention setting, since the app may have set expiry times itself.
     pruner.rows(expiredKeys, (count) => ({ type: "processed_keys.pruned", count })),
     ...features.flatMap((feature) => feature.createPrunePasses?.(pruner) ?? []),

@@ -17,8 +17,8 @@ export interface Pruner {
   /** @param event Builds the event that reports the number of deleted rows. */
   rows(rows: ExpiredRowQueries, event: (count: number) => QueueEvent): PrunePass;
   /**
-   * Creates a pruning function for each final status (done, failed, cancelled) whose jobs are not
-   * kept forever. The functions skip jobs that the app's foreign keys reference.
+   * Creates a pruning function for each final status (done, failed, cancelled). `ageMs` applies to
+   * jobs without a period of their own. The functions skip jobs that foreign keys reference.
    */
   jobs(ageMs: CheckedRetention["keepJobsMs"], filter?: JobsToPrune): readonly PrunePass[];
 }

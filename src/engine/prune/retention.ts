@@ -1,7 +1,7 @@
-import { type Duration, isTemporalDuration, readDuration } from "../../base/duration.js";
-import { assertKnownOptions, invalidOption } from "../../base/options.js";
+import type { Duration } from "../../base/duration.js";
+import { assertKnownOptions } from "../../base/options.js";
+import { readRetentionMs } from "../../define/retention.js";
 import { usageError } from "../../errors.js";
-import type { FailureMetadata } from "../../row/failure-metadata.js";
 import type { JobOutcome } from "../../row/types.js";
 import type { DoneRetention } from "../settle/outcome-mapping.js";
 
@@ -19,7 +19,8 @@ export interface Days {
  * How long finished jobs and related rows are kept: a positive duration of up to 36,500 days, or
  * `"keep"` to keep them forever.
  *
- * Every worker prunes all jobs, so if workers have different settings, the shortest applies.
+ * Every worker prunes all jobs, so if workers have different settings, the shortest applies, and
+ * its worker warns with `retention.differs`. A job's own `retention` takes precedence.
  */
 export interface Retention {
   /**
@@ -74,8 +75,6 @@ export interface CheckedRetention {
   readonly keepJournalMs: number | null;
 }
 
-const DAY_MS = 86_400_000;
-const MAX_RETENTION_DAYS = 36_500;
 const WEEK: Duration = { days: 7 };
 const MONTH: Duration = { days: 30 };
 const NINETY_DAYS: Duration = { days: 90 };
@@ -105,14 +104,6 @@ export function checkRetention(retention: Retention = {}): CheckedRetention {
   };
 }
 
-/** Returns how long done jobs remain visible in the jobs table and in the journal. */
-export function getDoneRetention(retention: CheckedRetention): FailureMetadata {
-  const forever = MAX_RETENTION_DAYS * DAY_MS;
-  const doneMs = retention.onDone === 0 ? 0 : (retention.keepJobsMs.done ?? forever);
-  const journalMs = retention.keepJournalMs ?? forever;
-  return { doneMs, historyMs: retention.keepsJournal ? journalMs : doneMs };
-}
-
 function parseJournalRetention({ done, journal }: Retention): number | null {
   if (done === "journal")
     return parseRetentionMs("journal", journal === undefined ? NINETY_DAYS : journal);
@@ -127,16 +118,5 @@ function parseRetentionMs(
   value: "keep" | Duration,
   expected = '"keep" or { days }',
 ): number | null {
-  const option = `createWorker(): retention.${name}`;
-  if (value === "keep") return null;
-  if (typeof value !== "object" || value === null) throw invalidOption(option, expected, value);
-  if (isTemporalDuration(value) || Object.keys(value).some((unit) => unit !== "days"))
-    return readDuration(option, value, 1, MAX_RETENTION_DAYS * DAY_MS);
-  const { days } = value;
-  if (typeof days === "number" && days > 0 && days <= MAX_RETENTION_DAYS) return days * DAY_MS;
-  throw invalidOption(
-    `${option}.days`,
-    `a number greater than 0 and at most ${MAX_RETENTION_DAYS}`,
-    days,
-  );
+  return readRetentionMs(`createWorker(): retention.${name}`, value, expected);
 }

@@ -6,6 +6,7 @@ import { fingerprint, JOBS_TABLE_NAME_SQL, type TableNames } from "../../db/tabl
 import { isFailedAndBlocksKey } from "../../row/states.js";
 import type { JobOutcome } from "../../row/types.js";
 import type { FeatureSql, JournalSql } from "../settle/sql.js";
+import { jobKindSql, STORED_PERIOD_MS_SQL } from "./stored-retention.js";
 
 export interface ExpiredRow {
   readonly id: number;
@@ -109,7 +110,16 @@ export interface JobsToPrune {
   readonly canDelete: (isNotNeeded: string) => string;
 }
 
-type JobRetention = Readonly<{ outcome: JobOutcome; olderThanMs: number; keepsJournal?: boolean }>;
+interface JobExpiry {
+  readonly outcome: JobOutcome;
+  readonly olderThanMs: number;
+  readonly keepsJournal?: boolean;
+  /** Limits the search to one `jobKind`. */
+  readonly kind?: string | undefined;
+}
+
+/** Another worker may have stored a longer period since this one last read them. */
+const IS_WITHIN_STORED_PERIOD = `finished_at > statement_timestamp() - ${STORED_PERIOD_MS_SQL} * interval '1 millisecond'`;
 
 const TOP_LEVEL_JOBS: JobsToPrune = {
   name: "jobs",
@@ -123,19 +133,19 @@ const TOP_LEVEL_JOBS: JobsToPrune = {
 export function expiredJobs(
   tables: TableNames,
   features: FeatureSql,
-  { outcome, olderThanMs, keepsJournal }: JobRetention,
+  { outcome, olderThanMs, keepsJournal, kind }: JobExpiry,
   { name, canDelete }: JobsToPrune = TOP_LEVEL_JOBS,
 ): ExpiredRowQueries {
   const isNotNeeded = `(${isFailedAndBlocksKey()}) is not true and (${features.mustKeepRowSql("candidate")}) is not true`;
   const target: PruneTarget = {
-    name,
+    name: kind === undefined ? name : `${name}_by_name`,
     table: "{jobs}",
     at: "finished_at",
-    isExpired: `outcome = $outcome::text and ${IS_PAST_RETENTION}`,
-    canDelete: canDelete(isNotNeeded),
+    isExpired: `${kind === undefined ? "outcome = $outcome::text" : `${jobKindSql()} = $kind::text`} and ${IS_PAST_RETENTION}`,
+    canDelete: `${canDelete(isNotNeeded)} and (${IS_WITHIN_STORED_PERIOD}) is not true`,
     journal: keepsJournal ? features.journal : undefined,
   };
-  return expiredRows(tables, target, { outcome, older_than_ms: olderThanMs });
+  return expiredRows(tables, target, { outcome, kind: kind ?? null, older_than_ms: olderThanMs });
 }
 
 /** A table with an index that starts with `job_id`. */

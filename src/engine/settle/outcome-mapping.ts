@@ -16,14 +16,14 @@ export type DoneRetention = "keep" | 0;
 
 /** The worker settings and feature hooks that affect how outcomes are written. */
 export interface OutcomeWriteOptions {
-  readonly retention: DoneRetention;
+  readonly retention: (name: string) => DoneRetention;
   /** This worker's id. Set only if it records deleted jobs in the journal table. */
   readonly journalWorkerId?: string | undefined;
   /**
    * How long this worker keeps completed jobs. A debounced job stores this when it fails. A later
    * requeue can then tell whether a newer job with the same key may already have been deleted.
    */
-  readonly retentionMetadata?: FailureMetadata | undefined;
+  readonly retentionMetadata?: ((name: string) => FailureMetadata) | undefined;
   /** Builds the job to enqueue if this job fails, as configured by its `whenFailed` option. */
   readonly buildWhenFailedJob?:
     | ((leased: LeasedJob, error: unknown) => NewJob | undefined)
@@ -174,20 +174,15 @@ export const getOutcomeCounter = ({ type }: AttemptEndEvent): OutcomeCounter | u
 export function toSettleItem(
   leased: LeasedJob,
   outcome: Outcome,
-  {
-    retention,
-    journalWorkerId,
-    retentionMetadata,
-    buildWhenFailedJob,
-    canClaimNextOfKey,
-  }: OutcomeWriteOptions,
+  options: OutcomeWriteOptions,
 ): SettleItem | undefined {
+  const { retention, journalWorkerId, canClaimNextOfKey } = options;
   // The row of a child is kept, since a step of its parent waits for the result.
   const isChild = leased.job.parentId !== null;
   const settlement = getOutcomeMapping(outcome).settlement(
     leased,
     outcome,
-    isChild ? "keep" : retention,
+    isChild ? "keep" : retention(leased.job.name),
   );
   if (settlement === undefined) return undefined;
   const item = {
@@ -202,11 +197,20 @@ export function toSettleItem(
   };
   if (outcome.kind === "done") return withFreedOrderingKey(item, leased, canClaimNextOfKey);
   if (!mayFail(outcome)) return item;
+  return withFailureDetails(item, leased, outcome.error, options);
+}
+
+function withFailureDetails(
+  item: SettleItem,
+  leased: LeasedJob,
+  error: unknown,
+  { retentionMetadata, buildWhenFailedJob }: OutcomeWriteOptions,
+): SettleItem {
   const { whenFailed: job, compensatedBy, debounce } = leased.definition;
-  const history = debounce && retentionMetadata;
+  const history = debounce && retentionMetadata?.(leased.job.name);
   if (job === undefined) return { ...item, facts: history };
   const facts = { ...history, whenFailed: { job, compensates: compensatedBy === job } };
-  return { ...item, facts, followUp: buildWhenFailedJob?.(leased, outcome.error) };
+  return { ...item, facts, followUp: buildWhenFailedJob?.(leased, error) };
 }
 
 /**

@@ -100,7 +100,8 @@ export function createOutcomeRetrier(options: OutcomeRetrierOptions) {
     const canKeepRow =
       outcome.kind === "done" && (isForeignKeyViolation(error) || isQueryCanceled(error));
     if (!canKeepRow) entry.outcome = { kind: "fail", error: outcomeRejectedError(error) };
-    entry.item = toSettleItem(leased, entry.outcome, { ...options, retention: "keep" }) ?? item;
+    entry.item =
+      toSettleItem(leased, entry.outcome, { ...options, retention: () => "keep" }) ?? item;
     splitBatches.push([entry]);
   };
 

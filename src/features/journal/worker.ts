@@ -1,11 +1,11 @@
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
-import { getDoneRetention } from "../../engine/prune/retention.js";
 import { expiredRows, IS_PAST_RETENTION } from "../../engine/prune/sql.js";
 
 /** Enables journal entries for jobs that are deleted on completion, and prunes old entries. */
-export function createJournalHooks({ workerId, tables, settings }: WorkerContext): WorkerFeature {
+export function createJournalHooks(context: WorkerContext): WorkerFeature {
+  const { workerId, tables, settings, retentionPolicy } = context;
   const { keepsJournal, keepJournalMs } = settings.retention;
-  const retentionMetadata = getDoneRetention(settings.retention);
+  const retentionMetadata = retentionPolicy.getHistory;
   if (!keepsJournal) return { settleRules: { retentionMetadata } };
   return {
     settleRules: { journalWorkerId: workerId, retentionMetadata },

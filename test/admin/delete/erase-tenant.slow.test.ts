@@ -246,9 +246,9 @@ test("removes the unconfirmed starts that a crashed worker left behind", async (
     `insert into queue_limits (queue, pending_key_starts) values ('limited', '[{"key": "a"}, {"key": "ab"}]')`,
   );
   await admin.eraseTenant(db, "a");
-  expect(await fixture.rows("select pending_key_starts as starts from queue_limits")).toEqual([
-    { starts: [{ key: "ab" }] },
-  ]);
+  expect(
+    await fixture.rows("select pending_key_starts as starts from queue_limits where queue <> ''"),
+  ).toEqual([{ starts: [{ key: "ab" }] }]);
 });
 
 test("works in batches across pages, and empties an ordering key from the back", async () => {

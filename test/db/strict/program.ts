@@ -40,7 +40,7 @@ const queue = createQueue({
     unique: defineJob({ payload, idempotencyKey: key, keepKey: "while open" }),
     plain: defineJob({ payload, queue: "backlog", startWithin: hour }),
     batched: defineJob({ payload }),
-    retried: defineJob({ payload, backoff: () => 0 }),
+    retried: defineJob({ payload, retention: { failed: hour, cancelled: hour }, backoff: () => 0 }),
     ordered: defineJob({
       payload,
       orderingKey: () => [text, 1],

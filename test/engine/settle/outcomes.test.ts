@@ -10,7 +10,7 @@ function createTestOutcomes(retention: "keep" | 0 = "keep", hasJobs = false) {
   const lost: number[] = [];
   const events: QueueEvent[] = [];
   const outcomes = createOutcomeBuffer({
-    retention,
+    retention: () => retention,
     hasJobs: () => hasJobs,
     hasFreeSlot: () => true,
     onSettled(job, outcome) {

@@ -29,7 +29,9 @@ afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
 const pendingStarts = async (): Promise<unknown> =>
-  (await fixture.rows("select pending_starts from queue_limits"))[0]?.["pending_starts"];
+  (await fixture.rows("select pending_starts from queue_limits where queue <> ''"))[0]?.[
+    "pending_starts"
+  ];
 
 /**
  * Starts a worker whose only slot is busy and that has prefetched a job from the rate-limited

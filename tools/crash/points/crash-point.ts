@@ -228,6 +228,8 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "delete dead workers", by: "worker", statement: /^forget/ },
   { name: "check the storage settings", by: "worker", statement: /^may_set_storage/ },
   { name: "storage settings", by: "worker", statement: /^set_storage/ },
+  // Only the first worker with a given retention stores it.
+  { name: "share the retention", by: "worker", statement: /^(read|store)_retention/ },
   { name: "check for old jobs", by: "worker", statement: /^find_old_jobs/ },
   { name: "expire the keys of deleted jobs", by: "worker", statement: /^expire_deleted_keys/ },
   { name: "prune", by: "worker", statement: /^prune_processed_keys/ },

@@ -1,0 +1,141 @@
+/** Decides how long a worker keeps each job, and warns if other workers disagree (ADR 0017). */
+import type { Executor } from "../../db/executor.js";
+import { FOREVER_MS, readJobRetentionMs } from "../../define/retention.js";
+import type { FailureMetadata } from "../../row/failure-metadata.js";
+import { JOB_OUTCOMES, type JobOutcome } from "../../row/types.js";
+import type { WorkerSetup } from "../context.js";
+import type { DoneRetention } from "../settle/outcome-mapping.js";
+import type { CheckedRetention } from "./retention.js";
+import {
+  type DeclaredPeriods,
+  jobKind,
+  type StoredRetention,
+  shareRetention,
+} from "./stored-retention.js";
+
+export interface RetentionPolicy {
+  /** Stores this worker's periods, and reads those of the others. */
+  readonly refresh: (executor: Executor) => Promise<void>;
+  /** False until a refresh has succeeded. No job may be deleted before that. */
+  readonly isKnown: () => boolean;
+  /** The periods of the jobs that have their own for this outcome, by {@link jobKind}. */
+  readonly getPeriods: (outcome: JobOutcome) => ReadonlyMap<string, number>;
+  /** Whether to delete a job of this name when it completes. */
+  readonly onDone: (name: string) => DoneRetention;
+  /** How long a done job that shares an ordering key with a job of this name stays visible. */
+  readonly getHistory: (name: string) => FailureMetadata;
+}
+
+export function createRetentionPolicy(setup: WorkerSetup): RetentionPolicy {
+  const { tables, jobs, workerId, settings, emit } = setup;
+  const defaults = getDefaultPeriods(settings.retention);
+  const declared = { jobs: getJobPeriods(setup), defaults: new Map(Object.entries(defaults)) };
+  const reported = new Set<string>();
+  let stored: StoredRetention | undefined;
+
+  const getPeriodMs = (outcome: JobOutcome, kind: string): number => {
+    const period = stored?.jobs[kind];
+    if (period === undefined) return defaults[outcome];
+    return period.isMinimum ? Math.max(period.ms, defaults[outcome]) : period.ms;
+  };
+  /** Computed on refresh, since every completion reads it. */
+  let doneMsByName: ReadonlyMap<string, number> = new Map();
+
+  return {
+    async refresh(executor) {
+      // `drainJobs` deletes nothing, since a test may inspect the rows.
+      if (setup.isSingleVersion) return;
+      stored = await shareRetention(executor, tables, declared);
+      doneMsByName = new Map(
+        Object.keys(jobs).map((name) => [name, getPeriodMs("done", jobKind("done", name))]),
+      );
+      for (const advice of describeConflicts(stored, declared)) {
+        if (!reported.has(advice)) emit?.({ type: "retention.differs", workerId, advice });
+        reported.add(advice);
+      }
+    },
+    isKnown: () => stored !== undefined,
+    getPeriods: (outcome) =>
+      new Map(
+        Object.keys(stored?.jobs ?? {})
+          .filter((kind) => kind.startsWith(jobKind(outcome, "")))
+          .map((kind) => [kind, getPeriodMs(outcome, kind)]),
+      ),
+    onDone: (name) => (doneMsByName.get(name) === 0 ? 0 : "keep"),
+    getHistory(name) {
+      const periods = Object.entries(jobs)
+        .filter(
+          ([, job]) =>
+            job.queue === jobs[name]?.queue && (job.debounce ?? job.orderingKey) !== undefined,
+        )
+        .map(
+          ([other, job]) =>
+            readJobRetentionMs(job.retention, "done") ?? doneMsByName.get(other) ?? defaults.done,
+        );
+      const doneMs = Math.min(...periods);
+      return { doneMs, historyMs: settings.retention.keepsJournal ? defaults.journal : doneMs };
+    },
+  };
+}
+
+function getDefaultPeriods(retention: CheckedRetention): Record<JobOutcome | "journal", number> {
+  const { onDone, keepJobsMs, keepsJournal, keepJournalMs } = retention;
+  return {
+    done: onDone === 0 ? 0 : (keepJobsMs.done ?? FOREVER_MS),
+    failed: keepJobsMs.failed ?? FOREVER_MS,
+    cancelled: keepJobsMs.cancelled ?? FOREVER_MS,
+    journal: keepsJournal ? (keepJournalMs ?? FOREVER_MS) : 0,
+  };
+}
+
+/** Includes former names, and jobs that the worker has no handler for. */
+function getJobPeriods({ jobs, names }: WorkerSetup): DeclaredPeriods {
+  const periods = new Map<string, number | null>();
+  for (const [name, { retention }] of Object.entries(jobs))
+    for (const outcome of JOB_OUTCOMES) {
+      const ms = readJobRetentionMs(retention, outcome) ?? null;
+      if (ms !== null || names.includes(name)) periods.set(jobKind(outcome, name), ms);
+    }
+  return periods;
+}
+
+function describeConflicts(
+  stored: StoredRetention,
+  declared: Readonly<Record<keyof StoredRetention, DeclaredPeriods>>,
+): readonly string[] {
+  const describe = (group: keyof StoredRetention, consequence: string): readonly string[] => {
+    const shorter = [...declared[group]].flatMap(([key, ms]) => {
+      const longestMs = stored[group][key]?.ms ?? 0;
+      if (ms === null || ms >= longestMs) return [];
+      return `${key}: ${formatPeriod(ms)} instead of ${formatPeriod(longestMs)}`;
+    });
+    if (shorter.length === 0) return [];
+    return [
+      `This worker's retention is shorter than that of another worker or drain in the past day (${shorter.join("; ")}). ${consequence}`,
+    ];
+  };
+  return [
+    ...describe(
+      "defaults",
+      "It will delete history that the other keeps. Give all of them the same retention, or set it in the job's definition. Ignore this if you have just shortened it.",
+    ),
+    ...describe(
+      "jobs",
+      "The longer period applies until no worker has had it in the job's definition for a day.",
+    ),
+  ];
+}
+
+const UNITS = [
+  ["d", 86_400_000],
+  ["h", 3_600_000],
+  ["min", 60_000],
+  ["s", 1_000],
+] as const;
+
+function formatPeriod(ms: number): string {
+  if (ms === 0) return "none";
+  if (ms === FOREVER_MS) return "forever";
+  const [unit, unitMs] = UNITS.find(([, size]) => ms % size === 0) ?? ["ms", 1];
+  return `${ms / unitMs} ${unit}`;
+}
