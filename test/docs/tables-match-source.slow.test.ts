@@ -187,6 +187,17 @@ interface DocumentedEvent {
   readonly fields: string[];
 }
 
+function parseActionEvent(): DocumentedEvent {
+  const fields = parse("src/base/action-event.ts")
+    .statements.filter(ts.isInterfaceDeclaration)
+    .flatMap(({ members }) => members.map((field) => field.name?.getText() ?? ""));
+  return {
+    type: "admin.action",
+    group: "none",
+    fields: fields.filter((field) => field !== "type").sort(),
+  };
+}
+
 /** Parses the `QueueEvent` union into each event's type, base group and additional fields. */
 function parseEventTypes(): readonly DocumentedEvent[] {
   const groups: Readonly<Record<string, string>> = {
@@ -216,6 +227,7 @@ function parseEventTypes(): readonly DocumentedEvent[] {
       if (!ts.isTypeAliasDeclaration(node) || node.name.text !== name) return;
       for (const member of ts.isUnionTypeNode(node.type) ? node.type.types : [])
         if (member.getText() === "SchedulerEvent") readUnion("SchedulerEvent");
+        else if (member.getText() === "AdminActionEvent") found.push(parseActionEvent());
         else read(member);
     });
   readUnion("QueueEvent");
