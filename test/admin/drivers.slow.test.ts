@@ -101,7 +101,6 @@ test.each(DATABASES)(
 
     for (const time of [{ delay: { hours: 1 } }, { runAt: at }])
       expect(await db.transaction((tx) => admin.reschedule(tx, id, time))).toBe("rescheduled");
-    const payload = (await admin.getJob(db, id))?.payload as never;
     for (const changes of [{ priority: 5 }, { payload }])
       expect(await db.transaction((tx) => admin.updateJob(tx, id, changes))).toBe("updated");
 

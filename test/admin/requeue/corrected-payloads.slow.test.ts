@@ -129,6 +129,23 @@ test.for([
   expect(await admin.requeue(db, id, { payload: GOOD })).toBe("requeued");
 });
 
+test("0.5.0 runs an updated job, and takes its original request as a duplicate", async () => {
+  const release = await importRelease("0.5.0");
+  const old = release.queue.createQueue({
+    jobs: { bill: release.queue.defineJob({ payload, idempotencyKey: byId }) },
+  });
+  const { id } = await old.enqueueNow(db, "bill", BAD);
+  await admin.updateJob(db, id, { payload: GOOD, priority: 0 });
+  expect(await old.enqueueNow(db, "bill", BAD)).toMatchObject({ id, created: false });
+  const seen: unknown[] = [];
+  await release.testing.drainJobs({
+    queue: old,
+    db,
+    handlers: { bill: (job) => void seen.push(job.payload) },
+  });
+  expect(seen).toEqual([GOOD]);
+});
+
 test("keeps a key that was passed to the enqueue", async () => {
   const { id } = await queue.enqueueNow(db, "invoice", BAD, { idempotencyKey: "request" });
   await admin.cancel(db, id);
