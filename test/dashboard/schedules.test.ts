@@ -158,7 +158,8 @@ test.each(["plain", "report ada"])(
     const button = fieldsOf((await browser.get("/schedules")).body, `Run now: ${label}`);
     const confirmation = await browser.post("/schedules", { ...button, action: "run-schedule" });
     expect(await storedJobs()).toEqual([]);
-    const fields = fieldsOf(confirmation.body, 'name="confirmed"');
+    // Without the form's token, only the schedule's row can recognize a repeat.
+    const { once: _, ...fields } = fieldsOf(confirmation.body, 'name="confirmed"');
     // Each submission reaches another instance of the app.
     const submit = () =>
       browse(fixture, options).post("/schedules", { ...fields, confirmed: "yes" });
