@@ -51,6 +51,22 @@ test("the job list shows each job's tenant, but no other context fields", async 
   expect((await browse(fixture).get("/jobs?status=queued")).text).not.toContain("Tenant");
 });
 
+test("the search finds jobs by their tenant, limit key or tag value, but not by their context", async () => {
+  for (const org of ["acme", "acme2"]) {
+    const context = { org, token: "secret" };
+    await queue.enqueueNow(fixture.db, "tagged", undefined, { context });
+    await queue.enqueueNow(fixture.db, "plain", undefined, { context });
+    await queue.enqueueNow(fixture.db, "plain", undefined, { context, idempotencyKey: "7" });
+  }
+  const count = async (text: string, options = {}) =>
+    (await browse(fixture, options).get(`/search?q=${text}`)).body.split('<tr id="job-').length - 1;
+  expect(await count("acme", { queue })).toBe(3);
+  expect(await count("secret", { queue })).toBe(0);
+  await fixture.rows(`insert into queue_jobs (queue, name, payload, tags, fair_key)
+    values ('default', 'plain', 'null', '{"customer":"ada"}', null), ('default', 'plain', 'null', null, 'ada')`);
+  expect(await count("ada")).toBe(2);
+});
+
 test("a limit key links to a paginated job list whose bulk actions affect only that key", async () => {
   await fixture.rows(keyAtLimitSql(" a&b", 51));
   await fixture.rows(

@@ -94,3 +94,32 @@ export async function insertFinished(
   );
   return rows.map(({ id }) => id);
 }
+
+/** Resolves a link on the page at `path` to a path below {@link BASE_PATH}. */
+export function resolveLink(path: string, href: string): string {
+  const { pathname, search } = new URL(href.replaceAll("&amp;", "&"), ORIGIN + BASE_PATH + path);
+  return pathname.slice(BASE_PATH.length) + search;
+}
+
+/** Loads every page that links lead to, by path. */
+export async function crawl(
+  browser: Browser,
+  ...starts: string[]
+): Promise<Map<string, PageResponse>> {
+  const paths = new Set(["/", ...starts]);
+  const pages = new Map<string, PageResponse>();
+  for (const path of paths) {
+    const page = await browser.get(path);
+    pages.set(path, page);
+    for (const [, href = ""] of page.body.matchAll(/<a [^>]*href="([^"]*)"/g))
+      paths.add(resolveLink(path, href));
+  }
+  return pages;
+}
+
+/** The hidden fields of the first form that contains `text`. */
+export function hiddenFields({ body }: PageResponse, text: string): Record<string, string> {
+  const form = body.match(/<form.*?<\/form>/gs)?.find((each) => each.includes(text)) ?? "";
+  const fields = [...form.matchAll(/type="hidden" name="(\w+)" value="([^"]*)"/g)];
+  return Object.fromEntries(fields.map((match) => match.slice(1)));
+}

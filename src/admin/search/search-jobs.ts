@@ -28,6 +28,7 @@ import {
   MAX_RESULTS,
   ORDERING_INDEXES,
   SCAN_FOR_KEY,
+  SCAN_FOR_VALUE,
   SEARCH_INDEX,
 } from "./sql.js";
 
@@ -100,6 +101,7 @@ export async function searchJobs(
   const tag = text.includes("=") ? text.trim() : `tenant=${text.trim()}`;
   const tagged = await findTag(context, tag);
   const all = [...found.filter((job) => id.includes(job.id)), ...found, ...tagged];
+  if (all.length + pruned.length === 0) all.push(...(await scanForValue(context, text.trim())));
   const jobs = all.filter((job, index) => all.findIndex((each) => each.id === job.id) === index);
   return {
     jobs: jobs.slice(0, MAX_RESULTS),
@@ -212,6 +214,12 @@ async function scanForKey(
   };
   const rows = await executor.run(SCAN_FOR_KEY(tables, values));
   return rows.map(({ found }) => JSON.parse(String(found)));
+}
+
+async function scanForValue(context: SearchContext, text: string): Promise<readonly TaggedJob[]> {
+  const rows = await context.executor.run(SCAN_FOR_VALUE(context.tables, { text }));
+  const ids = rows.map(({ found }) => Number(found));
+  return getJobs(context, ids);
 }
 
 /** Accepts "#7" too, since pages display ids that way. Empty if the text is not an id. */

@@ -165,6 +165,22 @@ export const SCAN_FOR_KEY = statement(
   ),
 );
 
+/** Finds recent and failed jobs with `$text` as their limit key, or as the value of any tag. */
+export const SCAN_FOR_VALUE = statement(
+  "scan_for_value",
+  withoutJit(
+    `
+    select id::text as found from (
+      (select id, tags, fair_key from {jobs} order by id desc limit 10000)
+      union all
+      (select id, tags, fair_key from {jobs} where ${isFinished()} and ${hasOutcome("failed")} order by finished_at desc, id desc limit 5000)
+    ) as scanned
+    where fair_key = $text::text or jsonb_path_query_array(tags, '$.*') @> to_jsonb($text::text)
+    group by id order by id desc limit ${MAX_RESULTS} + 1`,
+    "found",
+  ),
+);
+
 export const FIND_RECORDS_BY_ID = statementByShape<Exclude<KeyTable, "jobs">>(
   (table) => `find_${table}_by_id`,
   (table) => `

@@ -1,0 +1,183 @@
+/** Bulk actions of the dashboard, and their counterparts in the CLI and the API. */
+import process from "node:process";
+import { PassThrough } from "node:stream";
+import { sql } from "drizzle-orm";
+import { createAdmin } from "drizzle-queue/admin";
+import { afterAll, afterEach, beforeEach, expect, onTestFinished, test, vi } from "vitest";
+import { roleGrantsSql } from "../../src/db/roles.js";
+import { runInProcess } from "../cli/in-process.js";
+import { openFixture } from "../support/fixture.js";
+import { insertMixedJobs } from "../support/mixed-jobs.js";
+import { browse, hiddenFields, queue } from "./fixture.js";
+
+const fixture = await openFixture();
+const browser = browse(fixture);
+const readRows = () =>
+  fixture.rows<{ kind: string; version: string }>(
+    "select payload as kind, xmin::text as version from queue_jobs order by id",
+  );
+let versions: readonly string[];
+const remember = async () => {
+  versions = (await readRows()).map(({ version }) => version);
+};
+const listChanged = async () =>
+  (await readRows())
+    .flatMap(({ kind, version }) => (versions.includes(version) ? [] : kind))
+    .join(" ");
+
+beforeEach(async () => {
+  await insertMixedJobs(fixture);
+  await remember();
+});
+afterEach(() => fixture.clear());
+afterAll(() => fixture.close());
+
+async function preview(query: string, action: string) {
+  const path = `/jobs?${query}`;
+  const page = await browser.post(path, {
+    ...hiddenFields(await browser.get(path), `"${action}"`),
+    action,
+  });
+  const confirm = (more = {}, client = browser) =>
+    client.post(path, { ...hiddenFields(page, "confirmed"), confirmed: "yes", ...more });
+  return { text: page.text, confirm };
+}
+
+const READY = "due dueRetry retry stepRetry blocked";
+const QUEUED = "due dueRetry retry stepRetry retryAndSleep sleeping delayed blocked";
+const OUTAGE = "since=2020-01-01+02:00&until=2020-01-01+02:40";
+const INCLUDE = { includeScheduled: "on" };
+
+test.for<[string, string, object, string, string]>([
+  ["run-now:all", "status=queued", {}, "8 jobs selected, of which 3 are", READY],
+  ["run-now:all", "status=queued", INCLUDE, "affects 5 jobs", QUEUED],
+  [
+    "run-now:all",
+    "retrying=true",
+    {},
+    "4 jobs selected, of which 1 is",
+    "dueRetry retry stepRetry",
+  ],
+  ["cancel:shown", "status=queued", {}, "of which 3 are", READY],
+  ["requeue:all", "status=cancelled", {}, "of which 1 is", "cancelled"],
+  ["requeue:all", "status=cancelled", INCLUDE, "keep their time", "cancelled cancelledDelayed"],
+  ["requeue:all", OUTAGE, {}, "until 2020-01-01 02:40:00 UTC", "failedFirst failedLast"],
+  ["requeue:alike", OUTAGE, {}, "2 jobs selected", "failedFirst failedLast"],
+])(
+  "%s on %s with %j changes only what it has shown",
+  async ([action, query, more, shown, changed]) => {
+    const { text, confirm } = await preview(query, action);
+    expect([text, await listChanged()]).toEqual([expect.stringContaining(shown), ""]);
+    await insertMixedJobs(fixture, {}, ["retry", "delayed", "failedFirst", "cancelled"]);
+    await remember();
+    await confirm(more);
+    expect(await listChanged()).toBe(changed);
+  },
+);
+
+test.for([
+  ["run-now:all", "retrying=true", "retry", "waits_for = 'sleep'"],
+  ["run-now:all", "status=queued", "sleeping", "started_at = now()"],
+  ["requeue:all", "status=failed", "failedFirst", "finished_at = now()"],
+] as const)(
+  "%s on %s leaves a job alone that moved on after the count",
+  async ([action, query, kind, change]) => {
+    const { confirm } = await preview(query, action);
+    await fixture.rows(`update queue_jobs set ${change} where payload = '"${kind}"'`);
+    await remember();
+    expect((await confirm(INCLUDE)).text).toContain("1 left alone: changed since");
+    expect((await listChanged()).split(" ")).not.toContain(kind);
+  },
+);
+
+test("of simultaneous submissions to several dashboards, one acts", async () => {
+  const { confirm } = await preview("status=queued", "run-now:all");
+  const pages = await Promise.all([1, 2, 3].map(() => confirm({}, browse(fixture))));
+  expect(pages.filter(({ text }) => text.includes("already submitted"))).toHaveLength(2);
+  expect(await listChanged()).toBe(READY);
+});
+
+test("old receipts are deleted, and their forms refused", async () => {
+  await fixture.rows(
+    "insert into queue_messages (name, key, value, idempotency_key) values ('', '', 'null', '2020-01-01_a'), ('paid', '', 'null', '2020')",
+  );
+  const { confirm } = await preview("status=failed", "requeue:all");
+  expect((await confirm({ once: "2020-01-01_a" })).text).toContain("days old");
+  expect((await confirm({ preview: "1_.._" })).text).toContain("damaged");
+  expect((await confirm()).text).toMatch(/^4 requeued/);
+  expect(
+    await fixture.rows("select name from queue_messages where idempotency_key like '2020%'"),
+  ).toEqual([{ name: "paid" }]);
+});
+
+test.for([
+  ["the app role acts once", "queue_journal", "already submitted"],
+  ["a role that may not write receipts can still act", "queue_messages", "already queued"],
+] as const)("%s", async ([, revoked, second]) => {
+  const { confirm } = await preview("status=failed", "requeue:all");
+  const role = `${fixture.name}_app`;
+  await fixture.db.transaction(async (db) => {
+    for (const text of [
+      `create role ${role}`,
+      roleGrantsSql(queue.tables, "app", role),
+      `revoke all on ${revoked} from ${role}`,
+      `set local role ${role}`,
+    ])
+      await db.execute(sql.raw(text));
+    expect((await confirm({}, browse(fixture, { db }))).text).toMatch(/^4 requeued/);
+    expect((await confirm({}, browse(fixture, { db }))).text).toContain(second);
+  });
+  await fixture.rows(`drop owned by ${role}; drop role ${role}`);
+});
+
+test("runNowMany with skipScheduled checks each job as it changes it", async () => {
+  const admin = createAdmin({ queue });
+  const ids = await admin.listJobIds(fixture.db, { status: "queued" });
+  expect(await admin.runNowMany(fixture.db, ids, { skipScheduled: true })).toHaveLength(5);
+  expect(await listChanged()).toBe(READY);
+});
+
+test.each([
+  ["run-now --retrying", "dueRetry retry stepRetry", "left alone"],
+  ["cancel --retrying --include-scheduled", "dueRetry retry stepRetry retryAndSleep", "cancelled"],
+  ["cancel --name report --skip-scheduled", READY, "left alone"],
+  ["run-now --name report", QUEUED, "Those were included"],
+  ["run-now --name report --dry-run", "", "8 jobs selected, of which 3 are"],
+  [
+    "requeue --since 2020-01-01T03:00+01:00 --until 2020-01-01T02:40",
+    "failedFirst failedLast",
+    "requeued",
+  ],
+  ["delete --queue default --since 2020-01-01T02:50", "", "--status cancelled"],
+  ["requeue --since 2020-01-01T02:50", "", "--status cancelled"],
+  ["cancel --queue default --ordering-key ada --retrying", "", "can only be combined"],
+])("in a script, %s changes [%s]", async (command, changed, text) => {
+  const { output, errors } = await runInProcess(command.split(" "), fixture.url);
+  expect([output + errors, await listChanged()]).toEqual([expect.stringContaining(text), changed]);
+});
+
+test.each([
+  ["y", QUEUED],
+  ["n y", READY],
+  ["n n", ""],
+])("on a terminal, the answers %j to run-now change [%s]", async (answers, changed) => {
+  const replies = answers.split(" ");
+  const input = Object.assign(new PassThrough(), { isTTY: true });
+  input.on("newListener", (event) => {
+    if (event === "data") setImmediate(() => input.write(`${replies.shift()}\n`));
+  });
+  const stdin = vi.spyOn(process, "stdin", "get").mockReturnValue(input as never);
+  onTestFinished(() => stdin.mockRestore());
+  for (const stream of [process.stdout, process.stderr]) {
+    const { isTTY } = stream;
+    stream.isTTY = true;
+    onTestFinished(() => {
+      stream.isTTY = isTTY;
+    });
+  }
+  const { errors } = await runInProcess(["run-now", "--name", "report"], fixture.url);
+  expect([errors, await listChanged()]).toEqual([
+    expect.stringContaining("of which 3 are"),
+    changed,
+  ]);
+});
