@@ -22,7 +22,10 @@ try {
 // flushed. After a worker has stopped, the app gets a moment for its own cleanup.
 const [, , command = ""] = process.argv;
 const isServing = ["studio", "dev"].includes(command) && process.exitCode === 0;
-if (["init", "check", "studio", "dev", "worker", "requeue"].includes(command) && !isServing)
+if (
+  ["init", "check", "studio", "dev", "worker", "requeue", "update"].includes(command) &&
+  !isServing
+)
   process.stdout.write("", () =>
     process.stderr.write("", () =>
       setTimeout(() => process.exit(), command === "worker" ? 1_000 : 0).unref(),
