@@ -229,7 +229,7 @@ export async function previewBulkAction(
   const { db, tables, query } = request;
   const [action = "", scope] = String(form.get("action")).split(":");
   const isBulk = BULK_ACTIONS.has(action) && (scope !== undefined || route.page === "jobs");
-  if (!isBulk || form.has("preview") || form.has("confirmed")) return undefined;
+  if (!isBulk || ["preview", "confirmed"].some((field) => form.has(field))) return undefined;
   const { ids } = await selectJobs(request, form, scope);
   const filter = getScopeFilter(query, form, scope);
   if (ids.length === 0 && filter === undefined) return undefined;
