@@ -1,9 +1,12 @@
 /** Decides how long a worker keeps each job, and warns if other workers disagree (ADR 0017). */
+
+import type { Emit } from "../../base/events.js";
 import type { Executor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { JobMap } from "../../define/job-definition.js";
 import { FOREVER_MS, readJobRetentionMs } from "../../define/retention.js";
 import type { FailureMetadata } from "../../row/failure-metadata.js";
 import { JOB_OUTCOMES, type JobOutcome } from "../../row/types.js";
-import type { WorkerSetup } from "../context.js";
 import type { DoneRetention } from "../settle/outcome-mapping.js";
 import type { CheckedRetention } from "./retention.js";
 import {
@@ -26,7 +29,18 @@ export interface RetentionPolicy {
   readonly getHistory: (name: string) => FailureMetadata;
 }
 
-export function createRetentionPolicy(setup: WorkerSetup): RetentionPolicy {
+/** The part of a worker's setup that the policy needs. */
+interface PolicySetup {
+  readonly workerId: string;
+  readonly tables: TableNames;
+  readonly jobs: JobMap;
+  readonly names: readonly string[];
+  readonly settings: { readonly retention: CheckedRetention };
+  readonly isSingleVersion: boolean;
+  readonly emit: Emit;
+}
+
+export function createRetentionPolicy(setup: PolicySetup): RetentionPolicy {
   const { tables, jobs, workerId, settings, emit } = setup;
   const defaults = getDefaultPeriods(settings.retention);
   const declared = { jobs: getJobPeriods(setup), defaults: new Map(Object.entries(defaults)) };
@@ -89,7 +103,7 @@ function getDefaultPeriods(retention: CheckedRetention): Record<JobOutcome | "jo
 }
 
 /** Includes former names, and jobs that the worker has no handler for. */
-function getJobPeriods({ jobs, names }: WorkerSetup): DeclaredPeriods {
+function getJobPeriods({ jobs, names }: PolicySetup): DeclaredPeriods {
   const periods = new Map<string, number | null>();
   for (const [name, { retention }] of Object.entries(jobs))
     for (const outcome of JOB_OUTCOMES) {
