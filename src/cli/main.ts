@@ -20,12 +20,19 @@ try {
 
 // The app's modules may leave timers or connections open, so exit explicitly once the output is
 // flushed. After a worker has stopped, the app gets a moment for its own cleanup.
+const APP_COMMANDS: readonly string[] = [
+  "init",
+  "check",
+  "studio",
+  "dev",
+  "worker",
+  "requeue",
+  "update",
+  "run-schedule",
+];
 const [, , command = ""] = process.argv;
 const isServing = ["studio", "dev"].includes(command) && process.exitCode === 0;
-if (
-  ["init", "check", "studio", "dev", "worker", "requeue", "update"].includes(command) &&
-  !isServing
-)
+if (APP_COMMANDS.includes(command) && !isServing)
   process.stdout.write("", () =>
     process.stderr.write("", () =>
       setTimeout(() => process.exit(), command === "worker" ? 1_000 : 0).unref(),
