@@ -71,7 +71,9 @@ function toDatabaseOptions(
     hasVariableFlag: variable !== undefined,
     isReadOnly: isReadOnly === true || values["read-only"] === true,
     importsApp:
-      name === "check" || correctsPayload || (name === "studio" && positionals.length > 0),
+      ["check", "run-schedule"].includes(name) ||
+      correctsPayload ||
+      (name === "studio" && positionals.length > 0),
   };
 }
 
