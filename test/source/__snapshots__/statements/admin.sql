@@ -317,7 +317,8 @@ with target as materialized (
   where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
 ),
 erased_jobs as (
-  select queue,
+  select id,
+  queue,
   name,
   ordering_key,
   parent_id,
@@ -387,6 +388,10 @@ select json_build_object(
   'output',
   (select count(*) from erased_output)
 )::text as counts,
+(
+  select string_agg(id::text, ',')
+  from (select id from erased_jobs union select id from erased_journal) as erased
+) as erased,
 (select string_agg(id::text, ',') from target where $owns_jobs::boolean and is_running) as running,
 0 as notified
 
@@ -547,12 +552,115 @@ from (
             ) = $errorHash::bigint
           )
         )
+        and (
+          $retrying::boolean is null
+          or (
+            status = 'queued'
+            and blockers = 0
+            and coalesce(
+              waits_for = 'retry',
+              attempts > 0
+              and last_error is not null
+              and not case
+              when not (
+                available_at >= '2110-01-01 00:00+00'
+                and available_at < '2640-01-01 00:00+00'
+                and available_at is distinct from unshifted_at
+              ) then available_at
+              when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+              when lease_version > 0
+              and available_at - case
+              when available_at < '2310-01-01 00:00+00' then case
+              when lease_version > 0
+              or parent_id is not null
+              or unshifted_at is not null then interval '876576 hours'
+              else '0' end
+              when available_at < '2440-01-01 00:00+00'
+              and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+              when available_at >= '2510-01-01 00:00+00'
+              and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+              when parent_id is not null then interval '876576 hours'
+              else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+              else available_at - case
+              when available_at < '2310-01-01 00:00+00' then case
+              when lease_version > 0
+              or parent_id is not null
+              or unshifted_at is not null then interval '876576 hours'
+              else '0' end
+              when available_at < '2440-01-01 00:00+00'
+              and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+              when available_at >= '2510-01-01 00:00+00'
+              and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+              when parent_id is not null then interval '876576 hours'
+              else '0' end end <= statement_timestamp()
+            )
+          ) = $retrying::boolean
+        )
+        and (
+          coalesce($since::text, $until::text) is null
+          or coalesce(finished_at, case when status = 'running' then started_at end, available_at) between coalesce($since::text::timestamptz, '-infinity')
+          and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+        )
+        and (
+          $phase::text is null
+          or case
+          when finished_at is null
+          and blockers = 1 then $phase::text = 'blocked'
+          when status = 'queued'
+          or status = 'running' then case
+          when lease_until <= statement_timestamp() then 'lost'
+          when lease_until > statement_timestamp() then 'running'
+          when case
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end <= statement_timestamp() then 'due'
+          else 'scheduled' end = case $phase::text
+          when 'leased' then 'running'
+          when 'unreadable' then case
+          when (
+            last_error like 'STORED_PAYLOAD_INVALID%'
+            and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+          ) then 'due' end
+          else $phase::text end end
+        )
       ) as job
     ) as found
     group by status
   ) as counted
 ) as uncompiled
 limit 1000000
+
+-- delete_form_receipts
+delete from {messages}
+where name = '' and (idempotency_key = $key::text or idempotency_key < $before::text)
 
 -- delete_jobs
 with item as materialized (
@@ -1109,6 +1217,16 @@ coalesce(
 ) as verdict
 from item
 
+-- delete_schedule
+delete from {schedules}
+where name = $name::text
+returning name
+
+-- delete_user_schedule
+delete from {userSchedules}
+where name = any($names::text::text[]) and key = $key::text
+returning id
+
 -- erase_jobs_of_tenant_and_output
 with target as materialized (
   select *,
@@ -1133,7 +1251,8 @@ with target as materialized (
 erased_jobs as (
   delete from {jobs}
   where id = any(array(select id from target where is_erased))
-  returning queue,
+  returning id,
+  queue,
   name,
   ordering_key,
   parent_id,
@@ -1212,6 +1331,10 @@ select json_build_object(
   'output',
   (select count(*) from erased_output)
 )::text as counts,
+(
+  select string_agg(id::text, ',')
+  from (select id from erased_jobs union select id from erased_journal) as erased
+) as erased,
 (select string_agg(id::text, ',') from target where $owns_jobs::boolean and is_running) as running,
 (
   select count(pg_notify('{channel}', worker.id))
@@ -1886,21 +2009,40 @@ select coalesce(
       where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
     ) as job
   ),
-  max(used_by)
+  greatest(
+    coalesce(
+      (
+        select max(used_by)
+        from (
+          select job_id as used_by, name
+          from {processedKeys}
+          where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
+        ) as pruned
+        where (select id from {jobs} where id = pruned.used_by limit 1) is null
+      ),
+      (
+        select max(used_by)
+        from (
+          select job_id as used_by, name
+          from {processedKeys}
+          where expires_at <= statement_timestamp() + interval '24 hours'
+          and name = any($scope::text::text[])
+          and (idempotency_key = $key::text or pg_catalog.starts_with(idempotency_key, ($key::text) || ' freed ')) offset 0
+        ) as pruned
+        where (select id from {jobs} where id = pruned.used_by limit 1) is null
+      )
+    ),
+    (
+      select max(used_by)
+      from (
+        select id as used_by, name
+        from {journal}
+        where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
+      ) as pruned
+      where (select id from {jobs} where id = pruned.used_by limit 1) is null
+    )
+  )
 )::text as id
-from (
-  (
-    select job_id as used_by, name
-    from {processedKeys}
-    where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
-  )
-  union (
-    select id as used_by, name
-    from {journal}
-    where name = any($scope::text::text[]) and idempotency_key = $key::text offset 0
-  )
-) as pruned
-where (select id from {jobs} where id = pruned.used_by limit 1) is null
 
 -- find_processedKeys_by_id
 select to_json(found)::text as found
@@ -2099,6 +2241,105 @@ from (
           ) = $errorHash::bigint
         )
       )
+      and (
+        $retrying::boolean is null
+        or (
+          status = 'queued'
+          and blockers = 0
+          and coalesce(
+            waits_for = 'retry',
+            attempts > 0
+            and last_error is not null
+            and not case
+            when not (
+              available_at >= '2110-01-01 00:00+00'
+              and available_at < '2640-01-01 00:00+00'
+              and available_at is distinct from unshifted_at
+            ) then available_at
+            when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+            when lease_version > 0
+            and available_at - case
+            when available_at < '2310-01-01 00:00+00' then case
+            when lease_version > 0
+            or parent_id is not null
+            or unshifted_at is not null then interval '876576 hours'
+            else '0' end
+            when available_at < '2440-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+            when available_at >= '2510-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+            when parent_id is not null then interval '876576 hours'
+            else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+            else available_at - case
+            when available_at < '2310-01-01 00:00+00' then case
+            when lease_version > 0
+            or parent_id is not null
+            or unshifted_at is not null then interval '876576 hours'
+            else '0' end
+            when available_at < '2440-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+            when available_at >= '2510-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+            when parent_id is not null then interval '876576 hours'
+            else '0' end end <= statement_timestamp()
+          )
+        ) = $retrying::boolean
+      )
+      and (
+        coalesce($since::text, $until::text) is null
+        or coalesce(finished_at, case when status = 'running' then started_at end, available_at) between coalesce($since::text::timestamptz, '-infinity')
+        and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+      )
+      and (
+        $phase::text is null
+        or case
+        when finished_at is null
+        and blockers = 1 then $phase::text = 'blocked'
+        when status = 'queued'
+        or status = 'running' then case
+        when lease_until <= statement_timestamp() then 'lost'
+        when lease_until > statement_timestamp() then 'running'
+        when case
+        when not (
+          available_at >= '2110-01-01 00:00+00'
+          and available_at < '2640-01-01 00:00+00'
+          and available_at is distinct from unshifted_at
+        ) then available_at
+        when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+        when lease_version > 0
+        and available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+        else available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end end <= statement_timestamp() then 'due'
+        else 'scheduled' end = case $phase::text
+        when 'leased' then 'running'
+        when 'unreadable' then case
+        when (
+          last_error like 'STORED_PAYLOAD_INVALID%'
+          and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+        ) then 'due' end
+        else $phase::text end end
+      )
     ) as job
   ) as found
 ) as uncompiled
@@ -2231,6 +2472,105 @@ from (
                       0
                     ) = $errorHash::bigint
                   )
+                )
+                and (
+                  $retrying::boolean is null
+                  or (
+                    status = 'queued'
+                    and blockers = 0
+                    and coalesce(
+                      waits_for = 'retry',
+                      attempts > 0
+                      and last_error is not null
+                      and not case
+                      when not (
+                        available_at >= '2110-01-01 00:00+00'
+                        and available_at < '2640-01-01 00:00+00'
+                        and available_at is distinct from unshifted_at
+                      ) then available_at
+                      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+                      when lease_version > 0
+                      and available_at - case
+                      when available_at < '2310-01-01 00:00+00' then case
+                      when lease_version > 0
+                      or parent_id is not null
+                      or unshifted_at is not null then interval '876576 hours'
+                      else '0' end
+                      when available_at < '2440-01-01 00:00+00'
+                      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+                      when available_at >= '2510-01-01 00:00+00'
+                      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+                      when parent_id is not null then interval '876576 hours'
+                      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+                      else available_at - case
+                      when available_at < '2310-01-01 00:00+00' then case
+                      when lease_version > 0
+                      or parent_id is not null
+                      or unshifted_at is not null then interval '876576 hours'
+                      else '0' end
+                      when available_at < '2440-01-01 00:00+00'
+                      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+                      when available_at >= '2510-01-01 00:00+00'
+                      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+                      when parent_id is not null then interval '876576 hours'
+                      else '0' end end <= statement_timestamp()
+                    )
+                  ) = $retrying::boolean
+                )
+                and (
+                  coalesce($since::text, $until::text) is null
+                  or coalesce(finished_at, case when status = 'running' then started_at end, available_at) between coalesce($since::text::timestamptz, '-infinity')
+                  and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+                )
+                and (
+                  $phase::text is null
+                  or case
+                  when finished_at is null
+                  and blockers = 1 then $phase::text = 'blocked'
+                  when status = 'queued'
+                  or status = 'running' then case
+                  when lease_until <= statement_timestamp() then 'lost'
+                  when lease_until > statement_timestamp() then 'running'
+                  when case
+                  when not (
+                    available_at >= '2110-01-01 00:00+00'
+                    and available_at < '2640-01-01 00:00+00'
+                    and available_at is distinct from unshifted_at
+                  ) then available_at
+                  when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+                  when lease_version > 0
+                  and available_at - case
+                  when available_at < '2310-01-01 00:00+00' then case
+                  when lease_version > 0
+                  or parent_id is not null
+                  or unshifted_at is not null then interval '876576 hours'
+                  else '0' end
+                  when available_at < '2440-01-01 00:00+00'
+                  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+                  when available_at >= '2510-01-01 00:00+00'
+                  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+                  when parent_id is not null then interval '876576 hours'
+                  else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+                  else available_at - case
+                  when available_at < '2310-01-01 00:00+00' then case
+                  when lease_version > 0
+                  or parent_id is not null
+                  or unshifted_at is not null then interval '876576 hours'
+                  else '0' end
+                  when available_at < '2440-01-01 00:00+00'
+                  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+                  when available_at >= '2510-01-01 00:00+00'
+                  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+                  when parent_id is not null then interval '876576 hours'
+                  else '0' end end <= statement_timestamp() then 'due'
+                  else 'scheduled' end = case $phase::text
+                  when 'leased' then 'running'
+                  when 'unreadable' then case
+                  when (
+                    last_error like 'STORED_PAYLOAD_INVALID%'
+                    and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+                  ) then 'due' end
+                  else $phase::text end end
                 )
               ) as job
               order by id desc
@@ -2801,6 +3141,12 @@ from (
   limit 2000
 ) as page
 
+-- find_unfinished_follow_up
+select id::text as id, name
+from {jobs}
+where finished_at is null and name = any($names::text::text[]) and payload ->> 'id' = any($ids::text::text[])
+limit 1
+
 -- get_found_jobs
 select to_json(row)::text as job
 from (
@@ -3083,6 +3429,12 @@ or exists (
 ) end as is_outdated
 from {jobs} as job
 where id = $id::bigint
+
+-- insert_form_receipt
+insert into {messages} (name, key, value, idempotency_key, delivered_at)
+values ('', '', 'null', $key::text, statement_timestamp())
+on conflict do nothing
+returning true as inserted
 
 -- job_circumstances
 select null::text as job
@@ -3424,37 +3776,6 @@ limit 1000000
 select coalesce(max(id), 0)::text as id
 from {jobs}
 
--- list_ended_job_ids
-select string_agg(id::text, ',' order by id) as ids
-from (
-  select id
-  from {jobs}
-  where finished_at is not null
-  and outcome = $status::text
-  and status = $status::text
-  and ($name::text is null or name = $name::text)
-  and (
-    $errorHash::bigint is null
-    or hashtextextended(
-      left(
-        regexp_replace(
-          split_part(coalesce(last_error, ''), ' (in step "', 1),
-          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
-          '',
-          'g'
-        ),
-        200
-      ) || case
-      when last_error like '%status%'
-      or last_error like '%code%'
-      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
-      else '' end,
-      0
-    ) = $errorHash::bigint
-  )
-  and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
-) as job
-
 -- list_ended_jobs
 select null::text as job, null::text as last
 from (select generate_series(1, 1000000000000000) where (select false)) as nothing
@@ -3576,6 +3897,105 @@ from (
     ) as scanned
     where status = $status::text
     and ($name::text is null or name = $name::text)
+    and (
+      $retrying::boolean is null
+      or (
+        status = 'queued'
+        and blockers = 0
+        and coalesce(
+          waits_for = 'retry',
+          attempts > 0
+          and last_error is not null
+          and not case
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end <= statement_timestamp()
+        )
+      ) = $retrying::boolean
+    )
+    and (
+      coalesce($since::text, $until::text) is null
+      or coalesce(finished_at, case when status = 'running' then started_at end, available_at) between coalesce($since::text::timestamptz, '-infinity')
+      and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+    )
+    and (
+      $phase::text is null
+      or case
+      when finished_at is null
+      and blockers = 1 then $phase::text = 'blocked'
+      when status = 'queued'
+      or status = 'running' then case
+      when lease_until <= statement_timestamp() then 'lost'
+      when lease_until > statement_timestamp() then 'running'
+      when case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end <= statement_timestamp() then 'due'
+      else 'scheduled' end = case $phase::text
+      when 'leased' then 'running'
+      when 'unreadable' then case
+      when (
+        last_error like 'STORED_PAYLOAD_INVALID%'
+        and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+      ) then 'due' end
+      else $phase::text end end
+    )
     and (
       $errorHash::bigint is null
       or hashtextextended(
@@ -3950,6 +4370,195 @@ from (
 ) as uncompiled
 limit 1000000
 
+-- list_failures_in_range
+select null::text as failures
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive all_sources as (
+    (select queue, name from {jobs} where outcome = 'failed' order by queue, name limit 1)
+    union all
+    select next.queue, next.name
+    from all_sources as source
+    cross join lateral (
+      select queue, name
+      from {jobs}
+      where outcome = 'failed' and (queue, name) > (source.queue, source.name)
+      order by queue, name
+      limit 1
+    ) as next
+  ),
+  source as (
+    select queue, name
+    from all_sources
+    where ($queue::text is null or queue = $queue::text) and ($name::text is null or name = $name::text)
+  ),
+  size as materialized (
+    select count(*) as jobs
+    from source
+    cross join lateral (
+      select id
+      from {jobs}
+      where outcome = 'failed'
+      and queue = source.queue
+      and name = source.name
+      and finished_at between coalesce($since::text::timestamptz, '-infinity')
+      and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+      order by finished_at desc, id desc
+      limit $scan_limit::int / greatest(1, (select count(*) from source)) + 1
+    ) as job
+    group by source.queue, source.name
+  ),
+  share as materialized (
+    select total.exceeds_scan_limit as is_sampled,
+    case
+    when not total.exceeds_scan_limit then $scan_limit::int
+    else (
+      select greatest(
+        1,
+        ($scan_limit::int / greatest(1, (select count(*) from source)))::numeric + sum(greatest(0, $scan_limit::int / greatest(1, (select count(*) from source)) - jobs)) / greatest(1, count(*) filter (where jobs > $scan_limit::int / greatest(1, (select count(*) from source))))::numeric
+      )
+      from size
+    ) end as max_rows
+    from (
+      select count(*) > $scan_limit::int as exceeds_scan_limit
+      from (
+        select
+        from source
+        cross join lateral (
+          select id
+          from {jobs}
+          where outcome = 'failed'
+          and queue = source.queue
+          and name = source.name
+          and finished_at between coalesce($since::text::timestamptz, '-infinity')
+          and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+          order by finished_at desc, id desc
+          limit $scan_limit::int + 1
+        ) as job
+        limit $scan_limit::int + 1
+      ) as job
+    ) as total
+  ),
+  sampled as (
+    select job.queue,
+    job.name,
+    finished_at,
+    hashtextextended(
+      left(
+        regexp_replace(
+          split_part(coalesce(last_error, ''), ' (in step "', 1),
+          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+          '',
+          'g'
+        ),
+        200
+      ) || case
+      when last_error like '%status%'
+      or last_error like '%code%'
+      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      else '' end,
+      0
+    ) as error_hash
+    from source
+    cross join lateral (
+      select queue, name, finished_at, last_error
+      from {jobs}
+      where outcome = 'failed'
+      and queue = source.queue
+      and name = source.name
+      and finished_at between coalesce($since::text::timestamptz, '-infinity')
+      and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+      order by finished_at desc, id desc
+      limit (select max_rows::int from share)
+    ) as job
+  ),
+  source_group as materialized (
+    select error_hash, queue, name, count(*) as jobs, min(finished_at) as first_at, max(finished_at) as last_at
+    from sampled
+    group by error_hash, queue, name
+  ),
+  found as materialized (
+    select error_hash, sum(jobs) as jobs, min(first_at) as first_at, max(last_at) as last_at
+    from source_group
+    where $errorHash::bigint is null or error_hash = $errorHash::bigint
+    group by error_hash
+    order by last_at desc, error_hash
+    limit $limit::int
+  )
+  select json_build_object(
+    'count',
+    (
+      select count(distinct error_hash)
+      from source_group
+      where $errorHash::bigint is null or error_hash = $errorHash::bigint
+    ),
+    'isAtLeast',
+    (select is_sampled from share),
+    'groups',
+    (
+      select coalesce(
+        json_agg(
+          json_build_object(
+            'error',
+            to_hex(error_hash),
+            'jobs',
+            jobs,
+            'firstMs',
+            date_part('epoch', first_at) * 1000::float8,
+            'of',
+            (
+              select json_agg(json_build_object('queue', queue, 'name', name) order by last_at desc, queue, name)
+              from source_group
+              where source_group.error_hash = found.error_hash
+            ),
+            'latest',
+            (
+              select json_build_object(
+                'id',
+                id,
+                'name',
+                name,
+                'ms',
+                date_part('epoch', finished_at) * 1000::float8,
+                'lastError',
+                coalesce(last_error, '')
+              )
+              from {jobs}
+              where outcome = 'failed'
+              and finished_at is not null
+              and finished_at = found.last_at
+              and hashtextextended(
+                left(
+                  regexp_replace(
+                    split_part(coalesce(last_error, ''), ' (in step "', 1),
+                    '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+                    '',
+                    'g'
+                  ),
+                  200
+                ) || case
+                when last_error like '%status%'
+                or last_error like '%code%'
+                or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+                else '' end,
+                0
+              ) = found.error_hash
+              order by id desc
+              limit 1
+            )
+          )
+          order by last_at desc, error_hash
+        ),
+        '[]'
+      )
+      from found
+    )
+  )::text as failures
+) as uncompiled
+limit 1000000
+
 -- list_further_blocked_queue_jobs
 select null::text as job, null::text as last
 from (select generate_series(1, 1000000000000000) where (select false)) as nothing
@@ -4074,6 +4683,105 @@ from (
     ) as scanned
     where status = $status::text
     and ($name::text is null or name = $name::text)
+    and (
+      $retrying::boolean is null
+      or (
+        status = 'queued'
+        and blockers = 0
+        and coalesce(
+          waits_for = 'retry',
+          attempts > 0
+          and last_error is not null
+          and not case
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end <= statement_timestamp()
+        )
+      ) = $retrying::boolean
+    )
+    and (
+      coalesce($since::text, $until::text) is null
+      or coalesce(finished_at, case when status = 'running' then started_at end, available_at) between coalesce($since::text::timestamptz, '-infinity')
+      and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+    )
+    and (
+      $phase::text is null
+      or case
+      when finished_at is null
+      and blockers = 1 then $phase::text = 'blocked'
+      when status = 'queued'
+      or status = 'running' then case
+      when lease_until <= statement_timestamp() then 'lost'
+      when lease_until > statement_timestamp() then 'running'
+      when case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end <= statement_timestamp() then 'due'
+      else 'scheduled' end = case $phase::text
+      when 'leased' then 'running'
+      when 'unreadable' then case
+      when (
+        last_error like 'STORED_PAYLOAD_INVALID%'
+        and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+      ) then 'due' end
+      else $phase::text end end
+    )
     and (
       $errorHash::bigint is null
       or hashtextextended(
@@ -4303,66 +5011,6 @@ where oid in (
 order by rolname
 limit 50
 
--- list_open_job_ids_of_queue
-select string_agg(id::text, ',' order by id) as ids
-from (
-  select id
-  from {jobs}
-  where finished_at is null
-  and blockers = 0
-  and queue = $queue::text
-  and status = $status::text
-  and ($name::text is null or name = $name::text)
-  and (
-    $errorHash::bigint is null
-    or hashtextextended(
-      left(
-        regexp_replace(
-          split_part(coalesce(last_error, ''), ' (in step "', 1),
-          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
-          '',
-          'g'
-        ),
-        200
-      ) || case
-      when last_error like '%status%'
-      or last_error like '%code%'
-      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
-      else '' end,
-      0
-    ) = $errorHash::bigint
-  )
-  and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
-  union all
-  select id
-  from {jobs}
-  where finished_at is null
-  and blockers = 1
-  and queue = $queue::text
-  and status = $status::text
-  and ($name::text is null or name = $name::text)
-  and (
-    $errorHash::bigint is null
-    or hashtextextended(
-      left(
-        regexp_replace(
-          split_part(coalesce(last_error, ''), ' (in step "', 1),
-          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
-          '',
-          'g'
-        ),
-        200
-      ) || case
-      when last_error like '%status%'
-      or last_error like '%code%'
-      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
-      else '' end,
-      0
-    ) = $errorHash::bigint
-  )
-  and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
-) as job
-
 -- list_open_jobs
 select null::text as job, null::text as last
 from (select generate_series(1, 1000000000000000) where (select false)) as nothing
@@ -4485,6 +5133,105 @@ from (
     where status = $status::text
     and ($name::text is null or name = $name::text)
     and (
+      $retrying::boolean is null
+      or (
+        status = 'queued'
+        and blockers = 0
+        and coalesce(
+          waits_for = 'retry',
+          attempts > 0
+          and last_error is not null
+          and not case
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end <= statement_timestamp()
+        )
+      ) = $retrying::boolean
+    )
+    and (
+      coalesce($since::text, $until::text) is null
+      or coalesce(finished_at, case when status = 'running' then started_at end, available_at) between coalesce($since::text::timestamptz, '-infinity')
+      and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+    )
+    and (
+      $phase::text is null
+      or case
+      when finished_at is null
+      and blockers = 1 then $phase::text = 'blocked'
+      when status = 'queued'
+      or status = 'running' then case
+      when lease_until <= statement_timestamp() then 'lost'
+      when lease_until > statement_timestamp() then 'running'
+      when case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end <= statement_timestamp() then 'due'
+      else 'scheduled' end = case $phase::text
+      when 'leased' then 'running'
+      when 'unreadable' then case
+      when (
+        last_error like 'STORED_PAYLOAD_INVALID%'
+        and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+      ) then 'due' end
+      else $phase::text end end
+    )
+    and (
       $errorHash::bigint is null
       or hashtextextended(
         left(
@@ -4535,6 +5282,264 @@ from (
   ) end
 ) as uncompiled
 limit 1000000
+
+-- list_open_queue_job_ids
+select string_agg(id::text, ',' order by id) as ids
+from (
+  select id
+  from {jobs} as scanned
+  where finished_at is null
+  and blockers = 0
+  and queue = $queue::text
+  and status = $status::text
+  and ($name::text is null or name = $name::text)
+  and (
+    $retrying::boolean is null
+    or (
+      status = 'queued'
+      and blockers = 0
+      and coalesce(
+        waits_for = 'retry',
+        attempts > 0
+        and last_error is not null
+        and not case
+        when not (
+          available_at >= '2110-01-01 00:00+00'
+          and available_at < '2640-01-01 00:00+00'
+          and available_at is distinct from unshifted_at
+        ) then available_at
+        when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+        when lease_version > 0
+        and available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+        else available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end end <= statement_timestamp()
+      )
+    ) = $retrying::boolean
+  )
+  and (
+    coalesce($since::text, $until::text) is null
+    or coalesce(finished_at, case when status = 'running' then started_at end, available_at) between coalesce($since::text::timestamptz, '-infinity')
+    and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+  )
+  and (
+    $phase::text is null
+    or case
+    when finished_at is null
+    and blockers = 1 then $phase::text = 'blocked'
+    when status = 'queued'
+    or status = 'running' then case
+    when lease_until <= statement_timestamp() then 'lost'
+    when lease_until > statement_timestamp() then 'running'
+    when case
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end <= statement_timestamp() then 'due'
+    else 'scheduled' end = case $phase::text
+    when 'leased' then 'running'
+    when 'unreadable' then case
+    when (
+      last_error like 'STORED_PAYLOAD_INVALID%'
+      and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+    ) then 'due' end
+    else $phase::text end end
+  )
+  and (
+    $errorHash::bigint is null
+    or hashtextextended(
+      left(
+        regexp_replace(
+          split_part(coalesce(last_error, ''), ' (in step "', 1),
+          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+          '',
+          'g'
+        ),
+        200
+      ) || case
+      when last_error like '%status%'
+      or last_error like '%code%'
+      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      else '' end,
+      0
+    ) = $errorHash::bigint
+  )
+  and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
+  union all
+  select id
+  from {jobs} as scanned
+  where finished_at is null
+  and blockers = 1
+  and queue = $queue::text
+  and status = $status::text
+  and ($name::text is null or name = $name::text)
+  and (
+    $retrying::boolean is null
+    or (
+      status = 'queued'
+      and blockers = 0
+      and coalesce(
+        waits_for = 'retry',
+        attempts > 0
+        and last_error is not null
+        and not case
+        when not (
+          available_at >= '2110-01-01 00:00+00'
+          and available_at < '2640-01-01 00:00+00'
+          and available_at is distinct from unshifted_at
+        ) then available_at
+        when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+        when lease_version > 0
+        and available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+        else available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end end <= statement_timestamp()
+      )
+    ) = $retrying::boolean
+  )
+  and (
+    coalesce($since::text, $until::text) is null
+    or coalesce(finished_at, case when status = 'running' then started_at end, available_at) between coalesce($since::text::timestamptz, '-infinity')
+    and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+  )
+  and (
+    $phase::text is null
+    or case
+    when finished_at is null
+    and blockers = 1 then $phase::text = 'blocked'
+    when status = 'queued'
+    or status = 'running' then case
+    when lease_until <= statement_timestamp() then 'lost'
+    when lease_until > statement_timestamp() then 'running'
+    when case
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end <= statement_timestamp() then 'due'
+    else 'scheduled' end = case $phase::text
+    when 'leased' then 'running'
+    when 'unreadable' then case
+    when (
+      last_error like 'STORED_PAYLOAD_INVALID%'
+      and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+    ) then 'due' end
+    else $phase::text end end
+  )
+  and (
+    $errorHash::bigint is null
+    or hashtextextended(
+      left(
+        regexp_replace(
+          split_part(coalesce(last_error, ''), ' (in step "', 1),
+          '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+          '',
+          'g'
+        ),
+        200
+      ) || case
+      when last_error like '%status%'
+      or last_error like '%code%'
+      or last_error like '%HTTP%' then coalesce(substring(last_error, '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+      else '' end,
+      0
+    ) = $errorHash::bigint
+  )
+  and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
+) as job
 
 -- list_paused_queues
 select queue, date_part('epoch', paused_at) * 1000::float8 as at
@@ -4656,6 +5661,105 @@ from (
     and ($queue::text is null or queue = $queue::text)
     and ($name::text is null or name = $name::text)
     and (
+      $retrying::boolean is null
+      or (
+        status = 'queued'
+        and blockers = 0
+        and coalesce(
+          waits_for = 'retry',
+          attempts > 0
+          and last_error is not null
+          and not case
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end <= statement_timestamp()
+        )
+      ) = $retrying::boolean
+    )
+    and (
+      coalesce($since::text, $until::text) is null
+      or coalesce(finished_at, case when status = 'running' then started_at end, available_at) between coalesce($since::text::timestamptz, '-infinity')
+      and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')
+    )
+    and (
+      $phase::text is null
+      or case
+      when finished_at is null
+      and blockers = 1 then $phase::text = 'blocked'
+      when status = 'queued'
+      or status = 'running' then case
+      when lease_until <= statement_timestamp() then 'lost'
+      when lease_until > statement_timestamp() then 'running'
+      when case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end <= statement_timestamp() then 'due'
+      else 'scheduled' end = case $phase::text
+      when 'leased' then 'running'
+      when 'unreadable' then case
+      when (
+        last_error like 'STORED_PAYLOAD_INVALID%'
+        and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+      ) then 'due' end
+      else $phase::text end end
+    )
+    and (
       $errorHash::bigint is null
       or hashtextextended(
         left(
@@ -4738,6 +5842,115 @@ or exists (select from {workers} where $queue::text = any(queues)) as known,
 select to_regclass($output::text) is not null as has_output,
 case
 when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
+
+-- preview_change
+select null::text as preview
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select json_build_object(
+    'seenAt',
+    date_part('epoch', statement_timestamp()),
+    'ready',
+    coalesce(json_agg(requested.id order by requested.id) filter (where is_scheduled is not true), '[]'),
+    'scheduled',
+    coalesce(json_agg(requested.id order by requested.id) filter (where is_scheduled), '[]')
+  )::text as preview
+  from unnest($ids::text::bigint[]) as requested(id)
+  left join lateral (
+    select (
+      (
+        status in ('queued', 'cancelled')
+        and not case
+        when not (
+          available_at >= '2110-01-01 00:00+00'
+          and available_at < '2640-01-01 00:00+00'
+          and available_at is distinct from unshifted_at
+        ) then available_at
+        when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+        when lease_version > 0
+        and available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+        else available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end end <= statement_timestamp()
+        and not coalesce(
+          waits_for = 'retry',
+          attempts > 0
+          and last_error is not null
+          and not case
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end <= statement_timestamp()
+        )
+      )
+      or (
+        status = 'queued'
+        and (
+          select id
+          from {steps}
+          where job_id = requested.id and ended_at is null and kind = 'sleep' and due_at > statement_timestamp()
+          limit 1
+        ) is not null
+      )
+    ) as is_scheduled,
+    started_at > to_timestamp($seen_at::float8) as has_run,
+    finished_at > to_timestamp($seen_at::float8) as has_finished
+    from {jobs}
+    where id = requested.id
+    limit 1
+  ) as job on true
+  where (has_finished or (has_run and is_scheduled)) is not true
+) as uncompiled
+limit 1000000
 
 -- read_families
 select null::text as jobs, null::text as parents, null::text as transaction
@@ -4957,6 +6170,8 @@ from (
                       ),
                       '[]'
                     ),
+                    'hasDone',
+                    bool_or(status = 'done' or listed.recorded ->> 'status' = 'done') is true,
                     'areAllDeleted',
                     bool_or(child.id is not null or listed.recorded ->> 'status' = 'done') is not true
                   )
@@ -5021,6 +6236,22 @@ from (
         when_failed,
         'isExpired',
         is_expired,
+        'hasCompletedStep',
+        $from_start::boolean
+        and (
+          select id
+          from {steps} as step
+          where job_id = job.id
+          and kind in ('step', 'message', 'sleep')
+          and position is not null
+          and not has_failed
+          and not (
+            (
+              coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+            ) is true
+          )
+          limit 1
+        ) is not null,
         'error',
         case
         when error is not null then json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep')) end
@@ -5253,6 +6484,12 @@ from (
                       ),
                       '[]'
                     ),
+                    'hasDone',
+                    bool_or(
+                      status = 'done'
+                      or listed.recorded ->> 'status' = 'done'
+                      or (select outcome = 'done' from {journal} where id = listed.id limit 1)
+                    ) is true,
                     'areAllDeleted',
                     bool_or(
                       child.id is not null
@@ -5321,6 +6558,22 @@ from (
         when_failed,
         'isExpired',
         is_expired,
+        'hasCompletedStep',
+        $from_start::boolean
+        and (
+          select id
+          from {steps} as step
+          where job_id = job.id
+          and kind in ('step', 'message', 'sleep')
+          and position is not null
+          and not has_failed
+          and not (
+            (
+              coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+            ) is true
+          )
+          limit 1
+        ) is not null,
         'error',
         case
         when error is not null then json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep')) end
@@ -5393,8 +6646,8 @@ select json_build_object(
   name,
   'queue',
   queue,
-  'payload',
-  payload,
+  'version',
+  xmin::text,
   'context',
   context,
   'tags',
@@ -5428,7 +6681,10 @@ select json_build_object(
     )
     limit 1
   ) is not null
-)::text as job
+)::text as job,
+payload::text as payload,
+case
+when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
 from {jobs} as job
 where id = $id::bigint
 
@@ -5769,9 +7025,88 @@ requeued as (
   set status = 'queued',
   outcome = null,
   finished_at = null,
-  available_at = statement_timestamp(),
-  waits_for = null,
-  unshifted_at = null,
+  (available_at, unshifted_at, waits_for, start_by) = (
+    select coalesce(kept_at, statement_timestamp()),
+    case
+    when kept_at >= '2110-01-01 00:00+00'
+    and kept_at < '2640-01-01 00:00+00' then kept_at end,
+    case
+    when kept_at is not null then waits_for end,
+    case
+    when kept_at is not null then start_by end
+    from (
+      select case
+      when ($keep_time::boolean or id not in (select root from applicable))
+      and case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end > statement_timestamp()
+      and coalesce(
+        waits_for = 'snooze',
+        attempts = 0
+        and (select id from {steps} where job_id = job.id and ended_at is null limit 1) is null
+      ) then case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end end as kept_at offset 0
+    ) as due
+  ),
   blockers = case
   when ordering_key is null then 0
   else 1 end,
@@ -5781,7 +7116,6 @@ requeued as (
   followed_up_at = null,
   started_at = null,
   locked_by = null,
-  start_by = null,
   replaced_at = null,
   parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint,
   payload = case
@@ -6228,9 +7562,88 @@ requeued as (
   set status = 'queued',
   outcome = null,
   finished_at = null,
-  available_at = statement_timestamp(),
-  waits_for = null,
-  unshifted_at = null,
+  (available_at, unshifted_at, waits_for, start_by) = (
+    select coalesce(kept_at, statement_timestamp()),
+    case
+    when kept_at >= '2110-01-01 00:00+00'
+    and kept_at < '2640-01-01 00:00+00' then kept_at end,
+    case
+    when kept_at is not null then waits_for end,
+    case
+    when kept_at is not null then start_by end
+    from (
+      select case
+      when ($keep_time::boolean or id not in (select root from applicable))
+      and case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end > statement_timestamp()
+      and coalesce(
+        waits_for = 'snooze',
+        attempts = 0
+        and (select id from {steps} where job_id = job.id and ended_at is null limit 1) is null
+      ) then case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end end as kept_at offset 0
+    ) as due
+  ),
   blockers = case
   when ordering_key is null then 0
   else 1 end,
@@ -6240,7 +7653,6 @@ requeued as (
   followed_up_at = null,
   started_at = null,
   locked_by = null,
-  start_by = null,
   replaced_at = null,
   parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint,
   payload = case
@@ -6664,9 +8076,88 @@ requeued as (
   set status = 'queued',
   outcome = null,
   finished_at = null,
-  available_at = statement_timestamp(),
-  waits_for = null,
-  unshifted_at = null,
+  (available_at, unshifted_at, waits_for, start_by) = (
+    select coalesce(kept_at, statement_timestamp()),
+    case
+    when kept_at >= '2110-01-01 00:00+00'
+    and kept_at < '2640-01-01 00:00+00' then kept_at end,
+    case
+    when kept_at is not null then waits_for end,
+    case
+    when kept_at is not null then start_by end
+    from (
+      select case
+      when ($keep_time::boolean or id not in (select root from applicable))
+      and case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end > statement_timestamp()
+      and coalesce(
+        waits_for = 'snooze',
+        attempts = 0
+        and (select id from {steps} where job_id = job.id and ended_at is null limit 1) is null
+      ) then case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end end as kept_at offset 0
+    ) as due
+  ),
   blockers = case
   when ordering_key is null then 0
   else 1 end,
@@ -6676,7 +8167,6 @@ requeued as (
   followed_up_at = null,
   started_at = null,
   locked_by = null,
-  start_by = null,
   replaced_at = null,
   parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint
   where id = any(array(select id from job_actions where action in ('resume', 'from_start', 'rewind')))
@@ -7098,9 +8588,88 @@ requeued as (
   set status = 'queued',
   outcome = null,
   finished_at = null,
-  available_at = statement_timestamp(),
-  waits_for = null,
-  unshifted_at = null,
+  (available_at, unshifted_at, waits_for, start_by) = (
+    select coalesce(kept_at, statement_timestamp()),
+    case
+    when kept_at >= '2110-01-01 00:00+00'
+    and kept_at < '2640-01-01 00:00+00' then kept_at end,
+    case
+    when kept_at is not null then waits_for end,
+    case
+    when kept_at is not null then start_by end
+    from (
+      select case
+      when ($keep_time::boolean or id not in (select root from applicable))
+      and case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end > statement_timestamp()
+      and coalesce(
+        waits_for = 'snooze',
+        attempts = 0
+        and (select id from {steps} where job_id = job.id and ended_at is null limit 1) is null
+      ) then case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end end as kept_at offset 0
+    ) as due
+  ),
   blockers = case
   when ordering_key is null then 0
   else 1 end,
@@ -7110,7 +8679,6 @@ requeued as (
   followed_up_at = null,
   started_at = null,
   locked_by = null,
-  start_by = null,
   replaced_at = null,
   parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint
   where id = any(array(select id from job_actions where action in ('resume', 'from_start', 'rewind')))
@@ -7480,7 +9048,7 @@ with item as materialized (
   left join lateral (
     select id
     from {jobs}
-    where id = requested.id and finished_at is null and status = 'queued'
+    where id = requested.id and finished_at is null and status = 'queued' and not false
     for no key update skip locked
   ) as job on true
   where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
@@ -7536,7 +9104,273 @@ coalesce(
   when item.id in (select id from changed where blockers = 0) then 'due'
   when item.id in (select id from changed where not blockers = 0) then 'blocked' end,
   (
-    select case when finished_at is not null then 'ended' when status = 'running' then 'running' else 'busy' end
+    select case
+    when finished_at is not null then 'ended'
+    when status = 'running' then 'running'
+    when false then 'scheduled'
+    else 'busy' end
+    from {jobs}
+    where id = item.id
+    limit 1
+  ),
+  'missing'
+) as verdict,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (select queue, name, count(*) as jobs from changed group by queue, name) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken,
+case
+when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
+from item
+
+-- run_unscheduled_jobs_now
+with item as materialized (
+  select requested.id, job.id as job_id
+  from unnest($ids::text::bigint[]) as requested(id)
+  left join lateral (
+    select id
+    from {jobs}
+    where id = requested.id
+    and finished_at is null
+    and status = 'queued'
+    and not (
+      (
+        status in ('queued', 'cancelled')
+        and not case
+        when not (
+          available_at >= '2110-01-01 00:00+00'
+          and available_at < '2640-01-01 00:00+00'
+          and available_at is distinct from unshifted_at
+        ) then available_at
+        when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+        when lease_version > 0
+        and available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+        else available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end end <= statement_timestamp()
+        and not coalesce(
+          waits_for = 'retry',
+          attempts > 0
+          and last_error is not null
+          and not case
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end <= statement_timestamp()
+        )
+      )
+      or (
+        status = 'queued'
+        and (
+          select id
+          from {steps}
+          where job_id = requested.id and ended_at is null and kind = 'sleep' and due_at > statement_timestamp()
+          limit 1
+        ) is not null
+      )
+    )
+    for no key update skip locked
+  ) as job on true
+  where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
+),
+locked_jobs as materialized (select job_id as id from item where job_id is not null),
+waiting as materialized (
+  select wait.job_id as id
+  from (
+    select job_id
+    from {steps}
+    where job_id = any(array(select id from locked_jobs)) and ended_at is null
+    group by job_id
+    having not bool_or(kind in ('sleep', 'retry'))
+  ) as wait
+  where (
+    select job.status = 'queued'
+    and job.available_at > statement_timestamp()
+    and job.available_at in (
+      'infinity'::timestamptz,
+      (select due_at from {steps} where job_id = job.id and ended_at is null order by due_at, id limit 1)
+    )
+    from {jobs} as job
+    where id = wait.job_id
+    limit 1
+  )
+),
+ended_sleeps as (
+  update {steps} as step
+  set due_at = statement_timestamp()
+  where job_id = any(array(select id from locked_jobs))
+  and kind in ('sleep', 'retry')
+  and ended_at is null
+  and due_at > statement_timestamp()
+),
+changed as (
+  update {jobs} as job
+  set available_at = case
+  when (
+    last_error like 'STORED_PAYLOAD_INVALID%'
+    and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+  ) then statement_timestamp()
+  else least(available_at, statement_timestamp()) end,
+  waits_for = null,
+  unshifted_at = null
+  where id = any(array(select id from locked_jobs))
+  returning id, queue, name, blockers
+)
+select item.id::text as id,
+coalesce(
+  case
+  when item.id in (select id from waiting) then 'waits' end,
+  case
+  when item.id in (select id from changed where blockers = 0) then 'due'
+  when item.id in (select id from changed where not blockers = 0) then 'blocked' end,
+  (
+    select case
+    when finished_at is not null then 'ended'
+    when status = 'running' then 'running'
+    when (
+      (
+        status in ('queued', 'cancelled')
+        and not case
+        when not (
+          available_at >= '2110-01-01 00:00+00'
+          and available_at < '2640-01-01 00:00+00'
+          and available_at is distinct from unshifted_at
+        ) then available_at
+        when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+        when lease_version > 0
+        and available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+        else available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end end <= statement_timestamp()
+        and not coalesce(
+          waits_for = 'retry',
+          attempts > 0
+          and last_error is not null
+          and not case
+          when not (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          ) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end <= statement_timestamp()
+        )
+      )
+      or (
+        status = 'queued'
+        and (
+          select id
+          from {steps}
+          where job_id = item.id and ended_at is null and kind = 'sleep' and due_at > statement_timestamp()
+          limit 1
+        ) is not null
+      )
+    ) then 'scheduled'
+    else 'busy' end
     from {jobs}
     where id = item.id
     limit 1
@@ -7628,6 +9462,30 @@ from (
     order by id desc
     limit 50 + 1
   ) as found
+) as uncompiled
+limit 1000000
+
+-- scan_for_value
+select null::text as found
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select id::text as found
+  from (
+    (select id, tags, fair_key from {jobs} order by id desc limit 10000)
+    union all (
+      select id, tags, fair_key
+      from {jobs}
+      where finished_at is not null and outcome = 'failed'
+      order by finished_at desc, id desc
+      limit 5000
+    )
+  ) as scanned
+  where fair_key = $text::text or jsonb_path_query_array(tags, '$.*') @> to_jsonb($text::text)
+  group by id
+  order by id desc
+  limit 50 + 1
 ) as uncompiled
 limit 1000000
 
@@ -8059,12 +9917,7 @@ from (
     ) as next
   ),
   examined as materialized (
-    select pair.queue,
-    job.*,
-    state in ('due', 'scheduled')
-    and (
-      waits_for = 'retry' or (waits_for is null and attempts > 0 and last_error is not null and state = 'scheduled')
-    ) as is_retrying
+    select pair.queue, job.*
     from pair
     cross join lateral (
       (
@@ -8077,7 +9930,45 @@ from (
           available_at,
           started_at,
           last_error,
-          waits_for,
+          status = 'queued'
+          and blockers = 0
+          and coalesce(
+            waits_for = 'retry',
+            attempts > 0
+            and last_error is not null
+            and not case
+            when not (
+              available_at >= '2110-01-01 00:00+00'
+              and available_at < '2640-01-01 00:00+00'
+              and available_at is distinct from unshifted_at
+            ) then available_at
+            when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+            when lease_version > 0
+            and available_at - case
+            when available_at < '2310-01-01 00:00+00' then case
+            when lease_version > 0
+            or parent_id is not null
+            or unshifted_at is not null then interval '876576 hours'
+            else '0' end
+            when available_at < '2440-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+            when available_at >= '2510-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+            when parent_id is not null then interval '876576 hours'
+            else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+            else available_at - case
+            when available_at < '2310-01-01 00:00+00' then case
+            when lease_version > 0
+            or parent_id is not null
+            or unshifted_at is not null then interval '876576 hours'
+            else '0' end
+            when available_at < '2440-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+            when available_at >= '2510-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+            when parent_id is not null then interval '876576 hours'
+            else '0' end end <= statement_timestamp()
+          ) as is_retrying,
           case
           when lease_until <= statement_timestamp() then 'lost'
           when lease_until > statement_timestamp() then 'running'
@@ -8134,7 +10025,45 @@ from (
           available_at,
           started_at,
           last_error,
-          waits_for,
+          status = 'queued'
+          and blockers = 0
+          and coalesce(
+            waits_for = 'retry',
+            attempts > 0
+            and last_error is not null
+            and not case
+            when not (
+              available_at >= '2110-01-01 00:00+00'
+              and available_at < '2640-01-01 00:00+00'
+              and available_at is distinct from unshifted_at
+            ) then available_at
+            when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+            when lease_version > 0
+            and available_at - case
+            when available_at < '2310-01-01 00:00+00' then case
+            when lease_version > 0
+            or parent_id is not null
+            or unshifted_at is not null then interval '876576 hours'
+            else '0' end
+            when available_at < '2440-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+            when available_at >= '2510-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+            when parent_id is not null then interval '876576 hours'
+            else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+            else available_at - case
+            when available_at < '2310-01-01 00:00+00' then case
+            when lease_version > 0
+            or parent_id is not null
+            or unshifted_at is not null then interval '876576 hours'
+            else '0' end
+            when available_at < '2440-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+            when available_at >= '2510-01-01 00:00+00'
+            and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+            when parent_id is not null then interval '876576 hours'
+            else '0' end end <= statement_timestamp()
+          ) as is_retrying,
           case
           when lease_until <= statement_timestamp() then 'lost'
           when lease_until > statement_timestamp() then 'running'
@@ -8183,7 +10112,7 @@ from (
       )
     ) as job
   ),
-  retry as (
+  retry as materialized (
     select queue,
     name,
     id,
@@ -8191,27 +10120,31 @@ from (
     max_attempts,
     available_at,
     started_at,
-    coalesce(step.error, last_error, '') as last_error
+    coalesce(
+      (
+        select concat(
+          coalesce(value #>> '{error,code}', value #>> '{error,name}'),
+          ': ',
+          split_part(left(value #>> '{error,message}', 500), chr(10), 1),
+          ' (in step "',
+          name,
+          '")'
+        )
+        from {steps}
+        where job_id = examined.id and ended_at is null and kind = 'retry'
+        order by due_at, id
+        limit 1
+      ),
+      examined.last_error,
+      ''
+    ) as last_error
     from examined
-    left join lateral (
-      select concat(
-        coalesce(value #>> '{error,code}', value #>> '{error,name}'),
-        ': ',
-        split_part(left(value #>> '{error,message}', 500), chr(10), 1),
-        ' (in step "',
-        name,
-        '")'
-      ) as error
-      from {steps}
-      where job_id = examined.id and ended_at is null and kind = 'retry'
-      order by due_at, id
-      limit 1
-    ) as step on true
     where is_retrying
   ),
   retry_group as materialized (
     select distinct on (queue, name, error_hash) queue,
     name,
+    error_hash,
     id,
     attempts,
     max_attempts,
@@ -8263,6 +10196,8 @@ from (
             queue,
             'name',
             name,
+            'error',
+            to_hex(error_hash),
             'jobs',
             jobs,
             'nextDueMs',
@@ -8334,3 +10269,123 @@ from (
   and relation.relname = any($names::text::text[])
   and relkind in ('r', 'p')
 ) as info
+
+-- update_jobs
+with item as materialized (
+  select requested.id, job.id as job_id
+  from unnest($ids::text::bigint[]) as requested(id)
+  left join lateral (
+    select id
+    from {jobs}
+    where id = requested.id
+    and status = 'queued'
+    and attempts = 0
+    and waits_for is null
+    and (
+      select id
+      from {steps} as step
+      where job_id = requested.id
+      and not (
+        (
+          coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = requested.id limit 1)
+        ) is true
+      )
+      limit 1
+    ) is null
+    and coalesce(xmin::text = $version::text, true)
+    for no key update skip locked
+  ) as job on true
+  where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
+),
+changed as (
+  update {jobs}
+  set priority = coalesce($priority::smallint, priority),
+  payload = case
+  when id = $id::bigint then $payload::text::jsonb
+  else payload end,
+  payload_version = case
+  when id = $id::bigint then 1
+  else payload_version end,
+  payload_edited_at = case
+  when id = $id::bigint then statement_timestamp()
+  else payload_edited_at end,
+  input_hash = case
+  when id = $id::bigint then case
+  when idempotency_key is null
+  or keep_key_ms is not null then input_hash end
+  else input_hash end,
+  tags = case
+  when id = $id::bigint then ($tags::text)::jsonb
+  else tags end,
+  tag_hashes = case
+  when id = $id::bigint then (
+    select array_agg(
+      ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+    )
+    from jsonb_each_text(($tags::text)::jsonb)
+  )
+  else tag_hashes end,
+  last_error = case
+  when id = $id::bigint
+  and (
+    last_error like 'STORED_PAYLOAD_INVALID%'
+    and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+  ) then null
+  else last_error end,
+  start_by = case
+  when id = $id::bigint
+  and payload_version = 0
+  and trace_context is null then null
+  else start_by end
+  where id = any(array(select job_id from item where job_id is not null))
+  returning id, queue, name, available_at
+)
+select item.id::text as id,
+coalesce(
+  case
+  when item.id in (select id from changed where true) then 'updated' end,
+  (
+    select case
+    when finished_at is not null then 'ended'
+    when status = 'queued'
+    and attempts = 0
+    and waits_for is null
+    and (
+      select id
+      from {steps} as step
+      where job_id = item.id
+      and not (
+        (
+          coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = item.id limit 1)
+        ) is true
+      )
+      limit 1
+    ) is null then 'busy'
+    else 'started' end
+    from {jobs}
+    where id = item.id
+    limit 1
+  ),
+  'missing'
+) as verdict,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (select queue, name, count(*) as jobs, min(available_at) as due_at from changed group by queue, name) job_group
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and job_group.queue = any(queues)
+      and job_group.name = any(names)
+      and job_group.due_at <= statement_timestamp() + poll_interval_ms::float8 * interval '1200 microseconds'
+      order by random()
+      limit job_group.jobs + 1
+    ) chosen
+  ) worker
+) as woken,
+case
+when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
+from item

@@ -40,7 +40,35 @@ from (
     'isAtLeast',
     jobs >= $limit::int,
     'oldestAgeMs',
-    greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000::float8), 0)
+    greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000::float8), 0),
+    'readyAgeMs',
+    greatest(
+      round(
+        (
+          date_part('epoch', statement_timestamp()) - date_part(
+            'epoch',
+            (
+              select min(first.available_at)
+              from generate_series(0, 9) as level (priority)
+              cross join lateral (
+                select available_at
+                from {jobs}
+                where queue = queues.queue
+                and priority = level.priority
+                and finished_at is null
+                and blockers = 0
+                and status = 'queued'
+                and available_at > '-infinity'
+                and available_at <= statement_timestamp()
+                order by available_at, id
+                limit 1
+              ) as first
+            )
+          )
+        ) * 1000::float8
+      ),
+      0
+    )
   )::text as backlog
   from (select queue from ready union select queue from blocked) as queues
   cross join lateral (
@@ -75,3 +103,8 @@ from (
   order by queue
 ) as uncompiled
 limit 1000000
+
+-- list_paused_backlogs
+select queue
+from {controls}
+where paused_at is not null

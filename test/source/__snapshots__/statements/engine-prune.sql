@@ -1,15 +1,31 @@
 -- expire_deleted_keys
 with page as materialized (
   select id,
-  processed_at + case coalesce(
-    case deleted_job_id
-    when job_id then deleted_outcome end,
-    case
-    when pg_column_size(result) > 99 then null
-    when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
-  )
-  when 'failed' then $failed_ms::float8
-  when 'cancelled' then $cancelled_ms::float8 end * interval '1 millisecond' < coalesce(expires_at, 'infinity') as outlasts
+  processed_at + nullif(
+    coalesce(
+      (
+        (select $periods::text::jsonb) ->> (
+          coalesce(
+            case deleted_job_id
+            when job_id then deleted_outcome end,
+            case
+            when pg_column_size(result) > 99 then null
+            when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+          ) || ' ' || name
+        )
+      )::float8,
+      case coalesce(
+        case deleted_job_id
+        when job_id then deleted_outcome end,
+        case
+        when pg_column_size(result) > 99 then null
+        when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+      )
+      when 'failed' then $failed_ms::float8
+      when 'cancelled' then $cancelled_ms::float8 end
+    ),
+    3153600000000::float8
+  ) * interval '1 millisecond' < coalesce(expires_at, 'infinity') as outlasts
   from {processedKeys}
   where id > coalesce(
     $after::bigint,
@@ -20,15 +36,31 @@ with page as materialized (
 ),
 expiring as (
   update {processedKeys}
-  set expires_at = processed_at + case coalesce(
-    case deleted_job_id
-    when job_id then deleted_outcome end,
-    case
-    when pg_column_size(result) > 99 then null
-    when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
-  )
-  when 'failed' then $failed_ms::float8
-  when 'cancelled' then $cancelled_ms::float8 end * interval '1 millisecond',
+  set expires_at = processed_at + nullif(
+    coalesce(
+      (
+        (select $periods::text::jsonb) ->> (
+          coalesce(
+            case deleted_job_id
+            when job_id then deleted_outcome end,
+            case
+            when pg_column_size(result) > 99 then null
+            when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+          ) || ' ' || name
+        )
+      )::float8,
+      case coalesce(
+        case deleted_job_id
+        when job_id then deleted_outcome end,
+        case
+        when pg_column_size(result) > 99 then null
+        when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+      )
+      when 'failed' then $failed_ms::float8
+      when 'cancelled' then $cancelled_ms::float8 end
+    ),
+    3153600000000::float8
+  ) * interval '1 millisecond',
   deleted_outcome = coalesce(
     case deleted_job_id
     when job_id then deleted_outcome end,
@@ -44,15 +76,31 @@ expiring as (
         table page
         union all (
           select id,
-          processed_at + case coalesce(
-            case deleted_job_id
-            when job_id then deleted_outcome end,
-            case
-            when pg_column_size(result) > 99 then null
-            when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
-          )
-          when 'failed' then $failed_ms::float8
-          when 'cancelled' then $cancelled_ms::float8 end * interval '1 millisecond' < coalesce(expires_at, 'infinity') as outlasts
+          processed_at + nullif(
+            coalesce(
+              (
+                (select $periods::text::jsonb) ->> (
+                  coalesce(
+                    case deleted_job_id
+                    when job_id then deleted_outcome end,
+                    case
+                    when pg_column_size(result) > 99 then null
+                    when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+                  ) || ' ' || name
+                )
+              )::float8,
+              case coalesce(
+                case deleted_job_id
+                when job_id then deleted_outcome end,
+                case
+                when pg_column_size(result) > 99 then null
+                when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+              )
+              when 'failed' then $failed_ms::float8
+              when 'cancelled' then $cancelled_ms::float8 end
+            ),
+            3153600000000::float8
+          ) * interval '1 millisecond' < coalesce(expires_at, 'infinity') as outlasts
           from {processedKeys}
           order by id desc
           limit 5000
@@ -62,15 +110,31 @@ expiring as (
         select id
         from {processedKeys}
         where id = found.id
-        and processed_at + case coalesce(
-          case deleted_job_id
-          when job_id then deleted_outcome end,
-          case
-          when pg_column_size(result) > 99 then null
-          when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
-        )
-        when 'failed' then $failed_ms::float8
-        when 'cancelled' then $cancelled_ms::float8 end * interval '1 millisecond' < coalesce(expires_at, 'infinity')
+        and processed_at + nullif(
+          coalesce(
+            (
+              (select $periods::text::jsonb) ->> (
+                coalesce(
+                  case deleted_job_id
+                  when job_id then deleted_outcome end,
+                  case
+                  when pg_column_size(result) > 99 then null
+                  when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+                ) || ' ' || name
+              )
+            )::float8,
+            case coalesce(
+              case deleted_job_id
+              when job_id then deleted_outcome end,
+              case
+              when pg_column_size(result) > 99 then null
+              when result -> 'tombstone' = '9007199254740993' then result ->> 'outcome' end
+            )
+            when 'failed' then $failed_ms::float8
+            when 'cancelled' then $cancelled_ms::float8 end
+          ),
+          3153600000000::float8
+        ) * interval '1 millisecond' < coalesce(expires_at, 'infinity')
         for no key update skip locked
       ) as locked
       where outlasts
@@ -81,10 +145,45 @@ expiring as (
 select case when count(*) = 5000 then max(id) else 0 end::text as next, exists (table expiring) as has_found
 from page
 
+-- find_old_job_names
+with recursive oldest as (
+  (
+    select (outcome || ' ' || name) as kind, finished_at
+    from {jobs}
+    where (outcome || ' ' || name) > '' and finished_at is not null
+    order by (outcome || ' ' || name), finished_at
+    limit 1
+  )
+  union all
+  select next.*
+  from oldest
+  cross join lateral (
+    select (outcome || ' ' || name) as kind, finished_at
+    from {jobs}
+    where (outcome || ' ' || name) > oldest.kind and finished_at is not null
+    order by (outcome || ' ' || name), finished_at
+    limit 1
+  ) as next
+)
+select kind,
+(date_part('epoch', statement_timestamp()) - date_part('epoch', finished_at)) * 1000::float8 as age_ms
+from oldest
+
 -- find_old_jobs
 select id, round(date_part('epoch', greatest(finished_at, 'epoch')) * 1000000::float8)::bigint as at_us
 from {jobs}
 where outcome = $outcome::text
+and finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'
+and (finished_at, id) > (
+  coalesce('epoch'::timestamptz + $after_us::float8 * interval '1 microsecond', '-infinity'), $after_id::bigint
+)
+order by finished_at, id
+limit $limit::int
+
+-- find_old_jobs_by_name
+select id, round(date_part('epoch', greatest(finished_at, 'epoch')) * 1000000::float8)::bigint as at_us
+from {jobs}
+where (outcome || ' ' || name) = $kind::text
 and finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'
 and (finished_at, id) > (
   coalesce('epoch'::timestamptz + $after_us::float8 * interval '1 microsecond', '-infinity'), $after_id::bigint
@@ -162,6 +261,9 @@ where id = any(
         where step.id = parent_id and (step.position is null or (step.has_failed and step.ended_at < finished_at))
         limit 1
       ) is null
+      and (
+        finished_at > statement_timestamp() - ((select retention -> 'jobs' from {limits} where queue = '') -> (outcome || ' ' || name) ->> 'ms')::float8 * interval '1 millisecond'
+      ) is not true
       for update skip locked
     ) as row
   )
@@ -202,6 +304,53 @@ where id = any(
             limit 1
           )
         )
+      ) is not true
+      and (
+        finished_at > statement_timestamp() - ((select retention -> 'jobs' from {limits} where queue = '') -> (outcome || ' ' || name) ->> 'ms')::float8 * interval '1 millisecond'
+      ) is not true
+      for update skip locked
+    ) as row
+  )
+)
+returning id
+
+-- prune_jobs_by_name
+delete from {jobs}
+where id = any(
+  array(
+    select row.id
+    from unnest($ids::text::bigint[]) as old(id)
+    cross join lateral (
+      select id
+      from {jobs} as candidate
+      where id = old.id
+      and (
+        (outcome || ' ' || name) = $kind::text
+        and finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'
+      ) is true
+      and parent_id is null
+      and (holds_key and outcome = 'failed' and blockers = 0) is not true
+      and (
+        candidate.outcome = 'cancelled'
+        and (candidate.followed_up_at is null or candidate.followed_up_at < candidate.cancel_requested_at)
+        and candidate.finished_at >= (
+          select processed_at
+          from {processedKeys} as registered
+          where registered.name = candidate.name and registered.idempotency_key = ''
+          limit 1
+        ) - interval '1 hour'
+        and (
+          candidate.lease_version = 0
+          or candidate.finished_at >= (
+            select processed_at
+            from {processedKeys} as registered
+            where registered.name = candidate.name and registered.idempotency_key = ''
+            limit 1
+          )
+        )
+      ) is not true
+      and (
+        finished_at > statement_timestamp() - ((select retention -> 'jobs' from {limits} where queue = '') -> (outcome || ' ' || name) ->> 'ms')::float8 * interval '1 millisecond'
       ) is not true
       for update skip locked
     ) as row
@@ -244,6 +393,9 @@ with deleted as (
               limit 1
             )
           )
+        ) is not true
+        and (
+          finished_at > statement_timestamp() - ((select retention -> 'jobs' from {limits} where queue = '') -> (outcome || ' ' || name) ->> 'ms')::float8 * interval '1 millisecond'
         ) is not true
         for update skip locked
       ) as row
@@ -382,3 +534,15 @@ with deleted as (
 )
 select count(*)::int as deleted
 from deleted
+
+-- read_retention
+select (select retention::text from {limits} where queue = '') as retention,
+round(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint as now_ms
+
+-- store_retention
+insert into {limits} as stored (queue, retention)
+values ('', $retention::text::jsonb)
+on conflict (queue) do update
+set retention = excluded.retention
+where stored.retention is not distinct from $previous::text::jsonb
+returning queue

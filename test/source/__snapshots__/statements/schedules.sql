@@ -76,7 +76,7 @@ select json_build_object(
   'lastDueAt',
   date_part('epoch', last_due_at) * 1000::float8,
   'nextDueAt',
-  date_part('epoch', next_due_at) * 1000::float8,
+  date_part('epoch', case when paused_at is null then coalesce(next_due_at, extended_due_at) end) * 1000::float8,
   'lastJobId',
   last_job_id,
   'lastError',
@@ -92,6 +92,11 @@ cross join lateral (
     where name = job.name
     and ($key::text is null or key = $key::text)
     and errors > 0
+    and (
+      $plainKey::text is null
+      or strpos(key, $plainKey::text) > 0
+      and regexp_replace(key, $prefixPattern::text, '') = $plainKey::text
+    )
     and ($prefix::text is null or starts_with(key, $prefix::text) = $hasPrefix::boolean)
     order by id
     limit $limit::int
@@ -103,9 +108,14 @@ cross join lateral (
     and ($key::text is null or key = $key::text)
     and errors = 0
     and paused_at is null
-    and next_due_at < statement_timestamp() - $overdueMs::float8 * interval '1 millisecond'
+    and coalesce(next_due_at, extended_due_at) < statement_timestamp() - $overdueMs::float8 * interval '1 millisecond'
+    and (
+      $plainKey::text is null
+      or strpos(key, $plainKey::text) > 0
+      and regexp_replace(key, $prefixPattern::text, '') = $plainKey::text
+    )
     and ($prefix::text is null or starts_with(key, $prefix::text) = $hasPrefix::boolean)
-    order by next_due_at
+    order by coalesce(next_due_at, extended_due_at)
     limit $limit::int
   )
 ) as found
@@ -137,7 +147,7 @@ select json_build_object(
   'lastDueAt',
   date_part('epoch', last_due_at) * 1000::float8,
   'nextDueAt',
-  date_part('epoch', next_due_at) * 1000::float8,
+  date_part('epoch', case when paused_at is null then coalesce(next_due_at, extended_due_at) end) * 1000::float8,
   'lastJobId',
   last_job_id,
   'lastError',
@@ -155,6 +165,11 @@ cross join lateral (
     and key > case
     when job.name = $afterName::text then $afterKey::text
     else '' end
+    and (
+      $plainKey::text is null
+      or strpos(key, $plainKey::text) > 0
+      and regexp_replace(key, $prefixPattern::text, '') = $plainKey::text
+    )
     and ($prefix::text is null or starts_with(key, $prefix::text) = $hasPrefix::boolean)
     order by key
     limit $limit::int
@@ -172,11 +187,22 @@ select json_build_object(
   round(
     date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000::float8
   )::bigint::text::bigint,
+  'isRepeated',
+  coalesce(last_manual_run_at >= 'epoch'::timestamptz + $requestedMs::float8 * interval '1 millisecond', false),
+  'dueMs',
+  round(
+    date_part(
+      'epoch',
+      coalesce('epoch'::timestamptz + $requestedMs::float8 * interval '1 millisecond', statement_timestamp())
+    ) * 1000::float8
+  )::bigint::text::bigint,
   'nowMs',
   round(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text::bigint
 )::text as schedule
 from {schedules} as schedule
 where name = $name::text
+order by name
+limit 1
 for no key update of schedule
 
 -- lock_user_schedule_to_run
@@ -186,6 +212,15 @@ select json_build_object(
   'lastDueMs',
   round(
     date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000::float8
+  )::bigint::text::bigint,
+  'isRepeated',
+  coalesce(last_manual_run_at >= 'epoch'::timestamptz + $requestedMs::float8 * interval '1 millisecond', false),
+  'dueMs',
+  round(
+    date_part(
+      'epoch',
+      coalesce('epoch'::timestamptz + $requestedMs::float8 * interval '1 millisecond', statement_timestamp())
+    ) * 1000::float8
   )::bigint::text::bigint,
   'nowMs',
   round(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text::bigint,
@@ -199,7 +234,9 @@ select json_build_object(
   payload
 )::text as schedule
 from {userSchedules} as schedule
-where (name, key) = ($name::text, $key::text)
+where name = any($names::text::text[]) and key = $key::text
+order by name
+limit 1
 for no key update of schedule
 
 -- look_at_schedules
@@ -228,10 +265,10 @@ from (
   select job.name, first.next_due_at
   from unnest($names::text::text[]) as job (name)
   cross join lateral (
-    select next_due_at
+    select coalesce(next_due_at, extended_due_at) as next_due_at
     from {userSchedules}
-    where name = job.name and next_due_at is not null and paused_at is null
-    order by next_due_at
+    where name = job.name and coalesce(next_due_at, extended_due_at) is not null and paused_at is null
+    order by coalesce(next_due_at, extended_due_at)
     limit 1
   ) as first
 ) as schedule
@@ -256,7 +293,10 @@ with locked_row as materialized (
   for no key update skip locked
 ) update {userSchedules} as schedule
 set last_due_at = 'epoch'::timestamptz + item.last_ms::float8 * interval '1 millisecond',
-next_due_at = 'epoch'::timestamptz + item.next_ms::float8 * interval '1 millisecond',
+next_due_at = case
+when not item.is_extended then 'epoch'::timestamptz + item.next_ms::float8 * interval '1 millisecond' end,
+extended_due_at = case
+when item.is_extended then 'epoch'::timestamptz + item.next_ms::float8 * interval '1 millisecond' end,
 last_job_id = coalesce(item.job_id, schedule.last_job_id),
 last_error = item.error,
 errors = case
@@ -269,8 +309,9 @@ join unnest(
   $last_ms::text::bigint[],
   $next_ms::text::bigint[],
   $job_ids::text::bigint[],
-  $errors::text::text[]
-) as item (id, version, last_ms, next_ms, job_id, error) using (id, version)
+  $errors::text::text[],
+  $extended::text::boolean[]
+) as item (id, version, last_ms, next_ms, job_id, error, is_extended) using (id, version)
 where schedule.id = locked_row.id
 
 -- next_occurrence
@@ -291,13 +332,13 @@ from (
   select job.name, first.next_due_at
   from unnest($names::text::text[]) as job (name)
   cross join lateral (
-    select next_due_at
+    select coalesce(next_due_at, extended_due_at) as next_due_at
     from {userSchedules}
     where name = job.name
-    and next_due_at between statement_timestamp()
+    and coalesce(next_due_at, extended_due_at) between statement_timestamp()
     and '9999-01-01 00:00:00+00'
     and paused_at is null
-    order by next_due_at
+    order by coalesce(next_due_at, extended_due_at)
     limit 1
   ) as first
 ) as schedule
@@ -348,7 +389,7 @@ with found as materialized (
 ),
 changed as (
   update {userSchedules}
-  set paused_at = statement_timestamp(), next_due_at = null, errors = 0
+  set paused_at = statement_timestamp(), next_due_at = null, extended_due_at = null, errors = 0
   where id = any(array(select id from found where is_paused = false))
   returning id
 )
@@ -399,10 +440,10 @@ select json_build_object(
   'settings',
   settings,
   'nextDueMs',
-  floor(date_part('epoch', coalesce(next_due_at, statement_timestamp())) * 1000::float8)
+  floor(date_part('epoch', coalesce(coalesce(next_due_at, extended_due_at), statement_timestamp())) * 1000::float8)
 )::text as schedule
 from {userSchedules}
-where id < $beforeId::bigint and (next_due_at is not null or paused_at is not null)
+where id < $beforeId::bigint and (coalesce(next_due_at, extended_due_at) is not null or paused_at is not null)
 order by id desc
 limit $limit::int
 
@@ -452,8 +493,13 @@ changed as (
   last_error = null,
   last_due_at = greatest(last_due_at, date_trunc('milliseconds', statement_timestamp())),
   next_due_at = case
+  when not $isExtended::boolean then case
   when (cron, time_zone) = ($cron::text, $timeZone::text) then 'epoch'::timestamptz + $nextDueMs::float8 * interval '1 millisecond'
-  else greatest(last_due_at, date_trunc('milliseconds', statement_timestamp())) end
+  else greatest(last_due_at, date_trunc('milliseconds', statement_timestamp())) end end,
+  extended_due_at = case
+  when $isExtended::boolean then case
+  when (cron, time_zone) = ($cron::text, $timeZone::text) then 'epoch'::timestamptz + $nextDueMs::float8 * interval '1 millisecond'
+  else greatest(last_due_at, date_trunc('milliseconds', statement_timestamp())) end end
   where id = any(array(select id from found where is_paused = true))
   returning id
 )
@@ -465,13 +511,15 @@ where ($transactionId::text is null or pg_current_xact_id_if_assigned()::text = 
 
 -- set_schedule_job
 update {schedules}
-set last_job_id = $id::bigint
+set last_job_id = coalesce($id::bigint, last_job_id),
+last_manual_run_at = greatest(last_manual_run_at, 'epoch'::timestamptz + $ranMs::float8 * interval '1 millisecond')
 where name = $name::text
 
 -- set_user_schedule_job
 update {userSchedules}
-set last_job_id = $id::bigint
-where (name, key) = ($name::text, $key::text)
+set last_job_id = coalesce($id::bigint, last_job_id),
+last_manual_run_at = greatest(last_manual_run_at, 'epoch'::timestamptz + $ranMs::float8 * interval '1 millisecond')
+where name = any($names::text::text[]) and key = $key::text
 
 -- store_user_schedule
 with existing as materialized (
@@ -488,7 +536,7 @@ deleted_duplicates as (
   and name <> (select name from existing)
   and pg_current_xact_id_if_assigned()::text = $transactionId::text
 )
-insert into {userSchedules} as stored (name, key, cron, time_zone, settings, payload, last_due_at, next_due_at)
+insert into {userSchedules} as stored (name, key, cron, time_zone, settings, payload, last_due_at, next_due_at, extended_due_at)
 select coalesce((select name from existing), $originalName::text),
 $key::text,
 $cron::text,
@@ -496,7 +544,10 @@ $timeZone::text,
 $settings::text::jsonb,
 $payload::text::jsonb,
 'epoch'::timestamptz + $nowMs::float8 * interval '1 millisecond',
-'epoch'::timestamptz + $nextDueMs::float8 * interval '1 millisecond'
+case
+when not $isExtended::boolean then 'epoch'::timestamptz + $nextDueMs::float8 * interval '1 millisecond' end,
+case
+when $isExtended::boolean then 'epoch'::timestamptz + $nextDueMs::float8 * interval '1 millisecond' end
 where pg_current_xact_id_if_assigned()::text = $transactionId::text
 on conflict (name, key) do update
 set cron = excluded.cron,
@@ -506,13 +557,41 @@ payload = excluded.payload,
 errors = 0,
 last_error = null,
 last_due_at = case
-when (stored.cron, stored.time_zone) = (excluded.cron, excluded.time_zone) then stored.last_due_at
+when (
+  stored.time_zone = excluded.time_zone
+  and (
+    stored.cron = excluded.cron
+    or split_part(stored.cron, ' until ', 1) = split_part(excluded.cron, ' until ', 1)
+    and (stored.errors > 0 or coalesce(stored.next_due_at, stored.extended_due_at) <= excluded.last_due_at)
+  )
+) then stored.last_due_at
 else greatest(stored.last_due_at, excluded.last_due_at) end,
 next_due_at = case
+when not $isExtended::boolean then case
 when stored.paused_at is not null then null
-when not (stored.cron, stored.time_zone) = (excluded.cron, excluded.time_zone) then excluded.next_due_at
+when (
+  stored.time_zone = excluded.time_zone
+  and (
+    stored.cron = excluded.cron
+    or split_part(stored.cron, ' until ', 1) = split_part(excluded.cron, ' until ', 1)
+    and (stored.errors > 0 or coalesce(stored.next_due_at, stored.extended_due_at) <= excluded.last_due_at)
+  )
+) is not true then 'epoch'::timestamptz + $nextDueMs::float8 * interval '1 millisecond'
 when stored.errors > 0 then excluded.last_due_at
-else stored.next_due_at end
+else coalesce(stored.next_due_at, stored.extended_due_at) end end,
+extended_due_at = case
+when $isExtended::boolean then case
+when stored.paused_at is not null then null
+when (
+  stored.time_zone = excluded.time_zone
+  and (
+    stored.cron = excluded.cron
+    or split_part(stored.cron, ' until ', 1) = split_part(excluded.cron, ' until ', 1)
+    and (stored.errors > 0 or coalesce(stored.next_due_at, stored.extended_due_at) <= excluded.last_due_at)
+  )
+) is not true then 'epoch'::timestamptz + $nextDueMs::float8 * interval '1 millisecond'
+when stored.errors > 0 then excluded.last_due_at
+else coalesce(stored.next_due_at, stored.extended_due_at) end end
 returning id, paused_at is not null as paused
 
 -- take_schedule
@@ -533,10 +612,12 @@ for no key update skip locked
 
 -- take_user_schedules
 with due as materialized (
-  select xmin::text as version, *
+  select xmin::text as version, coalesce(next_due_at, extended_due_at) as due_at, *
   from {userSchedules}
-  where name = $name::text and next_due_at <= statement_timestamp() and paused_at is null
-  order by next_due_at
+  where name = $name::text
+  and coalesce(next_due_at, extended_due_at) <= statement_timestamp()
+  and paused_at is null
+  order by due_at
   limit $limit::int
   for no key update skip locked
 )
@@ -563,7 +644,7 @@ select json_build_object(
   )::bigint::text::bigint,
   'nextDueMs',
   round(
-    date_part('epoch', date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000::float8
+    date_part('epoch', date_trunc('milliseconds', least(greatest(due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000::float8
   )::bigint::text::bigint,
   'isUnfinished',
   coalesce((select finished_at is null from {jobs} where id = due.last_job_id), false),
@@ -578,7 +659,7 @@ set_config(
   true
 ) as timeout
 from due
-order by next_due_at
+order by due_at
 
 -- wait_for_migration
 select
