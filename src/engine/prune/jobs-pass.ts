@@ -1,5 +1,6 @@
 /** Prunes the jobs of one outcome: all together, or name by name if some have their own period. */
 import { statement } from "../../db/statement.js";
+import { isFinished } from "../../row/states.js";
 import type { JobOutcome } from "../../row/types.js";
 import type { WorkerContext } from "../context.js";
 import type { PrunePass, Pruner } from "./prune-pass.js";
@@ -7,7 +8,7 @@ import { jobKind, jobKindSql } from "./stored-retention.js";
 
 const oldestJobSql = (afterKind: string): string => `
   select ${jobKindSql()} as kind, finished_at from {jobs}
-  where ${jobKindSql()} > ${afterKind} and finished_at is not null
+  where ${jobKindSql()} > ${afterKind} and ${isFinished()}
   order by ${jobKindSql()}, finished_at limit 1`;
 
 /** Skips through `retention_idx`, and reads only the oldest job of each outcome and name. */

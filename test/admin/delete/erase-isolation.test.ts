@@ -44,7 +44,11 @@ test("tenants with similar names and equal data each lose the same rows, in ever
     expect(await admin.eraseTenant(db, tenant), tenant).toMatchObject({ rows, isComplete: true });
     expect(await readRows(), tenant).toHaveLength(before.length - deletedPerTenant);
   }
-  expect(await readRows()).toEqual([expect.stringContaining('"turns":{}')]);
+  // The limited queue's row and the workers' retention settings belong to no tenant.
+  expect(await readRows()).toEqual([
+    expect.stringContaining('"queue":""'),
+    expect.stringContaining('"turns":{}'),
+  ]);
 });
 
 /** One row for each owner and each column that can be the only one to name it. */
