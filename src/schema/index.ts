@@ -101,7 +101,7 @@ export type QueueUserScheduleRow = WithOptional<
 >;
 
 /** A row of the limits table, which tracks the usage of concurrency limits and rate limits. */
-export type QueueLimitRow = typeof queueLimits.$inferSelect;
+export type QueueLimitRow = WithOptional<typeof queueLimits.$inferSelect, "retention">;
 
 /** A row of the steps table. */
 export type QueueStepRow = typeof queueSteps.$inferSelect;

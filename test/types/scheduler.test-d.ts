@@ -1,5 +1,12 @@
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import {
+  createQueue,
+  defineJob,
+  defineJobs,
+  type IntervalUserScheduleOptions,
+  type KeyInput,
+  type UserScheduleOptions,
+} from "drizzle-queue";
 import { createDashboard } from "drizzle-queue/dashboard";
 import {
   type AnySchedules,
@@ -9,7 +16,7 @@ import {
 } from "drizzle-queue/scheduler";
 import { createWorker, type WorkerOptions } from "drizzle-queue/worker";
 import pg from "pg";
-import { describe, expectTypeOf, test } from "vitest";
+import { describe, expectTypeOf, test, vi } from "vitest";
 import { z } from "zod";
 
 const jobs = defineJobs({
@@ -114,3 +121,36 @@ test("a user schedule takes its job's payload without the dueAtField property", 
   // @ts-expect-error There is no such job.
   await db.transaction((tx) => queue.resumeSchedule(tx, "repot", { key: "ada" }));
 });
+
+test("mocks and wrappers of queue.schedule see a cron string", () => {
+  const wrapper: Pick<typeof queue, "schedule"> = {
+    async schedule(tx, name, payload, options) {
+      await queue.schedule(tx, name, payload, { ...options, cron: options.cron.trim() });
+      await queue.schedule(tx, name, payload, { ...options, timeZone: "Europe/Berlin" });
+      expectTypeOf<UserScheduleOptions<string, KeyInput>>(options).toHaveProperty("cron");
+      return queue.schedule(tx, name, payload, options);
+    },
+  };
+  vi.spyOn(wrapper, "schedule").mockImplementation(async (_tx, _name, _payload, options) => ({
+    id: options.cron.length,
+    nextDueAt: null,
+  }));
+  expectTypeOf<Parameters<typeof queue.schedule>[3]["cron"]>().toEqualTypeOf<string>();
+});
+
+test("a user schedule takes either cron or every", () =>
+  void ((either: UserScheduleOptions | IntervalUserScheduleOptions, isDaily: boolean) =>
+    db.transaction(async (tx) => {
+      const [key, every] = ["ada", { minutes: 90 }];
+      const stored = await queue.schedule(tx, "report", {}, { key, every, dueAtField: "day" });
+      expectTypeOf(stored.id).toBeNumber();
+      await queue.schedule(tx, "sweep", {}, either);
+      await queue.schedule(tx, "sweep", {}, isDaily ? { key, cron } : { key, every });
+      await queue.schedule(tx, "sweep", {}, { key, ...(isDaily ? { cron } : { every }) });
+      // @ts-expect-error Neither is given.
+      await queue.schedule(tx, "sweep", {}, { key });
+      // @ts-expect-error Both are given.
+      await queue.schedule(tx, "sweep", {}, { key, cron, every });
+      // @ts-expect-error There is no such unit.
+      await queue.schedule(tx, "sweep", {}, { key, every: { months: 1 } });
+    })));

@@ -465,6 +465,17 @@ type Without<P, F extends string> = [F] extends [never]
     ? Omit<P, F>
     : never;
 
+/**
+ * The options of a cron schedule, or also of an interval if the call has `every`. With a plain union
+ * or an overload, `options.cron` would not be a string in mocks and wrappers of `schedule`. The
+ * last branch is never taken: it only lets the compiler infer `Every`.
+ */
+type ScheduleOptionsFor<F extends string, Every> = Every extends unknown
+  ? unknown extends Every
+    ? UserScheduleOptions<F, KeyInput>
+    : UserScheduleOptions<F, KeyInput> | IntervalUserScheduleOptions<F, KeyInput>
+  : { readonly every: Every };
+
 /** The queue's methods for managing schedules at runtime. */
 export interface UserSchedules<M extends JobMap> {
   /**
@@ -490,12 +501,14 @@ export interface UserSchedules<M extends JobMap> {
     T extends PgExecutor,
     N extends keyof M & string,
     F extends StringFieldName<PayloadOf<M, N>> = never,
+    // biome-ignore lint/complexity/noUselessTypeConstraint: a mock resolves `ScheduleOptionsFor` by it
+    Every extends unknown = unknown,
   >(
     this: void,
     tx: T & RequireTx<T>,
     name: N,
     payload: NoInfer<Without<PayloadOf<M, N>, F>>,
-    options: UserScheduleOptions<F, KeyInput> | IntervalUserScheduleOptions<F, KeyInput>,
+    options: ScheduleOptionsFor<F, Every>,
   ): Promise<Scheduled>;
   /**
    * Removes a schedule in the caller's transaction. After the commit, it enqueues no more jobs.
