@@ -30,3 +30,20 @@ test("the newest indexes can be built separately with CREATE INDEX CONCURRENTLY"
   await fresh.drop();
   await upgraded.drop();
 });
+
+test("the upgrade guide builds the same retention index as the migration", async () => {
+  const guide = readFileSync("docs/upgrading.md", "utf8");
+  const [recipe = ""] =
+    /^create index concurrently "queue_jobs_retention_idx".*/m.exec(guide) ?? [];
+  const create = 'CREATE INDEX "queue_jobs_retention_idx"';
+  expect(recipe).not.toBe("");
+  const fresh = await createDatabase();
+  const upgraded = await createEmptyDatabase();
+  for (const text of migrations) {
+    if (text.includes(create)) await upgraded.pool.query(recipe);
+    await upgraded.pool.query(text.replace(create, create.replace("INDEX", "INDEX IF NOT EXISTS")));
+  }
+  expect(await listIndexes(upgraded)).toEqual(await listIndexes(fresh));
+  await fresh.drop();
+  await upgraded.drop();
+});
