@@ -27,7 +27,8 @@ const RATE = { count: 2, perMs: 100 };
 const TENANT_RATE = { count: 3, perMs: 60 };
 export const TENANT_B_RATE = { count: 1, perMs: 40 };
 
-const refPayload = z.object({ ref: z.string() });
+/** Only `updateJob` sets a `revision`. */
+const refPayload = z.object({ ref: z.string(), revision: z.number().optional() });
 type RefPayload = z.infer<typeof refPayload>;
 const booking = refPayload.extend({ account: z.string(), turn: z.int().optional() });
 const tenantPayload = refPayload.extend({ tenant: z.string() });
@@ -46,7 +47,7 @@ export function buildTags(payload: object): { readonly app: string; readonly ref
   return before === undefined ? { app: "model", ref } : buildTags(before);
 }
 
-const context = refPayload.extend({ tenant: z.string() });
+const context = z.object({ ref: z.string(), tenant: z.string() });
 type Context = z.infer<typeof context>;
 const requests = new AsyncLocalStorage<Context>();
 
@@ -76,7 +77,10 @@ const paymentSchemas = (
 ): { payload: Schema<RefPayload, RefPayload>; result: Schema<string, string> } =>
   release === release020
     ? { payload: refPayload, result: z.string() }
-    : { payload: v.object({ ref: v.string() }), result: type("string") };
+    : {
+        payload: v.object({ ref: v.string(), revision: v.optional(v.number()) }),
+        result: type("string"),
+      };
 
 /** Creates an app that combines the queue's features, using the given release. */
 export function createApp(
@@ -250,8 +254,8 @@ export function createApp(
   };
 
   const handlers = release.worker.defineHandlers(queue, db, {
-    order: ({ job, payload: { ref, key, ifUnpaid, waits }, step, commit }) => {
-      observer.recordStart(job, ref);
+    order: ({ job, payload: { ref, revision, key, ifUnpaid, waits }, step, commit }) => {
+      observer.recordStart(job, ref, revision);
       const pay = async () => {
         const paid =
           key === undefined
@@ -277,13 +281,13 @@ export function createApp(
         await commit(effect(ref));
       });
     },
-    charge: ({ job, payload: { ref }, commit }) => {
-      observer.recordStart(job, ref);
+    charge: ({ job, payload: { ref, revision }, commit }) => {
+      observer.recordStart(job, ref, revision);
       mayFail(ref, job);
       return commit(effect(ref));
     },
-    keyedCharge: ({ job, payload: { ref }, commit }) => {
-      observer.recordStart(job, ref);
+    keyedCharge: ({ job, payload: { ref, revision }, commit }) => {
+      observer.recordStart(job, ref, revision);
       mayFail(ref, job);
       return commit(effect(ref));
     },
@@ -292,8 +296,8 @@ export function createApp(
       observer.recordStart(job, `of ${id}`);
       return commit(effect(`alert ${job.id}`, `alert of ${id}`));
     },
-    book: async ({ job, payload: { ref, account, turn }, commit }) => {
-      observer.recordStart(job, ref);
+    book: async ({ job, payload: { ref, revision, account, turn }, commit }) => {
+      observer.recordStart(job, ref, revision);
       observer.checkKeyOrder(job, account, turn);
       await observer.simulateWork({ [account]: 1 });
       mayFail(ref, job);
@@ -358,8 +362,8 @@ export function createApp(
       if (ends.some(({ status }) => status !== "done")) throw new FailJob("A part is missing.");
       await commit(effect(ref));
     },
-    sync: async ({ job, payload: { ref, tenant }, commit, signal }) => {
-      observer.recordStart(job, ref);
+    sync: async ({ job, payload: { ref, revision, tenant }, commit, signal }) => {
+      observer.recordStart(job, ref, revision);
       callService(ref, tenant, signal);
       await workWithinLimits({ sync: 2, [`tenant ${tenant}`]: 1 });
       mayFail(ref, job);

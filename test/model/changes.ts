@@ -33,13 +33,17 @@ export async function createChanges(
       },
     );
 
-  /** Rewrites the payload as it is, since the ledger knows a job's effects by it. */
+  let revision = 0;
   const update = onRandomJob(
     (job) =>
       isUnfinished(job) && ["order", "charge", "keyedCharge", "book", "sync"].includes(job.name),
     async ({ id, isChild, payload }) => {
       const hasStarted = ledger.started.has(id) && !ledger.requeued.has(id) && !isChild;
-      const answer = await admin.updateJob(db, id, { payload, priority: id % 10 });
+      const before = ledger.revisions.get(id) ?? [0];
+      ledger.revisions.set(id, [...before, ++revision]);
+      const changes = { payload: { ...payload, revision }, priority: id % 10 };
+      const answer = await admin.updateJob(db, id, changes);
+      ledger.revisions.set(id, answer === "updated" ? [revision] : before);
       if (answer === "updated")
         ledger.check("only a job that has not started is updated", !hasStarted, `job ${id}`);
       return answer;

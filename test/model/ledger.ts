@@ -25,6 +25,7 @@ export type Invariant =
   | "a postponed job does not start"
   | "only a job that has not started is rescheduled"
   | "only a job that has not started is updated"
+  | "a job runs with its latest payload"
   | "a deleted job's key reports its outcome"
   | "deleted data is gone"
   | "queueConcurrency is never exceeded"
@@ -85,6 +86,8 @@ export class Ledger {
   readonly started = new Set<number>();
   /** The jobs that were rescheduled to a month ahead. */
   readonly postponed = new Set<number>();
+  /** The revision of each updated job's payload. There are two while an update is in flight. */
+  readonly revisions = new Map<number, readonly number[]>();
   readonly deleted = new Set<number>();
   /** The jobs of the tenants whose erasure is complete. */
   readonly erased = new Set<number>();

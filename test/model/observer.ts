@@ -41,7 +41,7 @@ export function createObserver(ledger: Ledger) {
   return {
     checkAscending,
 
-    recordStart(job: Job, ref: string): void {
+    recordStart(job: Job, ref: string, revision = 0): void {
       const label = `${job.name} ${job.id} (${ref})`;
       ledger.note(`  ${label} starts, attempt ${job.attempt}`);
       const tenant = tenants.getStore();
@@ -53,6 +53,11 @@ export function createObserver(ledger: Ledger) {
       ledger.check("a replaced child never runs", !ledger.replaced.has(job.id), label);
       ledger.check("a postponed job does not start", !ledger.postponed.has(job.id), label);
       ledger.check("deleted data is gone", !ledger.erased.has(job.id), `${label} started`);
+      ledger.check(
+        "a job runs with its latest payload",
+        ledger.revisions.get(job.id)?.includes(revision) ?? revision === 0,
+        `${label} has revision ${revision}`,
+      );
       ledger.started.add(job.id);
       ledger.check("a paused queue starts nothing", !ledger.paused.has(job.queue), label);
     },
