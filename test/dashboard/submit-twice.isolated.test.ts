@@ -44,11 +44,9 @@ const options = {
   allow: OPT_IN_ACTIONS as DashboardOptions["allow"],
 };
 // A new dashboard answers each request, so nothing can be remembered outside the database.
-const server = createServer(
-  nodeListener((request) =>
-    createDashboard({ ...options, basePath: "/", authorize: () => true })(request),
-  ),
-);
+const answer = (request: Request): Promise<Response> =>
+  createDashboard({ ...options, basePath: "/", authorize: () => true })(request);
+const server = createServer(nodeListener(answer));
 const TABLES = ["jobs", "steps", "processed_keys", "controls", "limits", "schedules"];
 let browser: Browser | undefined;
 let page: Page;
@@ -197,24 +195,28 @@ test.skipIf(chromiumPath === undefined).for(FORMS)(
     expect(actions).toBe(1);
     await restore();
 
-    await page.reload();
     // What a browser without JavaScript sends for the second click.
-    const again = await fetch(origin + path, { method: "POST", headers: { origin }, body: sent });
-    expect(await again.text()).toContain("already submitted");
-    await navigate(() => page.evaluate(`setTimeout(() => history.go(${confirms ? -2 : -1}))`));
+    const again = await answer(
+      new Request(origin + path, { method: "POST", headers: { origin }, body: sent }),
+    );
+    expect(again.headers.get("location")).toContain("told=repeated");
     // "Requeue anyway" is part of a notice, which is shown only once.
-    if (!path.includes("told=")) await submit(action, confirms);
+    if (!path.includes("told=")) {
+      await navigate(() => page.evaluate(`setTimeout(() => history.go(${confirms ? -2 : -1}))`));
+      await submit(action, confirms);
+    }
     expect(actions).toBe(1);
   },
 );
 
 test.skipIf(chromiumPath === undefined)(
-  "in Chromium, the page after an action can repeat it on purpose",
+  "in Chromium, a reload repeats no action, but the page can repeat it on purpose",
   async () => {
     await page.goto(`${origin}/jobs?status=queued`);
     actions = 0;
     await submit("run-now:all", true);
     await submit("run-now:all", true);
+    await page.reload();
     expect(actions).toBe(2);
   },
 );
