@@ -87,7 +87,7 @@ async function cancel(
 }
 
 const runNow: JobAction = async (admin, db, ids, form) => {
-  const skipScheduled = form.has("preview") && !form.has("includeScheduled");
+  const skipScheduled = form.has("preview") ? !form.has("includeScheduled") : form.has("retryOnly");
   const results = await admin.runNowMany(db, ids, { skipScheduled });
   return [...toResultCodes(results), ...ids.slice(results.length).map(() => "moved_on")];
 };

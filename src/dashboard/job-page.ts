@@ -34,6 +34,7 @@ import {
   button,
   capitalize,
   formatCount,
+  hiddenInput,
   renderTextSegment,
 } from "./widgets.js";
 
@@ -174,9 +175,19 @@ const hasStarted = (job: StoredJobDetails, steps: readonly StoredStep[]): boolea
 
 const mayBeRequeued = (status: JobState): boolean => status === "failed" || status === "cancelled";
 
+/** By the time of the click, the retry may have led to a sleep, which "Run now" must not end. */
+const retryOnlyInput = (
+  waitsFor: StoredJobDetails["waitsFor"],
+  steps: readonly StoredStep[],
+): HtmlValue =>
+  waitsFor === "retry" &&
+  // A step's retry delay is listed as a sleep with an error.
+  !steps.some(({ kind, endedAt, error }) => kind === "sleep" && endedAt === null && !error) &&
+  hiddenInput("retryOnly", "1");
+
 /** Renders the action buttons, omitting those that would have no effect. */
 function actionButtons(
-  { id, status }: StoredJobDetails,
+  { id, status, waitsFor }: StoredJobDetails,
   steps: readonly StoredStep[],
   reasons: readonly JobReason[],
   editLink: HtmlValue,
@@ -198,7 +209,7 @@ function actionButtons(
   const canRestart = steps.length > 0 && mayBeRequeued(status) && !hasReason(reasons, "replaced");
   const submit = button("requeue-from-start", "Repeat all steps");
   const restartForm = canRestart && rerunStepsForm(id, "Requeue from start", "All steps", submit);
-  return html`${buttons.length > 0 && jobActionForm(id, [buttons, editLink])}${restartForm}`;
+  return html`${buttons.length > 0 && jobActionForm(id, [retryOnlyInput(waitsFor, steps), buttons, editLink])}${restartForm}`;
 }
 
 /** Renders the form that the `allow` option enables for a job in this state, if any. */

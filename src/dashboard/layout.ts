@@ -98,8 +98,11 @@ const RESULT_MESSAGES: ReadonlyMap<string, string> = new Map([
   ["sent", "message sent"],
   ["child", "not cancelled (child jobs)"],
   ["scheduled", "left alone: sleeping or due later"],
-  ["moved_on", "left alone: changed since you saw the count"],
-  ["repeated", "this form was already submitted, so it was not applied again"],
+  ["moved_on", "left alone: changed since the page was loaded"],
+  [
+    "repeated",
+    "this form was already submitted, so nothing was done now. Check the first result, and if it had no effect, start again from this page",
+  ],
   ["paused", "paused"],
   ["paused_unknown", "paused, but no job or worker uses this queue"],
   ["resumed", "resumed"],

@@ -90,6 +90,36 @@ test.for([
   },
 );
 
+test.for([
+  ["retry", "retry", "retry"],
+  ["retry", "sleep", ""],
+  ["stepRetry", "retry", "stepRetry"],
+  ["stepRetry", "sleep", ""],
+  ["sleeping", "sleep", "sleeping"],
+  ["retryAndSleep", "retry", "retryAndSleep"],
+] as const)(
+  "run-now on the page of a %s job that now waits for a %s changes [%s]",
+  async ([kind, waitsFor, changed]) => {
+    const [id] = (await insertMixedJobs(fixture, {}, [kind])).keys();
+    const fields = hiddenFields(await browser.get(`/jobs/${id}`), '"run-now"');
+    await fixture.rows("update queue_jobs set waits_for = $1 where id = $2", [waitsFor, id]);
+    await remember();
+    await browser.post(`/jobs/${id}`, { ...fields, action: "run-now" });
+    expect(await listChanged()).toBe(changed);
+  },
+);
+
+test("repeating a submission that failed does not suggest that it worked", async () => {
+  const { confirm } = await preview("status=failed", "requeue:all");
+  await fixture.rows("alter table queue_jobs add constraint broken check (false) not valid");
+  const first = await confirm();
+  await fixture.rows("alter table queue_jobs drop constraint broken");
+  expect([first.status, (await confirm()).text]).toEqual([
+    503,
+    expect.stringContaining("if it had no effect, start again"),
+  ]);
+});
+
 test("of simultaneous submissions to several dashboards, one acts", async () => {
   const { confirm } = await preview("status=queued", "run-now:all");
   const pages = await Promise.all([1, 2, 3].map(() => confirm({}, browse(fixture))));
