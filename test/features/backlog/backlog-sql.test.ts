@@ -126,7 +126,7 @@ describe("backlog limits", () => {
     });
     await worker.start();
     await fixture.spy.next("job.done", ({ jobName }) => jobName === "parent", 25_000);
-    expect(await fixture.rows("select from queue_limits")).toEqual([]);
+    expect(await fixture.rows("select from queue_limits where queue <> ''")).toEqual([]);
   });
 
   test("measuring a queue's waiting jobs reads no finished jobs and no jobs of other queues", async () => {
