@@ -12,7 +12,8 @@ import { type ByTags, isTagSelector } from "./tag-lookup.js";
 export interface RunNowOptions {
   /**
    * Only ends retry backoffs. Jobs that are sleeping or due later are left alone and omitted from
-   * the results, even if they began to sleep after you listed them.
+   * the results, even if they began to sleep after you listed them. If a job retries one step while
+   * another sleeps, the retry runs and the sleep continues.
    * @default true if the jobs are selected by tags with `retrying: true`, otherwise false
    */
   readonly skipScheduled?: boolean | undefined;

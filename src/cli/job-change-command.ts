@@ -201,7 +201,7 @@ async function executeJobChange<A extends string>(
 ): Promise<CommandResult> {
   if (options["dry-run"]) return describeDryRun(selected);
   const { note, ...choice }: Partial<ScheduledJobsChoice> = command.changesSchedule
-    ? await chooseScheduledJobs(selected, options)
+    ? await chooseScheduledJobs(command.name, selected, options)
     : {};
   const request = { ...selected, ...choice };
   const results = await command.change(request);
@@ -209,6 +209,11 @@ async function executeJobChange<A extends string>(
   const seenIds = new Set([...selected.ids, ...results.map(({ id }) => id)]);
   const filterNotes = filter ? await describeUnmatched(command, request, filter, seenIds) : [];
   const result = buildCommandResult(results, command, [...jobNotes, ...filterNotes], request);
+  if (note !== undefined && results.length === 0)
+    return {
+      ...result,
+      text: () => joinParagraphs([`Nothing was changed. ${note}`, ...filterNotes]),
+    };
   return { ...result, text: (output) => joinParagraphs([result.text(output), note ?? false]) };
 }
 

@@ -97,7 +97,7 @@ export const parseTagOption = ({ tag }: TagOptionValues): Pick<ByTags, "tags"> |
   tag && { tags: parseTagPairs(tag) };
 
 export const errorGroupOption = {
-  error: stringOption("error", 'Filter failed jobs by error group, as listed by "failures"'),
+  error: stringOption("error", 'Filter failed or --retrying jobs by error group (see "failures")'),
 } as const satisfies CommandOptions;
 
 /**

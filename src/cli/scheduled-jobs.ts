@@ -1,6 +1,8 @@
 /** Decides whether a command changes the selected jobs that are sleeping or due later. */
 import {
   describePreview,
+  describeRetries,
+  forAction,
   formatJobs,
   previewChange,
   recheckPreview,
@@ -48,13 +50,14 @@ function getPolicy(options: UnknownRecord, isExplicitSelection: boolean): Policy
 
 /** @throws {UsageError} If the operator declines. */
 export async function chooseScheduledJobs(
+  action: string,
   { db, tables, ids, isExplicitSelection }: Selection,
   options: UnknownRecord,
 ): Promise<ScheduledJobsChoice> {
   const policy = getPolicy(options, isExplicitSelection);
   if (policy === "include") return { ids, skipScheduled: false };
   const executor = drizzleExecutor(db);
-  const preview = await previewChange(executor, tables, ids);
+  const preview = forAction(action, await previewChange(executor, tables, ids));
   if (preview.scheduled.length === 0) return { ids, skipScheduled: true };
   const counts = describePreview(preview);
   if (policy === "legacy")
@@ -65,17 +68,40 @@ export async function chooseScheduledJobs(
     };
   if (policy === "skip")
     return {
-      ids: preview.ready,
+      ids: [...preview.ready, ...preview.retrying].sort((a, b) => a - b),
       skipScheduled: true,
-      note: `${counts} Those were left alone: --include-scheduled changes them too.`,
+      note: `${counts} Those were left alone: --include-scheduled changes them too.${describeRetries(preview)}`,
     };
-  const includes = await confirm(`${counts} Include those?`);
-  const others = preview.ready.length;
+  const includes = await confirm(`${counts}${describeRetries(preview)} Include those?`);
+  const others = preview.ready.length + preview.retrying.length;
   if (!includes && (others === 0 || !(await confirm(`Change the other ${formatJobs(others)}?`))))
     throw new UsageError("Nothing was changed.");
   return {
     ids: await recheckPreview(executor, tables, preview, includes),
     skipScheduled: !includes,
+  };
+}
+
+interface RequeueTime {
+  readonly keepTime: boolean;
+  /** What to say about the job if it is requeued. */
+  readonly note?: string;
+}
+
+/** A single delayed job that is requeued is due at once, as scripts for earlier releases expect. */
+export async function chooseRequeueTime(
+  { db, tables, ids, isExplicitSelection }: Selection,
+  flags: ReadonlyMap<string, unknown>,
+): Promise<RequeueTime> {
+  if (!isExplicitSelection || ids.length > 1 || flags.has("payload") || flags.has("keep-time"))
+    return { keepTime: true };
+  const [id] = (await previewChange(drizzleExecutor(db), tables, ids)).cancelledDelays;
+  if (id === undefined) return { keepTime: false };
+  const question = `Job ${id} is due later. Run it now instead of keeping its time?`;
+  if (isInteractive() && !flags.has("yes") && !(await confirm(question))) return { keepTime: true };
+  return {
+    keepTime: false,
+    note: "It is due now, ahead of its time. To requeue a delayed job for its original time, pass --keep-time.",
   };
 }
 

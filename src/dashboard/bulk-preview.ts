@@ -2,13 +2,16 @@
 import {
   type ChangePreview,
   describePreview,
+  describeRetries,
+  forAction,
   formatJobs,
   previewChange,
   recheckPreview,
 } from "../admin/sql/preview-change.js";
 import { toExecutor } from "../admin-shared/arguments.js";
+import { formatList } from "../admin-shared/finding.js";
 import { usageError } from "../errors.js";
-import { html } from "./html.js";
+import { type HtmlValue, html } from "./html.js";
 import type { Page, PageRequest } from "./request.js";
 import { hiddenInput } from "./widgets.js";
 
@@ -27,19 +30,25 @@ interface BulkAction {
   readonly warning: string | undefined;
 }
 
+const MAX_LISTED_NAMES = 10;
+
+const nameList = (title: string, names: readonly string[]): HtmlValue =>
+  names.length > 0 && html`<p>${title}: ${formatList(names, MAX_LISTED_NAMES)}</p>`;
+
 export async function previewPage(
   { db, tables, query }: PageRequest,
   form: URLSearchParams,
   { action, ids, filter, warning }: BulkAction,
 ): Promise<Page> {
-  const preview = await previewChange(toExecutor("dashboard", db), tables, ids);
-  const { ready, scheduled } = preview;
+  const preview = forAction(action, await previewChange(toExecutor("dashboard", db), tables, ids));
+  const { ready, scheduled, retrying, readyNames, scheduledNames } = preview;
   const [label = "", effect] = BULK_ACTIONS.get(action) ?? [];
   const title = `Confirm ${label.toLowerCase()}`;
   const content = html`<h1 data-live="0">${title}</h1>
-${filter && html`<p>All ${filter}.</p>`}<p>${describePreview(preview)}</p>${warning && html`<p>${warning}</p>`}
+${filter && html`<p>All ${filter}.</p>`}<p>${describePreview(preview)}${describeRetries(preview)}</p>
+${nameList("Sleeping or due later", scheduledNames)}${nameList(scheduled.length > 0 ? "Other jobs" : "Jobs", readyNames)}${warning && html`<p>${warning}</p>`}
 <form method="post">${[...form].map(([name, value]) => hiddenInput(name, value))}${hiddenInput("preview", encodePreview(preview))}
-${scheduled.length > 0 && html`<p>This affects <b>${formatJobs(ready.length)}</b>, and leaves the rest alone.</p><p><label><input type="checkbox" name="includeScheduled"> Include the ${formatJobs(scheduled.length)} sleeping or due later. ${effect}</label></p>`}
+${scheduled.length > 0 && html`<p>This affects <b>${formatJobs(ready.length + retrying.length)}</b> if you leave the box empty, and <b>${formatJobs(ready.length + scheduled.length)}</b> if you tick it.</p><p><label><input type="checkbox" name="includeScheduled"> Include the ${formatJobs(scheduled.length)} sleeping or due later. ${effect}</label></p>`}
 <button name="confirmed" value="yes">${label}</button> <a href="?${query.toString()}">Back</a></form>`;
   return { status: 200, title, content };
 }
@@ -66,18 +75,18 @@ export async function readConfirmedJobs(
 const encodeIds = (ids: readonly number[]): string =>
   ids.map((id, index) => (id - (ids[index - 1] ?? 0)).toString(36)).join(".");
 
-const encodePreview = ({ seenAt, ready, scheduled }: ChangePreview): string =>
-  [seenAt, encodeIds(ready), encodeIds(scheduled)].join("_");
+const encodePreview = ({ seenAt, ready, scheduled, retrying }: ChangePreview): string =>
+  [seenAt, ...[ready, scheduled, retrying].map(encodeIds)].join("_");
 
-function decodeIds(text = ""): readonly number[] {
+function decodeIds(text: string): readonly number[] {
   let id = 0;
   return text === "" ? [] : text.split(".").map((gap) => (id += Number.parseInt(gap, 36)));
 }
 
 function decodePreview(text: string): ChangePreview {
-  const match = /^(\d{1,11}(?:\.\d+)?)_([\da-z.]*)_([\da-z.]*)$/.exec(text);
-  const [ready, scheduled] = [decodeIds(match?.[2]), decodeIds(match?.[3])];
-  if (match === null || ![...ready, ...scheduled].every(Number.isSafeInteger))
+  const match = /^(\d{1,11}(?:\.\d+)?)_([\da-z.]*)_([\da-z.]*)_([\da-z.]*)$/.exec(text);
+  const [ready = [], scheduled = [], retrying = []] = match?.slice(2).map(decodeIds) ?? [];
+  if (match === null || ![...ready, ...scheduled, ...retrying].every(Number.isSafeInteger))
     throw usageError("The form's list of jobs is damaged. Select the jobs again.");
-  return { seenAt: Number(match[1]), ready, scheduled };
+  return { seenAt: Number(match[1]), ready, scheduled, retrying };
 }

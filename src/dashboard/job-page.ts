@@ -70,7 +70,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     content: html`<div class="job-head" data-live="${refreshIntervalSeconds(job, now)}">
 <h1>${name} <small>#${id}</small> <span class="badge ${status}">${status}</span></h1>
 ${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${text}</p>`)}
-${editPayloadHint(request, job, hasStarted(job, steps))}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
+${editPayloadHint(request, job, hasStarted(job, steps), parent?.id)}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
 ${request.mayAct && actionButtons(job, steps, reasons, mayRerun && editPayloadLink(request, job, hasStarted(job, steps)))}${optInForm(request, job, steps)}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>
 ${renderWaterfall(request, { job, entries, details, lines: output.log, renderAction })}
@@ -175,15 +175,21 @@ const hasStarted = (job: StoredJobDetails, steps: readonly StoredStep[]): boolea
 
 const mayBeRequeued = (status: JobState): boolean => status === "failed" || status === "cancelled";
 
-/** By the time of the click, the retry may have led to a sleep, which "Run now" must not end. */
-const retryOnlyInput = (
+/** Ends a sleep only if its label says so, even if a retry has led to one since the page loaded. */
+function runNowButton(
   waitsFor: StoredJobDetails["waitsFor"],
   steps: readonly StoredStep[],
-): HtmlValue =>
-  waitsFor === "retry" &&
+): HtmlValue {
+  if (waitsFor === "retry") return [hiddenInput("retryOnly", "1"), button("run-now", "Run now")];
   // A step's retry delay is listed as a sleep with an error.
-  !steps.some(({ kind, endedAt, error }) => kind === "sleep" && endedAt === null && !error) &&
-  hiddenInput("retryOnly", "1");
+  const sleeps = steps.some(
+    ({ kind, endedAt, error }) => kind === "sleep" && endedAt === null && !error,
+  );
+  // The id makes a live page replace "Run now", so that the focus does not carry over.
+  return sleeps
+    ? html`<button name="action" value="run-now" id="end-sleep">End the sleep early</button>`
+    : button("run-now", "Run now");
+}
 
 /** Renders the action buttons, omitting those that would have no effect. */
 function actionButtons(
@@ -205,11 +211,13 @@ function actionButtons(
   if (hasReason(reasons, "holds_key")) actions.push(["skip", "Skip"], ["cancel", "Cancel"]);
   if (steps.some(({ children }) => children !== null && children.open > 0))
     actions.push(["cancel-with-children", "Cancel with children"]);
-  const buttons = actions.map(([action, text]) => button(action, text));
+  const buttons = actions.map(([action, text]) =>
+    action === "run-now" ? runNowButton(waitsFor, steps) : button(action, text),
+  );
   const canRestart = steps.length > 0 && mayBeRequeued(status) && !hasReason(reasons, "replaced");
   const submit = button("requeue-from-start", "Repeat all steps");
   const restartForm = canRestart && rerunStepsForm(id, "Requeue from start", "All steps", submit);
-  return html`${buttons.length > 0 && jobActionForm(id, [retryOnlyInput(waitsFor, steps), buttons, editLink])}${restartForm}`;
+  return html`${buttons.length > 0 && jobActionForm(id, [buttons, editLink])}${restartForm}`;
 }
 
 /** Renders the form that the `allow` option enables for a job in this state, if any. */

@@ -167,6 +167,6 @@ export const isSuspendedInWait = (job: string): string => `
  * SQL that ends the sleeps and step backoffs of suspended jobs. The caller must also make the jobs
  * due.
  */
-export const endSleepsSql = (jobIds: string): string => `
+export const endSleepsSql = (jobIds: string, retriesOnly: boolean): string => `
   update {steps} as step set due_at = statement_timestamp()
-  where job_id = any(array(${jobIds})) and ${IS_SLEEP} and ended_at is null and due_at > statement_timestamp()`;
+  where job_id = any(array(${jobIds})) and ${retriesOnly ? "kind = 'retry'" : IS_SLEEP} and ended_at is null and due_at > statement_timestamp()`;

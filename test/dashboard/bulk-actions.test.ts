@@ -44,20 +44,28 @@ async function preview(query: string, action: string) {
 }
 
 const READY = "due dueRetry retry stepRetry blocked";
+const HURRIED = "due dueRetry retry stepRetry retryAndSleep blocked";
 const QUEUED = "due dueRetry retry stepRetry retryAndSleep sleeping delayed blocked";
 const OUTAGE = "since=2020-01-01+02:00&until=2020-01-01+02:40";
 const INCLUDE = { includeScheduled: "on" };
 
 test.for<[string, string, object, string, string]>([
-  ["run-now:all", "status=queued", {}, "8 jobs selected, of which 3 are", READY],
-  ["run-now:all", "status=queued", INCLUDE, "affects 5 jobs", QUEUED],
+  ["run-now:all", "status=queued", {}, "8 jobs selected, of which 3 are", HURRIED],
+  [
+    "run-now:all",
+    "status=queued",
+    INCLUDE,
+    "affects 6 jobs if you leave the box empty, and 8 jobs if",
+    QUEUED,
+  ],
   [
     "run-now:all",
     "retrying=true",
     {},
     "4 jobs selected, of which 1 is",
-    "dueRetry retry stepRetry",
+    "dueRetry retry stepRetry retryAndSleep",
   ],
+  ["cancel:all", "status=queued", {}, "due later: report Other jobs: report", READY],
   ["cancel:shown", "status=queued", {}, "of which 3 are", READY],
   ["requeue:all", "status=cancelled", {}, "of which 1 is", "cancelled"],
   ["requeue:all", "status=cancelled", INCLUDE, "keep their time", "cancelled cancelledDelayed"],
@@ -124,7 +132,7 @@ test("of simultaneous submissions to several dashboards, one acts", async () => 
   const { confirm } = await preview("status=queued", "run-now:all");
   const pages = await Promise.all([1, 2, 3].map(() => confirm({}, browse(fixture))));
   expect(pages.filter(({ text }) => text.includes("already submitted"))).toHaveLength(2);
-  expect(await listChanged()).toBe(READY);
+  expect(await listChanged()).toBe(HURRIED);
 });
 
 test("old receipts are deleted, and their forms refused", async () => {
@@ -133,7 +141,7 @@ test("old receipts are deleted, and their forms refused", async () => {
   );
   const { confirm } = await preview("status=failed", "requeue:all");
   expect((await confirm({ once: "2020-01-01_a" })).text).toContain("days old");
-  expect((await confirm({ preview: "1_.._" })).text).toContain("damaged");
+  expect((await confirm({ preview: "1_..__" })).text).toContain("damaged");
   expect((await confirm()).text).toMatch(/^4 requeued/);
   expect(
     await fixture.rows("select name from queue_messages where idempotency_key like '2020%'"),
@@ -163,12 +171,18 @@ test.for([
 test("runNowMany with skipScheduled checks each job as it changes it", async () => {
   const admin = createAdmin({ queue });
   const ids = await admin.listJobIds(fixture.db, { status: "queued" });
-  expect(await admin.runNowMany(fixture.db, ids, { skipScheduled: true })).toHaveLength(5);
-  expect(await listChanged()).toBe(READY);
+  expect(await admin.runNowMany(fixture.db, ids, { skipScheduled: true })).toHaveLength(6);
+  expect(await listChanged()).toBe(HURRIED);
 });
 
 test.each([
-  ["run-now --retrying", "dueRetry retry stepRetry", "left alone"],
+  ["run-now --retrying", "dueRetry retry stepRetry retryAndSleep", "a retry runs now"],
+  ["cancel --retrying", "dueRetry retry stepRetry", "left alone"],
+  [
+    "requeue --status cancelled --since 2020-01-01T02:50",
+    "",
+    "Nothing was changed. 1 job selected",
+  ],
   ["cancel --retrying --include-scheduled", "dueRetry retry stepRetry retryAndSleep", "cancelled"],
   ["cancel --name report --skip-scheduled", READY, "left alone"],
   ["run-now --name report", QUEUED, "Those were included"],
@@ -186,11 +200,7 @@ test.each([
   expect([output + errors, await listChanged()]).toEqual([expect.stringContaining(text), changed]);
 });
 
-test.each([
-  ["y", QUEUED],
-  ["n y", READY],
-  ["n n", ""],
-])("on a terminal, the answers %j to run-now change [%s]", async (answers, changed) => {
+function answerOnTerminal(answers: string): void {
   const replies = answers.split(" ");
   const input = Object.assign(new PassThrough(), { isTTY: true });
   input.on("newListener", (event) => {
@@ -199,15 +209,67 @@ test.each([
   const stdin = vi.spyOn(process, "stdin", "get").mockReturnValue(input as never);
   onTestFinished(() => stdin.mockRestore());
   for (const stream of [process.stdout, process.stderr]) {
-    const { isTTY } = stream;
-    stream.isTTY = true;
+    const original = { isTTY: stream.isTTY, hasColors: Reflect.get(stream, "hasColors") };
+    Object.assign(stream, { isTTY: true, hasColors: () => false });
     onTestFinished(() => {
-      stream.isTTY = isTTY;
+      Object.assign(stream, original);
     });
   }
+}
+
+test.each([
+  ["y", QUEUED],
+  ["n y", HURRIED],
+  ["n n", ""],
+])("on a terminal, the answers %j to run-now change [%s]", async (answers, changed) => {
+  answerOnTerminal(answers);
   const { errors } = await runInProcess(["run-now", "--name", "report"], fixture.url);
   expect([errors, await listChanged()]).toEqual([
     expect.stringContaining("of which 3 are"),
     changed,
   ]);
+});
+
+test.each([
+  ["", "", true],
+  [" --keep-time", "", false],
+  ["", "y", true],
+  ["", "n", false],
+])("requeue <id>%s with the answer %j makes a delayed job due: %s", async (flag, answer, isDue) => {
+  const [id] = (await insertMixedJobs(fixture, {}, ["cancelledDelayed"])).keys();
+  if (answer) answerOnTerminal(answer);
+  const { output } = await runInProcess(`requeue ${id}${flag}`.split(" "), fixture.url);
+  expect(output.includes("It is due now")).toBe(isDue);
+  expect(
+    await fixture.rows(
+      "select status, available_at < '2089-01-01' as due from queue_jobs where id = $1",
+      [id],
+    ),
+  ).toEqual([{ status: "queued", due: isDue }]);
+});
+
+test.each(["page", "list", "command"])(
+  "hurrying a retry from the %s keeps a parallel sleep",
+  async (from) => {
+    const [id] = (await insertMixedJobs(fixture, {}, ["stepRetry"])).keys();
+    await fixture.rows(
+      "insert into queue_steps (job_id, job_created_at, kind, name, started_at, due_at) select id, created_at, 'sleep', 'trial', now(), '2090-01-01' from queue_jobs where id = $1",
+      [id],
+    );
+    const fields = hiddenFields(await browser.get(`/jobs/${id}`), '"run-now"');
+    if (from === "page") await browser.post(`/jobs/${id}`, { ...fields, action: "run-now" });
+    else if (from === "list") await (await preview("retrying=true", "run-now:all")).confirm();
+    else await runInProcess(["run-now", "--retrying"], fixture.url);
+    expect(
+      await fixture.rows(
+        "select kind from queue_steps where job_id = $1 and due_at > now() + interval '1 minute'",
+        [id],
+      ),
+    ).toEqual([{ kind: "sleep" }]);
+  },
+);
+
+test("the button on a sleeping job's page says that it ends the sleep", async () => {
+  const [id] = (await insertMixedJobs(fixture, {}, ["sleeping"])).keys();
+  expect((await browser.get(`/jobs/${id}`)).text).toContain("End the sleep early");
 });

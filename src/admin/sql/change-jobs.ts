@@ -17,6 +17,7 @@ import { CHILD_CANCELLED_NOTIFY, wakeParents } from "../../features/steps/wake-s
 import { IS_PAYLOAD_INVALID_SQL } from "../../features/unreadable/sql.js";
 import {
   hasStatus,
+  isDelayedOnPurpose,
   isFailedAndBlocksKey,
   isFinished,
   isUnblocked,
@@ -24,7 +25,6 @@ import {
 } from "../../row/states.js";
 import { endSleepsSql, IS_SLEEP, isSuspendedInWait } from "../../row/steps.js";
 import { SET_CANCELLED, setBlocked, setDueAt } from "../../row/transitions.js";
-import { isScheduledSql } from "./preview-change.js";
 
 export interface JobChangeRequest {
   readonly ids: readonly number[];
@@ -214,11 +214,11 @@ const WAITING_JOBS_CTE = `
   )`;
 
 /** @param isExempt SQL for the jobs to leave alone. It is checked under the row lock. */
-const runNowSql = (isExempt: (id: string) => string): string => `
-  with ${lockRequestedJobsCte(`${isUnfinished()} and ${hasStatus("queued")} and not ${isExempt("requested.id")}`)},
+const runNowSql = (isExempt: string, retriesOnly: boolean): string => `
+  with ${lockRequestedJobsCte(`${isUnfinished()} and ${hasStatus("queued")} and not ${isExempt}`)},
   locked_jobs as materialized (select job_id as id from item where job_id is not null),
   ${WAITING_JOBS_CTE},
-  ended_sleeps as (${endSleepsSql("select id from locked_jobs")}),
+  ended_sleeps as (${endSleepsSql("select id from locked_jobs", retriesOnly)}),
   changed as (
     update {jobs} as job
     -- A job with an unreadable payload is already due. A new due time makes all workers retry it.
@@ -229,7 +229,7 @@ const runNowSql = (isExempt: (id: string) => string): string => `
   select item.id::text as id, coalesce(
     case when item.id in (select id from waiting) then 'waits' end,
     case when ${jobWasUpdatedSql(isUnblocked())} then 'due' when ${jobWasUpdatedSql(`not ${isUnblocked()}`)} then 'blocked' end,
-    (select case when ${isFinished()} then 'ended' when ${hasStatus("running")} then 'running' when ${isExempt("item.id")} then 'scheduled' else 'busy' end
+    (select case when ${isFinished()} then 'ended' when ${hasStatus("running")} then 'running' when ${isExempt} then 'scheduled' else 'busy' end
       from {jobs} where id = item.id limit 1),
     'missing'
   ) as verdict, ${notifyWorkersSql("select queue, name, count(*) as jobs from changed group by queue, name")} as woken,
@@ -242,13 +242,13 @@ const runNowSql = (isExempt: (id: string) => string): string => `
  */
 export const runJobsNow = defineJobOperation<RunNowResult>(
   "run_jobs_now",
-  runNowSql(() => "false"),
+  runNowSql("false", false),
 );
 
-/** Like {@link runJobsNow}, but leaves jobs that are sleeping or due later alone. */
+/** Like {@link runJobsNow}, but ends only retry backoffs, never a sleep or a delay. */
 export const runUnscheduledJobsNow = defineJobOperation<RunNowResult | "scheduled">(
   "run_unscheduled_jobs_now",
-  runNowSql(isScheduledSql),
+  runNowSql(isDelayedOnPurpose(), true),
 );
 
 /**

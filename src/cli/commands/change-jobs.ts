@@ -29,6 +29,7 @@ import { BUNDLE_OPTION, parseDuration, UsageError } from "../command.js";
 import { confirm, confirmDeletion, isInteractive } from "../confirm.js";
 import { defineJobChangeCommand, type JobChangeCommand } from "../job-change-command.js";
 import { toPrintable } from "../output.js";
+import { chooseRequeueTime } from "../scheduled-jobs.js";
 
 const MAX_LISTED_CHILDREN = 10;
 
@@ -117,7 +118,7 @@ function assertSingleJob(ids: readonly number[]): void {
 export const requeue = defineJobChangeCommand({
   name: "requeue",
   about: `Requeue failed or cancelled jobs. They become due immediately, with their attempts reset.
-With a filter, several ids or --payload, a job that was delayed or snoozed keeps its time.
+With a filter, several ids, --payload or --keep-time, a delayed or snoozed job keeps its time.
 Completed steps are kept, and failed child jobs are requeued too.
 A filter skips and reports jobs that could duplicate a side effect. Pass their ids to run them.
 In a terminal, the command asks for confirmation if a whenFailed follow-up has run.
@@ -134,6 +135,7 @@ steps, add --keep-steps, --from-start or --from.`,
   flags: [
     { name: "force", about: "Also requeue jobs reported as handled, gave_up or unknown" },
     { name: "yes", about: "Do not ask for confirmation" },
+    { name: "keep-time", about: "Keep the due time of a job that was delayed or snoozed" },
     { name: "from-start", about: "Rerun all steps with new step keys", requiresIds: true },
     {
       name: "from",
@@ -157,12 +159,13 @@ steps, add --keep-steps, --from-start or --from.`,
   ],
   states: ["failed", "cancelled"],
   async change({ admin, db, tables, ids, isExplicitSelection, flags, correction }) {
+    const time = await chooseRequeueTime({ db, tables, ids, isExplicitSelection }, flags);
     const options = {
       force: flags.has("force"),
       fromStart: flags.has("from-start"),
       from: flags.get("from"),
       evenIfHandled: isExplicitSelection,
-      keepTime: !isExplicitSelection || ids.length > 1 || correction !== undefined,
+      keepTime: time.keepTime,
       reuseResults: flags.has("reuse-results"),
     };
     if (isInteractive() && !flags.has("yes")) {
@@ -170,7 +173,12 @@ steps, add --keep-steps, --from-start or --from.`,
       if (warning !== undefined && !(await confirm(`${toPrintable(warning)}\nRequeue?`)))
         throw new UsageError("No jobs were requeued.");
     }
-    if (correction === undefined) return admin.requeueMany(db, ids, options);
+    if (correction === undefined)
+      return (await admin.requeueMany(db, ids, options)).map((job) =>
+        job.answer === "requeued" && time.note
+          ? { ...job, note: `${job.note ?? ""} ${time.note}`.trim() }
+          : job,
+      );
     assertSingleJob(ids);
     const { queue, payload } = correction;
     const change = requeueCorrected(queue, payload, {

@@ -137,11 +137,12 @@ export const editPayloadHint = (
   request: PageRequest,
   job: StoredJob,
   hasStarted: boolean,
+  parentId: number | undefined,
 ): HtmlValue =>
   job.status === "queued" &&
   hasStarted &&
   mayEdit(request, job) &&
-  html`<p class="remark">${CANCEL_FIRST}</p>`;
+  html`<p class="remark">${parentId === undefined ? CANCEL_FIRST : `If this job got a wrong value from its parent, cancel job ${parentId} with its children, then edit and requeue that job.`}</p>`;
 
 /** The link to the form from a job that has failed, was cancelled or has not started. */
 export function editPayloadLink(
