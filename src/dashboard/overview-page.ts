@@ -160,5 +160,8 @@ function suggestedFixForm(suggestion: NonNullable<StuckWorkIssue["suggestion"]>)
   const buttons = actions.map(
     ([action, text, label], index) => html`${index > 0 && " "}${button(action, text, label)}`,
   );
-  return html`<form method="post"><input type="hidden" name="${field}" value="${value}">${buttons}</form>`;
+  const retryOnly =
+    actions.some(([action]) => action === "run-now") &&
+    html`<input type="hidden" name="retryOnly" value="1">`;
+  return html`<form method="post"><input type="hidden" name="${field}" value="${value}">${retryOnly}${buttons}</form>`;
 }

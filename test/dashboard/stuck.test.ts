@@ -1,6 +1,6 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { type Fixture, openFixture } from "../support/fixture.js";
-import { browse } from "./fixture.js";
+import { browse, hiddenFields } from "./fixture.js";
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -73,6 +73,22 @@ test("reports the job that blocks an ordering key and its error, and offers a Ru
   const [head] = await fixture.rows<{ id: string }>("select min(id)::text as id from queue_jobs");
   await browse(fixture).post("", { action: "run-now", job: head?.id ?? "" });
   expect(await getStuckSection()).toBe("Nothing is stuck.");
+});
+
+test.each([
+  ["retry", true],
+  ["sleep", false],
+])("after that button, a job that now waits for a %s is due: %s", async (waitsFor, isDue) => {
+  await insertWorker("{letter}");
+  const later = { available_at: "now() + interval '1 day'", waits_for: "'retry'" };
+  await insertJobs(1, { ordering_key: "'ada'", attempts: "1", last_error: "'Error'", ...later });
+  await insertJobs(1, { ordering_key: "'ada'", blockers: "1", ...dueFor(9) });
+  const fields = hiddenFields(await browse(fixture).get(), '"run-now"');
+  await fixture.rows("update queue_jobs set waits_for = $1 where blockers = 0", [waitsFor]);
+  await browse(fixture).post("", { ...fields, action: "run-now" });
+  expect(
+    await fixture.rows("select available_at <= now() as due from queue_jobs where blockers = 0"),
+  ).toEqual([{ due: isDue }]);
 });
 
 test("warns about expired leases, a queue that is falling behind and an overdue schedule", async () => {

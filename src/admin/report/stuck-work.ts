@@ -249,9 +249,11 @@ function reportSlowOrderingKey(key: HeldUpKey, now: Date): StuckWorkIssue {
       `has been running for ${formatDuration(Number(now) - Number(startedAt ?? now))}`,
     );
   if (isNeverDue(availableAt)) return buildIssue("is waiting in a step");
-  const errored = attempts > 0 && lastError !== null ? `errored (${lastError}) and ` : "";
+  const due = `is due ${formatRelativeTime(availableAt, now)}`;
+  // A sleep or a delay is intended, so only a retry gets the advice to hurry.
+  if (attempts === 0 || lastError === null) return buildIssue(due);
   return {
-    ...buildIssue(`${errored}is due ${formatRelativeTime(availableAt, now)}`),
+    ...buildIssue(`errored (${lastError}) and ${due}`),
     remedy: richText`Run it now to skip the delay. The other jobs will continue when it finishes.`,
     suggestion: { field: "job", value: id, actions: [["run-now", "Run now", `Run job ${id} now`]] },
   };
