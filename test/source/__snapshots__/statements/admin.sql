@@ -5855,11 +5855,97 @@ from (
     'ready',
     coalesce(json_agg(requested.id order by requested.id) filter (where is_scheduled is not true), '[]'),
     'scheduled',
-    coalesce(json_agg(requested.id order by requested.id) filter (where is_scheduled), '[]')
+    coalesce(json_agg(requested.id order by requested.id) filter (where is_scheduled), '[]'),
+    'retrying',
+    coalesce(json_agg(requested.id order by requested.id) filter (where is_scheduled and not is_delayed), '[]'),
+    'cancelledDelays',
+    coalesce(
+      json_agg(requested.id order by requested.id) filter (where is_delayed and is_cancelled and coalesce(waits_for = 'snooze', true)),
+      '[]'
+    ),
+    'readyNames',
+    coalesce(json_agg(distinct name) filter (where is_scheduled is not true and name is not null), '[]'),
+    'scheduledNames',
+    coalesce(json_agg(distinct name) filter (where is_scheduled), '[]')
   )::text as preview
   from unnest($ids::text::bigint[]) as requested(id)
   left join lateral (
-    select (
+    select name,
+    waits_for,
+    (
+      status in ('queued', 'cancelled')
+      and not case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end <= statement_timestamp()
+      and not coalesce(
+        waits_for = 'retry',
+        attempts > 0
+        and last_error is not null
+        and not case
+        when not (
+          available_at >= '2110-01-01 00:00+00'
+          and available_at < '2640-01-01 00:00+00'
+          and available_at is distinct from unshifted_at
+        ) then available_at
+        when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+        when lease_version > 0
+        and available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+        else available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end end <= statement_timestamp()
+      )
+    ) as is_delayed,
+    status = 'cancelled' as is_cancelled,
+    (
       (
         status in ('queued', 'cancelled')
         and not case
@@ -9147,8 +9233,43 @@ with item as materialized (
     and finished_at is null
     and status = 'queued'
     and not (
-      (
-        status in ('queued', 'cancelled')
+      status in ('queued', 'cancelled')
+      and not case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end <= statement_timestamp()
+      and not coalesce(
+        waits_for = 'retry',
+        attempts > 0
+        and last_error is not null
         and not case
         when not (
           available_at >= '2110-01-01 00:00+00'
@@ -9181,52 +9302,6 @@ with item as materialized (
         and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
         when parent_id is not null then interval '876576 hours'
         else '0' end end <= statement_timestamp()
-        and not coalesce(
-          waits_for = 'retry',
-          attempts > 0
-          and last_error is not null
-          and not case
-          when not (
-            available_at >= '2110-01-01 00:00+00'
-            and available_at < '2640-01-01 00:00+00'
-            and available_at is distinct from unshifted_at
-          ) then available_at
-          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
-          when lease_version > 0
-          and available_at - case
-          when available_at < '2310-01-01 00:00+00' then case
-          when lease_version > 0
-          or parent_id is not null
-          or unshifted_at is not null then interval '876576 hours'
-          else '0' end
-          when available_at < '2440-01-01 00:00+00'
-          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
-          when available_at >= '2510-01-01 00:00+00'
-          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
-          when parent_id is not null then interval '876576 hours'
-          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
-          else available_at - case
-          when available_at < '2310-01-01 00:00+00' then case
-          when lease_version > 0
-          or parent_id is not null
-          or unshifted_at is not null then interval '876576 hours'
-          else '0' end
-          when available_at < '2440-01-01 00:00+00'
-          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
-          when available_at >= '2510-01-01 00:00+00'
-          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
-          when parent_id is not null then interval '876576 hours'
-          else '0' end end <= statement_timestamp()
-        )
-      )
-      or (
-        status = 'queued'
-        and (
-          select id
-          from {steps}
-          where job_id = requested.id and ended_at is null and kind = 'sleep' and due_at > statement_timestamp()
-          limit 1
-        ) is not null
       )
     )
     for no key update skip locked
@@ -9259,7 +9334,7 @@ ended_sleeps as (
   update {steps} as step
   set due_at = statement_timestamp()
   where job_id = any(array(select id from locked_jobs))
-  and kind in ('sleep', 'retry')
+  and kind = 'retry'
   and ended_at is null
   and due_at > statement_timestamp()
 ),
@@ -9288,8 +9363,43 @@ coalesce(
     when finished_at is not null then 'ended'
     when status = 'running' then 'running'
     when (
-      (
-        status in ('queued', 'cancelled')
+      status in ('queued', 'cancelled')
+      and not case
+      when not (
+        available_at >= '2110-01-01 00:00+00'
+        and available_at < '2640-01-01 00:00+00'
+        and available_at is distinct from unshifted_at
+      ) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end <= statement_timestamp()
+      and not coalesce(
+        waits_for = 'retry',
+        attempts > 0
+        and last_error is not null
         and not case
         when not (
           available_at >= '2110-01-01 00:00+00'
@@ -9322,52 +9432,6 @@ coalesce(
         and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
         when parent_id is not null then interval '876576 hours'
         else '0' end end <= statement_timestamp()
-        and not coalesce(
-          waits_for = 'retry',
-          attempts > 0
-          and last_error is not null
-          and not case
-          when not (
-            available_at >= '2110-01-01 00:00+00'
-            and available_at < '2640-01-01 00:00+00'
-            and available_at is distinct from unshifted_at
-          ) then available_at
-          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
-          when lease_version > 0
-          and available_at - case
-          when available_at < '2310-01-01 00:00+00' then case
-          when lease_version > 0
-          or parent_id is not null
-          or unshifted_at is not null then interval '876576 hours'
-          else '0' end
-          when available_at < '2440-01-01 00:00+00'
-          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
-          when available_at >= '2510-01-01 00:00+00'
-          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
-          when parent_id is not null then interval '876576 hours'
-          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
-          else available_at - case
-          when available_at < '2310-01-01 00:00+00' then case
-          when lease_version > 0
-          or parent_id is not null
-          or unshifted_at is not null then interval '876576 hours'
-          else '0' end
-          when available_at < '2440-01-01 00:00+00'
-          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
-          when available_at >= '2510-01-01 00:00+00'
-          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
-          when parent_id is not null then interval '876576 hours'
-          else '0' end end <= statement_timestamp()
-        )
-      )
-      or (
-        status = 'queued'
-        and (
-          select id
-          from {steps}
-          where job_id = item.id and ended_at is null and kind = 'sleep' and due_at > statement_timestamp()
-          limit 1
-        ) is not null
       )
     ) then 'scheduled'
     else 'busy' end
