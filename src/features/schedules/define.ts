@@ -474,7 +474,10 @@ type ScheduleOptionsFor<F extends string, Every> = Every extends unknown
   ? unknown extends Every
     ? UserScheduleOptions<F, KeyInput>
     : UserScheduleOptions<F, KeyInput> | IntervalUserScheduleOptions<F, KeyInput>
-  : { readonly every: Every };
+  : {
+      /** The interval between occurrences. */
+      readonly every: Every;
+    };
 
 /** The queue's methods for managing schedules at runtime. */
 export interface UserSchedules<M extends JobMap> {
