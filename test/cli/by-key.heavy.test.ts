@@ -52,12 +52,11 @@ test("prints a hint about the tenant key format if a key matches nothing", {
     "requeue --name pay --key z",
     "cancel --queue q --ordering-key z",
     "journal --name pay --key z",
-    "user-schedules --key z",
-    "pause-schedule pay --key z",
   ];
   for (const { output } of await Promise.all(lines.map(run)))
     expect(output).toContain(`'tenant:"<tenant>":z'`);
-  expect((await run('user-schedules --key tenant:"acme":z')).output).not.toContain("<tenant>");
+  expect((await run('job --name pay --key tenant:"acme":z')).output).not.toContain("<tenant>");
+  expect((await run("pause-schedule pay --key z")).output).toContain("--tenant");
 });
 
 test("reschedule moves a job by key or id, and rejects a missing or invalid time", async () => {

@@ -1,6 +1,6 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import process from "node:process";
 import { drizzle } from "drizzle-orm/node-postgres";
@@ -41,7 +41,11 @@ let testEnded: AbortController;
 beforeEach(async () => {
   testEnded = new AbortController();
   database = await createEmptyDatabase();
-  await database.pool.query(readFileSync("drizzle/0000_queue.sql", "utf8"));
+  // The guide locks the tables of 0.3.0, which ends with migration 0009.
+  for (const file of readdirSync("drizzle")
+    .filter((name) => name.startsWith("000"))
+    .sort())
+    await database.pool.query(readFileSync(join("drizzle", file), "utf8"));
 });
 afterEach(async () => {
   testEnded.abort();
