@@ -252,8 +252,8 @@ async function runFaultPhase(
 }
 
 /**
- * Waits until all jobs are finished and all 0.2.0 rows converted. Returns the time, or null if
- * the backlog stops shrinking. A fixed deadline would test the speed of the machine.
+ * Waits until all jobs are finished and all 0.2.0 rows converted. Returns the time, or null on
+ * timeout.
  */
 async function waitForDrain(
   { options, server, end }: RunContext,
@@ -261,13 +261,11 @@ async function waitForDrain(
   injector: FaultInjector,
   startedOnClock: number,
 ): Promise<number | null> {
-  let lowest = { backlog: Infinity, atMs: performance.now() };
-  while (performance.now() - lowest.atMs < options.level.quietMs && !end.signal.aborted) {
+  const untilMs = performance.now() + options.level.quietMs;
+  while (performance.now() < untilMs && !end.signal.aborted) {
     const counts = await countJobs(server.url, options.level.beside !== undefined);
     options.onProgress?.(createProgressBuilder("quiet", options, injector, startedOnClock)(counts));
-    const backlog = counts.open + counts.old;
-    if (fleet.producersAreDone() && backlog === 0) return Date.now();
-    if (backlog < lowest.backlog) lowest = { backlog, atMs: performance.now() };
+    if (fleet.producersAreDone() && counts.open + counts.old === 0) return Date.now();
     await pauseFor(500);
   }
   return null;

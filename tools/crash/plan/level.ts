@@ -19,7 +19,7 @@ export interface CrashLevel {
   readonly chaosMs: number;
   /** The initial part of `chaosMs` that has no faults. */
   readonly calmMs: number;
-  /** After the last fault, how long the backlog may go without shrinking. */
+  /** Time allowed for the queue to drain after the last fault. */
   readonly quietMs: number;
   readonly kills: number;
   readonly pauses: number;
@@ -101,7 +101,8 @@ const T1: CrashLevel = {
   leaseMs: 5_000,
   chaosMs: 300_000,
   calmMs: 1_000,
-  quietMs: 300_000,
+  // This level overloads two slow cores, which then need about 500 s.
+  quietMs: 900_000,
   kills: 200,
   pauses: 100,
   terms: 20,

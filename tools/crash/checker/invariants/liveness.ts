@@ -13,7 +13,7 @@ export function checkQueueDrained({ facts, final }: Ledger, histories: Histories
     "I12",
     "after the faults end, all jobs finish and no session remains",
   );
-  check.record(facts.drainedAtMs === null && "the backlog stopped shrinking");
+  check.record(facts.drainedAtMs === null && "the queue did not drain in time");
   for (const { jobId, kind, ending, audit } of histories.values()) {
     check.record(
       ending === "open" && `${kind} job ${jobId} is ${JSON.stringify(audit.at(-1)?.new)}`,
