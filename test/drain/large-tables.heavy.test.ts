@@ -4,6 +4,7 @@ import { expect, test } from "vitest";
 import { z } from "zod";
 import { openFixture } from "../support/fixture.js";
 import { openPageCountingSession } from "../support/pages-read.js";
+import { waitUntil } from "../support/wait-until.js";
 
 const payload = z.object({});
 const queue = createQueue({
@@ -20,18 +21,28 @@ const SKIPPED_JOB_VALUES: Readonly<Record<string, string>> = {
 
 test("a call with no due jobs reads a bounded number of pages, regardless of table size", async () => {
   const fixture = await openFixture();
+  // The count covers all sessions, and each reports its reads late. So only this one may be in use.
+  const session = openPageCountingSession(fixture.url);
   for (const values of Object.values(SKIPPED_JOB_VALUES))
-    await fixture.rows(
+    await session.db.execute(
       `insert into queue_jobs (queue, name, available_at, blockers, ordering_key, status, outcome, finished_at, payload)
        select ${values}, '{}' from generate_series(1, 100000) as n`,
     );
-  const session = openPageCountingSession(fixture.url);
   const handlers = { note: () => undefined, mail: () => undefined };
   const drain = createDrain({ queue, db: session.db, handlers, maxDurationMs: 60_000 });
   // The first call in a process checks all ordering keys and prunes old rows.
   expect((await drain.now()).done).toBe(0);
+  // A drain repeats a slow query on a second connection, and either copy can outlive the call.
+  await waitUntil("the drain's other sessions have ended", async () => {
+    const { rows } = await session.db.execute(
+      `select from pg_stat_activity
+       where datname = current_database() and pid <> pg_backend_pid()
+         and (state <> 'idle' or application_name like 'drizzle-queue %')`,
+    );
+    return rows.length === 0;
+  });
   for (const statistics of ["none", "fresh"]) {
-    if (statistics === "fresh") await fixture.rows("analyze queue_jobs");
+    if (statistics === "fresh") await session.db.execute("analyze queue_jobs");
     const pagesRead = await session.countPagesRead(async () => {
       expect(await drain.now()).toMatchObject({ done: 0, nextDueAt: expect.any(Date) });
     });
