@@ -68,16 +68,15 @@ test("two workers prune 40,000 jobs without errors, even if one stops midway", a
   await stopped.stop();
   // The stopping worker finishes the statement in flight and sends no more.
   expect(stoppedSpy.all("jobs.pruned").length - before).toBeLessThanOrEqual(1);
-  await waitUntil(
-    "all jobs are pruned",
-    async () => (await fixture.rows("select from queue_jobs limit 1")).length === 0,
-    {
-      timeoutMs: 20_000,
-    },
-  );
+  const getCounts = () => fixture.spy.all("jobs.pruned").map(({ count }) => count);
+  const getTotal = () => getCounts().reduce((sum, count) => sum + count, 0);
+  // An empty table is too early: the event follows the deletion of the jobs' steps and output.
+  await waitUntil("all jobs are reported as pruned", () => getTotal() >= 40_002, {
+    timeoutMs: 20_000,
+  });
   await other.stop();
-  const counts = fixture.spy.all("jobs.pruned").map(({ count }) => count);
-  expect(counts.reduce((sum, count) => sum + count, 0)).toBe(40_002);
-  expect(Math.max(...counts)).toBeLessThanOrEqual(1_000);
+  expect(await fixture.rows("select from queue_jobs limit 1")).toEqual([]);
+  expect(getTotal()).toBe(40_002);
+  expect(Math.max(...getCounts())).toBeLessThanOrEqual(1_000);
   expect(fixture.spy.all("statement.errored")).toEqual([]);
 });
