@@ -13,14 +13,16 @@ export interface DeployPhase {
 /** Each version gets a worker that keeps done jobs, and one that deletes them. */
 const isFirstTwo = (slot: ProcessSlot): boolean => Number(slot.slice(1)) <= 2;
 
-/** Old release only, both, new only, rollback to the old release, both again, new only. */
+/** Old release only, both, new only, rollback to the old release, both again, new workers only. */
 export const DEPLOY_PHASES: readonly DeployPhase[] = [
   { runsOld: () => true },
   { runsOld: isFirstTwo },
   { runsOld: () => false },
   { runsOld: () => true, isRollback: true },
   { runsOld: (slot) => !isFirstTwo(slot) },
-  { runsOld: () => false },
+  // A producer stays behind, so its jobs must cross versions. Under load, the rollback finishes the
+  // whole backlog, and which version claims a job in the phases with both is a matter of chance.
+  { runsOld: (slot) => slot === "p3" },
 ];
 
 const markerPath = (folder: string, index: number): string => join(folder, `phase-${index}`);

@@ -271,7 +271,8 @@ function planBatchedJobs(level: CrashLevel, seed: number): PlannedJob[] {
 /** Every fifth job in the limited queue has no limit key. */
 function planLimitedJobs(level: CrashLevel, seed: number): PlannedJob[] {
   const random = createRandom(seed ^ 0x11317ed);
-  const spanMs = level.chaosMs * 0.8;
+  // A mixed-version run needs some in its last phase.
+  const spanMs = level.chaosMs * (level.beside === undefined ? 0.8 : 0.98);
   const first = level.jobs + level.unwanted + level.durable + level.batched + 1;
   return Array.from({ length: level.limited }, (_, index) =>
     planJob(random, level, {

@@ -29,7 +29,7 @@ export const mixedVersionNotes = ({ beside }: CrashLevel): string[] =>
   beside === undefined
     ? []
     : [
-        `Phases: ${beside} alone, both versions, this version alone, a rollback to ${beside}, both again, and this version alone. The SQL function of ${SQL_FUNCTION_RELEASE} enqueues in all of them.`,
+        `Phases: ${beside} alone, both versions, this version alone, a rollback to ${beside}, both again, and this version's workers with a producer of ${beside}. The SQL function of ${SQL_FUNCTION_RELEASE} enqueues in all of them.`,
       ];
 
 /** Formats the plain-text report of a run. */
