@@ -19,7 +19,7 @@ test("countJobs and listJobs read a bounded number of pages from a table of 500,
     `insert into queue_jobs (queue, name, payload) select 'default', 'watched', '{}' from generate_series(1, 200000)`,
   );
   await fixture.rows("analyze queue_jobs");
-  const { db, countPagesRead, close } = openPageCountingSession(fixture.url);
+  const { db, countPagesRead, close } = openPageCountingSession(fixture);
   const pagesRead = {
     whole: await countPagesRead(() => db.execute("select count(last_error) from queue_jobs")),
     counts: await countPagesRead(() => admin.countJobs(db)),
@@ -42,7 +42,7 @@ test("cancels 100,000 jobs of one ordering key in one statement, with bounded pa
      select 'default', 'move', '{}', 'a', (n > 1)::int from generate_series(1, 100000) as n`,
   );
   const ids = await admin.listJobIds(fixture.db, { status: "queued", name: "move" });
-  const { db, countPagesRead, close } = openPageCountingSession(fixture.url);
+  const { db, countPagesRead, close } = openPageCountingSession(fixture);
   const pagesRead = await countPagesRead(async () => {
     expect(await admin.cancelMany(db, ids)).toHaveLength(100_000);
   });

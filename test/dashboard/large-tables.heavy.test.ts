@@ -18,7 +18,7 @@ beforeAll(async () => {
     "insert into queue_jobs (queue, name, payload) select 'default', 'report', '{}' from generate_series(1, 100000)",
   );
   await fixture.rows("analyze queue_jobs");
-  session = openPageCountingSession(fixture.url);
+  session = openPageCountingSession(fixture);
 });
 afterAll(async () => {
   await session.close();

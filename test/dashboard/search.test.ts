@@ -81,7 +81,7 @@ describe("search", () => {
     expect(listedIds(await search("INV-7", { tenant: 'b":c' }))).toEqual([ids[1]]);
     // Reading the 10,000 newest jobs takes most of these pages.
     for (const [table, maxPages] of Object.entries({ queue_jobs: 800, queue_processed_keys: 60 })) {
-      const session = openPageCountingSession(fixture.url, table);
+      const session = openPageCountingSession(fixture, table);
       const get = () => browse(fixture, { db: session.db }).get("/search?q=INV-7");
       const pages = await session.countPagesRead(get);
       await session.close();

@@ -21,8 +21,7 @@ const SKIPPED_JOB_VALUES: Readonly<Record<string, string>> = {
 
 test("a call with no due jobs reads a bounded number of pages, regardless of table size", async () => {
   const fixture = await openFixture();
-  // The count covers all sessions, and each reports its reads late. So only this one may be in use.
-  const session = openPageCountingSession(fixture.url);
+  const session = openPageCountingSession(fixture);
   for (const values of Object.values(SKIPPED_JOB_VALUES))
     await session.db.execute(
       `insert into queue_jobs (queue, name, available_at, blockers, ordering_key, status, outcome, finished_at, payload)

@@ -1,5 +1,6 @@
 import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import pg from "pg";
+import type { Fixture } from "./fixture.js";
 
 /** A database session that counts the pages it reads. */
 export interface PageCountingSession {
@@ -9,11 +10,20 @@ export interface PageCountingSession {
   close(): Promise<void>;
 }
 
-/** Uses a single connection, so that it can flush its own I/O statistics before reading them. */
-export function openPageCountingSession(url: string, table = "queue_jobs"): PageCountingSession {
-  const pool = new pg.Pool({ connectionString: url, max: 1 });
+/** Without this, a session can report its reads 10 s late. */
+const FLUSH_SQL = "select pg_stat_force_next_flush()";
+
+const flushIdleConnections = (pool: pg.Pool): Promise<unknown> =>
+  Promise.all(Array.from({ length: pool.idleCount }, () => pool.query(FLUSH_SQL)));
+
+/** The server sums the reads of all sessions, so those of the fixture's pool are flushed first. */
+export function openPageCountingSession(
+  fixture: Pick<Fixture, "url" | "pool">,
+  table = "queue_jobs",
+): PageCountingSession {
+  const pool = new pg.Pool({ connectionString: fixture.url, max: 1 });
   const pagesRead = async (): Promise<number> => {
-    await pool.query("select pg_stat_force_next_flush()");
+    await pool.query(FLUSH_SQL);
     const { rows } = await pool.query<{ pages: string }>(
       "select heap_blks_hit + heap_blks_read + idx_blks_hit + idx_blks_read as pages from pg_statio_user_tables where relname = $1",
       [table],
@@ -23,6 +33,7 @@ export function openPageCountingSession(url: string, table = "queue_jobs"): Page
   return {
     db: drizzle(pool),
     async countPagesRead(action) {
+      await flushIdleConnections(fixture.pool);
       const before = await pagesRead();
       await action();
       return (await pagesRead()) - before;

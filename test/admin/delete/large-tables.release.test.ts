@@ -13,7 +13,7 @@ const fillSql = (jobs: number): string => `
 
 async function countPagesPerJob(jobs: number, isAnalyzed: boolean): Promise<number> {
   const fixture = await openFixture();
-  const session = openPageCountingSession(fixture.url);
+  const session = openPageCountingSession(fixture);
   onTestFinished(() => session.close().then(() => fixture.close()));
   await session.db.execute("alter table queue_jobs set (autovacuum_enabled = off)");
   await session.db.execute(fillSql(jobs));

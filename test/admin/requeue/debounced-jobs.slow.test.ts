@@ -180,7 +180,7 @@ test("requeues 1,000 debounced jobs in a table of 100,000 without a table scan p
   );
   const ids = await admin.listJobIds(fixture.db, { status: "failed", name: "index" });
   expect(ids).toHaveLength(1_000);
-  const { db, countPagesRead, close } = openPageCountingSession(fixture.url);
+  const { db, countPagesRead, close } = openPageCountingSession(fixture);
   const pagesRead = await countPagesRead(async () => {
     const answers = await admin.requeueMany(db, ids);
     expect(answers.filter(({ answer }) => answer !== "requeued")).toEqual([]);

@@ -19,7 +19,7 @@ test("adding counts to a large activity table reads only a few pages", async () 
      from generate_series(0, 60) as minute, generate_series(1, 300) as nth`,
   );
   await fixture.rows("vacuum analyze queue_activity");
-  const { db, countPagesRead, close } = openPageCountingSession(fixture.url, "queue_activity");
+  const { db, countPagesRead, close } = openPageCountingSession(fixture, "queue_activity");
   const reportPages = await countPagesRead(() => admin.activity(db, { period: "hour" }));
   const counts = { queue: "default", name: "report", done: 1, failed: 0, retried: 0 };
   const writePages = await countPagesRead(() =>

@@ -13,10 +13,7 @@ test("the scheduler's page reads depend on how many user schedules are due, even
   onTestFinished,
 }) => {
   const fixture = await openFixture();
-  const { db, countPagesRead, close } = openPageCountingSession(
-    fixture.url,
-    "queue_user_schedules",
-  );
+  const { db, countPagesRead, close } = openPageCountingSession(fixture, "queue_user_schedules");
   onTestFinished(() => close().then(() => fixture.close()));
   const flushes = await fixture.rows(
     "select from pg_proc where proname = 'pg_stat_force_next_flush'",
