@@ -10,13 +10,16 @@ export interface PageCountingSession {
   close(): Promise<void>;
 }
 
-/** Without this, a session can report its reads 10 s late. */
+/** Makes a session report its I/O statistics now. PostgreSQL may otherwise delay them by 10 s. */
 const FLUSH_SQL = "select pg_stat_force_next_flush()";
 
 const flushIdleConnections = (pool: pg.Pool): Promise<unknown> =>
   Promise.all(Array.from({ length: pool.idleCount }, () => pool.query(FLUSH_SQL)));
 
-/** The server sums the reads of all sessions, so those of the fixture's pool are flushed first. */
+/**
+ * Uses a single connection, so that it can flush its own statistics. PostgreSQL sums the reads of all
+ * sessions, so each count first flushes the fixture's pool, to exclude the test's setup.
+ */
 export function openPageCountingSession(
   fixture: Pick<Fixture, "url" | "pool">,
   table = "queue_jobs",

@@ -20,8 +20,8 @@ export const DEPLOY_PHASES: readonly DeployPhase[] = [
   { runsOld: () => false },
   { runsOld: () => true, isRollback: true },
   { runsOld: (slot) => !isFirstTwo(slot) },
-  // A producer stays behind, so its jobs must cross versions. Under load, the rollback finishes the
-  // whole backlog, and which version claims a job in the phases with both is a matter of chance.
+  // Producer 3 stays on the old release, so new workers must run its jobs (invariant V4). The earlier
+  // phases do not ensure that: old workers may claim every job that an old producer enqueues.
   { runsOld: (slot) => slot === "p3" },
 ];
 

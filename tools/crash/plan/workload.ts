@@ -271,7 +271,7 @@ function planBatchedJobs(level: CrashLevel, seed: number): PlannedJob[] {
 /** Every fifth job in the limited queue has no limit key. */
 function planLimitedJobs(level: CrashLevel, seed: number): PlannedJob[] {
   const random = createRandom(seed ^ 0x11317ed);
-  // A mixed-version run needs some in its last phase.
+  // Invariant V4 needs jobs with a limit key in the last deploy phase of a mixed-version run.
   const spanMs = level.chaosMs * (level.beside === undefined ? 0.8 : 0.98);
   const first = level.jobs + level.unwanted + level.durable + level.batched + 1;
   return Array.from({ length: level.limited }, (_, index) =>
