@@ -50,6 +50,11 @@ const UNUSED_SINCE_0_3 = [
   "JobFailedError.jobName",
 ];
 
+// The member is internal to the library.
+const UNUSED_SINCE_0_4 = [...UNUSED_SINCE_0_3, "Debounce.deriveKey"];
+// The string is part of a compiler message.
+const UNUSED_SINCE_0_5 = [...UNUSED_SINCE_0_4, 'Enqueue "enqueueNow(dbOrTx, …) takes either"'];
+
 /** Declared API members for which the analysis finds no use in the frozen programs. */
 const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
   "0.1.0": ["defineJob.result", "Debounce.statement"],
@@ -68,14 +73,9 @@ const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
     "JobFailedError.jobName",
   ],
   "0.3.0": UNUSED_SINCE_0_3,
-  // The member is internal to the library.
-  "0.4.0": [...UNUSED_SINCE_0_3, "Debounce.deriveKey"],
-  // The string is part of a compiler message.
-  "0.5.0": [
-    ...UNUSED_SINCE_0_3,
-    "Debounce.deriveKey",
-    'Enqueue "enqueueNow(dbOrTx, …) takes either"',
-  ],
+  "0.4.0": UNUSED_SINCE_0_4,
+  "0.5.0": UNUSED_SINCE_0_5,
+  "0.6.0": UNUSED_SINCE_0_5,
 };
 
 /** All compilations share a cache of parsed files, mostly Drizzle and zod. */

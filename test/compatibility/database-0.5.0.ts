@@ -1,7 +1,7 @@
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
 import { z } from "zod";
 import { createDatabase040 } from "./database-0.4.0.js";
-import { importRelease, type Release } from "./releases.js";
+import { importRelease, type Release, type Version } from "./releases.js";
 
 const DAY = { days: 1 };
 const payload = z.object({ key: z.string(), to: z.string() });
@@ -65,10 +65,10 @@ export async function sendMails(
   return calls;
 }
 
-/** Populates a database using 0.5.0: the rows of earlier releases, plus every new kind of row. */
-export async function createDatabase050() {
-  const database = await createDatabase040("0.5.0");
-  const release = await importRelease("0.5.0");
+/** Populates a database with the rows of earlier releases, plus every kind that 0.5.0 added. */
+export async function createDatabase050(version: Version = "0.5.0") {
+  const database = await createDatabase040(version);
+  const release = await importRelease(version);
   await addSchedules(release, database.db);
   return { ...database, ...(await addMailJobs(release, database.db)) };
 }

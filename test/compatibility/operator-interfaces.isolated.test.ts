@@ -82,6 +82,7 @@ const DASHBOARDS = {
   // The programs of these releases submit the forms that need the `allow` option.
   "0.4.0": { queueOn: createShop, fill: createDatabase040, actions: ACTIONS_0_3 },
   "0.5.0": { queueOn: createShop, fill: createDatabase050, actions: ACTIONS_0_5 },
+  "0.6.0": { queueOn: createShop, fill: () => createDatabase050("0.6.0"), actions: ACTIONS_0_5 },
 };
 
 async function listReleasedOptions(version: Version): Promise<object> {

@@ -26,6 +26,7 @@ const DATABASE_FACTORIES = {
   "0.3.0": createDatabase030,
   "0.4.0": createDatabase040,
   "0.5.0": createDatabase050,
+  "0.6.0": () => createDatabase050("0.6.0"),
 };
 
 let fresh: TestDatabase;
