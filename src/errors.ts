@@ -297,6 +297,10 @@ export function errorKind(value: unknown): ErrorClassName | "JobError" | undefin
   }
 }
 
+/** Whether a handler uses this value to choose its outcome. Returning it is the same as throwing. */
+export const isSnoozeOrFail = (value: unknown): value is Error =>
+  errorKind(value) === "SnoozeJob" || errorKind(value) === "FailJob";
+
 /**
  * Checks whether `value` is a {@link QueueError}, optionally with a specific code.
  *

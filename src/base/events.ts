@@ -371,6 +371,13 @@ export type QueueEvent =
     }
   | { readonly type: "server.writable"; readonly afterMs: number }
   | {
+      /** A commit has waited a lease for a connection. No job is claimed until a transaction begins. */
+      readonly type: "pool.busy";
+      readonly workerId: string;
+      readonly waitedMs: number;
+      readonly remedy: string;
+    }
+  | {
       /**
        * The pool of the worker's `db` cannot begin a transaction. The worker releases the jobs that
        * need one, and claims no more until `pool.available`.

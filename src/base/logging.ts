@@ -64,6 +64,7 @@ const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
   "row_security.found": "warn",
   "server.read_only": "warn",
   "server.writable": "info",
+  "pool.busy": "warn",
   "pool.unavailable": "error",
   "pool.available": "info",
   "event_loop.blocked": "warn",

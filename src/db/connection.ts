@@ -75,6 +75,8 @@ interface ConnectionOptions extends SessionOptions {
    * connection is expected then, and is not reported.
    */
   readonly isInIdleMode?: (() => boolean) | undefined;
+  /** Called when the connection is lost, and after each failure to reconnect. */
+  readonly onConnectionError?: (error: unknown) => void;
   readonly emit: Emit;
 }
 
@@ -117,7 +119,9 @@ export function createConnection(options: ConnectionOptions): Connection {
   const onLost = (error: unknown): void => {
     current = undefined;
     poolerDetector?.reset();
-    if (isClosed || lostAtMs !== undefined || options.isInIdleMode?.() === true) return;
+    if (isClosed || options.isInIdleMode?.() === true) return;
+    options.onConnectionError?.(error);
+    if (lostAtMs !== undefined) return;
     lostAtMs = monotonicMs();
     emit?.({ type: "connection.lost", role, error: eventError(error) });
   };

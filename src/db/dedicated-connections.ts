@@ -13,7 +13,7 @@ import {
   probeReadOnlyReason,
   type ReadOnlyMonitor,
 } from "./read-only-monitor.js";
-import { isOutage, isServerError, sqlState } from "./sql-errors.js";
+import { isOutage, isServerError, markFromOwnServer, sqlState } from "./sql-errors.js";
 import { toLoggableError } from "./statement-error.js";
 
 /** A worker's dedicated connections. Their number does not depend on its concurrency (ADR 0012). */
@@ -49,6 +49,7 @@ export function createDedicatedConnections(options: {
   readonly shortestLeaseMs: number;
   /** Called when the server becomes writable again. */
   readonly onWritable: () => void;
+  readonly onConnectionError?: (error: unknown) => void;
   /**
    * Whether the worker has stopped querying so that a serverless database can suspend. Lost
    * connections are expected then.
@@ -65,7 +66,7 @@ export function createDedicatedConnections(options: {
   readonly inContext?: ContextRunner | undefined;
   readonly emit: Emit;
 }): DedicatedConnections {
-  const { driver, throughPooler, isInIdleMode, emit, inContext = captureContext() } = options;
+  const { driver, throughPooler, emit, inContext = captureContext() } = options;
   const isDeclaredDirect = throughPooler === false;
   const onShared = (): void => emit?.({ type: "pooler.found", remedy: POOLER_HINT });
   const poolerDetector = throughPooler
@@ -77,7 +78,7 @@ export function createDedicatedConnections(options: {
     otherConnection: () => Connection,
     deadlineMs = timing.responseTimeoutMs,
   ): Connection => {
-    const shared = { driver, poolerDetector, readOnlyMonitor, isInIdleMode, emit };
+    const shared = { ...options, poolerDetector, readOnlyMonitor };
     const connection = createConnection({ ...shared, role, deadlineMs, otherConnection });
     return {
       ...connection,
@@ -88,7 +89,9 @@ export function createDedicatedConnections(options: {
           return rows;
         } catch (error) {
           isServerAvailable = mayHaveBeenSent(error) && isServerError(error) && !isOutage(error);
-          throw toLoggableError(error, statement, missingGrantsHint);
+          const loggable = toLoggableError(error, statement, missingGrantsHint);
+          markFromOwnServer(loggable);
+          throw loggable;
         }
       },
     };

@@ -102,6 +102,20 @@ export const markIfLostStatement = (error: unknown): boolean =>
 export const isCausedByLostStatement = (thrown: unknown): boolean =>
   hasCause(thrown, (error) => LOST_STATEMENT in Object(error));
 
+const ownServerErrors = new WeakSet<object>();
+
+/** Records that an error and its causes arose in one of the worker's statements or transactions. */
+export function markFromOwnServer(thrown: unknown): void {
+  hasCause(thrown, (error) => {
+    ownServerErrors.add(Object(error));
+    return false;
+  });
+}
+
+/** False for a handler's own queries, which may have gone to any other database. */
+export const isFromOwnServer = (thrown: unknown): boolean =>
+  hasCause(thrown, (error) => ownServerErrors.has(Object(error)));
+
 export const isPermissionDenied = (error: unknown): boolean => sqlState(error) === "42501";
 
 /**
@@ -183,6 +197,19 @@ export function isOutage(error: unknown): boolean {
     !isProgrammingError(error) &&
     (OUTAGE_CODES.test(String(code)) || OUTAGE_MESSAGES.test(String(message)))
   );
+}
+
+/** In the words of node-postgres, postgres.js 4, Drizzle's own driver and PgBouncer. */
+const CHECKOUT_TIMEOUTS =
+  /timeout exceeded when trying to connect|QUEUE_TIMEOUT|are checked out|query_wait_timeout/;
+
+/**
+ * Whether a transaction only timed out while it waited for a connection, as on any busy pool. That
+ * includes our deadline for BEGIN, which a pooler answers only once it has a free backend.
+ */
+export function isCheckoutTimeout(error: unknown): boolean {
+  const { name, code, message } = rootCause(error);
+  return name === "DeadlineError" || CHECKOUT_TIMEOUTS.test(`${String(code)} ${String(message)}`);
 }
 
 /**

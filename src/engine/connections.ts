@@ -19,6 +19,7 @@ export interface WorkerConnectionsOptions {
   readonly shortestLeaseMs: number;
   /** Called when a read-only server accepts writes again. */
   readonly onWritable: () => void;
+  readonly onConnectionError: (error: unknown) => void;
   /** In idle mode the database may shut down, so lost connections are not reported. */
   readonly isInIdleMode: () => boolean;
   readonly inContext: ContextRunner;

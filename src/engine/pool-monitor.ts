@@ -13,26 +13,29 @@ import { monotonicMs, timing, withDeadline } from "../base/time.js";
 import { getClient } from "../db/destination.js";
 import { forgetRefusedLogin } from "../db/drivers/drizzle-postgres.js";
 import type { PgDatabase } from "../db/executor.js";
-import { isOutage } from "../db/sql-errors.js";
+import { isCheckoutTimeout, isOutage } from "../db/sql-errors.js";
 import type { WriteTransactionRunner } from "../db/write-transaction.js";
 import type { BackgroundTasks } from "./background-tasks.js";
-import type { LeasedJob } from "./lease/leased-job.js";
+import { type LeasedJob, mustNotRestart } from "./lease/leased-job.js";
 
 export interface PoolMonitor {
-  /** False from `stepAside` until the pool begins a transaction again. Nothing is claimed then. */
+  /** False from `pauseClaims` or `stepAside` until a transaction begins. Nothing is claimed then. */
   readonly isAvailable: () => boolean;
-  /** Records that a transaction has begun. Returns a function to call when it has ended. */
-  readonly onBegin: (requestedAtMs: number) => () => void;
-  /**
-   * Whether a transaction has waited for a lease, other than for its turn behind the worker's earlier
-   * transactions.
-   */
-  readonly isOverdue: (requestedAtMs: number, leaseMs: number) => boolean;
+  /** Like `!isAvailable()`, but false if the pool may only be busy. */
+  readonly isBroken: () => boolean;
+  readonly onBegin: () => void;
+  /** Records why a transaction could not begin, or a dedicated connection was lost. */
+  readonly onConnectionError: (error: unknown) => void;
+  /** Returns the evidence, if any, that a transaction is waiting for a broken pool. */
+  readonly findFault: (requestedAtMs: number, leaseMs: number) => unknown;
+  /** Warns of a long wait, and stops claiming. */
+  readonly pauseClaims: (waitedMs: number) => void;
   /** Stops claiming, and releases the jobs that could not begin a transaction. */
   readonly stepAside: (jobs: readonly LeasedJob[], error: unknown) => void;
   /**
    * Steps aside if the pool cannot begin a transaction now. For signs that prove nothing: a handler
-   * that was refused a connection may have been querying another database.
+   * that was refused a connection may have been querying another database. A probe that only
+   * times out confirms nothing about `jobs`.
    */
   readonly check: (jobs: readonly LeasedJob[]) => Promise<void>;
 }
@@ -48,6 +51,12 @@ export interface PoolMonitorOptions {
   readonly shortestLeaseMs: number;
 }
 
+/** A pool that begins none of our transactions for this many leases is taken to be broken. */
+export const MAX_SILENT_LEASES = 10;
+
+const NO_BEGIN_ADVICE =
+  "The pool of db or the server has no free connection, or the connections do not respond. Check that the pool is large enough, and that no handler holds a connection while it commits.";
+
 const MAX_RELEASES = 2;
 /** Released jobs usually finish on another worker, so the oldest counts are forgotten. */
 const MAX_COUNTED_JOBS = 100_000;
@@ -55,17 +64,32 @@ const MAX_COUNTED_JOBS = 100_000;
 export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
   const { workerId, db, emit } = options;
   const releasesByJob = new Map<number, number>();
-  let openTransactions = 0;
-  let lastBegin = { requestedAtMs: Infinity, atMs: 0 };
-  let lastEndMs = -Infinity;
+  let lastBeginMs = -Infinity;
+  let lastError: { readonly error?: unknown; readonly atMs: number } = { atMs: -Infinity };
+  let isPaused = false;
   let unavailableSinceMs: number | undefined;
   let probing: Promise<void> | undefined;
+
+  const resume = (): void => {
+    if (!isPaused || options.tasks.isStopping()) return;
+    const sinceMs = unavailableSinceMs;
+    isPaused = false;
+    unavailableSinceMs = undefined;
+    if (sinceMs !== undefined)
+      emit?.({ type: "pool.available", workerId, afterMs: Math.round(monotonicMs() - sinceMs) });
+    options.onAvailable();
+  };
+
+  const onBegin = (): void => {
+    lastBeginMs = monotonicMs();
+    if (isPaused) options.inContext(resume);
+  };
 
   /** Runs an empty transaction, and rejects on an outage. A wrapper may throw for lack of a tenant. */
   const probe = (): Promise<void> =>
     (probing ??= options.inContext(async () => {
       const limitMs = (): number => Math.min(options.shortestLeaseMs, timing.responseTimeoutMs);
-      const transaction = options.transact(db, limitMs, async () => {});
+      const transaction = options.transact(db, limitMs, async () => onBegin());
       try {
         await withDeadline(limitMs(), "begin", transaction);
       } catch (error) {
@@ -78,21 +102,18 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
   const recovery = options.tasks.add({
     name: "begin",
     async run() {
-      if (unavailableSinceMs === undefined) return Infinity;
+      if (!isPaused) return Infinity;
       forgetRefusedLogin(getClient(db));
-      await probe();
-      if (options.tasks.isStopping()) return Infinity;
-      const afterMs = Math.round(monotonicMs() - unavailableSinceMs);
-      unavailableSinceMs = undefined;
-      emit?.({ type: "pool.available", workerId, afterMs });
-      options.onAvailable();
-      return Infinity;
+      await probe().then(resume, (error: unknown) => {
+        if (unavailableSinceMs !== undefined) throw error;
+      });
+      return isPaused ? timing.checkEveryMs : Infinity;
     },
   });
 
   const release = (leased: LeasedJob, error: unknown): void => {
     const releases = releasesByJob.get(leased.job.id) ?? 0;
-    if (leased.abortReason !== undefined || releases >= MAX_RELEASES) return;
+    if (leased.abortReason || mustNotRestart(leased) || releases >= MAX_RELEASES) return;
     releasesByJob.set(leased.job.id, releases + 1);
     const [oldest = 0] = releasesByJob.keys();
     if (releasesByJob.size > MAX_COUNTED_JOBS) releasesByJob.delete(oldest);
@@ -102,31 +123,38 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
   const stepAside: PoolMonitor["stepAside"] = (jobs, error) => {
     for (const leased of jobs) release(leased, error);
     if (unavailableSinceMs !== undefined || options.tasks.isStopping()) return;
+    isPaused = true;
     unavailableSinceMs = monotonicMs();
     emit?.({ type: "pool.unavailable", workerId, error: eventError(error) });
     recovery.request();
   };
 
   return {
-    isAvailable: () => unavailableSinceMs === undefined,
-    onBegin(requestedAtMs) {
-      lastBegin = { requestedAtMs, atMs: monotonicMs() };
-      openTransactions += 1;
-      return () => {
-        openTransactions -= 1;
-        lastEndMs = monotonicMs();
-      };
+    isAvailable: () => !isPaused,
+    isBroken: () => unavailableSinceMs !== undefined,
+    onBegin,
+    onConnectionError: (error) => void (lastError = { error, atMs: monotonicMs() }),
+    findFault(requestedAtMs, leaseMs) {
+      if (lastError.atMs >= requestedAtMs - leaseMs) return lastError.error;
+      const limitMs = MAX_SILENT_LEASES * leaseMs;
+      if (monotonicMs() - Math.max(requestedAtMs, lastBeginMs) < limitMs) return undefined;
+      return new Error(`No transaction could begin within ${limitMs} ms. ${NO_BEGIN_ADVICE}`);
     },
-    isOverdue(requestedAtMs, leaseMs) {
-      const nowMs = monotonicMs();
-      if (nowMs - requestedAtMs < leaseMs) return false;
-      // Pools serve requests in order. One that was overtaken is waiting on a dead connection.
-      if (lastBegin.requestedAtMs > requestedAtMs) return true;
-      // The next transaction begins a few round trips after the last one has ended.
-      const isServingUs = openTransactions > 0 || nowMs - lastEndMs < leaseMs / 5;
-      return !isServingUs && nowMs - lastBegin.atMs >= leaseMs;
+    pauseClaims(waitedMs) {
+      if (isPaused) return;
+      isPaused = true;
+      emit?.({
+        type: "pool.busy",
+        workerId,
+        waitedMs: Math.round(waitedMs),
+        remedy: NO_BEGIN_ADVICE,
+      });
+      recovery.request();
     },
     stepAside,
-    check: (jobs) => probe().catch((error: unknown) => stepAside(jobs, error)),
+    check: (jobs) =>
+      probe().catch((error: unknown) => {
+        if (!isCheckoutTimeout(error) || jobs.length === 0) stepAside(jobs, error);
+      }),
   };
 }

@@ -1,5 +1,7 @@
 import { onTestFinished, vi } from "vitest";
 import { timing } from "../../src/base/time.js";
+import type { EventSpy } from "./events.js";
+import { waitUntil } from "./wait-until.js";
 
 /** Longer than any test, so a timer with this delay never fires. */
 export const NEVER_MS = 600_000;
@@ -19,6 +21,33 @@ export function skipTime(ms: number): void {
   const now = performance.now.bind(performance);
   const spy = vi.spyOn(performance, "now").mockImplementation(() => now() + ms);
   onTestFinished(() => spy.mockRestore());
+}
+
+/** Like `skipTime`, but for several skips. `events` must listen to the worker. */
+export function createSkippableClock(events: EventSpy) {
+  const now = performance.now.bind(performance);
+  let skippedMs = 0;
+  const spy = vi.spyOn(performance, "now").mockImplementation(() => now() + skippedMs);
+  onTestFinished(() => spy.mockRestore());
+  return {
+    skip: (ms: number): void => void (skippedMs += ms),
+    /** Lets time pass without a lease expiring. The worker must have a job until `isOver`. */
+    async passLeases(count: number, leaseMs: number, isOver = () => false): Promise<void> {
+      for (let passed = 0; passed < count && !isOver(); passed += 0.5) {
+        const renewals = events.all("leases.renewed").length;
+        skippedMs += leaseMs / 2;
+        await waitUntil(
+          "a renewal",
+          () =>
+            isOver() ||
+            events
+              .all("leases.renewed")
+              .slice(renewals)
+              .some(({ busy }) => busy === 0),
+        );
+      }
+    },
+  };
 }
 
 /**

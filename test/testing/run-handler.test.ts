@@ -214,7 +214,7 @@ describe("aborts in runHandler", () => {
     expect(steps).toEqual(["aborted: false", "tidied up"]);
   });
 
-  test("completes the job if the handler returns normally after WORKER_STOPPING", async () => {
+  test("releases the job if the handler swallows WORKER_STOPPING", async () => {
     const outcome = await runHandler({
       queue,
       name: "report",
@@ -224,7 +224,7 @@ describe("aborts in runHandler", () => {
         report: ({ signal }) => rejectOnAbort(signal).catch(() => undefined),
       },
     });
-    expect(outcome).toMatchObject({ kind: "done" });
+    expect(outcome).toMatchObject({ kind: "release" });
   });
 
   test("aborts the handler when the job's timeout expires", async () => {

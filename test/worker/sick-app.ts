@@ -22,13 +22,17 @@ interface Hooks {
   readonly inCommit?: (tx: TxOf<Db>) => Promise<unknown>;
 }
 
+/** For tests that skip time. */
+export const LONG_LEASE_MS = 3_600_000;
+export const LONG_LEASE = { lease: { milliseconds: LONG_LEASE_MS }, timeout: null };
+
 export const eachDoneOnce = (count: number) => ({
   jobs: Array(count).fill({ status: "done", attempts: 1 }),
   effects: count,
 });
 
 /** An app with its own database and role, whose jobs fail at their first counted error. */
-export async function openApp(times: { lease?: Duration; timeout?: Duration } = {}) {
+export async function openApp(overrides: { lease?: Duration; timeout?: Duration | null } = {}) {
   const fixture = await openFixture();
   const role = uniqueRole("app");
   await fixture.pool.query(`
@@ -37,7 +41,7 @@ export async function openApp(times: { lease?: Duration; timeout?: Duration } = 
     grant all on all tables in schema public to ${role};
     grant all on all sequences in schema public to ${role}`);
   onTestFinished(() => fixture.close().then(() => dropRoles(role)));
-  const options = { payload: z.void(), retryIf: () => false, lease: { seconds: 3 }, ...times };
+  const options = { payload: z.void(), retryIf: () => false, lease: { seconds: 3 }, ...overrides };
   const job = defineJob(options);
   const child = defineJob({ ...options, orderingKey: () => "a" });
   const queue = createQueue({
@@ -59,9 +63,10 @@ export async function openApp(times: { lease?: Duration; timeout?: Duration } = 
     url: Object.assign(new URL(fixture.url), { username: role, password: "old" }).href,
     jobs,
     finishedJobs,
-    enqueue: (kinds: readonly Kind[]) =>
+    enqueue: (kinds: readonly Kind[], maxAttempts?: number) =>
       fixture.db.transaction(async (tx) => {
-        for (const kind of kinds) await queue.enqueue(tx, kind as "commit", undefined);
+        for (const kind of kinds)
+          await queue.enqueue(tx, kind as "commit", undefined, { maxAttempts });
       }),
     outcome: async () => ({
       jobs: await finishedJobs(),

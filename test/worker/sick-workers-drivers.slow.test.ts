@@ -5,7 +5,8 @@ import { describe, expect, test } from "vitest";
 import { type AppDatabase, DRIVERS, IS_POSTGRES_JS_3 } from "../support/drivers.js";
 import { drizzle } from "../support/matrix/node-postgres-drizzle.js";
 import { drizzle as drizzlePostgresJs } from "../support/matrix/postgres-js-drizzle.js";
-import { eachDoneOnce, openApp } from "./sick-app.js";
+import { createSkippableClock } from "../support/timing.js";
+import { eachDoneOnce, LONG_LEASE, LONG_LEASE_MS, openApp } from "./sick-app.js";
 
 describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
   test("commits that queue for longer than a lease keep their turn", async () => {
@@ -19,12 +20,18 @@ describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
   });
 
   test("a job that holds the pool's only connection fails instead of looping", async () => {
-    const app = await openApp();
+    const app = await openApp(LONG_LEASE);
     const pool = open(app.url, { max: 1 });
     const { spy } = await app.startWorker(pool, {
       aroundCommit: (commit) => pool.db.transaction(commit),
     });
     await app.enqueue(["commit"]);
+    const clock = createSkippableClock(spy);
+    const ends = () => spy.all("job.released").length + spy.all("job.failed").length;
+    for (const run of [1, 2, 3]) {
+      await spy.next("job.started");
+      await clock.passLeases(Infinity, LONG_LEASE_MS, () => ends() >= run);
+    }
     // Drizzle's own driver refuses the second connection with an error of its own.
     const reason =
       driver === "drizzle-orm/postgres"

@@ -1,10 +1,11 @@
 import { sql } from "drizzle-orm";
-import { expect, onTestFinished, test } from "vitest";
+import { describe, expect, onTestFinished, test } from "vitest";
 import { DRIVERS } from "../support/drivers.js";
 import { createGate } from "../support/fixture.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
+import { createSkippableClock } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
-import { eachDoneOnce, KINDS, openApp } from "./sick-app.js";
+import { eachDoneOnce, KINDS, LONG_LEASE, LONG_LEASE_MS, openApp } from "./sick-app.js";
 
 const TRANSACTIONS = KINDS.slice(0, 4);
 
@@ -34,7 +35,7 @@ test.for(DRIVERS)("steps aside while its password is rejected, on $driver", asyn
 });
 
 test.for(DRIVERS)("hands its jobs over if BEGIN gets no response, on $driver", async ({ open }) => {
-  const app = await openApp();
+  const app = await openApp(LONG_LEASE);
   const proxy = await createTcpProxy(app.url);
   const { spy } = await app.startWorker(open(proxy.url));
   onTestFinished(() => proxy.close());
@@ -42,9 +43,13 @@ test.for(DRIVERS)("hands its jobs over if BEGIN gets no response, on $driver", a
   await app.enqueue(TRANSACTIONS);
   for (const _ of TRANSACTIONS) await spy.next("job.started");
   await app.startWorker(open(app.url));
+  const isReleased = () => spy.all("job.released").length === TRANSACTIONS.length;
+  await createSkippableClock(spy).passLeases(Infinity, LONG_LEASE_MS, isReleased);
   expect(await app.outcome()).toMatchObject(eachDoneOnce(TRANSACTIONS.length));
   expect(spy.all("pool.unavailable")).toMatchObject([
-    { error: { message: expect.stringContaining("No transaction could begin within 3000 ms") } },
+    {
+      error: { message: expect.stringContaining("No transaction could begin within 36000000 ms") },
+    },
   ]);
 });
 
@@ -80,13 +85,72 @@ test.for(DRIVERS)(
     await app.fixture.rows("update queue_jobs set lease_version = 10 where id = 2");
     const refusal = Object.assign(new Error("too many connections"), { code: "53300" });
     const { spy } = await app.startWorker(open(app.url), {
-      aroundCommit: () => Promise.reject(refusal),
+      inCommit: () => Promise.reject(refusal),
     });
     expect(await spy.next("attempt.errored")).toMatchObject({ jobId: 1 });
     expect(await spy.next("job.failed")).toMatchObject({ jobId: 2 });
     expect(spy.all("pool.unavailable")).toEqual([]);
   },
 );
+
+test.for(["53300", "53100", "25006"])(
+  "%s outside our transaction uses an attempt",
+  async (code) => {
+    const app = await openApp();
+    const aroundCommit = () => Promise.reject(Object.assign(new Error("Elsewhere."), { code }));
+    const { spy } = await app.startWorker(
+      { db: app.fixture.db, async close() {} },
+      { aroundCommit },
+    );
+    await app.enqueue(["commit"]);
+    expect(await app.finishedJobs()).toMatchObject([{ status: "failed" }]);
+    expect(spy.all("job.started")).toHaveLength(1);
+  },
+);
+
+describe.for(DRIVERS)("while the app keeps its pool busy, on $driver", ({ open }) => {
+  async function waitToCommit(maxAttempts: number) {
+    const app = await openApp(LONG_LEASE);
+    const pool = open(app.url, { max: 1 });
+    const { worker, spy } = await app.startWorker(pool);
+    const [held, freed] = [createGate(), createGate()];
+    const holding = pool.db.transaction(() => {
+      held.open();
+      return freed.opened;
+    });
+    const free = () => {
+      freed.open();
+      return holding;
+    };
+    onTestFinished(free);
+    await held.opened;
+    await app.enqueue(["commit"], maxAttempts);
+    await spy.next("job.started");
+    return { app, worker, spy, free };
+  }
+
+  test("the worker warns, stays ready, starts nothing and repeats nothing", async () => {
+    const { app, worker, spy, free } = await waitToCommit(10);
+    const clock = createSkippableClock(spy);
+    await clock.passLeases(1.5, LONG_LEASE_MS);
+    await spy.next("pool.busy");
+    await app.enqueue(["commit"]);
+    await clock.passLeases(1.5, LONG_LEASE_MS);
+    expect([spy.all("job.started").length, worker.health().problem]).toEqual([1, null]);
+    await free();
+    expect(await app.outcome()).toMatchObject(eachDoneOnce(2));
+    expect([spy.all("job.started").length, spy.all("pool.busy").length]).toEqual([2, 1]);
+  });
+
+  test.for([
+    [1, "failed"],
+    [2, "queued"],
+  ] as const)("a shutdown leaves a job of %i attempts %s", async ([maxAttempts, status]) => {
+    const { app, worker } = await waitToCommit(maxAttempts);
+    await worker.stop({ gracePeriod: { seconds: 0 } });
+    await expect.poll(app.jobs, { timeout: 20_000 }).toMatchObject([{ status }]);
+  });
+});
 
 test.for(DRIVERS)("another database's refusal uses an attempt, on $driver", async ({ open }) => {
   const app = await openApp();

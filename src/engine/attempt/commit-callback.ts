@@ -3,7 +3,7 @@ import { assertKnownOptions, isObject } from "../../base/options.js";
 import { tryOrUndefined } from "../../base/sanitize-error.js";
 import { type IsolationLevel, parseIsolationLevel } from "../../db/isolation-level.js";
 import { isLevelSetTooLate } from "../../db/sql-errors.js";
-import { QueueError, usageError } from "../../errors.js";
+import { isSnoozeOrFail, QueueError, usageError } from "../../errors.js";
 
 /** The options of `commit`, `step.commit` and a batch's `commit`. */
 export interface CommitOptions {
@@ -95,6 +95,7 @@ export async function awaitCallback(callback: () => unknown): Promise<unknown> {
       { cause },
     );
   }
+  if (isSnoozeOrFail(result)) throw result;
   if (!tryOrUndefined(() => containsQuery(result))) return result;
   throw usageError(
     "A commit's callback returned queries in an array or object, where Drizzle does not send them; this commit wrote nothing. Await each query, or return Promise.all(queries).",

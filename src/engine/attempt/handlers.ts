@@ -73,6 +73,9 @@ export interface HandlerContext<
   /**
    * Aborted when the attempt must stop; `reason` says why. Pass it to `fetch` and similar APIs.
    *
+   * A handler that has read the signal, and returns after the abort without a `commit`, may have
+   * stopped early. So its job is not done: it runs again, or fails if its `maxAttempts` is 1.
+   *
    * In a durable function, read `context.signal` inside each step that needs it. A step that reads
    * the signal and returns after the abort may run again, since its result may be incomplete.
    * Reading the signal outside a step, as in `({ step, signal })` or `{ ...context }`, counts as a

@@ -6,6 +6,7 @@ import {
   isCausedByLostStatement,
   isDiskFull,
   isDuplicateIdError,
+  isFromOwnServer,
 } from "../../db/sql-errors.js";
 import { retryDelayMs } from "../../define/backoff.js";
 import type { RetryContext, RetryDecision } from "../../define/job-definition.js";
@@ -15,11 +16,12 @@ import {
   errorTitle,
   flattenCauses,
   isQueueError,
+  isSnoozeOrFail,
   usageError,
 } from "../../errors.js";
 import { STEP_NAME_MARKER } from "../../row/error-fingerprint.js";
 import { type ClaimedJob, isPoisonSuspect } from "../claim/result.js";
-import type { LeasedJob } from "../lease/leased-job.js";
+import { type LeasedJob, mustNotRestart } from "../lease/leased-job.js";
 import type { RestartState } from "../settle/sql.js";
 
 /**
@@ -81,12 +83,19 @@ export type Outcome =
  *
  * If the handler was aborted, the abort reason takes precedence over the thrown error, because an
  * aborted `fetch`, for example, throws its own error.
+ *
+ * @param isReadOnly Whether the error is due to the queue's own server being read-only.
  */
-export function classifyError(thrown: unknown, leased: LeasedJob): Outcome {
+export function classifyError(
+  thrown: unknown,
+  leased: LeasedJob,
+  isReadOnly: boolean = false,
+): Outcome {
   if (leased.commit === "committed") return { kind: "committed" };
   const reason = findAttemptError(thrown, leased);
+  const refund = findRefund(leased, { thrown, reason, isReadOnly });
+  if (refund !== undefined) return refund;
   if (reason !== undefined) return classifyAttemptError(reason, leased);
-  if (isDuplicateIdError(thrown)) return postponeUntilFixed(thrown, leased);
   const kind = errorKind(thrown);
   if (kind === "SnoozeJob") return toSnoozeOutcome(thrown as SnoozeJob, leased);
   // Do not retry if the handler threw `FailJob`, a child job failed, or steps were misused. The
@@ -94,39 +103,53 @@ export function classifyError(thrown: unknown, leased: LeasedJob): Outcome {
   const isFinal =
     kind === "FailJob" || kind === "JobFailedError" || isQueueError(thrown, "STEP_MISUSED");
   if (isFinal && !leased.isErrorSourceUnclear) return { kind: "fail", error: thrown };
-  return classifyRetryableError(thrown, leased);
+  return retryOrFail(thrown, leased);
 }
 
-function classifyRetryableError(error: unknown, leased: LeasedJob): Outcome {
-  if (isCausedByLostStatement(error)) {
-    // Preparing has ended, so the next run should succeed. But the app may have cached the error.
-    const delayMs = Math.min(100 * (leased.job.leaseVersion - 1), 10_000);
-    return { kind: "retry", error, delayMs, isUncounted: true };
-  }
-  return isOutOfResources(error, leased.job)
-    ? postponeUntilFixed(error, leased)
-    : retryOrFail(error, leased);
+interface Interruption {
+  readonly thrown: unknown;
+  /** Why the attempt was aborted or its commit refused. Takes precedence over `thrown`. */
+  readonly reason: AttemptError | undefined;
+  readonly isReadOnly: boolean;
 }
 
 /**
- * Converts a thrown `SnoozeJob` to an outcome. If it asks to throttle the job's limit key but the
- * job defines none, the attempt errors instead, so that the mistake is noticed.
+ * Decides whether an attempt that a shutdown or a fault has cut short counts (ADR 0013).
+ *
+ * @returns The outcome that runs the job again and refunds the attempt, or undefined if it counts.
  */
-function toSnoozeOutcome({ delayMs, holds: throttle }: SnoozeJob, leased: LeasedJob): Outcome {
-  if (throttle === undefined) return { kind: "snooze", delayMs };
-  if (throttle === "queue" || leased.definition.limitKey)
-    return { kind: "snooze", delayMs, throttle };
-  const message = `Job "${leased.job.name}" threw SnoozeJob with throttle: "limitKey", but has no limitKey. Add one to its defineJob(), or use throttle: "queue".`;
-  return retryOrFail(usageError(message), leased);
+function findRefund(
+  leased: LeasedJob,
+  { thrown, reason, isReadOnly }: Interruption,
+): Outcome | undefined {
+  const isShutdown = reason?.code === "WORKER_STOPPING";
+  // By throwing at a shutdown, a handler asks to run again, even if it has a single attempt.
+  if (isShutdown && leased.handlerState !== "finished") return { kind: "release" };
+  if (mustNotRestart(leased)) return undefined;
+  if (leased.isReleased || isReadOnly) return { kind: "release" };
+  // A lost lease is rarely the handler's fault. But after two, the job may be blocking its workers.
+  if (reason?.code === "LEASE_LOST" && !isPoisonSuspect(leased.job)) return { kind: "lost" };
+  return reason === undefined ? findRefundForDatabaseError(thrown, leased) : undefined;
+}
+
+function findRefundForDatabaseError(error: unknown, leased: LeasedJob): Outcome | undefined {
+  if (isDuplicateIdError(error)) return postponeUntilFixed(error, leased);
+  if (isSnoozeOrFail(error)) return undefined;
+  if (isOutOfResources(error, leased.job)) return postponeUntilFixed(error, leased);
+  if (!isCausedByLostStatement(error)) return undefined;
+  // Preparing has ended, so the next run should succeed. But the app may have cached the error.
+  const delayMs = Math.min(100 * (leased.job.leaseVersion - 1), 10_000);
+  return { kind: "retry", error, delayMs, isUncounted: true };
 }
 
 /** A job may itself open more connections than the server allows, so this must not go on forever. */
 const MAX_UNCOUNTED_CLAIMS = 10;
 
-/** Whether the server lacks disk space or connection slots, although some transactions still begin. */
+/** Whether our server lacks disk space or connection slots, although some transactions still begin. */
 export const isOutOfResources = (error: unknown, { leaseVersion, attempts }: ClaimedJob): boolean =>
-  isDiskFull(error) ||
-  (isCausedBy(error, "53300") && leaseVersion - attempts < MAX_UNCOUNTED_CLAIMS);
+  isFromOwnServer(error) &&
+  (isDiskFull(error) ||
+    (isCausedBy(error, "53300") && leaseVersion - attempts < MAX_UNCOUNTED_CLAIMS));
 
 /** The maximum retry delay for a job that is blocked by a database problem. */
 const MAX_POSTPONE_MS = 300_000;
@@ -142,6 +165,18 @@ export const postponeUntilFixed = (error: unknown, { job }: LeasedJob): Outcome 
   isUncounted: true,
 });
 
+/**
+ * Converts a thrown `SnoozeJob` to an outcome. If it asks to throttle the job's limit key but the
+ * job defines none, the attempt errors instead, so that the mistake is noticed.
+ */
+function toSnoozeOutcome({ delayMs, holds: throttle }: SnoozeJob, leased: LeasedJob): Outcome {
+  if (throttle === undefined) return { kind: "snooze", delayMs };
+  if (throttle === "queue" || leased.definition.limitKey)
+    return { kind: "snooze", delayMs, throttle };
+  const message = `Job "${leased.job.name}" threw SnoozeJob with throttle: "limitKey", but has no limitKey. Add one to its defineJob(), or use throttle: "queue".`;
+  return retryOrFail(usageError(message), leased);
+}
+
 /** Returns the `AttemptError` that aborted this attempt or that its `commit` threw, if any. */
 function findAttemptError(thrown: unknown, leased: LeasedJob): AttemptError | undefined {
   if (leased.abortReason !== undefined) return leased.abortReason;
@@ -153,11 +188,6 @@ function findAttemptError(thrown: unknown, leased: LeasedJob): AttemptError | un
 
 function classifyAttemptError(reason: AttemptError, leased: LeasedJob): Outcome {
   const { code } = reason;
-  if (code === "WORKER_STOPPING" || leased.isReleased) return { kind: "release" };
-  // A lost lease is rarely the handler's fault, so the `lost` outcome does not use up an attempt,
-  // provided that it is written before another worker takes the job. The exception is a job whose
-  // lease has already expired twice, since it may be blocking its workers.
-  if (code === "LEASE_LOST" && !isPoisonSuspect(leased.job)) return { kind: "lost" };
   if (code === "JOB_CANCELLED") return { kind: "cancel" };
   if (code === "ALREADY_PROCESSED") return { kind: "done", result: null, by: "already_processed" };
   if (code === "STORED_PAYLOAD_INVALID") return { kind: "release", error: reason };

@@ -6,9 +6,15 @@ import type { Emit } from "../../base/events.js";
 import { eventErrorWithStack } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import { isCausedByReadOnly } from "../../db/read-only.js";
-import { isConnectionRefused } from "../../db/sql-errors.js";
+import { isConnectionRefused, isFromOwnServer } from "../../db/sql-errors.js";
 import { parseResult, parseStoredPayload } from "../../define/parse-payload.js";
-import { type AttemptError, type Issue, isAttemptError, isQueueError } from "../../errors.js";
+import {
+  type AttemptError,
+  type Issue,
+  isAttemptError,
+  isQueueError,
+  isSnoozeOrFail,
+} from "../../errors.js";
 import type { StepApiAndRun } from "../../features/steps/create-steps.js";
 import { getHandlerSignal, suppressUnhandled } from "../../features/steps/watched-signal.js";
 import type { Progress } from "../../row/types.js";
@@ -85,10 +91,12 @@ function createSingleJobRunner(options: RunJobOptions): RunJob {
       const returned = await (leased.definition.output === undefined
         ? callHandler(options, leased, usage)
         : callStreamingHandler(options, leased, usage));
+      if (isSnoozeOrFail(returned)) throw returned;
+      leased.recordHandlerState("finished");
       usage.hasEnded = true;
       if (hasCommitsOrSteps(usage) && (await awaitStepsAndCommits(options, leased, usage)))
         return { kind: "committed" };
-      return outcomeAfterReturn(options, leased, returned);
+      return outcomeAfterReturn(options, leased, returned, hasReadSignal(leased));
     } catch (error) {
       usage.hasEnded = true;
       await Promise.allSettled([...usage.commits, usage.steps?.run.finish("threw")]);
@@ -139,7 +147,9 @@ function callHandler(options: RunJobOptions, leased: LeasedJob, usage: HandlerAc
   // This should not happen, since a worker claims only jobs for which it has a handler.
   if (typeof handler !== "function")
     throw new TypeError(`Job "${leased.job.name}" has no single-job handler.`);
-  return handler(new JobHandlerArgument(options, leased, usage) as never);
+  const argument = new JobHandlerArgument(options, leased, usage);
+  leased.recordHandlerState("called");
+  return handler(argument as never);
 }
 
 /** The handler's argument. Implements `HandlerContext`. */
@@ -231,9 +241,14 @@ export function startAttempt({ emit, emitsPerJobEvents }: AttemptOptions, leased
   if (emitsPerJobEvents) emit?.({ type: "job.started", ...attemptEventFields(leased) });
 }
 
+/** A read inside a step does not count: if the abort interrupted that step, the run has ended. */
+export const hasReadSignal = (leased: LeasedJob): boolean =>
+  leased.usageTrackedSignal?.wasReadOutsideSteps === true;
+
 /**
- * Determines the outcome of an attempt whose handler returned.
+ * Determines the outcome of an attempt whose handler returned without a commit.
  *
+ * @param wasSignalRead If so, an abort may have made the handler skip a part of its work.
  * @throws the abort reason if the attempt was aborted, or `RESULT_INVALID` if the result fails
  * validation.
  */
@@ -241,7 +256,9 @@ export function outcomeAfterReturn(
   { maxResultBytes }: AttemptOptions,
   leased: LeasedJob,
   returned: unknown,
+  wasSignalRead: boolean,
 ): Outcome {
+  if (wasSignalRead && leased.abortReason !== undefined) throw leased.abortReason;
   // Send the outcome even if the lease appears lost. The server accepts it unless another attempt
   // has claimed the job.
   if (leased.abortReason?.code !== "LEASE_LOST") throwIfAborted(leased);
@@ -264,9 +281,9 @@ export async function outcomeAfterThrow(
 ): Promise<Outcome> {
   if (leased.hooks !== undefined) thrownErrors.set(leased, thrown);
   if (leased.commit === "committed") reportErrorAfterCommit(options, leased, thrown);
-  else if (await isReadOnlyServerError(options, thrown, leased)) return { kind: "release" };
   else if (!leased.abortReason && isConnectionRefused(thrown)) await options.pool?.check([leased]);
-  const outcome = classifyError(thrown, leased);
+  const isReadOnly = await isReadOnlyServerError(options, thrown, leased);
+  const outcome = classifyError(thrown, leased, isReadOnly);
   if (outcome.kind !== "release" || outcome.error === undefined) return outcome;
   if (options.onUnreadablePayload === undefined) return { kind: "fail", error: outcome.error };
   options.onUnreadablePayload(leased, outcome.error);
@@ -274,15 +291,17 @@ export async function outcomeAfterThrow(
 }
 
 /**
- * Whether the handler threw because the queue's own server is, or may be, read-only. Such an
- * attempt is not counted. False if the handler wrote to some other replica by mistake.
+ * Whether the handler threw because the queue's own server is read-only. False if it wrote to some
+ * other replica by mistake.
  */
 const isReadOnlyServerError = async (
   { isReadOnly }: AttemptOptions,
   thrown: unknown,
   { abortReason }: LeasedJob,
 ): Promise<boolean> =>
-  abortReason === undefined && isCausedByReadOnly(thrown) && (await isReadOnly()) !== false;
+  abortReason === undefined &&
+  isCausedByReadOnly(thrown) &&
+  ((await isReadOnly()) ?? isFromOwnServer(thrown));
 
 const LATE_COMMIT_ADVICE =
   "commit was called after the handler had ended, so it wrote nothing. Await it in the handler, along with any timer or callback that calls it.";
@@ -348,6 +367,7 @@ export function reportErrorAfterCommit(
  * @throws {AttemptError} `RESULT_INVALID` if validation fails.
  */
 export function serializeResult(leased: LeasedJob, result: unknown, limit: number): string | null {
+  if (isSnoozeOrFail(result)) throw result;
   try {
     return parseResult(leased.job.name, leased.definition, result, limit);
   } catch (error) {

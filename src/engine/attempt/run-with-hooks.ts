@@ -10,7 +10,7 @@ import type { Log, LogLevel } from "../../define/output.js";
 import { parseStoredValue } from "../../define/parse-payload.js";
 import { type AttemptError, type QueueError, usageError } from "../../errors.js";
 import { defer, getPendingOutcome, setPendingOutcome } from "../lease/deferred.js";
-import { isLastAttempt, type LeasedJob } from "../lease/leased-job.js";
+import { isLastAttempt, type LeasedJob, mustNotRestart } from "../lease/leased-job.js";
 import type { RunJob } from "../lease/lifecycle.js";
 import { awaitCallback } from "./commit-callback.js";
 import { type HandlerJob, toHandlerJob } from "./handler-job.js";
@@ -226,7 +226,8 @@ function runAroundHook(
  * @param outcome Undefined if the worker stopped waiting for the handler.
  */
 function refreshAttemptFields(job: HandlerJob, leased: LeasedJob, outcome?: Outcome): void {
-  const failsIfAbandoned = isLastAttempt(leased.job) && !leased.hasLostLease;
+  const failsIfAbandoned =
+    mustNotRestart(leased) || (isLastAttempt(leased.job) && !leased.hasLostLease);
   // Unlike an assignment, this does not throw if the app has frozen the job.
   Reflect.set(job, "attempt", leased.job.attempts);
   Reflect.set(job, "isLastAttempt", outcome ? outcome.kind === "fail" : failsIfAbandoned);

@@ -1,11 +1,12 @@
 /**
  * Waits for a connection and retries after outages, until the app's callback starts, the attempt is
- * aborted or a lease has passed. The lease itself would not expire, because the worker renews it on
- * its own connection.
+ * aborted or the pool appears to be broken (ADR 0069). The lease does not expire meanwhile, because
+ * the worker renews it on its own connection.
  */
 import { awaitAtMost, createRetryBackoff, monotonicMs, sleep } from "../../base/time.js";
-import type { LeaseState } from "../lease/leased-job.js";
-import type { PoolMonitor } from "../pool-monitor.js";
+import { isCheckoutTimeout } from "../../db/sql-errors.js";
+import { type LeaseState, mustNotRestart } from "../lease/leased-job.js";
+import { MAX_SILENT_LEASES, type PoolMonitor } from "../pool-monitor.js";
 
 interface Failure {
   readonly status: "none";
@@ -23,47 +24,64 @@ export interface TransactionTry<Result> {
   readonly findOutage: (result: Result) => unknown;
 }
 
-const NO_BEGIN_ADVICE =
-  "The pool of db or the server has no free connection, or the connections do not respond. Check that the pool is large enough, and that no handler holds a connection while it commits.";
-
 /** It is short, because a stopping worker waits only a second for aborted handlers. */
 const MAX_PAUSE_MS = 400;
 
-/** @param start Starts a try, which must call `onCallback` just before the app's callback. */
 export async function tryUntilOverdue<Result extends object>(
   pool: PoolMonitor,
   leased: LeaseState,
-  start: (onCallback: () => void) => TransactionTry<Result>,
+  start: () => TransactionTry<Result>,
   reportError: (statement: string, error: unknown, retryInMs: number) => void,
 ): Promise<Result | Failure> {
   const { leaseMs } = leased.definition;
   const requestedAtMs = monotonicMs();
+  const waitedMs = (): number => monotonicMs() - requestedAtMs;
   const pauseMs = Math.min(MAX_PAUSE_MS, leaseMs / 10);
   const backoff = createRetryBackoff({ maxMs: pauseMs });
-  const mayWait = (): boolean => !leased.abortReason && !pool.isOverdue(requestedAtMs, leaseMs);
-  let error: unknown;
+  let hasWarned = false;
+  let fault: unknown;
+
+  const keepWaiting = (): boolean => {
+    if (leased.abortReason !== undefined) return false;
+    if (fault === undefined && waitedMs() >= leaseMs) {
+      fault = pool.findFault(requestedAtMs, leaseMs);
+      if (fault !== undefined) pool.stepAside(leased.jobs, fault);
+      else if (!hasWarned) pool.pauseClaims(waitedMs());
+      hasWarned = true;
+    }
+    return fault === undefined || leased.jobs.some(mustNotRestart);
+  };
+
   do {
-    let onEnd: (() => void) | undefined;
-    const current = start(() => void (onEnd ??= pool.onBegin(requestedAtMs)));
-    let result: Result | undefined;
-    do result = await (current.hasBegun() ? current.result : awaitAtMost(pauseMs, current.result));
-    while (result === undefined && (current.hasBegun() || mayWait()));
-    current.abandon();
-    onEnd?.();
-    if (result === undefined) break;
-    error = current.findOutage(result);
+    // A try may be stuck on the one dead connection of a working pool. Replacing it loses its place
+    // in the pool's queue, so each try may last as long as all before it.
+    const replaceAfterMs = waitedMs() + Math.max(waitedMs(), MAX_SILENT_LEASES * leaseMs);
+    const mayWait = (): boolean => keepWaiting() && waitedMs() < replaceAfterMs;
+    const current = start();
+    const result = await awaitTry(current, pauseMs, mayWait);
+    if (result === undefined) continue;
+    const error = current.findOutage(result);
     if (error === undefined) return result;
+    if (!isCheckoutTimeout(error)) pool.onConnectionError(error);
     const delayMs = backoff.recordError();
     reportError("begin", error, delayMs);
     await sleep(delayMs);
-  } while (mayWait());
-  error ??= new Error(`No transaction could begin within ${leaseMs} ms. ${NO_BEGIN_ADVICE}`);
-  return giveUp(pool, leased, error);
+  } while (keepWaiting());
+  for (const job of leased.jobs) job.recordHandlerState("finished");
+  // A job whose timeout is shorter than ten leases never waits long enough to tell.
+  if (leased.abortReason?.code === "ATTEMPT_TIMED_OUT") void pool.check([]);
+  return { status: "none", error: leased.abortReason ?? fault };
 }
 
-function giveUp(pool: PoolMonitor, leased: LeaseState, error: unknown): Failure {
-  if (leased.abortReason === undefined) pool.stepAside(leased.jobs, error);
-  // A job whose timeout is shorter than its lease never waits long enough to tell.
-  else if (leased.abortReason.code === "ATTEMPT_TIMED_OUT") void pool.check([]);
-  return { status: "none", error: leased.abortReason ?? error };
+/** Resolves to undefined if the try has not begun by the time that `mayWait` returns false. */
+async function awaitTry<Result>(
+  { result, hasBegun, abandon }: TransactionTry<Result>,
+  pauseMs: number,
+  mayWait: () => boolean,
+): Promise<Result | undefined> {
+  let end: Result | undefined;
+  do end = await (hasBegun() ? result : awaitAtMost(pauseMs, result));
+  while (end === undefined && (hasBegun() || mayWait()));
+  abandon();
+  return end;
 }

@@ -20,6 +20,9 @@ export type AttemptPhase = "waiting" | "running" | "settling" | "finished";
 /** The state of the app's transaction that completes the job. `unknown`: COMMIT got no response. */
 type CommitState = "none" | "committing" | "committed" | "unknown";
 
+/** `finished`: it has returned, or had only its commit left when the worker stopped waiting. */
+type HandlerState = "uncalled" | "called" | "finished";
+
 /** The allowed phase transitions of a leased job. */
 const PHASE_TRANSITIONS = {
   start: { from: ["waiting"], to: "running" },
@@ -40,6 +43,7 @@ export interface UsageTrackedSignal {
    */
   recordUse(step?: string): void;
   wasReadByStep(step: string): boolean;
+  readonly wasReadOutsideSteps: boolean;
   /** Aborts a step's controller when this signal aborts. */
   forwardAbortTo(controller: AbortController): void;
 }
@@ -58,6 +62,7 @@ export class LeasedJob {
   #startDeadlineMs: number | undefined;
   #isThrottled = false;
   #startedAtMs: number | undefined;
+  #handlerState: HandlerState = "uncalled";
   #handlerDurationMs: number | undefined;
   #priorRunsElapsedMs = 0;
   #isErrorSourceUnclear = false;
@@ -120,7 +125,7 @@ export class LeasedJob {
     this.abort("LEASE_LOST", "its worker cannot begin a transaction, and has released it.", cause);
   }
 
-  /** Whether the worker aborted the handler for reasons of its own, which uses no attempt. */
+  /** Whether the worker aborted the handler for reasons of its own. */
   get isReleased(): boolean {
     return this.#hasGivenUpLease || this.#abortReason?.code === "WORKER_STOPPING";
   }
@@ -171,6 +176,14 @@ export class LeasedJob {
   }
 
   // Members that are used while the job's handler runs.
+
+  get handlerState(): HandlerState {
+    return this.#handlerState;
+  }
+
+  recordHandlerState(state: HandlerState): void {
+    this.#handlerState = state;
+  }
 
   /**
    * True if an error from the batch handler cannot be attributed to this job alone. The job is then
@@ -306,7 +319,7 @@ export class LeasedJob {
     return this.#abortController.signal;
   }
 
-  /** Whether the handler has read its abort signal. */
+  /** Whether anything may be listening for an abort, including a step or our own code. */
   get wasSignalAccessed(): boolean {
     return this.#usageTrackedSignal !== undefined || this.#abortController !== undefined;
   }
@@ -383,6 +396,13 @@ export const runCommitCallback = (
 /** Whether an error now would fail the job. */
 export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>
   attempts >= maxAttempts;
+
+/**
+ * Whether the app relies on `maxAttempts: 1` to keep this handler from starting again. A durable
+ * function may resume, since its stored steps do not repeat.
+ */
+export const mustNotRestart = ({ job, handlerState, steps }: LeasedJob): boolean =>
+  job.maxAttempts === 1 && handlerState !== "uncalled" && !steps?.isDurable;
 
 /** The lease of one job, or the combined lease of a handler batch. */
 export interface LeaseState extends Pick<LeasedJob, "jobs" | "leasedAtMs" | "abortReason"> {

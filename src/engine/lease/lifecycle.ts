@@ -325,9 +325,9 @@ export class AttemptLifecycle {
    * worker may now claim the job, but may not have done so yet, so an outcome is still sent:
    *
    * - An unstarted job is released. An outcome that is already decided stays as it is.
-   * - A running handler's signal is aborted. If it returns anyway, the outcome is `done`. If it
-   *   throws, the outcome is `lost`, which requeues the job and refunds the attempt. For a
-   *   suspected poison job, the throw counts as an ordinary error.
+   * - A running handler's signal is aborted. If it returns without having read it, the outcome is
+   *   `done`. Otherwise it is `lost`, which requeues the job and refunds the attempt. For a
+   *   suspected poison job, or one that must not restart, the abort counts as an ordinary error.
    * - An earlier abort takes precedence: after a timeout or a cancellation, the attempt ends as
    *   timed out or cancelled even if the handler returns.
    * - A handler that ignores the abort loses its slot after five seconds, and is treated as if it

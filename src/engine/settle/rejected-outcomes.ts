@@ -13,6 +13,7 @@ import {
 } from "../../db/sql-errors.js";
 import { type Outcome, postponeUntilFixed } from "../attempt/outcome.js";
 import type { LeasedJob } from "../lease/leased-job.js";
+import { mustNotRestart } from "../lease/leased-job.js";
 import { type OutcomeWriteOptions, toSettleItem } from "./outcome-mapping.js";
 import type { SettleItem } from "./sql.js";
 
@@ -119,7 +120,8 @@ export function createOutcomeRetrier(options: OutcomeRetrierOptions) {
   const isolate = (batch: OutcomeBatch, error: unknown): void => {
     const [only] = batch;
     if (batch.length > 1 || only === undefined) splitBatches.push(...splitBatch(batch));
-    else if (isStopping && isDuplicateIdError(error)) requeueJob(only, error);
+    else if (isStopping && isDuplicateIdError(error) && !mustNotRestart(only.leased))
+      requeueJob(only, error);
     else if (shouldPostpone(batch, error)) postpone(only, error);
     else useFallback(only, error);
   };

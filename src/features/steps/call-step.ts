@@ -5,6 +5,7 @@ import { runTraced } from "../../base/instrumentation.js";
 import { assertKnownOptions, checkFunction, checkInteger, MAX_INT32 } from "../../base/options.js";
 import { eventError, eventErrorWithStack, sanitizeString } from "../../base/sanitize-error.js";
 import { monotonicMs, startTimer } from "../../base/time.js";
+import { ReadOnlyError } from "../../db/read-only.js";
 import {
   isCausedByLostStatement,
   isConnectionRefused,
@@ -336,13 +337,14 @@ function appendFailedTry(
 /**
  * True if the step failed through no fault of its own: the attempt was aborted or has ended, an id
  * sequence is out of sync with its table, a prepared statement was lost, or the server is out of
- * resources. The step may succeed in another run.
+ * resources or read-only. The step may succeed in another run.
  */
 const isInfrastructureError = (error: unknown, { abortReason, job }: LeasedJob): boolean =>
   abortReason !== undefined ||
   isDuplicateIdError(error) ||
   isCausedByLostStatement(error) ||
   isOutOfResources(error, job) ||
+  error instanceof ReadOnlyError ||
   (isAttemptError(error) && error.jobId === job.id);
 
 /** @throws {QueueError} `INVALID_OPTION`, naming the step and the invalid option. */

@@ -89,11 +89,11 @@ function canDetectSignalUse(): boolean {
  * listens to the separate `leased.signal`, so its own use is not counted.
  */
 class HandlerSignal implements UsageTrackedSignal {
+  wasReadOutsideSteps: boolean = false;
   readonly #leased: LeasedJob;
   readonly #controller = new AbortController();
   #stepsUsingSignal: Set<string> | undefined;
   #linkedControllers: AbortController[] | undefined;
-  #isUsedOutsideSteps = false;
   #isAborting = false;
 
   constructor(leased: LeasedJob) {
@@ -123,12 +123,12 @@ class HandlerSignal implements UsageTrackedSignal {
 
   recordUse(step: string | undefined = currentStepName(this.#leased)): void {
     if (this.#isAborting) return;
-    if (step === undefined) this.#isUsedOutsideSteps = true;
+    if (step === undefined) this.wasReadOutsideSteps = true;
     else (this.#stepsUsingSignal ??= new Set()).add(step);
   }
 
   wasReadByStep(step: string): boolean {
-    return this.#isUsedOutsideSteps || this.#stepsUsingSignal?.has(step) === true;
+    return this.wasReadOutsideSteps || this.#stepsUsingSignal?.has(step) === true;
   }
 }
 

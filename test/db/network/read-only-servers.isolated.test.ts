@@ -241,7 +241,9 @@ test("a failure does not count as an attempt if it was caused by the server beco
   const { begin, end } = readOnlyToggle(`database ${database.name}`, "application_name = 'app'");
   await db.execute(sql`select 1`);
   await begin();
-  const { id } = await asAdmin((client) => queue.enqueueNow(drizzle(client), "work", {}));
+  const { id } = await asAdmin((client) =>
+    queue.enqueueNow(drizzle(client), "work", {}, { maxAttempts: 2 }),
+  );
   await spy.next("server.read_only");
   expect(errors).toHaveLength(1);
   expect(await job(id)).toMatchObject({ status: "running" });

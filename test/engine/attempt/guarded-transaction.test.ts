@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from "vitest";
-import { sleep } from "../../../src/base/time.js";
+import { DeadlineError, sleep } from "../../../src/base/time.js";
 import type { TransactionEnd } from "../../../src/db/drivers/transact.js";
 import type { Executor, PgDatabase, PgTransaction, Row } from "../../../src/db/executor.js";
 import type { WriteTransactionConnection } from "../../../src/db/write-transaction.js";
@@ -8,7 +8,7 @@ import {
   createGuardedTransaction,
   type GuardedWork,
 } from "../../../src/engine/attempt/guarded-transaction.js";
-import { attemptError } from "../../../src/engine/lease/leased-job.js";
+import { attemptError, type LeasedJob } from "../../../src/engine/lease/leased-job.js";
 import type { RunOutput } from "../../../src/engine/lease/run-output.js";
 import { createPoolMonitor } from "../../../src/engine/pool-monitor.js";
 import { FailJob } from "../../../src/errors.js";
@@ -39,6 +39,7 @@ interface Setup {
   readonly status?: CommitStatus["status"];
   readonly backend?: Row;
   readonly leaseMs?: number;
+  readonly jobs?: readonly LeasedJob[];
 }
 
 /** Starts a transaction on a fake pool and clock. */
@@ -77,7 +78,7 @@ function begin({ wrap = (call) => call(), status = "none", ...setup }: Setup) {
     definition: { leaseMs: setup.leaseMs ?? LEASE_MS },
     leasedAtMs: performance.now(),
     abortReason: undefined,
-    jobs: [],
+    jobs: setup.jobs ?? [],
     output: setup.output as RunOutput | undefined,
   };
   const result = transact(leased, {
@@ -150,20 +151,77 @@ test("an aborted attempt stops waiting for a connection, and does not use one th
   expect([connect.mock.calls.length, callback.mock.calls.length]).toEqual([2, 0]);
 });
 
-test.for(["ends", "is overtaken"])("waits behind a long commit until it %s", async (then) => {
-  const { pool, result } = begin({ connect: () => createGate().opened });
-  const endEarlierCommit = pool.onBegin(performance.now() - 1);
-  await vi.advanceTimersByTimeAsync(3 * LEASE_MS);
-  expect(pool.isAvailable()).toBe(true);
-  if (then === "ends") endEarlierCommit();
-  else pool.onBegin(performance.now());
-  await vi.advanceTimersByTimeAsync(LEASE_MS / 4);
-  const error = errorWith("within 30000 ms. The pool of db or the server has no free connection");
-  expect([pool.isAvailable(), await result]).toEqual([false, { status: "none", error }]);
-});
-
 const never = (): Promise<void> => createGate().opened;
 const rejecting = (error: Error) => (): Promise<never> => Promise.reject(error);
+
+describe("a long wait for a connection", () => {
+  const passLeases = (count: number) => vi.advanceTimersByTimeAsync(count * LEASE_MS);
+  const committed = { status: "committed", result: 1 };
+
+  test("pauses claims after one lease, until a transaction begins", async () => {
+    const { pool, result } = begin({ connect: () => sleep(9 * LEASE_MS) });
+    await passLeases(0.9);
+    expect(pool.isAvailable()).toBe(true);
+    await passLeases(0.2);
+    expect([pool.isAvailable(), pool.isBroken()]).toEqual([false, false]);
+    await passLeases(8);
+    expect([pool.isAvailable(), await result]).toEqual([true, committed]);
+  });
+
+  test.for([
+    ["silence", never],
+    ["node-postgres", rejecting(new Error("timeout exceeded when trying to connect"))],
+    ["postgres.js", rejecting(codedError("QUEUE_TIMEOUT", ""))],
+    ["Drizzle", rejecting(new Error("pool acquire timed out: all 1 are checked out."))],
+    ["PgBouncer", rejecting(codedError("08P01", "query_wait_timeout"))],
+    ["our deadline", rejecting(new DeadlineError("begin"))],
+  ] as const)("ends ten leases after the last transaction began: %s", async ([, connect]) => {
+    const { pool, result } = begin({ connect });
+    await passLeases(5);
+    pool.onBegin();
+    await passLeases(9.9);
+    expect(pool.isBroken()).toBe(false);
+    await passLeases(0.2);
+    const error = errorWith("within 300000 ms. The pool of db or the server has no free");
+    expect([pool.isBroken(), await result]).toEqual([true, { status: "none", error }]);
+  });
+
+  test("is a fault if a connection failed during it, or up to a lease before", async () => {
+    const { pool, result } = begin({ connect: never });
+    await passLeases(2);
+    pool.onConnectionError(outage);
+    await passLeases(0.9);
+    expect(await result).toEqual({ status: "none", error: outage });
+    expect(pool.findFault(performance.now(), LEASE_MS)).toBe(outage);
+    await passLeases(0.2);
+    expect(pool.findFault(performance.now(), LEASE_MS)).toBeUndefined();
+  });
+
+  test("moves on from a dead connection while other transactions begin", async () => {
+    const connect = vi.fn<() => Promise<void>>().mockImplementationOnce(never);
+    const { pool, result } = begin({ connect });
+    await passLeases(9);
+    pool.onBegin();
+    expect(connect).toHaveBeenCalledOnce();
+    await passLeases(2);
+    expect(await result).toEqual(committed);
+  });
+
+  test.for([outage, codedError("25006")])(
+    "outlasts $code if the job has one attempt",
+    async (error) => {
+      const job = leaseJob({ maxAttempts: 1 });
+      job.recordHandlerState("called");
+      const connect = vi.fn<() => Promise<void>>(rejecting(error));
+      const { pool, result } = begin({ connect, jobs: [job] });
+      await passLeases(12);
+      expect([pool.isBroken(), job.abortReason]).toEqual([true, undefined]);
+      connect.mockResolvedValue();
+      await passLeases(1);
+      expect([pool.isBroken(), await result]).toEqual([false, committed]);
+    },
+  );
+});
 
 const statement = (text: string) => ({ name: text, text, values: [] });
 const guard = async (tx: Executor): Promise<void> => void (await tx.run(statement("guard")));
@@ -180,19 +238,17 @@ test.for([
 });
 
 test("the callback does not start once the worker has stopped waiting", async () => {
-  const { result, callback } = begin({ connect: () => sleep(2 * LEASE_MS) });
-  await vi.advanceTimersByTimeAsync(3 * LEASE_MS);
+  const { result, callback } = begin({ connect: () => sleep(11 * LEASE_MS) });
+  await vi.advanceTimersByTimeAsync(12 * LEASE_MS);
   expect([(await result).status, callback.mock.calls]).toEqual(["none", []]);
 });
 
-test("a transaction that has begun outlasts a lease and a shutdown, and others wait for it", async () => {
+test("a transaction that has begun outlasts a lease and a shutdown", async () => {
   const { pool, result, leased } = begin({ callback: () => sleep(2 * LEASE_MS) });
-  const requestedAtMs = performance.now();
   await vi.advanceTimersByTimeAsync(1.5 * LEASE_MS);
-  expect(pool.isOverdue(requestedAtMs, LEASE_MS)).toBe(false);
+  expect(pool.isAvailable()).toBe(true);
   Object.assign(leased, { abortReason: codedError("WORKER_STOPPING") });
   await vi.advanceTimersByTimeAsync(LEASE_MS);
-  expect(pool.isOverdue(requestedAtMs, LEASE_MS)).toBe(true);
   expect(await result).toEqual({ status: "committed" });
 });
 

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
 import { SnoozeJob } from "../../../src/base/snooze-job.js";
-import { markIfLostStatement } from "../../../src/db/sql-errors.js";
+import { markFromOwnServer, markIfLostStatement } from "../../../src/db/sql-errors.js";
 import { fixed } from "../../../src/define/backoff.js";
 import { defineJob } from "../../../src/define/define-job.js";
 import {
@@ -169,7 +169,10 @@ test.for([
 ] as const)("%s in claim %i of a last attempt ends as %j", ([code, leaseVersion, expected]) => {
   const error = codedError(code);
   const job = leaseJob({ leaseVersion, maxAttempts: 1 });
+  markFromOwnServer(error);
   expect(classifyError(error, job)).toEqual({ ...expected, error });
+  job.recordHandlerState("called");
+  expect(classifyError(error, job)).toEqual({ kind: "fail", error });
 });
 
 test("a lost lease uses an attempt after two expired leases, unless the worker gave it up", () => {

@@ -1,4 +1,5 @@
 /** Runs handlers and hooks without a database, so that an abort can arrive at any point. */
+
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { drizzle } from "drizzle-orm/pg-proxy";
 import { createQueue, defineJob } from "drizzle-queue";
@@ -7,6 +8,7 @@ import type { HandlerContext, RunHandler } from "drizzle-queue/worker";
 import { describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import type { QueueEvent } from "../../../src/base/events.js";
+import { markFromOwnServer } from "../../../src/db/sql-errors.js";
 import { createCommit } from "../../../src/engine/attempt/commit.js";
 import type { LeaseCheckResult } from "../../../src/engine/attempt/commit-sql.js";
 import type { Outcome } from "../../../src/engine/attempt/outcome.js";
@@ -118,7 +120,8 @@ test("a handler that returns after losing its lease may still complete its job",
 
 test.for([
   { code: "25006", isReadOnly: true, kind: "release" },
-  { code: "25006", isReadOnly: undefined, kind: "release" },
+  { code: "25006", isReadOnly: undefined, kind: "retry" },
+  { code: "25006", isReadOnly: undefined, isOurs: true, kind: "release" },
   { code: "25006", isReadOnly: false, kind: "retry" },
   { code: "25006", isReadOnly: true, hasTimedOut: true, kind: "retry" },
   { code: "28P01", kind: "release" },
@@ -127,7 +130,9 @@ test.for([
   const check = async ([leased]: readonly LeasedJob[]): Promise<void> => leased?.giveUpLease(boom);
   const handler: Handler = (_, leased) => {
     if (row.hasTimedOut) timeOut(leased);
-    throw codedError(row.code);
+    const error = codedError(row.code);
+    if (row.isOurs) markFromOwnServer(error);
+    throw error;
   };
   const end = await run(handler, {
     isReadOnly: async () => row.isReadOnly,

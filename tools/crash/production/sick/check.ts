@@ -35,10 +35,10 @@ export interface TrialResult {
 /** Returns a violation, or false, for each check. */
 type Check = (seen: Observations, fault: SickFault) => (string | false)[];
 
-const checkFinished: Check = ({ jobs }) =>
+const checkFinished: Check = ({ jobs }, { maxLeases = MAX_LEASES }) =>
   jobs.map(({ id, status, leases }) => {
     if (status !== "done" || leases === null) return `job ${id} is ${status}`;
-    return leases > MAX_LEASES && `job ${id} took ${leases.toFixed(1)} leases`;
+    return leases > maxLeases && `job ${id} took ${leases.toFixed(1)} leases`;
   });
 
 const checkEffects: Check = ({ finalJobs }) =>
@@ -67,7 +67,11 @@ const checkResumed: Check = ({ hasResumed, finalJobs }) => [
 ];
 
 const INVARIANTS: readonly (readonly [id: string, description: string, check: Check])[] = [
-  ["P7", "beside a sick worker, every job is done within three leases", checkFinished],
+  [
+    "P7",
+    "beside a sick worker, every job is done within three leases (silent pool: twelve)",
+    checkFinished,
+  ],
   ["P8", "each of those jobs has its effect once", checkEffects],
   ["P9", "no attempt is used, unless a callback was cut off", checkAttempts],
   ["P10", "a worker that cannot begin says so in health() and in events", checkReported],

@@ -29,6 +29,8 @@ export interface SickFault {
   readonly preventsBegin?: true;
   /** How long each handler works before it commits, in leases. */
   readonly workLeases?: number;
+  /** How long its jobs may take, if that is longer than usual. */
+  readonly maxLeases?: number;
 }
 
 const silence = (isAffected: (link: ProxiedConnection) => boolean): SickFault => ({
@@ -83,7 +85,8 @@ const drop: SickFault = {
 };
 
 const FAULTS = {
-  "silent-pool": silence((link) => !link.isDedicated()),
+  // Without any error, only ten leases of silence tell this pool from a busy one.
+  "silent-pool": { ...silence((link) => !link.isDedicated()), maxLeases: 12 },
   "silent-connections": silence(() => true),
   "rotated-password": {
     preventsBegin: true,

@@ -17,7 +17,7 @@ export async function runTrial(trial: Trial): Promise<Observations> {
   const { fault, sick, healthy, leaseMs } = trial;
   const workMs = (fault.workLeases ?? 0) * leaseMs;
   const waitFor = (isMet: () => Promise<boolean>): Promise<boolean> =>
-    pollUntil(isMet, MAX_LEASES * leaseMs, POLL_MS);
+    pollUntil(isMet, (fault.maxLeases ?? MAX_LEASES) * leaseMs, POLL_MS);
   const haveJobsFinished = async (): Promise<boolean> =>
     (await readJobs(trial)).every(({ leases }) => leases !== null);
 
