@@ -75,7 +75,8 @@ const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
   "0.3.0": UNUSED_SINCE_0_3,
   "0.4.0": UNUSED_SINCE_0_4,
   "0.5.0": UNUSED_SINCE_0_5,
-  "0.6.0": UNUSED_SINCE_0_5,
+  // A member of the queue that is passed in. The option of the same name is used.
+  "0.6.0": [...UNUSED_SINCE_0_5, "createAdmin.instrumentation"],
 };
 
 /** All compilations share a cache of parsed files, mostly Drizzle and zod. */

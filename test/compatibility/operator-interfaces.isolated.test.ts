@@ -17,6 +17,7 @@ import { createDatabase020 } from "./database-0.2.0.js";
 import { createDatabase030 } from "./database-0.3.0.js";
 import { createDatabase040 } from "./database-0.4.0.js";
 import { createDatabase050 } from "./database-0.5.0.js";
+import { createDatabase060 } from "./database-0.6.0.js";
 import { upgradeTables } from "./released-tables.js";
 import {
   createApp,
@@ -82,7 +83,7 @@ const DASHBOARDS = {
   // The programs of these releases submit the forms that need the `allow` option.
   "0.4.0": { queueOn: createShop, fill: createDatabase040, actions: ACTIONS_0_3 },
   "0.5.0": { queueOn: createShop, fill: createDatabase050, actions: ACTIONS_0_5 },
-  "0.6.0": { queueOn: createShop, fill: () => createDatabase050("0.6.0"), actions: ACTIONS_0_5 },
+  "0.6.0": { queueOn: createShop, fill: createDatabase060, actions: ACTIONS_0_5 },
 };
 
 async function listReleasedOptions(version: Version): Promise<object> {

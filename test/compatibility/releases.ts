@@ -5,6 +5,7 @@ import { fileURLToPath } from "node:url";
 import * as queue from "drizzle-queue";
 import * as admin from "drizzle-queue/admin";
 import * as dashboard from "drizzle-queue/dashboard";
+import type * as drain from "drizzle-queue/drain";
 import * as scheduler from "drizzle-queue/scheduler";
 import * as testing from "drizzle-queue/testing";
 import * as worker from "drizzle-queue/worker";
@@ -49,6 +50,10 @@ export async function importRelease(version: Version): Promise<Release> {
     testing: await importEntry("/testing"),
   };
 }
+
+/** Imports a release's drain, which `Release` omits because 0.1.0 has none. */
+export const importDrain = (version: Version): Promise<typeof drain> =>
+  import(`drizzle-queue-${version}/drain`);
 
 const payload = z.object({ key: z.string(), n: z.number().default(0) });
 const keyOf = ({ key }: z.output<typeof payload>): string => key;
