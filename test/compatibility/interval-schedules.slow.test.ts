@@ -37,11 +37,14 @@ function createApp(release: Release) {
   };
 }
 
-const [old, current] = [createApp(await importRelease("0.5.0")), createApp(currentRelease)];
+/** A database may still have the rows that 0.5.0 changed while it ran beside 0.6.0. */
+const old = createApp(await importRelease("0.5.0"));
+const previous = createApp(await importRelease("0.6.0"));
+const current = createApp(currentRelease);
 const user = { name: "digest", key: "ada" };
 const past = { startAt: new Date("2020-01-01Z"), endAt: new Date("2021-06-01Z") };
-const readRows = () => fixture.rows("select xmin::text, * from queue_user_schedules");
-/** Moves whichever due time is set, so that a row which 0.5.0 can see stays visible. */
+const readRows = () => fixture.rows("select * from queue_user_schedules");
+/** Moves whichever due time is set into the past. */
 const makeDue = () =>
   fixture.rows(`update queue_user_schedules set last_due_at = '2015-01-01Z',
     next_due_at = next_due_at - interval '100 years', extended_due_at = extended_due_at - interval '100 years'`);
@@ -52,30 +55,25 @@ describe.each([
 ])("%s", (_, pattern) => {
   const future = { ...pattern, startAt: FUTURE_DUE_AT };
 
-  test("a 0.5.0 scheduler leaves the due row alone, after each kind of write", async () => {
-    const resume = async () => {
-      await old.admin.pauseUserSchedule(db, user);
-      await current.admin.resumeUserSchedule(db, user);
-    };
-    const replace = () => old.store({}).then(() => current.store(future));
-    for (const write of [() => current.store(future), () => current.run(), resume, replace]) {
-      await write();
-      await makeDue();
-      expect(await current.admin.listUserSchedules(db, { stuck: true })).toHaveLength(1);
-      const before = await readRows();
-      await old.run();
-      expect(await readRows()).toEqual(before);
+  test.for([
+    ["0.6.0", previous, current],
+    ["this release", current, previous],
+  ] as const)("stored by %s, it fires once per occurrence on the other", async ([, one, other]) => {
+    await one.store({ ...pattern, ...past });
+    await fixture.rows(
+      "update queue_user_schedules set last_due_at = '2015-01-01Z', extended_due_at = '2020-01-01Z'",
+    );
+    for (const app of [other, one]) {
+      await app.run();
+      expect(await enqueuedJobs(fixture)).toEqual(["2020", "2021"]);
     }
-    expect(await enqueuedJobs(fixture)).toEqual([]);
   });
 
-  test("0.5.0 pauses and resumes it without firing or losing an occurrence", async () => {
-    await current.store({ ...pattern, ...past });
+  test("loses no occurrence after 0.5.0 has paused and resumed it", async () => {
+    await previous.store({ ...pattern, ...past });
     expect(await old.admin.pauseUserSchedule(db, user)).toBe("paused");
     expect(await old.admin.resumeUserSchedule(db, user)).toBe("resumed");
     await makeDue();
-    await old.run();
-    expect(await enqueuedJobs(fixture)).toEqual([]);
     await fixture.rows("update queue_user_schedules set next_due_at = '2020-01-01Z'");
     await current.run();
     expect(await enqueuedJobs(fixture)).toEqual(["2020", "2021"]);
@@ -83,7 +81,7 @@ describe.each([
   });
 
   test("a save by 0.5.0 replaces the whole timing", async () => {
-    await current.store(future);
+    await previous.store(future);
     await makeDue();
     await old.store({ cron: "0 0 0 1 1 * 2018,2060" });
     const listed = await current.admin.listUserSchedules(db);
@@ -98,7 +96,7 @@ describe.each([
 
   test("in code, it keeps its times after 0.5.0 has stored its own pattern", async () => {
     const timing = { ...pattern, startAt: new Date("2060-01-01Z") };
-    await current.run(timing);
+    await previous.run(timing);
     await fixture.rows("update queue_schedules set last_due_at = '2015-01-01Z'");
     const before = await current.admin.listSchedules(db);
     await old.run({});

@@ -25,14 +25,14 @@ import {
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const previous = await importRelease("0.5.0");
+const previous = await importRelease("0.6.0");
 const both = [previous, currentRelease];
 const LONG_TIMEOUT = { timeout: 30_000 };
 
 let database: ReleasedTables;
 let world: ExternalState;
 beforeEach(async () => {
-  database = await createReleasedTables("0.5.0");
+  database = await createReleasedTables("0.6.0");
   await database.pool.query(CREATE_BOOKINGS_SQL);
   await upgradeTables(database);
   world = createExternalState();
@@ -266,7 +266,7 @@ describe.for(VERSIONS.slice(1))("roles with the grants documented for %s", (vers
   });
 });
 
-describe("a role with the grants that 0.5.0 prints", () => {
+describe.for(VERSIONS.slice(4))("a role with the grants that %s prints", (version) => {
   const shop = createShop(currentRelease);
   const admin = currentRelease.admin.createAdmin({ queue: shop });
   const payload = { key: "a" };
@@ -274,7 +274,7 @@ describe("a role with the grants that 0.5.0 prints", () => {
   async function connectAs(grants: string) {
     const { name, pool, url } = database;
     const username = `${name}_${grants}`;
-    await pool.query(createPrintedRoleSql("0.5.0", grants, username));
+    await pool.query(createPrintedRoleSql(version, grants, username));
     const db = drizzle(Object.assign(new URL(url), { username, password: "test" }).href);
     return {
       db,
@@ -348,5 +348,25 @@ describe("a role with the grants that 0.5.0 prints", () => {
     await admin.setLimit(role.db, { queue: "fair", limitKey: "a" }, { running: 2 });
     await admin.cancel(role.db, id);
     expect(await admin.deleteJob(role.db, id, { freeKey: true })).toBe("deleted");
+  });
+
+  test("operator: updates a job, runs a schedule, and from 0.6.0 on removes it", async () => {
+    await using role = await connectAs("operator");
+    const { id } = await shop.enqueueNow(role.db, "charge", payload);
+    expect(await admin.updateJob(role.db, id, { payload: { ...payload, n: 2 } })).toBe("updated");
+    const startAt = new Date("2060-01-01Z");
+    const schedules = { tick: { job: "digest", payload, every: { days: 1 }, startAt } } as const;
+    const scheduler = previous.scheduler.createScheduler({
+      queue: createShop(previous),
+      db: database.db,
+      schedules,
+    });
+    await scheduler.start();
+    await scheduler.stop();
+    expect(await admin.runSchedule(role.db, "tick", { schedules })).toMatchObject({
+      outcome: "enqueued",
+    });
+    const removal = await admin.removeSchedule(role.db, "tick").catch(String);
+    expect(removal).toMatch(version === "0.5.0" ? /permission denied|grant/i : /^removed$/);
   });
 });

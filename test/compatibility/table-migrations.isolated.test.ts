@@ -13,6 +13,7 @@ import { createDatabase020 } from "./database-0.2.0.js";
 import { createDatabase030 } from "./database-0.3.0.js";
 import { createDatabase040 } from "./database-0.4.0.js";
 import { createDatabase050 } from "./database-0.5.0.js";
+import { createDatabase060 } from "./database-0.6.0.js";
 import { createReleasedTables, getMigrationsFolder, upgradeTables } from "./released-tables.js";
 import { getReleaseFolder, VERSIONS, type Version } from "./releases.js";
 
@@ -26,7 +27,7 @@ const DATABASE_FACTORIES = {
   "0.3.0": createDatabase030,
   "0.4.0": createDatabase040,
   "0.5.0": createDatabase050,
-  "0.6.0": () => createDatabase050("0.6.0"),
+  "0.6.0": createDatabase060,
 };
 
 let fresh: TestDatabase;
@@ -79,18 +80,21 @@ test.for(["0.4.0", "0.5.0"] as const)(
   },
 );
 
-test("the doctor of 0.5.0 finds nothing missing in the migrated tables", async () => {
-  await using database = await createReleasedTables("0.5.0");
+test("the tables of 0.6.0 need no migration", async () => {
+  expect(await generateUpgrade("0.6.0")).toEqual([]);
+});
+
+test("the doctor of 0.6.0 finds nothing missing in the migrated tables", async () => {
+  await using database = await createReleasedTables("0.6.0");
   await upgradeTables(database);
   const doctor = spawnSync(
     process.execPath,
-    [join(getReleaseFolder("0.5.0"), "dist/cli/main.js"), "doctor", "--json"],
+    [join(getReleaseFolder("0.6.0"), "dist/cli/main.js"), "doctor", "--json"],
     { encoding: "utf8", env: { ...process.env, DATABASE_URL: database.url } },
   );
   // Other checks concern the whole server, which tests share.
   const { findings } = JSON.parse(doctor.stdout);
   expect(findings).not.toContainEqual(expect.objectContaining({ check: "tables" }));
-  expect(doctor.stdout).not.toContain("line_idx");
 });
 
 test.for(VERSIONS)(
