@@ -18,6 +18,8 @@ export interface BackgroundTask {
   readonly pollsForWork?: boolean;
   /** Makes the worker count as busy until the task's first run ends, so a drain waits for it. */
   readonly isBusyUntilFirstRun?: boolean;
+  /** Makes a shutdown wait for the run in flight, which must end early once `isStopping`. */
+  readonly isAwaitedAtShutdown?: boolean;
   /**
    * Does the work that is due. May be called early. Errors are reported and retried with backoff.
    *
@@ -127,13 +129,16 @@ export class BackgroundTasks {
   readonly isStopping = (): boolean => this.#isStopping;
 
   /**
-   * Stops all tasks. Waits only for those with a `flush` method: others may run for a long time.
+   * Stops all tasks. Waits only for those with `flush` or `isAwaitedAtShutdown`: others may run
+   * for a long time.
    */
   async finish(): Promise<void> {
     this.#shouldExitLoops = true;
     for (const { timer } of this.#loops) timer.wake();
-    const flushing = this.#loops.filter(({ task }) => task.flush !== undefined);
-    await Promise.all(flushing.map(async (loop) => loop.exited?.then(() => this.#flush(loop))));
+    const awaited = this.#loops.filter(
+      ({ task }) => task.flush !== undefined || task.isAwaitedAtShutdown,
+    );
+    await Promise.all(awaited.map(async (loop) => loop.exited?.then(() => this.#flush(loop))));
   }
 
   async #runLoop(loop: TaskLoop): Promise<void> {

@@ -43,7 +43,8 @@ const DISCONNECT_TIMEOUT_MS = 400;
  * 1. Stop claiming, and release jobs that have not started.
  * 2. Wait for handlers, then abort them. Deferred functions run even if a handler ignores the
  *    abort.
- * 3. Write the outcomes. Background tasks then unblock or wake dependent jobs and flush statistics.
+ * 3. Write the outcomes. Background tasks then unblock or wake dependent jobs and flush statistics,
+ *    and a prune finishes the page that it is deleting.
  * 4. Stop renewing leases, and close the connections.
  */
 export async function stopWorker(

@@ -148,6 +148,7 @@ export function createMaintenanceTask(
   return {
     name: "prune",
     pollsForWork: true,
+    isAwaitedAtShutdown: true,
     async run({ isRequested }) {
       const waitsFirst = !hasWaited && !isRequested;
       hasWaited = true;
