@@ -6,6 +6,7 @@ import {
   invalidOption,
   isObject,
 } from "../base/options.js";
+import { callExecutor } from "../db/caller-transaction.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
 import { readWriteExecutor } from "../db/read-only.js";
 import { assertRealIfTransaction } from "../db/real-transaction.js";
@@ -57,10 +58,10 @@ export function toExecutor(caller: string, db: PgExecutor): Executor {
   return readWriteExecutor(db);
 }
 
-/** Like {@link toExecutor}, for a call that writes. It refuses a transaction that is not real. */
+/** Like {@link toExecutor}, for one call that writes. It refuses a transaction that is not real. */
 export function toWriteExecutor(caller: string, db: PgExecutor): Executor {
   assertRealIfTransaction(db);
-  return toExecutor(caller, db);
+  return callExecutor(db, toExecutor(caller, db));
 }
 
 /**

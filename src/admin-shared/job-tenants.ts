@@ -1,12 +1,12 @@
 /** Reads the tenants of jobs, and restricts calls that pass `{ id, tenant }` to that tenant's. */
 import { assertKnownOptions, invalidOption } from "../base/options.js";
+import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
 import { pgIntArray, statement, statementByShape } from "../db/statement.js";
 import { OWNER_FIELDS_SQL, type OwnerEvidence, resolveJobOwner } from "../define/job-owner.js";
 import { checkTenant } from "../define/tenant.js";
 import { checkId, toExecutor } from "./arguments.js";
 import { findSharedWork, type TenantLookupConfig } from "./shared-work.js";
-import { type FoundJobIds, TRANSACTION_ID_COLUMN } from "./transaction-id-sql.js";
 
 /** Names a job of one tenant. Another tenant's job is treated as if it did not exist. */
 export interface ById {
@@ -24,40 +24,38 @@ export const forReads = (queue: TenantLookupConfig): TenantLookupConfig => ({ ..
 
 const READ_JOB_OWNERS = statement(
   "read_owners",
-  `select id::text as id, json_build_object(${OWNER_FIELDS_SQL.jobs})::text as evidence, ${TRANSACTION_ID_COLUMN}
+  `select id::text as id, json_build_object(${OWNER_FIELDS_SQL.jobs})::text as evidence, ${CALL_MARK_COLUMN}
   from {jobs} where id = any($ids::text::bigint[])`,
 );
 
 /** See {@link resolveJobOwner} for the values. */
 type TenantsById = ReadonlyMap<number, string | null | undefined>;
 
-/** Reads each job's tenant. If `isInTransaction` is true, also returns the transaction's id. */
+/** Reads each job's tenant. */
 export async function readTenants(
   executor: Executor,
   queue: TenantLookupConfig,
   ids: readonly number[],
-  isInTransaction = false,
-): Promise<{ tenants: TenantsById; transaction: string | null }> {
-  const values = { ids: pgIntArray(ids), in_transaction: isInTransaction };
+): Promise<TenantsById> {
+  const values = { ids: pgIntArray(ids) };
   const rows = await executor.run(READ_JOB_OWNERS(queue.tables, values));
   const tenants = rows.map(
     ({ id, evidence }) =>
       [Number(id), resolveJobOwner(queue, JSON.parse(String(evidence)))] as const,
   );
-  const transaction = (rows[0]?.["transaction"] ?? null) as string | null;
-  return { tenants: new Map(tenants), transaction };
+  return new Map(tenants);
 }
 
 /** Like {@link readTenants}, for a change. The work of a shared job is then no tenant's either. */
 async function readTenantsForChange(
-  ...[executor, queue, ids, isInTransaction]: Parameters<typeof readTenants>
+  ...[executor, queue, ids]: Parameters<typeof readTenants>
 ): ReturnType<typeof readTenants> {
-  const { tenants, transaction } = await readTenants(executor, queue, ids, isInTransaction);
+  const tenants = await readTenants(executor, queue, ids);
   const sharedWork = await findSharedWork(executor, queue, [...tenants.keys()]);
   const owners = [...tenants].map(
     ([id, owner]) => [id, sharedWork.has(id) ? null : owner] as const,
   );
-  return { tenants: new Map(owners), transaction };
+  return new Map(owners);
 }
 
 const READ_PRUNED_JOB_OWNERS = statementByShape<boolean>(
@@ -102,7 +100,7 @@ export async function belongsToTenant(
   { id, tenant }: JobRef,
 ): Promise<boolean> {
   if (tenant === undefined) return true;
-  const { tenants } = await readTenantsForChange(call.executor, queue, [id]);
+  const tenants = await readTenantsForChange(call.executor, queue, [id]);
   if (tenants.has(id)) return tenants.get(id) === tenant;
   const evidence = (await readPrunedJobEvidence(call, queue, [id])).get(id);
   return resolveJobOwner(queue, evidence ?? {}) === tenant;
@@ -117,7 +115,7 @@ export async function getJobTenants(
   ids: readonly number[],
 ): Promise<ReadonlyMap<number, string>> {
   if (!queue.jobContext?.tenant || ids.length === 0) return new Map();
-  const { tenants } = await readTenants(toExecutor("tenantsOfJobs", db), queue, ids);
+  const tenants = await readTenants(toExecutor("tenantsOfJobs", db), queue, ids);
   return new Map([...tenants].flatMap(([id, tenant]) => (tenant == null ? [] : [[id, tenant]])));
 }
 
@@ -160,19 +158,13 @@ export async function scopeIdsToTenant(
   executor: Executor,
   queue: TenantLookupConfig,
   refs: readonly JobRef[],
-  isInTransaction = false,
-): Promise<FoundJobIds> {
+): Promise<readonly number[]> {
   const ids = refs.map(({ id }) => id);
-  if (!refs.some(isTenantScoped)) return { ids, transaction: null };
-  const { tenants, transaction } = await readTenantsForChange(
-    executor,
-    queue,
-    ids,
-    isInTransaction,
-  );
+  if (!refs.some(isTenantScoped)) return ids;
+  const tenants = await readTenantsForChange(executor, queue, ids);
   const isVisible = (ref: JobRef): boolean =>
     !isTenantScoped(ref) || tenants.get(ref.id) === ref.tenant;
-  return { ids: refs.map((ref) => (isVisible(ref) ? ref.id : NO_SUCH_JOB_ID)), transaction };
+  return refs.map((ref) => (isVisible(ref) ? ref.id : NO_SUCH_JOB_ID));
 }
 
 /**
@@ -188,6 +180,6 @@ export async function scopeIdToTenant(
   const { id, tenant } = checkJobRef(`${caller}(): id`, job);
   const executor = toExecutor(caller, db);
   if (tenant === undefined) return id;
-  const { tenants } = await readTenants(executor, forReads(queue), [id]);
+  const tenants = await readTenants(executor, forReads(queue), [id]);
   return tenants.get(id) === tenant ? id : NO_SUCH_JOB_ID;
 }

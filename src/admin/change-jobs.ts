@@ -54,8 +54,6 @@ export interface CallContext {
   readonly executor: Executor;
   readonly tables: TableNames;
   readonly isInTransaction: boolean;
-  /** The id of the caller's transaction, if known. Updates check that they still run inside it. */
-  readonly transaction?: string | null;
   /** Collects the jobs for the action's event. */
   readonly changedIds?: Set<number> | undefined;
 }
@@ -94,10 +92,10 @@ export function createOneAndManyMethods<A>(
     );
   };
   const changeByKey = async (call: CallContext, key: KeyLookupRequest): Promise<JobResults<A>> => {
-    const { executor, isInTransaction } = call;
-    const { ids, transaction } = await findIdsByKey(executor, tables, key, isInTransaction);
+    const { executor } = call;
+    const ids = await findIdsByKey(executor, tables, key);
     const own = hasTenantPrefix(key.key) ? await omitSharedWork(executor, queue, ids) : ids;
-    return changeJobs(change, { ...call, transaction }, own);
+    return changeJobs(change, call, own);
   };
   const changeByIds = async (
     call: CallContext,
@@ -107,9 +105,9 @@ export function createOneAndManyMethods<A>(
     // Send the first statement before any `await`. If the app forgot to await this call, its
     // transaction could otherwise end before the statement is sent.
     if (!refs.some(isTenantScoped)) return changeJobs(change, call, requestedIds);
-    const { executor, isInTransaction } = call;
-    const { ids, transaction } = await scopeIdsToTenant(executor, queue, refs, isInTransaction);
-    const results = await changeJobs(change, { ...call, transaction }, ids);
+    const { executor } = call;
+    const ids = await scopeIdsToTenant(executor, queue, refs);
+    const results = await changeJobs(change, call, ids);
     return results.map((result, index) => ({ ...result, id: requestedIds[index] ?? result.id }));
   };
   return {
@@ -164,16 +162,14 @@ async function changeJobsByTags<A>(
   request: TagLookupRequest,
   maxSearches: number,
 ): Promise<JobResults<A>> {
-  const { executor, tables, isInTransaction } = call;
+  const { executor, tables } = call;
   const results = new Map<number, JobResult<A | "busy">>();
   const isByTenant = "tenant" in JSON.parse(request.tags);
-  let transaction: string | null = null;
   for (let search = 0; search < maxSearches; search += 1) {
-    const found = await findTaggedIds(executor, tables, request, isInTransaction);
-    transaction ??= found.transaction;
-    const added = found.ids.filter((id) => !results.has(id));
+    const found = await findTaggedIds(executor, tables, request);
+    const added = found.filter((id) => !results.has(id));
     const ids = isByTenant ? await omitSharedWork(executor, queue, added) : added;
-    const changed = await changeJobs(change, { ...call, transaction }, ids);
+    const changed = await changeJobs(change, call, ids);
     for (const job of changed) results.set(job.id, job);
     if (!changed.some(({ answer }) => answer === "ended" || answer === "missing")) break;
   }
@@ -195,13 +191,7 @@ const LOCK_RETRY_DELAYS_MS = [2, 3, 5, 10, 15, 20, 30, 40, 50];
  */
 export async function changeJobs<A>(
   change: JobOperation<A>,
-  {
-    executor,
-    tables,
-    isInTransaction,
-    changedIds,
-    transaction: knownTransaction = null,
-  }: CallContext,
+  { executor, tables, isInTransaction, changedIds }: CallContext,
   ids: readonly number[],
 ): Promise<JobResults<A>> {
   const results = new Map<number, JobResult<A | "busy">>();
@@ -213,20 +203,18 @@ export async function changeJobs<A>(
     isInTransaction || remaining.length <= JOBS_PER_CHUNK
       ? []
       : await groupIdsByOrderingKey(executor, tables, remaining);
-  let transaction = knownTransaction;
 
   const changeRemaining = async (): Promise<void> => {
     for (const chunk of splitIntoChunks(remaining, keyGroups)) {
-      const request = { ids: chunk, isInTransaction, transaction, changedIds };
+      const request = { ids: chunk, isInTransaction, changedIds };
       const found = await change(executor, tables, request).catch(
         (error: unknown): JobChangeResult<A> => {
           // A serialization failure aborts the caller's transaction. Outside a transaction, the
           // statement can simply be retried.
           if (isInTransaction || !isSerializationFailure(error)) throw error;
-          return { results: new Map(chunk.map((id) => [id, "busy"])), transaction, parents: [] };
+          return { results: new Map(chunk.map((id) => [id, "busy"])), parents: [] };
         },
       );
-      transaction = found.transaction;
       for (const [id, answer] of found.results) {
         results.set(id, { id, answer, ...found.notesById?.get(id) });
         if (CHANGED_RESULTS.has(answer)) changedIds?.add(id);

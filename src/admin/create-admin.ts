@@ -156,7 +156,7 @@ export function assembleAdmin(queue: AdminQueueConfig): QueueAdmin<string, TagFi
       if (!isTagSelector(selection))
         return listJobIds(executor, tables, parseJobIdsFilter(selection));
       const request = parseTagSelector("listJobIds()", selection, queue);
-      return (await findTaggedIds(executor, tables, request)).ids;
+      return findTaggedIds(executor, tables, request);
     },
     async countTaggedJobs(db, filter) {
       const request = parseTagSelector("countTaggedJobs()", filter, queue);

@@ -10,8 +10,8 @@ import {
   parseOrderingKeySelector,
   toExecutor,
 } from "../admin-shared/arguments.js";
-import { type FoundJobIds, TRANSACTION_ID_COLUMN } from "../admin-shared/transaction-id-sql.js";
 import { assertKnownOptions, checkInteger } from "../base/options.js";
+import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
 import { pgTextArray, readIntegers, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
@@ -96,7 +96,7 @@ export const createFindJobMethods = (queue: AdminQueueConfig): KeyLookup<string>
   async findJob(db, key) {
     const request = parseIdempotencyKeySelector("findJob()", key, queue, { isRead: true });
     const executor = toExecutor("findJob", db);
-    const [id] = (await findIdsByKey(executor, queue.tables, request)).ids;
+    const [id] = await findIdsByKey(executor, queue.tables, request);
     return id === undefined ? undefined : getJob(executor, queue.tables, id);
   },
   findJobs: (async (
@@ -151,7 +151,7 @@ const MATCHING_IDS_SQL: Readonly<Record<KeyLookupRequest["kind"], string>> = {
 const FIND_IDS_BY_KEY = statementByShape<KeyLookupRequest["kind"]>(
   (kind) => `find_ids_by_${kind}_key`,
   (kind) => `
-  select string_agg(id::text, ',' order by id) as ids, ${TRANSACTION_ID_COLUMN} from (${MATCHING_IDS_SQL[kind]}) as found`,
+  select string_agg(id::text, ',' order by id) as ids, ${CALL_MARK_COLUMN} from (${MATCHING_IDS_SQL[kind]}) as found`,
   "find_ids_by_key",
 );
 
@@ -174,20 +174,15 @@ const FIND_JOBS = statementByShape<KeyLookupRequest["kind"]>(
  *
  * An idempotency key may exist under both a job's current and former names. Only the latest such
  * job is returned.
- *
- * @param isInTransaction Whether to also return the transaction id, for a subsequent update.
  */
 export async function findIdsByKey(
   executor: Executor,
   tables: TableNames,
   request: KeyLookupRequest,
-  isInTransaction = false,
-): Promise<FoundJobIds> {
-  const values = { ...toQueryParams(request), in_transaction: isInTransaction };
-  const [row] = await executor.run(FIND_IDS_BY_KEY(tables, request.kind, values));
+): Promise<readonly number[]> {
+  const [row] = await executor.run(FIND_IDS_BY_KEY(tables, request.kind, toQueryParams(request)));
   const ids = readIntegers(row?.["ids"]);
-  const transaction = row?.["transaction"] as string | null;
-  return { ids: request.kind === "idempotency" ? ids.slice(-1) : ids, transaction };
+  return request.kind === "idempotency" ? ids.slice(-1) : ids;
 }
 
 const toQueryParams = ({ key, scope, states }: KeyLookupRequest): Values => ({

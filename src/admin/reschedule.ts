@@ -5,9 +5,9 @@
  * either moved before any worker claims it, or reported as started.
  */
 import type { ByIdempotencyKey } from "../admin-shared/arguments.js";
-import { TRANSACTION_ID_COLUMN } from "../admin-shared/transaction-id-sql.js";
 import { type Duration, readDuration } from "../base/duration.js";
 import { assertKnownOptions } from "../base/options.js";
+import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { KeyInput } from "../define/job-definition.js";
 import { parseRunAt } from "../enqueue/options.js";
@@ -107,7 +107,7 @@ const RESCHEDULE_SQL = `
   select item.id::text as id, ${unstartedVerdictSql("rescheduled")} as verdict, ${notifyWorkersSql(
     "select queue, name, count(*) as jobs, min(available_at) as due_at from changed group by queue, name",
     dueBeforeNextPollSql("job_group.due_at"),
-  )} as woken, ${TRANSACTION_ID_COLUMN}
+  )} as woken, ${CALL_MARK_COLUMN}
   from item`;
 
 const runStatement = defineJobOperation<RescheduleResult>("reschedule_jobs", RESCHEDULE_SQL);

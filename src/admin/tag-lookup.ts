@@ -5,8 +5,8 @@ import {
   serializeTagFilter,
   type TenantKeyConfig,
 } from "../admin-shared/arguments.js";
-import { type FoundJobIds, TRANSACTION_ID_COLUMN } from "../admin-shared/transaction-id-sql.js";
 import { assertKnownOptions, checkString, isObject, optionError } from "../base/options.js";
+import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { Executor } from "../db/executor.js";
 import { pgTextArray, readIntegers, readJson, statement, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
@@ -194,27 +194,23 @@ export async function findTaggedJobs(
 const FIND_TAGGED_IDS = statement(
   "find_tagged_ids",
   withoutJit(
-    `select string_agg(id::text, ',' order by id) as ids, ${TRANSACTION_ID_COLUMN} from (${allTaggedJobsSql("{jobs}", JOB_FILTER_SQL)}) as found`,
+    `select string_agg(id::text, ',' order by id) as ids, ${CALL_MARK_COLUMN} from (${allTaggedJobsSql("{jobs}", JOB_FILTER_SQL)}) as found`,
     "ids",
-    "transaction",
+    "mark",
   ),
 );
 
 /**
  * Returns the ids of all jobs that match a tag filter from a single snapshot, oldest first. Takes
  * no locks.
- *
- * @param isInTransaction Whether to also return the transaction id, for a subsequent update.
  */
 export async function findTaggedIds(
   executor: Executor,
   tables: TableNames,
   request: TagLookupRequest,
-  isInTransaction = false,
-): Promise<FoundJobIds> {
-  const values = { ...toQueryParams(request), in_transaction: isInTransaction };
-  const [row] = await executor.run(FIND_TAGGED_IDS(tables, values));
-  return { ids: readIntegers(row?.["ids"]), transaction: row?.["transaction"] as string | null };
+): Promise<readonly number[]> {
+  const [row] = await executor.run(FIND_TAGGED_IDS(tables, toQueryParams(request)));
+  return readIntegers(row?.["ids"]);
 }
 
 const COUNT_TAGGED_JOBS = statement(

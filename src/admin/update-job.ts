@@ -5,8 +5,8 @@
  * every run sees the change, or the job is reported as started.
  */
 import type { AdminQueueConfig, ByIdempotencyKey } from "../admin-shared/arguments.js";
-import { TRANSACTION_ID_COLUMN } from "../admin-shared/transaction-id-sql.js";
 import { assertKnownOptions, checkInteger } from "../base/options.js";
+import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { KeyInput } from "../define/job-definition.js";
 import { dueBeforeNextPollSql, notifyWorkersSql } from "../enqueue/wake.js";
@@ -88,7 +88,7 @@ const UPDATE_JOBS_SQL = `
   select item.id::text as id, ${unstartedVerdictSql("updated")} as verdict, ${notifyWorkersSql(
     "select queue, name, count(*) as jobs, min(available_at) as due_at from changed group by queue, name",
     dueBeforeNextPollSql("job_group.due_at"),
-  )} as woken, ${TRANSACTION_ID_COLUMN}
+  )} as woken, ${CALL_MARK_COLUMN}
   from item`;
 
 const runStatement = defineJobOperation<UpdateResult>("update_jobs", UPDATE_JOBS_SQL);
@@ -119,11 +119,9 @@ export function updateJobs(
   const correction = { queue: requireSchemas("updateJob", queue), payload, isTyped };
   return async (executor, tables, request) => {
     const [id = 0] = request.ids;
-    const job = await readJobToCorrect(executor, tables, id, request.isInTransaction);
-    if (job === undefined)
-      return { results: new Map([[id, "missing"]]), transaction: request.transaction, parents: [] };
+    const job = await readJobToCorrect(executor, tables, id);
+    if (job === undefined) return { results: new Map([[id, "missing"]]), parents: [] };
     const values = { ...base, ...correctJob(job, correction), version: job.version };
-    const transaction = request.transaction ?? job.transaction;
-    return runStatement(executor, tables, { ...request, transaction, values });
+    return runStatement(executor, tables, { ...request, values });
   };
 }

@@ -239,12 +239,12 @@ export async function findJobIds(
 ): Promise<readonly number[]> {
   if ("tags" in key) {
     const request = parseTagSelector("findJobs()", key, { jobs: {} }, defaultStates);
-    return (await findTaggedIds(drizzleExecutor(db), tables, request)).ids;
+    return findTaggedIds(drizzleExecutor(db), tables, request);
   }
   if ("idempotencyKey" in key) {
     const job = await admin.findJob(db, key);
     return job === undefined ? [] : [job.id];
   }
   const request = parseOrderingKeySelector("findJobs()", key, { jobs: {} }, defaultStates);
-  return (await findIdsByKey(drizzleExecutor(db), tables, request)).ids;
+  return findIdsByKey(drizzleExecutor(db), tables, request);
 }

@@ -29,6 +29,8 @@ export interface Statement {
   readonly values: readonly Value[];
   /** Set on a frequent SELECT that returns one row and locks none (`pooled-executor.ts`). */
   readonly isProbe?: true;
+  /** The place of `$callMark` in `values`. It is null until `callExecutor` binds it. */
+  readonly callMarkIndex?: number;
 }
 
 /** A row as a driver returns it: int8 is a string or a bigint, float8 a number. */

@@ -5,14 +5,10 @@
  * any other client it just sends BEGIN, the queries and COMMIT, whoever else is using that client.
  */
 import { QueueError } from "../errors.js";
+import { transactionEndedError } from "./caller-transaction.js";
 import { getEntityKind, isProxy } from "./destination.js";
 import { getSession, withPoolMethods } from "./drivers/wrappers.js";
 import { isTransaction, type PgDatabase, type PgTransaction } from "./executor.js";
-
-interface ServerMessage {
-  readonly code?: string;
-  readonly text?: string;
-}
 
 /** A node-postgres pool or client, or an app's stand-in for one. */
 interface PgClient {
@@ -21,7 +17,6 @@ interface PgClient {
   readonly connect?: unknown;
   readonly release?: unknown;
   readonly connectionParameters?: unknown;
-  readonly connection?: { on(event: string, listener: (message: ServerMessage) => void): unknown };
   getTransactionStatus?(): string | null;
   query(...args: unknown[]): unknown;
 }
@@ -56,56 +51,17 @@ const unrecognizedPoolError = (): QueueError =>
     "Drizzle does not recognize this db's pool, so db.transaction() spreads its queries over several connections and is not atomic. Give drizzle() the pool itself: createPool() instead of the sql of @vercel/postgres, no proxy or wrapper object, and from the copy of the driver that Drizzle imports.",
   );
 
-/** What is known about a client, from the first time that we get one of its transactions. */
-interface ClientUse {
-  /** A pooled client gets a new `release` function each time that it is checked out. */
-  checkout?: unknown;
-  /** Identifies the Drizzle transaction that is open. */
-  owner: unknown;
-  /** Stays set, since the rollback of a refused transaction would undo an accepted one. */
-  isShared: boolean;
-}
+let hasWarned = false;
 
-const usesByClient = new WeakMap<PgClient, ClientUse>();
-
-function watchClient(client: PgClient): ClientUse {
-  const use: ClientUse = { owner: undefined, isShared: false };
-  usesByClient.set(client, use);
-  client.connection?.on("notice", ({ code }) => {
-    // "There is already a transaction in progress".
-    use.isShared ||= code === "25001";
-  });
-  // Test libraries turn COMMIT into RELEASE. After a failed COMMIT, the next tag is BEGIN.
-  client.connection?.on("commandComplete", ({ text = "" }) => {
-    if (/^(BEGIN|COMMIT|ROLLBACK|RELEASE)/.test(text)) use.owner = undefined;
-  });
-  return use;
-}
-
-/**
- * Call this again after an insert, since another transaction may have begun in the meantime.
- *
- * @throws {QueueError} `NOT_A_TRANSACTION` if transactions have overlapped on the client of `target`.
- */
-export function assertClientNotShared(target: object): void {
-  const client = getPgClient(target);
-  const use = client && usesByClient.get(client);
-  if (!use?.isShared || use.checkout !== client?.release || !isTransaction(target)) return;
-  throw new QueueError(
-    "NOT_A_TRANSACTION",
-    "Transactions have overlapped on this db's single Client, so they commit and roll back each other's writes. Give drizzle() a Pool.",
+/** Refusing would be worse: the resulting ROLLBACK would also undo the client's other writes. */
+function warnIfSingleClient(client: PgClient): void {
+  // Only a client that came from a pool has `release`.
+  if (hasWarned || client.release) return;
+  hasWarned = true;
+  // oxlint-disable-next-line no-console -- An app that only enqueues often has no listener.
+  console.warn(
+    "drizzle-queue: this db has a single Client, on which concurrent transactions commit and roll back each other's writes. If requests share it, give drizzle() a Pool.",
   );
-}
-
-function recordOwner(client: PgClient, tx: object): void {
-  const use = usesByClient.get(client) ?? watchClient(client);
-  if (use.checkout !== client.release)
-    Object.assign(use, { checkout: client.release, owner: undefined, isShared: false });
-  // Each transaction has its own `_` object, which the app's proxies and copies of `tx` share.
-  const { _: identity, nestedIndex } = Object(tx);
-  if (nestedIndex > 0) return;
-  use.owner ??= identity;
-  use.isShared ||= use.owner !== identity;
 }
 
 /**
@@ -118,15 +74,8 @@ export function assertRealIfTransaction(target: object): void {
   if (client === undefined) return;
   if (isPool(client)) throw unrecognizedPoolError();
   if (!usesOwnConnection(client)) return;
-  const hasEnded = client.getTransactionStatus?.() === "I";
-  // The proxy that `commit` adds is never shared.
-  if (client.valueOf() === client && !hasEnded) recordOwner(client, target);
-  assertClientNotShared(target);
-  if (hasEnded)
-    throw new QueueError(
-      "NOT_A_TRANSACTION",
-      "The call had no effect because its transaction has ended. Await it inside db.transaction().",
-    );
+  warnIfSingleClient(Object(client.valueOf()));
+  if (client.getTransactionStatus?.() === "I") throw transactionEndedError();
 }
 
 /** @throws {QueueError} `NOT_A_TRANSACTION` unless `tx` is a real transaction. */

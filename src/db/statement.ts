@@ -87,13 +87,19 @@ function compileTemplate(name: string, text: string, tables: TableNames): Compil
     })
     // Keep other braces, such as those of array literals.
     .replaceAll(/\{(\w+)\}/g, (whole, key: keyof TableNames) => tables[key] ?? whole);
+  const callMarkIndex = parameters.indexOf("callMark");
   return (values) => {
-    const bound = parameters.map((parameter) => {
-      const value = values[parameter];
+    const bound = parameters.map((parameter, index) => {
+      const value = index === callMarkIndex ? null : values[parameter];
       if (value === undefined) throw new TypeError(`${name} lacks ${parameter}.`);
       return value;
     });
-    return { name: `drizzle_queue_${name}`, text: final, values: bound };
+    return {
+      name: `drizzle_queue_${name}`,
+      text: final,
+      values: bound,
+      ...(callMarkIndex >= 0 && { callMarkIndex }),
+    };
   };
 }
 

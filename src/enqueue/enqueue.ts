@@ -7,20 +7,12 @@ import {
   type TraceContext,
 } from "../base/instrumentation.js";
 import { invalidOption } from "../base/options.js";
+import { callExecutor } from "../db/caller-transaction.js";
 import { notifyDbActivity } from "../db/destination.js";
 import { preparedExecutor } from "../db/drivers/prepared-executor.js";
 import type { PrepareMode } from "../db/drivers/statement-cache.js";
-import {
-  drizzleExecutor,
-  isTransaction,
-  type PgExecutor,
-  toLazyDrizzleQuery,
-} from "../db/executor.js";
-import {
-  assertClientNotShared,
-  assertRealIfTransaction,
-  requireTransaction,
-} from "../db/real-transaction.js";
+import { isTransaction, type PgExecutor, toLazyDrizzleQuery } from "../db/executor.js";
+import { assertRealIfTransaction, requireTransaction } from "../db/real-transaction.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import { toJson } from "../define/json-value.js";
@@ -29,9 +21,8 @@ import type { BacklogGuard } from "../features/backlog/enqueue.js";
 import { BEING_CANCELLED_MESSAGE } from "../features/keep-key/sql.js";
 import type { InsertedJob, NewJob } from "../row/insert.js";
 import { insertInDriverBatch } from "./in-driver-batch.js";
-import { insertOrFindMany } from "./insert-many.js";
+import { type InsertCall, insertOrFindMany } from "./insert-many.js";
 import { type IdleWorkerCache, insertOrFind } from "./insert-one.js";
-import type { InsertGuard } from "./insert-rows.js";
 import type { EnqueueOptions } from "./options.js";
 import {
   findDuplicates,
@@ -90,10 +81,9 @@ async function insertOne(
   // must notify in a second statement. So use the cache only in a transaction, where the second
   // statement needs no new pool connection.
   const idleWorkers = isTransaction(db) ? deps.idleWorkerCacheFor(db) : undefined;
-  const insert = () =>
-    insertOrFind(preparedExecutor(db, deps.prepareMode), deps.tables, job, idleWorkers);
+  const executor = callExecutor(db, preparedExecutor(db, deps.prepareMode));
+  const insert = () => insertOrFind(executor, deps.tables, job, idleWorkers);
   const inserted = await (deps.backlogs?.insertOne(db, job, insert) ?? insert());
-  assertClientNotShared(db);
   if (!inserted.conflict) return reportEnqueued(deps, job, inserted, inserted.created);
   if (job.keepKeyMs !== null)
     throw new QueueError("IDEMPOTENCY_CONFLICT", `${conflictMessage(job)}.`);
@@ -113,15 +103,15 @@ export interface InsertDeps {
 
 /**
  * Atomically inserts validated jobs, and returns their results in input order. Returns an empty
- * array if one of `guards`, the statement's extra preconditions, is not met.
+ * array if one of `call.guards`, the statement's extra preconditions, is not met.
  */
 export const insertJobBatch = (
   deps: InsertDeps,
   tx: PgExecutor,
   jobs: readonly NewJob[],
-  guards?: readonly InsertGuard[],
+  call: InsertCall = { executor: callExecutor(tx) },
 ): Promise<readonly Enqueued[]> =>
-  traceInsert(deps, tx, jobs, (...args) => insertMany(...args, guards));
+  traceInsert(deps, tx, jobs, (...args) => insertMany(...args, call));
 
 /**
  * Adds tracing and events to a caller-supplied insert of validated jobs that have no keys.
@@ -170,13 +160,12 @@ async function insertMany(
   deps: InsertDeps,
   tx: PgExecutor,
   jobs: readonly NewJob[],
-  guards: readonly InsertGuard[] | undefined,
+  call: InsertCall,
 ): Promise<readonly Enqueued[]> {
   const { unique, uniqueIndexes, conflicts } = findDuplicates(jobs);
   assertNoConflicts(jobs, conflicts);
-  const insert = () => insertOrFindMany(drizzleExecutor(tx), deps.tables, unique, guards);
-  const results = await (deps.backlogs?.insertMany(tx, unique, insert, guards) ?? insert());
-  assertClientNotShared(tx);
+  const insert = () => insertOrFindMany(call.executor, deps.tables, unique, call.guards);
+  const results = await (deps.backlogs?.insertMany(tx, unique, insert, call) ?? insert());
   if (results.length === 0) return [];
   const rejected = uniqueIndexes.flatMap((first, at) => (results[first]?.conflict ? [at] : []));
   assertNoConflicts(

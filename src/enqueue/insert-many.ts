@@ -1,15 +1,11 @@
 /** Atomically inserts a batch of jobs, normally in one statement, and notifies idle workers. */
+import { assertStillOpen, CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../db/caller-transaction.js";
 import type { Executor, Row, Statement } from "../db/executor.js";
 import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
 import { pgIntArray, statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
-import { assertStillOpen, runUndo, TRANSACTION_START_SQL, undoInsertSql } from "../db/undo.js";
 import { QueueError } from "../errors.js";
-import {
-  getPostponingGuards,
-  markCancellations,
-  notRolledBackGuard,
-} from "../features/keep-key/enqueue.js";
+import { getPostponingGuards, markCancellations } from "../features/keep-key/enqueue.js";
 import { MAY_READ_CANCELLATION_SQL } from "../features/keep-key/sql.js";
 import {
   fieldParameterSql,
@@ -47,6 +43,13 @@ export const keyContendedError = (): QueueError =>
     `A key was taken and freed ${MAX_INSERT_TRIES} times, or the jobs table's sequence is behind. Try again. If it persists, run npx drizzle-queue doctor.`,
   );
 
+/** What the statements of one batch insert share. */
+export interface InsertCall {
+  /** From `callExecutor`. */
+  readonly executor: Executor;
+  readonly guards?: readonly InsertGuard[];
+}
+
 /**
  * Inserts jobs, or finds the existing jobs with their idempotency keys. Results are in input order.
  * No two of `jobs` may share a name and idempotency key. A debounced job that replaces a waiting
@@ -67,16 +70,15 @@ export async function insertOrFindMany(
 ): Promise<InsertResults> {
   let results: InsertResults = [];
   let missing = jobs;
-  let began = "";
   /** Deletes the jobs inserted so far. They are uncommitted, so no worker has seen them. */
   const undoInserts = async (): Promise<void> => {
     const ids = results.flatMap((result) => (result?.created ? [result.id] : []));
-    if (ids.length > 0)
-      await runUndo(executor, DELETE_INSERTED_JOBS(tables, { ids: pgIntArray(ids), began }));
+    if (ids.length === 0) return;
+    const [row] = await executor.run(DELETE_INSERTED_JOBS(tables, { ids: pgIntArray(ids) }));
+    assertStillOpen(row);
   };
   for (let round = 0; round < MAX_INSERT_TRIES; round += 1) {
-    const [found, start] = await insertJobs(executor, tables, missing, round === 0 ? guards : []);
-    began ||= start;
+    const found = await insertJobs(executor, tables, missing, round === 0 ? guards : []);
     if (found.length === 0) return found;
     let next = 0;
     results = jobs.map((_, index) => results[index] ?? found[next++]);
@@ -113,7 +115,8 @@ function preservesKeyOrder(jobs: readonly NewJob[], results: InsertResults): boo
 
 const DELETE_INSERTED_JOBS = statement(
   "withdraw_jobs",
-  undoInsertSql("{jobs} where id = any($ids::text::bigint[])"),
+  `with undone as (delete from {jobs} where id = any($ids::text::bigint[]) and ${IS_STILL_OPEN_SQL})
+  select ${CALL_MARK_COLUMN}`,
 );
 
 /** Notifies idle workers of the jobs in the `written` CTE that are due before their next poll. */
@@ -150,7 +153,7 @@ with ${enqueueBatchCtes(shape, guards)}
 select (select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place) from ${newJobsSource}) as ids,
   (select case when count(*) = 0 then null when ${WAIT_FOR_STANDBY_SQL}
     then json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) end from item
-    where known_id is not null)::text as existing, ${TRANSACTION_START_SQL} as began,
+    where known_id is not null)::text as existing, ${CALL_MARK_COLUMN},
   ${shape.includes("freeing") && !shape.includes("checking") ? `${MAY_READ_CANCELLATION_SQL} as readable,` : ""}
   ${[`${NOTIFY_WRITTEN_JOBS_SQL} as woken`, ...guards.map(({ resultColumns }) => resultColumns)].join(", ")}`;
 }
@@ -186,29 +189,27 @@ const INSERT_JOBS = enqueueBatchStatement(insertJobsSql);
  * Tries the batch insert once. Waits for concurrent inserts of the same keys, in a fixed key order
  * to avoid deadlocks.
  *
- * @returns The results, or none if a guard blocks the insert, and when the transaction began.
+ * @returns The results, or none if a guard blocks the insert.
  */
 export async function insertJobs(
   executor: Executor,
   tables: TableNames,
   jobs: readonly NewJob[],
   guards: readonly InsertGuard[] = [],
-): Promise<readonly [InsertResults, began: string]> {
-  if (jobs.length === 0) return [[], ""];
+): Promise<InsertResults> {
+  if (jobs.length === 0) return [];
   const insert = async (batch: readonly NewJob[], first: readonly InsertGuard[]): Promise<Row> =>
     (await executor.run(INSERT_JOBS(tables, batch, [...first, ...guards])))[0] ?? {};
   let row = await insert(jobs, getPostponingGuards(jobs));
-  const began = String(row["began"]);
-  const postponed = row["postponed"];
-  if (typeof postponed === "string") {
+  if (row["postponed"]) {
     const checking = jobs.map((job) => ({ ...job, readsCancellation: true }));
-    row = await insert(checking, [notRolledBackGuard(postponed)]);
-    assertStillOpen(row);
+    row = await insert(checking, []);
   }
-  if (guards.findLast((guard) => guard.wasInsertRejected?.(row))) return [[], began];
+  assertStillOpen(row);
+  if (guards.findLast((guard) => guard.wasInsertRejected?.(row))) return [];
   let results = parseBatchResults(row, jobs.length);
   if (row["readable"]) results = await markCancellations(executor, tables, jobs, results);
-  return [await resolveProcessedStatus(executor, tables, jobs, results), began];
+  return resolveProcessedStatus(executor, tables, jobs, results);
 }
 
 /**

@@ -1,4 +1,5 @@
 /** Inserts a single job and notifies idle workers, unless a recent enqueue found none idle. */
+import { assertStillOpen, CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../db/caller-transaction.js";
 import { getDatabaseCacheKey } from "../db/destination.js";
 import { BACKEND_PID_COLUMN } from "../db/drivers/prepared-executor.js";
 import type { Executor, PgExecutor, Statement } from "../db/executor.js";
@@ -67,6 +68,7 @@ async function insertAndWake(
   const calledAt = readClocks();
   const wake = idleWorkers ? idleWorkers.wakeModeFor(job) : "now";
   const [row] = await executor.run(INSERT_JOB(tables, job, wake));
+  assertStillOpen(row);
   if (typeof row?.["id"] !== "string") return undefined;
   const [digits, note, duplicate, conflict] = row["id"].split(" ");
   const id = Number(digits);
@@ -118,8 +120,12 @@ const RETURNING_BY_WAKE_MODE = {
 };
 
 /** SQL that inserts a job without an idempotency key. */
-export const insertKeylessSql = (shape: UsedOptions, wakeMode: WakeMode): string =>
-  insertSql(shape, valuesFromParams(wakeMode), RETURNING_BY_WAKE_MODE[wakeMode]);
+export const insertKeylessSql = (shape: UsedOptions, wakeMode: WakeMode, from?: string): string =>
+  insertSql(
+    shape,
+    { ...valuesFromParams(wakeMode), ...(from && { from }) },
+    RETURNING_BY_WAKE_MODE[wakeMode],
+  );
 
 const idempotencyLookups = idempotencyKeyLookups("$name::text", "$idempotencyKey::text");
 
@@ -143,7 +149,7 @@ known as (
     (select array[id::text, status, input_hash::text] from ${idempotencyLookups.jobs}),
     (select array[job_id::text, 'processed', input_hash::text] from ${idempotencyLookups.processedKeys})
   ) as first
-), inserted as (${insertSql(shape, { ...valuesFromParams(wakeMode), from: "known where first is null" }, RETURNING_BY_WAKE_MODE[wakeMode])}
+), inserted as (${insertSql(shape, { ...valuesFromParams(wakeMode), from: `known where first is null and ${IS_STILL_OPEN_SQL}` }, RETURNING_BY_WAKE_MODE[wakeMode])}
 )`;
 
 /**
@@ -168,13 +174,17 @@ export function singleInsertStatement(
 }
 
 /** The facts about an existing job follow its id, since each column costs every enqueue time. */
-const INSERT_JOB = singleInsertStatement((shape, wakeMode) =>
-  shape.includes("keyed")
-    ? `with ${idempotentInsertCtes(shape, wakeMode)}
+const INSERT_JOB = singleInsertStatement((shape, wakeMode) => {
+  if (shape.includes("keyed"))
+    return `with ${idempotentInsertCtes(shape, wakeMode)}
       select case when first is null then (select id from inserted)
-        else concat_ws(' ', first[1], first[2], ${WAIT_FOR_STANDBY_SQL}, ${KNOWN_INPUT_DIFFERS_SQL}) end as id, ${BACKEND_PID_COLUMN} from known`
-    : `${insertKeylessSql(shape, wakeMode)}, ${BACKEND_PID_COLUMN}`,
-);
+        else concat_ws(' ', first[1], first[2], ${WAIT_FOR_STANDBY_SQL}, ${KNOWN_INPUT_DIFFERS_SQL}) end as id, ${CALL_MARK_COLUMN}, ${BACKEND_PID_COLUMN} from known`;
+  if (shape.includes("ordered"))
+    return `with inserted as (${insertKeylessSql(shape, wakeMode, `(select) as one where ${IS_STILL_OPEN_SQL}`)})
+      select (select id from inserted) as id, ${CALL_MARK_COLUMN}, ${BACKEND_PID_COLUMN}`;
+  // A job without keys cannot lose a race, so its insert is never retried.
+  return `${insertKeylessSql(shape, wakeMode)}, ${BACKEND_PID_COLUMN}`;
+});
 
 /** Notifies idle workers of a job whose insert skipped the notification. */
 const NOTIFY_IDLE_WORKERS = statement(

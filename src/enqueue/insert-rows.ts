@@ -2,6 +2,7 @@
  * SQL that inserts one job per row of a query. It is used by batch enqueues, and by workers that
  * enqueue `whenFailed` and `whenCancelled` jobs ("follow-ups").
  */
+import { IS_STILL_OPEN_SQL } from "../db/caller-transaction.js";
 import type { Row } from "../db/executor.js";
 import type { Values } from "../db/statement.js";
 import { jobsToReplaceCte, LOCK_JOBS_TO_CANCEL, replaceJobsCte } from "../features/debounce/sql.js";
@@ -54,7 +55,8 @@ export interface InsertGuard {
   readonly name: string;
   /**
    * @param newJobs A `<table> where <condition>` fragment that selects the jobs to add.
-   * @param mayWrite SQL condition: there is no idempotency conflict, and all earlier guards passed.
+   * @param mayWrite SQL condition: there is no idempotency conflict, the caller's transaction is
+   * open, and all earlier guards passed.
    */
   readonly ctes: (newJobs: string, mayWrite: string) => string;
   /** SQL condition: this guard allows the jobs to be written. */
@@ -208,20 +210,22 @@ export function insertRowsCtes(shape: UsedOptions, rows: JobRowsSource): string 
     ? ["listed", "found_id is null and place not in (select place from waiting)"]
     : ["item", "known_id is null"];
   const newJobs = `${source} where ${isNew}`;
-  const noConflict =
-    kind === "batch" ? ` and not exists (select from ${source} where is_conflict)` : "";
+  const mayWrite =
+    kind === "batch"
+      ? ` and not exists (select from ${source} where is_conflict) and ${IS_STILL_OPEN_SQL}`
+      : "";
   const guardsPassSql = (count?: number): string =>
     guards.slice(0, count).reduce((all, { passesSql }) => `${all} and ${passesSql}`, "");
   const added = [
-    ...guards.map((guard, nth) => guard.ctes(newJobs, `true${noConflict}${guardsPassSql(nth)}`)),
-    `added as (${jobsToAddSql(shape, kind, `select * from ${newJobs}${noConflict}${guardsPassSql()}`)})`,
+    ...guards.map((guard, nth) => guard.ctes(newJobs, `true${mayWrite}${guardsPassSql(nth)}`)),
+    `added as (${jobsToAddSql(shape, kind, `select * from ${newJobs}${mayWrite}${guardsPassSql()}`)})`,
     ...getPreInsertCtes(shape, kind).map(({ ctes }) => ctes),
   ].join(", ");
   const insert = insertNewJobsSql(shape, kind);
   if (!isDebounced) return `item as (${listed}), ${added}, written as (${insert})`;
   const isComplete =
     kind === "batch" && mustInsertBeforeReplace(shape) ? ` and ${ALL_JOBS_INSERTED}` : "";
-  return `listed as (${listed}), ${jobsToReplaceCte(noConflict)}, ${added}, inserted as (${insert}),
+  return `listed as (${listed}), ${jobsToReplaceCte(mayWrite)}, ${added}, inserted as (${insert}),
   ${replaceJobsCte(shape, guardsPassSql() + isComplete)},
   item as (
     select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place)

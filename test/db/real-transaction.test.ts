@@ -5,20 +5,10 @@ import { createScheduler } from "drizzle-queue/scheduler";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
 import pg from "pg";
-import {
-  afterAll,
-  afterEach,
-  beforeAll,
-  beforeEach,
-  describe,
-  expect,
-  onTestFinished,
-  test,
-  vi,
-} from "vitest";
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { runScheduleNow } from "../../src/features/schedules/run-now.js";
-import { createGate, type Fixture, openFixture } from "../support/fixture.js";
+import { type Fixture, openFixture } from "../support/fixture.js";
 
 type Tx = TxOf<NodePgDatabase>;
 
@@ -230,36 +220,19 @@ describe("a single Client", () => {
     expect(await countJobs()).toBe(4);
   });
 
-  test("refuses transactions that began together", async () => {
-    const run = (): Promise<unknown> =>
-      db.transaction((tx) => tx.execute("select 1").then(() => enqueue(tx)));
-    const refused = { reason: refusal("a Pool") };
-    expect(await Promise.allSettled([run(), run()])).toMatchObject([refused, refused]);
-    expect(await countJobs()).toBe(0);
-  });
-
-  test("refuses a transaction that began inside one that enqueues nothing", async () => {
+  test("accepts a transaction after two others have overlapped", async () => {
     await db.transaction(enqueue);
-    const gate = createGate();
-    const other = db.transaction(() => gate.opened);
-    await db.transaction((tx) => expectWritesRefused(tx, "a Pool"));
-    gate.open();
-    await other;
-    await queue.enqueueNow(db, "plain", {});
+    const read = (): Promise<unknown> => db.transaction((tx) => tx.execute("select 1"));
+    await Promise.all([read(), read()]);
+    await db.transaction(enqueue);
     expect(await countJobs()).toBe(2);
   });
-});
 
-test("overlapping transactions on a checked-out client are refused until it is released", async () => {
-  const pool = new pg.Pool({ connectionString: fixture.url, max: 1 });
-  onTestFinished(() => pool.end());
-  const client = await pool.connect();
-  const db = drizzle({ client });
-  const run = (): Promise<unknown> =>
-    db.transaction((tx) => tx.execute("select 1").then(() => enqueue(tx)));
-  const results = await Promise.allSettled([run(), run()]);
-  client.release();
-  expect(results).toMatchObject([{ reason: refusal("a Pool") }, { reason: refusal("a Pool") }]);
-  await drizzle({ client: pool }).transaction(enqueue);
-  expect(await countJobs()).toBe(1);
+  test("accepts a transaction inside the app's own BEGIN, and keeps the earlier writes", async () => {
+    await db.transaction(enqueue);
+    await client.query("begin");
+    await queue.enqueueNow(db, "plain", {});
+    await db.transaction(enqueue);
+    expect(await countJobs()).toBe(3);
+  });
 });

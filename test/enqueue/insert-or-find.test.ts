@@ -37,7 +37,7 @@ function createExecutor(results: readonly Row[]) {
     run: async (statement: Statement): Promise<readonly Row[]> => {
       const result = results[Math.min(sent.length, results.length - 1)] ?? {};
       sent.push(statement);
-      return [{ began: "1.5", ...result }];
+      return [result];
     },
   };
 }
@@ -52,7 +52,7 @@ test("undoes a batch insert if one job loses the race for its idempotency key on
   });
   expect(executor.sent.at(-1)).toMatchObject({
     name: "drizzle_queue_withdraw_jobs",
-    values: ["{7}", "1.5"],
+    values: ["{7}", null],
   });
 });
 
@@ -110,7 +110,7 @@ describe("a batch with ordering keys in which one insert is retried", () => {
       "withdraw_jobs",
       "insert_ordered_keyed_jobs",
     ]);
-    expect(executor.sent[2]?.values).toEqual(["{10,8,9}", "1.5"]);
+    expect(executor.sent[2]?.values).toEqual(["{10,8,9}", null]);
   });
 
   test("reinserts the whole batch if the retry overwrote a debounced job from the same batch", async () => {
@@ -123,6 +123,6 @@ describe("a batch with ordering keys in which one insert is retried", () => {
     ]);
     const results = await insertOrFindMany(executor, tables, [debounced, job("2", "a"), debounced]);
     expect(results.map((result) => result?.id)).toEqual([11, 12, 13]);
-    expect(executor.sent[2]?.values).toEqual(["{8,9}", "1.5"]);
+    expect(executor.sent[2]?.values).toEqual(["{8,9}", null]);
   });
 });

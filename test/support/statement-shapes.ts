@@ -20,7 +20,6 @@ import { insertInDriverBatch } from "../../src/enqueue/in-driver-batch.js";
 import { insertJobs } from "../../src/enqueue/insert-many.js";
 import { insertOrFind } from "../../src/enqueue/insert-one.js";
 import { backlogInsertGuard } from "../../src/features/backlog/sql.js";
-import { notRolledBackGuard } from "../../src/features/keep-key/enqueue.js";
 import { PER_KEY_CLAIM } from "../../src/features/limits/per-key/claim-sql.js";
 import { messageInsertGuard } from "../../src/features/messages/sql.js";
 import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
@@ -167,7 +166,6 @@ const INSERTS: readonly Call[] = [
       (executor) =>
         insertJobs(executor, tables, [{ ...KEYED_JOB, keepKeyMs: 0 }, other]),
   ),
-  (executor) => insertJobs(executor, tables, [KEYED_JOB], [notRolledBackGuard("1,")]),
   ...[{}, { messageIdempotencyKey: "a", messageInput: "1" }].map((once): Call => {
     const message = { message: "a", messageKey: "a", messageValue: "1", ...once };
     const gate = messageInsertGuard(message, () => {});

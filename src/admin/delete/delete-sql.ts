@@ -4,7 +4,7 @@
  * Invariant: a key that is kept is never free in between, because one statement deletes the job and
  * records its key (ADR 0006).
  */
-import { IS_CALLER_TRANSACTION_SQL } from "../../admin-shared/transaction-id-sql.js";
+import { IS_STILL_OPEN_SQL } from "../../db/caller-transaction.js";
 import { pgTextArray } from "../../db/statement.js";
 import { OVERWRITE_EXPIRED_KEY_SQL } from "../../engine/attempt/commit-sql.js";
 import {
@@ -72,7 +72,7 @@ const deleteJobsSql = (hasOutput: boolean): string => `
     select id, version, name, key, coalesce(
       keep_reason, case when (key is not null or version is null) and id in (${AWAITED_BY_KEY_SQL}) then 'awaited' end
     ) as keep_reason
-    from (${requestedJobsSql(`${KEEP_REASON_SQL} as keep_reason`)}) as job where ${IS_CALLER_TRANSACTION_SQL}
+    from (${requestedJobsSql(`${KEEP_REASON_SQL} as keep_reason`)}) as job where ${IS_STILL_OPEN_SQL}
   ),
   ${LOCK_SUPERSEDED_CTES},
   target as materialized (

@@ -4,7 +4,7 @@
  * Invariant: steps and output, which mostly name no tenant, are deleted by the same statement as
  * the rows that link them to one. So a crash leaves nothing that the next call cannot find.
  */
-import { IS_CALLER_TRANSACTION_SQL } from "../../admin-shared/transaction-id-sql.js";
+import { IS_STILL_OPEN_SQL } from "../../db/caller-transaction.js";
 import { statement, statementByShape } from "../../db/statement.js";
 import { OWNER_FIELDS_SQL } from "../../define/job-owner.js";
 import { NOTIFY_WORKERS_SQL } from "../../engine/listen/sql.js";
@@ -160,7 +160,7 @@ export const ERASE_ROWS = statementByShape<TenantScan>(
   ({ name }) => `erase_tenant_${name}`,
   ({ table, key = "id", set }) => `
   ${set === undefined ? `delete from {${table}}` : `update {${table}} set ${set}`}
-  where ${key} = any($ids::text::${keyType(key)}[]) and ${IS_CALLER_TRANSACTION_SQL}
+  where ${key} = any($ids::text::${keyType(key)}[]) and ${IS_STILL_OPEN_SQL}
   -- Other tenants' jobs may share the limit key, and be waiting for it.
   returning ${key === "queue" ? NOTIFY_WORKERS_SQL : "0"} as notified`,
   "erase_tenant_rows",
@@ -203,7 +203,7 @@ function eraseJobsSql({ dryRun, hasOutput }: EraseJobsShape): string {
   return `
   with target as materialized (
     select *, case when $owns_jobs::boolean and not is_running then ${dryRun ? "true" : LOCK_UNCHANGED_JOB_SQL} end as is_erased
-    from (${requestedJobsSql(`(${hasLiveLease()}) is true as is_running`)}) as item where ${IS_CALLER_TRANSACTION_SQL}
+    from (${requestedJobsSql(`(${hasLiveLease()}) is true as is_running`)}) as item where ${IS_STILL_OPEN_SQL}
   ),
   erased_jobs as (${erase("jobs", "id = any(array(select id from target where is_erased))", jobColumns)}),
   erased_journal as (

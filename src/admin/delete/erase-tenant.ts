@@ -152,7 +152,7 @@ async function assertCallerIsNotErased({ executor, tables, queue, tenant }: Sear
   const ids = runningJobIds.get();
   if (ids === undefined) return;
   const [row] = await executor.run(FIND_RUNNING_JOBS(tables, { ids: pgIntArray(ids) }));
-  const { tenants } = await readTenants(executor, queue, readIntegers(row?.["ids"]));
+  const tenants = await readTenants(executor, queue, readIntegers(row?.["ids"]));
   if (![...tenants.values()].includes(tenant)) return;
   throw usageError(
     `eraseTenant(): the running job belongs to tenant ${JSON.stringify(tenant)}, and cannot erase itself. Call it from a job with sharedKeys: true and no "tenant" tag. See docs/tenants.md#erase-a-tenant-from-a-job in drizzle-queue.`,
@@ -223,9 +223,8 @@ async function runPass(erasure: Erasure): Promise<{ found: number; running: read
   return { found, running: [...running] };
 }
 
-const tenantValues = ({ tenant, transaction, queue, limitQueues }: Search): Values => ({
+const tenantValues = ({ tenant, queue, limitQueues }: Search): Values => ({
   tenant,
-  transaction,
   prefix: addTenantPrefix(tenant, ""),
   queues: pgTextArray(limitQueues),
   reads_context: queue.jobContext?.tenant !== false,

@@ -1,5 +1,5 @@
 /** SQL that deleting a job and erasing a tenant share. */
-import { TRANSACTION_ID_COLUMN } from "../../admin-shared/transaction-id-sql.js";
+import { CALL_MARK_COLUMN } from "../../db/caller-transaction.js";
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -7,32 +7,24 @@ import { DISPLAY_IDEMPOTENCY_KEY_SQL } from "../../row/states.js";
 import type { CallContext } from "../change-jobs.js";
 
 export interface DeleteContext extends CallContext {
-  readonly transaction: string | null;
   /** Whether the optional output table exists. */
   readonly hasOutput: boolean;
 }
 
 const PREPARE_DELETE = statement(
   "prepare_delete",
-  `select to_regclass($output::text) is not null as has_output, ${TRANSACTION_ID_COLUMN}`,
+  `select to_regclass($output::text) is not null as has_output, ${CALL_MARK_COLUMN}`,
 );
 
-/** Must be a call's first statement, so that it identifies the caller's transaction. */
+/** Must be a call's first statement, so that it marks the caller's transaction. */
 export async function prepareDelete(
   executor: Executor,
   tables: TableNames,
   isInTransaction: boolean,
 ): Promise<DeleteContext> {
-  const values = { output: tables.output, in_transaction: isInTransaction };
+  const values = { output: tables.output };
   const [row] = await executor.run(PREPARE_DELETE(tables, values));
-  const transaction = row?.["transaction"] as string | null;
-  return {
-    executor,
-    tables,
-    isInTransaction,
-    transaction,
-    hasOutput: row?.["has_output"] === true,
-  };
+  return { executor, tables, isInTransaction, hasOutput: row?.["has_output"] === true };
 }
 
 /** SQL for the jobs in `$ids`, as of the snapshot. `version` is null if a job has no row. */

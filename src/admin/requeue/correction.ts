@@ -1,7 +1,6 @@
 /** Validates a corrected payload against the job's definition and stored keys. */
 import type { AdminQueueConfig } from "../../admin-shared/arguments.js";
 import { keepStoredDigits, stringifyAnyDepth } from "../../admin-shared/json-text.js";
-import { TRANSACTION_ID_COLUMN } from "../../admin-shared/transaction-id-sql.js";
 import {
   assertNothingLost,
   findSchemaVersion,
@@ -9,6 +8,7 @@ import {
   toCurrentInput,
   valueAt,
 } from "../../admin-shared/typed-input.js";
+import { CALL_MARK_COLUMN } from "../../db/caller-transaction.js";
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -54,8 +54,6 @@ export interface JobToCorrect extends DerivedValues {
   readonly context: unknown;
   /** The row's `xmin`. */
   readonly version: string;
-  /** The id of the caller's transaction. */
-  readonly transaction: string | null;
   /** Whether it may have used a step key. */
   readonly hasSteps: boolean;
 }
@@ -77,7 +75,7 @@ const READ_JOB_TO_CORRECT = statement(
     'idempotencyKey', idempotency_key, 'orderingKey', ordering_key, 'limitKey', ${displayLimitKeySql()}, 'sequenceNumber', sequence_number,
     'hasSteps', ${MAY_HAVE_UNSTORED_STEP_SQL}
       or (select id from {steps} as step where job_id = job.id and kind <> 'start' and ${belongsToCurrentJob("step")} limit 1) is not null
-  )::text as job, payload::text as payload, ${TRANSACTION_ID_COLUMN}
+  )::text as job, payload::text as payload, ${CALL_MARK_COLUMN}
   from {jobs} as job where id = $id::bigint`,
 );
 
@@ -86,18 +84,14 @@ export async function readJobToCorrect(
   executor: Executor,
   tables: TableNames,
   id: number,
-  isInTransaction = false,
 ): Promise<JobToCorrect | undefined> {
-  const [row] = await executor.run(
-    READ_JOB_TO_CORRECT(tables, { id, in_transaction: isInTransaction }),
-  );
+  const [row] = await executor.run(READ_JOB_TO_CORRECT(tables, { id }));
   if (row === undefined) return undefined;
   const payloadText = String(row["payload"]);
   return {
     ...JSON.parse(String(row["job"])),
     payloadText,
     payload: JSON.parse(payloadText),
-    transaction: row["transaction"],
   };
 }
 

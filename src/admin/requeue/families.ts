@@ -3,7 +3,7 @@
  * requeue is safe and what else must change.
  */
 
-import { TRANSACTION_ID_COLUMN } from "../../admin-shared/transaction-id-sql.js";
+import { CALL_MARK_COLUMN } from "../../db/caller-transaction.js";
 import type { Executor, Row } from "../../db/executor.js";
 import { pgIntArray, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -320,12 +320,12 @@ const relatedJobsSql = (readsJournal: boolean): string => `
     'error', case when error is not null then
       json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep'))
     end
-  )), '[]')::text as jobs, (select coalesce(by_job, '{}') from parents)::text as parents, ${TRANSACTION_ID_COLUMN}
+  )), '[]')::text as jobs, (select coalesce(by_job, '{}') from parents)::text as parents, ${CALL_MARK_COLUMN}
   from job`;
 
 const READ_RELATED_JOBS = statementByShape<boolean>(
   (readsJournal) => (readsJournal ? "read_families_by_journal" : "read_families"),
-  (readsJournal) => withoutJit(relatedJobsSql(readsJournal), "jobs", "parents", "transaction"),
+  (readsJournal) => withoutJit(relatedJobsSql(readsJournal), "jobs", "parents", "mark"),
   "read_families",
 );
 
@@ -337,14 +337,6 @@ interface RelatedJobsRequest {
   readonly from?: string | undefined;
   /** Whether the payload is corrected, which may discard steps and needs all descendants. */
   readonly isCorrection?: boolean;
-  /** Whether to also return the caller's transaction id. */
-  readonly isInTransaction: boolean;
-}
-
-/** The loaded jobs, and the id of the caller's transaction in which the first query ran. */
-interface RelatedJobsResult {
-  readonly jobsById: RelatedJobs;
-  readonly transaction: string | null;
 }
 
 export const isFailedOrCancelled = ({ status }: JobForRequeue): boolean =>
@@ -365,12 +357,11 @@ const getParentIds = (job: JobForRequeue): readonly number[] =>
 export async function readRelatedJobs(
   executor: Executor,
   tables: TableNames,
-  { ids, fromStart, from, isCorrection, isInTransaction }: RelatedJobsRequest,
-): Promise<RelatedJobsResult> {
+  { ids, fromStart, from, isCorrection }: RelatedJobsRequest,
+): Promise<RelatedJobs> {
   const jobsById = new Map<number, JobForRequeue>();
   // Restarting at one step (`from`) discards stored steps, as a full restart (`fromStart`) does.
   const discardsSteps = fromStart || from !== undefined || isCorrection === true;
-  let transaction: string | null = null;
 
   const read = async (
     jobIds: readonly number[],
@@ -384,10 +375,8 @@ export async function readRelatedJobs(
       from_start: discardsSteps,
       from: step,
       with_children: withChildren,
-      in_transaction: isInTransaction,
     };
     const [row] = await executor.run(READ_RELATED_JOBS(tables, false, values));
-    transaction ??= (row?.["transaction"] as string | null | undefined) ?? null;
     let jobs = parseJobs(row);
     // A child job missing from the jobs table may have been archived in the journal table. Query
     // the journal only if a child is missing and the role may read it.
@@ -405,7 +394,7 @@ export async function readRelatedJobs(
     jobs = await read(jobs.flatMap(getChildIds), true, null);
   for (let jobs: readonly JobForRequeue[] = [...jobsById.values()]; jobs.length > 0; )
     jobs = await read(jobs.flatMap(getParentIds), false, null);
-  return { jobsById, transaction };
+  return jobsById;
 }
 
 const hasDeletedChildren = ({ steps }: JobForRequeue): boolean =>

@@ -139,21 +139,20 @@ function createRequeueOperation(
   const operation: JobOperation<RequeueResult> = async (executor, tables, request) => {
     const results = new Map<number, RequeueResult>();
     const notesById = new Map<number, Remark<RequeueResult>>();
-    let { ids, transaction } = request;
+    let { ids } = request;
     while (ids.length > 0) {
-      const found = await readRelatedJobs(executor, tables, { ...request, ...scope, ids });
-      transaction ??= found.transaction;
-      const candidates = getIdsAwaitingCleanup(found.jobsById, ids, options);
+      const jobsById = await readRelatedJobs(executor, tables, { ...scope, ids });
+      const candidates = getIdsAwaitingCleanup(jobsById, ids, options);
       const awaiting = await findAwaitingFollowUp(executor, tables, candidates);
-      const plan = planNextBatch(markSteps(found.jobsById, ids), ids, options, awaiting);
+      const plan = planNextBatch(markSteps(jobsById, ids), ids, options, awaiting);
       const { changeSets, plannedResults } = plan;
-      const readsJournal = await shouldReadJournal(executor, tables, found.jobsById);
+      const readsJournal = await shouldReadJournal(executor, tables, jobsById);
       const corrected = await prepareCorrection(executor, tables, plan, correction);
-      const write = { debounced, transaction, readsJournal, force, keepTime, corrected };
+      const write = { debounced, readsJournal, force, keepTime, corrected };
       const written = await applyRequeues(executor, tables, changeSets, write);
       recordRequeued(request, changeSets, written);
       for (const id of ids) {
-        const plannedResult = found.jobsById.has(id) ? plannedResults.get(id) : JOB_MISSING_RESULT;
+        const plannedResult = jobsById.has(id) ? plannedResults.get(id) : JOB_MISSING_RESULT;
         if (plannedResult === undefined) continue;
         const { answer, changeSetId, ...remark } = plannedResult;
         const writeResult =
@@ -163,7 +162,7 @@ function createRequeueOperation(
       }
       ids = ids.filter((id) => !results.has(id));
     }
-    return { results, notesById, transaction, parents: [] };
+    return { results, notesById, parents: [] };
   };
   return Object.assign(operation, { details: describeRequeue(options, correction !== undefined) });
 }
@@ -197,8 +196,8 @@ export async function getFailureHookWarning(
   const found: (readonly string[])[] = [];
   for (let start = 0; start < ids.length; start += JOBS_PER_READ) {
     const chunk = ids.slice(start, start + JOBS_PER_READ);
-    const request = { ...options, ids: chunk, isInTransaction: false };
-    const { jobsById } = await readRelatedJobs(executor, tables, request);
+    const request = { ...options, ids: chunk };
+    const jobsById = await readRelatedJobs(executor, tables, request);
     for (const job of chunk.flatMap((id) => jobsById.get(id) ?? [])) {
       const names = getFailureHookNames(jobsById, job, options);
       if (names.length > 0 && decideRequeue(jobsById, job, options).answer === "requeued")
@@ -346,8 +345,8 @@ export async function getRequeueWarnings(
   { job: { id, status } }: JobDiagnostics,
 ): Promise<readonly JobReason[]> {
   if (status !== "failed" && status !== "cancelled") return [];
-  const request = { ids: [id], fromStart: false, isInTransaction: false };
-  const { jobsById } = await readRelatedJobs(executor, tables, request);
+  const request = { ids: [id], fromStart: false };
+  const jobsById = await readRelatedJobs(executor, tables, request);
   const job = jobsById.get(id);
   if (job === undefined) return [];
   const decision = decideRequeue(jobsById, job, resolveRequeueOptions("requeueMany"));

@@ -328,7 +328,6 @@ const REQUEUE_CORRECTED_JOB = statementByShape<boolean>(
 interface ApplyRequeuesOptions {
   /** The names of the jobs known to be debounced. */
   readonly debounced: readonly string[];
-  readonly transaction: string | null;
   readonly readsJournal: boolean;
   /**
    * Whether to requeue a debounced job even if it is unknown whether a newer job has superseded it.

@@ -2,11 +2,8 @@
  * The cancel, run-now and skip statements, and SQL helpers that requeue shares with them. No
  * statement waits for a row lock: a locked job is skipped and reported as `busy`.
  */
-import {
-  IS_CALLER_TRANSACTION_SQL,
-  TRANSACTION_ID_COLUMN,
-} from "../../admin-shared/transaction-id-sql.js";
 import type { ActionDetails } from "../../base/action-event.js";
+import { CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../../db/caller-transaction.js";
 import type { Executor } from "../../db/executor.js";
 import { pgIntArray, readIntegers, statement, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -30,14 +27,6 @@ export interface JobChangeRequest {
   readonly ids: readonly number[];
   /** Whether the statement runs inside the caller's transaction. */
   readonly isInTransaction: boolean;
-  /**
-   * The id of the caller's transaction. Null until the admin method's first statement has returned
-   * it.
-   *
-   * Later statements change nothing unless they run in this transaction. This guards against a
-   * transaction that has already ended, whose connection other code may now be using.
-   */
-  readonly transaction: string | null;
   /** Additional parameters of the statement. */
   readonly values?: Values;
   /** Collects the jobs for the action's event. An operation adds those that `results` can omit. */
@@ -59,7 +48,6 @@ export interface JobChangeResult<A> {
   /** Results by job id. Empty if the caller's transaction had already ended. */
   readonly results: ReadonlyMap<number, A | "busy">;
   readonly notesById?: ReadonlyMap<number, Remark<A>>;
-  readonly transaction: string | null;
   /** The ids of the parent steps that were waiting for the cancelled jobs. */
   readonly parents: readonly number[];
 }
@@ -87,7 +75,7 @@ export const lockRequestedJobsCte = (condition: string): string => `
       -- Does not wait for a worker's statement that is changing the row.
       for no key update skip locked
     ) as job on true
-    where ${IS_CALLER_TRANSACTION_SQL}
+    where ${IS_STILL_OPEN_SQL}
   )`;
 
 /**
@@ -100,16 +88,15 @@ export const jobWasUpdatedSql = (condition = "true"): string =>
 
 /**
  * Defines an admin operation from a statement that returns the columns `id`, `verdict`,
- * `transaction` and optionally `parents`.
+ * `mark` and optionally `parents`.
  */
 export function defineJobOperation<A extends string>(name: string, text: string): JobOperation<A> {
   const prepared = statement(name, text);
-  return async (executor, tables, { ids, isInTransaction, transaction, values: extra }) => {
-    const values = { ...extra, ids: pgIntArray(ids), in_transaction: isInTransaction, transaction };
+  return async (executor, tables, { ids, values: extra }) => {
+    const values = { ...extra, ids: pgIntArray(ids) };
     const rows = await executor.run(prepared(tables, values));
     return {
       results: new Map(rows.map((row) => [Number(row["id"]), row["verdict"] as A | "busy"])),
-      transaction: (rows[0]?.["transaction"] as string | null | undefined) ?? transaction,
       parents: rows.flatMap(({ parents }) => readIntegers(parents)),
     };
   };
@@ -158,7 +145,7 @@ const CANCEL_JOBS_SQL = `
     'missing'
   ) as verdict, ${notifyOrderingKeysSql(`select * from changed where ${hasStatus("cancelled")}`)} as woken,
     ${notifyParentsSql(`select from changed where ${hasStatus("cancelled")} and parent_id is not null`)} as notified_of_children, ${notifyCancellationsSql("changed")} as notified_of_cancels,
-    ${TRANSACTION_ID_COLUMN},
+    ${CALL_MARK_COLUMN},
     -- Return the parent step ids in one row only.
     case when item.id = (select min(id) from item) then (
       select string_agg(distinct parent_id::text, ',') from changed where ${hasStatus("cancelled")}
@@ -233,7 +220,7 @@ const runNowSql = (isExempt: string, retriesOnly: boolean): string => `
       from {jobs} where id = item.id limit 1),
     'missing'
   ) as verdict, ${notifyWorkersSql("select queue, name, count(*) as jobs from changed group by queue, name")} as woken,
-    ${TRANSACTION_ID_COLUMN}
+    ${CALL_MARK_COLUMN}
   from item`;
 
 /**
@@ -274,7 +261,7 @@ const SKIP_BLOCKING_JOBS_SQL = `
     (select case when ${isFailedAndBlocksKey()} then 'busy' else 'not_holding' end from {jobs} where id = item.id limit 1),
     'missing'
   ) as verdict, ${notifyOrderingKeysSql("select * from changed")} as woken,
-    ${TRANSACTION_ID_COLUMN}
+    ${CALL_MARK_COLUMN}
   from item`;
 
 /** Unblocks the ordering keys of failed jobs, and wakes idle workers. Never waits for a lock. */

@@ -4,11 +4,12 @@
  * reserves its size in the estimate until it finishes.
  */
 import type { Emit } from "../../base/events.js";
+import { callExecutor } from "../../db/caller-transaction.js";
 import { getDatabaseCacheKey, getDrizzleIdentity } from "../../db/destination.js";
-import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
+import { type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { BacklogLimit, CheckedLimits } from "../../define/queue-limits.js";
-import { insertOrFindMany } from "../../enqueue/insert-many.js";
+import { type InsertCall, insertOrFindMany } from "../../enqueue/insert-many.js";
 import type { InsertGuard } from "../../enqueue/insert-rows.js";
 import type { InsertResults } from "../../enqueue/processed-status.js";
 import { QueueError, usageError } from "../../errors.js";
@@ -99,8 +100,8 @@ export function createBacklogGuard(limits: CheckedLimits, tables: TableNames, em
    * Inserts jobs with `insert` if the estimate shows enough capacity, and otherwise with a
    * statement that checks the backlog.
    *
-   * @param guards The insert guards that `insert` applies. The checking statement applies
-   * them too.
+   * The checking statement uses the same executor and guards as `insert`.
+   *
    * @throws {QueueError} `BACKLOG_FULL` if any job would exceed a limit. Nothing is written in that
    * case.
    */
@@ -108,7 +109,7 @@ export function createBacklogGuard(limits: CheckedLimits, tables: TableNames, em
     db: PgExecutor,
     jobs: readonly NewJob[],
     insert: () => Promise<InsertResults>,
-    guards: readonly InsertGuard[] = [],
+    { executor, guards = [] }: InsertCall = { executor: callExecutor(db) },
   ): Promise<InsertResults> => {
     const reservations = reserve(db, jobs);
     const toCheck = reservations.filter(({ check }) => check !== "none");
@@ -116,7 +117,7 @@ export function createBacklogGuard(limits: CheckedLimits, tables: TableNames, em
     try {
       results = await (toCheck.length === 0
         ? insert()
-        : insertOrFindMany(drizzleExecutor(db), tables, jobs, [buildGuard(toCheck), ...guards]));
+        : insertOrFindMany(executor, tables, jobs, [buildGuard(toCheck), ...guards]));
       return results;
     } finally {
       for (const { limited, endReservation } of reservations) {

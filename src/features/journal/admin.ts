@@ -106,7 +106,7 @@ export const journalAdmin = ({ tables, ...queue }: AdminQueueConfig): JournalAdm
     const page = await readJournal(executor, tables, request);
     if (request.id === null || filter.tenant === undefined || request.key !== null) return page;
     const tenant = checkTenant(`${METHOD_NAME}: tenant`, filter.tenant);
-    const { tenants } = await readTenants(executor, forReads({ tables, ...queue }), [request.id]);
+    const tenants = await readTenants(executor, forReads({ tables, ...queue }), [request.id]);
     const entries = page.entries.filter(
       ({ id, name, idempotencyKey, orderingKey, tags }) =>
         (tenants.has(id)

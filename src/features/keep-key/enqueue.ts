@@ -16,16 +16,9 @@ const READ_CANCELLATIONS = statement(
 );
 
 /**
- * Lists the times at which this transaction has postponed a batch. The setting is local, so it
- * reverts when the transaction ends or rolls back to a savepoint.
- */
-const POSTPONED_SETTING = "'drizzle_queue.postponed'";
-const POSTPONED_SQL = `coalesce(current_setting(${POSTPONED_SETTING}, true), '')`;
-
-/**
  * Postpones a batch that meets a running `"while open"` job, if its writes could not be undone: it
  * would replace a debounced job, or the role may not delete. The result row then has `postponed`,
- * and the caller repeats the insert with `readsCancellation` and {@link notRolledBackGuard}.
+ * and the caller repeats the insert with `readsCancellation`.
  */
 export function getPostponingGuards(jobs: readonly NewJob[]): readonly InsertGuard[] {
   if (jobs.length === 1 || !jobs.some((job) => job.keepKeyMs === 0)) return [];
@@ -39,22 +32,11 @@ export function getPostponingGuards(jobs: readonly NewJob[]): readonly InsertGua
           select from ${newJobs} and not has_table_privilege(${JOBS_TABLE_NAME_SQL}, 'delete')))
     )`,
     passesSql: "not exists (select from postponed)",
-    resultColumns: `case when exists (select from postponed)
-      then set_config(${POSTPONED_SETTING}, ${POSTPONED_SQL} || extract(epoch from clock_timestamp())::text || ','::text, true)
-    end as postponed`,
+    resultColumns: "exists (select from postponed) as postponed",
     values: {},
   };
   return [guard];
 }
-
-/** Blocks the insert if the transaction or savepoint in which it was postponed is gone. */
-export const notRolledBackGuard = (postponed: string): InsertGuard => ({
-  name: "fenced",
-  ctes: () => `fence as (select starts_with(${POSTPONED_SQL}, $postponed::text) as open)`,
-  passesSql: "(select open from fence)",
-  resultColumns: "(select open from fence) as open",
-  values: { postponed },
-});
 
 /**
  * Marks each `"while open"` job whose key's job is being cancelled as a conflict. The caller must

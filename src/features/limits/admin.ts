@@ -14,7 +14,7 @@ import {
   checkString,
   invalidOption,
 } from "../../base/options.js";
-import type { Executor, PgExecutor } from "../../db/executor.js";
+import type { PgExecutor } from "../../db/executor.js";
 import type { JobKey, KeyInput } from "../../define/job-definition.js";
 import {
   hasClaimLimit,
@@ -163,7 +163,13 @@ export const limitsAdmin = (queue: AdminQueueConfig): LimitsAdmin & LimitStateAd
     const executor = toWriteExecutor("setLimit", db);
     const subject = parseTarget("setLimit()", target);
     const stored = limit === null ? null : checkOverride(subject, limit);
-    if (stored !== null) await assertOverridable(executor, queue, subject, stored);
+    if (stored !== null) {
+      // Only the CLI lacks `limits`. An app's call must send its write before any `await`.
+      const kinds = queue.limits
+        ? getLimitKinds(queue.limits[subject.queue])
+        : await readLimitKinds(executor, queue.tables, subject.queue);
+      assertOverridable(kinds, queue, subject, stored);
+    }
     return setOverride(executor, queue.tables, subject, stored);
   },
   async listOverrides(db, filter) {
@@ -247,16 +253,13 @@ function getLimitKinds(limit: QueueLimit | undefined): LimitKinds | undefined {
  * count running jobs only if the code limits concurrency. An admin that lacks the app's limits,
  * such as the CLI, uses those stored by workers.
  */
-async function assertOverridable(
-  executor: Executor,
-  { tables, limits }: AdminQueueConfig,
+function assertOverridable(
+  kinds: LimitKinds | undefined,
+  { limits }: AdminQueueConfig,
   { queue, limitKey }: Subject,
   { running, perKey }: LimitOverride,
-): Promise<void> {
+): void {
   const needsKeys = limitKey !== null || perKey !== undefined;
-  const kinds = limits
-    ? getLimitKinds(limits[queue])
-    : await readLimitKinds(executor, tables, queue);
   if (kinds) {
     const isRunningValid = running === undefined || !kinds.hasOnlyRateLimit;
     if (needsKeys ? kinds.hasPerKeyLimit : isRunningValid) return;

@@ -3,7 +3,8 @@
  * `step.waitFor` (ADR 0055).
  */
 import { assertKnownOptions, checkBoolean } from "../../base/options.js";
-import { drizzleExecutor, type PgExecutor, type RequireTx } from "../../db/executor.js";
+import { assertStillOpen, callExecutor } from "../../db/caller-transaction.js";
+import { type Executor, type PgExecutor, type RequireTx } from "../../db/executor.js";
 import { requireTransaction } from "../../db/real-transaction.js";
 import { getDefinition } from "../../define/define-jobs.js";
 import { resolveCallTenant } from "../../define/job-context.js";
@@ -222,11 +223,14 @@ async function sendUnlessDuplicate(
   message: NewMessage,
   jobs: readonly NewJob[],
 ): Promise<boolean> {
+  const executor = callExecutor(tx);
   for (let round = 0; round < MAX_INSERT_TRIES; round += 1) {
-    const [{ earlier } = {}]: readonly SendResult[] =
+    const [result = {}]: readonly SendResult[] =
       jobs.length === 0
-        ? await drizzleExecutor(tx).run(sendMessage(deps.tables, message))
-        : [await insertWithSubscribers(deps, tx, message, jobs)];
+        ? await executor.run(sendMessage(deps.tables, message))
+        : [await insertWithSubscribers(deps, { tx, executor }, message, jobs)];
+    assertStillOpen(result);
+    const { earlier } = result;
     const reason = "Its idempotency key was used with a different key or value. Use another one";
     if (earlier === "other") throw conflictError(message, reason);
     if (earlier !== "unseen") return earlier !== "same";
@@ -236,21 +240,23 @@ async function sendUnlessDuplicate(
 
 async function insertWithSubscribers(
   deps: EnqueueDeps,
-  tx: PgExecutor,
+  { tx, executor }: { readonly tx: PgExecutor; readonly executor: Executor },
   message: NewMessage,
   jobs: readonly NewJob[],
 ): Promise<SendResult> {
   const result: SendResult = {};
   try {
     const guard = messageInsertGuard(message, (row) => Object.assign(result, row));
-    await insertJobBatch(deps, tx, jobs, [guard]);
+    await insertJobBatch(deps, tx, jobs, { executor, guards: [guard] });
     return result;
   } catch (error) {
     const isConflict = isQueueError(error, "IDEMPOTENCY_CONFLICT");
     // A concurrent transaction took the idempotency key of a subscriber job, so no subscriber was
     // enqueued. The message row was already inserted, and must be deleted.
-    if (result.sent && (isConflict || isQueueError(error, "KEY_CONTENDED")))
-      await drizzleExecutor(tx).run(DELETE_MESSAGE(deps.tables, { id: result.sent }));
+    if (result.sent && (isConflict || isQueueError(error, "KEY_CONTENDED"))) {
+      const [row] = await executor.run(DELETE_MESSAGE(deps.tables, { id: result.sent }));
+      assertStillOpen(row);
+    }
     const remedy =
       "Include the differing fields in that job's idempotencyKey, or debounce it instead";
     throw isConflict ? conflictError(message, `${error.issues[0]?.message}. ${remedy}`) : error;

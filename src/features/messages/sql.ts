@@ -2,6 +2,7 @@
  * SQL that inserts a message, either on its own or within the statement that inserts its
  * subscribers.
  */
+import { CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../../db/caller-transaction.js";
 import type { Row, Statement } from "../../db/executor.js";
 import { WAIT_FOR_STANDBY_SQL } from "../../db/standby.js";
 import { statement, statementByShape } from "../../db/statement.js";
@@ -37,7 +38,7 @@ export type NewMessage = {
  * The result row of a send. Column names are single words, because postgres.js may convert their
  * case.
  */
-export interface SendResult {
+export interface SendResult extends Row {
   /**
    * The id of the new message, if the same statement also enqueued the jobs that subscribe to it.
    */
@@ -116,7 +117,7 @@ const SEND_MESSAGE = statementByShape<MessageShape>(
   statementName,
   (shape) =>
     shape.isKeyed
-      ? `with ${keyedInsertCtes(shape, "true")} select ${DUPLICATE_STATUS_SQL}`
+      ? `with ${keyedInsertCtes(shape, IS_STILL_OPEN_SQL)} select ${DUPLICATE_STATUS_SQL}, ${CALL_MARK_COLUMN}`
       : keylessInsertSql(shape),
   "send_message",
 );
@@ -158,5 +159,6 @@ export function messageInsertGuard(
  */
 export const DELETE_MESSAGE = statement(
   "withdraw_message",
-  "delete from {messages} where id = $id::text::bigint",
+  `with undone as (delete from {messages} where id = $id::text::bigint and ${IS_STILL_OPEN_SQL})
+  select ${CALL_MARK_COLUMN}`,
 );

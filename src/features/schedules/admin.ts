@@ -116,7 +116,7 @@ export function toScheduleRef(
   const names = allJobNames(queue.jobs, schedule.name);
   const key = toStoredKey(`${caller}()`, queue, schedule, unscopedKey);
   const executor = toWriteExecutor(caller, db);
-  return { executor, tables: queue.tables, names, key, transactionId: null };
+  return { executor, tables: queue.tables, names, key };
 }
 
 export const schedulesAdmin = (queue: AdminQueueConfig): SchedulesAdmin => ({
@@ -149,10 +149,9 @@ export const schedulesAdmin = (queue: AdminQueueConfig): SchedulesAdmin => ({
     );
   },
   pauseUserSchedule: async (db, schedule) =>
-    (await pauseUserSchedule(toScheduleRef("pauseUserSchedule", queue, db, schedule))) ?? "missing",
+    pauseUserSchedule(toScheduleRef("pauseUserSchedule", queue, db, schedule)),
   resumeUserSchedule: async (db, schedule) =>
-    (await resumeUserSchedule(toScheduleRef("resumeUserSchedule", queue, db, schedule))) ??
-    "missing",
+    resumeUserSchedule(toScheduleRef("resumeUserSchedule", queue, db, schedule)),
 });
 
 /** The stored state of a code-defined schedule. */

@@ -3,6 +3,7 @@
  * Imported on first use.
  */
 import { assertKnownOptions, checkString, isObject } from "../../base/options.js";
+import { IS_STILL_OPEN_SQL, transactionEndedError } from "../../db/caller-transaction.js";
 import type { Executor } from "../../db/executor.js";
 import { findHiddenRows } from "../../db/row-security.js";
 import { pgTextArray, statement } from "../../db/statement.js";
@@ -23,7 +24,6 @@ import type {
   PauseScheduleResult,
   ResumeScheduleResult,
   Scheduled,
-  TransactionInfo,
   UserScheduleDeps,
   UserScheduleOptions,
 } from "./define.js";
@@ -36,13 +36,14 @@ import {
 import { type JobTemplate, payloadForDueTime, validateOccurrence } from "./occurrence-job.js";
 import { parseOccurrences } from "./occurrences.js";
 import { pauseUserSchedule, resumeUserSchedule, type UserScheduleRef } from "./pause.js";
-import { fromEpochMsSql, IS_SAME_TRANSACTION_SQL, setUserDueAtSql } from "./sql.js";
+import { fromEpochMsSql, setUserDueAtSql } from "./sql.js";
 import { isExtendedPattern, type TimingOptions, toStoredPattern } from "./timing.js";
 
 /** The context of one schedule method call, inside the app's transaction. */
 interface ScheduleTxContext extends UserScheduleDeps {
   readonly executor: Executor;
-  readonly transaction: TransactionInfo;
+  /** The server's time at the call, in epoch milliseconds. */
+  readonly nowMs: number;
 }
 
 const OPTION_NAMES = ["key", "dueAtField", ...SCHEDULE_OPTION_KEYS] as const;
@@ -54,7 +55,7 @@ export async function schedule(
   input: unknown,
   options: Omit<UserScheduleOptions<string>, "cron"> & TimingOptions,
 ): Promise<Scheduled> {
-  const { jobs, executor, tables, transaction } = call;
+  const { jobs, executor, tables, nowMs } = call;
   assertKnownOptions("schedule()", options, OPTION_NAMES, MISPLACED_OPTION_HINTS);
   const { key, cron, every, timeZone, startAt, endAt, maxLate, ...others } = options;
   const { maxLateMs } = checkRules("schedule()", options);
@@ -62,15 +63,15 @@ export async function schedule(
   const settings = { ...others, ...(maxLate && { maxLateMs }) };
   const pattern = toStoredPattern("schedule()", { cron, every, timeZone, startAt, endAt });
   const occurrences = parseOccurrences("schedule()", pattern);
-  const nextDueMs = occurrences.nextAfter(transaction.nowMs) ?? null;
-  const sampleDueMs = nextDueMs ?? transaction.nowMs;
+  const nextDueMs = occurrences.nextAfter(nowMs) ?? null;
+  const sampleDueMs = nextDueMs ?? nowMs;
   const template = { name, payload: input, settings };
   const { payload, context } = prepareScheduledJob(call, template, sampleDueMs);
   const stored = { ...settings, context: JSON.parse(context ?? "null") ?? undefined };
   const storedTemplate = { name, payload: JSON.parse(payload), settings: stored };
   validateOccurrence(call, storedTemplate, occurrences, sampleDueMs);
   const values = {
-    ...transaction,
+    nowMs,
     names: pgTextArray(allJobNames(jobs, name)),
     originalName: originalJobName(jobs[name], name),
     key: toStoredKey("schedule()", key, getKeyTenant(call, name, context)),
@@ -81,7 +82,7 @@ export async function schedule(
     nextDueMs,
   };
   const [row] = await executor.run(STORE_USER_SCHEDULE(tables, values));
-  if (row === undefined) throw transactionEndedError("schedule()");
+  if (row === undefined) throw transactionEndedError();
   const nextDueAt = nextDueMs === null || row["paused"] === true ? null : new Date(nextDueMs);
   return { id: Number(row["id"]), nextDueAt };
 }
@@ -106,9 +107,10 @@ export async function unschedule(
   options: ScheduleKeyOptions,
 ): Promise<boolean> {
   const { names, key } = toScheduleRef("unschedule()", call, name, options);
-  const values = { ...call.transaction, names: pgTextArray(names), key };
+  const values = { names: pgTextArray(names), key };
   const [row] = await call.executor.run(REMOVE_USER_SCHEDULE(call.tables, values));
-  const result = row && (row["removed"] === true ? "removed" : "missing");
+  if (row === undefined) throw transactionEndedError();
+  const result = row["removed"] === true ? "removed" : "missing";
   return (await throwIfInaccessible("unschedule()", call, result)) === "removed";
 }
 
@@ -138,27 +140,22 @@ function toScheduleRef(
   name: string,
   options: ScheduleKeyOptions,
 ): UserScheduleRef {
-  const { jobs, jobContext, executor, tables, transaction } = call;
+  const { jobs, jobContext, executor, tables } = call;
   // Throws on a misspelled job name, which would otherwise silently leave the schedule running.
   const { sharedKeys } = getDefinition(jobs, name);
   assertKnownOptions(caller, options, ["key", "context"]);
   const isTenantScoped = jobContext?.tenant && !sharedKeys;
   const context = isTenantScoped ? contextToStore(jobContext, name, options.context) : null;
   const key = toStoredKey(caller, options.key, getKeyTenant(call, name, context));
-  const { transactionId } = transaction;
-  return { executor, tables, names: allJobNames(jobs, name), key, transactionId };
+  return { executor, tables, names: allJobNames(jobs, name), key };
 }
 
-/**
- * Returns `result`. @throws if the transaction has ended, or row-level security hides the
- * schedules.
- */
+/** Returns `result`. @throws if row-level security hides the schedules. */
 async function throwIfInaccessible<Result extends string>(
   caller: string,
   { executor, tables }: ScheduleTxContext,
-  result: Result | undefined,
+  result: Result,
 ): Promise<Result> {
-  if (result === undefined) throw transactionEndedError(caller);
   if (result !== "missing") return result;
   const hidden = await findHiddenRows(executor, tables);
   if (hidden?.inaccessible.includes(tables.userSchedules) !== true) return result;
@@ -188,12 +185,6 @@ function prepareScheduledJob(
     `schedule().dueAtField: the payload of job "${template.name}" has no field ${JSON.stringify(dueAtField)}. Add it to the schema, as z.iso.datetime().`,
   );
 }
-
-const transactionEndedError = (caller: string): QueueError =>
-  new QueueError(
-    "NOT_A_TRANSACTION",
-    `${caller} had no effect because its transaction has ended. Await it inside db.transaction().`,
-  );
 
 const STORED_DUE_AT_SQL = "coalesce(stored.next_due_at, stored.extended_due_at)";
 
@@ -229,7 +220,7 @@ const STORE_USER_SCHEDULE = statement(
   ), deleted_duplicates as (
     -- A job that was renamed without earlierNames may have a row under each name.
     delete from {userSchedules}
-    where key = $key::text and ${MATCHES_JOB_NAME_SQL} and name <> (select name from existing) and ${IS_SAME_TRANSACTION_SQL}
+    where key = $key::text and ${MATCHES_JOB_NAME_SQL} and name <> (select name from existing) and ${IS_STILL_OPEN_SQL}
   )
   insert into {userSchedules} as stored (name, key, cron, time_zone, settings, payload, last_due_at, next_due_at, extended_due_at)
   select coalesce((select name from existing), $originalName::text),
@@ -237,7 +228,7 @@ const STORE_USER_SCHEDULE = statement(
     ${fromEpochMsSql("$nowMs")},
     case when not $isExtended::boolean then ${fromEpochMsSql("$nextDueMs")} end,
     case when $isExtended::boolean then ${fromEpochMsSql("$nextDueMs")} end
-  where ${IS_SAME_TRANSACTION_SQL}
+  where ${IS_STILL_OPEN_SQL}
   on conflict (name, key) do update set
     cron = excluded.cron, time_zone = excluded.time_zone, settings = excluded.settings, payload = excluded.payload,
     errors = 0, last_error = null,
@@ -253,8 +244,8 @@ const REMOVE_USER_SCHEDULE = statement(
   "remove_user_schedule",
   `
   with removed as (
-    delete from {userSchedules} where ${MATCHES_JOB_NAME_SQL} and key = $key::text and ${IS_SAME_TRANSACTION_SQL}
+    delete from {userSchedules} where ${MATCHES_JOB_NAME_SQL} and key = $key::text and ${IS_STILL_OPEN_SQL}
     returning id
   )
-  select exists (select from removed) as removed where ${IS_SAME_TRANSACTION_SQL}`,
+  select exists (select from removed) as removed where ${IS_STILL_OPEN_SQL}`,
 );

@@ -581,10 +581,3 @@ export interface UserSchedules<M extends JobMap> {
 export interface UserScheduleDeps extends PrepareJobConfig {
   readonly tables: TableNames;
 }
-
-/** The id of the caller's transaction, and the time of the call. */
-export interface TransactionInfo {
-  readonly transactionId: string;
-  /** The server's time, in epoch milliseconds. */
-  readonly nowMs: number;
-}

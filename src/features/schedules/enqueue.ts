@@ -1,14 +1,15 @@
-import { drizzleExecutor, type Executor, type PgExecutor } from "../../db/executor.js";
+import { CALL_MARK_COLUMN, callExecutor } from "../../db/caller-transaction.js";
+import { type PgExecutor } from "../../db/executor.js";
 import { requireTransaction } from "../../db/real-transaction.js";
 import { serverStatement } from "../../db/statement.js";
 import type { JobMap } from "../../define/job-definition.js";
-import type { TransactionInfo, UserScheduleDeps, UserSchedules } from "./define.js";
+import type { UserScheduleDeps, UserSchedules } from "./define.js";
 
 /**
  * Creates the queue's user schedule methods. Their code is imported on first use, so an app that
  * only enqueues loads neither it nor croner.
  *
- * Each method queries its transaction's id before its first await, and writes only in that
+ * Each method marks its transaction before its first await, and writes only in that
  * transaction. Otherwise an unawaited call could write in another request's transaction on the same
  * connection.
  */
@@ -17,10 +18,10 @@ export function createUserSchedules<M extends JobMap>(deps: UserScheduleDeps): U
     (method: keyof UserSchedules<M>) =>
     async (tx: PgExecutor, ...args: [never, never, never]): Promise<unknown> => {
       requireTransaction(method, tx);
-      const executor = drizzleExecutor(tx);
-      const transaction = await readTransactionInfo(executor);
+      const executor = callExecutor(tx);
+      const [row] = await executor.run(MARK_TRANSACTION());
       const methods = await import("./change-schedule.js");
-      return methods[method]({ ...deps, executor, transaction }, ...args);
+      return methods[method]({ ...deps, executor, nowMs: Number(row?.["now"]) }, ...args);
     };
   return {
     schedule: lazyMethod("schedule"),
@@ -30,13 +31,7 @@ export function createUserSchedules<M extends JobMap>(deps: UserScheduleDeps): U
   } as unknown as UserSchedules<M>;
 }
 
-const READ_TRANSACTION_INFO = serverStatement(
+const MARK_TRANSACTION = serverStatement(
   "mark_transaction",
-  "select pg_current_xact_id()::text as id, floor(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text as now",
+  `select ${CALL_MARK_COLUMN}, floor(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint::text as now`,
 );
-
-/** Reads the current transaction id and server time. The statement is sent synchronously. */
-async function readTransactionInfo(executor: Executor): Promise<TransactionInfo> {
-  const [row] = await executor.run(READ_TRANSACTION_INFO());
-  return { transactionId: String(row?.["id"]), nowMs: Number(row?.["now"]) };
-}

@@ -3,18 +3,17 @@
  *
  * Pausing also clears `next_due_at`, so index scans for due schedules never visit paused rows.
  */
+import {
+  CALL_MARK_COLUMN,
+  IS_STILL_OPEN_SQL,
+  transactionEndedError,
+} from "../../db/caller-transaction.js";
 import type { Executor } from "../../db/executor.js";
 import { pgTextArray, readJson, statement, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { PauseScheduleResult, ResumeScheduleResult } from "./define.js";
 import { createCachedCronParser } from "./occurrences.js";
-import {
-  clampTimestampSql,
-  fromEpochMsSql,
-  IS_SAME_TRANSACTION_SQL,
-  setUserDueAtSql,
-  toEpochMsSql,
-} from "./sql.js";
+import { clampTimestampSql, fromEpochMsSql, setUserDueAtSql, toEpochMsSql } from "./sql.js";
 import { isExtendedPattern } from "./timing.js";
 
 /** Identifies a user schedule, and the connection on which to change it. */
@@ -24,12 +23,9 @@ export interface UserScheduleRef {
   /** The job's current and former names. */
   readonly names: readonly string[];
   readonly key: string;
-  /** If set, the change only applies inside the transaction with this id. */
-  readonly transactionId: string | null;
 }
 
 const MATCHES_SCHEDULE_SQL = "key = $key::text and name = any($names::text::text[])";
-const IS_CALLER_TX_OPEN_SQL = `($transactionId::text is null or ${IS_SAME_TRANSACTION_SQL})`;
 
 /**
  * SQL that applies `change` if the schedule's paused state equals `isPaused`. Returns no row if the
@@ -39,14 +35,14 @@ const pauseOrResumeSql = (isPaused: boolean, change: string, result: string): st
   with found as materialized (
     -- Locked first, so that the decision is based on the row's latest version.
     select id, paused_at is not null as is_paused from {userSchedules}
-    where ${MATCHES_SCHEDULE_SQL} and ${IS_CALLER_TX_OPEN_SQL} order by id for no key update
+    where ${MATCHES_SCHEDULE_SQL} and ${IS_STILL_OPEN_SQL} order by id for no key update
   ), changed as (
     update {userSchedules} set ${change}
     where id = any(array(select id from found where is_paused = ${isPaused}))
     returning id
   )
   select case when exists (select from changed) then '${result}' when exists (select from found) then 'unchanged' else 'missing' end as result
-  where ${IS_CALLER_TX_OPEN_SQL}`;
+  where ${IS_STILL_OPEN_SQL}`;
 
 /** Keeps `last_error`, since it may explain why the schedule was paused. */
 const SET_PAUSED_SQL =
@@ -65,10 +61,9 @@ const RESUMED_AT_SQL = "greatest(last_due_at, date_trunc('milliseconds', stateme
 const READ_CRON_PATTERN = statement(
   "read_user_schedule_pattern",
   `
-  select json_build_object(
+  select ${CALL_MARK_COLUMN}, (select json_build_object(
     'cron', cron, 'timeZone', time_zone, 'resumedMs', ${toEpochMsSql(clampTimestampSql(RESUMED_AT_SQL))}::bigint
-  )::text as pattern
-  from {userSchedules} where ${MATCHES_SCHEDULE_SQL} limit 1`,
+  )::text from {userSchedules} where ${MATCHES_SCHEDULE_SQL} limit 1) as pattern`,
 );
 
 /** If the pattern has changed since it was read, a scheduler calculates the next occurrence. */
@@ -84,27 +79,25 @@ const RESUME_USER_SCHEDULE = statement(
   ),
 );
 
-/** Pauses a user schedule. Returns undefined if the caller's transaction has already ended. */
-export async function pauseUserSchedule(
-  target: UserScheduleRef,
-): Promise<PauseScheduleResult | undefined> {
-  const { executor, tables, key, transactionId } = target;
+/** Pauses a user schedule. */
+export async function pauseUserSchedule(target: UserScheduleRef): Promise<PauseScheduleResult> {
+  const { executor, tables, key } = target;
   const names = pgTextArray(target.names);
-  const [row] = await executor.run(PAUSE_USER_SCHEDULE(tables, { names, key, transactionId }));
-  return row?.["result"] as PauseScheduleResult | undefined;
+  const [row] = await executor.run(PAUSE_USER_SCHEDULE(tables, { names, key }));
+  if (row === undefined) throw transactionEndedError();
+  return row["result"] as PauseScheduleResult;
 }
 
-/** Resumes a user schedule. Returns undefined if the caller's transaction has already ended. */
-export async function resumeUserSchedule(
-  target: UserScheduleRef,
-): Promise<ResumeScheduleResult | undefined> {
-  const { executor, tables, key, transactionId } = target;
+/** Resumes a user schedule. */
+export async function resumeUserSchedule(target: UserScheduleRef): Promise<ResumeScheduleResult> {
+  const { executor, tables, key } = target;
   const names = pgTextArray(target.names);
   const [patternRow] = await executor.run(READ_CRON_PATTERN(tables, { names, key }));
   const next = nextOccurrenceParams(readJson<StoredCronPattern>(patternRow?.["pattern"]));
-  const values = { names, key, transactionId, ...next };
+  const values = { names, key, ...next };
   const [row] = await executor.run(RESUME_USER_SCHEDULE(tables, values));
-  return row?.["result"] as ResumeScheduleResult | undefined;
+  if (row === undefined) throw transactionEndedError();
+  return row["result"] as ResumeScheduleResult;
 }
 
 /** The result of {@link READ_CRON_PATTERN}. */

@@ -32,13 +32,6 @@ export const fromEpochMsSql = (ms: string): string =>
   `'epoch'::timestamptz + ${ms}::float8 * interval '1 millisecond'`;
 
 /**
- * Guards against writing after the caller's transaction has ended, when its connection may be
- * serving another request.
- */
-export const IS_SAME_TRANSACTION_SQL =
-  "pg_current_xact_id_if_assigned()::text = $transactionId::text";
-
-/**
  * A user schedule's next due time, as it is indexed. A row with an interval, a start or an end has
  * it in `extended_due_at`, so that 0.5.0 schedulers do not take the row and postpone it as invalid.
  * `next_due_at` comes first, because 0.5.0 sets only that when it replaces the schedule.

@@ -223,7 +223,7 @@ export const stepsAdmin = (queue: AdminQueueConfig): StepsAdmin<ById> => ({
         queue,
         ids.map((id) => ({ id, tenant })),
       );
-      return ids.filter((id, index) => scoped.ids[index] === id);
+      return ids.filter((id, index) => scoped[index] === id);
     };
     const children = new Set<number>();
     const roots: number[] = [];

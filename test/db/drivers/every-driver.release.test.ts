@@ -15,7 +15,6 @@ const FIXTURE = "test/db/fixtures/every-driver";
 const FULL = { enqueueNow: "ok", transaction: "ok", commit: "ok" };
 const NO_WORKER = { ...FULL, commit: "UNSUPPORTED_DRIVER" };
 const NOT_ATOMIC = { ...FULL, transaction: "NOT_A_TRANSACTION", commit: "NOT_A_TRANSACTION" };
-const SHARED_CLIENT = { ...NO_WORKER, transaction: "NOT_A_TRANSACTION" };
 const HTTP = {
   ...NO_WORKER,
   transaction: expect.stringMatching(
@@ -37,7 +36,7 @@ const IN_BOTH: Expected = {
     url: FULL,
     connection: FULL,
     Pool: FULL,
-    Client: SHARED_CLIENT,
+    Client: NO_WORKER,
     "minified Pool": FULL,
     "second copy": FULL,
     "minified second copy": NOT_ATOMIC,
@@ -50,7 +49,7 @@ const IN_BOTH: Expected = {
     url: FULL,
     connection: FULL,
     Pool: FULL,
-    Client: SHARED_CLIENT,
+    Client: NO_WORKER,
     "second copy": NOT_ATOMIC,
   },
   "neon-http": { url: BATCH, client: BATCH },
@@ -66,7 +65,7 @@ const IN_0_45: Expected = {
     default: NOT_ATOMIC,
     sql: NOT_ATOMIC,
     createPool: FULL,
-    createClient: SHARED_CLIENT,
+    createClient: NO_WORKER,
   },
   "netlify-db": {
     url: NETLIFY,
@@ -80,7 +79,7 @@ const IN_0_45: Expected = {
 
 const IN_1_0: Expected = {
   ...IN_BOTH,
-  "vercel-postgres": { default: FULL, sql: FULL, createPool: FULL, createClient: SHARED_CLIENT },
+  "vercel-postgres": { default: FULL, sql: FULL, createPool: FULL, createClient: NO_WORKER },
   "netlify-db": {
     url: BROKEN_HTTP,
     server: FULL,

@@ -88,7 +88,6 @@ async function changeOneJob(
     const { results } = await change(executor, tables, {
       ids,
       isInTransaction: false,
-      transaction: null,
     });
     isChanged = [...results.values()].some((answer) => wanted.includes(answer));
   });

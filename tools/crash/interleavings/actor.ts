@@ -201,7 +201,7 @@ export function releaseSteps(session: Session): Step[] {
   ];
 }
 
-const singleJobTarget = (id: number) => ({ ids: [id], isInTransaction: false, transaction: null });
+const singleJobTarget = (id: number) => ({ ids: [id], isInTransaction: false });
 
 /** Cancels the scenario's initial job, as an operator would. */
 export const cancelStep =

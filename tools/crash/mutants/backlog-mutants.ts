@@ -9,7 +9,7 @@ const EVERY_KIND = "counts and rejects every kind of job, without aborting the t
 export const BACKLOG_MUTANTS = [
   {
     name: "a rejected job is inserted",
-    changes: [["${noConflict}${guardsPassSql()}", "${noConflict}"]],
+    changes: [["${mayWrite}${guardsPassSql()}", "${mayWrite}"]],
     shownBy: EVERY_KIND,
   },
   {

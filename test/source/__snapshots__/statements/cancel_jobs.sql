@@ -7,7 +7,11 @@ with item as materialized (
     where id = requested.id and (finished_at is null or holds_key and outcome = 'failed' and blockers = 0)
     for no key update skip locked
   ) as job on true
-  where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
+  where (
+    $callMark::text is null
+    or split_part($callMark::text, ' ', 1) = extract(epoch from transaction_timestamp())::text
+    and split_part($callMark::text, ' ', 2)::int <= concat('0', current_setting('drizzle_queue.calls', true))::int
+  )
 ),
 changed as (
   update {jobs} as job
@@ -108,7 +112,18 @@ coalesce(
   where id = any(array(select distinct locked_by from changed where status = 'running'))
 ) as notified_of_cancels,
 case
-when $in_transaction::boolean then pg_current_xact_id()::text end as transaction,
+when $callMark::text is null then (
+  select concat(
+    extract(epoch from transaction_timestamp())::text,
+    ' ',
+    set_config('drizzle_queue.calls', (concat('0', current_setting('drizzle_queue.calls', true))::int + 1)::text, true)
+  )
+)
+when (
+  $callMark::text is null
+  or split_part($callMark::text, ' ', 1) = extract(epoch from transaction_timestamp())::text
+  and split_part($callMark::text, ' ', 2)::int <= concat('0', current_setting('drizzle_queue.calls', true))::int
+) then $callMark::text end as mark,
 case
 when item.id = (select min(id) from item) then ( select string_agg(distinct parent_id::text, ',') from changed where status = 'cancelled' ) end as parents
 from item

@@ -28,6 +28,11 @@ inserted as (
   hash
   from known
   where first is null
+  and (
+    $callMark::text is null
+    or split_part($callMark::text, ' ', 1) = extract(epoch from transaction_timestamp())::text
+    and split_part($callMark::text, ' ', 2)::int <= concat('0', current_setting('drizzle_queue.calls', true))::int
+  )
   on conflict (name, idempotency_key)
   where idempotency_key is not null do nothing
   returning concat_ws(
@@ -72,5 +77,18 @@ else concat_ws(
     or first[3] <> pg_catalog.sha256(pg_catalog.convert_to(($payload::text::jsonb)::text, 'UTF8'))::text
   )
 ) end as id,
+case
+when $callMark::text is null then (
+  select concat(
+    extract(epoch from transaction_timestamp())::text,
+    ' ',
+    set_config('drizzle_queue.calls', (concat('0', current_setting('drizzle_queue.calls', true))::int + 1)::text, true)
+  )
+)
+when (
+  $callMark::text is null
+  or split_part($callMark::text, ' ', 1) = extract(epoch from transaction_timestamp())::text
+  and split_part($callMark::text, ' ', 2)::int <= concat('0', current_setting('drizzle_queue.calls', true))::int
+) then $callMark::text end as mark,
 pg_catalog.pg_backend_pid()::text as backend
 from known

@@ -7,7 +7,11 @@ with item as materialized (
     where id = requested.id and finished_at is not null and outcome in ('failed', 'cancelled')
     for no key update skip locked
   ) as job on true
-  where ($transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text)
+  where (
+    $callMark::text is null
+    or split_part($callMark::text, ' ', 1) = extract(epoch from transaction_timestamp())::text
+    and split_part($callMark::text, ' ', 2)::int <= concat('0', current_setting('drizzle_queue.calls', true))::int
+  )
 ),
 debounced as materialized (
   select id,
