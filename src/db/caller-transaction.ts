@@ -30,6 +30,12 @@ export const CALL_MARK_COLUMN: string = `case
   when ${IS_STILL_OPEN_SQL} then $callMark::text end as mark`;
 
 /**
+ * A mark that survives a rollback to a savepoint, for a call whose retry only finds the winner of a
+ * race. It avoids `set_config`, for which RDS Proxy would pin the connection.
+ */
+export const TRANSACTION_MARK_COLUMN: string = `case when ${IS_STILL_OPEN_SQL} then concat(${START_SQL}, ' 0') end as mark`;
+
+/**
  * Creates the executor of one call, which binds `$callMark` to the first mark that it receives. On a
  * database each statement commits by itself, so the parameter stays null.
  */

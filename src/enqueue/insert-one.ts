@@ -1,5 +1,10 @@
 /** Inserts a single job and notifies idle workers, unless a recent enqueue found none idle. */
-import { assertStillOpen, CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../db/caller-transaction.js";
+import {
+  assertStillOpen,
+  CALL_MARK_COLUMN,
+  IS_STILL_OPEN_SQL,
+  TRANSACTION_MARK_COLUMN,
+} from "../db/caller-transaction.js";
 import { getDatabaseCacheKey } from "../db/destination.js";
 import { BACKEND_PID_COLUMN } from "../db/drivers/prepared-executor.js";
 import type { Executor, PgExecutor, Statement } from "../db/executor.js";
@@ -175,13 +180,14 @@ export function singleInsertStatement(
 
 /** The facts about an existing job follow its id, since each column costs every enqueue time. */
 const INSERT_JOB = singleInsertStatement((shape, wakeMode) => {
+  const mark = shape.includes("ordered") ? CALL_MARK_COLUMN : TRANSACTION_MARK_COLUMN;
   if (shape.includes("keyed"))
     return `with ${idempotentInsertCtes(shape, wakeMode)}
       select case when first is null then (select id from inserted)
-        else concat_ws(' ', first[1], first[2], ${WAIT_FOR_STANDBY_SQL}, ${KNOWN_INPUT_DIFFERS_SQL}) end as id, ${CALL_MARK_COLUMN}, ${BACKEND_PID_COLUMN} from known`;
+        else concat_ws(' ', first[1], first[2], ${WAIT_FOR_STANDBY_SQL}, ${KNOWN_INPUT_DIFFERS_SQL}) end as id, ${mark}, ${BACKEND_PID_COLUMN} from known`;
   if (shape.includes("ordered"))
     return `with inserted as (${insertKeylessSql(shape, wakeMode, `(select) as one where ${IS_STILL_OPEN_SQL}`)})
-      select (select id from inserted) as id, ${CALL_MARK_COLUMN}, ${BACKEND_PID_COLUMN}`;
+      select (select id from inserted) as id, ${mark}, ${BACKEND_PID_COLUMN}`;
   // A job without keys cannot lose a race, so its insert is never retried.
   return `${insertKeylessSql(shape, wakeMode)}, ${BACKEND_PID_COLUMN}`;
 });

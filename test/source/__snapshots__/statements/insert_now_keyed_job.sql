@@ -78,17 +78,10 @@ else concat_ws(
   )
 ) end as id,
 case
-when $callMark::text is null then (
-  select concat(
-    extract(epoch from transaction_timestamp())::text,
-    ' ',
-    set_config('drizzle_queue.calls', (concat('0', current_setting('drizzle_queue.calls', true))::int + 1)::text, true)
-  )
-)
 when (
   $callMark::text is null
   or split_part($callMark::text, ' ', 1) = extract(epoch from transaction_timestamp())::text
   and split_part($callMark::text, ' ', 2)::int <= concat('0', current_setting('drizzle_queue.calls', true))::int
-) then $callMark::text end as mark,
+) then concat(extract(epoch from transaction_timestamp())::text, ' 0') end as mark,
 pg_catalog.pg_backend_pid()::text as backend
 from known
