@@ -10,7 +10,7 @@ const queue = createQueue({
     pay: defineJob({
       payload: z.string(),
       idempotencyKey: (key) => key,
-      maxAttempts: 1,
+      retryIf: () => false,
       whenFailed: "undo",
     }),
     undo: defineJob({ payload: failedJob(z.string()) }),
@@ -47,8 +47,8 @@ const fixSequence = (table: Table) =>
   fixture.rows(`select setval('${table}_id_seq', max(id)) from ${table}`);
 
 /** Starts a worker on one job while the id sequence of `table` lags behind its rows. */
-async function startWithStaleSequence(table: Table, pay: PayHandler) {
-  const { id } = await queue.enqueueNow(fixture.db, "pay", "a");
+async function startWithStaleSequence(table: Table, pay: PayHandler, maxAttempts?: number) {
+  const { id } = await queue.enqueueNow(fixture.db, "pay", "a", { maxAttempts });
   await makeSequenceStale(table);
   const undo = vi.fn<() => void>();
   const worker = createWorker({
@@ -101,6 +101,13 @@ test.for([
     });
   },
 );
+
+test("a stopping worker does not release such a job if it has a single attempt", async () => {
+  await using run = await startWithStaleSequence("queue_processed_keys", () => {}, 1);
+  await nextStatementError("settle");
+  await run[Symbol.asyncDispose]();
+  expect(await fixture.job(run.id)).toMatchObject({ status: "running", attempts: 1 });
+});
 
 test("a step runs only once even if an out-of-sync id sequence delays saving its result", async () => {
   const call = vi.fn<() => void>();

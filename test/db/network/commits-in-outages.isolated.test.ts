@@ -210,7 +210,14 @@ describe.for(DRIVERS)("commits during an outage on $driver", ({ driver, open }) 
 
   test("an outage that outlasts the lease does not consume an attempt", async () => {
     const run = await startScenario(open, "commit", { times: { lease: { seconds: 2 } } });
-    await run.spy.next("lease.lost");
+    // The lease expires, and the wait for a connection ends, at about the same time.
+    await waitUntil("the worker has given the job up", () =>
+      run.spy.all().some(({ type }) => type === "lease.lost" || type === "pool.unavailable"),
+    );
+    await waitUntil(
+      "the lease has expired",
+      async () => (await fixture.rows("select from queue_jobs where lease_until < now()")).length,
+    );
     run.endOutage();
     expect(await run.waitForFinish()).toEqual(DONE);
   });
