@@ -120,7 +120,8 @@ export function createConnection(options: ConnectionOptions): Connection {
     current = undefined;
     poolerDetector?.reset();
     if (isClosed || options.isInIdleMode?.() === true) return;
-    options.onConnectionError?.(error);
+    // A pooler that is merely busy also delays or closes its clients.
+    if (pooled === undefined) options.onConnectionError?.(error);
     if (lostAtMs !== undefined) return;
     lostAtMs = monotonicMs();
     emit?.({ type: "connection.lost", role, error: eventError(error) });

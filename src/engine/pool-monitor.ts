@@ -35,7 +35,7 @@ export interface PoolMonitor {
   /**
    * Steps aside if the pool cannot begin a transaction now. For signs that prove nothing: a handler
    * that was refused a connection may have been querying another database. A probe that only
-   * times out confirms nothing about `jobs`.
+   * times out confirms nothing.
    */
   readonly check: (jobs: readonly LeasedJob[]) => Promise<void>;
 }
@@ -66,14 +66,14 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
   const releasesByJob = new Map<number, number>();
   let lastBeginMs = -Infinity;
   let lastError: { readonly error?: unknown; readonly atMs: number } = { atMs: -Infinity };
-  let isPaused = false;
+  let pausedAtMs: number | undefined;
   let unavailableSinceMs: number | undefined;
   let probing: Promise<void> | undefined;
 
   const resume = (): void => {
-    if (!isPaused || options.tasks.isStopping()) return;
+    if (pausedAtMs === undefined || options.tasks.isStopping()) return;
     const sinceMs = unavailableSinceMs;
-    isPaused = false;
+    pausedAtMs = undefined;
     unavailableSinceMs = undefined;
     if (sinceMs !== undefined)
       emit?.({ type: "pool.available", workerId, afterMs: Math.round(monotonicMs() - sinceMs) });
@@ -82,7 +82,7 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
 
   const onBegin = (): void => {
     lastBeginMs = monotonicMs();
-    if (isPaused) options.inContext(resume);
+    if (pausedAtMs !== undefined) options.inContext(resume);
   };
 
   /** Runs an empty transaction, and rejects on an outage. A wrapper may throw for lack of a tenant. */
@@ -102,12 +102,14 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
   const recovery = options.tasks.add({
     name: "begin",
     async run() {
-      if (!isPaused) return Infinity;
+      if (pausedAtMs === undefined) return Infinity;
       forgetRefusedLogin(getClient(db));
       await probe().then(resume, (error: unknown) => {
         if (unavailableSinceMs !== undefined) throw error;
+        const pausedMs = monotonicMs() - (pausedAtMs ?? Infinity);
+        if (pausedMs >= MAX_SILENT_LEASES * options.shortestLeaseMs) stepAside([], error);
       });
-      return isPaused ? timing.checkEveryMs : Infinity;
+      return pausedAtMs === undefined ? Infinity : timing.checkEveryMs;
     },
   });
 
@@ -123,14 +125,14 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
   const stepAside: PoolMonitor["stepAside"] = (jobs, error) => {
     for (const leased of jobs) release(leased, error);
     if (unavailableSinceMs !== undefined || options.tasks.isStopping()) return;
-    isPaused = true;
+    pausedAtMs ??= monotonicMs();
     unavailableSinceMs = monotonicMs();
     emit?.({ type: "pool.unavailable", workerId, error: eventError(error) });
     recovery.request();
   };
 
   return {
-    isAvailable: () => !isPaused,
+    isAvailable: () => pausedAtMs === undefined,
     isBroken: () => unavailableSinceMs !== undefined,
     onBegin,
     onConnectionError: (error) => void (lastError = { error, atMs: monotonicMs() }),
@@ -141,8 +143,8 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
       return new Error(`No transaction could begin within ${limitMs} ms. ${NO_BEGIN_ADVICE}`);
     },
     pauseClaims(waitedMs) {
-      if (isPaused) return;
-      isPaused = true;
+      if (pausedAtMs !== undefined) return;
+      pausedAtMs = monotonicMs();
       emit?.({
         type: "pool.busy",
         workerId,
@@ -154,7 +156,7 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
     stepAside,
     check: (jobs) =>
       probe().catch((error: unknown) => {
-        if (!isCheckoutTimeout(error) || jobs.length === 0) stepAside(jobs, error);
+        if (!isCheckoutTimeout(error)) stepAside(jobs, error);
       }),
   };
 }

@@ -47,7 +47,7 @@ describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
     ["53300", (role: string) => `alter role ${role} connection limit 0`],
     ["28000", (role: string) => `alter role ${role} nologin`],
     ["42501", (_: string, name: string) => `revoke connect on database ${name} from public`],
-  ] as const)("steps aside after %s, even if jobs time out first", async ([code, fault]) => {
+  ] as const)("stops claiming after %s, even if jobs time out first", async ([code, fault]) => {
     const app = await openApp({ timeout: { milliseconds: 300 } });
     const { spy } = await app.startWorker(open(app.url));
     await app.fixture.rows(fault(app.role, app.fixture.name));
@@ -58,8 +58,8 @@ describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
       driver === "drizzle-orm/postgres"
         ? code !== "28000"
         : code === "53300" && driver === "postgres.js" && !IS_POSTGRES_JS_3;
-    const error = waits ? { name: "DeadlineError" } : { code };
-    expect(await spy.next("pool.unavailable")).toMatchObject({ error });
+    const event = await spy.next(waits ? "pool.busy" : "pool.unavailable");
+    expect(event).toMatchObject(waits ? {} : { error: { code } });
   });
 });
 

@@ -367,7 +367,6 @@ export function reportErrorAfterCommit(
  * @throws {AttemptError} `RESULT_INVALID` if validation fails.
  */
 export function serializeResult(leased: LeasedJob, result: unknown, limit: number): string | null {
-  if (isSnoozeOrFail(result)) throw result;
   try {
     return parseResult(leased.job.name, leased.definition, result, limit);
   } catch (error) {

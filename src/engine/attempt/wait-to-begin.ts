@@ -68,8 +68,11 @@ export async function tryUntilOverdue<Result extends object>(
     await sleep(delayMs);
   } while (keepWaiting());
   for (const job of leased.jobs) job.recordHandlerState("finished");
-  // A job whose timeout is shorter than ten leases never waits long enough to tell.
-  if (leased.abortReason?.code === "ATTEMPT_TIMED_OUT") void pool.check([]);
+  // A job whose timeout is shorter than its lease never waits long enough to tell.
+  if (leased.abortReason?.code === "ATTEMPT_TIMED_OUT") {
+    pool.pauseClaims(waitedMs());
+    void pool.check([]);
+  }
   return { status: "none", error: leased.abortReason ?? fault };
 }
 

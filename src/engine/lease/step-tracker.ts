@@ -15,7 +15,7 @@ export class StepTracker {
   #stepsInFlight = 0;
   #errorLocator: StepErrorLocator | undefined;
 
-  /** True once the handler has taken a step in this run. */
+  /** True once the handler has taken a step in this run, or is known to have in an earlier one. */
   get isDurable(): boolean {
     return this.#hasUsedSteps;
   }

@@ -101,6 +101,16 @@ export class JobStepStore {
     return this.#loading;
   }
 
+  /** Marks the run as durable if the job has stored steps. `load` reports any lasting error. */
+  async detectEarlierSteps(): Promise<void> {
+    const attempt = this.#leased.job;
+    const steps = await this.#mutex(() => this.#deps.statements.load({ attempt })).catch(
+      () => undefined,
+    );
+    if (steps && steps.ended.length + steps.waits.length > 0)
+      this.#leased.ensureStepTracker().markStepsUsed();
+  }
+
   ended(id: string): FinishedStep | undefined {
     return this.#finishedSteps.get(id);
   }
@@ -317,7 +327,9 @@ export class JobStepStore {
   async #load(): Promise<void> {
     this.#leased.ensureStepTracker().markStepsUsed();
     const { statements } = this.#deps;
-    const steps = await this.#send(statements.load, { attempt: this.#leased.job });
+    const steps = await this.#mutex(() =>
+      this.#send(statements.load, { attempt: this.#leased.job }),
+    );
     if (steps === undefined) throw this.#leaseLostError();
     const { ended, waits, restartId, firstStepAgeMs = 0 } = steps;
     this.#leased.backdateStart(firstStepAgeMs);

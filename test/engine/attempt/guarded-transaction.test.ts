@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from "vitest";
-import { DeadlineError, sleep } from "../../../src/base/time.js";
+import { createWakeableTimer, DeadlineError, sleep } from "../../../src/base/time.js";
 import type { TransactionEnd } from "../../../src/db/drivers/transact.js";
 import type { Executor, PgDatabase, PgTransaction, Row } from "../../../src/db/executor.js";
 import type { WriteTransactionConnection } from "../../../src/db/write-transaction.js";
@@ -8,6 +8,7 @@ import {
   createGuardedTransaction,
   type GuardedWork,
 } from "../../../src/engine/attempt/guarded-transaction.js";
+import { BackgroundTasks } from "../../../src/engine/background-tasks.js";
 import { attemptError, type LeasedJob } from "../../../src/engine/lease/leased-job.js";
 import type { RunOutput } from "../../../src/engine/lease/run-output.js";
 import { createPoolMonitor } from "../../../src/engine/pool-monitor.js";
@@ -195,6 +196,21 @@ describe("a long wait for a connection", () => {
     expect(pool.findFault(performance.now(), LEASE_MS)).toBe(outage);
     await passLeases(0.2);
     expect(pool.findFault(performance.now(), LEASE_MS)).toBeUndefined();
+  });
+
+  test("makes the worker unready after ten leases, even if its job has timed out", async () => {
+    useFakeClock();
+    const tasks = new BackgroundTasks({ createWakeableTimer, onError() {} });
+    const transact = () => new Promise<never>(() => {});
+    const options = { tasks, transact, shortestLeaseMs: LEASE_MS, onAvailable() {} };
+    const pool = createPoolMonitor({ ...createTestContext(), db: {} as PgDatabase, ...options });
+    tasks.start();
+    pool.pauseClaims(1);
+    void pool.check([]);
+    await passLeases(9);
+    expect(pool.isBroken()).toBe(false);
+    await passLeases(2);
+    expect(pool.isBroken()).toBe(true);
   });
 
   test("moves on from a dead connection while other transactions begin", async () => {

@@ -1,9 +1,11 @@
+import { once } from "node:events";
 import { createQueue, defineJob, FailJob, SnoozeJob } from "drizzle-queue";
 import { runHandler } from "drizzle-queue/testing";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../../support/fixture.js";
+import { waitUntil } from "../../support/wait-until.js";
 
 const job = defineJob({ payload: z.void() });
 
@@ -22,7 +24,7 @@ test.for([
     stepCommit: job,
     batch: job,
     member: job,
-    batchCommit: job,
+    batchCommit: defineJob({ payload: z.void(), retryIf: () => false }),
   };
   const queue = createQueue({ jobs });
   await using worker = createWorker({
@@ -42,7 +44,12 @@ test.for([
   await worker.start();
   for (const name of Object.keys(jobs)) {
     await queue.enqueueNow(fixture.db, name as "plain", undefined);
-    expect(await fixture.spy.next(type)).toMatchObject({ jobName: name });
+    // A commit cannot complete only some of its jobs.
+    const [end, fields] =
+      name === "batchCommit"
+        ? (["job.failed", { error: { code: "INVALID_OPTION" } }] as const)
+        : [type, {}];
+    expect(await fixture.spy.next(end)).toMatchObject({ jobName: name, ...fields });
   }
 });
 
@@ -64,4 +71,32 @@ test.for<["WORKER_STOPPING" | "LEASE_LOST", "several" | "single", object]>([
   expect(await runHandler({ queue, name, payload: undefined, abort, handlers })).toMatchObject(
     expected,
   );
+});
+
+test.for([
+  ["a function that has slept", "job.released"],
+  ["a plain job that has snoozed", "job.failed"],
+] as const)("with one attempt and before any step, %s ends with %s", async ([, type]) => {
+  const fixture = await openFixture();
+  onTestFinished(() => fixture.close());
+  let starts = 0;
+  await using worker = createWorker({
+    queue,
+    db: fixture.db,
+    only: ["single"],
+    instrumentation: fixture.spy.listener,
+    handlers: {
+      async single({ step, signal }) {
+        starts += 1;
+        if (starts === 2) return void (await once(signal, "abort"));
+        if (type === "job.released") await step.sleep("nap", { milliseconds: 1 });
+        throw new SnoozeJob({ delay: { seconds: 0 } });
+      },
+    },
+  });
+  await queue.enqueueNow(fixture.db, "single", undefined);
+  await worker.start();
+  await waitUntil("the second start", () => starts === 2);
+  await worker.stop({ gracePeriod: { seconds: 0 } });
+  expect(fixture.spy.all(type).at(-1)).toMatchObject({ leaseVersion: 2 });
 });
