@@ -210,6 +210,20 @@ describe("user schedules", () => {
     expect(await enqueuedJobs(fixture)).toHaveLength(2);
   });
 
+  test('overlap: "skip" skips every occurrence until the last job has finished', async () => {
+    const runOccurrence = async (): Promise<number> => {
+      await fixture.rows(BACKDATE_SQL);
+      await runDue();
+      return (await enqueuedJobs(fixture)).length;
+    };
+    await storeSchedule(fixture, "ada", { overlap: "skip" });
+    for (let count = 0; count < 3; count += 1) expect(await runOccurrence()).toBe(1);
+    await fixture.rows(
+      "update queue_jobs set status = 'done', outcome = 'done', finished_at = now()",
+    );
+    expect(await runOccurrence()).toBe(2);
+  });
+
   test("scheduled jobs get the options and keys of their job definition", async () => {
     const payload = z.string().transform((text) => ({ user: `${text}!` }));
     const other = createQueue({
