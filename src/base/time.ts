@@ -216,6 +216,8 @@ export function createServerClock() {
  * shorten them, so read them at the point of use and not at module load.
  */
 export const timing = {
+  /** How long a strict commit waits for the worker's connection before it does without. */
+  secondConnectionMs: 200,
   /**
    * The timeout for connecting and for a statement's response. It is generous because a healthy
    * statement may wait for locks or skip many dead index entries.

@@ -49,8 +49,8 @@ export type WriteTransactionRunner = (
  * How many sessions to try, with exponential backoff. After a failover, the host name may resolve
  * to the old server for a few seconds.
  */
-const MAX_BEGIN_ATTEMPTS = 7;
-const BASE_BACKOFF_MS = 50;
+const MAX_BEGIN_ATTEMPTS = 8;
+const BASE_BACKOFF_MS = 25;
 
 /** Terminates the current session if it is on a standby, so that the pool replaces it. */
 const TERMINATE_IF_STANDBY = serverStatement(
@@ -148,8 +148,9 @@ export function createWriteTransactionRunner(
         const info = parseTransactionInfo(connection.beginRow);
         staleReason = undefined;
         if (info.transactionId === null) {
-          if (!(await isSessionStale())) throw new ReadOnlyError("The server is read-only.");
           staleReason = "standby";
+          // Roll back before asking the server, since a pooler may have no other backend.
+          if (tries === 1) throw new ReadOnlyError("The server is read-only.");
           await drizzleExecutor(tx, false).run(TERMINATE_IF_STANDBY());
           staleReason = "setting";
           throw new ReadOnlyError("The session is read-only, though the server is not.");
@@ -160,7 +161,8 @@ export function createWriteTransactionRunner(
         return await transact(db, opening, run);
       } catch (error) {
         if (staleReason === undefined || tries === MAX_BEGIN_ATTEMPTS) throw error;
-        if (tries > 1) await sleep(withJitter(BASE_BACKOFF_MS * 2 ** tries));
+        if (!(await isSessionStale())) throw error;
+        if (tries > 2) await sleep(withJitter(BASE_BACKOFF_MS * 2 ** tries));
       }
     }
   };

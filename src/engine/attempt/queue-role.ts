@@ -48,17 +48,8 @@ export function withQueueRole(
   };
 }
 
-/**
- * Reads the `role` setting of a worker's connection once, when it is first needed. A connection that
- * is shared with the app could not answer during a transaction, so it is asked at once.
- */
-export function createQueueRoleReader(
-  connection: Executor,
-  isShared: boolean,
-): () => Promise<string> {
+/** Reads the `role` setting of a worker's connection, and remembers it. */
+export function createQueueRoleReader(connection: Executor): () => Promise<string> {
   let role: string | undefined;
-  const read = async (): Promise<string> =>
-    (role ??= String((await connection.run(GET_ROLE))[0]?.["role"]));
-  if (isShared) read().catch(() => undefined);
-  return read;
+  return async () => (role ??= String((await connection.run(GET_ROLE))[0]?.["role"]));
 }

@@ -4,8 +4,12 @@
  *
  * Invariant: the app's callback starts only once the transaction has locked its jobs' rows. No
  * worker recovers a locked job, so the lock stands in for the renewals that it blocks.
+ *
+ * Behind a pooler, these transactions may hold every backend. So they wait only briefly for the
+ * worker's connection, and can finish without it.
  */
-import type { Executor } from "../../db/executor.js";
+import { awaitAtMost, timing } from "../../base/time.js";
+import type { Executor, Row, Statement } from "../../db/executor.js";
 import { type IsolationLevel, isStrictLevel } from "../../db/isolation-level.js";
 import { isSerializationFailure } from "../../db/sql-errors.js";
 import { pgTextArray, serverStatement, statement } from "../../db/statement.js";
@@ -93,29 +97,38 @@ async function runLocked<T>(
     );
     if (due.length > 0) await renewLeases(executor, tables, due.map(toLeaseToRenew));
   };
-  let hasLocked = false;
+  const reportRenewal = (error: unknown): void => reportError("renew", error);
+  if (work.beforeGuard !== undefined) {
+    // For `readLatest`: a renewal erases the trace of our earlier locks, such as that of a flush.
+    // `transact` returns the flush's error.
+    await lease.output?.flush().catch(() => undefined);
+    await renewLeases(workerConnection, tables, jobs.map(toLeaseToRenew)).catch(reportRenewal);
+  }
+  const lockRows = await prepareLock(options, jobs, work.isolationLevel);
+  let locked: readonly Row[] | undefined;
   const lockingWork: GuardedWork<T> = {
     ...work,
     async effect(tx, executor, callOnce) {
-      const lockedIds = await lockRows(options, executor, jobs);
-      hasLocked = true;
-      return work.effect(tx, executor, callOnce, lockedIds);
+      locked = await lockRows(executor);
+      return work.effect(tx, executor, callOnce, new Set(locked.map(({ id }) => Number(id))));
     },
     async beforeGuard(executor) {
       await executor.run(AVOID_TABLE_SCANS());
+      await work.beforeGuard?.(executor, (query) =>
+        readLatest(options, executor, locked?.[0], query),
+      );
       await catchUp(executor);
-      await work.beforeGuard?.(executor, workerConnection);
     },
   };
   for (const leased of jobs) leased.recordStrictCommit(true);
   try {
     for (let tries = 1; ; tries += 1) {
       const end = await transact(lease, lockingWork);
-      if (end.status !== "none" || hasLocked || tries === MAX_LOCK_TRIES) return end;
+      if (end.status !== "none" || locked || tries === MAX_LOCK_TRIES) return end;
       if (!isSerializationFailure(end.error)) return end;
     }
   } finally {
-    await catchUp(workerConnection).catch((error: unknown) => reportError("renew", error));
+    await catchUp(workerConnection).catch(reportRenewal);
     for (const leased of jobs) leased.recordStrictCommit(false);
   }
 }
@@ -143,48 +156,81 @@ const LOCK_ROWS = statement(
   "lock_jobs",
   `
   with locked as materialized (
-    select id from {jobs}
+    -- xmax is read before the lock is taken, and names the previous locker.
+    select id, xmax = '0'::xid or xmax = xmin as untouched from {jobs}
     -- "is true" and "+ 0" keep the planner from using an index.
     where ctid = any($locations::text::tid[]) and (id = any($job_ids::text::bigint[]) and ${IS_OWN_JOB}) is true
     order by id + 0 for no key update
   )
-  select id::text as id, set_config('enable_seqscan', $scans::text, true) as scans, set_config('jit', $jit::text, true) as jit
+  select id::text as id, untouched, set_config('enable_seqscan', $scans::text, true) as scans, set_config('jit', $jit::text, true) as jit
   from locked`,
 );
 
 /**
- * Locks the jobs that still belong to their attempts, and returns their ids.
+ * Returns a function that locks the jobs that still belong to their attempts.
  *
- * The worker's connection looks them up. Under SERIALIZABLE, reading the primary key would take a
- * predicate lock on a whole index page, to which the commits of all neighbouring jobs write.
+ * Under SERIALIZABLE, reading the primary key takes a predicate lock on a whole index page, to which
+ * the commits of all neighbouring jobs write. So the worker's connection locates the rows before
+ * BEGIN, and again if a renewal has moved them. The transaction does so only as a last resort.
  */
-async function lockRows(
+async function prepareLock(
   { tables, workerConnection }: LockOptions,
-  executor: Executor,
   jobs: readonly LeasedJob[],
-): Promise<ReadonlySet<number>> {
+  level: IsolationLevel | undefined,
+): Promise<(executor: Executor) => Promise<readonly Row[]>> {
   const fence = batchFenceValues(
     "job",
     jobs.map(({ job }) => job),
   );
-  const [settings] = await executor.run(AVOID_TABLE_SCANS());
-  const found = await workerConnection.run(LOCATE_ROWS(tables, fence));
-  if (found.length === 0)
-    throw attemptError(
-      jobs[0] as LeasedJob,
-      "LEASE_LOST",
-      "another attempt may own the job now; this commit wrote nothing.",
-    );
-  const locked = await executor.run(
-    LOCK_ROWS(tables, {
-      ...fence,
-      locations: pgTextArray(found.map(({ location }) => String(location))),
-      scans: String(settings?.["scans"]),
-      jit: String(settings?.["jit"]),
-    }),
-  );
-  if (locked.length === found.length) return new Set(locked.map(({ id }) => Number(id)));
-  throw Object.assign(new Error("The job's row changed after the transaction's snapshot."), {
-    code: "40001",
-  });
+  const locate = LOCATE_ROWS(tables, fence);
+  const early = level === "serializable" ? await tryRun(workerConnection, locate) : undefined;
+  return async (executor) => {
+    let settings: Row | undefined;
+    const outside = early ? [() => early, () => askBriefly(workerConnection, locate)] : [];
+    for (const find of [...outside, () => executor.run(locate)]) {
+      const [previous] = await executor.run(AVOID_TABLE_SCANS());
+      settings ??= previous;
+      const found = await find();
+      if (!found?.length) continue;
+      const locked = await executor.run(
+        LOCK_ROWS(tables, {
+          ...fence,
+          locations: pgTextArray(found.map(({ location }) => String(location))),
+          scans: String(settings?.["scans"]),
+          jit: String(settings?.["jit"]),
+        }),
+      );
+      if (locked.length === found.length) return locked;
+    }
+    const reason = "another attempt may own the job now; this commit wrote nothing.";
+    throw attemptError(jobs[0] as LeasedJob, "LEASE_LOST", reason);
+  };
 }
+
+/** A second locker turns xmax into a multixact id, which remains after that locker has ended. */
+const IS_ONLY_LOCKER = statement(
+  "is_only_locker",
+  "select id from {jobs} where id = $id::bigint and xmax = pg_current_xact_id()::xid",
+);
+
+/** The snapshot is as good as a new one if no other transaction has locked the job's row. */
+async function readLatest(
+  { tables, workerConnection }: LockOptions,
+  executor: Executor,
+  locked: Row | undefined,
+  query: Statement,
+): Promise<Answer> {
+  const latest = await askBriefly(workerConnection, query);
+  if (latest !== undefined || locked?.["untouched"] !== true) return latest;
+  const own = await executor.run(IS_ONLY_LOCKER(tables, { id: Number(locked["id"]) }));
+  return own.length > 0 ? executor.run(query) : undefined;
+}
+
+type Answer = readonly Row[] | undefined;
+
+/** The worker's loops report the errors of their connection. */
+const tryRun = (connection: Executor, query: Statement): Promise<Answer> =>
+  connection.run(query).catch(() => undefined);
+
+const askBriefly = (connection: Executor, query: Statement): Promise<Answer> =>
+  awaitAtMost(timing.secondConnectionMs, tryRun(connection, query));

@@ -5,7 +5,7 @@
  * the same name is waiting behind it. This is computed rather than stored, because an enqueue that
  * updated a running job's row would block its lease renewal.
  */
-import type { Executor } from "../../db/executor.js";
+import type { Executor, Statement } from "../../db/executor.js";
 import { pgTextArray, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { ClaimedJob } from "../../engine/claim/result.js";
@@ -129,16 +129,12 @@ const HAS_NEWER_JOB = statement(
   `${jobsToCancelSql("(select $queue::text as queue, $key::text as key)")} and head.id = $id::bigint`,
 );
 
-/** Whether a job with the same name and ordering key is waiting behind this one. Takes no locks. */
-export async function hasNewerJob(
-  executor: Executor,
+/** Returns a row if a job with the same name and ordering key waits behind this one. Takes no locks. */
+export const newerJobQuery = (
   tables: TableNames,
   names: CancelsRunningNames,
   { id, queue, orderingKey: key }: ClaimedJob,
-): Promise<boolean> {
-  const values = { id, queue, key, cancelling: JSON.stringify(names) };
-  return (await executor.run(HAS_NEWER_JOB(tables, values))).length > 0;
-}
+): Statement => HAS_NEWER_JOB(tables, { id, queue, key, cancelling: JSON.stringify(names) });
 
 /**
  * Adds a check to the worker's query for pending work: does `cancelsRunning` still have a job to

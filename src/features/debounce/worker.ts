@@ -23,7 +23,7 @@ import type { KeyRange, OrderingKey } from "../../row/heads.js";
 import {
   type CancelsRunningNames,
   cancelOutdated,
-  hasNewerJob,
+  newerJobQuery,
   tryLockJob,
 } from "./outdated-sql.js";
 
@@ -80,12 +80,6 @@ export function debounceWorker(
     orderingKey !== null && Object.hasOwn(names, name) ? [{ queue, key: orderingKey }] : [];
   const isCancellable = ({ job }: LeasedJob): boolean => cancellableKeys(job).length > 0;
 
-  const cancelIfOutdated = async (executor: Executor, leased: LeasedJob): Promise<boolean> => {
-    const found = await hasNewerJob(executor, tables, names, leased.job);
-    if (found) cancel(leased);
-    return found;
-  };
-
   const lockWithRetries = async (executor: Executor, { job }: LeasedJob): Promise<boolean> => {
     for (let tried = 1; !(await tryLockJob(executor, tables, job)); tried += 1) {
       if (tried === MAX_LOCK_TRIES) return false;
@@ -100,7 +94,9 @@ export function debounceWorker(
       await sleep(LOCK_POLL_INTERVAL_MS);
       try {
         const isFree = await tryLockJob(connectionFor("short"), tables, leased.job);
-        if ((await cancelIfOutdated(connectionFor("short"), leased)) || isFree) return;
+        const newer = await connectionFor("short").run(newerJobQuery(tables, names, leased.job));
+        if (newer.length > 0) return cancel(leased);
+        if (isFree) return;
       } catch (error) {
         reportError("wait for an enqueue", error, LOCK_POLL_INTERVAL_MS);
       }
@@ -110,18 +106,22 @@ export function debounceWorker(
   /**
    * Runs the handler's transaction, unless another enqueue has replaced the job.
    *
-   * If that enqueue is uncommitted, this rolls back, waits for it and tries again. Waiting inside
-   * the transaction could deadlock, since the enqueuer may need a row that the handler has written.
+   * If that enqueue is uncommitted or cannot be seen, this rolls back, waits for it and tries again.
+   * Waiting inside could deadlock, since the enqueuer may need a row that the handler has written.
    */
   async function commit<T>(leased: LeasedJob, work: GuardedWork<T>): Promise<TransactionResult<T>> {
     let mustWait = false;
     const result = await transact(leased, {
       ...work,
-      async beforeGuard(executor, outside = executor) {
-        mustWait = !(await lockWithRetries(executor, leased));
-        if (mustWait) throw new Error("A newer enqueue has not committed yet.");
+      async beforeGuard(executor, readLatest = (query) => executor.run(query)) {
+        const isLocked = await lockWithRetries(executor, leased);
         // Use a separate statement, so that its snapshot is taken after the lock is acquired.
-        if (await cancelIfOutdated(outside, leased)) throw leased.abortReason as Error;
+        const newer = isLocked && (await readLatest(newerJobQuery(tables, names, leased.job)));
+        mustWait = !newer;
+        if (!newer) throw new Error("A newer enqueue has not committed yet.");
+        if (newer.length === 0) return;
+        cancel(leased);
+        throw leased.abortReason as Error;
       },
     });
     if (!mustWait) return result;

@@ -13,6 +13,7 @@ import { drizzleExecutor } from "../../../src/db/executor.js";
 import { OCCUPIES_SLOT_SQL } from "../../../src/features/limits/queue-row-sql.js";
 import { createGate, openFixture } from "../../support/fixture.js";
 import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
+import { NEVER_MS, setTiming } from "../../support/timing.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 const fixture = await openFixture();
@@ -74,6 +75,51 @@ test("unrelated commits overlap without conflicts, under the app's planner setti
       expect((await tx.execute("show enable_seqscan")).rows).toEqual([{ enable_seqscan: "on" }]);
     }, STRICT).finally(() => turns[nth + 1]?.open());
   });
+  expect(fixture.spy.all("attempt.errored")).toEqual([]);
+});
+
+test("a commit whose row moved while it waited for a connection takes no predicate lock on an index", async () => {
+  const wrapped = drizzle({ client: pool });
+  wrapped.transaction = async (run, config) => {
+    await fixture.rows("update queue_jobs set lease_until = lease_until");
+    return db.transaction(run, config);
+  };
+  setTiming({ secondConnectionMs: NEVER_MS });
+  const locks =
+    "select locktype from pg_locks where mode = 'SIReadLock' and pid = pg_backend_pid() and virtualtransaction in (select virtualxid from pg_locks where pid = pg_backend_pid())";
+  let taken: unknown;
+  await queue.enqueueNow(db, "work", undefined);
+  await start(
+    ({ commit }) => commit(async (tx) => void (taken = (await tx.execute(locks)).rows), STRICT),
+    queue,
+    wrapped,
+  );
+  await fixture.spy.next("job.done");
+  expect(taken).toEqual([{ locktype: "tuple" }]);
+});
+
+test("a loop around commit retries conflicts without using an attempt", async () => {
+  const allEnqueued = createGate();
+  const other = createQueue({ jobs: { other: defineJob({ payload: z.void() }) } });
+  let calls = 0;
+  await runJobs(5, async ({ job, commit }) => {
+    for (;;) {
+      try {
+        return await commit(async (tx) => {
+          const balance = await readBalance(tx);
+          await other.enqueue(tx, "other", undefined, { idempotencyKey: `${job.id}` });
+          if (++calls === 5) allEnqueued.open();
+          await allEnqueued.opened;
+          await tx.execute(sql`update accounts set balance = ${balance + 1}`);
+        }, STRICT);
+      } catch (error) {
+        const { code, cause } = Object(error);
+        if ((cause?.code ?? code) !== "40001") throw error;
+      }
+    }
+  });
+  expect(calls).toBeGreaterThan(5);
+  expect(await readBalance()).toBe(5);
   expect(fixture.spy.all("attempt.errored")).toEqual([]);
 });
 
@@ -184,21 +230,24 @@ test("a cancel request finds the job busy, and does not fail its transaction", a
   expect(await readBalance()).toBe(1);
 });
 
-test("a job that cancelsRunning replaces after the snapshot does not commit", async () => {
-  const debounce = { key: () => "key", cancelsRunning: true } as const;
-  const own = createQueue({ jobs: { work: defineJob({ payload: z.boolean(), debounce }) } });
-  const handlers = defineHandlers(own, db, {
-    work: ({ payload: isOld, commit }) =>
-      commit(async (tx) => {
-        await addOne(tx);
-        if (isOld) await own.enqueueNow(db, "work", false);
-      }),
-  });
-  const { id } = await own.enqueueNow(db, "work", true);
-  await createWorker({ ...shared(), ...STRICT, queue: own, handlers }).start();
-  await fixture.spy.next("job.done");
-  expect(await fixture.job(id)).toMatchObject({ outcome: "cancelled" });
-});
+test.for(["repeatable read", "serializable"] as const)(
+  "a job that cancelsRunning replaces after its %s snapshot does not commit",
+  async (isolationLevel) => {
+    const debounce = { key: () => "key", cancelsRunning: true } as const;
+    const own = createQueue({ jobs: { work: defineJob({ payload: z.boolean(), debounce }) } });
+    const handlers = defineHandlers(own, db, {
+      work: ({ payload: isOld, commit }) =>
+        commit(async (tx) => {
+          await addOne(tx);
+          if (isOld) await own.enqueueNow(db, "work", false);
+        }),
+    });
+    const { id } = await own.enqueueNow(db, "work", true);
+    await createWorker({ ...shared(), isolationLevel, queue: own, handlers }).start();
+    await fixture.spy.next("job.done");
+    expect(await fixture.job(id)).toMatchObject({ outcome: "cancelled" });
+  },
+);
 
 test("drains and the test kit take a default level, which a commit can override", async () => {
   const levels: unknown[] = [];

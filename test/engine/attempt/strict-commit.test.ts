@@ -39,13 +39,13 @@ function setUp(responses: Responses = {}) {
 const leaseLost = errorWith("wrote nothing", { code: "LEASE_LOST" });
 const conflict = codedError("40001");
 test.for<[string, number, Responses, unknown]>([
-  ["the job was taken", 1, { "worker locate_jobs": [] }, leaseLost],
-  ["its row keeps changing", 20, { "tx lock_jobs": [] }, errorWith("row changed")],
+  ["the job was taken", 0, { "worker locate_jobs": [], "tx locate_jobs": [] }, leaseLost],
+  ["its row keeps changing", 20, { "tx lock_jobs": conflict }, conflict],
   ["the callback has a conflict", 1, {}, conflict],
-])("if %s, the commit fails after %i tries", async ([, tries, responses, error]) => {
+])("if %s, the commit fails after %i tries to lock", async ([, tries, responses, error]) => {
   const { commit, sent } = setUp(responses);
   expect(await commit(() => Promise.reject(conflict))).toEqual({ status: "none", error });
-  expect(sent.filter((key) => key === "worker locate_jobs")).toHaveLength(tries);
+  expect(sent.filter((key) => key === "tx lock_jobs")).toHaveLength(tries);
 });
 
 const renew = (leased: LeasedJob): void => leased.renewLease(leased.leasedAtMs + 1);
