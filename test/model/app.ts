@@ -64,6 +64,10 @@ export const withRequestContext = <T>(ref: string, call: () => T): T =>
 
 export type Order = z.infer<typeof order>;
 
+/** postgres.js returns the rows themselves. */
+export const rowsOf = <Row>(result: { rows: Row[] } | Row[]): Row[] =>
+  Array.isArray(result) ? result : result.rows;
+
 /** The options that every job has. */
 const commonOptions = (hasTags: boolean, hasContext: boolean) => ({
   ...(hasTags && { tags: buildTags }),
@@ -87,13 +91,13 @@ export function createApp(
   release: Release,
   db: NodePgDatabase,
   ledger: Ledger,
-  hasContext: boolean,
+  { hasContext, leaseMs }: { readonly hasContext: boolean; readonly leaseMs?: number | undefined },
 ) {
   const { createQueue, defineJob, defineJobs, failedJob, fixed, keepLatest } = release.queue;
   const { FailJob, JobFailedError } = release.queue;
   /** 0.2.0 has no tags. */
   const hasTags = release !== release020;
-  const tagged = commonOptions(hasTags, hasContext);
+  const tagged = { ...commonOptions(hasTags, hasContext), leaseMs };
   const perTenant = hasContext && { sharedKeys: false };
   const defaults = { ...tagged, maxAttempts: 2, backoff: fixed({ delayMs: SHORT_DELAY_MS }) };
   const payment = { ...defaults, ...paymentSchemas(release), queue: "payments" };
@@ -208,10 +212,11 @@ export function createApp(
   const effect =
     (ref: string, what = "done") =>
     async (tx: Tx) => {
-      const { rows } = await tx.execute(
+      const result = await tx.execute(
         sql`insert into effects values (${ref}, ${what}) returning current_setting('model.tenant', true) as tenant`,
       );
-      checkTenant(ref, rows[0]?.["tenant"]);
+      ledger.effectCalls.push(`${ref}: ${what}`);
+      checkTenant(ref, rowsOf(result)[0]?.["tenant"]);
       return ref;
     };
   /** Skips children with an idempotency key, whose refs do not start with their request's ref. */

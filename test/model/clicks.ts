@@ -1,6 +1,6 @@
 /** Simulates repeated clicks on an app's "Sync now" and "Regenerate" buttons. */
 import { sql } from "drizzle-orm";
-import { type App, withRequestContext } from "./app.js";
+import { type App, rowsOf, withRequestContext } from "./app.js";
 
 interface RefGenerator {
   readonly next: () => { readonly ref: string; readonly turn: number };
@@ -54,6 +54,6 @@ export async function regenerate(app: App, generator: RefGenerator): Promise<voi
   ledger.versions.set(payload.product, payload.version);
   ledger.enqueued.push({ id, name: "answer", ref: payload.ref });
   if (older === undefined || older.id === id) return;
-  const { rows } = await db.execute(sql`select from effects where ref = ${older.ref}`);
+  const rows = rowsOf(await db.execute(sql`select ref from effects where ref = ${older.ref}`));
   ledger.outdated.set(older.ref, { id: older.id, byId: id, effects: rows.length });
 }

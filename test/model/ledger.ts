@@ -35,6 +35,8 @@ export type Invariant =
   | "a job runs as its tenant"
   | "every around hook returns"
   | "a running worker reports isAlive"
+  | "nothing repeats without a cause"
+  | "the app's queries keep moving"
   | "no statement errors";
 
 /** A job that the app has enqueued. `ref` names it in payloads and effects. */
@@ -54,6 +56,8 @@ export class Ledger {
   readonly log: string[] = [];
 
   readonly enqueued: EnqueuedJob[] = [];
+  /** Each effect that a callback wrote, whether or not it committed. */
+  readonly effectCalls: string[] = [];
   /** The refs of jobs whose handlers are set to fail. */
   readonly failingRefs = new Set<string>();
   /** The refs of orders for which an "approved" message was sent. */

@@ -5,6 +5,7 @@ import {
   LONG_DELAY_MS,
   type Order,
   requestContext,
+  rowsOf,
   TENANT_B_RATE,
   withRequestContext,
 } from "./app.js";
@@ -137,9 +138,11 @@ function createWebhookSender(
           queue.send(tx, "announced", ref, value, { idempotencyKey: ref }),
         );
         if (!created) return;
-        const { rows } = await tx.execute<{ id: number; name: string }>(
-          sql`select id::int, name from queue_jobs where payload ->> 'ref' = ${ref} order by id`,
-        );
+        const rows = await tx
+          .execute<{ id: number; name: string }>(
+            sql`select id::int, name from queue_jobs where payload ->> 'ref' = ${ref} order by id`,
+          )
+          .then(rowsOf);
         for (const { id, name } of rows) ledger.enqueued.push({ id, name, ref: `${ref}/${name}` });
         ledger.note(`send ${JSON.stringify(value)} to ${JSON.stringify(rows)}`);
       });

@@ -50,7 +50,7 @@ export async function runScenario({
     await database.pool.query(CREATE_EFFECTS_TABLE_SQL);
     // 0.2.0 has no job contexts, and every third scenario also runs without them.
     const hasContext = release !== release020 && seed % 3 !== 0;
-    const app = createApp(release, drizzle(database.pool), ledger, hasContext);
+    const app = createApp(release, drizzle(database.pool), ledger, { hasContext });
     const hasQueueConcurrency = release !== release020 && seed % 4 < 2;
     const runner = await RUNNERS[runnerName](app, retention, hasQueueConcurrency);
     try {
@@ -125,7 +125,7 @@ async function runRounds(app: App, runner: Runner, retention: Retention, seed: n
 }
 
 /** Clears injected failures and resolves every wait. Returns the jobs that still do not finish. */
-async function finish(
+export async function finish(
   app: App,
   operator: Operator,
   runUntilIdle: () => Promise<readonly UnfinishedJob[]>,
