@@ -99,7 +99,7 @@ test.for(["53300", "53100", "25006"])(
     const app = await openApp();
     const aroundCommit = () => Promise.reject(Object.assign(new Error("Elsewhere."), { code }));
     const { spy } = await app.startWorker(
-      { db: app.fixture.db, async close() {} },
+      { db: app.fixture.db as never, async close() {} },
       { aroundCommit },
     );
     await app.enqueue(["commit"]);
