@@ -6,6 +6,7 @@ import {
   invalidOption,
   resolveRenamedOption,
 } from "../base/options.js";
+import { fingerprint } from "../db/table-names.js";
 import type { JobKey, KeyInput } from "../define/job-definition.js";
 import { parseRequiredKey } from "../enqueue/options.js";
 import { usageError } from "../errors.js";
@@ -168,7 +169,13 @@ const cursorFilterValues = (filter: ValidatedJobFilter): readonly unknown[] => [
   filter.name,
   ...(filter.errorHash === null ? [] : [filter.errorHash]),
   ...(filter.limitKey === null ? [] : [{ limitKey: filter.limitKey }]),
-  ...STATE_FILTER_KEYS.filter((key) => filter[key] !== null).map((key) => [key, filter[key]]),
+  ...STATE_FILTER_KEYS.filter((key) => filter[key] !== null).map((key) => [
+    key,
+    // Cursors end up in links and logs, and a payload may be long or secret.
+    key === "payload" || key === "where"
+      ? fingerprint(String(filter[key])).toString(36)
+      : filter[key],
+  ]),
 ];
 
 /** Serializes a pagination cursor as a string that an app can put in a link. */

@@ -1,9 +1,10 @@
-/** The filters that narrow a job state: `retrying`, `phase` and a time range. */
+/** The filters that narrow a job state: `retrying`, `phase`, time ranges and the payload. */
 import { checkBoolean, invalidOption } from "../base/options.js";
 import { usageError } from "../errors.js";
 import { IS_PAYLOAD_INVALID_SQL } from "../features/unreadable/sql.js";
 import { displayStateSql, hasStatus, isBlocked, isRetrying, listedAtSql } from "../row/states.js";
 import type { JobState } from "../row/types.js";
+import { parsePayloadConditions, serializePartialPayload } from "./payload-filters.js";
 
 /** A part of the queued or running jobs, as in `JobCounts`, which calls `leased` jobs `running`. */
 export type JobPhase = "due" | "scheduled" | "blocked" | "unreadable" | "leased" | "lost";
@@ -38,14 +39,46 @@ export interface StateFilters extends TimeRange {
   readonly retrying?: boolean | undefined;
   /** Only the queued or running jobs behind this figure of `countJobs`. @default all */
   readonly phase?: JobPhase | undefined;
+  /** Only jobs that were enqueued at this time or later. @default no lower bound */
+  readonly enqueuedSince?: Date | undefined;
+  /** Only jobs that were enqueued before this time. @default no upper bound */
+  readonly enqueuedUntil?: Date | undefined;
+  /**
+   * Only jobs whose stored payload contains this JSON, such as `{ customer: { id: 42 } }`. Types
+   * must match, and an array matches any array that has its elements. An undefined field or an
+   * empty object or array is rejected, because it would accidentally match every job.
+   * @default any payload
+   */
+  readonly payload?: unknown;
+  /**
+   * Filters by payload as operators type it: `customer.id=42 plan=pro`. All conditions must hold.
+   * `42` finds the number and the string, and `"42"` only the string.
+   * @default any payload
+   */
+  readonly where?: string | undefined;
 }
 
-export const STATE_FILTER_KEYS = ["retrying", "phase", "since", "until"] as const;
+/** The filters that no index serves, so that each job has to be read. */
+const SEARCH_FILTER_KEYS = ["enqueuedSince", "enqueuedUntil", "payload", "where"] as const;
+type SearchFilterKey = (typeof SEARCH_FILTER_KEYS)[number];
+
+export const hasSearchFilter = (filter: Partial<Record<SearchFilterKey, unknown>>): boolean =>
+  SEARCH_FILTER_KEYS.some((key) => filter[key] != null);
+
+export const STATE_FILTER_KEYS = [
+  "retrying",
+  "phase",
+  "since",
+  "until",
+  ...SEARCH_FILTER_KEYS,
+] as const;
 
 /** ISO 8601 timestamps. Null if the range is open at that end. */
 export type ValidTimeRange = Readonly<Record<keyof TimeRange, string | null>>;
 
-export interface ValidStateFilters extends ValidTimeRange {
+export interface ValidStateFilters
+  extends ValidTimeRange,
+    Readonly<Record<SearchFilterKey, string | null>> {
   readonly retrying: boolean | null;
   readonly phase: JobPhase | null;
 }
@@ -60,7 +93,7 @@ export function parseStateFilters(
   filters: StateFilters,
   states: readonly string[],
 ): ValidStateFilters {
-  const { retrying, phase } = filters;
+  const { retrying, phase, payload, where } = filters;
   const requireStatus = (filter: string, status: JobState | undefined): void => {
     if (status !== undefined && !states.includes(status))
       throw usageError(`${caller}: status must be "${status}" when filtering by ${filter}.`);
@@ -74,15 +107,29 @@ export function parseStateFilters(
     );
   requireStatus("retrying", getImpliedStatus(retrying));
   requireStatus(`the phase "${phase}"`, getImpliedStatus(false, phase));
-  return { retrying: retrying ?? null, phase: phase ?? null, ...parseTimeRange(caller, filters) };
+  const enqueued = parseTimeRange(caller, filters, "enqueuedSince", "enqueuedUntil");
+  return {
+    retrying: retrying ?? null,
+    phase: phase ?? null,
+    ...parseTimeRange(caller, filters),
+    enqueuedSince: enqueued.since,
+    enqueuedUntil: enqueued.until,
+    payload: payload === undefined ? null : serializePartialPayload(`${caller}: payload`, payload),
+    where: where === undefined ? null : parsePayloadConditions(`${caller}: where`, where),
+  };
 }
 
 /** @throws {QueueError} `INVALID_OPTION` if a bound is not a date, or the range is empty. */
-export function parseTimeRange(caller: string, range: TimeRange): ValidTimeRange {
-  const since = parseBound(`${caller}: since`, range.since);
-  const until = parseBound(`${caller}: until`, range.until);
+export function parseTimeRange(
+  caller: string,
+  range: StateFilters,
+  start: "since" | "enqueuedSince" = "since",
+  end: "until" | "enqueuedUntil" = "until",
+): ValidTimeRange {
+  const since = parseBound(`${caller}: ${start}`, range[start]);
+  const until = parseBound(`${caller}: ${end}`, range[end]);
   if (since !== null && until !== null && since >= until)
-    throw usageError(`${caller}: since must be earlier than until, got ${since} and ${until}.`);
+    throw usageError(`${caller}: ${start} must be earlier than ${end}, got ${since} and ${until}.`);
   return { since, until };
 }
 
@@ -100,11 +147,15 @@ export const hasTimeRange = ({ since, until }: ValidTimeRange): boolean =>
 export const inTimeRangeSql = (at: string): string =>
   `${at} between coalesce($since::text::timestamptz, '-infinity') and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')`;
 
-/** The WHERE conditions for {@link ValidStateFilters}. */
+/** The WHERE conditions for {@link ValidStateFilters}. A subquery parses its value only once. */
 export const STATE_FILTERS_SQL = `($retrying::boolean is null or (${isRetrying()}) = $retrying::boolean)
   and (coalesce($since::text, $until::text) is null or ${inTimeRangeSql(listedAtSql())})
   and ($phase::text is null or case
     when ${isBlocked()} then $phase::text = 'blocked'
     when ${hasStatus("queued")} or ${hasStatus("running")} then ${displayStateSql()} = case $phase::text
       when 'leased' then 'running' when 'unreadable' then case when ${IS_PAYLOAD_INVALID_SQL} then 'due' end else $phase::text end
-  end)`;
+  end)
+  and ($enqueuedSince::text is null or created_at >= (select $enqueuedSince::text::timestamptz))
+  and ($enqueuedUntil::text is null or created_at < (select $enqueuedUntil::text::timestamptz))
+  and ($payload::text is null or payload @> (select $payload::text::jsonb))
+  and ($where::text is null or payload @@ (select $where::text::jsonpath))`;

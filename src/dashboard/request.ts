@@ -260,11 +260,7 @@ export function parseJobsQuery(query: URLSearchParams): JobsQuery {
 }
 
 /** @throws {QueueError} `INVALID_OPTION` if a time is invalid. */
-export const toStateFilters = ({
-  retrying,
-  phase,
-  ...range
-}: JobsQuery): Required<StateFilters> => ({
+export const toStateFilters = ({ retrying, phase, ...range }: JobsQuery): StateFilters => ({
   retrying: retrying && retrying === "true",
   phase,
   ...parseTimeBounds("", range),

@@ -15,6 +15,7 @@ import {
 } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
 import {
+  hasSearchFilter,
   hasTimeRange,
   inTimeRangeSql,
   STATE_FILTERS_SQL,
@@ -265,7 +266,7 @@ async function listFinishedJobs(
   const { status, queue, name, errorHash, limitKey } = request;
   if (status !== "failed" || (queue ?? name) === null)
     return scanPage(executor, tables, FINISHED_JOBS_SCAN, request);
-  if ((errorHash ?? limitKey) !== null || hasTimeRange(request)) {
+  if ((errorHash ?? limitKey) !== null || hasTimeRange(request) || hasSearchFilter(request)) {
     const scan = queue === null || name === null ? FINISHED_JOBS_SCAN : FAILED_JOBS_BY_NAME_SCAN;
     return scanPage(executor, tables, scan, request);
   }

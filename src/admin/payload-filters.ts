@@ -1,0 +1,69 @@
+/** Turns the two filters on payloads into statement parameters. */
+import { checkString, isObject, optionError } from "../base/options.js";
+
+const MAX_FILTER_BYTES = 4_000;
+const MAX_DEPTH = 32;
+
+/**
+ * Returns a partial payload as JSON, for the `@>` operator.
+ *
+ * @throws {QueueError} `INVALID_OPTION` if a part is undefined, empty or not JSON. It would match
+ * any value, so a bulk action would change more jobs than intended.
+ */
+export function serializePartialPayload(option: string, payload: unknown): string {
+  checkPart(option, payload, 0);
+  const json = JSON.stringify(payload);
+  checkString(option, json, MAX_FILTER_BYTES);
+  return json;
+}
+
+function checkPart(option: string, part: unknown, depth: number): void {
+  if (typeof part === "string") return checkString(option, part, MAX_FILTER_BYTES, 0);
+  if (part === null || typeof part === "boolean" || Number.isFinite(part)) return;
+  const members = isObject(part) && !("toJSON" in part) ? Object.entries(part) : [];
+  if (members.length === 0)
+    throw optionError(option, "a string, number, boolean, null, or a non-empty object or array");
+  if (depth === MAX_DEPTH) throw optionError(option, `nested at most ${MAX_DEPTH} levels deep`);
+  for (const [key, member] of members) {
+    checkString(option, key, MAX_FILTER_BYTES, 0);
+    checkPart(`${option}.${key}`, member, depth + 1);
+  }
+}
+
+/** A JSON string. */
+const QUOTED = String.raw`"(?:[^"\\\x00-\x1f]|\\["\\/bfnrt]|\\u[\da-fA-F]{4})*"`;
+/** These two exclude the punctuation of other query languages, so that `a!=1` is an error. */
+const FIELD = String.raw`${QUOTED}|[^\s."'=!<>~*,&[\]{}]+`;
+const VALUE = String.raw`${QUOTED}|[^\s"'=<>[{][^\s"]*`;
+const FIELDS = new RegExp(FIELD, "g");
+const CONDITIONS = new RegExp(
+  String.raw`\s*((?:${FIELD})(?:\.(?:${FIELD}))*)=(${VALUE})(?:\s+|$)`,
+  "gy",
+);
+const NON_STRING = /^(?:true|false|null|-?(?:0|[1-9]\d*)(?:\.\d+)?)$/;
+
+/**
+ * Turns conditions such as `customer.id=42 plan=pro` into a JSON path, for the `@@` operator.
+ * Numbers stay text, since JavaScript would round a long id to its neighbour's.
+ *
+ * @throws {QueueError} `INVALID_OPTION` if the text is anything else.
+ */
+export function parsePayloadConditions(option: string, text: string): string {
+  checkString(option, text, MAX_FILTER_BYTES, 0);
+  if (text === "" || text.replaceAll(CONDITIONS, "") !== "")
+    throw optionError(
+      option,
+      `payload fields with their values, such as customer.id=42 or plan=pro name="Ada King", got '${text}'`,
+    );
+  const quote = (token: string): string => {
+    const content: string = token.startsWith('"') ? JSON.parse(token) : token;
+    checkString(option, content, MAX_FILTER_BYTES, 0);
+    return JSON.stringify(content);
+  };
+  const conditions = Array.from(text.matchAll(CONDITIONS), ([, fields = "", value = ""]) => {
+    const path = `$.${fields.replaceAll(FIELDS, quote)}`;
+    const literals = NON_STRING.test(value) ? [value, quote(value)] : [quote(value)];
+    return `(${literals.map((literal) => `${path} == ${literal}`).join(" || ")})`;
+  });
+  return conditions.join(" && ");
+}

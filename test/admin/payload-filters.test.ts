@@ -1,0 +1,137 @@
+import { createAdmin, type StateFilters } from "drizzle-queue/admin";
+import fc from "fast-check";
+import { afterAll, afterEach, expect, test } from "vitest";
+import { tagColumns } from "../../src/row/insert.js";
+import { insertFinished, queue } from "../dashboard/fixture.js";
+import { openFixture } from "../support/fixture.js";
+
+const fixture = await openFixture();
+afterEach(() => fixture.clear());
+afterAll(() => fixture.close());
+const { db } = fixture;
+const admin = createAdmin({ queue });
+
+const PAYLOADS = [
+  '{"customer":{"id":42},"plan":"pro"}',
+  '{"customer":{"id":"42"},"plan":"pro plus"}',
+  '{"customer":{"id":420},"plan":"pro","items":[{"sku":"a"},{"sku":"b"}]}',
+  '{"id":9007199254740993,"paid":true,"a.b":null}',
+  '{"id":9007199254740992,"zip":"007"}',
+  "42",
+];
+const minute = (index: number): Date => new Date(Date.UTC(2020, 0, 1, 2, index));
+
+/** Inserts a failed job for each payload, enqueued one minute apart. */
+async function insertJobs(tenant: string, payloads = PAYLOADS): Promise<readonly number[]> {
+  const ids = await insertFinished(fixture, "failed", payloads.length);
+  const { tags, tag_hashes } = tagColumns(`'{"tenant":"${tenant}"}'`);
+  for (const [index, id] of ids.entries())
+    await fixture.rows(
+      `update queue_jobs set payload = $2::text::jsonb, created_at = $3, tags = ${tags}, tag_hashes = ${tag_hashes} where id = $1`,
+      [id, payloads[index], minute(index).toISOString()],
+    );
+  return ids;
+}
+
+async function listPages(filter: object, after?: string): Promise<number[]> {
+  const { jobs, next } = await admin.listJobs(db, { ...filter, status: "failed", limit: 1, after });
+  return [...jobs.map(({ id }) => id), ...(next === null ? [] : await listPages(filter, next))];
+}
+
+test.each<[StateFilters, number[]]>([
+  [{ payload: { customer: { id: 42 } } }, [0]],
+  [{ payload: { items: [{ sku: "b" }] } }, [2]],
+  [{ payload: 42 }, [5]],
+  [{ payload: null }, []],
+  [{ where: "customer.id=42" }, [0, 1]],
+  [{ where: 'customer.id="42"' }, [1]],
+  [{ where: " customer.id=42  plan=pro " }, [0]],
+  [{ where: 'plan="pro plus"' }, [1]],
+  [{ where: "items.sku=b" }, [2]],
+  [{ where: "id=9007199254740993" }, [3]],
+  [{ where: 'paid=true "a.b"=null' }, [3]],
+  [{ where: "zip=007" }, [4]],
+  [{ where: "missing=null" }, []],
+  [{ enqueuedSince: minute(4) }, [4, 5]],
+  [{ enqueuedUntil: minute(1) }, [0]],
+  [{ enqueuedSince: minute(1), enqueuedUntil: minute(4), payload: { plan: "pro" } }, [2]],
+])("%j lists and changes the jobs %j, and none of another tenant", async (filter, indexes) => {
+  const ids = await insertJobs("acme");
+  const expected = indexes.map((index) => ids[index]);
+  for (const more of [{}, { name: "report" }, { name: "report", queue: "default" }])
+    expect(await listPages({ ...filter, ...more })).toEqual(expected);
+  expect(await admin.listJobIds(db, { status: "failed", ...filter })).toEqual(expected);
+  await insertJobs("other");
+  const byTenant = { tags: { tenant: "acme" }, ...filter };
+  expect((await admin.findJobs(db, byTenant)).map(({ id }) => id)).toEqual(expected.toReversed());
+  await admin.requeueMany(db, byTenant);
+  expect(await admin.listJobIds(db, { status: "queued" })).toEqual(expected);
+  expect(await admin.listJobIds(db, { status: "queued", ...filter })).toEqual(expected);
+});
+
+const cycle: Record<string, unknown> = {};
+cycle["self"] = cycle;
+
+test.each<StateFilters>([
+  ...[undefined, {}, [], Number.NaN, 1n, new Date(0), "\0", cycle].map((id) => ({
+    payload: { id },
+  })),
+  ...[
+    "",
+    " ",
+    "a",
+    "a=",
+    "=1",
+    "a!=1",
+    "a==1",
+    "a>=1",
+    "a..b=1",
+    "a[0]=1",
+    "a=b c",
+    "a='b'",
+    'a="b',
+    'a="\\u0000"',
+  ].map((where) => ({ where })),
+  { payload: {} },
+  { enqueuedSince: new Date(Number.NaN) },
+  { enqueuedSince: minute(1), enqueuedUntil: minute(1) },
+])("rejects %o", async (filter) => {
+  await expect(listPages(filter)).rejects.toMatchObject({
+    code: "INVALID_OPTION",
+    message: expect.stringContaining(`listJobs(): ${Object.keys(filter)[0]}`),
+  });
+});
+
+test("a cursor belongs to its payload filter, and does not reveal it", async () => {
+  await insertJobs("acme");
+  const { next } = await admin.listJobs(db, { status: "failed", where: "plan=pro", limit: 1 });
+  expect(next).not.toContain("plan");
+  await expect(listPages({ where: "plan=free" }, String(next))).rejects.toThrow("after must be");
+});
+
+const unit = fc.constantFrom(...("a01-.=\"\\' $@|)?\n\u0001é😀".match(/./gsu) ?? []));
+
+test("any quoted field and value find their job, and no similar one", async () => {
+  const text = fc.string({ unit });
+  const pairs = fc.sample(fc.tuple(text, text), 40);
+  const payloads = pairs.map(([key, value]) => JSON.stringify({ [key]: value }));
+  const ids = await insertJobs("acme", payloads);
+  for (const [index, pair] of pairs.entries()) {
+    const where = pair.map((part) => JSON.stringify(part)).join("=");
+    expect(await admin.listJobIds(db, { status: "failed", where })).toEqual(
+      ids.filter((_, other) => payloads[other] === payloads[index]),
+    );
+  }
+});
+
+test("arbitrary text is refused or matches nothing, and never causes a database error", async () => {
+  await insertJobs("acme");
+  const text = fc.string({ unit, minLength: 1, maxLength: 3 });
+  const property = fc.asyncProperty(text, text, async (field, value) => {
+    const outcome = await admin
+      .listJobIds(db, { status: "failed", where: `${field}=${value}` })
+      .catch((error: unknown) => Reflect.get(Object(error), "code"));
+    expect([[], "INVALID_OPTION"]).toContainEqual(outcome);
+  });
+  await fc.assert(property, { numRuns: 300 });
+});
