@@ -9,6 +9,9 @@ const TIMESTAMP_PATTERN = new RegExp(
   "i",
 );
 
+/** The offsets of the time zones west of UTC. */
+const WESTERN_OFFSET_PATTERN = /^(?:(?:0\d|1[0-2]):00|0[2349]:30)$/;
+
 /**
  * Parses a timestamp in the formats printed by the CLI, psql and logs. Trailing time components
  * are optional, and the time zone defaults to UTC.
@@ -24,7 +27,12 @@ export function parseTimestamp(label: string, text: string): Date {
   const parts: readonly (string | undefined)[] = match;
   const padded = parts.slice(1, 7).map((digits = "") => digits.padStart(2, "0"));
   const [year, month, day, hour, minute, second] = padded;
-  const [fraction = "", sign, hours = "0", minutes = "0"] = parts.slice(7);
+  const [fraction = "", sign, hours = "0", minutes = "00"] = parts.slice(7);
+  // "02:00-02:40" is a range. Nobody types one with fractions of a second.
+  if (sign === "-" && fraction === "" && !WESTERN_OFFSET_PATTERN.test(`${hours}:${minutes}`))
+    throw usageError(
+      `${label} must be a single time, not a range, got "${text}". No time zone has the offset -${hours}:${minutes}.`,
+    );
   const isoString = `${year}-${month}-${day}T${hour}:${minute}:${second}.${fraction.padEnd(3, "0").slice(0, 3)}Z`;
   const time = new Date(isoString);
   // `Date` silently rolls 30 February over to March, so check that the value round-trips.
@@ -33,12 +41,3 @@ export function parseTimestamp(label: string, text: string): Date {
   const offsetMs = (Number(hours) * 60 + Number(minutes)) * 60_000;
   return new Date(time.getTime() + (sign === "-" ? offsetMs : -offsetMs));
 }
-
-/** Parses the ends of a time range. In errors, their names start with `prefix`. */
-export const parseTimeBounds = (
-  prefix: string,
-  { since, until }: { readonly since?: string | undefined; readonly until?: string | undefined },
-): Readonly<Record<"since" | "until", Date | undefined>> => ({
-  since: since === undefined ? undefined : parseTimestamp(`${prefix}since`, since),
-  until: until === undefined ? undefined : parseTimestamp(`${prefix}until`, until),
-});

@@ -20,7 +20,7 @@ const REMEDY_BY_ERROR_CODE: Readonly<Record<string, string>> = {
   "3D000": "Check the database name in --url or DATABASE_URL.",
   "25006": "This server is read-only. Connect to the primary.",
   "57014":
-    "The statement timed out, possibly waiting for a lock. Try again, or run drizzle-queue doctor.",
+    "The statement timed out, possibly waiting for a lock. Try again, or run drizzle-queue doctor. Narrow a search with --status, --tag, --since or --until.",
   "53300": "All connections are in use. Close some, or try again later.",
 };
 

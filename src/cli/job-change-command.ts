@@ -14,7 +14,6 @@ import {
   type CommandContext,
   type CommandOptions,
   type CommandResult,
-  defineCommand,
   UsageError,
 } from "./command.js";
 import { type CorrectedPayload, loadCorrectedPayload } from "./corrected-payload.js";
@@ -40,6 +39,7 @@ import {
   SCHEDULED_JOB_OPTIONS,
   type ScheduledJobsChoice,
 } from "./scheduled-jobs.js";
+import { defineFilterCommand } from "./time-options.js";
 
 interface JobCommandRequest {
   readonly admin: QueueAdmin;
@@ -114,7 +114,7 @@ export interface JobChangeCommand<A extends string> extends Pick<Command, "about
 
 /** Defines a command that modifies jobs and reports the result for each. */
 export const defineJobChangeCommand = <A extends string>(command: JobChangeCommand<A>): Command =>
-  defineCommand({
+  defineFilterCommand({
     usage: "<id> … | --name … | --queue … | --status … | --tag …",
     about: `${command.about}
 

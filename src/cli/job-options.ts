@@ -8,6 +8,7 @@ import type {
   StateFilters,
 } from "../admin/index.js";
 import { findIdsByKey } from "../admin/key-lookup.js";
+import { parsePayloadConditions } from "../admin/payload-filters.js";
 import {
   describeProcessedKey,
   describePrunedJob,
@@ -21,7 +22,8 @@ import {
   type StateFilter,
 } from "../admin-shared/arguments.js";
 import { parseTagPairs, shellQuote } from "../admin-shared/format.js";
-import { parseTimeBounds } from "../admin-shared/parse-timestamp.js";
+import { parseTimeFilters } from "../admin-shared/time-filters.js";
+import type { UnknownRecord } from "../base/options.js";
 import { drizzleExecutor, type PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import { addTenantPrefix, hasTenantPrefix } from "../define/tenant.js";
@@ -43,6 +45,20 @@ export const timeRangeOptions = (event: string) =>
     until: stringOption("time", `Only jobs that ${event} before then (UTC)`),
   }) as const satisfies CommandOptions;
 
+const SEARCH_OPTIONS = {
+  "enqueued-since": stringOption(
+    "time",
+    "Only jobs enqueued from then: 40m, 02:00 or a date (UTC)",
+  ),
+  "enqueued-until": stringOption("time", "Only jobs enqueued before then"),
+  where: {
+    type: "string",
+    multiple: true,
+    value: "field=value",
+    about: "Filter by payload, such as customer.id=42 (repeatable)",
+  },
+} as const satisfies CommandOptions;
+
 /** The filters for queued and running jobs. */
 export const unfinishedJobOptions = {
   retrying: { type: "boolean", about: "Only jobs that wait for a retry" },
@@ -58,19 +74,29 @@ export const parseFilterOptions = (
   error: options.error,
   retrying: options.retrying,
   phase: options.phase as JobPhase | undefined,
-  ...parseTimeBounds("--", options),
+  where: options.where && joinConditions(options.where),
+  ...parseTimeFilters({
+    ...options,
+    enqueuedSince: options["enqueued-since"],
+    enqueuedUntil: options["enqueued-until"],
+  }),
 });
 
+/** Checks each `--where` by itself, so that an empty shell variable cannot widen the filter. */
+function joinConditions(conditions: readonly string[]): string {
+  for (const condition of conditions) parsePayloadConditions("--where", condition);
+  return conditions.join(" ");
+}
+
+/** Whether a filter was passed that selects some of the jobs in a state. */
+export const hasStateFilter = (options: UnknownRecord): boolean =>
+  ["retrying", "phase", "since", "until", ...Object.keys(SEARCH_OPTIONS)].some(
+    (flag) => options[flag] !== undefined,
+  );
+
 /** Whether a filter was passed that neither kind of key can be combined with. */
-const hasListFilter = ({
-  error,
-  tag,
-  retrying,
-  phase,
-  since,
-  until,
-}: FilterOptionValues): boolean =>
-  [error, tag, retrying, phase, since, until].some((value) => value !== undefined);
+const hasListFilter = (options: FilterOptionValues): boolean =>
+  (options.error ?? options.tag) !== undefined || hasStateFilter(options);
 
 /** The job filter options that all job commands share. */
 export const filterOptions = (states: readonly JobState[]) =>
@@ -79,6 +105,7 @@ export const filterOptions = (states: readonly JobState[]) =>
     name: stringOption("name", "Filter by job name"),
     queue: stringOption("queue", "Filter by queue"),
     ...timeRangeOptions(states.includes("queued") ? "are due, started or finished" : "finished"),
+    ...SEARCH_OPTIONS,
   }) as const satisfies CommandOptions;
 
 export const tagOption = {
@@ -156,7 +183,7 @@ type FilterOptionName =
 type FilterOptionValues = {
   readonly [K in FilterOptionName]?: string | undefined;
 } & TagOptionValues &
-  OptionValues<typeof unfinishedJobOptions>;
+  OptionValues<typeof unfinishedJobOptions & typeof SEARCH_OPTIONS>;
 
 /**
  * Parses `--key`. Undefined if the option is absent.

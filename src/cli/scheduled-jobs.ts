@@ -7,12 +7,12 @@ import {
   previewChange,
   recheckPreview,
 } from "../admin/sql/preview-change.js";
-import { STATE_FILTER_KEYS } from "../admin/state-filters.js";
 import type { UnknownRecord } from "../base/options.js";
 import { drizzleExecutor, type PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import { type CommandOptions, type CommandResult, UsageError } from "./command.js";
 import { confirm, isInteractive } from "./confirm.js";
+import { hasStateFilter } from "./job-options.js";
 
 export const SCHEDULED_JOB_OPTIONS: CommandOptions = {
   "include-scheduled": {
@@ -44,7 +44,7 @@ function getPolicy(options: UnknownRecord, isExplicitSelection: boolean): Policy
     throw new UsageError("--include-scheduled cannot be combined with --skip-scheduled.");
   if (skips) return "skip";
   if (includes || isExplicitSelection) return "include";
-  if (STATE_FILTER_KEYS.some((filter) => options[filter] !== undefined)) return "skip";
+  if (hasStateFilter(options)) return "skip";
   return isInteractive() && !yes ? "ask" : "legacy";
 }
 

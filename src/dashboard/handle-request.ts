@@ -6,6 +6,7 @@ import { isQueueError, usageError } from "../errors.js";
 import { notEnabledPage, performAction, previewBulkAction } from "./actions.js";
 import { activityPage } from "./activity-page.js";
 import { definitionsPage } from "./definitions-page.js";
+import { pinRelativeTimes, withFilterForm } from "./filter-form.js";
 import { editPayloadForm } from "./forms/edit-payload-form.js";
 import { enqueueForm } from "./forms/enqueue-form.js";
 import { type JsonForm, maxJsonFormBytes, showForm, submitForm } from "./forms/json-form.js";
@@ -19,6 +20,7 @@ import { overviewPage } from "./overview-page.js";
 import {
   type DashboardDeps,
   type FormName,
+  getQueryParam,
   type Page,
   type PageRequest,
   type Paths,
@@ -75,6 +77,8 @@ export async function handleRequest(
   try {
     const denied = checkAccess(request, page, route);
     if (denied !== undefined) return await send(denied);
+    if (pinRelativeTimes(page) && request.method !== "POST")
+      return redirect(`?${query.toString()}`);
     if (request.method !== "POST") return await send(await renderRoute(page, route));
     if (isFormName(route.page))
       return await send(await postJsonForm(request, page, route.page, onError));
@@ -85,7 +89,7 @@ export async function handleRequest(
     return await send(await postAction(page, route, { form, token, onError }), token);
   } catch (error) {
     onError(error);
-    return send(withRescheduleForm(errorPage(error), page, form));
+    return send(withRescheduleForm(withFilterForm(errorPage(error), page, error), page, form));
   }
 }
 
@@ -135,18 +139,26 @@ async function postJsonForm(
 /** Returns an error page if the user may not open this form, or submit this request. */
 function checkAccess(
   request: Request,
-  { mayAct, allow }: PageRequest,
+  { mayAct, allow, showPayloads, query }: PageRequest,
   { page }: Route,
 ): Page | undefined {
   const isPost = request.method === "POST";
   if (!mayAct && (isPost || isFormName(page))) return READ_ONLY_ERROR_PAGE;
   if (isPost && !isFromSameOrigin(request)) return CSRF_ERROR_PAGE;
+  // Which jobs match would reveal their payloads, one guess at a time.
+  if (!showPayloads && getQueryParam(query, "where") !== undefined) return HIDDEN_PAYLOADS_PAGE;
   return isFormName(page) && !allow.has(page) ? notEnabledPage(page) : undefined;
 }
 
 const INVALID_JOB_ID_PAGE = messagePage(404, "Job not found", "A job id is a positive integer.");
 
 const READ_ONLY_ERROR_PAGE = messagePage(403, "Action not allowed", "You have read-only access.");
+
+const HIDDEN_PAYLOADS_PAGE = messagePage(
+  403,
+  "Payloads are hidden",
+  "Filtering by payload requires the showPayloads option of createDashboard().",
+);
 
 const CSRF_ERROR_PAGE = messagePage(
   403,

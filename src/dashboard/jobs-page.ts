@@ -4,14 +4,16 @@ import { parseRecentFilter } from "../admin/job-pages.js";
 import type { ScannedJobPage } from "../admin/report/fill-page.js";
 import { listFullJobPage } from "../admin/report/fill-page.js";
 import { listRecentJobs, MAX_SCANNED_ROWS } from "../admin/sql/list-jobs.js";
+import { hasSearchFilter } from "../admin/state-filters.js";
 import { toExecutor } from "../admin-shared/arguments.js";
-import { parseTimeBounds } from "../admin-shared/parse-timestamp.js";
+import { parseTimeFilters } from "../admin-shared/time-filters.js";
 import { checkInteger } from "../base/options.js";
 import { JOB_STATES } from "../row/types.js";
 import { MAX_JOBS_PER_ACTION } from "./actions.js";
 import { failureTable } from "./failure-table.js";
+import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
 import { html, type Markup } from "./html.js";
-import { jobsTable, type ListedJob, loadListDetails, timeHeading } from "./job-table.js";
+import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
 import {
   describeFilter,
   getQueryParam,
@@ -22,7 +24,7 @@ import {
   toJobSelection,
   toStateFilters,
 } from "./request.js";
-import { ACTIONS_BY_STATUS, button, capitalize, formatCount, hiddenInput } from "./widgets.js";
+import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "./widgets.js";
 
 const PAGE_SIZE = 50;
 /** Maximum number of failed jobs read for grouping by error. */
@@ -33,14 +35,18 @@ const SEARCH_BUDGET_MS = 100;
 /**
  * A longer time limit for finding jobs that match a filter. It applies where matches are likely:
  * after the first page, and when filtering by error, phase, `retrying` or the "running" status.
+ * A search by payload or enqueue time gets it too.
  */
 const LONG_SEARCH_BUDGET_MS = 2_000;
 
 const getSearchBudgetMs = (
-  { status, error, phase, retrying }: JobsQuery,
+  { status, error, phase, retrying, ...rest }: JobsQuery,
   after: string | undefined,
 ): number =>
-  after !== undefined || status === "running" || (error ?? phase ?? retrying) !== undefined
+  after !== undefined ||
+  status === "running" ||
+  (error ?? phase ?? retrying) !== undefined ||
+  hasSearchFilter(rest)
     ? LONG_SEARCH_BUDGET_MS
     : SEARCH_BUDGET_MS;
 
@@ -99,7 +105,7 @@ function scanNote(
   { jobs, next, searched }: ScannedJobPage,
 ): Markup | false {
   if (searched > 0)
-    return html`<p class="none">${jobs.length === 0 ? "No" : "Showing"} matches among the ${formatScannedJobCount(searched, next)}.</p>`;
+    return html`<p class="none">${jobs.length === 0 ? "No" : "Showing"} matches among the ${formatScannedJobCount(searched, next)}.${hasSearchFilter(selection) && ` ${NARROWING_ADVICE}`}</p>`;
   return jobs.length === 0 && html`<p class="none">${noJobsMessage(request, selection)}</p>`;
 }
 
@@ -120,7 +126,8 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
     title,
     content: html`<h1 id="title">${title}</h1>
 ${filterForm(request, selection)}
-${(tag ?? limitKey) !== undefined && stateFilterLinks(request, selection)}
+${(hasSearchFilter(selection) || (selection.since ?? selection.until) !== undefined) && html`<p class="none">Showing ${describeFilter(selection)}.</p>`}
+${((tag ?? limitKey) !== undefined || hasSearchFilter(selection)) && stateFilterLinks(request, selection)}
 ${failures}
 ${jobs.length > 0 && bulkActionsForm(request, selection, listed)}
 ${scanNote(request, selection, { jobs, next, searched })}
@@ -141,7 +148,7 @@ ${next !== null && html`<a rel="next" href="${paths.jobsUrl({ ...selection, afte
 </nav>`;
 }
 
-/** Renders one link per job state. Each keeps the list's current tag or limit key filter. */
+/** Renders one link per job state. Each keeps the list's other filters. */
 const stateFilterLinks = ({ paths }: PageRequest, selection: JobsQuery): Markup =>
   html`<nav class="states" aria-label="States">${(
     selection.tag === undefined ? JOB_STATES : [undefined, ...JOB_STATES]
@@ -161,15 +168,16 @@ async function errorGroupsSection(
   request: PageRequest,
   { status, tag, limitKey, ...filter }: JobsQuery,
 ): Promise<Markup | undefined> {
-  // Error groups and their requeue buttons cannot filter by tag or limit key.
-  if (status !== "failed" || (tag ?? limitKey) !== undefined) return undefined;
+  // Error groups and their requeue buttons cannot apply these filters.
+  if (status !== "failed" || (tag ?? limitKey) !== undefined || hasSearchFilter(filter))
+    return undefined;
   const isSingleError = filter.error !== undefined;
   const countsAll = isSingleError && request.query.get("count") === "all";
   const failures = await request.admin.listFailures(request.db, {
     queue: filter.queue,
     name: filter.name,
     error: filter.error,
-    ...parseTimeBounds("", filter),
+    ...parseTimeFilters(filter),
     limit: MAX_ERROR_GROUPS,
     scanLimit: countsAll ? MAX_JOBS_PER_ACTION : MAX_FAILURES_TO_GROUP,
   });
@@ -196,31 +204,6 @@ function noJobsMessage({ defined }: PageRequest, { name, queue }: JobsQuery): st
 
 const formatScannedJobCount = (searched: number, next: string | null): string =>
   `${formatCount(searched)} jobs searched${next === null ? " per queue and priority. Filter by queue to search an entire queue" : ""}`;
-
-function filterForm({ defined }: PageRequest, selection: JobsQuery): Markup {
-  const { status, tag, queue, name, error, limitKey, phase } = selection;
-  const options = (id: string, values: readonly string[]): Markup =>
-    html`<datalist id="${id}">${values.map((value) => html`<option value="${value}">`)}</datalist>`;
-  return html`<form class="filter">
-<input type="hidden" name="status" value="${status}">${error !== undefined && html`<input type="hidden" name="error" value="${error}">`}${phase && hiddenInput("phase", phase)}
-<label>Name <input name="name" value="${name}" list="names" maxlength="128" autocomplete="off"></label>${options("names", defined.names)}
-<label>Queue <input name="queue" value="${queue}" list="queues" maxlength="128" autocomplete="off"></label>${options("queues", defined.queues)}
-${limitKey === undefined ? html`<label>Tag <input name="tag" value="${tag}" placeholder="name=value" pattern=".+=.+" autocomplete="off"></label>` : html`<label>Limit key <input name="limitKey" value="${limitKey}" autocomplete="off"></label>`}
-${timeField(selection, "since")}${timeField(selection, "until")}${retryingField(selection)}
-<button>Filter</button>
-</form>`;
-}
-
-/** A text field, because users would read a `datetime-local` picker as their local time. */
-const timeField = (selection: JobsQuery, end: "since" | "until"): Markup =>
-  html`<label>${timeHeading(selection.status)} ${end} (UTC) <input name="${end}" value="${selection[end]}" placeholder="YYYY-MM-DD hh:mm" autocomplete="off"></label>`;
-
-function retryingField({ status = "queued", retrying, error }: JobsQuery): Markup | false {
-  if (status !== "queued") return false;
-  // Of the queued jobs, only retrying ones can be filtered by error.
-  if (error !== undefined) return hiddenInput("retrying", "true");
-  return html`<label><input type="checkbox" name="retrying" value="${retrying ?? "true"}"${retrying && html` checked`}> ${retrying === "false" ? "Not retrying" : "Only retrying"}</label>`;
-}
 
 function bulkActionsForm(
   request: PageRequest,

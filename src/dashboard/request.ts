@@ -9,8 +9,8 @@ import type {
 } from "../admin/index.js";
 import { getImpliedStatus } from "../admin/state-filters.js";
 import { formatUtc, parseTagPairs } from "../admin-shared/format.js";
-import { parseTimeBounds } from "../admin-shared/parse-timestamp.js";
 import type { ActionReporter } from "../admin-shared/report-action.js";
+import { parseTimeFilters } from "../admin-shared/time-filters.js";
 import { checkString, invalidOption } from "../base/options.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
@@ -113,6 +113,10 @@ export interface JobsQuery {
   /** The time range, as the operator typed it. */
   readonly since?: string | undefined;
   readonly until?: string | undefined;
+  readonly enqueuedSince?: string | undefined;
+  readonly enqueuedUntil?: string | undefined;
+  /** Conditions on the payload, such as "customer.id=42". */
+  readonly where?: string | undefined;
   /** Selects the failed or retrying jobs in one error group. */
   readonly error?: string | undefined;
   /** Whether to count every job that failed with `error`, which may take a second. */
@@ -256,14 +260,18 @@ export function parseJobsQuery(query: URLSearchParams): JobsQuery {
     phase: getQueryParam(query, "phase") as JobPhase | undefined,
     since: getQueryParam(query, "since"),
     until: getQueryParam(query, "until"),
+    enqueuedSince: getQueryParam(query, "enqueuedSince"),
+    enqueuedUntil: getQueryParam(query, "enqueuedUntil"),
+    where: getQueryParam(query, "where"),
   };
 }
 
 /** @throws {QueueError} `INVALID_OPTION` if a time is invalid. */
-export const toStateFilters = ({ retrying, phase, ...range }: JobsQuery): StateFilters => ({
+export const toStateFilters = ({ retrying, phase, where, ...range }: JobsQuery): StateFilters => ({
   retrying: retrying && retrying === "true",
   phase,
-  ...parseTimeBounds("", range),
+  where,
+  ...parseTimeFilters(range),
 });
 
 /** The filters that list exactly the jobs behind each figure of the overview. */
@@ -276,10 +284,20 @@ export const COUNTED_JOBS = {
   failed: { status: "failed" },
 } as const satisfies Record<string, JobsQuery>;
 
+/** What `since` and `until` compare in each state. */
+const LISTED_EVENTS: Readonly<Record<JobState, string>> = {
+  queued: "due",
+  running: "started",
+  done: "finished",
+  failed: "finished",
+  cancelled: "finished",
+};
+
 /** Describes a filter: 'queued jobs "report" in queue "default"'. */
 export function describeFilter(query: JobsQuery): string {
-  const { status, phase, retrying, tag, queue, name, error, limitKey } = query;
-  const { since, until } = parseTimeBounds("", query);
+  const { status, phase, retrying, tag, queue, name, error, limitKey, where } = query;
+  const { since, until, enqueuedSince, enqueuedUntil } = parseTimeFilters(query);
+  const event = status === undefined ? "due, started or finished" : LISTED_EVENTS[status];
   const part = (value: unknown, text: string): string => (value === undefined ? "" : text);
   return [
     retrying === "true" ? `${part(phase, `${phase} `)}retrying` : (phase ?? status),
@@ -289,8 +307,13 @@ export function describeFilter(query: JobsQuery): string {
     part(limitKey, `with limit key "${limitKey}"`),
     part(queue, `in queue "${queue}"`),
     part(error, "with this error"),
+    part(where, `with payload ${where}`),
+    (since ?? until) && event,
     since && `since ${formatUtc(since)}`,
     until && `until ${formatUtc(until)}`,
+    (enqueuedSince ?? enqueuedUntil) && "enqueued",
+    enqueuedSince && `since ${formatUtc(enqueuedSince)}`,
+    enqueuedUntil && `until ${formatUtc(enqueuedUntil)}`,
     retrying === "false" && "that are not retrying",
   ]
     .filter(Boolean)

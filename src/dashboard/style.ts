@@ -103,7 +103,7 @@ table + .actions { position: sticky; bottom: 0; margin: 0; padding: 10px 0; max-
 .filter label { display: flex; align-items: center; gap: 6px; }
 .filter input { font: inherit; color: var(--ink); background: var(--card); border: 1px solid var(--line); border-radius: 5px; padding: 4px 8px; width: 160px; }
 .filter label input[name][type="checkbox"] { width: auto; align-self: center; }
-.filter [name="runAt"] { width: 230px; }
+.filter .time, .filter [name="runAt"] { width: 230px; }
 .pager { display: flex; gap: 20px; margin-top: 12px; }
 
 .fine::before { content: "\\2713"; color: var(--good); font-weight: 700; margin-right: 8px; }

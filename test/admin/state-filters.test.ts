@@ -70,7 +70,7 @@ test.each<[JobSelection, string]>([
 });
 
 test.each<[object, string]>([
-  [{ status: "failed", since: "02:00" }, "since must be"],
+  [{ status: "failed", since: "soon" }, "since must be"],
   [{ status: "running", since: OUTAGE.until, until: OUTAGE.since }, "earlier than until"],
   [{ status: "failed", retrying: true }, "when filtering by retrying"],
   [{ status: "queued", retrying: "yes" }, "retrying"],

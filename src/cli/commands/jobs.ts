@@ -21,13 +21,13 @@ import {
   isNeverDue,
 } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
-import { parseTimeBounds, parseTimestamp } from "../../admin-shared/parse-timestamp.js";
+import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
+import { parseTimeFilters } from "../../admin-shared/time-filters.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
 import {
   type CommandResult,
-  defineCommand,
   type OptionValues,
   parseIntegerOption,
   type QueueConnection,
@@ -51,6 +51,7 @@ import {
   withTenantKeyHint,
 } from "../job-options.js";
 import { formatTable, joinParagraphs, type TableColumn, type Terminal, widen } from "../output.js";
+import { defineFilterCommand, formatTimeOptions } from "../time-options.js";
 
 /** The number of jobs shown per state when `--status` is omitted. */
 const PREVIEW_JOBS_PER_STATE = 5;
@@ -70,7 +71,7 @@ const PAYLOAD_OPTION = {
   payload: { type: "boolean", about: "Show the start of each payload, which may contain secrets" },
 } as const;
 
-export const jobs = defineCommand({
+export const jobs = defineFilterCommand({
   usage: "",
   about: `List jobs. Queued and running jobs are listed in claim order, finished jobs newest first.
 Without --status, shows the first ${PREVIEW_JOBS_PER_STATE} jobs in each state.
@@ -81,6 +82,7 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
   examples: [
     "jobs --status failed --name report --payload",
     "jobs --tag tenant=acme",
+    "jobs --where customer.id=42 --enqueued-since 40m",
     "jobs --status failed --json | jq '.jobs[].lastError'",
   ],
   async run({ options, open, tables }) {
@@ -120,7 +122,9 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
       text: (output) =>
         [
           formatJobsTable(output, found, now),
-          ...(status === undefined ? further : pages).flatMap(getPaginationHint),
+          ...(status === undefined ? further : pages).flatMap((page) =>
+            getPaginationHint(page, formatTimeOptions(options)),
+          ),
           ...(status === undefined ? pages.flatMap(getMoreJobsHint) : []),
         ].join("\n\n"),
     };
@@ -143,7 +147,9 @@ async function listJobsByKeyOrTags(
     if (removed !== undefined) return { data: { jobs: [], next: null }, text: () => removed };
     const next = "idempotencyKey" in key ? null : (found[limit - 1]?.id.toString() ?? null);
     const more =
-      next === null ? "" : `\n\nThere may be more. For the next page, add --after ${next}`;
+      next === null
+        ? ""
+        : `\n\nThere may be more. For the next page, add ${formatTimeOptions(page)}--after ${next}`;
     const text: CommandResult["text"] = (output) => formatJobsTable(output, found, now) + more;
     const result = { data: { jobs: found, next }, text };
     return found.length === 0 ? withTenantKeyHint(result, page) : result;
@@ -199,11 +205,18 @@ interface JobStatePage extends ScannedJobPage {
 }
 
 /** Tells the user how many jobs were scanned and how to get the next page. */
-function getPaginationHint({ status, next, searched }: JobStatePage): readonly string[] {
+function getPaginationHint(
+  { status, next, searched }: JobStatePage,
+  times: string,
+): readonly string[] {
   if (next !== null) {
     const reach =
-      searched === 0 ? "" : ` ${searched.toLocaleString("en")} ${status} jobs were searched.`;
-    return [`There may be more.${reach} For the next page, add --status ${status} --after ${next}`];
+      searched === 0
+        ? ""
+        : ` ${searched.toLocaleString("en")} ${status} jobs were searched. To search fewer, use --tag, or --since and --until.`;
+    return [
+      `There may be more.${reach} For the next page, add ${times}--status ${status} --after ${next}`,
+    ];
   }
   if (searched === 0) return [];
   return [
@@ -277,7 +290,7 @@ function formatJobTime(job: TaggedJob, now: Date): string {
 
 const MAX_SCANNED_FAILURES = 1_000_000;
 
-export const failures = defineCommand({
+export const failures = defineFilterCommand({
   usage: "",
   about: `Group failed jobs by error, most recent first. Errors are grouped together if they differ only
 in words that contain a digit, a slash or an "@", such as ids, timestamps and paths.
@@ -290,7 +303,7 @@ Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to
   },
   examples: ["failures", "requeue --error 3b1f09c2d4e5a687"],
   async run({ options, open }) {
-    const filter = { name: options.name, queue: options.queue, ...parseTimeBounds("--", options) };
+    const filter = { name: options.name, queue: options.queue, ...parseTimeFilters(options) };
     const limit = parseIntegerOption("--limit", options.limit);
     const { admin, readTransaction } = await open();
     const { found, now } = await readTransaction(async (tx, session) => ({
@@ -319,7 +332,7 @@ Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to
 const formatJobNames = ({ of }: FailureGroup): string =>
   [...new Set(of.map(({ name }) => name))].join(", ");
 
-export const journal = defineCommand({
+export const journal = defineFilterCommand({
   usage: "",
   about: `List finished jobs, most recent first. Includes jobs still in the jobs table and jobs moved to
 the journal by workers with retention: { done: "journal" }.`,
