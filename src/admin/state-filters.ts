@@ -147,15 +147,17 @@ export const hasTimeRange = ({ since, until }: ValidTimeRange): boolean =>
 export const inTimeRangeSql = (at: string): string =>
   `${at} between coalesce($since::text::timestamptz, '-infinity') and coalesce($until::text::timestamptz - interval '1 microsecond', 'infinity')`;
 
-/** The WHERE conditions for {@link ValidStateFilters}. A subquery parses its value only once. */
+/** The WHERE conditions for {@link ValidStateFilters}, except for {@link SEARCH_FILTERS_SQL}. */
 export const STATE_FILTERS_SQL = `($retrying::boolean is null or (${isRetrying()}) = $retrying::boolean)
   and (coalesce($since::text, $until::text) is null or ${inTimeRangeSql(listedAtSql())})
   and ($phase::text is null or case
     when ${isBlocked()} then $phase::text = 'blocked'
     when ${hasStatus("queued")} or ${hasStatus("running")} then ${displayStateSql()} = case $phase::text
       when 'leased' then 'running' when 'unreadable' then case when ${IS_PAYLOAD_INVALID_SQL} then 'due' end else $phase::text end
-  end)
-  and ($enqueuedSince::text is null or created_at >= (select $enqueuedSince::text::timestamptz))
+  end)`;
+
+/** The WHERE conditions for {@link SEARCH_FILTER_KEYS}. A subquery parses its value only once. */
+export const SEARCH_FILTERS_SQL = `($enqueuedSince::text is null or created_at >= (select $enqueuedSince::text::timestamptz))
   and ($enqueuedUntil::text is null or created_at < (select $enqueuedUntil::text::timestamptz))
   and ($payload::text is null or payload @> (select $payload::text::jsonb))
   and ($where::text is null or payload @@ (select $where::text::jsonpath))`;

@@ -29,6 +29,7 @@ import { type JobSelection, parseErrorHash } from "./job-pages.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./sql/stored-job.js";
 import {
   parseStateFilters,
+  SEARCH_FILTERS_SQL,
   STATE_FILTER_KEYS,
   STATE_FILTERS_SQL,
   type ValidStateFilters,
@@ -150,7 +151,7 @@ const STATES_PARAM_SQL = anyOfArraySql("$states");
 const JOB_FILTER_SQL = `(status = ${STATES_PARAM_SQL} or ('blocking' = ${STATES_PARAM_SQL} and ${isFailedAndBlocksKey()}))
   and ($names::text is null or name = ${anyOfArraySql("$names")}) and ($queue::text is null or queue = $queue::text)
   and ($errorHash::bigint is null or (${hasStatus("failed")} and ${ERROR_FINGERPRINT_SQL} = $errorHash::bigint))
-  and ${STATE_FILTERS_SQL}`;
+  and ${STATE_FILTERS_SQL} and ${SEARCH_FILTERS_SQL}`;
 
 const FIND_TAGGED_JOBS_SQL = `
   with page as materialized (

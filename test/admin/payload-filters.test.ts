@@ -135,3 +135,19 @@ test("arbitrary text is refused or matches nothing, and never causes a database 
   });
   await fc.assert(property, { numRuns: 300 });
 });
+
+test("a role that may not read payloads can list ids by other filters", async () => {
+  const ids = await insertJobs("acme");
+  const role = `no_payloads_${crypto.randomUUID().slice(0, 8)}`;
+  const columns = await fixture.rows<{ name: string }>(
+    "select column_name as name from information_schema.columns where table_name = 'queue_jobs' and column_name <> 'payload'",
+  );
+  const names = columns.map(({ name }) => name).join();
+  await db.transaction(async (tx) => {
+    await tx.execute(
+      `create role ${role}; grant select (${names}) on queue_jobs to ${role}; set local role ${role}`,
+    );
+    expect(await admin.listJobIds(tx, { status: "failed" })).toEqual(ids);
+    await tx.execute(`reset role; drop owned by ${role}; drop role ${role}`);
+  });
+});

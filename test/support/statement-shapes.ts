@@ -56,7 +56,10 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   ),
   READ_EVIDENCE: BOOLEANS.map((hasSteps) => ({ hasSteps })),
   LIST_FAILED_JOBS: BOOLEANS,
-  LIST_JOB_IDS: [[UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN].map(restrictToQueue)],
+  LIST_JOB_IDS: BOOLEANS.map((isSearch) => ({
+    scans: [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN].map(restrictToQueue),
+    isSearch,
+  })),
   LIST_FAILURES: BOOLEANS,
   LIST_JOBS: PAGES,
   SEARCH_INDEX: [idempotencyIndex("processedKeys"), ORDERING_INDEXES[0]],

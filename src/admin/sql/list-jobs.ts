@@ -18,6 +18,7 @@ import {
   hasSearchFilter,
   hasTimeRange,
   inTimeRangeSql,
+  SEARCH_FILTERS_SQL,
   STATE_FILTERS_SQL,
   type ValidStateFilters,
 } from "../state-filters.js";
@@ -54,8 +55,9 @@ const RETRY_FINGERPRINT_SQL = `(select ${ERROR_FINGERPRINT_SQL} from (select ${r
 /** The WHERE conditions on `scanned` for all job filters except the state and the queue. */
 const optionalFiltersSql = (
   fingerprint = ERROR_FINGERPRINT_SQL,
+  isSearch = true,
 ): string => `($name::text is null or name = $name::text)
-  and ${STATE_FILTERS_SQL}
+  and ${STATE_FILTERS_SQL} ${isSearch ? `and ${SEARCH_FILTERS_SQL}` : ""}
   and ($errorHash::bigint is null or ${fingerprint} = $errorHash::bigint)
   and ($limit_key::text is null or ${displayLimitKeySql()} = $limit_key::text)`;
 
@@ -371,13 +373,14 @@ export async function listRecentJobs(
   return { jobs, nextId: (found.length > jobs.length ? jobs.at(-1)?.id : lastScanned) ?? null };
 }
 
-const LIST_JOB_IDS = statementByShape<readonly IndexScan[]>(
-  ([first]) => `list_${first?.name}_job_ids`,
-  (scans) => {
+/** A search has its own variant, so that only it needs a grant on the payload. */
+const LIST_JOB_IDS = statementByShape<{ scans: readonly IndexScan[]; isSearch: boolean }>(
+  ({ scans: [first], isSearch }) => `${isSearch ? "search" : "list"}_${first?.name}_job_ids`,
+  ({ scans, isSearch }) => {
     const branches = scans.map(
       ({ where, fingerprint }) => `
       select id from {jobs} as scanned
-      where ${where} and status = $status::text and ${optionalFiltersSql(fingerprint)}`,
+      where ${where} and status = $status::text and ${optionalFiltersSql(fingerprint, isSearch)}`,
     );
     return `select string_agg(id::text, ',' order by id) as ids from (${branches.join(" union all ")}) as job`;
   },
@@ -398,9 +401,10 @@ export async function listJobIds(
   const { status, queue } = selection;
   const isOpen = status === "queued" || status === "running";
   const scans = isOpen ? [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN] : [FINISHED_JOBS_SCAN];
-  const shape = scans.map((scan) =>
+  const narrowed = scans.map((scan) =>
     narrowScan(queue === null ? scan : restrictToQueue(scan), filter),
   );
+  const shape = { scans: narrowed, isSearch: hasSearchFilter(filter) };
   const values = { ...selection, limit_key: limitKey };
   const [row] = await executor.run(LIST_JOB_IDS(tables, shape, values));
   return readIntegers(row?.["ids"]);
