@@ -146,7 +146,7 @@ steps, add --keep-steps, --from-start or --from.`,
     },
     {
       name: "reuse-results",
-      about: "With --from-start or --from, reuse results of children with idempotency keys",
+      about: "With --from-start or --from, reuse the results of children that have keys",
       requiresOneOf: ["from-start", "from"],
     },
     ...PAYLOAD_FLAGS,
