@@ -73,8 +73,8 @@ describe("drainJobs timeout", () => {
       ),
     );
     expect(reasons).toEqual(["WORKER_STOPPING"]);
-    // The handler returned normally despite the abort, so the job is done.
-    expect((await fixture.job(id))?.status).toBe("done");
+    // The handler returned because of the abort, so the job is not done.
+    expect((await fixture.job(id))?.status).toBe("queued");
   });
 
   // This test would time out if drainJobs used a worker's default grace period of 30 s.

@@ -37,8 +37,8 @@ interface HangPoint {
   /** Whether the statement still reaches the server, so that only its response is lost. */
   readonly reachesServer: boolean;
   /**
-   * Expected number of claims. This can exceed the attempt count, because a job is released if
-   * BEGIN takes a lease, and the lease cannot be renewed while the lease check locks the row.
+   * Expected number of claims. This can exceed the attempt count, because the lease cannot be
+   * renewed while the lease check locks the row.
    */
   readonly claims: number;
 }
@@ -47,7 +47,7 @@ interface HangPoint {
 const PIPELINING_DRIVERS = ["node-postgres"];
 const LEASE_CHECK_PATTERN = /lease_version = /;
 const HANG_POINTS: Readonly<Record<string, HangPoint>> = {
-  "before BEGIN arrives": { at: /\bbegin\b/i, reachesServer: false, claims: 2 },
+  "before BEGIN arrives": { at: /\bbegin\b/i, reachesServer: false, claims: 1 },
   "before the write arrives": { at: /insert into effects/, reachesServer: false, claims: 2 },
   "after the write arrives": { at: /insert into effects/, reachesServer: true, claims: 2 },
   "before the lease check arrives": {
