@@ -103,7 +103,7 @@ export type QueueEvent =
   | {
       /**
        * This worker's `retention`, or that of one of its jobs, is shorter than that of another
-       * worker or drain in the past day.
+       * worker or drain in the past day. Or it omits a period, and uses a longer stored one.
        */
       readonly type: "retention.differs";
       readonly workerId: string;

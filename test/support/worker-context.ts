@@ -62,6 +62,7 @@ export function createTestContext(
     retentionPolicy: {
       refresh: async () => undefined,
       isKnown: () => true,
+      inherit: (_, ms) => ms,
       getPeriods: () => new Map(),
       onDone: () => overrides.settings?.retention?.onDone ?? "keep",
       getHistory: () => ({}),

@@ -310,7 +310,14 @@ export const WORKER_STATEMENTS: readonly (readonly [
       createDeletedKeysPass(
         executor,
         tables,
-        { done: null, failed: 1, cancelled: 1, isKnown: () => true, getPeriods: () => new Map() },
+        {
+          done: null,
+          failed: 1,
+          cancelled: 1,
+          isKnown: () => true,
+          getPeriods: () => new Map(),
+          inherit: (_, ms) => ms,
+        },
         () => false,
       )(),
   ],

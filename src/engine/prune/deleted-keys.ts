@@ -57,16 +57,18 @@ export function createDeletedKeysPass(
   executor: Executor,
   tables: TableNames,
   {
-    failed,
-    cancelled,
     isKnown,
     getPeriods,
-  }: CheckedRetention["keepJobsMs"] & Pick<RetentionPolicy, "isKnown" | "getPeriods">,
+    inherit,
+    ...defaults
+  }: CheckedRetention["keepJobsMs"] & Pick<RetentionPolicy, "isKnown" | "getPeriods" | "inherit">,
   isStopped: () => boolean,
 ): PrunePass {
   let after: number | null = null;
   return async () => {
     if (!isKnown()) return;
+    const failed = inherit("failed", defaults.failed);
+    const cancelled = inherit("cancelled", defaults.cancelled);
     const ownPeriods = [...getPeriods("failed"), ...getPeriods("cancelled")];
     const periods = JSON.stringify(Object.fromEntries(ownPeriods));
     for (

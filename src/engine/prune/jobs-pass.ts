@@ -37,10 +37,9 @@ export function createJobsPass(
   { connection }: Pruner,
   { outcome, defaultMs, createPass }: JobsPassOptions,
 ): PrunePass {
-  const pruneAll = defaultMs === null ? undefined : createPass(defaultMs);
   /** Passes are reused, because each remembers its position. */
   const passes = new Map<string, PrunePass>();
-  const pruneKind = (kind: string, periodMs: number): Promise<void> => {
+  const prune = (periodMs: number, kind?: string): Promise<void> => {
     const key = `${periodMs} ${kind}`;
     const pass = passes.get(key) ?? createPass(periodMs, kind);
     passes.set(key, pass);
@@ -50,12 +49,13 @@ export function createJobsPass(
   return async () => {
     if (!retentionPolicy.isKnown()) return;
     const periods = retentionPolicy.getPeriods(outcome);
-    if (periods.size === 0) return pruneAll?.();
+    const fallbackMs = retentionPolicy.inherit(outcome, defaultMs);
+    if (periods.size === 0) return fallbackMs === null ? undefined : prune(fallbackMs);
     for (const row of await connection.run(FIND_OLDEST_JOBS(tables))) {
       const kind = String(row["kind"]);
-      const periodMs = periods.get(kind) ?? defaultMs;
+      const periodMs = periods.get(kind) ?? fallbackMs;
       if (periodMs === null || !kind.startsWith(jobKind(outcome, ""))) continue;
-      if (Number(row["age_ms"]) >= periodMs) await pruneKind(kind, periodMs);
+      if (Number(row["age_ms"]) >= periodMs) await prune(periodMs, kind);
     }
   };
 }

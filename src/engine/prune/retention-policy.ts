@@ -21,6 +21,8 @@ export interface RetentionPolicy {
   readonly refresh: (executor: Executor) => Promise<void>;
   /** False until a refresh has succeeded. No job may be deleted before that. */
   readonly isKnown: () => boolean;
+  /** Extends `ms` to the stored period if the worker omits this setting. Null means forever. */
+  readonly inherit: (setting: JobOutcome | "journal", ms: number | null) => number | null;
   /** The periods of the jobs that have their own for this outcome, by {@link jobKind}. */
   readonly getPeriods: (outcome: JobOutcome) => ReadonlyMap<string, number>;
   /** Whether to delete a job of this name when it completes. */
@@ -47,10 +49,13 @@ export function createRetentionPolicy(setup: PolicySetup): RetentionPolicy {
   const reported = new Set<string>();
   let stored: StoredRetention | undefined;
 
+  const { omitted } = settings.retention;
+  const inheritMs = (setting: keyof typeof defaults, ms: number = defaults[setting]): number =>
+    omitted.includes(setting) ? Math.max(ms, stored?.defaults[setting]?.ms ?? 0) : ms;
   const getPeriodMs = (outcome: JobOutcome, kind: string): number => {
     const period = stored?.jobs[kind];
-    if (period === undefined) return defaults[outcome];
-    return period.isMinimum ? Math.max(period.ms, defaults[outcome]) : period.ms;
+    if (period === undefined) return inheritMs(outcome);
+    return period.isMinimum ? Math.max(period.ms, inheritMs(outcome)) : period.ms;
   };
   /** Computed on refresh, since every completion reads it. */
   let doneMsByName: ReadonlyMap<string, number> = new Map();
@@ -59,16 +64,20 @@ export function createRetentionPolicy(setup: PolicySetup): RetentionPolicy {
     async refresh(executor) {
       // `drainJobs` deletes nothing, since a test may inspect the rows.
       if (setup.isSingleVersion) return;
-      stored = await shareRetention(executor, tables, declared);
+      stored = await shareRetention(executor, tables, declared, omitted);
       doneMsByName = new Map(
         Object.keys(jobs).map((name) => [name, getPeriodMs("done", jobKind("done", name))]),
       );
-      for (const advice of describeConflicts(stored, declared)) {
+      for (const advice of describeConflicts(stored, declared, omitted)) {
         if (!reported.has(advice)) emit?.({ type: "retention.differs", workerId, advice });
         reported.add(advice);
       }
     },
     isKnown: () => stored !== undefined,
+    inherit(setting, ms) {
+      const periodMs = inheritMs(setting, ms ?? FOREVER_MS);
+      return periodMs === FOREVER_MS ? null : periodMs;
+    },
     getPeriods: (outcome) =>
       new Map(
         Object.keys(stored?.jobs ?? {})
@@ -116,11 +125,12 @@ function getJobPeriods({ jobs, names }: PolicySetup): DeclaredPeriods {
 function describeConflicts(
   stored: StoredRetention,
   declared: Readonly<Record<keyof StoredRetention, DeclaredPeriods>>,
+  omitted: readonly string[],
 ): readonly string[] {
   const describe = (group: keyof StoredRetention, consequence: string): readonly string[] => {
     const shorter = [...declared[group]].flatMap(([key, ms]) => {
       const longestMs = stored[group][key]?.ms ?? 0;
-      if (ms === null || ms >= longestMs) return [];
+      if (ms === null || ms >= longestMs || omitted.includes(key)) return [];
       return `${key}: ${formatPeriod(ms)} instead of ${formatPeriod(longestMs)}`;
     });
     if (shorter.length === 0) return [];
@@ -128,7 +138,13 @@ function describeConflicts(
       `This worker's retention is shorter than that of another worker or drain in the past day (${shorter.join("; ")}). ${consequence}`,
     ];
   };
+  const inherited = omitted.flatMap((key) => {
+    const ms = stored.defaults[key]?.ms ?? 0;
+    return ms > (declared.defaults.get(key) ?? 0) ? `${key}: ${formatPeriod(ms)}` : [];
+  });
+  const notice = `This worker's retention omits periods that a worker or drain has set, so it uses those instead of the shorter defaults (${inherited.join("; ")}). State the same periods to silence this.`;
   return [
+    ...(inherited.length > 0 ? [notice] : []),
     ...describe(
       "defaults",
       "It will delete history that the other keeps. Give all of them the same retention, or set it in the job's definition. Ignore this if you have just shortened it.",

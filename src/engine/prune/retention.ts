@@ -20,7 +20,8 @@ export interface Days {
  * `"keep"` to keep them forever.
  *
  * Every worker prunes all jobs, so if workers have different settings, the shortest applies, and
- * its worker warns with `retention.differs`. A job's own `retention` takes precedence.
+ * its worker warns with `retention.differs`. An omitted period shortens nothing: it is the longer
+ * of the default and the one that other workers have set. A job's own `retention` takes precedence.
  */
 export interface Retention {
   /**
@@ -73,6 +74,8 @@ export interface CheckedRetention {
   readonly keepsJournal: boolean;
   /** The retention of journal entries. Null if this worker does not prune them. */
   readonly keepJournalMs: number | null;
+  /** The settings that apply to this worker, but that it leaves to their defaults. */
+  readonly omitted: readonly string[];
 }
 
 const WEEK: Duration = { days: 7 };
@@ -101,6 +104,9 @@ export function checkRetention(retention: Retention = {}): CheckedRetention {
     processedKeysMs: parseRetentionMs("processedKeys", processedKeys),
     keepsJournal: done === "journal",
     keepJournalMs: parseJournalRetention(retention),
+    omitted: RETENTION_OPTIONS.filter(
+      (name) => retention[name] === undefined && (name !== "journal" || done === "journal"),
+    ),
   };
 }
 

@@ -27,7 +27,7 @@ type Periods = Readonly<Record<string, Period>>;
 export interface StoredRetention {
   /** The periods from job definitions, by {@link jobKind}. */
   readonly jobs: Periods;
-  /** The longest period for each setting of the workers' `retention`. Used only to warn. */
+  /** The longest period for each setting of the workers' `retention`. */
   readonly defaults: Periods;
 }
 
@@ -61,11 +61,16 @@ const STORE_RETENTION = statement(
   returning queue`,
 );
 
-/** Merges a worker's periods into the stored ones, and returns the result. Rarely has to write. */
+/**
+ * Merges a worker's periods into the stored ones, and returns the result. Rarely has to write.
+ *
+ * @param omitted The defaults that the worker did not state, which never replace a longer period.
+ */
 export async function shareRetention(
   executor: Executor,
   tables: TableNames,
   declared: Readonly<Record<keyof StoredRetention, DeclaredPeriods>>,
+  omitted: readonly string[] = [],
 ): Promise<StoredRetention> {
   for (;;) {
     const [row] = await executor.run(READ_RETENTION(tables));
@@ -74,7 +79,7 @@ export async function shareRetention(
     const nowMs = Number(row?.["now_ms"]);
     const merged: StoredRetention = {
       jobs: mergePeriods(jobs, declared.jobs, nowMs),
-      defaults: mergePeriods(defaults, declared.defaults, nowMs),
+      defaults: mergePeriods(defaults, declared.defaults, nowMs, omitted),
     };
     const retention = JSON.stringify(merged);
     if (retention === JSON.stringify({ jobs, defaults })) return merged;
@@ -83,10 +88,16 @@ export async function shareRetention(
   }
 }
 
-function mergePeriods(stored: Periods, declared: DeclaredPeriods, nowMs: number): Periods {
+function mergePeriods(
+  stored: Periods,
+  declared: DeclaredPeriods,
+  nowMs: number,
+  omitted: readonly string[] = [],
+): Periods {
   const merged = { ...stored };
   for (const [key, ms] of declared) {
     const period = stored[key];
+    if (omitted.includes(key) && (period?.ms ?? 0) > (ms ?? 0)) continue;
     if (ms === null) {
       if (period !== undefined) merged[key] = { ...period, isMinimum: true };
     } else if (period === undefined || shouldReplace(period, ms, nowMs))

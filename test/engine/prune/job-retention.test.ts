@@ -192,6 +192,7 @@ test("a worker with a shorter default warns before it deletes", async () => {
     ...drainOptions(),
     queue: createQueue({ jobs }),
     handlers: { other() {} },
+    retention: { done: { days: 7 } },
     instrumentation: {
       event(event) {
         if (event.type === "retention.differs") seen.push(event.advice);
@@ -201,6 +202,56 @@ test("a worker with a shorter default warns before it deletes", async () => {
   }).now();
   expect(seen).toEqual([expect.stringContaining("done: 7 d instead of 365 d"), "jobs.pruned"]);
 });
+
+test.for([undefined, FOR_A_YEAR])(
+  "an omitted period never shortens the stored one, and is logged once (another job has %o)",
+  async (own) => {
+    const jobs = { other: job(), invoice: job(own) };
+    await deploy(jobs, { done: "keep", failed: YEAR, cancelled: { days: 1 } });
+    await passTwoDays();
+    const kept = [
+      "done other 900",
+      "done other 900 child",
+      "failed other 364",
+      "cancelled other 29",
+    ];
+    await insertFinished([...kept, "failed other 366", "cancelled other 31"]);
+    await fixture.rows(
+      "insert into queue_steps (job_id, kind, name) select min(id), 'run', 'a' from queue_jobs",
+    );
+    await deploy(jobs);
+    expect(await remaining()).toEqual(kept);
+    expect(fixture.spy.all("retention.differs")).toMatchObject([
+      { advice: expect.stringContaining("(done: forever; failed: 365 d)") },
+    ]);
+    await deploy(jobs, { done: YEAR });
+    expect(await remaining()).toEqual(kept.slice(2));
+  },
+);
+
+test.for([
+  [YEAR, 1, 365],
+  ["keep", 2, null],
+] as const)(
+  "an omitted period follows %o for the journal and the keys of deleted jobs",
+  async ([period, entries, days]) => {
+    const queue = createQueue({ jobs: { other: job() } });
+    const admin = createAdmin({ queue });
+    await deploy(queue.jobs, { done: "journal", journal: period, cancelled: period });
+    const { id } = await queue.enqueueNow(db, "other", "a", { idempotencyKey: "a" });
+    await admin.cancel(db, id);
+    await admin.deleteJob(db, id);
+    await fixture.rows(`insert into queue_journal (id, created_at, finished_at, attempts, queue, name, outcome)
+    select age, now(), now() - age * interval '1 day', 1, 'default', 'other', 'done' from unnest(array[364, 366]) as age`);
+    await deploy(queue.jobs, { done: "journal" });
+    expect(await fixture.rows("select from queue_journal")).toHaveLength(entries);
+    expect(
+      await fixture.rows(
+        "select extract(day from expires_at - processed_at)::int as days from queue_processed_keys",
+      ),
+    ).toEqual([{ days }]);
+  },
+);
 
 test("the key of a deleted job expires with the job's own retention", async () => {
   const jobs = { invoice: job(FOR_A_YEAR), deed: job({ cancelled: "keep" }), other: job() };
