@@ -3,5 +3,5 @@
  *
  * @packageDocumentation
  */
-export { observeBacklogs } from "./meters.js";
+export { observeBacklogs, observeSchedules } from "./meters.js";
 export { type OpenTelemetryOptions, openTelemetry } from "./open-telemetry.js";

@@ -161,6 +161,39 @@ export function observeBacklogs(
   return () => meter.removeBatchObservableCallback(observe, gauges);
 }
 
+/**
+ * Reports how late the most overdue schedule is, as a gauge. A schedule that nothing runs enqueues
+ * no jobs, so the backlog does not show it. Call it in one process that is not a worker.
+ *
+ * @param list Called whenever the SDK collects metrics. Its errors are passed to the SDK.
+ * @returns A function that stops the reporting.
+ * @throws {QueueError} `INVALID_OPTION` when `list` is not a function.
+ * @example
+ * import { observeSchedules } from "drizzle-queue/otel";
+ *
+ * observeSchedules(() => admin.listSchedules(db));
+ */
+export function observeSchedules(
+  list: () => Promise<
+    readonly { readonly nextDueAt: Date | null; readonly pausedAt?: Date | null }[]
+  >,
+): () => void {
+  checkFunction("observeSchedules(): list", list);
+  const meter = metrics.getMeter("drizzle-queue");
+  const gauge = meter.createObservableGauge("messaging.drizzle_queue.schedule.overdue", {
+    unit: "s",
+    description: "How long the most overdue schedule has waited for a scheduler.",
+  });
+  const observe: BatchObservableCallback = async (result) => {
+    let lateMs = 0;
+    for (const { nextDueAt, pausedAt } of await list())
+      if (nextDueAt && !pausedAt) lateMs = Math.max(lateMs, Date.now() - nextDueAt.getTime());
+    result.observe(gauge, lateMs / 1_000, { "messaging.system": "drizzle_queue" });
+  };
+  meter.addBatchObservableCallback(observe, [gauge]);
+  return () => meter.removeBatchObservableCallback(observe, [gauge]);
+}
+
 const mergeBacklogStats = (a: BacklogStats, b: BacklogStats): BacklogStats => ({
   jobs: a.jobs + b.jobs,
   bytes: a.bytes + b.bytes,

@@ -21,9 +21,9 @@ export interface Backlog {
   /** Time since the oldest queued job was enqueued, in milliseconds. */
   readonly oldestAgeMs: number;
   /**
-   * Time since the oldest ready job became due, in milliseconds, whatever the `limit`. Jobs that are
-   * delayed, sleeping or blocked by an ordering key are not ready. 0 if no job is ready, or the
-   * queue is paused. `listBacklogs` always sets it.
+   * Time since the oldest ready job became due, or was enqueued if that is later, in milliseconds,
+   * whatever the `limit`. Jobs that are delayed, sleeping or blocked by an ordering key are not
+   * ready. 0 if no job is ready, or the queue is paused. `listBacklogs` always sets it.
    */
   readonly readyAgeMs?: number;
   /** True if counting stopped at `limit`, so `jobs`, `bytes` and `oldestAgeMs` are lower bounds. */
@@ -43,13 +43,16 @@ function distinctQueuesCte(cteName: string, indexPredicate: string): string {
   )`;
 }
 
-/** The earliest due time in a queue. It reads the first waiting job of each priority. */
-const FIRST_DUE_AT_SQL = `(
-  select min(first.available_at) from generate_series(0, 9) as level (priority) cross join lateral (
-    select available_at from {jobs}
+/**
+ * When a queue's oldest ready job began to wait. Jobs with a `runAt` in the past sort ahead of those
+ * that have waited longer, so it reads more than the first job of each priority.
+ */
+const FIRST_READY_AT_SQL = `(
+  select min(first.ready_at) from generate_series(0, 9) as level (priority) cross join lateral (
+    select greatest(available_at, created_at) as ready_at from {jobs}
     where queue = queues.queue and priority = level.priority and ${isReady()} and ${hasStatus("queued")}
       and available_at > '-infinity' and available_at <= statement_timestamp()
-    order by available_at, id limit 1
+    order by available_at, id limit 1000
   ) as first)`;
 
 const ageMsSql = (since: string): string =>
@@ -61,7 +64,7 @@ const LIST_BACKLOGS = statement(
     `
   with recursive ${distinctQueuesCte("ready", isReady())}, ${distinctQueuesCte("blocked", isBlocked())}
   select json_build_object('queue', queue, 'jobs', jobs, 'bytes', bytes, 'isAtLeast', jobs >= $limit::int,
-    'oldestAgeMs', ${ageMsSql("oldest_at")}, 'readyAgeMs', ${ageMsSql(FIRST_DUE_AT_SQL)})::text as backlog
+    'oldestAgeMs', ${ageMsSql("oldest_at")}, 'readyAgeMs', ${ageMsSql(FIRST_READY_AT_SQL)})::text as backlog
   from (select queue from ready union select queue from blocked) as queues cross join lateral (
     select count(*) as jobs, sum(size) as bytes, min(created_at) filter (where isfinite(created_at)) as oldest_at
     from (${queuedJobsSql("queues.queue", `created_at, ${PAYLOAD_BYTES_SQL} as size`, "$limit::int")}) as queued

@@ -55,7 +55,7 @@ export async function schedule(
   input: unknown,
   options: Omit<UserScheduleOptions<string>, "cron"> & TimingOptions,
 ): Promise<Scheduled> {
-  const { jobs, executor, tables, nowMs } = call;
+  const { jobs, executor, tables } = call;
   assertKnownOptions("schedule()", options, OPTION_NAMES, MISPLACED_OPTION_HINTS);
   const { key, cron, every, timeZone, startAt, endAt, maxLate, ...others } = options;
   const { maxLateMs } = checkRules("schedule()", options);
@@ -63,6 +63,9 @@ export async function schedule(
   const settings = { ...others, ...(maxLate && { maxLateMs }) };
   const pattern = toStoredPattern("schedule()", { cron, every, timeZone, startAt, endAt });
   const occurrences = parseOccurrences("schedule()", pattern);
+  // A start is past if either clock says so. Otherwise skew would decide whether `new Date()` runs.
+  const startMs = startAt?.getTime() ?? 0;
+  const nowMs = startMs <= Date.now() ? Math.max(call.nowMs, startMs) : call.nowMs;
   const nextDueMs = occurrences.nextAfter(nowMs) ?? null;
   const sampleDueMs = nextDueMs ?? nowMs;
   const template = { name, payload: input, settings };

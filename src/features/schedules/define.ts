@@ -21,7 +21,7 @@ import type { PayloadOf } from "../../enqueue/types.js";
 import { QueueError, usageError } from "../../errors.js";
 import type { NewJob } from "../../row/insert.js";
 import { type Occurrences, parseOccurrences } from "./occurrences.js";
-import { type TimingOptions, toStoredPattern } from "./timing.js";
+import { type TimingOptions, toStoredPattern, warnIfStartMoves } from "./timing.js";
 
 /** How a schedule handles missed, late and overlapping occurrences. */
 export interface ScheduleRules {
@@ -362,6 +362,7 @@ function checkSchedule(app: PrepareJobConfig, name: string, input: ScheduleInput
   const { job, payload, context = null, options = {} } = input;
   assertKnownOptions(`${optionPath}.options`, options, ENQUEUE_OPTIONS, MISPLACED_OPTION_HINTS);
   const pattern = toStoredPattern(optionPath, input);
+  warnIfStartMoves(optionPath, input);
   return {
     name,
     job,

@@ -64,6 +64,21 @@ export function toStoredPattern(option: string, options: TimingOptions): StoredP
   return { cron: cron + formatBounds({ startAt, endAt }), timeZone };
 }
 
+const warnedSchedules = new Set<string>();
+
+/**
+ * Warns, once per schedule, if a start in code seems to come from the clock: it is later than the
+ * start of this process, and has milliseconds, which nobody types.
+ */
+export function warnIfStartMoves(option: string, { startAt }: TimingOptions): void {
+  if (!startAt || startAt.getTime() < performance.timeOrigin) return;
+  if (startAt.getUTCMilliseconds() === 0 || warnedSchedules.has(option)) return;
+  warnedSchedules.add(option);
+  console.warn(
+    `drizzle-queue: ${option}.startAt seems to be computed from the current time. Each process then has its own schedule, which can multiply or skip jobs. Pass a fixed date, or omit startAt.`,
+  );
+}
+
 function checkRecurrence(option: string, { cron, every, timeZone }: TimingOptions): string {
   if (every === undefined) {
     if (cron === undefined)

@@ -183,6 +183,21 @@ describe("backlog statistics", () => {
     expect(Math.max(...points.map(({ value }) => Math.round(Number(value) / 3_600)))).toBe(hours);
   });
 
+  test("a new job with an old runAt neither raises the ready age nor hides a late job", async () => {
+    const readHours = async () =>
+      (await admin.listBacklogs(fixture.db)).map(({ readyAgeMs = 0 }) =>
+        Math.round(readyAgeMs / 3_600_000),
+      );
+    const { id } = await queue.enqueueNow(fixture.db, "plain", {});
+    await queue.enqueueNow(fixture.db, "plain", {}, { runAt: new Date("2020-01-01Z") });
+    expect(await readHours()).toEqual([0]);
+    await fixture.rows(
+      "update queue_jobs set created_at = now() - interval '3 hours', available_at = now() - interval '2 hours' where id = $1",
+      [id],
+    );
+    expect(await readHours()).toEqual([2]);
+  });
+
   test("the doctor command reports a queue with more than 10,000 waiting jobs", async () => {
     await seed(10_001);
     const { findings } = await runDoctorChecks(fixture.db, {

@@ -1,14 +1,16 @@
 import { checkJobs, createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
+import { observeSchedules } from "drizzle-queue/otel";
 import { type AnySchedules, createScheduler } from "drizzle-queue/scheduler";
 import fc from "fast-check";
-import { afterAll, afterEach, expect, test } from "vitest";
+import { afterAll, afterEach, expect, onTestFinished, test, vi } from "vitest";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { parseOccurrences } from "../../../src/features/schedules/occurrences.js";
 import { createNextOccurrenceQuery } from "../../../src/features/schedules/sql.js";
 import { type TimingOptions, toStoredPattern } from "../../../src/features/schedules/timing.js";
 import { runInProcess } from "../../cli/in-process.js";
 import { browse } from "../../dashboard/fixture.js";
+import { registerTelemetry } from "../../otel/telemetry.js";
 import { openFixture } from "../../support/fixture.js";
 import { enqueuedJobs, FUTURE_DUE_AT, queue } from "./user-schedules-fixture.js";
 
@@ -212,4 +214,54 @@ test("doctor and check see an interval schedule, unless it has ended", async () 
   expect(await findProblems()).toEqual([false, false]);
   await backdate();
   expect(await findProblems()).toEqual([true, true]);
+});
+
+test.for([-600_000, 0, 600_000])(
+  "a start of new Date() is past if the app's clock is off by %i ms",
+  async (skewMs) => {
+    vi.useFakeTimers({ toFake: ["Date"], now: Date.now() + skewMs });
+    onTestFinished(() => void vi.useRealTimers());
+    const startAt = new Date();
+    expect(Number((await store({ startAt })).nextDueAt) - Number(startAt)).toBe(90 * 60_000);
+    const [stored] = await admin.listUserSchedules(db);
+    expect(Number(stored?.lastDueAt)).toBeGreaterThanOrEqual(Number(startAt));
+  },
+);
+
+test("warns once if a start in code comes from the clock", () => {
+  const warn = vi.spyOn(console, "warn").mockImplementation(() => undefined);
+  onTestFinished(() => warn.mockRestore());
+  const define = (startAt: Date) =>
+    createScheduler({
+      queue,
+      db,
+      schedules: { moving: { job: "digest", every, payload, startAt } },
+    });
+  for (const fixed of ["2020-01-01T00:00:00.123Z", "2999-01-01Z"]) define(new Date(fixed));
+  expect(warn).not.toHaveBeenCalled();
+  for (const ms of [998, 999]) define(new Date(new Date().setUTCMilliseconds(ms)));
+  expect(warn.mock.calls).toEqual([[expect.stringContaining("schedules.moving.startAt")]]);
+});
+
+test("a gauge reports schedules that nothing runs, unless they are paused", async () => {
+  const telemetry = registerTelemetry();
+  onTestFinished(telemetry.unregister);
+  onTestFinished(
+    observeSchedules(async () => [
+      ...(await admin.listSchedules(db)),
+      ...(await admin.listUserSchedules(db, { stuck: true })),
+    ]),
+  );
+  const readDays = async () =>
+    (await telemetry.points("messaging.drizzle_queue.schedule.overdue")).map(({ value }) =>
+      Math.round(Number(value) / 86_400),
+    );
+  await store(future);
+  await run(inCode(future));
+  expect(await readDays()).toEqual([0]);
+  await fixture.rows(`update queue_schedules set next_due_at = now() - interval '3 days';
+    update queue_user_schedules set extended_due_at = now() - interval '2 days'`);
+  expect(await readDays()).toEqual([3]);
+  await admin.pauseSchedule(db, "sync");
+  expect(await readDays()).toEqual([2]);
 });
