@@ -14,7 +14,7 @@ import { parseRunAt } from "../enqueue/options.js";
 import { dueBeforeNextPollSql, notifyWorkersSql } from "../enqueue/wake.js";
 import { usageError } from "../errors.js";
 import { initialDueAtSql } from "../row/insert.js";
-import { hasStatus, isFinished } from "../row/states.js";
+import { displayDueAtSql, hasStatus, isFinished } from "../row/states.js";
 import { belongsToCurrentJob } from "../row/steps.js";
 import { setRescheduled } from "../row/transitions.js";
 import type { NamedFilter } from "./job-pages.js";
@@ -97,8 +97,12 @@ export const unstartedVerdictSql = (success: string): string => `coalesce(
     'missing'
   )`;
 
+/** Allows for rounding, since a `Date` has no microseconds. */
+const HAS_MOVED_SQL = `isfinite(available_at)
+  and abs(date_part('epoch', ${displayDueAtSql()}) * 1000::float8 - $shownMs::float8) >= 2::float8`;
+
 const RESCHEDULE_SQL = `
-  with ${lockRequestedJobsCte(hasNotStartedSql("requested.id"))},
+  with ${lockRequestedJobsCte(`${hasNotStartedSql("requested.id")} and (${HAS_MOVED_SQL}) is not true`)},
   changed as (
     update {jobs} set ${setRescheduled(initialDueAtSql("$runAt::text", "$delayMs::float8"))}
     where id = any(array(select job_id from item where job_id is not null))
@@ -112,13 +116,19 @@ const RESCHEDULE_SQL = `
 
 const runStatement = defineJobOperation<RescheduleResult>("reschedule_jobs", RESCHEDULE_SQL);
 
-/** @throws {QueueError} `INVALID_OPTION` unless `options` has either a valid `runAt` or `delay`. */
-export function rescheduleJobs(options: RescheduleOptions = {}): JobOperation<RescheduleResult> {
+/**
+ * @param shownMs The due time that the operator saw. A job with another is reported as `busy`.
+ * @throws {QueueError} `INVALID_OPTION` unless `options` has either a valid `runAt` or `delay`.
+ */
+export function rescheduleJobs(
+  options: RescheduleOptions = {},
+  shownMs: number | null = null,
+): JobOperation<RescheduleResult> {
   assertKnownOptions("reschedule(): options", options, ["runAt", "delay"]);
   if (options.runAt === undefined && options.delay === undefined)
     throw usageError("reschedule(): pass the new time as { runAt: date } or { delay: duration }.");
   const runAt = parseRunAt(options);
   const delayMs = runAt === null ? readDuration("reschedule(): delay", options.delay) : 0;
   return (executor, tables, request) =>
-    runStatement(executor, tables, { ...request, values: { runAt, delayMs } });
+    runStatement(executor, tables, { ...request, values: { runAt, delayMs, shownMs } });
 }

@@ -107,6 +107,7 @@ export function updateJobs(
   queue: AdminQueueConfig,
   changes: JobUpdate = {},
   isTyped = false,
+  replaces?: string,
 ): JobOperation<UpdateResult> {
   assertKnownOptions("updateJob(): changes", changes, ["payload", "priority"], UPDATE_HINTS);
   const { payload, priority } = changes;
@@ -116,7 +117,7 @@ export function updateJobs(
   if (payload === undefined)
     return (executor, tables, request) =>
       runStatement(executor, tables, { ...request, values: base });
-  const correction = { queue: requireSchemas("updateJob", queue), payload, isTyped };
+  const correction = { queue: requireSchemas("updateJob", queue), payload, isTyped, replaces };
   return async (executor, tables, request) => {
     const [id = 0] = request.ids;
     const job = await readJobToCorrect(executor, tables, id);

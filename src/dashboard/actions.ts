@@ -4,7 +4,6 @@ import type { JobResult, LimitTarget, QueueAdmin, RequeueOptions } from "../admi
 import { getFailureHookWarning } from "../admin/requeue/requeue.js";
 import { toExecutor } from "../admin-shared/arguments.js";
 import { checkJobRefs } from "../admin-shared/job-tenants.js";
-import { parseTimestamp } from "../admin-shared/parse-timestamp.js";
 import type { PgExecutor } from "../db/executor.js";
 import { usageError } from "../errors.js";
 import { BULK_ACTIONS, previewPage, readConfirmedJobs } from "./bulk-preview.js";
@@ -21,9 +20,9 @@ import {
   toJobSelection,
 } from "./request.js";
 import { encodeSkippedIds } from "./requeue-forms.js";
-import { withRescheduleForm } from "./reschedule-form.js";
+import { reschedule } from "./reschedule-form.js";
 import { runSchedule } from "./run-schedule.js";
-import { confirmationPage, messagePage } from "./widgets.js";
+import { confirmationPage, messagePage, renderKey } from "./widgets.js";
 
 /** What an action did to each job, queue or schedule, such as "requeued" or "paused". */
 type ResultCodes = readonly string[];
@@ -113,7 +112,7 @@ async function confirmDeletePage({ admin, db, query }: PageRequest, id: number):
   const title = "Confirm delete";
   const content = html`<h1 data-live="0">${title}</h1><p>Job ${id} will be permanently deleted, with its steps, output and result.</p>
 <form method="post"><input type="hidden" name="action" value="delete"><input type="hidden" name="job" value="${id}">
-${key && html`<p><label><input type="checkbox" name="freeKey"> Also free its idempotency key <code>${key}</code>, so that the job can be enqueued again</label></p>`}
+${key && html`<p><label><input type="checkbox" name="freeKey"> Also free its idempotency key ${renderKey(key)}, so that the job can be enqueued again</label></p>`}
 <button name="confirmed" value="yes">Delete</button> <a href="?${query.toString()}">Back</a></form>`;
   return { status: 200, title, content };
 }
@@ -134,18 +133,14 @@ async function performOptInAction(
   form: URLSearchParams,
   action: string,
 ): Promise<string | Page> {
-  const { admin, db, allow } = request;
+  const { allow } = request;
   const permission = action === "free-key" ? "delete" : action;
   if (!allow.has(permission)) return notEnabledPage(permission);
   if (action === "run-schedule") return runSchedule(request, form);
   const id = Number(form.get("job"));
   if (action === "free-key") return freeKey(request, form, id);
   if (action === "delete") return deleteJob(request, form, id);
-  const runAt = parseTimestamp("The due time", form.get("runAt") ?? "");
-  const result = await admin.reschedule(db, id, { runAt });
-  if (result !== "busy") return encodeResults([result]);
-  const text = "The job is locked by another transaction. Try again.";
-  return withRescheduleForm(messagePage(409, "Not rescheduled", text), request, form);
+  return reschedule(request, form, id);
 }
 
 /** Performs an action on a queue, limit key or schedule, and returns its result code. */

@@ -231,7 +231,7 @@ function optInForm(
   if (finishedAt !== null)
     return allow.has("delete") && jobActionForm(id, button("delete", "Delete"));
   if (hasStarted(job, steps) || !allow.has("reschedule")) return undefined;
-  return html`<details class="asks" id="reschedule"><summary>Reschedule</summary>${rescheduleForm(String(id), formatUtc(availableAt))}</details>`;
+  return html`<details class="asks" id="reschedule"><summary>Reschedule</summary>${rescheduleForm(String(id), formatUtc(availableAt), String(availableAt.getTime()))}</details>`;
 }
 
 /** A form that repeats steps, in a collapsed section that warns about duplicate side effects. */

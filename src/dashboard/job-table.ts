@@ -9,7 +9,7 @@ import { hidePayloads } from "../admin-shared/hidden-data.js";
 import type { JobState } from "../row/types.js";
 import { html, type Markup } from "./html.js";
 import type { PageRequest, Paths } from "./request.js";
-import { jobSummary, relativeTime } from "./widgets.js";
+import { jobSummary, relativeTime, renderKey } from "./widgets.js";
 
 /** The timestamp column shown for each job state: its heading and its field. */
 const TIME_COLUMN_BY_STATUS = {
@@ -49,8 +49,8 @@ export async function loadListDetails(
   }));
 }
 
-export const keyLine = (key: string | null): Markup | false =>
-  key !== null && html`<small class="key">Key <code>${key}</code></small>`;
+export const keyLine = (key: string | null, shownTenant?: string): Markup | false =>
+  key !== null && html`<small class="key">Key ${renderKey(key, shownTenant)}</small>`;
 
 /** Renders a job's timestamp, with a badge for what the job is waiting for, if anything. */
 function renderJobTime({ waitsFor }: TaggedJob, at: Date, now: Date): Markup {
@@ -64,7 +64,7 @@ function renderJobTime({ waitsFor }: TaggedJob, at: Date, now: Date): Markup {
  */
 function jobCells(paths: Paths, job: ListedJob, hasTenants: boolean): Markup {
   const { tenant: tagged, ...tags } = job.tags;
-  const details = html`${keyLine(job.idempotencyKey)}${job.payloadPreview !== undefined && html`<code class="preview">${job.payloadPreview}</code>`}${job.waitReason && html`<small class="reason">${job.waitReason}</small>`}`;
+  const details = html`${keyLine(job.idempotencyKey, job.tenant)}${job.payloadPreview !== undefined && html`<code class="preview">${job.payloadPreview}</code>`}${job.waitReason && html`<small class="reason">${job.waitReason}</small>`}`;
   if (tagged === undefined || tagged !== job.tenant)
     return html`<td>${jobSummary(paths, job)}${details}</td>${hasTenants && html`<td>${job.tenant}</td>`}`;
   return html`<td>${jobSummary(paths, { ...job, tags })}${details}</td><td><a href="${paths.jobsUrl({ tag: `tenant=${tagged}` })}">${tagged}</a></td>`;

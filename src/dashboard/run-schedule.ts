@@ -12,7 +12,7 @@ import { type RunScheduleResult, type ScheduleToRun } from "../features/schedule
 import { type HtmlValue, html } from "./html.js";
 import { encodeResults } from "./layout.js";
 import type { Page, PageRequest } from "./request.js";
-import { confirmationPage } from "./widgets.js";
+import { confirmationPage, formatKey } from "./widgets.js";
 
 /**
  * Validates what "Run now" needs of the dashboard's options.
@@ -74,7 +74,7 @@ function confirmRun(request: PageRequest, schedule: ScheduleToRun): Page {
   const dueAt = request.now.toISOString();
   const form = new URLSearchParams({ action: "run-schedule", name, dueAt });
   if ("key" in schedule) form.set("key", schedule.key);
-  const label = "key" in schedule ? `${name} ${schedule.key}` : name;
+  const label = "key" in schedule ? `${name} ${formatKey(schedule.key)}` : name;
   const text = `Enqueue one extra job of the schedule ${label}, due at ${formatUtc(request.now)}? Its regular runs do not change.`;
   return confirmationPage(request, form, "run", text);
 }

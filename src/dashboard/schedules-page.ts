@@ -5,7 +5,7 @@ import { describeZoneAndBounds } from "../features/schedules/timing.js";
 import { html, type Markup } from "./html.js";
 import { getQueryParam, mayUse, type Page, type PageRequest } from "./request.js";
 import { findRunnableSchedule } from "./run-schedule.js";
-import { button, hiddenInput, relativeTime } from "./widgets.js";
+import { button, formatKey, hiddenInput, relativeTime } from "./widgets.js";
 
 /** Lists each schedule with its pattern and its last and next due time. */
 export async function schedulesPage(request: PageRequest): Promise<Page> {
@@ -42,7 +42,7 @@ function actionsCell(
   const [action, label] =
     pausedAt === null ? ["pause-schedule", "Pause"] : ["resume-schedule", "Resume"];
   const keyField = key !== undefined && hiddenInput("key", key);
-  const scheduleLabel = key === undefined ? name : `${name} ${key}`;
+  const scheduleLabel = key === undefined ? name : `${name} ${formatKey(key)}`;
   const mayRun =
     mayUse(request, "run-schedule") && findRunnableSchedule(request, name, key) !== undefined;
   const runButton =
@@ -110,7 +110,7 @@ function userScheduleRow(request: PageRequest, schedule: StoredUserSchedule): Ma
     ? "Overdue: no scheduler with userSchedules: true is running for this job."
     : lastError;
   return html`<tr>
-<th scope="row">${name} <small>${key}</small>${pausedBadge(pausedAt, now)}
+<th scope="row">${name} <small>${formatKey(key)}</small>${pausedBadge(pausedAt, now)}
 ${problem !== null && html`<span class="error">${problem}</span>`}</th>
 <td>${pausedAt === null && nextDueAt && relativeTime(nextDueAt, now)}</td>
 ${patternCell(schedule)}

@@ -28,11 +28,11 @@ h1, th, td, dd, code, pre, .error, a, bdi, small, time { unicode-bidi: isolate; 
 .skip, .unseen { position: absolute; clip-path: inset(50%); white-space: nowrap; width: 1px; height: 1px; overflow: hidden; }
 .skip:focus { clip-path: none; width: auto; height: auto; padding: 8px; background: var(--card); z-index: 1; }
 
-header { display: flex; align-items: center; gap: 8px; background: var(--card); border-bottom: 1px solid var(--line); padding: 0 max(16px, 50vw - 560px); }
+header { display: flex; align-items: center; gap: 8px; background: var(--card); border-bottom: 1px solid var(--line); padding: 0 max(16px, 50vw - 680px); }
 .app { display: flex; align-items: center; gap: 8px; min-width: 0; margin: 0 16px 0 0; overflow-wrap: anywhere; }
 .app img { flex: none; }
 .app .badge { color: var(--ink); background: var(--tint); border-color: var(--line); white-space: normal; }
-header nav { display: flex; flex: 1; flex-wrap: wrap; gap: 0 16px; }
+header nav { display: flex; flex: 1 1 auto; flex-wrap: wrap; gap: 0 14px; }
 header a { padding: 12px 0 10px; border-bottom: 2px solid transparent; color: var(--soft); white-space: nowrap; }
 header a:hover { color: var(--ink); text-decoration: none; }
 header a[aria-current] { color: var(--ink); border-color: var(--link); font-weight: 600; }

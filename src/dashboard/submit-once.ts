@@ -104,11 +104,12 @@ async function getReceiptKey(token: string, form: URLSearchParams): Promise<stri
       `The form is more than ${MAX_FORM_AGE_DAYS} days old, so nothing was changed. Open its page again.`,
     );
   const fields = [...form].filter(([name]) => !VOLATILE_FIELDS.has(name));
-  const digest = await crypto.subtle.digest(
-    "SHA-256",
-    new TextEncoder().encode(JSON.stringify([token, fields])),
-  );
-  return `${date}_${btoa(String.fromCharCode(...new Uint8Array(digest)))}`;
+  return `${date}_${await hashText(JSON.stringify([token, fields]))}`;
+}
+
+export async function hashText(text: string): Promise<string> {
+  const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text));
+  return btoa(String.fromCharCode(...new Uint8Array(digest)));
 }
 
 /** In the app's transaction, a savepoint keeps a missing grant from aborting it. */

@@ -6,6 +6,7 @@ import {
   formatUtc,
   type TextSegment,
 } from "../admin-shared/format.js";
+import { splitTenantPrefix } from "../define/tenant.js";
 import { formatProgress } from "../features/progress/admin.js";
 import type { JobState, Progress } from "../row/types.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
@@ -16,9 +17,9 @@ export function renderTextSegment({ paths, now }: PageRequest, segment: TextSegm
   if (typeof segment === "string") return segment;
   switch (segment.kind) {
     case "name":
-      return html`<b>${segment.text}</b>`;
+      return html`<b>${formatKey(segment.text)}</b>`;
     case "code":
-      return html`<code>${segment.text}</code>`;
+      return renderKey(segment.text);
     case "time":
       return absoluteTime(segment.at, now);
     case "progress":
@@ -32,6 +33,18 @@ export function renderTextSegment({ paths, now }: PageRequest, segment: TextSegm
     case "schedules":
       return html`<a href="${paths.to({ page: "schedules" })}">${segment.text}</a>`;
   }
+}
+
+/** Renders a stored key without its prefix, followed by its tenant unless that is already shown. */
+export function renderKey(stored: string, shownTenant?: string): Markup {
+  const [key, tenant] = splitTenantPrefix(stored);
+  return html`<code>${key}</code>${tenant !== undefined && tenant !== shownTenant && ` (tenant ${tenant})`}`;
+}
+
+/** Like {@link renderKey}, as plain text. */
+export function formatKey(stored: string): string {
+  const [key, tenant] = splitTenantPrefix(stored);
+  return tenant === undefined ? key : `${key} (tenant ${tenant})`;
 }
 
 const statusBadge = (status: JobState | undefined): HtmlValue =>

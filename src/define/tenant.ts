@@ -52,6 +52,12 @@ export const hasTenantPrefix = (key: string): boolean => key.startsWith(TENANT_P
 export const addTenantPrefix = (tenant: string, key: string): string =>
   `tenant:${JSON.stringify(tenant)}:${key}`;
 
+/** Reverses {@link addTenantPrefix} for display. Control characters in the tenant stay escaped. */
+export function splitTenantPrefix(stored: string): [key: string, tenant: string | undefined] {
+  const [prefix = "", tenant] = /^tenant:"((?:\\.|[^"\\])*)":/.exec(stored) ?? [];
+  return [stored.slice(prefix.length), tenant?.replaceAll(/\\(["\\])/g, "$1")];
+}
+
 /**
  * Adds the tenant prefix unless the key already has it, so that handlers and operators can pass
  * back a stored key as it was shown to them.

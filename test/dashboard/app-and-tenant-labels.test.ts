@@ -1,10 +1,12 @@
 import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
+import fc from "fast-check";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
+import { addTenantPrefix, splitTenantPrefix } from "../../src/define/tenant.js";
 import { openFixture } from "../support/fixture.js";
 import { keyAtLimitSql } from "../support/key-at-limit.js";
-import { browse } from "./fixture.js";
+import { browse, crawl } from "./fixture.js";
 
 const fixture = await openFixture();
 afterEach(() => fixture.clear());
@@ -96,5 +98,42 @@ test("listJobIds throws if limitKey is undefined, instead of listing all jobs", 
   const selection = { status: "queued", limitKey: undefined as never } as const;
   await expect(createAdmin({ queue }).listJobIds(fixture.db, selection)).rejects.toThrow(
     "limitKey",
+  );
+});
+
+test("every page shows a key without its prefix, and with its tenant", async () => {
+  const context = { org: "acme", token: "secret" };
+  const { id } = await queue.enqueueNow(fixture.db, "plain", undefined, {
+    context,
+    idempotencyKey: "INV-7",
+  });
+  await fixture.db.transaction((tx) =>
+    queue.schedule(tx, "plain", undefined, { context, key: "INV-7", cron: "0 0 1 1 *" }),
+  );
+  const allow = ["edit-payload", "delete", "run-schedule"] as const;
+  const browser = browse(fixture, { queue, allow, showPayloads: true });
+  const pages = [
+    ...(await crawl(browser)).values(),
+    await browser.post(`/jobs/${id}`, { action: "delete", job: String(id) }),
+    await browser.post("/schedules", {
+      action: "run-schedule",
+      name: "plain",
+      key: addTenantPrefix("acme", "INV-7"),
+    }),
+    await browse(fixture).get("/jobs?status=queued"),
+  ].filter(({ text }) => text.includes("INV-7"));
+  expect(pages.length).toBeGreaterThan(6);
+  for (const { text } of pages) {
+    expect(text).not.toContain("tenant:");
+    expect(text).toMatch(/INV-7.*acme/);
+  }
+});
+
+test("a stored key splits into the key and tenant that formed it", () => {
+  const text = fc.string({ unit: fc.constantFrom("a", '"', ":", "\\", "tenant:", "é") });
+  fc.assert(
+    fc.property(text, text, (key, tenant) => {
+      expect(splitTenantPrefix(addTenantPrefix(tenant, key))).toEqual([key, tenant]);
+    }),
   );
 });

@@ -31,6 +31,8 @@ beforeAll(async () => {
     basePath: "/",
     authorize: () => true,
     allow: ["enqueue"],
+    name: "Acme billing service",
+    environment: "production",
   });
   server = createServer(nodeListener(dashboard)).listen(0, "127.0.0.1");
   await once(server, "listening");
@@ -269,6 +271,17 @@ test.skipIf(chromiumPath === undefined)(
     await page.getByLabel("Payload").fill("{}");
     await page.getByRole("button", { name: "Enqueue" }).click();
     expect(await page.getByRole("status").textContent()).toBe("Enqueued.");
+    await page.close();
+  },
+);
+
+test.skipIf(chromiumPath === undefined)(
+  "in Chromium, the navigation fits on one line at 1366 pixels",
+  async () => {
+    const page = await openPage("/", { viewport: { width: 1366, height: 768 } });
+    const links = page.getByRole("navigation", { name: "Pages" }).getByRole("link");
+    const [first, last] = [await links.first().boundingBox(), await links.last().boundingBox()];
+    expect(Number(last?.y) - Number(first?.y)).toBe(0);
     await page.close();
   },
 );

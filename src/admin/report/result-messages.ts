@@ -105,9 +105,12 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
     isFailure: true,
   },
   unknown: {
-    text: "not changed: debounced, and a later job with the same key may have run; enqueue it again",
-    summary: "not changed: debounced, and a later job with the same key may have run",
-    advice: "if their data is still the latest, requeue them with --force.",
+    text: "not changed: debounced, and a later job with the same key may have run; or a failed child is gone",
+    summary:
+      "not changed: debounced, and a later job with the same key may have run; or a failed child is gone. Open the job to review it",
+    summaryIfForced: "requeued without the failed children that are gone",
+    advice:
+      "if their data is still the latest, or they can do without those children, requeue them with --force.",
     isFailure: true,
   },
   busy: {

@@ -31,6 +31,8 @@ export interface Correction {
   readonly payload: unknown;
   /** Whether an operator typed the payload, in the CLI or the dashboard. */
   readonly isTyped: boolean;
+  /** The JSON text of the payload that the operator saw. No other payload is replaced. */
+  readonly replaces?: string | undefined;
 }
 
 /** The values that a correction writes, as JSON text. */
@@ -150,7 +152,9 @@ function toCheckedInput(
  * field would be lost.
  */
 export function correctJob(job: JobToCorrect, correction: Correction): CorrectedJob {
-  const { queue: config } = correction;
+  const { queue: config, replaces = job.payloadText } = correction;
+  if (replaces !== job.payloadText)
+    throw usageError(`Job ${job.id} has just received another payload. Review it and try again.`);
   const name = currentJobName(config.jobs, job.name);
   const payload = toCheckedInput(getDefinition(config.jobs, name).payload, job, correction);
   const options = {

@@ -132,6 +132,8 @@ interface StepChildren {
    * steps.
    */
   readonly doneWithKey: readonly number[];
+  /** The children that did not succeed, and have since been deleted or replaced. */
+  readonly lostIds: readonly number[];
   /** Whether any child is known to be done. */
   readonly hasDone?: boolean;
   /** True if every child job was deleted or can never run again, and none is known to be done. */
@@ -180,6 +182,9 @@ const stepChildrenSql = (readsJournal: boolean): string => `
     )), '[]'),
     'doneWithKey', coalesce(json_agg(listed.id) filter (
       where $from_start::boolean and ${KEEPS_IDEMPOTENCY_KEY_SQL} and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
+    ), '[]'),
+    'lostIds', coalesce(json_agg(listed.id) filter (
+      where child.id is null and listed.recorded ->> 'status' <> 'done'${readsJournal ? ` and ${CHILD_DONE_IN_JOURNAL_SQL} is not true` : ""}
     ), '[]'),
     'hasDone', bool_or(${hasStatus("done")} or listed.recorded ->> 'status' = 'done'${readsJournal ? ` or ${CHILD_DONE_IN_JOURNAL_SQL}` : ""}) is true,
     'areAllDeleted', bool_or(child.id is not null or listed.recorded ->> 'status' = 'done'${readsJournal ? ` or ${CHILD_DONE_IN_JOURNAL_SQL}` : ""}) is not true
@@ -398,7 +403,9 @@ export async function readRelatedJobs(
 }
 
 const hasDeletedChildren = ({ steps }: JobForRequeue): boolean =>
-  steps.some((step) => step.children?.areAllDeleted === true);
+  steps.some(
+    ({ children }) => children !== null && (children.areAllDeleted || children.lostIds.length > 0),
+  );
 
 function parseJobs(row: Row | undefined): readonly JobForRequeue[] {
   const jobs: readonly Omit<JobForRequeue, "parents">[] = JSON.parse(String(row?.["jobs"]));

@@ -57,6 +57,7 @@ export interface RequeueOptions {
    *
    * - A debounced job, if it is `unknown` whether a newer job with its key has existed.
    * - The child of a debounced job that a newer job has made `outdated`.
+   * - A job whose failed child has been pruned. It continues without that child.
    *
    * This may duplicate a side effect or restore stale data.
    * @default false

@@ -79,6 +79,7 @@ export function requeueCorrected(
   payload: unknown,
   { keepSteps = false, keepTime = true, ...rest }: Omit<RequeueOneOptions, "payload">,
   isTyped = true,
+  replaces?: string,
 ): JobOperation<RequeueResult> {
   const options = resolveRequeueOptions("requeue", { ...rest, keepTime });
   checkBoolean("requeue(): keepSteps", keepSteps);
@@ -88,8 +89,8 @@ export function requeueCorrected(
       "omitted with fromStart or from, which discard steps",
     );
   const hasStepsChoice = keepSteps || discardsSteps(options);
-  const correction = { queue: requireSchemas("requeue", queue), payload, isTyped, hasStepsChoice };
-  return createRequeueOperation(queue, options, correction);
+  const correction = { queue: requireSchemas("requeue", queue), payload, isTyped, replaces };
+  return createRequeueOperation(queue, options, { ...correction, hasStepsChoice });
 }
 
 interface RequeueCorrection extends Correction {
@@ -354,6 +355,8 @@ export async function getRequeueWarnings(
   if (decision.answer === "outdated") return [KEY_REUSED_REASON];
   if (decision.answer !== "rejected" || decision.objection.answer === "keys_taken") return [];
   const { objection } = decision;
+  if (objection.answer === "unknown")
+    return [{ reason: "gave_up", text: describeRequeueRisk(job, objection) }];
   const advice = REQUEUE_ADVICE["isExpired" in objection ? "expired" : objection.answer];
   const text = `${describeRequeueRisk(job, objection)} ${advice}`;
   return [{ reason: objection.answer, text }];
@@ -365,9 +368,11 @@ function describeRequeueRisk(job: JobForRequeue, objection: RequeueRisk): string
     ? " It blocks its ordering key until it is requeued or skipped."
     : "";
   if (objection.answer === "keys_taken")
-    return `Already completed under an idempotency key and will not run again: ${formatDoneChildren(objection.steps)}.`;
+    return `Already completed under an idempotency key and will not run again: ${formatChildren(objection.steps, "doneWithKey")}.`;
   if (objection.answer === "handled") return describeParentOutcome(job, objection) + blockingNote;
   const subject = objection.job === job ? "It" : `Its child job ${formatJobLabel(objection.job)}`;
+  if (objection.answer === "unknown")
+    return `${subject} cannot retry child jobs that did not succeed and no longer exist: ${formatChildren([objection.step], "lostIds")}. A forced requeue continues without them. Requeuing job ${objection.job.id} from the step "${objection.step.name}" repeats all of that step's children, even those that succeeded.`;
   if (objection.isExpired) return `${subject} missed its startWithin deadline.${blockingNote}`;
   const { whenFailed } = objection.job;
   if (whenFailed?.compensates === true)
@@ -416,9 +421,9 @@ function formatQuotedList(names: readonly string[]): string {
   return formatList(quoted, MAX_LISTED_ITEMS);
 }
 
-function formatDoneChildren(steps: readonly StepForRequeue[]): string {
+function formatChildren(steps: readonly StepForRequeue[], list: "doneWithKey" | "lostIds"): string {
   const jobs = steps.flatMap(
-    ({ children }) => children?.doneWithKey.map((id) => `job ${id} ("${children.name}")`) ?? [],
+    ({ children }) => children?.[list].map((id) => `job ${id} ("${children.name}")`) ?? [],
   );
   return formatList(jobs, MAX_LISTED_ITEMS);
 }

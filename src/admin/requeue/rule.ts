@@ -39,6 +39,8 @@ export interface AbandonedChild {
 /** A reason why a requeue may be unsafe. Requeue options can override it. */
 export type RequeueRisk =
   | AbandonedChild
+  /** The job would continue without children of `step` that can no longer be retried. */
+  | { readonly answer: "unknown"; readonly job: JobForRequeue; readonly step: StepForRequeue }
   /**
    * The job missed its `startWithin` deadline, or the app may have undone its work, for example
    * with a refund. If `step` is set, that step failed and later steps may have undone the work.
@@ -87,16 +89,21 @@ export function decideRequeue(
   if (options.from !== undefined && !getStepNames(root).includes(options.from))
     return { answer: "no_such_step" };
   const members = planJobActions(families, root, options, restartedIds);
-  const objections = [...findRequeueRisks(families, members), ...checkStartDeadline(root)];
-  const objection = objections.find((each) =>
-    each.answer === "keys_taken"
-      ? each.mayBeUndone && !options.reuseResults
-      : !options.evenIfHandled,
-  );
+  const objections = [
+    ...findLostChildren(families, members),
+    ...findRequeueRisks(families, members),
+    ...checkStartDeadline(root),
+  ];
+  const objection = objections.find((each) => !isAccepted(each, options));
   if (objection !== undefined) return { answer: "rejected", objection };
   const changeSet = buildChangeSet(families, root, members, options);
   if (changeSet === undefined) return { answer: "busy" };
   return { answer: "requeued", changeSet, objections };
+}
+
+function isAccepted(risk: RequeueRisk, options: ResolvedRequeueOptions): boolean {
+  if (risk.answer === "keys_taken") return !risk.mayBeUndone || options.reuseResults;
+  return risk.answer === "unknown" ? options.force : options.evenIfHandled;
 }
 
 /** The valid values of `from`: the job's stored steps, and the steps named in its last error. */
@@ -250,6 +257,15 @@ function planJobActions(
  */
 const checkStartDeadline = (root: JobForRequeue): readonly RequeueRisk[] =>
   root.isExpired ? [{ answer: "gave_up", job: root, isExpired: true }] : [];
+
+/** A step that has lost all of its children enqueues them again. It cannot enqueue only some. */
+const findLostChildren = (families: RelatedJobs, members: ActionsById): readonly RequeueRisk[] =>
+  getJobs(families, members.keys()).flatMap((job) =>
+    job.steps
+      .filter(({ children }) => children?.areAllDeleted === false && children.lostIds.length > 0)
+      .filter((step) => shouldRunStep(job, step, members.get(job.id)))
+      .map((step): RequeueRisk => ({ answer: "unknown", job, step })),
+  );
 
 function findRequeueRisks(families: RelatedJobs, members: ActionsById): readonly RequeueRisk[] {
   const jobs = getJobs(families, members.keys());

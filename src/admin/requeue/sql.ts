@@ -54,7 +54,8 @@ import { type CorrectedJob, SET_CORRECTED } from "./correction.js";
  *   its data may be stale. Also returned if the job has `keepKey` and a later job has taken its
  *   idempotency key.
  * - `unknown`: the job is debounced, and there is no record of whether a later job with its key
- *   existed, for example with `retention: { done: 0 }`. `force` overrides this.
+ *   existed, for example with `retention: { done: 0 }`. Also returned if a failed child of its
+ *   `step.jobs` has been pruned, so that it would continue without it. `force` overrides both.
  * - `busy`: another transaction has locked a required row, the waiting parent is running, or the
  *   requeue would discard steps before the `whenCancelled` follow-up has been enqueued.
  * - `missing`: the job does not exist.

@@ -1,6 +1,8 @@
 /**
  * The form that requeues a job with a corrected payload: `/edit-payload?job=7&name=invoice`. With
  * `&waiting=1` it updates a job that has not started, and never revives one that has ended since.
+ *
+ * The field `shown` is the hash of the payload that the operator saw. Scripts may omit it.
  */
 
 import { createOneAndManyMethods } from "../../admin/change-jobs.js";
@@ -10,11 +12,14 @@ import { type JobToCorrect, readJobToCorrect } from "../../admin/requeue/correct
 import { getFailureHookWarning, requeueCorrected } from "../../admin/requeue/requeue.js";
 import { updateJobs } from "../../admin/update-job.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
+import { toSanitizedJson } from "../../admin-shared/json-text.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { Schema } from "../../define/schema.js";
 import { usageError } from "../../errors.js";
 import { type HtmlValue, html } from "../html.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
+import { hashText } from "../submit-once.js";
+import { hiddenInput, renderKey } from "../widgets.js";
 import { type JsonForm, type Rejection, resultUrl } from "./json-form.js";
 
 export function editPayloadForm(request: PageRequest): JsonForm {
@@ -31,6 +36,7 @@ export function editPayloadForm(request: PageRequest): JsonForm {
       throw usageError(`There is no job ${id} named "${name}". It may have been pruned.`);
     stored = await admin.getJob(db, id);
     if (stored && job.hasSteps && !isWaiting) await loadStepNames(request, stored, texts);
+    if (!texts.get("shown")) texts.set("shown", await hashText(job.payloadText));
     return job;
   };
   return {
@@ -43,23 +49,37 @@ export function editPayloadForm(request: PageRequest): JsonForm {
     fields: [["payload", schema]],
     prefill: loadJob,
     controls: (texts) =>
-      html`${(texts.has("hasSteps") || texts.has("steps")) && stepsChoice(texts)}${texts.has("confirmed") && html`<input type="hidden" name="confirmed">`}`,
+      html`${hiddenInput("shown", texts.get("shown") ?? "")}${(texts.has("hasSteps") || texts.has("steps")) && stepsChoice(texts)}${texts.has("confirmed") && html`<input type="hidden" name="confirmed">`}`,
     async submit({ payload }, texts) {
-      const { hasSteps } = await loadJob(texts);
-      if (isWaiting) return update(request, id, payload);
-      if (hasSteps && !texts.has("steps"))
+      const job = await loadJob(texts);
+      const rejection = await rejectIfChanged(job, texts);
+      if (rejection !== undefined) return rejection;
+      if (isWaiting) return update(request, job, payload);
+      if (job.hasSteps && !texts.has("steps"))
         return { status: 400, message: "Choose what happens to the job's steps." };
-      return requeue(request, id, payload, texts);
+      return requeue(request, job, payload, texts);
     },
   };
 }
 
+/** Shows a payload that the operator has not seen, which the next submission may then replace. */
+async function rejectIfChanged(
+  job: JobToCorrect,
+  texts: URLSearchParams,
+): Promise<Rejection | undefined> {
+  const hash = await hashText(job.payloadText);
+  if (texts.get("shown") === hash) return undefined;
+  texts.set("shown", hash);
+  const message = html`Not saved: the payload has changed since you opened this form. Add that change to your text below, and submit again. The payload is now <code>${toSanitizedJson(job.payload, 0)}</code>`;
+  return { status: 409, message };
+}
+
 const keyAndError = ({ idempotencyKey: key, lastError }: StoredJob): HtmlValue =>
-  html`${key !== null && html`<p>Key <code>${key}</code></p>`}${lastError !== null && html`<p>Last error: ${lastError}</p>`}`;
+  html`${key !== null && html`<p>Key ${renderKey(key)}</p>`}${lastError !== null && html`<p>Last error: ${lastError}</p>`}`;
 
 async function requeue(
   { appQueue, db, tables, paths }: PageRequest,
-  id: number,
+  { id, payloadText }: JobToCorrect,
   payload: unknown,
   texts: URLSearchParams,
 ): Promise<string | Rejection> {
@@ -74,7 +94,8 @@ async function requeue(
       status: 409,
       message: html`${warning}<label><input type="checkbox" name="confirmed" required> Requeue anyway</label>`,
     };
-  const change = requeueCorrected(appQueue, payload, { ...options, keepSteps: steps === "keep" });
+  const keepSteps = steps === "keep";
+  const change = requeueCorrected(appQueue, payload, { ...options, keepSteps }, true, payloadText);
   const [result] = await createOneAndManyMethods(appQueue, "requeue", change).many(db, [id]);
   const { answer = "busy", note } = result ?? {};
   if (answer === "requeued") return resultUrl(paths, id, "corrected");
@@ -84,10 +105,10 @@ async function requeue(
 
 async function update(
   { appQueue, db, paths }: PageRequest,
-  id: number,
+  { id, payloadText }: JobToCorrect,
   payload: unknown,
 ): Promise<string | Rejection> {
-  const change = updateJobs(appQueue, { payload: payload ?? null }, true);
+  const change = updateJobs(appQueue, { payload: payload ?? null }, true, payloadText);
   const answer = await createOneAndManyMethods(appQueue, "updateJob", change).one(db, id);
   if (answer === "updated") return resultUrl(paths, id, answer);
   const message = `The payload was not saved (${UPDATE_MESSAGES[answer].summary}). ${answer === "started" ? CANCEL_FIRST : ""}`;

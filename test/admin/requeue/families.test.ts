@@ -74,3 +74,42 @@ test("a bulk requeue skips a family with a refunded job, and says which job was 
   ]);
   expect(await admin.listJobIds(fixture.db, { status: "queued" })).toEqual([]);
 });
+
+async function loseFailedChild(isNested: boolean) {
+  const shop = openShop(fixture, "b");
+  shop.flows["fan"] = async ({ step }) => {
+    const outcomes = await step.jobs("effect", ["a", "b"], { as: "all" });
+    if (outcomes.some(({ status }) => status === "failed")) throw new FailJob("Not all.");
+  };
+  const id = await shop.run(isNested ? ({ step }) => step.job("flow", "fan") : shop.flows["fan"]);
+  const child = await shop.idOf("b");
+  await fixture.rows("delete from queue_jobs where name = 'effect'");
+  shop.down.clear();
+  return { shop, id, child };
+}
+
+test.for([false, true])(
+  "a requeue is refused, and names a failed child that was pruned (nested: %s)",
+  async (isNested) => {
+    const { shop, id, child } = await loseFailedChild(isNested);
+    const note = expect.stringContaining(`no longer exist: job ${child} ("effect").`);
+    expect(await admin.requeue(fixture.db, id)).toBe("unknown");
+    expect(await admin.requeueMany(fixture.db, [id])).toEqual([{ id, answer: "unknown", note }]);
+    expect(await admin.explainJob(fixture.db, id)).toContainEqual({
+      reason: "gave_up",
+      text: note,
+    });
+    expect(await shop.statusOf(id)).toBe("failed");
+  },
+);
+
+test.for([
+  [{ force: true }, ["a"]],
+  [{ from: "all" }, ["a", "a", "b"]],
+  [{ fromStart: true }, ["a", "a", "b"]],
+] as const)("%o requeues a job whose failed child was pruned", async ([options, effects]) => {
+  const { shop, id } = await loseFailedChild(false);
+  await admin.requeue(fixture.db, id, options);
+  await shop.drain();
+  expect([shop.effects.toSorted(), await shop.statusOf(id)]).toEqual([effects, "done"]);
+});

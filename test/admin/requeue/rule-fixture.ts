@@ -61,7 +61,7 @@ function buildJobs(family: Family, idOf: (name: string) => number): JobForRequeu
   const toStep = ([name, step]: [string, Step]): StepForRequeue => {
     const { childNames, doneWithKey = [], areAllDeleted = false } = step;
     const ids = childNames?.map(idOf);
-    const children = ids ? { name, ids, doneWithKey, areAllDeleted } : null;
+    const children = ids ? { name, ids, doneWithKey, lostIds: [], areAllDeleted } : null;
     return { ...STEP, id: idOf(name), name, children, ...step };
   };
   const getLinks = (child: string) =>
