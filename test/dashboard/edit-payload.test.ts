@@ -132,7 +132,7 @@ test.for(["updateJob", "requeue"] as const)(
     const typed = { id: 7, to: "typed" };
     const change =
       method === "requeue"
-        ? requeueCorrected(queue, typed, {}, true, FIXED)
+        ? requeueCorrected(queue, typed, { replaces: FIXED })
         : updateJobs(queue, { payload: typed }, true, FIXED);
     await expect(
       createOneAndManyMethods<string>(queue, method, change).one(db, id),

@@ -120,7 +120,9 @@ describe("search", () => {
     await finish(id, "failed");
     await admin.deleteJob(db, id);
     for (const text of ["INV-7", String(id)])
-      expect(await search(text)).toMatch(/INV-7 Deleted\. Its key is still in use\. failed/);
+      expect(await search(text)).toMatch(
+        /INV-7 \(tenant acme\) Deleted\. Its key is still in use\. failed/,
+      );
     // The pruned job's id now belongs to an unrelated job.
     const reused = await enqueueKey("unrelated");
     await fixture.rows(`insert into queue_processed_keys (job_id, name, idempotency_key, result)

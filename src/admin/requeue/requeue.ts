@@ -73,13 +73,14 @@ export function requeueJobs(
   return createRequeueOperation(queue, resolveRequeueOptions(method, rest));
 }
 
+type CorrectionOptions = Omit<RequeueOneOptions, "payload"> & Pick<Correction, "replaces">;
+
 /** Creates the operation that requeues a single job with a corrected payload. */
 export function requeueCorrected(
   queue: AdminQueueConfig,
   payload: unknown,
-  { keepSteps = false, keepTime = true, ...rest }: Omit<RequeueOneOptions, "payload">,
+  { keepSteps = false, keepTime = true, replaces, ...rest }: CorrectionOptions,
   isTyped = true,
-  replaces?: string,
 ): JobOperation<RequeueResult> {
   const options = resolveRequeueOptions("requeue", { ...rest, keepTime });
   checkBoolean("requeue(): keepSteps", keepSteps);

@@ -79,7 +79,7 @@ const keyAndError = ({ idempotencyKey: key, lastError }: StoredJob): HtmlValue =
 
 async function requeue(
   { appQueue, db, tables, paths }: PageRequest,
-  { id, payloadText }: JobToCorrect,
+  { id, payloadText: replaces }: JobToCorrect,
   payload: unknown,
   texts: URLSearchParams,
 ): Promise<string | Rejection> {
@@ -95,7 +95,7 @@ async function requeue(
       message: html`${warning}<label><input type="checkbox" name="confirmed" required> Requeue anyway</label>`,
     };
   const keepSteps = steps === "keep";
-  const change = requeueCorrected(appQueue, payload, { ...options, keepSteps }, true, payloadText);
+  const change = requeueCorrected(appQueue, payload, { ...options, keepSteps, replaces });
   const [result] = await createOneAndManyMethods(appQueue, "requeue", change).many(db, [id]);
   const { answer = "busy", note } = result ?? {};
   if (answer === "requeued") return resultUrl(paths, id, "corrected");

@@ -97,17 +97,16 @@ function mergePeriods(
   const merged = { ...stored };
   for (const [key, ms] of declared) {
     const period = stored[key];
-    if (omitted.includes(key) && (period?.ms ?? 0) > (ms ?? 0)) continue;
     if (ms === null) {
       if (period !== undefined) merged[key] = { ...period, isMinimum: true };
-    } else if (period === undefined || shouldReplace(period, ms, nowMs))
+    } else if (period === undefined || shouldReplace(period, ms, nowMs, omitted.includes(key)))
       merged[key] = { ms, seenAtMs: nowMs };
   }
   return merged;
 }
 
-function shouldReplace(period: Period, ms: number, nowMs: number): boolean {
+function shouldReplace(period: Period, ms: number, nowMs: number, isOmitted: boolean): boolean {
   const ageMs = nowMs - period.seenAtMs;
-  if (ms < period.ms) return ageMs > OUTDATED_AFTER_MS;
+  if (ms < period.ms) return !isOmitted && ageMs > OUTDATED_AFTER_MS;
   return ms > period.ms || period.isMinimum === true || ageMs > REFRESH_AFTER_MS;
 }

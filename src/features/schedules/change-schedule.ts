@@ -63,9 +63,7 @@ export async function schedule(
   const settings = { ...others, ...(maxLate && { maxLateMs }) };
   const pattern = toStoredPattern("schedule()", { cron, every, timeZone, startAt, endAt });
   const occurrences = parseOccurrences("schedule()", pattern);
-  // A start is past if either clock says so. Otherwise skew would decide whether `new Date()` runs.
-  const startMs = startAt?.getTime() ?? 0;
-  const nowMs = startMs <= Date.now() ? Math.max(call.nowMs, startMs) : call.nowMs;
+  const nowMs = skipPastStart(call.nowMs, Number(startAt ?? 0));
   const nextDueMs = occurrences.nextAfter(nowMs) ?? null;
   const sampleDueMs = nextDueMs ?? nowMs;
   const template = { name, payload: input, settings };
@@ -89,6 +87,10 @@ export async function schedule(
   const nextDueAt = nextDueMs === null || row["paused"] === true ? null : new Date(nextDueMs);
   return { id: Number(row["id"]), nextDueAt };
 }
+
+/** A start is past if either clock says so. Otherwise skew would decide if `new Date()` runs. */
+const skipPastStart = (serverMs: number, startMs: number): number =>
+  startMs <= Date.now() ? Math.max(serverMs, startMs) : serverMs;
 
 /** A user schedule's key is scoped to the tenant in its context. `context` is a JSON string. */
 function getKeyTenant(call: ScheduleTxContext, name: string, context: string | null): KeyTenant {

@@ -74,6 +74,7 @@ export function warnIfStartMoves(option: string, { startAt }: TimingOptions): vo
   if (!startAt || startAt.getTime() < performance.timeOrigin) return;
   if (startAt.getUTCMilliseconds() === 0 || warnedSchedules.has(option)) return;
   warnedSchedules.add(option);
+  // oxlint-disable-next-line no-console -- schedules are checked before any listener exists
   console.warn(
     `drizzle-queue: ${option}.startAt seems to be computed from the current time. Each process then has its own schedule, which can multiply or skip jobs. Pass a fixed date, or omit startAt.`,
   );

@@ -88,6 +88,7 @@ function describeRisk(risk: RequeueRisk): string {
     return `handled: ${risk.parent?.name ?? "parent"} ${risk.parentOutcome}`;
   if (risk.answer === "keys_taken")
     return `keys_taken: ${risk.steps.map(({ name }) => name).join()}`;
+  if (risk.answer === "unknown") return `unknown: ${risk.step.name}`;
   const cause = risk.isExpired ? "its deadline" : (risk.step ?? "a follow-up");
   return `${risk.answer}: ${risk.job.name} after ${cause}`;
 }
