@@ -77,12 +77,11 @@ export async function handleRequest(
   try {
     const denied = checkAccess(request, page, route);
     if (denied !== undefined) return await send(denied);
-    if (pinRelativeTimes(page) && request.method !== "POST")
-      return redirect(`?${query.toString()}`);
     if (request.method !== "POST") return await send(await renderRoute(page, route));
     if (isFormName(route.page))
       return await send(await postJsonForm(request, page, route.page, onError));
     query.delete("told");
+    pinRelativeTimes(page);
     form = await readForm(request, MAX_FORM_BYTES);
     const token = takeToken(form);
     // A confirmation page inherits the token, so reaching it twice does not permit two actions.
@@ -176,7 +175,8 @@ const PAGES = {
   schedules: schedulesPage,
 } as const;
 
-function renderRoute(request: PageRequest, route: Route): Page | Promise<Page> {
+function renderRoute(request: PageRequest, route: Route): Page | Response | Promise<Page> {
+  if (pinRelativeTimes(request)) return redirect(`?${request.query.toString()}`);
   if (route.page === "job") return jobPage(request, parseJobId(route.id));
   return isFormName(route.page) ? showForm(FORMS[route.page](request)) : PAGES[route.page](request);
 }

@@ -88,8 +88,9 @@ async function findRecentJobs(
     const page = { after: query.has("before") ? String(before) : undefined, limit: PAGE_SIZE };
     return listFullJobPage(admin, db, { ...toJobSelection(selection), ...page });
   }
+  const { status, name, queue, error, limitKey } = selection;
   const request = {
-    ...parseRecentFilter({ ...selection, ...toStateFilters(selection) }),
+    ...parseRecentFilter({ status, name, queue, error, limitKey, ...toStateFilters(selection) }),
     before,
     limit: PAGE_SIZE,
   };

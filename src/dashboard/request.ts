@@ -293,6 +293,12 @@ const LISTED_EVENTS: Readonly<Record<JobState, string>> = {
   cancelled: "finished",
 };
 
+const describeRange = (event: string, since?: Date, until?: Date): (string | undefined)[] => [
+  (since ?? until) && event,
+  since && `since ${formatUtc(since)}`,
+  until && `until ${formatUtc(until)}`,
+];
+
 /** Describes a filter: 'queued jobs "report" in queue "default"'. */
 export function describeFilter(query: JobsQuery): string {
   const { status, phase, retrying, tag, queue, name, error, limitKey, where } = query;
@@ -308,12 +314,8 @@ export function describeFilter(query: JobsQuery): string {
     part(queue, `in queue "${queue}"`),
     part(error, "with this error"),
     part(where, `with payload ${where}`),
-    (since ?? until) && event,
-    since && `since ${formatUtc(since)}`,
-    until && `until ${formatUtc(until)}`,
-    (enqueuedSince ?? enqueuedUntil) && "enqueued",
-    enqueuedSince && `since ${formatUtc(enqueuedSince)}`,
-    enqueuedUntil && `until ${formatUtc(enqueuedUntil)}`,
+    ...describeRange(event, since, until),
+    ...describeRange("enqueued", enqueuedSince, enqueuedUntil),
     retrying === "false" && "that are not retrying",
   ]
     .filter(Boolean)

@@ -62,7 +62,7 @@ test.each<[StateFilters, number[]]>([
     expect(await listPages({ ...filter, ...more })).toEqual(expected);
   expect(await admin.listJobIds(db, { status: "failed", ...filter })).toEqual(expected);
   await insertJobs("other");
-  const byTenant = { tags: { tenant: "acme" }, ...filter };
+  const byTenant = { tags: { tenant: "acme" } as never, ...filter };
   expect((await admin.findJobs(db, byTenant)).map(({ id }) => id)).toEqual(expected.toReversed());
   await admin.requeueMany(db, byTenant);
   expect(await admin.listJobIds(db, { status: "queued" })).toEqual(expected);

@@ -260,15 +260,19 @@ export async function listJobs(
   return { jobs: [...found.jobs, ...blockedPage.jobs], next: blockedPage.next };
 }
 
+/** Whether there is a filter that {@link LIST_FAILED_JOBS} would ignore. */
+const filtersWithinName = (filter: ValidatedJobFilter): boolean =>
+  (filter.errorHash ?? filter.limitKey) !== null || hasTimeRange(filter) || hasSearchFilter(filter);
+
 async function listFinishedJobs(
   executor: Executor,
   tables: TableNames,
   request: ListJobsRequest,
 ): Promise<ListJobsResult> {
-  const { status, queue, name, errorHash, limitKey } = request;
+  const { status, queue, name } = request;
   if (status !== "failed" || (queue ?? name) === null)
     return scanPage(executor, tables, FINISHED_JOBS_SCAN, request);
-  if ((errorHash ?? limitKey) !== null || hasTimeRange(request) || hasSearchFilter(request)) {
+  if (filtersWithinName(request)) {
     const scan = queue === null || name === null ? FINISHED_JOBS_SCAN : FAILED_JOBS_BY_NAME_SCAN;
     return scanPage(executor, tables, scan, request);
   }
