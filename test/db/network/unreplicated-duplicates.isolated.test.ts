@@ -78,7 +78,8 @@ async function waitsForStandby(call: (tx: Tx) => PromiseLike<unknown>): Promise<
     hasWaited = (await fixture.rows(cancel)).length > 0;
     return hasEnded || hasWaited;
   });
-  await Promise.all([transaction.finally(() => void (hasEnded = true)), cancelWait]);
+  // Also after an error, or the last poll could cancel the wait of the next transaction.
+  await transaction.finally(() => void (hasEnded = true)).finally(() => cancelWait);
   return hasWaited;
 }
 
