@@ -325,7 +325,6 @@ export class JobStepStore {
   }
 
   async #load(): Promise<void> {
-    this.#leased.ensureStepTracker().markStepsUsed();
     const { statements } = this.#deps;
     const steps = await this.#mutex(() =>
       this.#send(statements.load, { attempt: this.#leased.job }),

@@ -152,6 +152,7 @@ export class StepRun {
    * or the run is over.
    */
   async runStep<T>({ kind, name, shown = name }: NamedStep, body: () => Promise<T>): Promise<T> {
+    if (!this.#hasSteps) this.#leased.ensureStepTracker().markStepsUsed();
     this.#hasSteps = true;
     if (this.#isStepCallTooLate()) this.#emitStepIgnored(String(shown));
     if (this.#hasEnded() || this.#handlerExit !== undefined || this.#pendingRestart !== undefined)
