@@ -54,6 +54,7 @@ export interface CallContext {
   readonly executor: Executor;
   readonly tables: TableNames;
   readonly isInTransaction: boolean;
+  readonly isDryRun?: boolean;
   /** Collects the jobs for the action's event. */
   readonly changedIds?: Set<number> | undefined;
 }
@@ -191,7 +192,7 @@ const LOCK_RETRY_DELAYS_MS = [2, 3, 5, 10, 15, 20, 30, 40, 50];
  */
 export async function changeJobs<A>(
   change: JobOperation<A>,
-  { executor, tables, isInTransaction, changedIds }: CallContext,
+  { executor, tables, isInTransaction, isDryRun = false, changedIds }: CallContext,
   ids: readonly number[],
 ): Promise<JobResults<A>> {
   const results = new Map<number, JobResult<A | "busy">>();
@@ -206,7 +207,7 @@ export async function changeJobs<A>(
 
   const changeRemaining = async (): Promise<void> => {
     for (const chunk of splitIntoChunks(remaining, keyGroups)) {
-      const request = { ids: chunk, isInTransaction, changedIds };
+      const request = { ids: chunk, isInTransaction, isDryRun, changedIds };
       const found = await change(executor, tables, request).catch(
         (error: unknown): JobChangeResult<A> => {
           // A serialization failure aborts the caller's transaction. Outside a transaction, the

@@ -19,6 +19,7 @@ import { belongsToCurrentJob } from "../row/steps.js";
 import { setRescheduled } from "../row/transitions.js";
 import type { NamedFilter } from "./job-pages.js";
 import {
+  checkJobsSql,
   defineJobOperation,
   type JobOperation,
   jobWasUpdatedSql,
@@ -101,6 +102,12 @@ export const unstartedVerdictSql = (success: string): string => `coalesce(
 const HAS_MOVED_SQL = `isfinite(available_at)
   and abs(date_part('epoch', ${displayDueAtSql()}) * 1000::float8 - $shownMs::float8) >= 2::float8`;
 
+/** SQL for the dry run of such a change. */
+export const unstartedCheckSql = (success: string): string =>
+  checkJobsSql(
+    `case when ${isFinished()} then 'ended' when ${hasNotStartedSql("requested.id")} then '${success}' else 'started' end`,
+  );
+
 const RESCHEDULE_SQL = `
   with ${lockRequestedJobsCte(`${hasNotStartedSql("requested.id")} and (${HAS_MOVED_SQL}) is not true`)},
   changed as (
@@ -114,7 +121,11 @@ const RESCHEDULE_SQL = `
   )} as woken, ${CALL_MARK_COLUMN}
   from item`;
 
-const runStatement = defineJobOperation<RescheduleResult>("reschedule_jobs", RESCHEDULE_SQL);
+const runStatement = defineJobOperation<RescheduleResult>(
+  "reschedule_jobs",
+  RESCHEDULE_SQL,
+  unstartedCheckSql("rescheduled"),
+);
 
 /**
  * @param shownMs The due time that the operator saw. A job with another is reported as `busy`.

@@ -19,7 +19,7 @@ import {
   requireSchemas,
   SET_CORRECTED,
 } from "./requeue/correction.js";
-import { hasNotStartedSql, unstartedVerdictSql } from "./reschedule.js";
+import { hasNotStartedSql, unstartedCheckSql, unstartedVerdictSql } from "./reschedule.js";
 import { defineJobOperation, type JobOperation, lockRequestedJobsCte } from "./sql/change-jobs.js";
 
 /** What `updateJob` changes. Pass at least one of these. */
@@ -91,7 +91,11 @@ const UPDATE_JOBS_SQL = `
   )} as woken, ${CALL_MARK_COLUMN}
   from item`;
 
-const runStatement = defineJobOperation<UpdateResult>("update_jobs", UPDATE_JOBS_SQL);
+const runStatement = defineJobOperation<UpdateResult>(
+  "update_jobs",
+  UPDATE_JOBS_SQL,
+  unstartedCheckSql("updated"),
+);
 
 const UPDATE_HINTS: ReadonlyMap<string, string> = new Map(
   ["runAt", "delay"].map((name) => [name, "To change the due time, use reschedule()."]),

@@ -1,11 +1,15 @@
 /** Builds a command that changes jobs: selects them by id or filter, and reports each result. */
 
+import { changeJobs } from "../admin/change-jobs.js";
 import { assembleAdmin } from "../admin/create-admin.js";
 import { type JobResult, type JobSelection, type QueueAdmin } from "../admin/index.js";
 import { type ResultMessages } from "../admin/report/result-messages.js";
+import type { JobOperation } from "../admin/sql/change-jobs.js";
+import { sortIds } from "../admin/sql/job-relatives.js";
+import { formatJobs, previewChange } from "../admin/sql/preview-change.js";
 import { type ByIdempotencyKey, type StateFilter } from "../admin-shared/arguments.js";
 import type { UnknownRecord } from "../base/options.js";
-import type { PgDatabase } from "../db/executor.js";
+import { drizzleExecutor, type PgDatabase } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobState } from "../row/types.js";
 import { withAuditLog } from "./audit-log.js";
@@ -32,16 +36,16 @@ import {
   unfinishedJobOptions,
   withTenantKeyHint,
 } from "./job-options.js";
+import { chooseRelatives } from "./job-relatives.js";
 import { formatTable, joinParagraphs, type Terminal, toPrintable } from "./output.js";
 import {
   chooseScheduledJobs,
-  describeDryRun,
   SCHEDULED_JOB_OPTIONS,
   type ScheduledJobsChoice,
 } from "./scheduled-jobs.js";
 import { defineFilterCommand } from "./time-options.js";
 
-interface JobCommandRequest {
+export interface JobCommandRequest {
   readonly admin: QueueAdmin;
   readonly db: PgDatabase;
   readonly tables: TableNames;
@@ -81,20 +85,27 @@ export interface JobChangeCommand<A extends string> extends Pick<Command, "about
   readonly defaultStatusFilter?: readonly StateFilter[];
   /** Whether the command affects when, or whether, a job that is due later runs. */
   readonly changesSchedule?: boolean;
+  /** Whether the command affects the parents and children of the selected jobs. */
+  readonly affectsRelatives?: boolean;
   readonly flags?: readonly CommandFlag[];
   /** Finds the job of `--name` and `--key`. @default only a job that is still stored */
   readonly findByKey?: (
     request: Omit<JobCommandRequest, "ids">,
     key: ByIdempotencyKey,
   ) => Promise<readonly number[]>;
-  readonly change: (request: JobCommandRequest) => Promise<readonly JobResult<A>[]>;
+  /** Validates the options, and returns the operation that a dry run tries and `change` applies. */
+  readonly prepare: (request: JobCommandRequest) => JobOperation<A>;
+  readonly change: (
+    request: JobCommandRequest,
+    operation: JobOperation<A>,
+  ) => Promise<readonly JobResult<A>[]>;
   readonly messages: ResultMessages<A>;
   /**
    * Overrides whether a job's result causes exit code 1. For example, an already finished job is no
    * failure if the user is also cancelling its children.
    */
   readonly isFailure?: (answer: A, request: JobCommandRequest) => boolean | undefined;
-  /** Returns notes about what the command did not affect, such as child jobs or keys. */
+  /** Returns notes about what the command did not affect, such as keys. */
   readonly describeRelatedJobs?: (
     request: JobCommandRequest,
     results: readonly JobResult<A>[],
@@ -128,7 +139,7 @@ same options when the command starts. --status defaults to ${command.states[0]}.
       ...errorGroupOption,
       ...(command.states.includes("queued") && (unfinishedJobOptions as CommandOptions)),
       ...(command.changesSchedule && SCHEDULED_JOB_OPTIONS),
-      "dry-run": { type: "boolean", about: "Count the selected jobs, and change nothing" },
+      "dry-run": { type: "boolean", about: "Check and count the jobs, and change nothing" },
       ...toCommandOptions(command.flags),
     },
     examples: command.examples,
@@ -199,22 +210,58 @@ async function executeJobChange<A extends string>(
   filter: JobSelection | undefined,
   options: UnknownRecord,
 ): Promise<CommandResult> {
-  if (options["dry-run"]) return describeDryRun(selected);
+  const operation = command.prepare(selected);
   const { note, ...choice }: Partial<ScheduledJobsChoice> = command.changesSchedule
     ? await chooseScheduledJobs(command.name, selected, options)
     : {};
-  const request = { ...selected, ...choice };
-  const results = await command.change(request);
+  const chosen = { ...selected, ...choice };
+  const { ids, notes } = command.affectsRelatives
+    ? await chooseRelatives(chosen, options)
+    : { ids: chosen.ids, notes: [] };
+  const request = { ...chosen, ids };
+  if (options["dry-run"])
+    return executeDryRun(command, request, operation, note ? [note, ...notes] : notes);
+  const results = await command.change(request, operation);
   const jobNotes = (await command.describeRelatedJobs?.(request, results)) ?? [];
   const seenIds = new Set([...selected.ids, ...results.map(({ id }) => id)]);
   const filterNotes = filter ? await describeUnmatched(command, request, filter, seenIds) : [];
-  const result = buildCommandResult(results, command, [...jobNotes, ...filterNotes], request);
+  const result = buildCommandResult(
+    results,
+    command,
+    [...notes, ...jobNotes, ...filterNotes],
+    request,
+  );
   if (note !== undefined && results.length === 0)
     return {
       ...result,
       text: () => joinParagraphs([`Nothing was changed. ${note}`, ...filterNotes]),
     };
   return { ...result, text: (output) => joinParagraphs([result.text(output), note ?? false]) };
+}
+
+/** Counts the jobs that would change, and reports the others as the real command would. */
+async function executeDryRun<A extends string>(
+  command: JobChangeCommand<A>,
+  request: JobCommandRequest,
+  operation: JobOperation<A>,
+  notes: readonly string[],
+): Promise<CommandResult> {
+  const { db, tables, ids } = request;
+  const executor = drizzleExecutor(db);
+  const changedIds = new Set<number>();
+  const call = { executor, tables, isInTransaction: false, isDryRun: true, changedIds };
+  const results = (await changeJobs(operation, call, ids)) as readonly JobResult<A>[];
+  const unchanged = results.filter(({ id }) => !changedIds.has(id));
+  const report = buildCommandResult(unchanged, command, [], request);
+  const selected = sortIds([...changedIds]);
+  const { scheduled } = await previewChange(executor, tables, selected);
+  const summary = `The command would change ${formatJobs(selected.length)}. Nothing was changed.`;
+  return {
+    ...report,
+    data: { selected, scheduled, unchanged, remarks: notes },
+    text: (output) =>
+      joinParagraphs([unchanged.length > 0 && report.text(output), ...notes, summary]),
+  };
 }
 
 async function describeUnmatched<A extends string>(

@@ -1,16 +1,19 @@
 /** Decides whether a command changes the selected jobs that are sleeping or due later. */
+import { sortIds } from "../admin/sql/job-relatives.js";
 import {
+  type ChangePreview,
+  countOptional,
+  describeIncluded,
   describePreview,
-  describeRetries,
-  forAction,
   formatJobs,
+  previewAction,
   previewChange,
   recheckPreview,
 } from "../admin/sql/preview-change.js";
 import type { UnknownRecord } from "../base/options.js";
 import { drizzleExecutor, type PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
-import { type CommandOptions, type CommandResult, UsageError } from "./command.js";
+import { type CommandOptions, UsageError } from "./command.js";
 import { confirm, isInteractive } from "./confirm.js";
 import { hasStateFilter } from "./job-options.js";
 
@@ -22,7 +25,7 @@ export const SCHEDULED_JOB_OPTIONS: CommandOptions = {
   "skip-scheduled": { type: "boolean", about: "Leave jobs that are sleeping or due later alone" },
 };
 
-interface Selection {
+export interface Selection {
   readonly db: PgExecutor;
   readonly tables: TableNames;
   readonly ids: readonly number[];
@@ -38,14 +41,14 @@ export interface ScheduledJobsChoice {
 /** `legacy` includes the jobs without being told to, as scripts for earlier releases expect. */
 type Policy = "include" | "skip" | "ask" | "legacy";
 
-function getPolicy(options: UnknownRecord, isExplicitSelection: boolean): Policy {
+export function getPolicy(options: UnknownRecord, isExplicitSelection: boolean): Policy {
   const { "include-scheduled": includes, "skip-scheduled": skips, yes } = options;
   if (includes && skips)
     throw new UsageError("--include-scheduled cannot be combined with --skip-scheduled.");
   if (skips) return "skip";
   if (includes || isExplicitSelection) return "include";
   if (hasStateFilter(options)) return "skip";
-  return isInteractive() && !yes ? "ask" : "legacy";
+  return isInteractive() && !yes && !options["dry-run"] ? "ask" : "legacy";
 }
 
 /** @throws {UsageError} If the operator declines. */
@@ -57,29 +60,49 @@ export async function chooseScheduledJobs(
   const policy = getPolicy(options, isExplicitSelection);
   if (policy === "include") return { ids, skipScheduled: false };
   const executor = drizzleExecutor(db);
-  const preview = forAction(action, await previewChange(executor, tables, ids));
+  const found = await previewAction(executor, tables, { action, ids });
+  // The flag promises to leave every sleeping job alone, including a waiting parent.
+  const preview =
+    action === "cancel" && options["skip-scheduled"] ? { ...found, included: [] } : found;
   if (preview.scheduled.length === 0) return { ids, skipScheduled: true };
-  const counts = describePreview(preview);
+  const were = options["dry-run"] ? "would be" : "were";
   if (policy === "legacy")
     return {
       ids,
       skipScheduled: false,
-      note: `${counts} Those were included: --skip-scheduled leaves them alone.`,
+      note: `${describePreview(preview)} Those ${were} included: --skip-scheduled leaves them alone.`,
     };
   if (policy === "skip")
     return {
-      ids: [...preview.ready, ...preview.retrying].sort((a, b) => a - b),
+      ids: sortIds([...preview.ready, ...preview.included]),
       skipScheduled: true,
-      note: `${counts} Those were left alone: --include-scheduled changes them too.${describeRetries(preview)}`,
+      note: describeSkipped(action, preview, were),
     };
-  const includes = await confirm(`${counts}${describeRetries(preview)} Include those?`);
-  const others = preview.ready.length + preview.retrying.length;
-  if (!includes && (others === 0 || !(await confirm(`Change the other ${formatJobs(others)}?`))))
-    throw new UsageError("Nothing was changed.");
+  const includes = await askToInclude(action, preview);
   return {
-    ids: await recheckPreview(executor, tables, preview, includes),
+    ids: await recheckPreview(executor, tables, { ...preview, action }, includes),
     skipScheduled: !includes,
   };
+}
+
+function describeSkipped(action: string, preview: ChangePreview, were: string): string {
+  const summary = describePreview(preview) + describeIncluded(action, preview);
+  const optional = countOptional(action, preview);
+  if (optional === 0) return summary;
+  const subject = optional < preview.scheduled.length ? "The rest" : "Those";
+  return `${summary} ${subject} ${were} left alone: --include-scheduled changes them too.`;
+}
+
+async function askToInclude(action: string, preview: ChangePreview): Promise<boolean> {
+  const summary = describePreview(preview) + describeIncluded(action, preview);
+  const optional = countOptional(action, preview);
+  const subject = optional < preview.scheduled.length ? "the rest" : "those";
+  if (optional > 0 && (await confirm(`${summary} Include ${subject}?`))) return true;
+  const others = preview.ready.length + preview.included.length;
+  const question =
+    optional > 0 ? `Change the other ${formatJobs(others)}?` : `${summary} Continue?`;
+  if (others > 0 && (await confirm(question))) return false;
+  throw new UsageError("Nothing was changed.");
 }
 
 interface RequeueTime {
@@ -102,13 +125,5 @@ export async function chooseRequeueTime(
   return {
     keepTime: false,
     note: "It is due now, ahead of its time. To requeue a delayed job for its original time, pass --keep-time.",
-  };
-}
-
-export async function describeDryRun({ db, tables, ids }: Selection): Promise<CommandResult> {
-  const preview = await previewChange(drizzleExecutor(db), tables, ids);
-  return {
-    data: { selected: ids, scheduled: preview.scheduled },
-    text: () => `${describePreview(preview)} Nothing was changed.`,
   };
 }

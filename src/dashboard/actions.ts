@@ -1,12 +1,12 @@
 /** Performs the action of a submitted dashboard form, such as cancel, requeue or pause. */
 
-import type { JobResult, LimitTarget, QueueAdmin, RequeueOptions } from "../admin/index.js";
+import { cancelParentsFirst } from "../admin/cancel-families.js";
+import type { JobResult, LimitTarget, RequeueOptions } from "../admin/index.js";
 import { getFailureHookWarning } from "../admin/requeue/requeue.js";
 import { toExecutor } from "../admin-shared/arguments.js";
 import { checkJobRefs } from "../admin-shared/job-tenants.js";
-import type { PgExecutor } from "../db/executor.js";
 import { usageError } from "../errors.js";
-import { BULK_ACTIONS, previewPage, readConfirmedJobs } from "./bulk-preview.js";
+import { acceptOffer, BULK_ACTIONS, previewPage, readConfirmedJobs } from "./bulk-preview.js";
 import { html } from "./html.js";
 import { encodeResults } from "./layout.js";
 import { freeKey } from "./removed-jobs.js";
@@ -34,8 +34,7 @@ interface SelectedJobs {
 }
 
 type JobAction = (
-  admin: QueueAdmin,
-  db: PgExecutor,
+  request: PageRequest,
   ids: readonly number[],
   form: URLSearchParams,
 ) => Promise<ResultCodes>;
@@ -75,17 +74,15 @@ async function requeue(
 
 /** Cancels jobs. Returns one result code per job, plus "child" for each unfinished child job. */
 async function cancel(
-  admin: QueueAdmin,
-  db: PgExecutor,
+  { admin, appQueue, db }: PageRequest,
   ids: readonly number[],
 ): Promise<ResultCodes> {
-  const results = toResultCodes(await admin.cancelMany(db, ids));
-  const requestedIds = new Set(ids);
+  const results = toResultCodes(await cancelParentsFirst(appQueue, db, ids));
   const children = await admin.listOpenChildren(db, ids);
-  return [...results, ...children.filter((id) => !requestedIds.has(id)).map(() => "child")];
+  return [...results, ...children.map(() => "child")];
 }
 
-const runNow: JobAction = async (admin, db, ids, form) => {
+const runNow: JobAction = async ({ admin, db }, ids, form) => {
   const skipScheduled = form.has("preview") ? !form.has("includeScheduled") : form.has("retryOnly");
   const results = await admin.runNowMany(db, ids, { skipScheduled });
   return [...toResultCodes(results), ...ids.slice(results.length).map(() => "moved_on")];
@@ -95,10 +92,10 @@ const JOB_ACTIONS: ReadonlyMap<string, JobAction> = new Map<string, JobAction>([
   ["cancel", cancel],
   [
     "cancel-with-children",
-    async (admin, db, ids) =>
-      cancel(admin, db, [...ids, ...(await admin.listOpenChildren(db, ids))]),
+    async (request, ids) =>
+      cancel(request, [...ids, ...(await request.admin.listOpenChildren(request.db, ids))]),
   ],
-  ["skip", async (admin, db, ids) => toResultCodes(await admin.skipMany(db, ids))],
+  ["skip", async ({ admin, db }, ids) => toResultCodes(await admin.skipMany(db, ids))],
   ["run-now", runNow],
 ]);
 
@@ -196,7 +193,6 @@ export async function performAction(
   form: URLSearchParams,
   route: Route,
 ): Promise<string | Page> {
-  const { admin, db } = request;
   const [submitted = "", scope] = (form.get("action") ?? "").split(":");
   const action = RENAMED_ACTIONS.get(submitted) ?? submitted;
   if (["reschedule", "delete", "free-key", "run-schedule"].includes(action))
@@ -204,7 +200,7 @@ export async function performAction(
   const jobAction = JOB_ACTIONS.get(action);
   if (jobAction !== undefined) {
     const { ids, omitted } = await selectJobs(request, form, scope);
-    return encodeResults([...(await jobAction(admin, db, ids, form)), ...omitted]);
+    return encodeResults([...(await jobAction(request, ids, form)), ...omitted]);
   }
   const options = REQUEUE_ACTIONS.get(action)?.(form.get("step") ?? "");
   if (options === undefined)
@@ -217,6 +213,17 @@ export async function performAction(
 
 /** Returns the page that confirms a bulk action, or undefined if the form needs none. */
 export async function previewBulkAction(
+  request: PageRequest,
+  form: URLSearchParams,
+  route: Route,
+): Promise<Page | undefined> {
+  if (!form.has("include")) return previewSelection(request, form, route);
+  const extended = await acceptOffer(request, form);
+  rejectIfTooManyJobs(extended.ids);
+  return previewPage(request, form, extended);
+}
+
+async function previewSelection(
   request: PageRequest,
   form: URLSearchParams,
   route: Route,

@@ -1,11 +1,12 @@
 /** The page that confirms a bulk action. Its form names the jobs, so later matches are left out. */
+import { RELATIVES } from "../admin/sql/job-relatives.js";
 import {
   type ChangePreview,
+  countOptional,
+  describeIncluded,
   describePreview,
-  describeRetries,
-  forAction,
   formatJobs,
-  previewChange,
+  previewAction,
   recheckPreview,
 } from "../admin/sql/preview-change.js";
 import { toExecutor } from "../admin-shared/arguments.js";
@@ -28,6 +29,8 @@ interface BulkAction {
   /** Describes the filter, if one selected the jobs. */
   readonly filter: string | undefined;
   readonly warning: string | undefined;
+  /** Those of `ids` that the operator has chosen to cancel, even if they are sleeping. */
+  readonly chosen?: ReadonlySet<number>;
 }
 
 const MAX_LISTED_NAMES = 10;
@@ -36,21 +39,72 @@ const nameList = (title: string, names: readonly string[]): HtmlValue =>
   names.length > 0 && html`<p>${title}: ${formatList(names, MAX_LISTED_NAMES)}</p>`;
 
 export async function previewPage(
-  { db, tables, query }: PageRequest,
+  request: PageRequest,
   form: URLSearchParams,
-  { action, ids, filter, warning }: BulkAction,
+  { action, ids, filter, warning, chosen }: BulkAction,
 ): Promise<Page> {
-  const preview = forAction(action, await previewChange(toExecutor("dashboard", db), tables, ids));
-  const { ready, scheduled, retrying, readyNames, scheduledNames } = preview;
+  const { db, tables, query } = request;
+  const preview = await previewAction(toExecutor("dashboard", db), tables, { action, ids }, chosen);
+  const { ready, scheduled, included, readyNames, scheduledNames } = preview;
+  const optional = countOptional(action, preview);
+  const offers = action === "cancel" && [
+    await offerRelatives(request, [...ready, ...included], optional > 0 ? "empty" : "absent"),
+    optional > 0 && (await offerRelatives(request, ids, "ticked")),
+  ];
   const [label = "", effect] = BULK_ACTIONS.get(action) ?? [];
   const title = `Confirm ${label.toLowerCase()}`;
   const content = html`<h1 data-live="0">${title}</h1>
-${filter && html`<p>All ${filter}.</p>`}<p>${describePreview(preview)}${describeRetries(preview)}</p>
+${filter && html`<p>All ${filter}.</p>`}<p>${describePreview(preview)}${describeIncluded(action, preview)}</p>
 ${nameList("Sleeping or due later", scheduledNames)}${nameList(scheduled.length > 0 ? "Other jobs" : "Jobs", readyNames)}${warning && html`<p>${warning}</p>`}
 <form method="post">${[...form].map(([name, value]) => hiddenInput(name, value))}${hiddenInput("preview", encodePreview(preview))}
-${scheduled.length > 0 && html`<p>This affects <b>${formatJobs(ready.length + retrying.length)}</b> if you leave the box empty, and <b>${formatJobs(ready.length + scheduled.length)}</b> if you tick it.</p><p><label><input type="checkbox" name="includeScheduled"> Include the ${formatJobs(scheduled.length)} sleeping or due later. ${effect}</label></p>`}
-<button name="confirmed" value="yes">${label}</button> <a href="?${query.toString()}">Back</a></form>`;
+${optional > 0 && html`<p>This affects <b>${formatJobs(ready.length + included.length)}</b> if you leave the box empty, and <b>${formatJobs(ready.length + scheduled.length)}</b> if you tick it.</p><p><label><input type="checkbox" name="includeScheduled"> Include the ${formatJobs(optional)} sleeping or due later. ${effect}</label></p>`}
+${offers}<button name="confirmed" value="yes">${label}</button> <a href="?${query.toString()}">Back</a></form>`;
   return { status: 200, title, content };
+}
+
+/** How an offer begins, by the state of the box that includes the scheduled jobs. */
+const OFFER_CONDITIONS = {
+  absent: "",
+  empty: "With the box empty: ",
+  ticked: "With the box ticked: ",
+};
+
+async function offerRelatives(
+  { db, tables }: PageRequest,
+  ids: readonly number[],
+  box: keyof typeof OFFER_CONDITIONS,
+): Promise<HtmlValue> {
+  const offers: HtmlValue[] = [];
+  for (const { kind, find, effect } of RELATIVES) {
+    const { length } = await find(toExecutor("dashboard", db), tables, ids);
+    if (length > 0)
+      offers.push(
+        html`<p>${OFFER_CONDITIONS[box]}${effect}: <b>${formatJobs(length)}</b>. <button name="include" value="${kind}:${box}">Include the ${kind}</button></p>`,
+      );
+  }
+  return offers;
+}
+
+/**
+ * Adds the relatives of an accepted offer to the selection, and removes the old preview from the
+ * form. The result needs another confirmation, since those jobs may have relatives of their own.
+ */
+export async function acceptOffer(
+  { db, tables }: PageRequest,
+  form: URLSearchParams,
+): Promise<BulkAction> {
+  const executor = toExecutor("dashboard", db);
+  const [wanted, box] = String(form.get("include")).split(":");
+  const { ready, scheduled, included } = decodePreview(form.get("preview") ?? "");
+  const selected = [...ready, ...(box === "ticked" ? scheduled : included)];
+  const relatives = RELATIVES.find(({ kind }) => kind === wanted);
+  const chosen = new Set([
+    ...selected,
+    ...((await relatives?.find(executor, tables, selected)) ?? []),
+  ]);
+  for (const field of ["include", "includeScheduled", "preview"]) form.delete(field);
+  const ids = [...new Set([...chosen, ...scheduled])];
+  return { action: "cancel", ids, chosen, filter: undefined, warning: undefined };
 }
 
 /** Returns the jobs that a submitted preview applies to, and a result code for each of the others. */
@@ -60,7 +114,13 @@ export async function readConfirmedJobs(
 ): Promise<{ readonly ids: readonly number[]; readonly omitted: readonly string[] }> {
   const preview = decodePreview(form.get("preview") ?? "");
   const includes = form.has("includeScheduled");
-  const ids = await recheckPreview(toExecutor("dashboard", db), tables, preview, includes);
+  const [action = ""] = String(form.get("action")).split(":");
+  const ids = await recheckPreview(
+    toExecutor("dashboard", db),
+    tables,
+    { ...preview, action },
+    includes,
+  );
   const kept = new Set(ids);
   const toCodes = (seen: readonly number[], code: string): readonly string[] =>
     seen.filter((id) => !kept.has(id)).map(() => code);
@@ -75,8 +135,8 @@ export async function readConfirmedJobs(
 const encodeIds = (ids: readonly number[]): string =>
   ids.map((id, index) => (id - (ids[index - 1] ?? 0)).toString(36)).join(".");
 
-const encodePreview = ({ seenAt, ready, scheduled, retrying }: ChangePreview): string =>
-  [seenAt, ...[ready, scheduled, retrying].map(encodeIds)].join("_");
+const encodePreview = ({ seenAt, ready, scheduled, included }: ChangePreview): string =>
+  [seenAt, ...[ready, scheduled, included].map(encodeIds)].join("_");
 
 function decodeIds(text: string): readonly number[] {
   let id = 0;
@@ -85,8 +145,8 @@ function decodeIds(text: string): readonly number[] {
 
 function decodePreview(text: string): ChangePreview {
   const match = /^(\d{1,11}(?:\.\d+)?)_([\da-z.]*)_([\da-z.]*)_([\da-z.]*)$/.exec(text);
-  const [ready = [], scheduled = [], retrying = []] = match?.slice(2).map(decodeIds) ?? [];
-  if (match === null || ![...ready, ...scheduled, ...retrying].every(Number.isSafeInteger))
+  const [ready = [], scheduled = [], included = []] = match?.slice(2).map(decodeIds) ?? [];
+  if (match === null || ![...ready, ...scheduled, ...included].every(Number.isSafeInteger))
     throw usageError("The form's list of jobs is damaged. Select the jobs again.");
-  return { seenAt: Number(match[1]), ready, scheduled, retrying };
+  return { seenAt: Number(match[1]), ready, scheduled, included };
 }

@@ -21,12 +21,16 @@ test("requeue --payload validates with the app's module, and exits although the 
     requeue(fixed),
     requeue("@nowhere.json", ...APP),
     requeue('{"recipients": 8}', ...APP),
+    requeue('{"recipients": 8}', ...APP, "--dry-run"),
+    run("update", "1", "--payload", '{"recipients": 8}', ...APP, "--dry-run"),
   ]);
   expect(refused).toMatchObject(
-    ["--app src/queue.ts", "must be JSON", "is invalid: recipients"].map((text) => ({
-      code: 2,
-      errors: expect.stringContaining(text),
-    })),
+    ["--app src/queue.ts", "must be JSON", ...Array(3).fill("is invalid: recipients")].map(
+      (text) => ({
+        code: 2,
+        errors: expect.stringContaining(text),
+      }),
+    ),
   );
   expect(await requeue(fixed, ...APP)).toMatchObject({ code: 0 });
   const [again, shown] = await Promise.all([

@@ -1,11 +1,10 @@
 /** Bulk actions of the dashboard, and their counterparts in the CLI and the API. */
-import process from "node:process";
-import { PassThrough } from "node:stream";
 import { sql } from "drizzle-orm";
 import { createAdmin } from "drizzle-queue/admin";
-import { afterAll, afterEach, beforeEach, expect, onTestFinished, test, vi } from "vitest";
+import { afterAll, afterEach, beforeEach, expect, test } from "vitest";
 import { roleGrantsSql } from "../../src/db/roles.js";
 import { runInProcess } from "../cli/in-process.js";
+import { answerOnTerminal } from "../cli/terminal.js";
 import { openFixture } from "../support/fixture.js";
 import { insertMixedJobs } from "../support/mixed-jobs.js";
 import { browse, hiddenFields, queue } from "./fixture.js";
@@ -199,23 +198,6 @@ test.each([
   const { output, errors } = await runInProcess(command.split(" "), fixture.url);
   expect([output + errors, await listChanged()]).toEqual([expect.stringContaining(text), changed]);
 });
-
-function answerOnTerminal(answers: string): void {
-  const replies = answers.split(" ");
-  const input = Object.assign(new PassThrough(), { isTTY: true });
-  input.on("newListener", (event) => {
-    if (event === "data") setImmediate(() => input.write(`${replies.shift()}\n`));
-  });
-  const stdin = vi.spyOn(process, "stdin", "get").mockReturnValue(input as never);
-  onTestFinished(() => stdin.mockRestore());
-  for (const stream of [process.stdout, process.stderr]) {
-    const original = { isTTY: stream.isTTY, hasColors: Reflect.get(stream, "hasColors") };
-    Object.assign(stream, { isTTY: true, hasColors: () => false });
-    onTestFinished(() => {
-      Object.assign(stream, original);
-    });
-  }
-}
 
 test.each([
   ["y", QUEUED],

@@ -17,9 +17,14 @@ import { CHILDREN_TO_PRUNE } from "../../features/steps/children-sql.js";
 import { deletedOutcomeSql, keyOutcomeSql, tombstoneSql } from "../../row/deleted-key.js";
 import { msIntervalSql } from "../../row/insert.js";
 import { processedKeyMatchesSql } from "../../row/outcome-sql.js";
-import { isFailedAndBlocksKey, isFailedOrCancelled, isUnfinished } from "../../row/states.js";
+import {
+  DISPLAY_IDEMPOTENCY_KEY_SQL,
+  isFailedAndBlocksKey,
+  isFailedOrCancelled,
+  isUnfinished,
+} from "../../row/states.js";
 import { childIdsSql } from "../../row/steps.js";
-import { defineJobOperation, type JobOperation } from "../sql/change-jobs.js";
+import { checkJobsSql, defineJobOperation, type JobOperation } from "../sql/change-jobs.js";
 import { belongsToTargetSql, LOCK_UNCHANGED_JOB_SQL, requestedJobsSql } from "./sql.js";
 
 /**
@@ -59,6 +64,8 @@ const AWAITED_BY_KEY_SQL = `
 /** Job ids can be reused, so the name and key must match too, if they are known. */
 const IS_RESULT_OF_TARGET_SQL = `(target.version is null or (owned.name = target.name and ${processedKeyMatchesSql("target.key")}))`;
 
+const KEY_NEEDS_CHANGE_SQL = `(${deletedOutcomeSql()} is null or ($free_key::boolean and coalesce(expires_at > statement_timestamp(), true)))`;
+
 /**
  * 1. Read the jobs, and find those that must be kept.
  * 2. Lock the others. `target` also includes the ids that have no row. Mark the older debounced
@@ -93,7 +100,7 @@ const deleteJobsSql = (hasOutput: boolean): string => `
     set deleted_outcome = ${keyOutcomeSql()}, deleted_job_id = job_id, result = ${tombstoneSql(keyOutcomeSql())},
       expires_at = least(expires_at, case when $free_key::boolean then statement_timestamp() end)
     where ${belongsToTargetSql("processedKeys", IS_RESULT_OF_TARGET_SQL)}
-      and (${deletedOutcomeSql()} is null or ($free_key::boolean and coalesce(expires_at > statement_timestamp(), true)))
+      and ${KEY_NEEDS_CHANGE_SQL}
     returning job_id
   ),
   kept_keys as (
@@ -111,8 +118,24 @@ const deleteJobsSql = (hasOutput: boolean): string => `
   end) as verdict
   from item`;
 
-const WITH_OUTPUT = defineJobOperation<DeleteResult>("delete_jobs_and_output", deleteJobsSql(true));
-const WITHOUT_OUTPUT = defineJobOperation<DeleteResult>("delete_jobs", deleteJobsSql(false));
+const CHECK_DELETE_SQL = checkJobsSql(
+  `coalesce(${KEEP_REASON_SQL}, case when ${DISPLAY_IDEMPOTENCY_KEY_SQL} is not null and id in (${AWAITED_BY_KEY_SQL}) then 'awaited' else 'deleted' end)`,
+  `case when id in (${AWAITED_BY_KEY_SQL}) then 'awaited' when exists (
+    select from {journal} where id = requested.id union all select from {steps} where job_id = requested.id
+    union all select from {processedKeys} where job_id = requested.id and ${KEY_NEEDS_CHANGE_SQL}
+  ) then 'deleted' else 'missing' end`,
+);
+
+const WITH_OUTPUT = defineJobOperation<DeleteResult>(
+  "delete_jobs_and_output",
+  deleteJobsSql(true),
+  CHECK_DELETE_SQL,
+);
+const WITHOUT_OUTPUT = defineJobOperation<DeleteResult>(
+  "delete_jobs",
+  deleteJobsSql(false),
+  CHECK_DELETE_SQL,
+);
 
 export const deleteOperation =
   (

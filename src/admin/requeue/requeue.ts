@@ -151,7 +151,9 @@ function createRequeueOperation(
       const readsJournal = await shouldReadJournal(executor, tables, jobsById);
       const corrected = await prepareCorrection(executor, tables, plan, correction);
       const write = { debounced, readsJournal, force, keepTime, corrected };
-      const written = await applyRequeues(executor, tables, changeSets, write);
+      const written = request.isDryRun
+        ? new Map(changeSets.map(({ id }) => [id, "requeued" as const]))
+        : await applyRequeues(executor, tables, changeSets, write);
       recordRequeued(request, changeSets, written);
       for (const id of ids) {
         const plannedResult = jobsById.has(id) ? plannedResults.get(id) : JOB_MISSING_RESULT;

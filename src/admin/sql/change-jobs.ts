@@ -27,6 +27,8 @@ export interface JobChangeRequest {
   readonly ids: readonly number[];
   /** Whether the statement runs inside the caller's transaction. */
   readonly isInTransaction: boolean;
+  /** Whether to validate the change and predict its results, without writing or locking. */
+  readonly isDryRun?: boolean;
   /** Additional parameters of the statement. */
   readonly values?: Values;
   /** Collects the jobs for the action's event. An operation adds those that `results` can omit. */
@@ -89,18 +91,36 @@ export const jobWasUpdatedSql = (condition = "true"): string =>
 /**
  * Defines an admin operation from a statement that returns the columns `id`, `verdict`,
  * `mark` and optionally `parents`.
+ *
+ * @param checkText The statement for a dry run, from {@link checkJobsSql}.
  */
-export function defineJobOperation<A extends string>(name: string, text: string): JobOperation<A> {
+export function defineJobOperation<A extends string>(
+  name: string,
+  text: string,
+  checkText: string,
+): JobOperation<A> {
   const prepared = statement(name, text);
-  return async (executor, tables, { ids, values: extra }) => {
+  const check = statement(`check_${name}`, checkText);
+  return async (executor, tables, { ids, values: extra, isDryRun }) => {
     const values = { ...extra, ids: pgIntArray(ids) };
-    const rows = await executor.run(prepared(tables, values));
+    const rows = await executor.run((isDryRun ? check : prepared)(tables, values));
     return {
       results: new Map(rows.map((row) => [Number(row["id"]), row["verdict"] as A | "busy"])),
       parents: rows.flatMap(({ parents }) => readIntegers(parents)),
     };
   };
 }
+
+/**
+ * SQL for the dry run of an operation. It only reads, since even a change that is rolled back would
+ * lock jobs against their workers.
+ *
+ * @param verdict SQL for the result of the job `candidate`.
+ * @param ifMissing SQL for the result if `requested.id` has no row.
+ */
+export const checkJobsSql = (verdict: string, ifMissing = "'missing'"): string => `
+    select id::text as id, coalesce((select ${verdict} from {jobs} as candidate where id = requested.id limit 1), ${ifMissing}) as verdict
+    from unnest($ids::text::bigint[]) as requested(id)`;
 
 /**
  * The result of cancelling a job:
@@ -131,8 +151,10 @@ export const notifyCancellationsSql = (rows: string): string =>
   `${notifyCancelledSql(`select distinct name from ${rows} where ${hasStatus("cancelled")}`)}
     + ${notifyCancelRequestSql(`select distinct locked_by from ${rows} where ${hasStatus("running")}`)}`;
 
+const CAN_CANCEL_SQL = `${isUnfinished()} or ${isFailedAndBlocksKey()}`;
+
 const CANCEL_JOBS_SQL = `
-  with ${lockRequestedJobsCte(`(${isUnfinished()} or ${isFailedAndBlocksKey()})`)},
+  with ${lockRequestedJobsCte(`(${CAN_CANCEL_SQL})`)},
   changed as (
     update {jobs} as job
     set ${SET_CANCELLED}
@@ -141,7 +163,7 @@ const CANCEL_JOBS_SQL = `
   )
   select item.id::text as id, coalesce(
     case when ${jobWasUpdatedSql(hasStatus("cancelled"))} then 'cancelled' when ${jobWasUpdatedSql(hasStatus("running"))} then 'requested' end,
-    (select case when ${isUnfinished()} or ${isFailedAndBlocksKey()} then 'busy' else 'ended' end from {jobs} where id = item.id limit 1),
+    (select case when ${CAN_CANCEL_SQL} then 'busy' else 'ended' end from {jobs} where id = item.id limit 1),
     'missing'
   ) as verdict, ${notifyOrderingKeysSql(`select * from changed where ${hasStatus("cancelled")}`)} as woken,
     ${notifyParentsSql(`select from changed where ${hasStatus("cancelled")} and parent_id is not null`)} as notified_of_children, ${notifyCancellationsSql("changed")} as notified_of_cancels,
@@ -152,7 +174,11 @@ const CANCEL_JOBS_SQL = `
     ) end as parents
   from item`;
 
-const runCancelStatement = defineJobOperation<CancelResult>("cancel_jobs", CANCEL_JOBS_SQL);
+const runCancelStatement = defineJobOperation<CancelResult>(
+  "cancel_jobs",
+  CANCEL_JOBS_SQL,
+  checkJobsSql(`case when ${CAN_CANCEL_SQL} then 'cancelled' else 'ended' end`),
+);
 
 /**
  * Cancels queued jobs, and requests cancellation of running jobs. Never waits for a lock.
@@ -200,6 +226,9 @@ const WAITING_JOBS_CTE = `
     where (select ${isSuspendedInWait("job")} from {jobs} as job where id = wait.job_id limit 1)
   )`;
 
+const RUN_NOW_REFUSALS_SQL = `when ${isFinished()} then 'ended' when ${hasStatus("running")} then 'running'`;
+const CHECK_RUN_NOW_SQL = checkJobsSql(`case ${RUN_NOW_REFUSALS_SQL} else 'due' end`);
+
 /** @param isExempt SQL for the jobs to leave alone. It is checked under the row lock. */
 const runNowSql = (isExempt: string, retriesOnly: boolean): string => `
   with ${lockRequestedJobsCte(`${isUnfinished()} and ${hasStatus("queued")} and not ${isExempt}`)},
@@ -216,7 +245,7 @@ const runNowSql = (isExempt: string, retriesOnly: boolean): string => `
   select item.id::text as id, coalesce(
     case when item.id in (select id from waiting) then 'waits' end,
     case when ${jobWasUpdatedSql(isUnblocked())} then 'due' when ${jobWasUpdatedSql(`not ${isUnblocked()}`)} then 'blocked' end,
-    (select case when ${isFinished()} then 'ended' when ${hasStatus("running")} then 'running' when ${isExempt} then 'scheduled' else 'busy' end
+    (select case ${RUN_NOW_REFUSALS_SQL} when ${isExempt} then 'scheduled' else 'busy' end
       from {jobs} where id = item.id limit 1),
     'missing'
   ) as verdict, ${notifyWorkersSql("select queue, name, count(*) as jobs from changed group by queue, name")} as woken,
@@ -230,12 +259,14 @@ const runNowSql = (isExempt: string, retriesOnly: boolean): string => `
 export const runJobsNow = defineJobOperation<RunNowResult>(
   "run_jobs_now",
   runNowSql("false", false),
+  CHECK_RUN_NOW_SQL,
 );
 
 /** Like {@link runJobsNow}, but ends only retry backoffs, never a sleep or a delay. */
 export const runUnscheduledJobsNow = defineJobOperation<RunNowResult | "scheduled">(
   "run_unscheduled_jobs_now",
   runNowSql(isDelayedOnPurpose(), true),
+  CHECK_RUN_NOW_SQL,
 );
 
 /**
@@ -265,7 +296,11 @@ const SKIP_BLOCKING_JOBS_SQL = `
   from item`;
 
 /** Unblocks the ordering keys of failed jobs, and wakes idle workers. Never waits for a lock. */
-export const skipBlockingJobs = defineJobOperation<SkipResult>("skip_jobs", SKIP_BLOCKING_JOBS_SQL);
+export const skipBlockingJobs = defineJobOperation<SkipResult>(
+  "skip_jobs",
+  SKIP_BLOCKING_JOBS_SQL,
+  checkJobsSql(`case when ${isFailedAndBlocksKey()} then 'skipped' else 'not_holding' end`),
+);
 
 const GROUP_BY_ORDERING_KEY = statement(
   "find_key_mates",

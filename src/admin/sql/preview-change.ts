@@ -4,6 +4,7 @@ import { pgIntArray, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { hasFinishedAfter, hasStatus, isDelayedOnPurpose } from "../../row/states.js";
+import { findParents, sortIds } from "./job-relatives.js";
 
 /**
  * SQL condition: the job is sleeping or due later. A retry backoff does not count, unless another
@@ -28,7 +29,7 @@ const PREVIEW_CHANGE = statement(
       'seenAt', date_part('epoch', statement_timestamp()),
       'ready', ${idsSql("is_scheduled is not true")},
       'scheduled', ${idsSql("is_scheduled")},
-      'retrying', ${idsSql("is_scheduled and not is_delayed")},
+      'included', ${idsSql("is_scheduled and not is_delayed")},
       'cancelledDelays', ${idsSql("is_delayed and is_cancelled and coalesce(waits_for = 'snooze', true)")},
       'readyNames', coalesce(json_agg(distinct name) filter (where is_scheduled is not true and name is not null), '[]'),
       'scheduledNames', coalesce(json_agg(distinct name) filter (where is_scheduled), '[]')
@@ -51,8 +52,8 @@ export interface ChangePreview {
   readonly scheduled: readonly number[];
   /** All other jobs, in ascending order. */
   readonly ready: readonly number[];
-  /** Those of `scheduled` that wait for a retry, which can run while their sleep continues. */
-  readonly retrying: readonly number[];
+  /** Those of `scheduled` that are changed even if the operator leaves the others alone. */
+  readonly included: readonly number[];
 }
 
 export interface DetailedPreview extends ChangePreview {
@@ -78,20 +79,40 @@ export async function previewChange(
   return JSON.parse(String(row?.["preview"]));
 }
 
-/** Only "run-now" can act on a sleeping job's retry and leave its sleep alone. */
-export const forAction = (action: string, preview: DetailedPreview): DetailedPreview =>
-  action === "run-now" ? preview : { ...preview, retrying: [] };
+/**
+ * Previews an action. "run-now" includes a sleeping job's retry, which leaves its sleep alone.
+ * "cancel" includes the selected parents of the jobs that it cancels, which would otherwise wake.
+ *
+ * @param chosen Jobs that the operator has already decided to cancel.
+ */
+export async function previewAction(
+  executor: Executor,
+  tables: TableNames,
+  { action, ids }: { readonly action: string; readonly ids: readonly number[] },
+  chosen: ReadonlySet<number> = new Set(),
+): Promise<DetailedPreview> {
+  const preview = await previewChange(executor, tables, ids);
+  if (action !== "cancel") return action === "run-now" ? preview : { ...preview, included: [] };
+  const { ready, scheduled } = preview;
+  const kept = scheduled.filter((id) => chosen.has(id));
+  const parents = await findParents(executor, tables, [...ready, ...kept], new Set(scheduled));
+  return { ...preview, included: sortIds([...kept, ...parents]) };
+}
 
 /** Returns the confirmed jobs that are still what the operator saw, which may be minutes ago. */
 export async function recheckPreview(
   executor: Executor,
   tables: TableNames,
-  { ready, scheduled, retrying, seenAt }: ChangePreview,
+  { action, ...preview }: ChangePreview & { readonly action: string },
   includesScheduled: boolean,
 ): Promise<readonly number[]> {
-  const included = new Set(includesScheduled ? scheduled : retrying);
-  const now = await previewChange(executor, tables, [...ready, ...included], seenAt);
-  return [...now.ready, ...now.scheduled.filter((id) => included.has(id))].sort((a, b) => a - b);
+  const included = new Set(includesScheduled ? preview.scheduled : preview.included);
+  const confirmed = [...preview.ready, ...included];
+  const now = await previewChange(executor, tables, confirmed, preview.seenAt);
+  const ids = [...now.ready, ...now.scheduled.filter((id) => included.has(id))];
+  if (action !== "cancel" || ids.length === confirmed.length) return sortIds(ids);
+  // A parent that has run since then may still wait for one of the others.
+  return sortIds([...ids, ...(await findParents(executor, tables, ids, new Set(confirmed)))]);
 }
 
 export const formatJobs = (count: number): string =>
@@ -100,7 +121,13 @@ export const formatJobs = (count: number): string =>
 export const describePreview = ({ ready, scheduled: { length } }: ChangePreview): string =>
   `${formatJobs(ready.length + length)} selected, of which ${length.toLocaleString("en")} ${length === 1 ? "is" : "are"} sleeping or due later.`;
 
-export const describeRetries = ({ retrying: { length } }: ChangePreview): string =>
-  length === 0
-    ? ""
+export function describeIncluded(action: string, { included: { length } }: ChangePreview): string {
+  if (length === 0) return "";
+  return action === "cancel"
+    ? ` Cancelling includes ${formatJobs(length)} of those, to keep parents and children together.`
     : ` In ${formatJobs(length)} of those, a retry runs now even if the sleep continues.`;
+}
+
+/** The number of jobs for which it matters whether the operator includes the scheduled ones. */
+export const countOptional = (action: string, { scheduled, included }: ChangePreview): number =>
+  scheduled.length - (action === "cancel" ? included.length : 0);

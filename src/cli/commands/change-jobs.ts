@@ -1,7 +1,10 @@
 /** The commands that change jobs, such as `cancel` and `requeue`. */
 
+import { cancelParentsFirst } from "../../admin/cancel-families.js";
 import { createOneAndManyMethods } from "../../admin/change-jobs.js";
 import { deleteJobs, runDeleteAction } from "../../admin/delete/delete-job.js";
+import { deleteOperation } from "../../admin/delete/delete-sql.js";
+import type { RequeueOptions } from "../../admin/index.js";
 import { findLatestKeyUse } from "../../admin/key-match.js";
 import {
   CANCEL_MESSAGES,
@@ -12,26 +15,32 @@ import {
   SKIP_MESSAGES,
   UPDATE_MESSAGES,
 } from "../../admin/report/result-messages.js";
-import { getFailureHookWarning, requeueCorrected } from "../../admin/requeue/requeue.js";
+import {
+  getFailureHookWarning,
+  requeueCorrected,
+  requeueJobs,
+} from "../../admin/requeue/requeue.js";
 import { rescheduleJobs } from "../../admin/reschedule.js";
 import { countKeysInUse } from "../../admin/search/search-jobs.js";
+import { cancelJobs, runJobsNow, skipBlockingJobs } from "../../admin/sql/change-jobs.js";
 import { updateJobs } from "../../admin/update-job.js";
 import {
   DEFAULT_STATES,
   parseIdempotencyKeySelector,
   toExecutor,
 } from "../../admin-shared/arguments.js";
-import { formatList } from "../../admin-shared/finding.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
 import type { JobState } from "../../row/types.js";
 import { withAuditLog } from "../audit-log.js";
 import { BUNDLE_OPTION, parseDuration, UsageError } from "../command.js";
 import { confirm, confirmDeletion, isInteractive } from "../confirm.js";
-import { defineJobChangeCommand, type JobChangeCommand } from "../job-change-command.js";
+import {
+  defineJobChangeCommand,
+  type JobChangeCommand,
+  type JobCommandRequest,
+} from "../job-change-command.js";
 import { toPrintable } from "../output.js";
 import { chooseRequeueTime } from "../scheduled-jobs.js";
-
-const MAX_LISTED_CHILDREN = 10;
 
 const WITH_CHILDREN_FLAG = "with-children";
 
@@ -62,26 +71,21 @@ block their ordering key.`,
   defaultStatusFilter: DEFAULT_STATES.cancel,
   flags: [
     { name: WITH_CHILDREN_FLAG, about: "Also cancel the child jobs enqueued by their steps" },
+    {
+      name: "with-parents",
+      about: "Also cancel the jobs that wait for them, instead of waking those",
+    },
+    { name: "yes", about: "Do not ask for confirmation" },
   ],
-  async change({ admin, db, ids, flags }) {
-    const children = flags.has(WITH_CHILDREN_FLAG) ? await admin.listOpenChildren(db, ids) : [];
-    return admin.cancelMany(db, [...new Set([...ids, ...children])]);
-  },
+  prepare: () => cancelJobs,
+  change: ({ db, tables, ids }) => cancelParentsFirst(withAuditLog({ tables, jobs: {} }), db, ids),
+  affectsRelatives: true,
   changesSchedule: true,
   messages: CANCEL_MESSAGES,
   // Operators often cancel a parent, and then repeat the command with --with-children. It is then
   // no error that the parent has already ended.
   isFailure: (answer, { flags }) =>
     answer === "ended" ? !flags.has(WITH_CHILDREN_FLAG) : undefined,
-  async describeRelatedJobs({ admin, db, ids, flags }) {
-    if (flags.has(WITH_CHILDREN_FLAG)) return [];
-    const requestedIds = new Set(ids);
-    const children = await admin.listOpenChildren(db, ids);
-    const remaining = children.filter((id) => !requestedIds.has(id));
-    if (remaining.length === 0) return [];
-    const list = formatList(remaining.map(String), MAX_LISTED_CHILDREN);
-    return [`Child jobs were not cancelled: ${list}. Use --with-children to cancel them too.`];
-  },
   async describeUnmatched(status, countRemaining) {
     const running = await countRemaining("running");
     const queued = status === "queued" ? await countRemaining("queued") : 0;
@@ -114,6 +118,14 @@ function assertSingleJob(ids: readonly number[]): void {
   if (ids.length > 1)
     throw new UsageError(`--payload takes a single job, but these match: ${ids.join(", ")}.`);
 }
+
+const toRequeueOptions = ({ flags, isExplicitSelection }: JobCommandRequest): RequeueOptions => ({
+  force: flags.has("force"),
+  fromStart: flags.has("from-start"),
+  from: flags.get("from"),
+  evenIfHandled: isExplicitSelection,
+  reuseResults: flags.has("reuse-results"),
+});
 
 export const requeue = defineJobChangeCommand({
   name: "requeue",
@@ -158,16 +170,18 @@ steps, add --keep-steps, --from-start or --from.`,
     },
   ],
   states: ["failed", "cancelled"],
-  async change({ admin, db, tables, ids, isExplicitSelection, flags, correction }) {
-    const time = await chooseRequeueTime({ db, tables, ids, isExplicitSelection }, flags);
-    const options = {
-      force: flags.has("force"),
-      fromStart: flags.has("from-start"),
-      from: flags.get("from"),
-      evenIfHandled: isExplicitSelection,
-      keepTime: time.keepTime,
-      reuseResults: flags.has("reuse-results"),
-    };
+  prepare(request) {
+    const { tables, ids, flags, correction } = request;
+    const options = toRequeueOptions(request);
+    if (correction === undefined) return requeueJobs({ tables, jobs: {} }, "requeueMany", options);
+    assertSingleJob(ids);
+    const keepSteps = flags.has("keep-steps");
+    return requeueCorrected(correction.queue, correction.payload, { ...options, keepSteps });
+  },
+  async change(request, operation) {
+    const { admin, db, tables, ids, flags, correction } = request;
+    const time = await chooseRequeueTime(request, flags);
+    const options = { ...toRequeueOptions(request), keepTime: time.keepTime };
     if (isInteractive() && !flags.has("yes")) {
       const warning = await getFailureHookWarning(toExecutor("requeue", db), tables, ids, options);
       if (warning !== undefined && !(await confirm(`${toPrintable(warning)}\nRequeue?`)))
@@ -179,16 +193,8 @@ steps, add --keep-steps, --from-start or --from.`,
           ? { ...job, note: `${job.note ?? ""} ${time.note}`.trim() }
           : job,
       );
-    assertSingleJob(ids);
-    const { queue, payload } = correction;
-    const change = requeueCorrected(queue, payload, {
-      ...options,
-      keepSteps: flags.has("keep-steps"),
-    });
-    const results = await createOneAndManyMethods(withAuditLog(queue), "requeue", change).many(
-      db,
-      ids,
-    );
+    const queue = withAuditLog(correction.queue);
+    const results = await createOneAndManyMethods(queue, "requeue", operation).many(db, ids);
     const note =
       'The payload was not saved. To correct it, cancel the job first. If it has not started, use "drizzle-queue update".';
     return results.map((job) => (job.answer === "open" ? { ...job, note } : job));
@@ -207,6 +213,7 @@ A job that is waiting for a message or for child jobs is replayed, and continues
 wait has been removed from its code.`,
   examples: ["run-now 4711", "run-now --retrying --name report"],
   states: ["queued"],
+  prepare: () => runJobsNow,
   change: ({ admin, db, ids, skipScheduled }) => admin.runNowMany(db, ids, { skipScheduled }),
   changesSchedule: true,
   messages: RUN_NOW_MESSAGES,
@@ -219,16 +226,20 @@ export const update = defineJobChangeCommand({
   examples: ["update 4711 --payload @fixed.json", "update --name report --priority 0"],
   states: ["queued"],
   flags: [{ name: "priority", value: "number", about: "0 (first) to 9 (last)" }, ...PAYLOAD_FLAGS],
-  change({ db, tables, ids, flags, correction }) {
+  prepare({ tables, ids, flags, correction }) {
     const text = flags.get("priority");
     if (text === undefined ? correction === undefined : !/^\d$/.test(text))
       throw new UsageError("update requires --payload, or a --priority from 0 to 9.");
     if (correction !== undefined) assertSingleJob(ids);
     const queue = correction?.queue ?? { tables, jobs: {} };
     const priority = text === undefined ? undefined : Number(text);
-    const change = updateJobs(queue, { payload: correction?.payload, priority }, true);
-    return createOneAndManyMethods(withAuditLog(queue), "updateJob", change).many(db, ids);
+    return updateJobs(queue, { payload: correction?.payload, priority }, true);
   },
+  change: ({ db, tables, ids }, operation) =>
+    createOneAndManyMethods(withAuditLog({ tables, jobs: {} }), "updateJob", operation).many(
+      db,
+      ids,
+    ),
   messages: UPDATE_MESSAGES,
 });
 
@@ -244,19 +255,20 @@ export const reschedule = defineJobChangeCommand({
     { name: "run-at", value: "time", about: "The new due time, in UTC unless it has an offset" },
     { name: "delay", value: "duration", about: "The time from now, such as 30s, 90m, 2h or 7d" },
   ],
-  change({ db, tables, ids, flags }) {
+  prepare({ flags }) {
     if (flags.size !== 1) throw new UsageError("reschedule requires either --run-at or --delay.");
     const runAt = flags.get("run-at");
-    const change = rescheduleJobs(
+    return rescheduleJobs(
       runAt === undefined
         ? { delay: parseDuration("--delay", flags.get("delay") ?? "") }
         : { runAt: parseTimestamp("--run-at", runAt) },
     );
-    return createOneAndManyMethods(withAuditLog({ tables, jobs: {} }), "reschedule", change).many(
+  },
+  change: ({ db, tables, ids }, operation) =>
+    createOneAndManyMethods(withAuditLog({ tables, jobs: {} }), "reschedule", operation).many(
       db,
       ids,
-    );
-  },
+    ),
   changesSchedule: true,
   messages: RESCHEDULE_MESSAGES,
 });
@@ -267,6 +279,7 @@ export const skip = defineJobChangeCommand({
   examples: ["skip 4711", "skip --name book"],
   states: ["failed"],
   defaultStatusFilter: DEFAULT_STATES.skip,
+  prepare: () => skipBlockingJobs,
   change: ({ admin, db, ids }) => admin.skipMany(db, ids),
   messages: SKIP_MESSAGES,
 });
@@ -294,6 +307,7 @@ Without --status, --ordering-key and --tag select done, failed and cancelled job
       tables,
       parseIdempotencyKeySelector("delete()", key, { jobs: {} }),
     ),
+  prepare: ({ flags }) => deleteOperation(false, flags.has("free-key"), []),
   async change({ db, tables, ids, isExplicitSelection, flags }) {
     if (!isExplicitSelection && ids.length > 0 && !flags.has("yes"))
       await confirmDeletion(ids.length === 1 ? "1 job" : `${ids.length.toLocaleString("en")} jobs`);

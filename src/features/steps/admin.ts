@@ -230,10 +230,8 @@ export const stepsAdmin = (queue: AdminQueueConfig): StepsAdmin<ById> => ({
     for (const tenant of new Set(refs.map((ref) => ref.tenant))) {
       const requested = refs.filter((ref) => ref.tenant === tenant).map(({ id }) => id);
       const ids = await filter(requested, tenant);
-      const [row] = await executor.run(
-        LIST_PENDING_CHILDREN(queue.tables, { ids: pgIntArray(ids) }),
-      );
-      for (const id of await filter(readIntegers(row?.["ids"]), tenant)) children.add(id);
+      const found = await findOpenChildren(executor, queue.tables, ids);
+      for (const id of await filter(found, tenant)) children.add(id);
       for (const id of ids) roots.push(id);
     }
     for (const id of roots) children.delete(id);
@@ -445,6 +443,16 @@ const LIST_PENDING_CHILDREN = statement(
     "ids",
   ),
 );
+
+/** Returns the unfinished descendants of these jobs, other than the jobs themselves. */
+export async function findOpenChildren(
+  executor: Executor,
+  tables: TableNames,
+  ids: readonly number[],
+): Promise<readonly number[]> {
+  const [row] = await executor.run(LIST_PENDING_CHILDREN(tables, { ids: pgIntArray(ids) }));
+  return readIntegers(row?.["ids"]);
+}
 
 const MAX_SHOWN_CHILD_IDS = 5;
 

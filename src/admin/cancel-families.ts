@@ -1,0 +1,60 @@
+/**
+ * Cancels an operator's selection, which may contain both parents and their children.
+ *
+ * Invariant: a child is cancelled only after the selected parents that wait for it. Otherwise a
+ * worker could run a parent's `catch` in between. Going by id is not enough: a child that was found
+ * by its key can be the older job, and a locked parent is skipped.
+ */
+import { type AdminQueueConfig, toWriteExecutor } from "../admin-shared/arguments.js";
+import { checkJobRefs } from "../admin-shared/job-tenants.js";
+import { reportAction } from "../admin-shared/report-action.js";
+import type { ActionDetails } from "../base/action-event.js";
+import { isTransaction, type PgExecutor } from "../db/executor.js";
+import { changeJobs, type JobResult } from "./change-jobs.js";
+import { type CancelResult, cancelJobs, groupIdsByOrderingKey } from "./sql/change-jobs.js";
+import { findWaits, type Wait } from "./sql/job-relatives.js";
+
+/** Like `cancelMany`, but the children of a `busy` parent are `busy` too. */
+export function cancelParentsFirst(
+  queue: AdminQueueConfig,
+  db: PgExecutor,
+  ids: readonly number[],
+): Promise<readonly JobResult<CancelResult>[]> {
+  checkJobRefs("cancelMany(): ids", ids);
+  const { tables } = queue;
+  const executor = toWriteExecutor("cancelMany", db);
+  const describe = (): ActionDetails => ({ action: "cancel" });
+  return reportAction(queue, db, describe, async ({ jobIds }) => {
+    const call = { executor, tables, isInTransaction: isTransaction(db), changedIds: jobIds };
+    const waits = ids.length > 1 ? await findWaits(executor, tables, ids) : [];
+    const keyGroups = waits.length > 0 ? await groupIdsByOrderingKey(executor, tables, ids) : [];
+    const answers = new Map<number, CancelResult>();
+    for (const pending = new Set(ids); pending.size > 0; ) {
+      const round = chooseRound(pending, waits, keyGroups);
+      for (const { parent, child } of waits)
+        if (answers.get(parent) === "busy" && pending.has(child)) answers.set(child, "busy");
+      const free = round.filter((id) => !answers.has(id));
+      for (const { id, answer } of await changeJobs(cancelJobs, call, free))
+        answers.set(id, answer);
+      for (const id of round) pending.delete(id);
+    }
+    return ids.map((id) => ({ id, answer: answers.get(id) ?? "busy" }));
+  });
+}
+
+/**
+ * Returns the jobs for which no pending parent waits. If possible, it holds back those that share
+ * an ordering key with an awaited job, which could start once they are gone.
+ */
+function chooseRound(
+  pending: ReadonlySet<number>,
+  waits: readonly Wait[],
+  keyGroups: readonly (readonly number[])[],
+): readonly number[] {
+  const awaited = new Set(waits.flatMap(({ parent, child }) => (pending.has(parent) ? child : [])));
+  const held = new Set(keyGroups.filter((group) => group.some((id) => awaited.has(id))).flat());
+  const roots = [...pending].filter((id) => !awaited.has(id));
+  const unheld = roots.filter((id) => !held.has(id));
+  // Without a root, the jobs wait for each other.
+  return [unheld, roots].find(({ length }) => length > 0) ?? [...pending];
+}
