@@ -15,7 +15,7 @@ interface DriverClient {
   readonly connectionParameters?: DriverOptions;
 }
 
-/** The URL is only for display. Returns undefined if the driver does not tell, as with PGlite. */
+/** The URL is not for connecting. Returns undefined if the driver does not tell, as with PGlite. */
 export function getAppUrl(db: object): string | undefined {
   const client: DriverClient = Object(getClient(Reflect.get(db, "$primary") ?? db));
   const { options, cfg, Client } = client;

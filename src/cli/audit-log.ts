@@ -8,7 +8,16 @@ import type { AdminActionEvent } from "../base/action-event.js";
 import { createEmitter, type Instrumentation } from "../base/instrumentation.js";
 import { formatEvent } from "../base/log-format.js";
 import { eventError, tryOrUndefined } from "../base/sanitize-error.js";
+import type { TableNames } from "../db/table-names.js";
 import { UsageError } from "./command.js";
+import { describeDatabase } from "./database-url.js";
+
+/** A process runs one command, so all its actions have the same target. */
+let targetFields: Readonly<Record<string, string | undefined>> = {};
+
+export function setAuditTarget(url: string | undefined, { schema, prefix }: TableNames): void {
+  targetFields = { database: url && describeDatabase(url), schema, prefix };
+}
 
 /** In a container, the user may have no name. */
 export const getOsUser = (): string | null =>
@@ -30,7 +39,9 @@ export function openAuditLog(): readonly Instrumentation[] {
     );
   }
   return [
-    onAction((event) => appendFileSync(file, `${JSON.stringify({ at: new Date(), ...event })}\n`)),
+    onAction((event) =>
+      appendFileSync(file, `${JSON.stringify({ at: new Date(), ...targetFields, ...event })}\n`),
+    ),
   ];
 }
 

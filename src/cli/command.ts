@@ -5,6 +5,10 @@ import type { Duration } from "../base/duration.js";
 import type { PgDatabase, PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { Terminal } from "./output.js";
+import type { Target } from "./target.js";
+import { UsageError } from "./usage-error.js";
+
+export { UsageError };
 
 /** An option's definition, used by both `parseArgs` and the help text. */
 export interface CommandOption {
@@ -43,16 +47,10 @@ export interface CommandContext<O extends CommandOptions = CommandOptions> {
   readonly args: readonly string[];
   readonly options: OptionValues<O>;
   readonly tables: TableNames;
-  /** The `--env` files. */
-  readonly envFiles: readonly string[] | undefined;
-  /** @throws {UsageError} If no database is specified, or env files disagree about it. */
-  readonly findDatabase: () => { readonly url: string; readonly urlVariable: string };
-  /** The variable that holds the URL, if a flag or package.json names it. */
-  readonly urlVariable: string | undefined;
-  /** Sets the variables of the env files, for the app's modules. Needs no DATABASE_URL. */
-  readonly loadAppEnvironment: () => void;
+  readonly target: Target;
   /**
-   * Connects to the database. The connection is closed when the command finishes.
+   * Connects to the database. The connection is closed when the command finishes. A command that
+   * imports the app does that first, because its queue may name the tables.
    *
    * @throws {QueueError} `TABLES_HIDDEN` if row-level security hides all jobs from the role, which
    * would make the queue look empty.
@@ -119,11 +117,6 @@ export const defineCommand = <const O extends CommandOptions>(
     readonly run: (request: CommandContext<O>) => Promise<CommandResult>;
   },
 ): Command => command as unknown as Command;
-
-/** Thrown for invalid command-line usage, before anything is changed. */
-export class UsageError extends Error {
-  override readonly name: string = "UsageError";
-}
 
 /**
  * Parses a non-negative integer argument. Whitespace is allowed because `xargs` passes on the

@@ -1,20 +1,52 @@
 /** Connects the CLI to the database, using whichever driver the app has installed. */
 
 import { assembleAdmin } from "../admin/create-admin.js";
+import { FIND_QUEUE_TABLES } from "../admin/doctor/check-tables.js";
 import { createDeferringReporter } from "../admin-shared/report-action.js";
 import { drizzleExecutor, type PgDatabase } from "../db/executor.js";
 import { DEFAULT_MAX_PIPELINE, isPostgresJs3, warnOfLowMaxPipeline } from "../db/max-pipeline.js";
 import { assertRowsVisible } from "../db/row-security.js";
+import { isPermissionDenied } from "../db/sql-errors.js";
 import { labelSql } from "../db/statement.js";
-import type { TableNames } from "../db/table-names.js";
+import type { TableNames, TableOptions } from "../db/table-names.js";
 import { setTransactionTimeouts } from "../db/transaction-settings.js";
-import { withAuditLog } from "./audit-log.js";
+import { setAuditTarget, withAuditLog } from "./audit-log.js";
 import { type QueueConnection, type TransactionRunner, UsageError } from "./command.js";
+import { announceDatabase } from "./find-database.js";
 import { readSession } from "./session.js";
+import type { Target } from "./target.js";
 import { isTlsRejection, resolveTlsMode, type TlsMode, withStandardTlsMode } from "./tls-mode.js";
 
 /** A scheduler may keep a row locked for ten seconds, so the CLI must be able to wait longer. */
 const STATEMENT_TIMEOUT_MS = 15_000;
+
+/** Opens a command's first connection. It names the target, even if it cannot connect. */
+export async function connectToTarget(
+  target: Target,
+  open: () => Promise<QueueConnection>,
+): Promise<QueueConnection> {
+  const { options, tables } = target;
+  const database = target.findDatabase();
+  setAuditTarget(database.url, tables);
+  let queue: QueueConnection;
+  let sets: readonly TableOptions[] = [];
+  try {
+    queue = await open();
+    sets = await drizzleExecutor(queue.db).run(FIND_QUEUE_TABLES()).catch(ignoreHiddenCatalog);
+  } finally {
+    const hasOthers = sets.some(
+      (set) => set.schema !== tables.schema || set.prefix !== tables.prefix,
+    );
+    announceDatabase(options, database, hasOthers ? tables : undefined);
+  }
+  target.assertUnambiguous(sets);
+  return queue;
+}
+
+function ignoreHiddenCatalog(error: unknown): readonly never[] {
+  if (!isPermissionDenied(error)) throw error;
+  return [];
+}
 
 export async function connectToQueue(url: string, tables: TableNames): Promise<QueueConnection> {
   const reporter = createDeferringReporter(withAuditLog({}));

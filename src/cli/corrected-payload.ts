@@ -26,7 +26,7 @@ export async function loadCorrectedPayload(
     throw new UsageError(
       "--payload needs the job's schema. Name the file that exports your queue or worker: --app src/queue.ts",
     );
-  const { queue } = await loadApp("--payload", [file], context);
+  const { queue } = await loadApp([file], context);
   return { queue, payload };
 }
 

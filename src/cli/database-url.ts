@@ -1,5 +1,5 @@
 /** Validates, describes and compares connection URLs. No result or message has the password. */
-import { UsageError } from "./command.js";
+import { UsageError } from "./usage-error.js";
 
 export const CONNECTION_URL_HINT =
   "Set DATABASE_URL, or pass --url postgres://user:password@host:5432/name or --env .env";

@@ -3,9 +3,9 @@
 import { accessSync, constants, existsSync, readFileSync, statSync } from "node:fs";
 import { dirname, join, relative, resolve } from "node:path";
 import process from "node:process";
-import { UsageError } from "./command.js";
 import { readSettings } from "./settings.js";
 import { decodeText, readTextFile } from "./text-files.js";
+import { UsageError } from "./usage-error.js";
 
 /** The env files that apply in a mode such as "development", lowest precedence first. */
 export const envFileNames = (mode: string): readonly string[] =>

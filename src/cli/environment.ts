@@ -1,9 +1,9 @@
 /** Combines the variables of the shell with those of the env files. */
 import { existsSync } from "node:fs";
 import process from "node:process";
-import { UsageError } from "./command.js";
 import { describeDatabase, isPostgresUrl } from "./database-url.js";
 import { type EnvVariables, findEnvFiles, layerVariables, readEnvFile } from "./env-files.js";
+import { UsageError } from "./usage-error.js";
 
 /** The flags that choose the environment, and what the command does with it. */
 export interface EnvironmentOptions {
@@ -12,7 +12,14 @@ export interface EnvironmentOptions {
   readonly urlVariable?: string | undefined;
   /** If true, env files that disagree about the database cause a warning instead of an error. */
   readonly isReadOnly?: boolean;
+  /** The default of NODE_ENV, for a command that sets it. */
+  readonly defaultMode?: string | undefined;
 }
+
+export const TABLE_VARIABLES = {
+  schema: "DRIZZLE_QUEUE_SCHEMA",
+  prefix: "DRIZZLE_QUEUE_PREFIX",
+} as const;
 
 export interface Variable {
   readonly name: string;
@@ -28,50 +35,61 @@ export interface Environment {
   readonly files: readonly string[];
   /** The contents of each file. */
   readonly layers: readonly EnvVariables[];
-  /** What the app sees. The shell wins over the files, except that `--env` chooses the database. */
+  /** What the app sees. The shell wins over the files, except that `--env` chooses the target. */
   readonly variables: readonly Variable[];
 }
 
 /** Templates leave these in `.env`. They must not switch `worker` or `dev` to the other's files. */
 const STANDARD_MODE_PATTERN = /^(dev(elopment)?|local|test|prod(uction)?|)$/i;
 
-function chooseMode(env: readonly string[] | undefined, defaultMode: string): string {
+function chooseMode(named: readonly EnvVariables[] | undefined, defaultMode: string): string {
   // The mode "local" selects the files that do not depend on a mode.
-  const mode = layerVariables((env ?? findEnvFiles("local")).map(readEnvFile))["NODE_ENV"] ?? "";
+  const mode = layerVariables(named ?? findEnvFiles("local").map(readEnvFile))["NODE_ENV"] ?? "";
   return STANDARD_MODE_PATTERN.test(mode) ? defaultMode : mode;
 }
 
 /** @throws {UsageError} If an `--env` file cannot be read. */
-export function readEnvironment(
-  { env, urlVariable = "DATABASE_URL" }: EnvironmentOptions,
-  defaultMode = "development",
-): Environment {
-  const mode = process.env["NODE_ENV"] || chooseMode(env, defaultMode);
+export function readEnvironment(options: EnvironmentOptions): Environment {
+  const { env, defaultMode = "development" } = options;
+  const named = env?.map(readEnvFile);
+  const mode = process.env["NODE_ENV"] || chooseMode(named, defaultMode);
   const files = env ?? findEnvFiles(mode);
-  const layers = files.map(readEnvFile);
+  const layers = named ?? files.map(readEnvFile);
+  return { mode, files, layers, variables: mergeWithShell(options, { files, layers }) };
+}
+
+function mergeWithShell(
+  { env, urlVariable = "DATABASE_URL" }: EnvironmentOptions,
+  { files, layers }: Pick<Environment, "files" | "layers">,
+): readonly Variable[] {
+  const targetNames = [urlVariable, ...Object.values(TABLE_VARIABLES)];
   const variables = new Map<string, Variable>(
     Object.entries(process.env).map(([name, value = ""]) => [name, { name, value }]),
   );
   for (const [name, value] of Object.entries(layerVariables(layers))) {
-    const overrides = env !== undefined && (name === urlVariable || isPostgresUrl(value));
+    const overrides = env !== undefined && (targetNames.includes(name) || isPostgresUrl(value));
     const file = files[layers.findLastIndex((layer) => name in layer)];
     if (overrides || !(name in process.env)) variables.set(name, { name, value, file });
   }
-  return { mode, files, layers, variables: [...variables.values()] };
+  return [...variables.values()];
 }
 
 /**
  * Sets the variables that the app's modules expect, and NODE_ENV if there is a default for it.
  *
- * @throws {UsageError} If an `--env` file cannot be read, or the files disagree about the database.
+ * @throws {UsageError} If the files disagree about the database.
  */
-export function loadAppEnvironment(options: EnvironmentOptions, defaultMode?: string): Environment {
-  const environment = readEnvironment(options, defaultMode);
+export function applyEnvironment(
+  options: EnvironmentOptions,
+  environment: Environment,
+  overrides: EnvVariables,
+): void {
+  // These come first, because the files' values may refer to them.
+  Object.assign(process.env, overrides);
   checkFilesAgree(options, environment);
-  for (const { name, value, file } of environment.variables)
-    if (file !== undefined) process.env[name] = value;
-  if (defaultMode !== undefined) process.env["NODE_ENV"] = environment.mode;
-  return environment;
+  for (const { name, value, file } of mergeWithShell(options, environment))
+    if (file !== undefined && !(name in overrides)) process.env[name] = value;
+  if (options.defaultMode !== undefined) process.env["NODE_ENV"] = environment.mode;
 }
 
 export function announceEnvFiles({ mode, files, variables }: Environment): void {
@@ -94,17 +112,9 @@ export function announceEnvFiles({ mode, files, variables }: Environment): void 
   }
 }
 
-/** Runs `load` with the app's variables, and the URL's variable set to the CLI's own database. */
-export async function withAppEnvironment<T>(
-  { url, urlVariable }: { readonly url: string; readonly urlVariable: string },
-  env: readonly string[] | undefined,
-  load: () => Promise<T>,
-): Promise<T> {
+/** Runs `load`, and then undoes its changes to the driver's variables. */
+export async function preserveDriverVariables<T>(load: () => Promise<T>): Promise<T> {
   const original = getDriverVariables();
-  process.env[urlVariable] = url;
-  loadAppEnvironment({ env, urlVariable });
-  // `--url` overrides the `--env` files.
-  process.env[urlVariable] = url;
   const loaded = await load();
   // node-postgres rereads these for each connection, so a PGPORT from a file or from the app's
   // own dotenv call could redirect the CLI to another server when it reconnects.

@@ -2,8 +2,7 @@
 
 import { existsSync } from "node:fs";
 import process from "node:process";
-import { getAppUrl } from "./app-database.js";
-import { UsageError } from "./command.js";
+import type { TableNames } from "../db/table-names.js";
 import {
   CONNECTION_URL_HINT,
   describeDatabase,
@@ -17,11 +16,11 @@ import {
   checkFilesAgree,
   type Environment,
   type EnvironmentOptions,
-  readEnvironment,
   type Variable,
 } from "./environment.js";
 import { toPrintable } from "./output.js";
 import { readTextFile } from "./text-files.js";
+import { UsageError } from "./usage-error.js";
 
 export interface DatabaseOptions extends EnvironmentOptions {
   readonly url?: string | undefined;
@@ -32,6 +31,13 @@ export interface DatabaseOptions extends EnvironmentOptions {
   readonly isJson?: boolean;
 }
 
+export interface Database {
+  readonly url: string;
+  /** The variable in which the app expects the URL. */
+  readonly urlVariable: string;
+  readonly source: Variable;
+}
+
 const DEFAULT_VARIABLE = "DATABASE_URL";
 /** The names that Vercel and Nuxt give to the app's own database. */
 const CONVENTIONAL_VARIABLES = ["POSTGRES_URL", "NUXT_DATABASE_URL"];
@@ -40,18 +46,26 @@ const APP_DB = "the worker's db";
 const HOW_TO_CHOOSE = `Pass --url-variable NAME or --url, or set "drizzle-queue": { "urlVariable": "NAME" } in package.json.`;
 
 /**
- * Returns the connection URL, and the variable in which the app expects it. An empty variable is an
- * error: a script whose secret is missing must not change another database.
+ * An empty variable is an error: a script whose secret is missing must not change another database.
  *
  * @throws {UsageError} If there is no valid URL, or there are several candidates.
  */
-export function findDatabase(options: DatabaseOptions): { url: string; urlVariable: string } {
+export function findDatabase(options: DatabaseOptions, environment: Environment): Database {
   const chosen =
-    options.url === undefined ? findVariable(options) : { name: "--url", value: options.url };
+    options.url === undefined
+      ? findVariable(options, environment)
+      : { name: "--url", value: options.url };
   const url = normalizeUrl(chosen.value, describeSource(chosen));
-  if (!isQuiet(options, chosen)) tell(`Using ${describe(chosen)}.`);
   const { urlVariable = options.url === undefined ? chosen.name : DEFAULT_VARIABLE } = options;
-  return { url, urlVariable };
+  return { url, urlVariable, source: chosen };
+}
+
+export function announceDatabase(
+  options: DatabaseOptions,
+  { source }: Database,
+  tables?: TableNames,
+): void {
+  if (!isQuiet(options, source)) tell(`Using ${describe(source, tables)}.`);
 }
 
 /** A script may parse stdout and stderr together, so `--json` does not state the obvious. */
@@ -62,13 +76,12 @@ function isQuiet({ isJson, isReadOnly, env }: DatabaseOptions, { name, file }: V
 
 /** Names the database of `dev` or `worker`, and warns if package.json leads to another. */
 export function announceAppDatabase(
-  db: object,
+  { urlVariable }: DatabaseOptions,
   { variables }: Environment,
-  urlVariable: string | undefined,
+  url: string,
+  tables: TableNames,
 ): void {
-  const url = getAppUrl(db);
-  if (url === undefined) return;
-  tell(`Using ${describe(traceUrl(url, variables))}.`);
+  tell(`Using ${describe(traceUrl(url, variables), tables)}.`);
   const recorded = variables.find(({ name }) => name === urlVariable);
   if (recorded !== undefined && !isSameDatabase(recorded.value, url))
     tell(
@@ -76,12 +89,57 @@ export function announceAppDatabase(
     );
 }
 
-function findVariable(options: DatabaseOptions): Variable {
-  const environment = readEnvironment(options);
+/**
+ * Compares the app's `db` with the database that a flag or an `--env` file names.
+ *
+ * @param own The database of the command's own connection. Without one, it acts on the app's `db`.
+ * @throws {UsageError} If they differ, unless they may be two routes to one database.
+ */
+export function checkAppDatabase(
+  options: DatabaseOptions,
+  { variables }: Environment,
+  url: string,
+  own?: Database,
+): void {
+  if ((options.url ?? options.env) === undefined && !options.hasVariableFlag) return;
+  const inFiles = listUrls(variables).filter(({ file }) => file !== undefined);
+  const expected = own?.source ?? findAppVariable(options, inFiles);
+  const accepted = own === undefined ? inFiles : [own.source];
+  if (!expected || accepted.some(({ value }) => isSameDatabase(value, url))) return;
+  const problem = `Expected ${describe(expected)}, but your app connects to ${describe(traceUrl(url, variables))}.`;
+  // A tunnel or a pooler changes the host, but rarely the database's name.
+  const hasSameName = parseAddress(url).path === parseAddress(expected.value).path;
+  const actsOnOtherVariable = own === undefined && Object.values(process.env).includes(url);
+  if (!hasSameName || actsOnOtherVariable)
+    refuseChange(
+      options,
+      problem,
+      "Set the variables that your app reads to the expected database.",
+    );
+  else if (!options.isJson) tell(`Warning: ${problem}`);
+}
+
+/** Stops a command that can change data, and warns one that only reads. */
+export function refuseChange(options: DatabaseOptions, problem: string, remedy: string): void {
+  if (!options.isReadOnly) throw new UsageError(`${problem} Nothing was changed.\n${remedy}`);
+  if (!options.isJson) tell(`Warning: ${problem} ${remedy}`);
+}
+
+/** Finds a URL whose name ties it to the app, unlike that of a warehouse, for example. */
+function findAppVariable(
+  { urlVariable }: DatabaseOptions,
+  variables: readonly Variable[],
+): Variable | undefined {
+  const names = [urlVariable, DEFAULT_VARIABLE, ...CONVENTIONAL_VARIABLES, ...readConfigWords()];
+  return listCandidates(variables).find(({ name }) => names.includes(name));
+}
+
+function findVariable(options: DatabaseOptions, environment: Environment): Variable {
+  const inFiles = environment.variables.filter(({ file }) => file !== undefined);
+  const areFilesForApp =
+    options.importsApp && (options.hasVariableFlag || !findAppVariable(options, inFiles));
   // An operator who passes --env may have forgotten what the shell's variables are set to.
-  const variables = environment.variables.filter(
-    ({ file }) => file !== undefined || options.env === undefined || options.importsApp,
-  );
+  const variables = options.env === undefined || areFilesForApp ? environment.variables : inFiles;
   const choose = options.urlVariable === undefined ? inferVariable : findNamedVariable;
   const chosen = choose(options, variables);
   if (chosen === undefined) throw new UsageError(describeMissing(options, environment));
@@ -228,11 +286,14 @@ function describeMissing(
 }
 
 const severalDatabases = (candidates: readonly Variable[], remedy: string): UsageError =>
-  new UsageError(`Found several databases:\n  ${candidates.map(describe).join("\n  ")}\n${remedy}`);
+  new UsageError(
+    `Found several databases:\n  ${candidates.map((each) => describe(each)).join("\n  ")}\n${remedy}`,
+  );
 
-const describeSource = ({ name, file }: Variable): string => (file ? `${name} in ${file}` : name);
+export const describeSource = ({ name, file }: Variable): string =>
+  file ? `${name} in ${file}` : name;
 
-const describe = (variable: Variable): string =>
-  `${describeDatabase(variable.value)}, from ${describeSource(variable)}`;
+const describe = (variable: Variable, tables?: TableNames): string =>
+  `${describeDatabase(variable.value)}${tables ? ` (tables ${tables.schema}.${tables.prefix}*)` : ""}, from ${describeSource(variable)}`;
 
 const tell = (message: string): boolean => process.stderr.write(`${toPrintable(message)}\n`);

@@ -6,14 +6,17 @@ import { pathToFileURL } from "node:url";
 import { isQueue } from "../admin/check-jobs.js";
 import type { CheckJobsOptions } from "../admin/index.js";
 import { WORKER_OPTIONS } from "../base/app-options.js";
+import { tryOrUndefined } from "../base/sanitize-error.js";
 import { unrefTimer } from "../base/time.js";
 import type { DashboardOptions } from "../dashboard/create-dashboard.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { JobMap } from "../define/job-definition.js";
 import type * as WorkerApi from "../worker/index.js";
+import { getAppUrl } from "./app-database.js";
+import { setAuditTarget } from "./audit-log.js";
 import { type CommandContext, UsageError } from "./command.js";
-import { announceEnvFiles, loadAppEnvironment, withAppEnvironment } from "./environment.js";
-import { announceAppDatabase } from "./find-database.js";
+import { announceEnvFiles, preserveDriverVariables } from "./environment.js";
+import { announceAppDatabase, checkAppDatabase } from "./find-database.js";
 import { importModules, type ModuleExports } from "./loader/import-modules.js";
 
 type AppWorkerOptions = WorkerApi.WorkerOptions<JobMap, PgDatabase, string>;
@@ -22,17 +25,22 @@ type AppWorkerOptions = WorkerApi.WorkerOptions<JobMap, PgDatabase, string>;
  * Imports files of the app for a command that has its own connection, and finds the app's queue,
  * handlers and schedules.
  *
- * @throws {UsageError} When a file cannot be imported, or there is not exactly one queue.
+ * @throws {UsageError} When a file cannot be imported, there is not exactly one queue, or the app
+ * contradicts the command's target.
  */
 export async function loadApp(
-  command: string,
   files: readonly string[],
   context: CommandContext,
 ): Promise<Pick<CheckJobsOptions, "queue" | "handlers"> & Pick<DashboardOptions, "schedules">> {
-  assertNoTableFlags(command, context);
-  const imported = await withAppEnvironment(context.findDatabase(), context.envFiles, () =>
-    importExports(files, context),
-  );
+  const { target } = context;
+  const database = target.findDatabase();
+  const imported = await preserveDriverVariables(async () => {
+    target.exportVariables(database);
+    const all = await importExports(files, context);
+    for (const url of all.flatMap(findAppUrls))
+      checkAppDatabase(target.options, target.environment, url, database);
+    return all;
+  });
   // A worker stands for the queue and the handlers that it was created with.
   const modules = imported.map((exports) => {
     const workers = findWorkers(exports).map(getWorkerOptions);
@@ -54,10 +62,20 @@ export async function loadApp(
   );
   if (unusedAt !== -1)
     throw new UsageError(`${files[unusedAt]} exports neither the queue nor a "handlers" object.`);
+  target.useAppTables(queue.tables);
   const handlers = modules.flatMap((module) => module.handlers);
   const schedules = Object.assign({}, ...modules.flatMap((module) => module.schedules));
   if (handlers.length === 0) return { queue, schedules };
   return { queue, schedules, handlers: Object.assign(Object.create(null), ...handlers) };
+}
+
+/** A module with a worker for each shard has no single database to compare. */
+function findAppUrls(exports: ModuleExports): readonly string[] {
+  const dbs = findWorkers(exports).map((worker) => getWorkerOptions(worker).db);
+  if (new Set(dbs).size > 1) return [];
+  // A lazy `db` may throw outside a request.
+  const url = tryOrUndefined(() => getAppUrl(Object(dbs[0] ?? exports["db"])));
+  return url === undefined ? [] : [url];
 }
 
 /** The worker or drain that a module of the app exports. */
@@ -70,14 +88,10 @@ export interface AppWorker {
 }
 
 /** @throws {UsageError} Unless the file exports one worker that is not started, or one drain. */
-export async function loadWorker(
-  file: string,
-  context: CommandContext,
-  defaultMode: "development" | "production",
-): Promise<AppWorker> {
-  const { envFiles: env, urlVariable } = context;
-  const environment = loadAppEnvironment({ env, urlVariable }, defaultMode);
-  announceEnvFiles(environment);
+export async function loadWorker(file: string, context: CommandContext): Promise<AppWorker> {
+  const { target } = context;
+  target.exportVariables();
+  announceEnvFiles(target.environment);
   const [exports = {}] = await importExports([file], context);
   const all = findWorkers(exports);
   const workers = all.filter((each): each is WorkerApi.Worker => typeof each !== "function");
@@ -94,25 +108,23 @@ export async function loadWorker(
     throw new UsageError(`${file} starts its worker. ${DO_NOT_START}`);
   const api = await importWorkerApi(file);
   const options = getWorkerOptions(found);
-  announceAppDatabase(options.db, environment, urlVariable);
+  target.useAppTables(options.queue.tables);
+  const url = getAppUrl(options.db);
+  if (url !== undefined) {
+    checkAppDatabase(target.options, target.environment, url);
+    // A worker starts even if its database is down, so it cannot ask whether there are other tables.
+    announceAppDatabase(target.options, target.environment, url, target.tables);
+  }
+  setAuditTarget(url, target.tables);
   return { worker, options, api };
 }
 
-/** @throws {UsageError} If a flag names a database or tables, which the app's module decides. */
+/** @throws {UsageError} If a flag names a database, which the app's module decides. */
 export function assertNoDatabaseFlags(command: string, context: CommandContext): void {
-  assertNoTableFlags(command, context);
   const flag = ["url", "url-variable"].find((name) => context.options[name] !== undefined);
   if (flag !== undefined)
     throw new UsageError(
       `Omit --${flag}: ${command} uses your app's db. Set the variable that it reads, or pass --env.`,
-    );
-}
-
-/** @throws {UsageError} If `--schema` or `--prefix` is given. */
-function assertNoTableFlags(command: string, { options }: CommandContext): void {
-  if ((options["schema"] ?? options["prefix"]) !== undefined)
-    throw new UsageError(
-      `Omit --schema and --prefix: ${command} reads them from your queue definition.`,
     );
 }
 

@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import process from "node:process";
 import { parseArgs } from "node:util";
 import { toSanitizedJson } from "../admin-shared/json-text.js";
-import { tableNames } from "../db/table-names.js";
+import { addFlagsToAdvice } from "./advice.js";
 import {
   type Command,
   type CommandContext,
@@ -13,19 +13,18 @@ import {
 } from "./command.js";
 import { COMMON_OPTIONS, type CommandEntry, findCommand, RENAMED_FLAGS } from "./command-list.js";
 import { unloadBunEnvFiles } from "./env-files.js";
-import { loadAppEnvironment } from "./environment.js";
-import { type DatabaseOptions, findDatabase } from "./find-database.js";
 import { formatCommandHelp, formatHelp, formatMainHelp } from "./help.js";
 import { detectTerminal, isolateRtlText } from "./output.js";
 import { readSettings } from "./settings.js";
+import { Target, type TargetOptions } from "./target.js";
 
 /** 0: success. 1: the command found a problem. 2: the command could not run or finish. */
 type ExitCode = 0 | 1 | 2;
 
 /**
- * Runs the command in `argv` and prints its result.
+ * Runs the command in `argv` and prints its result, or why it failed.
  *
- * @throws {UsageError} If the arguments are invalid. Database errors propagate.
+ * @throws {UsageError} If the arguments cannot be parsed, or an `--env` file cannot be read.
  */
 export async function runCommandLine(argv: readonly string[]): Promise<ExitCode> {
   const [name, ...rest] = argv;
@@ -43,28 +42,47 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
       `${name} takes no arguments, got "${positionals[0]}". See drizzle-queue ${name} --help`,
     );
   unloadBunEnvFiles();
-  const environment = toDatabaseOptions(entry, values, positionals);
-  const result = await executeCommand(command, values, positionals, environment);
-  const output = values["json"] === true ? toSanitizedJson(result.data) : renderText(name, result);
-  return print(output, result.isFailure === true ? 1 : 0);
+  const target = new Target(toTargetOptions(entry, values, positionals));
+  try {
+    const result = await executeCommand(command, values, positionals, target);
+    const output =
+      values["json"] === true ? toSanitizedJson(result.data) : renderText(name, result, target);
+    return print(output, result.isFailure === true ? 1 : 0);
+  } catch (error) {
+    const { describeFailure } = await import("./describe-failure.js");
+    process.stderr.write(`${addFlagsToAdvice(await describeFailure(error), target.toFlags())}\n`);
+    return 2;
+  }
 }
 
-function renderText(name: string, { text }: CommandResult): string {
-  const rendered = text(detectTerminal(process.stdout));
+/** These print data that must stay as it is, or add the target to their advice themselves. */
+const VERBATIM_COMMANDS = ["jobs", "failures", "journal", "sql", "init", "doctor"];
+
+function renderText(name: string, { text }: CommandResult, target: Target): string {
+  const flags = VERBATIM_COMMANDS.includes(name) ? [] : target.toFlags();
+  const rendered = addFlagsToAdvice(text(detectTerminal(process.stdout)), flags);
   // In SQL, the isolating characters would become part of a name.
   return name === "sql" ? rendered : isolateRtlText(rendered);
 }
 
-function toDatabaseOptions(
+function toTargetOptions(
   { name, isReadOnly }: CommandEntry,
   values: ParsedOptions,
   positionals: readonly string[],
-): DatabaseOptions {
+): TargetOptions {
   const settings = readSettings();
-  const { url, "url-variable": variable } = values as Record<string, string | undefined>;
+  const {
+    url,
+    schema,
+    prefix,
+    "url-variable": variable,
+  } = values as Record<string, string | undefined>;
   const correctsPayload = typeof values["payload"] === "string";
   return {
     url,
+    schema,
+    prefix,
+    defaultMode: { dev: "development", worker: "production" }[name],
     env: values["env"] as string[] | undefined,
     urlVariable: variable ?? settings.urlVariable,
     isJson: values["json"] === true,
@@ -123,28 +141,27 @@ async function executeCommand(
   command: Command,
   values: ParsedOptions,
   args: string[],
-  environment: DatabaseOptions,
+  target: Target,
 ): Promise<CommandResult> {
-  const { schema, prefix } = { ...readSettings(), ...values } as Record<string, string | undefined>;
-  const tables = tableNames({ schema, prefix });
-  let database: ReturnType<typeof findDatabase> | undefined;
-  const findOnce: CommandContext["findDatabase"] = () => (database ??= findDatabase(environment));
   const opened: QueueConnection[] = [];
   const open = async ({ allowHiddenRows = false } = {}): Promise<QueueConnection> => {
-    const { connectToQueue } = await import("./connect.js");
-    const queue = await connectToQueue(findOnce().url, tables);
-    opened.push(queue);
+    const { connectToQueue, connectToTarget } = await import("./connect.js");
+    const connect = async (): Promise<QueueConnection> => {
+      const connection = await connectToQueue(target.findDatabase().url, target.tables);
+      opened.push(connection);
+      return connection;
+    };
+    const queue = await (opened.length === 0 ? connectToTarget(target, connect) : connect());
     if (!allowHiddenRows) await queue.assertJobsVisible();
     return queue;
   };
   const context: CommandContext = {
     args,
     options: values as CommandContext["options"],
-    tables,
-    envFiles: environment.env,
-    urlVariable: environment.urlVariable,
-    findDatabase: findOnce,
-    loadAppEnvironment: () => void loadAppEnvironment(environment),
+    get tables() {
+      return target.tables;
+    },
+    target,
     open,
   };
   let result: CommandResult | undefined;

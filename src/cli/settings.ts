@@ -2,8 +2,8 @@
 
 import { existsSync } from "node:fs";
 import { isObject } from "../base/options.js";
-import { UsageError } from "./command.js";
 import { readTextFile } from "./text-files.js";
+import { UsageError } from "./usage-error.js";
 
 export interface Settings {
   /** The file that exports the worker or the drain. */

@@ -310,7 +310,13 @@ describe("the command line", () => {
   const folder = mkdtempSync(join(tmpdir(), "audit-log-"));
   afterAll(() => rmSync(folder, { recursive: true }));
   afterEach(() => void vi.unstubAllEnvs());
-  const logged = { at: expect.any(String), actor: getOsUser() };
+  const logged = {
+    at: expect.any(String),
+    actor: getOsUser(),
+    database: expect.stringMatching(`^[^:]+@.+/${fixture.name}$`),
+    schema: "public",
+    prefix: "queue_",
+  };
 
   async function runAndReadLog(command: string): Promise<readonly unknown[]> {
     const file = join(folder, crypto.randomUUID());

@@ -5,7 +5,7 @@ import process from "node:process";
 import fc from "fast-check";
 import { afterAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { layerVariables, parseEnvFile } from "../../src/cli/env-files.js";
-import { findDatabase } from "../../src/cli/find-database.js";
+import { Target } from "../../src/cli/target.js";
 
 const URL = "postgres://app:secret@db.example/app?application_name=a";
 
@@ -91,7 +91,7 @@ test.each([
   vi.stubEnv("NODE_ENV", undefined);
   vi.stubEnv("DATABASE_URL", undefined);
   for (const file of [winner, loser]) writeFileSync(file, `DATABASE_URL=${URL}${file}`);
-  expect(findDatabase({ isReadOnly: true }).url).toBe(`${URL}${winner}`);
+  expect(new Target({ isReadOnly: true }).findDatabase().url).toBe(`${URL}${winner}`);
 });
 
 describe("database URL", () => {
@@ -102,7 +102,7 @@ describe("database URL", () => {
   test.each([`${URL}\r`, ` ${URL} `, `"${URL}"`, `'${URL}'`])(
     "strips whitespace and quotes from %j",
     (input) => {
-      expect(findDatabase({ url: input }).url).toBe(URL);
+      expect(new Target({ url: input }).findDatabase().url).toBe(URL);
     },
   );
 
@@ -118,7 +118,7 @@ describe("database URL", () => {
     "rejects an env file containing %j, naming the file and the reason but not the password",
     (text, reason) => {
       writeFileSync(file, text);
-      const read = () => findDatabase({ env: [file] }).url;
+      const read = () => new Target({ env: [file] }).findDatabase().url;
       expect(read).toThrow(reason);
       expect(read).toThrow(file);
       expect(read).toThrow(

@@ -7,7 +7,12 @@ import { beforeEach, expect, test, vi } from "vitest";
 import { getAppUrl } from "../../src/cli/app-database.js";
 import { describeDatabase } from "../../src/cli/database-url.js";
 import { announceEnvFiles, readEnvironment } from "../../src/cli/environment.js";
-import { type DatabaseOptions, findDatabase } from "../../src/cli/find-database.js";
+import {
+  announceDatabase,
+  checkAppDatabase,
+  type DatabaseOptions,
+  findDatabase,
+} from "../../src/cli/find-database.js";
 import { createAppFolder, writeAppFiles } from "../support/app-folder.js";
 
 let printed = "";
@@ -35,7 +40,9 @@ type Case = DatabaseOptions & { readonly shell?: Record<string, string>; readonl
 function find(env: string, { shell = {}, config = "", ...options }: Case): string {
   writeAppFiles(".", { ".env": env, "drizzle.config.ts": config });
   for (const [name, value] of Object.entries(shell)) vi.stubEnv(name, value);
-  return findDatabase(options).url;
+  const database = findDatabase(options, readEnvironment(options));
+  announceDatabase(options, database);
+  return database.url;
 }
 
 test.each<[string, Case, string]>([
@@ -60,6 +67,16 @@ test.each<[string, Case, string]>([
     `PG=${A}`,
     { urlVariable: "PG", shell: { DATABASE_URL: B }, hasVariableFlag: true },
     "PG in .env",
+  ],
+  [
+    `POSTGRES_URL=${A}`,
+    { env: [".env"], shell: { DATABASE_URL: B }, importsApp: true },
+    "POSTGRES_URL in .env",
+  ],
+  [
+    `WAREHOUSE=${B}`,
+    { env: [".env"], shell: { DATABASE_URL: A }, importsApp: true },
+    "DATABASE_URL",
   ],
   [`PG=${B}`, { urlVariable: "PG", url: A }, "--url"],
 ])("with %j in .env and %j, uses and names %s", (env, options, source) => {
@@ -127,6 +144,23 @@ test.each<[Case, string]>([
   expect(printed).toBe(text);
 });
 
+test.each([
+  ["passes", `DATABASE_URL=${A}`, "postgres://other@h:5432/a"],
+  ["passes", `DATABASE_URL=${A}\nQUEUE_URL=${B}`, B],
+  ["passes", `WAREHOUSE=${A}`, B],
+  ["warns", `DATABASE_URL=${A}`, "postgres://u@proxy/a"],
+  ["stops", `DATABASE_URL=${A}`, "postgres://u@shell/a"],
+  ["stops", `POSTGRES_URL=${A}`, B],
+])("a worker %s if its --env file has %j and its db %s", (outcome, file, url) => {
+  writeAppFiles(".", { ".env": file });
+  vi.stubEnv("APP_URL", "postgres://u@shell/a");
+  const options = { env: [".env"] };
+  const check = () => checkAppDatabase(options, readEnvironment(options), url);
+  if (outcome === "stops") expect(check).toThrow("Expected u@h/a");
+  else check();
+  expect(printed.includes("Warning")).toBe(outcome === "warns");
+});
+
 test("reads the URL of a db that is built from parts", () => {
   const connection = { host: "h", port: 1, user: "u", password: "p@/", database: "a" };
   const client = new pg.Client(connection);
@@ -148,7 +182,7 @@ test.each([
   for (const mode of ["staging", "production", "development"])
     writeAppFiles(".", { ".env": `NODE_ENV=${file}`, [`.env.${mode}`]: "" });
   vi.stubEnv("NODE_ENV", shell);
-  announceEnvFiles(readEnvironment({}, fallback));
+  announceEnvFiles(readEnvironment({ defaultMode: fallback }));
   expect(printed).toContain(`Read .env, ${read}`);
 });
 
@@ -157,7 +191,7 @@ test("an unreadable env file causes one warning, or an error if --env names it",
   symlinkSync(".env.local", ".env.local", "junction");
   expect(find(`POSTGRES_URL=${A}`, {})).toBe(A);
   expect(printed.match(/Skipped the env file \.env\.local/g)).toHaveLength(1);
-  expect(() => findDatabase({ env: [".env.local"] })).toThrow("Cannot read the env file");
+  expect(() => readEnvironment({ env: [".env.local"] })).toThrow("Cannot read the env file");
 });
 
 test.each([

@@ -10,13 +10,18 @@ import { type CommandResult, withoutDatabaseLine } from "./command-line.js";
  * environment, or a command that loads an app.
  */
 export async function runInProcess(args: readonly string[], url?: string): Promise<CommandResult> {
-  const argv = url === undefined ? args : [...args, "--url", url];
+  const result = await captureCommand(url === undefined ? args : [...args, "--url", url]);
+  return { ...result, errors: withoutDatabaseLine(result.errors) };
+}
+
+/** Like `runInProcess`, but keeps the line that names the database. */
+export async function captureCommand(argv: readonly string[]): Promise<CommandResult> {
   const [output, errors] = [capture(process.stdout), capture(process.stderr)];
   const code = await runCommandLine(argv).catch((error: unknown) => {
     process.stderr.write(`${formatCliError(error)}\n`);
     return 2;
   });
-  return { code, output: output.end(), errors: withoutDatabaseLine(errors.end()) };
+  return { code, output: output.end(), errors: errors.end() };
 }
 
 function capture(stream: NodeJS.WriteStream): { end(): string } {

@@ -25,7 +25,9 @@ test("the CLI can set, list and reset limit overrides, and list and remove throt
   const { output } = await run("limits");
   expect(output).toContain('"acme" in queue llm: 20 at once, 9 starts per 1 s');
   expect(output).toContain("queue llm is throttled until");
-  expect((await run("resume-queue", "llm")).output).toContain("drizzle-queue clear-throttle llm");
+  expect((await run("resume-queue", "llm")).output).toContain(
+    "drizzle-queue clear-throttle --url … llm",
+  );
   expect((await run("doctor")).output).toContain("Throttled by snoozed jobs: queue llm");
   expect((await run("clear-throttle", "llm")).output).toContain("no longer throttled");
   expect((await run("reset-limit", "llm", "--limit-key", "acme")).output).toContain("reset");

@@ -2,6 +2,7 @@
 
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
 import { shellQuote } from "../../admin-shared/format.js";
+import type { Statement } from "../../db/executor.js";
 import { serverStatement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { MissingObjects, TableStructure } from "../../row/installed.js";
@@ -37,7 +38,7 @@ export async function checkMigration(
   const fact = `This database is missing ${formatList(missing.tables)}.`;
   const remedy =
     otherInstallations.length > 0
-      ? `Queue tables exist under another schema or prefix. Pass ${otherInstallations.join(", or ")}.`
+      ? `Queue tables exist under another schema or prefix. Pass ${otherInstallations.slice(0, 5).join(", or ")}.`
       : `Check that this is the right database. Re-export "drizzle-queue/schema" from the app's schema, then ${MIGRATE_ADVICE}.`;
   return [{ level: "error", check: "tables", fact, remedy }];
 }
@@ -96,9 +97,9 @@ const qualifiedIndexName = (name: string, { schema }: TableNames): string =>
   `"${schema}"."${name.replaceAll('"', '""')}"`;
 
 /** Finds jobs tables under any schema or prefix, by their distinctive `lease_version` column. */
-const FIND_QUEUE_TABLES = serverStatement(
+export const FIND_QUEUE_TABLES: () => Statement = serverStatement(
   "find_queue_tables",
   `select nspname::text as schema, left(relname, -4) as prefix
     from pg_attribute join pg_class as relation on relation.oid = attrelid join pg_namespace as namespace on namespace.oid = relnamespace
-    where attname = 'lease_version' and relname like '%jobs'::text and relkind in ('r', 'p') order by 1, 2 limit 5`,
+    where attname = 'lease_version' and relname like '%jobs'::text and relkind in ('r', 'p') order by 1, 2`,
 );

@@ -29,10 +29,10 @@ command is read-only and never prints payload values.`,
   async run(context) {
     const { args, options, open } = context;
     const files = args.length > 0 ? args : [findWorkerModule("check", args)];
-    const { db } = await open();
     const queues = options.queue === undefined ? undefined : [options.queue];
     const served = options.served?.split(",").map((queue) => queue.trim());
-    const { schedules: _, ...app } = await loadApp("check", files, context);
+    const { schedules: _, ...app } = await loadApp(files, context);
+    const { db } = await open();
     const result = await checkJobs({
       ...app,
       db,

@@ -3,7 +3,6 @@ import process from "node:process";
 import { type Command, defineCommand } from "../command.js";
 import { superviseApp, TOKEN_VARIABLE } from "../dev/supervisor.js";
 import { envFileNames } from "../env-files.js";
-import { loadAppEnvironment } from "../environment.js";
 import { assertNoDatabaseFlags } from "../load-app.js";
 import { findWorkerModule } from "../settings.js";
 import { openBrowser, parsePort, STUDIO_OPTIONS } from "../studio-server.js";
@@ -28,9 +27,10 @@ attempt, and start again with the new code. After an error, dev waits for the ne
     }
     // Each child reads the env files again. Loading them here rejects files that disagree.
     const shell = { ...process.env };
-    const { envFiles: env, urlVariable } = context;
-    const { files, mode } = loadAppEnvironment({ env, urlVariable }, "development");
-    const envFiles = env ?? [...files, ...envFileNames(mode)];
+    const { target } = context;
+    target.exportVariables();
+    const { files, mode } = target.environment;
+    const envFiles = target.options.env ?? [...files, ...envFileNames(mode)];
     const url = await superviseApp(file, { envFiles, port, shell });
     if (context.options.open === true) openBrowser(url);
     return {

@@ -25,9 +25,10 @@ Untagged jobs whose context mentions the tenant are only reported: use admin.era
         "erase-tenant requires one tenant. Example: drizzle-queue erase-tenant acme --dry-run",
       );
     const dryRun = options["dry-run"] === true;
+    // Connecting names the target, which the operator must see before the prompt.
+    const { db } = await open();
     if (!dryRun && !options.yes)
       await confirmDeletion(`all data of tenant "${toPrintable(tenant)}"`);
-    const { db } = await open();
     const report = await erase(withAuditLog({ tables, jobs: {} }), db, tenant, { dryRun });
     return {
       data: { tenant, dryRun, ...report },

@@ -1,6 +1,5 @@
 /** The `init` command, which adds a queue to a Drizzle app without connecting to its database. */
 import { existsSync } from "node:fs";
-import type { TableOptions } from "../../db/table-names.js";
 import { BUNDLE_OPTION, type CommandResult, defineCommand, stringOption } from "../command.js";
 import { writeChange } from "../init/app-files.js";
 import { type InitPlan, planInit } from "../init/plan.js";
@@ -32,15 +31,13 @@ The command does not connect to a database, and overwrites nothing. A second run
       const notes = [`Nothing to do: package.json already names the worker ${settings.worker}.`];
       return report({ changes: [], notes, next: [] }, isDryRun);
     }
-    context.loadAppEnvironment();
-    // `context.tables` cannot tell a default from a choice.
-    const { schema = settings.schema, prefix = settings.prefix } = context.options as TableOptions;
+    context.target.exportVariables();
     const flags = {
       "url-variable": settings.urlVariable,
       ...context.options,
-      env: context.envFiles,
+      env: context.target.options.env,
     };
-    const plan = await planInit(flags, { schema, prefix });
+    const plan = await planInit(flags, context.target.tableOptions);
     for (const change of isDryRun ? [] : plan.changes) writeChange(change);
     return report(plan, isDryRun);
   },

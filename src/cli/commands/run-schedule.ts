@@ -24,8 +24,8 @@ The job is built by the file that exports your worker. The default is the file t
       throw new UsageError("Specify a schedule. Example: drizzle-queue run-schedule nightly");
     const user = parseUserScheduleKey(context.options);
     const file = findWorkerModule(`run-schedule ${name}`, files);
+    const { queue, schedules = {} } = await loadApp([file], context);
     const { db } = await context.open();
-    const { queue, schedules = {} } = await loadApp("run-schedule", [file], context);
     if (user === undefined && !Object.hasOwn(schedules, name))
       throw new UsageError(
         `${file} has no schedule "${name}". Name the file whose worker has it, or add --key for a user schedule.`,

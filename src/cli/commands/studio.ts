@@ -36,11 +36,11 @@ To reload it on save and run your jobs too, use drizzle-queue dev.`,
     const port = parsePort(options.port);
     // Registered before the app's modules can add handlers that would delay the exit.
     for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit());
-    const connection = await open({ allowHiddenRows: true });
     const hasApp = args.length > 0;
     const { queue, schedules } = hasApp
-      ? await loadApp("studio", args, context)
+      ? await loadApp(args, context)
       : { queue: { jobs: {}, tables }, schedules: undefined };
+    const connection = await open({ allowHiddenRows: true });
     const database = await checkDatabase(connection, queue, hasApp);
     const access = options["read-only"] === true ? "read-only" : true;
     const token = createToken();

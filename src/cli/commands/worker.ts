@@ -45,7 +45,7 @@ Exit codes:
     const file = findWorkerModule("worker", context.args);
     // As a container's first process, Node would ignore a signal that has no listener.
     const signals = holdSignals(() => process.exit(0));
-    const app = await loadWorker(file, context, "production");
+    const app = await loadWorker(file, context);
 
     // The app may call process.exit(0) although jobs are unfinished.
     let isClean = false;

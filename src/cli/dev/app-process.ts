@@ -23,7 +23,7 @@ export async function runApp(file: string, token: string, context: CommandContex
   // Node would wait for an attached debugger to disconnect.
   process.once("exit", closeInspector);
 
-  const { api, options } = await loadWorker(file, context, "development");
+  const { api, options } = await loadWorker(file, context);
   const { queue, db, schedules } = options;
   const database = await readDatabaseName(options);
   const studio = createStudio(
