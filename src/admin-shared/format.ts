@@ -1,4 +1,5 @@
 /** Formats times, durations and untrusted strings for the CLI and the dashboard. */
+import type { TableNames } from "../db/table-names.js";
 import { usageError } from "../errors.js";
 import type { StoredJob } from "../row/read.js";
 import { MAX_DATE_MS } from "../row/states.js";
@@ -131,6 +132,12 @@ export function parseTagPairs(texts: readonly string[]): StoredJob["tags"] {
 /** Quotes a string so that a shell treats it as one literal argument. */
 export const shellQuote = (name: string): string =>
   /^[\w-]+$/.test(name) ? name : `'${name.replaceAll("'", `'\\''`)}'`;
+
+/** The start of a command line that acts on these tables. */
+export const formatCommand = (name: string, { schema, prefix }: TableNames): string =>
+  schema === "public" && prefix === "queue_"
+    ? `npx drizzle-queue ${name}`
+    : `npx drizzle-queue ${name} --schema ${shellQuote(schema)} --prefix ${shellQuote(prefix)}`;
 
 /**
  * Strips the method name from an error message, for CLI and dashboard users: "countJobs(): limit

@@ -1,6 +1,7 @@
 /** The table of failed jobs grouped by error, used on the overview and the failed jobs page. */
+
 import type { FailureGroup, FailureGroups } from "../admin/index.js";
-import { shellQuote } from "../admin-shared/format.js";
+import { formatCommand, shellQuote } from "../admin-shared/format.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
 import type { JobsQuery, PageRequest } from "./request.js";
 import { button, formatCount, hiddenInput, relativeTime } from "./widgets.js";
@@ -56,12 +57,12 @@ ${mayAct && html`<td class="end">${isAtLeast ? renderCountAllOption(request, gro
  * that requeues the group.
  */
 const renderCountAllOption = (
-  { paths, query }: PageRequest,
+  { paths, query, tables }: PageRequest,
   groupFilter: ErrorGroupFilter,
 ): Markup =>
   query.get("count") !== "all"
     ? html`<a href="${paths.jobsUrl({ status: "failed", ...groupFilter, count: "all" })}">Count all</a>`
-    : html`<code>npx drizzle-queue requeue ${Object.entries(groupFilter)
+    : html`<code>${formatCommand("requeue", tables)} ${Object.entries(groupFilter)
         .flatMap(([flag, value]) => (value === undefined ? [] : `--${flag} ${shellQuote(value)}`))
         .join(" ")}</code>`;
 

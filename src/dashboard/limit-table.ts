@@ -2,8 +2,10 @@
  * The overview's table of limits. It lists limit keys (such as tenants) that are at their
  * concurrency limit, temporary throttles, and limits that an operator has overridden.
  */
+
 import type { FullKey, JobCounts, StoredHold, StoredOverride } from "../admin/index.js";
 import { toExecutor } from "../admin-shared/arguments.js";
+import { formatCommand } from "../admin-shared/format.js";
 import { formatLimit, formatLimitTarget } from "../features/limits/admin.js";
 import { countWaitingJobs, MAX_COUNTED_JOBS } from "../features/limits/state-sql.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
@@ -58,7 +60,7 @@ export async function limitTable(
 <thead><tr><th scope="col">Limit key</th><th scope="col" class="wide">Queue</th><th scope="col">Limit</th><th scope="col" class="end">Running</th><th scope="col" class="end">Waiting</th></tr></thead>
 <tbody>${entries.map((each, index) => renderLimitRow(request, each, countDue(each, index)))}</tbody>
 </table>
-${lists.some((list) => list.length > MAX_ROWS_PER_QUERY) && html`<p class="none">More entries exist: <code>npx drizzle-queue limits</code> lists all throttles and overrides.</p>`}`;
+${lists.some((list) => list.length > MAX_ROWS_PER_QUERY) && html`<p class="none">More entries exist: <code>${formatCommand("limits", tables)}</code> lists all throttles and overrides.</p>`}`;
 }
 
 function renderLimitRow(request: PageRequest, entry: LimitRow, waiting: number): Markup {

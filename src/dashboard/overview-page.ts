@@ -6,7 +6,7 @@ import {
   readUnregisteredRuns,
 } from "../admin/report/worker-coverage.js";
 import { surveyWaitingJobs } from "../admin/sql/survey-waiting.js";
-import { formatDuration } from "../admin-shared/format.js";
+import { formatCommand, formatDuration } from "../admin-shared/format.js";
 import { drizzleExecutor } from "../db/executor.js";
 import { activityList, loadActivity, parsePeriod, periodLinks } from "./activity-page.js";
 import { failureTable } from "./failure-table.js";
@@ -144,7 +144,7 @@ function stuckWorkList(request: PageRequest, all: readonly StuckWorkIssue[]): Ma
   const omitted = all.length - MAX_ISSUES_SHOWN;
   return html`<h2 id="stuck">Stuck</h2>
 ${all.length === 0 ? html`<p class="fine">Nothing is stuck.</p>` : html`<ul class="stuck" aria-labelledby="stuck">${all.slice(0, MAX_ISSUES_SHOWN).map((each) => stuckWorkItem(request, each))}</ul>`}
-${omitted > 0 && html`<p class="none">And ${omitted} more: <code>npx drizzle-queue doctor</code> lists them.</p>`}`;
+${omitted > 0 && html`<p class="none">And ${omitted} more: <code>${formatCommand("doctor", request.tables)}</code> lists them.</p>`}`;
 }
 
 function stuckWorkItem(request: PageRequest, issue: StuckWorkIssue): Markup {

@@ -1,5 +1,10 @@
 import { expect, test } from "vitest";
-import { formatDuration, formatPreciseDuration } from "../../src/admin-shared/format.js";
+import {
+  formatCommand,
+  formatDuration,
+  formatPreciseDuration,
+} from "../../src/admin-shared/format.js";
+import { tableNames } from "../../src/db/table-names.js";
 
 const DAY_MS = 86_400_000;
 
@@ -20,4 +25,12 @@ test.each([
 
 test("a precise duration that rounds to a second is shown in seconds", () => {
   expect(formatPreciseDuration(999.7)).toBe("1.0 s");
+});
+
+test.each([
+  [{}, ""],
+  [{ schema: "staging" }, " --schema staging --prefix queue_"],
+  [{ prefix: "" }, " --schema public --prefix ''"],
+])("a command that the dashboard suggests for the tables %j has the flags %j", (options, flags) => {
+  expect(formatCommand("doctor", tableNames(options))).toBe(`npx drizzle-queue doctor${flags}`);
 });
