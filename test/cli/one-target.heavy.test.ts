@@ -121,8 +121,8 @@ async function run(line: string, shell: Shell = {}): Promise<{ code: unknown; ou
   }
   const cli = await startCli(folder, args, env);
   if (args[0] === "dev")
-    await waitUntil(() => /Worker started|Nothing was changed/.test(cli.output()));
-  return { code: await cli.stop(), output: cli.output() };
+    await waitUntil("the app is loaded", () => /Worker started|Nothing was changed/.test(cli.output()));
+  return { code: await cli.stop("SIGTERM"), output: cli.output() };
 }
 
 async function expectToUse(set: string, line: string, shell?: Shell): Promise<void> {
