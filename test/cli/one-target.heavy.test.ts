@@ -1,8 +1,10 @@
 /** Aims every command at staging, whose tables share a database with production's. */
 import { readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { COMMANDS, findCommand } from "../../src/cli/command-list.js";
+import { tableNames } from "../../src/db/table-names.js";
 import { createAppFolder, installOwnPackage, writeAppFiles } from "../support/app-folder.js";
 import { openFixture } from "../support/fixture.js";
 import { migrationsFolder } from "../support/migrations.js";
@@ -10,7 +12,7 @@ import { waitUntil } from "../support/wait-until.js";
 import { captureCommand } from "./in-process.js";
 import { startCli } from "./studio-process.js";
 
-const { rows, url, close } = await openFixture();
+const { db, rows, url, close } = await openFixture();
 const folder = createAppFolder(["drizzle-orm", "zod", "croner", "pg", "esbuild"]);
 afterEach(() => void vi.unstubAllEnvs());
 afterAll(async () => {
@@ -63,7 +65,13 @@ beforeEach(async () => {
       insert into ${set}controls (queue, paused_at) values ('paused', now());
       insert into ${set}schedules (name, last_due_at, paused_at) values ('nightly', now(), null), ('paused', now(), now());
       insert into ${set}limits (queue, max_per_key) values ('llm', 3);
-      insert into ${set}limits (queue, of_queue, limit_key, max_running, held_until) values ('a', 'llm', '', 9, now() + interval '1 hour')`);
+      insert into ${set}limits (queue, of_queue, limit_key, held_until) values ('a', 'llm', '', now() + interval '1 hour')`);
+  for (const tables of [{}, { schema: "staging" }, { prefix: "stage_" }])
+    await createAdmin({ queue: { jobs: {}, tables: tableNames(tables) } }).setLimit(
+      db,
+      { queue: "llm" },
+      { running: 9 },
+    );
 });
 
 const dump = async (set: string): Promise<string> =>
@@ -121,7 +129,9 @@ async function run(line: string, shell: Shell = {}): Promise<{ code: unknown; ou
   }
   const cli = await startCli(folder, args, env);
   if (args[0] === "dev")
-    await waitUntil("the app is loaded", () => /Worker started|Nothing was changed/.test(cli.output()));
+    await waitUntil("the app is loaded", () =>
+      /Worker started|Nothing was changed/.test(cli.output()),
+    );
   return { code: await cli.stop("SIGTERM"), output: cli.output() };
 }
 
@@ -198,7 +208,7 @@ test("an empty variable does not select the default schema", async () => {
   });
 });
 
-test.each(["status", "doctor", "doctor --json", "pause-queue typo", "erase-tenant"])(
+test.each(["resume-queue llm", "doctor", "doctor --json", "pause-queue typo", "erase-tenant"])(
   "the advice of %s has the target",
   async (line) => {
     const { output } = await run(`${line} --env schema.env`);
