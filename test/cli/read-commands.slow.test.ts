@@ -394,6 +394,6 @@ test("no command prints terminal escape sequences or unquoted shell syntax from 
     expect(output).toContain("gotcha");
     expect(output).not.toMatch(/[^\P{C}\n]/u);
     // A suggested command must quote the name as a single shell word.
-    expect(output).not.toMatch(/drizzle-queue resume-queue [^'\w]/);
+    expect(output).not.toMatch(/drizzle-queue resume-queue (?!--url … ['\w])/);
   }
 });

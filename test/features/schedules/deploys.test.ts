@@ -166,6 +166,6 @@ test.each([
   await database.pool.query(`delete from queue_activity; delete from queue_workers;
     insert into queue_workers (id, queues, names, poll_interval_ms) select 'w', '{default}', '{note}', 1000 where ${hasWorker}`);
   const { output } = await runInProcess(["doctor", "--json"], database.url);
-  const remedy = expect.stringContaining("drizzle-queue pause-schedule digest");
+  const remedy = expect.stringContaining("drizzle-queue pause-schedule --url … digest");
   expect(JSON.parse(output).findings).toContainEqual(expect.objectContaining({ level, remedy }));
 });
