@@ -101,9 +101,9 @@ export function checkAppDatabase(
   url: string,
   own?: Database,
 ): void {
-  if ((options.url ?? options.env) === undefined && !options.hasVariableFlag) return;
+  if (!hasDatabaseFlag(options)) return;
   const inFiles = listUrls(variables).filter(({ file }) => file !== undefined);
-  const expected = own?.source ?? findAppVariable(options, inFiles);
+  const expected = own === undefined ? findAppVariable(options, inFiles) : own.source;
   const accepted = own === undefined ? inFiles : [own.source];
   if (!expected || accepted.some(({ value }) => isSameDatabase(value, url))) return;
   const problem = `Expected ${describe(expected)}, but your app connects to ${describe(traceUrl(url, variables))}.`;
@@ -118,6 +118,9 @@ export function checkAppDatabase(
     );
   else if (!options.isJson) tell(`Warning: ${problem}`);
 }
+
+const hasDatabaseFlag = ({ url, env, hasVariableFlag }: DatabaseOptions): boolean =>
+  (url ?? env) !== undefined || hasVariableFlag === true;
 
 /** Stops a command that can change data, and warns one that only reads. */
 export function refuseChange(options: DatabaseOptions, problem: string, remedy: string): void {

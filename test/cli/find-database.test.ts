@@ -155,9 +155,13 @@ test.each([
   writeAppFiles(".", { ".env": file });
   vi.stubEnv("APP_URL", "postgres://u@shell/a");
   const options = { env: [".env"] };
-  const check = () => checkAppDatabase(options, readEnvironment(options), url);
-  if (outcome === "stops") expect(check).toThrow("Expected u@h/a");
-  else check();
+  let error = "";
+  try {
+    checkAppDatabase(options, readEnvironment(options), url);
+  } catch (thrown) {
+    error = String(thrown);
+  }
+  expect(error).toMatch(outcome === "stops" ? /Expected u@h\/a/ : /^$/);
   expect(printed.includes("Warning")).toBe(outcome === "warns");
 });
 

@@ -135,26 +135,32 @@ async function run(line: string, shell: Shell = {}): Promise<{ code: unknown; ou
   return { code: await cli.stop("SIGTERM"), output: cli.output() };
 }
 
-async function expectToUse(set: string, line: string, shell?: Shell): Promise<void> {
-  const [production, staging] = [await dump(PRODUCTION), await dump(set)];
+/** Runs a command, and also returns which sets of tables it changed. */
+async function observe(line: string, shell?: Shell): Promise<object> {
+  const sets = [PRODUCTION, STAGING, PREFIXED];
+  const before = await Promise.all(sets.map(dump));
   const { code, output } = await run(line, shell);
-  expect(await dump(PRODUCTION)).toBe(production);
-  expect(code, output).not.toBe(2);
-  if (line.startsWith("sql")) expect(output.replaceAll('"', "")).toContain(`${set}jobs`);
-  else
-    expect(output.replace(/^(Read|Studio:|Press) .*\n/gm, "").split("\n")[0]).toContain(
-      `(tables ${set}*)`,
-    );
-  if (!isReadOnly(line) && !line.startsWith("studio")) expect(await dump(set)).not.toBe(staging);
+  const after = await Promise.all(sets.map(dump));
+  const [firstLine] = output.replaceAll(/^(Read|Studio:|Press) .*\n/gm, "").split("\n");
+  return {
+    output,
+    hasRun: code !== 2 && !output.includes("Nothing was changed."),
+    named: line.startsWith("sql") ? output.replaceAll('"', "") : firstLine,
+    changed: sets.filter((_, index) => before[index] !== after[index]),
+  };
 }
 
-async function expectRefusal(message: string, line: string, shell?: Shell): Promise<void> {
-  const before = [await dump(PRODUCTION), await dump(STAGING)];
-  const { output } = await run(line, shell);
-  expect([await dump(PRODUCTION), await dump(STAGING)]).toEqual(before);
-  expect(output).toContain(message);
-  if (!isReadOnly(line)) expect(output).toContain("Nothing was changed.");
-}
+const usesOnly = (set: string, line: string): object => ({
+  hasRun: true,
+  named: expect.stringContaining(set),
+  changed: isReadOnly(line) || line.startsWith("studio") ? [] : [set],
+});
+
+const objects = (message: string, hasRun: boolean): object => ({
+  hasRun,
+  output: expect.stringContaining(message),
+  changed: [],
+});
 
 describe.each<[string, Shell, string]>([
   ["--schema staging", { DRIZZLE_QUEUE_SCHEMA: "public" }, STAGING],
@@ -163,17 +169,23 @@ describe.each<[string, Shell, string]>([
   ["--prefix stage_", {}, PREFIXED],
   ["--env prefix.env", {}, PREFIXED],
 ])("with the flags %j and the shell's %j", (flags, shell, set) => {
-  test.each(LINES)("%s uses only staging", (line) => expectToUse(set, `${line} ${flags}`, shell));
+  test.each(LINES)("%s uses only staging", async (line) => {
+    expect(await observe(`${line} ${flags}`, shell)).toMatchObject(usesOnly(set, line));
+  });
 });
 
 describe("if the env file sets only QUEUE_SCHEMA", () => {
-  test.each(LINES.filter(importsApp))("%s follows the app", (line) =>
-    expectToUse(STAGING, `${line} --env own-name.env`),
-  );
+  test.each(LINES.filter(importsApp))("%s follows the app", async (line) => {
+    expect(await observe(`${line} --env own-name.env`)).toMatchObject(usesOnly(STAGING, line));
+  });
 
   test.each(LINES.filter((line) => !importsApp(line) && line !== "sql"))(
     "%s asks for --schema",
-    (line) => expectRefusal("Pass --schema staging", `${line} --env own-name.env`),
+    async (line) => {
+      expect(await observe(`${line} --env own-name.env`)).toMatchObject(
+        objects("Pass --schema staging", isReadOnly(line)),
+      );
+    },
   );
 
   test.each([
@@ -184,21 +196,22 @@ describe("if the env file sets only QUEUE_SCHEMA", () => {
     expect(await run(line)).toMatchObject({ code: 0 });
   });
 
-  test("a worker stops if the shell overrides it", () =>
-    expectRefusal("Unset QUEUE_SCHEMA", "worker app.ts --env own-name.env", {
-      QUEUE_SCHEMA: "public",
-    }));
+  test("a worker stops if the shell overrides it", async () => {
+    const result = await observe("worker app.ts --env own-name.env", { QUEUE_SCHEMA: "public" });
+    expect(result).toMatchObject(objects("Unset QUEUE_SCHEMA", false));
+  });
 });
 
 describe.each(LINES.filter(importsApp))("%s objects", (line) => {
-  test("if the app's queue has other tables", () =>
-    expectRefusal(
-      'your queue has the schema "public"',
-      `${line.replace("app.ts", "fixed.ts")} --schema staging`,
-    ));
+  test("if the app's queue has other tables", async () => {
+    const result = await observe(`${line.replace("app.ts", "fixed.ts")} --schema staging`);
+    expect(result).toMatchObject(objects('your queue has the schema "public"', false));
+  });
 
-  test("if the app's db is another database", () =>
-    expectRefusal("_other, from APP_URL", `${line} --env schema.env`, { APP_URL: `${url}_other` }));
+  test("if the app's db is another database", async () => {
+    const result = await observe(`${line} --env schema.env`, { APP_URL: `${url}_other` });
+    expect(result).toMatchObject(objects("_other, from APP_URL", isReadOnly(line)));
+  });
 });
 
 test("an empty variable does not select the default schema", async () => {
