@@ -14,7 +14,7 @@ describe("SnoozeJob", () => {
     [{ delayMs: [5] }, "object"],
     [{ delayMs: null }, "object"],
     [{ delayMs: Number.NaN }, "NaN"],
-    [{ delayMs: -1 }, "-1"],
+    [{ delayMs: -Infinity }, "-Infinity"],
     [{ delayMs: 315_576_000_001 }, "315576000001"],
   ])("rejects %j with a message that ends in 'got %s'", (options, got) => {
     expect(() => new SnoozeJob(options as never)).toThrow(

@@ -5,7 +5,7 @@
  * either moved before any worker claims it, or reported as started.
  */
 import type { ByIdempotencyKey } from "../admin-shared/arguments.js";
-import { type Duration, readDuration } from "../base/duration.js";
+import { type Duration, readDelay } from "../base/duration.js";
 import { assertKnownOptions } from "../base/options.js";
 import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { PgExecutor } from "../db/executor.js";
@@ -34,8 +34,8 @@ export interface RescheduleOptions {
    */
   readonly runAt?: Date | undefined;
   /**
-   * How long from now, by the database's clock: 0 to ten years. It is not added to the previous due
-   * time. @default none
+   * How long from now, by the database's clock: up to ten years. It is not added to the previous
+   * due time, and a negative delay counts as zero. @default none
    */
   readonly delay?: Duration | undefined;
 }
@@ -139,7 +139,7 @@ export function rescheduleJobs(
   if (options.runAt === undefined && options.delay === undefined)
     throw usageError("reschedule(): pass the new time as { runAt: date } or { delay: duration }.");
   const runAt = parseRunAt(options);
-  const delayMs = runAt === null ? readDuration("reschedule(): delay", options.delay) : 0;
+  const delayMs = readDelay("reschedule(): ", options) ?? 0;
   return (executor, tables, request) =>
     runStatement(executor, tables, { ...request, values: { runAt, delayMs, shownMs } });
 }

@@ -79,6 +79,10 @@ export function readDuration(
   throw usageError(`${option} must be a duration from ${minMs} ms to ${maxMs} ms, got ${ms} ms.`);
 }
 
+function assertFinite(name: string, amount: unknown): void {
+  if (!Number.isFinite(amount)) throw invalidOption(name, "a finite number", amount);
+}
+
 function assertNonNegative(name: string, amount: unknown): void {
   if (!(typeof amount === "number" && amount >= 0))
     throw invalidOption(name, "a number of 0 or more", amount);
@@ -164,13 +168,25 @@ export function clampedDurationMs(
   duration: Duration,
   otherKeys: readonly string[],
 ): number | undefined {
-  const sum = sumUnitsMs(option, duration, otherKeys, (name, amount) => {
-    if (!Number.isFinite(amount)) throw invalidOption(name, "a finite number", amount);
-  });
+  const sum = sumUnitsMs(option, duration, otherKeys, assertFinite);
   if (sum === undefined) return undefined;
   const leftMs = Math.max(0, sum);
   checkNumber(`${option}, in milliseconds,`, leftMs, 0, MAX_DELAY_MS);
   return leftMs;
+}
+
+/** Like {@link readTimeOption}, for a delay that is negative once the time it leads to has passed. */
+export function readDelay(
+  errorPrefix: string,
+  { delay, delayMs }: DurationOrMsOptions<"delay">,
+): number | undefined {
+  const sum = isObject(delay) && sumUnitsMs(`${errorPrefix}delay`, delay, [], assertFinite);
+  const isPast = Number(sum) < 0;
+  const clamped = {
+    delay: isPast ? { milliseconds: 0 } : delay,
+    delayMs: Number.isFinite(delayMs) ? Math.max(0, Number(delayMs)) : delayMs,
+  };
+  return readTimeOption(errorPrefix, clamped, "delay", [0, MAX_DELAY_MS]);
 }
 
 function sumUnitsMs(

@@ -19,7 +19,8 @@ export const utf8Length = (text: string, maxBytes: number): number =>
 export function getUnstorableReason(text: string): string | undefined {
   if (text.includes("\0")) return "contains \\u0000";
   // PostgreSQL rejects a lone surrogate in jsonb, and drivers silently replace it in text.
-  if (!text.isWellFormed()) return "contains a lone surrogate";
+  if (!text.isWellFormed())
+    return "contains a lone surrogate (half an emoji: call toWellFormed() after cutting text)";
   return undefined;
 }
 

@@ -1,6 +1,6 @@
 /** The error that a handler throws to run its job again later. */
 import { BRAND, MAX_DELAY_MS, usageError } from "../errors.js";
-import { type Duration, requireTimeOption } from "./duration.js";
+import { type Duration, readDelay, readDuration } from "./duration.js";
 import { resolveRenamedOption } from "./options.js";
 
 /** Which other jobs a snooze throttles: those with the same limit key, or the whole queue. */
@@ -8,7 +8,7 @@ export type SnoozeHold = "limitKey" | "queue";
 
 /** The options of {@link SnoozeJob}. */
 export interface SnoozeOptions {
-  /** How long to wait: from 0 to ten years. */
+  /** How long to wait: up to ten years. A negative delay counts as zero. */
   readonly delay: Duration;
   /** @deprecated Use `delay`, which takes a duration. */
   readonly delayMs?: undefined;
@@ -60,7 +60,7 @@ export class SnoozeJob extends Error {
   declare readonly [BRAND]: "SnoozeJob";
 
   /**
-   * @throws {QueueError} `INVALID_OPTION` when `delay` is not a duration from 0 to ten years, or
+   * @throws {QueueError} `INVALID_OPTION` when `delay` is not a duration of up to ten years, or
    * `throttle` is neither `"limitKey"` nor `"queue"`.
    */
   constructor(options: SnoozeOptions | SnoozeOptionsInMs) {
@@ -78,8 +78,9 @@ export class SnoozeJob extends Error {
 function readDelayMs(options: { readonly delay?: unknown; readonly delayMs?: unknown }): number {
   const { delay, delayMs } = options;
   if (delay !== undefined || !("delayMs" in options))
-    return requireTimeOption("SnoozeJob: ", options, "delay", [0, MAX_DELAY_MS]);
-  if (typeof delayMs === "number" && delayMs >= 0 && delayMs <= MAX_DELAY_MS) return delayMs;
+    return readDelay("SnoozeJob: ", options) ?? readDuration("SnoozeJob: delay", undefined);
+  if (typeof delayMs === "number" && delayMs > -Infinity && delayMs <= MAX_DELAY_MS)
+    return Math.max(0, delayMs);
   const got = typeof delayMs === "number" ? delayMs : typeof delayMs;
   throw usageError(`SnoozeJob takes { delayMs }, a number from 0 to ${MAX_DELAY_MS}, got ${got}.`);
 }

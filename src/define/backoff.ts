@@ -10,23 +10,23 @@ import { MAX_DELAY_MS } from "../errors.js";
 
 /**
  * Returns the delay before the next attempt, in milliseconds. `attempt` is the 1-based number of
- * the attempt that errored.
+ * the attempt that errored, and `error` is what it threw.
  */
-export type Backoff = (attempt: number) => number;
+export type Backoff = BackoffFunction<number>;
+
+/** Declared as a method, so that a function whose second parameter has another type also fits. */
+type BackoffFunction<Delay> = { call(attempt: number, error?: unknown): Delay }["call"];
 
 /**
  * How long to wait before a retry:
  *
  * - A duration, such as `{ seconds: 2 }`: a fixed delay, from 0 to ten years.
  * - `{ base, max }`: exponential backoff.
- * - A function that takes the 1-based number of the attempt that errored, and returns a duration or
- *   milliseconds. The delay is capped at ten years. If the function throws, is async or returns
+ * - A function that takes the 1-based number of the attempt and its error, and returns a duration
+ *   or milliseconds. The delay is capped at ten years. If the function throws, is async or returns
  *   anything else, the default backoff is used and `option.errored` is emitted.
  */
-export type BackoffOption =
-  | Duration
-  | ExponentialBackoff
-  | ((attempt: number) => Duration | number);
+export type BackoffOption = Duration | ExponentialBackoff | BackoffFunction<Duration | number>;
 
 /**
  * Exponential backoff: the delay grows by a factor after each attempt, from `base` up to `max`.
@@ -156,9 +156,13 @@ export const DEFAULT_BACKOFF: Backoff = /* @__PURE__ */ createExponential("", 5_
  * Returns the retry delay after an attempt, between 0 and ten years. Never throws: if the app's
  * backoff function fails, the default backoff is used, since the job must still be settled.
  */
-export function retryDelayMs(backoff: Backoff = DEFAULT_BACKOFF, attempt: number): number {
+export function retryDelayMs(
+  backoff: Backoff = DEFAULT_BACKOFF,
+  attempt: number,
+  error?: unknown,
+): number {
   try {
-    return callBackoff(backoff, attempt);
+    return callBackoff(backoff, attempt, error);
   } catch {
     // Fall back silently: `engine/attempt/instrument.ts` reports errors of the backoff function.
     return DEFAULT_BACKOFF(attempt);
@@ -171,8 +175,19 @@ export function retryDelayMs(backoff: Backoff = DEFAULT_BACKOFF, attempt: number
  * @throws {QueueError} `INVALID_OPTION` when the result is neither a number nor a duration.
  * @throws any error thrown by the backoff function.
  */
-export function callBackoff(backoff: Backoff, attempt: number): number {
-  const result: unknown = backoff(attempt);
+export function callBackoff(backoff: Backoff, attempt: number, error?: unknown): number {
+  // An optional second parameter may mean something else, as in `(attempt, baseMs = 1_000)`. Without
+  // a default value, only an unusable result reveals that.
+  if (backoff.length === 1) return toDelayMs(backoff(attempt));
+  const result = backoff(attempt, error);
+  try {
+    return toDelayMs(result);
+  } catch {
+    return toDelayMs(backoff(attempt));
+  }
+}
+
+function toDelayMs(result: unknown): number {
   assertNotPromise("backoff", result);
   // A `Date` would convert to milliseconds since 1970 and postpone the retry by ten years.
   // Converting a `Temporal.Duration` throws.

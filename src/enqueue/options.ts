@@ -1,5 +1,5 @@
 /** Validation of the options and keys of an enqueue. */
-import { type Duration, type DurationBounds, readTimeOption } from "../base/duration.js";
+import { type Duration, readDelay } from "../base/duration.js";
 import {
   assertKnownOptions,
   assertNotPromise,
@@ -10,7 +10,7 @@ import {
 } from "../base/options.js";
 import type { JobDefinition, JobKey, KeyInput } from "../define/job-definition.js";
 import { MAX_KEY_BYTES } from "../define/tenant.js";
-import { MAX_DELAY_MS, usageError } from "../errors.js";
+import { usageError } from "../errors.js";
 import type { NewJob } from "../row/insert.js";
 
 /**
@@ -24,8 +24,8 @@ export interface EnqueueOptions<C = never, K extends KeyInput = JobKey> {
    */
   readonly runAt?: Date | undefined;
   /**
-   * How long to delay the job, by the database's clock: 0 to ten years. Cannot be combined with
-   * `runAt`.
+   * How long to delay the job, by the database's clock: up to ten years. A negative delay counts as
+   * zero. Cannot be combined with `runAt`.
    * @default the definition's `debounce.delay`, otherwise 0
    */
   readonly delay?: Duration | undefined;
@@ -58,8 +58,6 @@ export interface EnqueueOptions<C = never, K extends KeyInput = JobKey> {
 /** Validated enqueue options, with defaults applied. */
 type ResolvedOptions = Pick<NewJob, "queue" | "priority" | "maxAttempts" | "runAt" | "delayMs">;
 
-const DELAY_RANGE: DurationBounds = [0, MAX_DELAY_MS];
-
 const ENQUEUE_OPTION_NAMES = [
   "runAt",
   "delay",
@@ -85,8 +83,7 @@ export function resolveEnqueueOptions(
   checkString("queue", queue);
   checkInteger("priority", priority, 0, 9);
   checkInteger("maxAttempts", maxAttempts, 1, MAX_INT32);
-  const delayMs =
-    readTimeOption("", options, "delay", DELAY_RANGE) ?? definition.debounce?.delayMs ?? 0;
+  const delayMs = readDelay("", options) ?? definition.debounce?.delayMs ?? 0;
   return { queue, priority, maxAttempts, runAt: parseRunAt(options), delayMs };
 }
 

@@ -194,7 +194,7 @@ test.for<[unknown, string]>([
   [{ runAt: new Date(Number.NaN) }, "a valid Date"],
   [{ runAt: "tomorrow" }, "a valid Date"],
   [{ delay: 5 }, "a duration"],
-  [{ delay: { hours: -1 } }, "0 or more"],
+  [{ delay: { hours: Number.NaN } }, "a finite number"],
   [{ hours: 1 }, "unknown option"],
 ])("rejects the time %o", async ([time, message]) => {
   await expect(admin.reschedule(db, 1, time as never)).rejects.toMatchObject({

@@ -52,7 +52,7 @@ describe("checkOptions", () => {
     ["runAt", { runAt: new Date(8.64e15) }],
     ["runAt", { runAt: new Date("-000001-01-01T00:00:00Z") }],
     ["runAt and delayMs", { runAt: new Date(), delayMs: 0 }],
-    ["delayMs", { delayMs: -1 }],
+    ["delayMs", { delayMs: -Infinity }],
     ["delayMs", { delayMs: Number.NaN }],
     ["delayMs", { delayMs: 1e15 }],
     ["delayMs", { delayMs: "5" }],

@@ -57,7 +57,10 @@ export type Commit<D, Tx> = <F = unknown>(
  */
 type CommitCallbackReturn<D> = [ResultSchema<D>] extends [undefined]
   ? unknown
-  : Promise<ResultInput<D>> | ResultInput<D>;
+  : JobResultReturnedByCommitCallback<ResultInput<D>>;
+
+/** The compiler shows this name if the callback returns something else. */
+type JobResultReturnedByCommitCallback<Result> = Promise<Result> | Result;
 
 /** The argument passed to a handler. */
 export interface HandlerContext<

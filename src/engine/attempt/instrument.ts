@@ -113,7 +113,9 @@ export function reportRetryOptionErrors(jobs: JobMap, emit: Emit): JobMap {
     const { backoff, retryIf } = definition;
     wrappedJobs[jobName] = {
       ...definition,
-      backoff: backoff && ((attempt) => watch("backoff", () => callBackoff(backoff, attempt))),
+      backoff:
+        backoff &&
+        ((attempt, error) => watch("backoff", () => callBackoff(backoff, attempt, error))),
       retryIf: (error: unknown, context: RetryContext) =>
         watch("retryIf", () => callRetryIf(retryIf, error, context)),
     };

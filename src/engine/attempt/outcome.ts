@@ -196,7 +196,7 @@ function classifyAttemptError(reason: AttemptError, leased: LeasedJob): Outcome 
 
 function retryOrFail(error: unknown, leased: LeasedJob): Outcome {
   const { attempts, maxAttempts } = leased.job;
-  const delayMs = (): number => retryDelayMs(leased.definition.backoff, attempts);
+  const delayMs = (): number => retryDelayMs(leased.definition.backoff, attempts, error);
   // Any job in the batch may have caused the error, so each is retried on its own.
   if (leased.isErrorSourceUnclear)
     return { kind: "retry", error, delayMs: delayMs(), isUncounted: true };

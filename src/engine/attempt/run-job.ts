@@ -3,7 +3,7 @@
  * handler ends.
  */
 import type { Emit } from "../../base/events.js";
-import { eventErrorWithStack } from "../../base/sanitize-error.js";
+import { eventErrorWithStack, tryOrUndefined } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import { isCausedByReadOnly } from "../../db/read-only.js";
 import { isConnectionRefused, isFromOwnServer } from "../../db/sql-errors.js";
@@ -94,7 +94,10 @@ function createSingleJobRunner(options: RunJobOptions): RunJob {
       if (isSnoozeOrFail(returned)) throw returned;
       leased.recordHandlerState("finished");
       usage.hasEnded = true;
-      if (hasCommitsOrSteps(usage) && (await awaitStepsAndCommits(options, leased, usage)))
+      if (
+        hasCommitsOrSteps(usage) &&
+        (await awaitStepsAndCommits(options, leased, usage, returned))
+      )
         return { kind: "committed" };
       return outcomeAfterReturn(options, leased, returned, hasReadSignal(leased));
     } catch (error) {
@@ -226,9 +229,19 @@ async function awaitStepsAndCommits(
   options: RunJobOptions,
   leased: LeasedJob,
   usage: HandlerActivity,
+  returned: unknown,
 ): Promise<boolean> {
   await usage.steps?.run.finish("returned");
-  return awaitCommits(options, [leased], usage.commits);
+  if (!(await awaitCommits(options, [leased], usage.commits))) return false;
+  if (leased.definition.result === undefined || returned === undefined) return true;
+  const stored = await Promise.any(usage.commits);
+  const toJson = (value: unknown): unknown =>
+    tryOrUndefined(() => serializeResult(leased, value, Infinity));
+  if (stored !== returned && toJson(stored) !== toJson(returned)) {
+    const details = { step: "return", advice: COMMIT_RESULT_ADVICE };
+    options.emit?.({ type: "step.ignored", ...attemptEventFields(leased), ...details });
+  }
+  return true;
 }
 
 /**
@@ -303,6 +316,9 @@ const isReadOnlyServerError = async (
   isCausedByReadOnly(thrown) &&
   ((await isReadOnly()) ?? isFromOwnServer(thrown));
 
+const COMMIT_RESULT_ADVICE =
+  "The job's result is what the callback of commit returns, not what the handler returns afterwards. Return the result from that callback.";
+
 const LATE_COMMIT_ADVICE =
   "commit was called after the handler had ended, so it wrote nothing. Await it in the handler, along with any timer or callback that calls it.";
 
@@ -371,7 +387,8 @@ export function serializeResult(leased: LeasedJob, result: unknown, limit: numbe
     return parseResult(leased.job.name, leased.definition, result, limit);
   } catch (error) {
     if (!isQueueError(error)) throw error;
-    throw attemptError(leased, "RESULT_INVALID", error.message, error);
+    const advice = leased.commit === "none" ? "" : ` ${COMMIT_RESULT_ADVICE}`;
+    throw attemptError(leased, "RESULT_INVALID", error.message + advice, error);
   }
 }
 

@@ -102,6 +102,10 @@ export function checkRunningAndStarts(
   if (running !== undefined) checkInteger(`${option}.running`, running, 1, maxRunning);
   if (starts === undefined) return undefined;
   assertKnownOptions(`${option}.starts`, starts, ["count", "per", "perMs"]);
+  if (starts.count > MAX_LIMIT_VALUE)
+    throw usageError(
+      `${option}.starts.count must be an integer from 1 to ${MAX_LIMIT_VALUE}, got ${starts.count}. Use a shorter window: for 2,000 a day, allow 1,000 in 12 hours.`,
+    );
   checkInteger(`${option}.starts.count`, starts.count, 1, MAX_LIMIT_VALUE);
   return normalizeRate(starts, `${option}.starts.`);
 }

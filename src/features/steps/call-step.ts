@@ -242,7 +242,7 @@ export function callStep(
       isQueueError(error, "STEP_MISUSED") ||
       !callOrDefault("retryIf", () => callRetryIf(retryIf, error, { attempt, maxAttempts }), true);
     if (isFinal) return null;
-    const getDelayMs = (): number => callBackoff(backoff, attempt);
+    const getDelayMs = (): number => callBackoff(backoff, attempt, error);
     return Math.round(callOrDefault("backoff", getDelayMs, DEFAULT_BACKOFF(attempt)));
   };
 
