@@ -48,6 +48,8 @@ export interface CommandContext<O extends CommandOptions = CommandOptions> {
   readonly options: OptionValues<O>;
   readonly tables: TableNames;
   readonly target: Target;
+  /** Adds the flags of `target` to the commands that a text suggests. */
+  readonly addTarget: (advice: string) => string;
   /**
    * Connects to the database. The connection is closed when the command finishes. A command that
    * imports the app does that first, because its queue may name the tables.

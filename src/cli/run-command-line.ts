@@ -162,6 +162,7 @@ async function executeCommand(
       return target.tables;
     },
     target,
+    addTarget: (advice) => addFlagsToAdvice(advice, target.toFlags()),
     open,
   };
   let result: CommandResult | undefined;

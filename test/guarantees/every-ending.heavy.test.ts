@@ -28,6 +28,20 @@ type Case = (typeof CASES)[number];
 type Tx = TxOf<AppDatabase["db"]>;
 type Signalled = { readonly signal: AbortSignal };
 
+async function callService({ signal }: Signalled): Promise<boolean> {
+  signal.throwIfAborted();
+  return true;
+}
+
+/** What a handler does after the interruption. True if it goes on to finish its work. */
+const FINISHES: Record<Case["reaction"], (context: Signalled) => boolean | Promise<boolean>> = {
+  throws: callService,
+  "returns early": ({ signal }) => !signal.aborted,
+  "swallows errors": (context) => callService(context).catch(() => false),
+  ignores: () => true,
+  commits: (context) => callService(context).catch(() => true),
+};
+
 const HOUR_MS = 3_600_000;
 const LEASE_MS = 4 * HOUR_MS;
 
@@ -98,13 +112,7 @@ async function createScene(interruption: Interruption, open: (typeof DRIVERS)[nu
     await interrupted.opened;
     if (reaction === "throws" && isFault && starts === 1)
       await mayQuery.opened.then(() => db.execute(sql`delete from effects where false`));
-    if (reaction === "throws") context.signal.throwIfAborted();
-    if (reaction === "returns early" && context.signal.aborted) return;
-    if (reaction === "commits") context.signal.addEventListener("abort", () => {});
-    try {
-      if (reaction === "swallows errors") context.signal.throwIfAborted();
-      for (const run of own) run.isComplete = true;
-    } catch {}
+    if (await FINISHES[reaction](context)) for (const run of own) run.isComplete = true;
   }
 
   const writes = ({ reaction }: Case) =>
@@ -180,7 +188,7 @@ async function createScene(interruption: Interruption, open: (typeof DRIVERS)[nu
 
   const handlers = { ...single, batch, ...eachBatch(batch as never) };
   const options = { queue, db, handlers, concurrency: 100, instrumentation: fixture.spy.listener };
-  const workers = [0, 1].map(() => createWorker(options));
+  const workers = [createWorker(options), createWorker(options)] as const;
   onTestFinished(async () => {
     await Promise.all(workers.map((worker) => worker.stop({ gracePeriod: { seconds: 0 } })));
     await pool.close();
@@ -198,16 +206,16 @@ async function interrupt(interruption: Interruption, scene: Scene): Promise<unkn
   const running =
     interruption === "deadline"
       ? createDrain({ ...options, maxDuration: { hours: 1 } }).now()
-      : workers[0]?.start();
+      : workers[0].start();
   await scene.allWaiting();
   switch (interruption) {
     case "shutdown":
-      await workers[0]?.stop({ gracePeriod: { seconds: 0 } });
-      return workers[1]?.start();
+      await workers[0].stop({ gracePeriod: { seconds: 0 } });
+      return workers[1].start();
     case "deadline":
       clock.skip(HOUR_MS);
       await running;
-      return workers[1]?.start();
+      return workers[1].start();
     case "timeout":
       return clock.skip(HOUR_MS);
     case "cancel":
@@ -224,7 +232,7 @@ async function interrupt(interruption: Interruption, scene: Scene): Promise<unkn
         await fixture.spy.next("pool.unavailable");
         await clock.passLeases(1.5, LEASE_MS);
       });
-    default: {
+    case "read-only server": {
       const setting = "default_transaction_read_only";
       return duringFault(scene, `set ${setting} = on`, `reset ${setting}`, async () => {});
     }

@@ -3,7 +3,6 @@ import { runDoctorChecks } from "../../admin/doctor/run-checks.js";
 import type { Finding } from "../../admin-shared/finding.js";
 import { drizzleExecutor } from "../../db/executor.js";
 import { detectSharedBackends } from "../../db/pooler-detector.js";
-import { addFlagsToAdvice } from "../advice.js";
 import { defineCommand } from "../command.js";
 import { type Terminal, toPrintable, wrapText } from "../output.js";
 
@@ -16,7 +15,7 @@ export const doctor = defineCommand({
   hint     May be intentional; the exit code is 0 if there are only hints`,
   options: {},
   examples: ["doctor", "doctor --json | jq '.findings[].check'"],
-  async run({ tables, target, open }) {
+  async run({ tables, addTarget, open }) {
     const queue = await open({ allowHiddenRows: true });
     const other = await open({ allowHiddenRows: true });
     const executor = drizzleExecutor(queue.db);
@@ -25,10 +24,7 @@ export const doctor = defineCommand({
     const { server, findings: found } = await queue.readTransaction((tx) =>
       runDoctorChecks(tx, { admin, tables, isPooled }),
     );
-    const findings = found.map((each) => ({
-      ...each,
-      remedy: addFlagsToAdvice(each.remedy, target.toFlags()),
-    }));
+    const findings = found.map((each) => ({ ...each, remedy: addTarget(each.remedy) }));
     const { database, version } = server;
     return {
       data: { database, version, findings },

@@ -127,9 +127,11 @@ function findRefund(
   if (isShutdown && leased.handlerState !== "finished") return { kind: "release" };
   if (mustNotRestart(leased)) return undefined;
   if (leased.isReleased || isReadOnly) return { kind: "release" };
+  if (reason === undefined) return findRefundForDatabaseError(thrown, leased);
   // A lost lease is rarely the handler's fault. But after two, the job may be blocking its workers.
-  if (reason?.code === "LEASE_LOST" && !isPoisonSuspect(leased.job)) return { kind: "lost" };
-  return reason === undefined ? findRefundForDatabaseError(thrown, leased) : undefined;
+  return reason.code === "LEASE_LOST" && !isPoisonSuspect(leased.job)
+    ? { kind: "lost" }
+    : undefined;
 }
 
 function findRefundForDatabaseError(error: unknown, leased: LeasedJob): Outcome | undefined {

@@ -79,7 +79,8 @@ async function waitsForStandby(call: (tx: Tx) => PromiseLike<unknown>): Promise<
     return hasEnded || hasWaited;
   });
   // Also after an error, or the last poll could cancel the wait of the next transaction.
-  await transaction.finally(() => void (hasEnded = true)).finally(() => cancelWait);
+  await Promise.allSettled([transaction.finally(() => void (hasEnded = true)), cancelWait]);
+  await Promise.all([transaction, cancelWait]);
   return hasWaited;
 }
 

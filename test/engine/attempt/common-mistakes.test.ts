@@ -66,9 +66,9 @@ test("a delay until a time that has passed is zero, but a negative setting is an
     "select from queue_jobs where available_at between now() - interval '1 minute' and now()";
   expect(await fixture.rows(due)).toHaveLength(3);
   expect(() => defineJob({ payload, backoff: delay })).toThrow("0 or more");
-  expect(() => defineJob({ payload, orderingKey: (key) => key, debounce: { delay } })).toThrow(
-    "0 or more",
-  );
+  expect(() =>
+    defineJob({ payload, orderingKey: (key) => key, debounce: { delay, maxDelay: { hours: 1 } } }),
+  ).toThrow("0 or more");
 });
 
 const advice = "what the callback of commit returns";
