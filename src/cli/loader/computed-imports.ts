@@ -105,7 +105,9 @@ function describeProblem({ name, text, pattern, isLiteral }: Call, file: string)
 }
 
 function namesTypeScript(text: string, pattern: string, file: string): boolean {
-  const [, specifier] = /"(\.\.?\/.*?)"/.exec(text) ?? [];
+  // BullMQ's Worker takes a function, whose imports are bundled like any others.
+  const beforeFunction = text.replace(/(=>|\bfunction[ (]|\b(import|require)\().*/, "");
+  const [, specifier] = /"(\.\.?\/.*?)"/.exec(beforeFunction) ?? [];
   const found = specifier && expandSpecifier(specifier, file).flatMap(listCandidates).find(isFile);
   return /\.[cm]?tsx?$/.test(found || pattern);
 }

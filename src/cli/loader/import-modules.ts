@@ -35,10 +35,10 @@ export async function importModules(
   } catch (error) {
     const lacksTsx = isUnbundled && IS_NODE && findTsx(files) === undefined;
     const advice = lacksTsx
-      ? "\nWith --no-bundle, TypeScript and path aliases need tsx. Install it in your app."
+      ? `\nWith --no-bundle, TypeScript and path aliases need tsx. Install it in your app, and ${LIST_AS_DEPENDENCY}`
       : "";
     throw new UsageError(
-      `${files.join(", ")} could not be imported:\n${await describe(error)}${advice}`,
+      `${files.join(", ")} could not be imported:\n${addAdvice(await describe(error))}${advice}`,
     );
   }
 }
@@ -49,8 +49,9 @@ async function importBundleOrFiles(files: readonly string[]): Promise<readonly M
   } catch (error) {
     if (!isBeyondEsbuild(error)) throw error;
     const modules = await importUnbundled(files).catch(() => Promise.reject(error));
+    const advice = findTsx(files) ? ` Production needs tsx too: ${LIST_AS_DEPENDENCY}` : "";
     warn(
-      `${files.join(", ")} failed as a bundle, and was loaded again without one. Some modules may have run twice. Pass --no-bundle.`,
+      `${files.join(", ")} failed as a bundle, and was loaded again without one. Some modules may have run twice. Pass --no-bundle.${advice}`,
     );
     return modules;
   }
@@ -64,7 +65,7 @@ const isBeyondEsbuild = (error: unknown): boolean =>
 
 /** Lets the runtime load the files, with the app's tsx if it has that. */
 async function importUnbundled(files: readonly string[]): Promise<readonly ModuleExports[]> {
-  const tsx = IS_NODE ? findTsx(files) : undefined;
+  const tsx = findTsx(files);
   if (tsx !== undefined) {
     await import(tsx);
     // As under the tsx command, `fork` can then run TypeScript too.
@@ -76,6 +77,7 @@ async function importUnbundled(files: readonly string[]): Promise<readonly Modul
 }
 
 function findTsx([file = ""]: readonly string[]): string | undefined {
+  if (!IS_NODE) return undefined;
   try {
     return pathToFileURL(createRequire(resolve(file)).resolve("tsx")).href;
   } catch {
@@ -84,7 +86,8 @@ function findTsx([file = ""]: readonly string[]): string | undefined {
 }
 
 export function assertExists(file: string): void {
-  if (!existsSync(file)) throw new UsageError(`File not found: ${resolve(file)}.`);
+  if (!existsSync(file))
+    throw new UsageError(`File not found: ${resolve(file)}.\n${DEPLOY_SOURCES}`);
 }
 
 async function describe(error: unknown): Promise<string> {
@@ -94,13 +97,20 @@ async function describe(error: unknown): Promise<string> {
     const messages = errors.map((message) => ({ ...message, notes: [] }));
     return (await esbuild.formatMessages(messages, { kind: "error" })).join("").trimEnd();
   }
-  const text = inspect(error).replace(
+  return inspect(error).replace(
     /\n\s+at .*(\bnode:|drizzle-queue-\w+[\\/]app\.mjs|[\\/]dist[\\/]cli[\\/]).*?( \{)?$/gm,
     "$2",
   );
+}
+
+function addAdvice(text: string): string {
   const [, advice] = ADVICE.find(([pattern]) => pattern.test(text)) ?? [];
   return advice === undefined ? text : `${text}\n${advice}`;
 }
+
+const LIST_AS_DEPENDENCY = 'list it under "dependencies" in package.json, not "devDependencies".';
+const DEPLOY_SOURCES =
+  "If this fails only in production, deploy your source files and tsconfig.json too, or pass the compiled file, such as dist/queue/worker.js.";
 
 const ADVICE: readonly (readonly [RegExp, string])[] = [
   [/\bBun is not defined|'bun'|'bun:/, "This app needs Bun. Run: bunx --bun drizzle-queue"],
@@ -108,4 +118,13 @@ const ADVICE: readonly (readonly [RegExp, string])[] = [
     /'server-only'|imported from a Client Component/,
     'Outside the bundle, "server-only" must be installed, and needs NODE_OPTIONS=--conditions=react-server.',
   ],
+  [
+    /(Cannot find module|Directory import) '.* imported from .*node_modules[\\/](?!\.drizzle-queue-)/,
+    'If that package was written for a bundler, add tsx to "dependencies" in package.json, and pass --no-bundle.',
+  ],
+  [
+    /Could not resolve "@?\w[^"]*"$|Cannot find (package|module) '@?\w[^':]*'/m,
+    `If that is a package, install it, and ${LIST_AS_DEPENDENCY} If it is a path alias, deploy tsconfig.json and the file too.`,
+  ],
+  [/Could not resolve "[^"]*"$/m, DEPLOY_SOURCES],
 ];

@@ -114,11 +114,10 @@ const isInstalledCode = (specifier: string, path: string): boolean =>
   (/[\\/]node_modules[\\/]|\.node$/.test(path) || /^drizzle-queue(\/|$)/.test(specifier));
 
 function linkInstalled(specifier: string, path: string, kind: esbuild.ImportKind): Resolution {
-  const manifest = readManifest(dirname(path));
-  if (needsBundler(manifest)) return "app";
+  if (needsBundler(path)) return "app";
   // An absolute path works from the bundle's folder, and with pnpm's isolated packages.
   if (kind.startsWith("require")) return { path, external: true };
-  if (!isEsModule(path, manifest)) return { path, namespace: "commonjs" };
+  if (!isEsModule(path)) return { path, namespace: "commonjs" };
   const url = pathToFileURL(path);
   if (canImportByName(specifier, path)) url.hash = specifier;
   return { path: `${ES_PACKAGE}${url.href}`, external: true };
@@ -148,6 +147,7 @@ interface Manifest {
   readonly exports?: unknown;
   readonly dependencies?: object;
   readonly peerDependencies?: object;
+  readonly peerDependenciesMeta?: { readonly next?: { readonly optional?: boolean } };
 }
 
 function readManifest(folder: string): Manifest {
@@ -156,10 +156,18 @@ function readManifest(folder: string): Manifest {
   return dirname(folder) === folder ? {} : readManifest(dirname(folder));
 }
 
-const needsBundler = ({ dependencies, peerDependencies }: Manifest): boolean =>
-  "server-only" in { ...dependencies, ...peerDependencies };
+/** Next.js always bundles, so its packages omit extensions, which Node allows only in CommonJS. */
+function needsBundler(path: string): boolean {
+  // A nearer package.json, such as in dist/esm, lists no dependencies.
+  const [root = dirname(path)] = /^.*[\\/]node_modules[\\/](@.+?[\\/])?.+?[\\/]/.exec(path) ?? [];
+  const { dependencies, peerDependencies, peerDependenciesMeta } = readManifest(root);
+  if ("server-only" in { ...dependencies, ...peerDependencies }) return true;
+  const requiresNext = "next" in { ...peerDependencies } && !peerDependenciesMeta?.next?.optional;
+  return requiresNext && isEsModule(path);
+}
 
-const isEsModule = (path: string, { type }: Manifest): boolean =>
+const isEsModule = (path: string): boolean =>
   extname(path) === ".js"
-    ? type === "module" || /^(import|export)\s*[\s{*]/m.test(readFileSync(path, "utf8"))
+    ? readManifest(dirname(path)).type === "module" ||
+      /^(import|export)\s*[\s{*]/m.test(readFileSync(path, "utf8"))
     : extname(path) === ".mjs";

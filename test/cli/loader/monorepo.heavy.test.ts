@@ -136,6 +136,7 @@ test("an import that the bundle cannot follow loads through tsx, and asks for --
   const { code, output } = await load(source);
   expect({ code, output }).toEqual({ code: 0, output: expect.stringMatching(/^mail$/m) });
   expect(output).toMatch(/main\.ts: require\(.*--no-bundle/);
+  expect(output).toContain("Production needs tsx too");
   const unbundled = await load(source, ["--no-bundle"]);
   expect(unbundled.output.match(/^(ran$|mail$|Warning)/gm)).toEqual(["ran", "mail"]);
 });

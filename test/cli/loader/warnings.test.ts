@@ -28,6 +28,7 @@ test.each([
   `const require = createRequire(import.meta.url); require("./mails/a")`,
   `fork(new URL("./mails/a.ts", import.meta.url))`,
   `const file = join(__dirname, "mails/a.ts"); new Worker(file)`,
+  `new Worker("mails", new URL("./mails/a.ts", import.meta.url))`,
 ])("%s warns at startup, with the file and the flag", async (call) => {
   const { warnings } = await loadFiles(inHandler(call));
   expect(warnings).toEqual([expect.stringMatching(/handler\.ts: .*--no-bundle/)]);
@@ -52,6 +53,10 @@ test.each([
   `createRequire(import.meta.url)("fs/promises")`,
   `new Worker(new URL("./thread.js", import.meta.url))`,
   `new Worker("mails", () => {})`,
+  `new Worker("mails", async () => import("./mails/a"))`,
+  `new Worker("mails", traced(function send() { return render("./mails/a"); }))`,
+  `new Worker("mails", (await import("./mails/a")).send)`,
+  `new Worker("mails", require("./mails/a").send)`,
 ])("%s does not warn", async (call) => {
   expect((await loadFiles(inHandler(call))).warnings).toEqual([]);
 });
