@@ -181,7 +181,7 @@ async function connect(
 ): Promise<Pick<JobCommandRequest, "admin" | "db" | "tables" | "correction">> {
   const correction = await loadCorrectedPayload(context);
   const { db } = await context.open();
-  const { tables } = correction?.queue ?? context;
+  const { tables } = context;
   return { admin: assembleAdmin(withAuditLog({ jobs: {}, tables })), db, tables, correction };
 }
 
@@ -225,12 +225,8 @@ async function executeJobChange<A extends string>(
   const jobNotes = (await command.describeRelatedJobs?.(request, results)) ?? [];
   const seenIds = new Set([...selected.ids, ...results.map(({ id }) => id)]);
   const filterNotes = filter ? await describeUnmatched(command, request, filter, seenIds) : [];
-  const result = buildCommandResult(
-    results,
-    command,
-    [...notes, ...jobNotes, ...filterNotes],
-    request,
-  );
+  const remarks = [...notes, ...jobNotes, ...filterNotes];
+  const result = buildCommandResult(results, command, remarks, request);
   if (note !== undefined && results.length === 0)
     return {
       ...result,
@@ -239,7 +235,7 @@ async function executeJobChange<A extends string>(
   return { ...result, text: (output) => joinParagraphs([result.text(output), note ?? false]) };
 }
 
-/** Counts the jobs that would change, and reports the others as the real command would. */
+/** Counts the jobs that would change, and lists the others, which do not make a dry run fail. */
 async function executeDryRun<A extends string>(
   command: JobChangeCommand<A>,
   request: JobCommandRequest,
@@ -257,7 +253,6 @@ async function executeDryRun<A extends string>(
   const { scheduled } = await previewChange(executor, tables, selected);
   const summary = `The command would change ${formatJobs(selected.length)}. Nothing was changed.`;
   return {
-    ...report,
     data: { selected, scheduled, unchanged, remarks: notes },
     text: (output) =>
       joinParagraphs([unchanged.length > 0 && report.text(output), ...notes, summary]),

@@ -88,11 +88,13 @@ function joinConditions(conditions: readonly string[]): string {
   return conditions.join(" ");
 }
 
+export const hasSearchOption = (options: UnknownRecord): boolean =>
+  Object.keys(SEARCH_OPTIONS).some((flag) => options[flag] !== undefined);
+
 /** Whether a filter was passed that selects some of the jobs in a state. */
 export const hasStateFilter = (options: UnknownRecord): boolean =>
-  ["retrying", "phase", "since", "until", ...Object.keys(SEARCH_OPTIONS)].some(
-    (flag) => options[flag] !== undefined,
-  );
+  hasSearchOption(options) ||
+  ["retrying", "phase", "since", "until"].some((flag) => options[flag] !== undefined);
 
 /** Whether a filter was passed that neither kind of key can be combined with. */
 const hasListFilter = (options: FilterOptionValues): boolean =>

@@ -6,7 +6,8 @@ import type { UnknownRecord } from "../base/options.js";
 import { drizzleExecutor } from "../db/executor.js";
 import { UsageError } from "./command.js";
 import { confirm } from "./confirm.js";
-import { getPolicy, type Selection } from "./scheduled-jobs.js";
+import { hasSearchOption } from "./job-options.js";
+import { getPolicy, mayAsk, type Selection } from "./scheduled-jobs.js";
 
 const MAX_LISTED_RELATIVES = 10;
 
@@ -18,8 +19,8 @@ const RESULT_NOTES = {
 };
 
 /**
- * Returns the jobs to cancel, and notes about the relatives that are left out. It asks only where
- * the command may also ask about sleeping jobs, so that no script meets a prompt.
+ * Returns the jobs to cancel, and notes about the relatives that are left out. It asks only in a
+ * search, or where it may also ask about sleeping jobs. Released scripts expect no other prompt.
  *
  * @throws {UsageError} If the operator declines.
  */
@@ -27,7 +28,9 @@ export async function chooseRelatives(
   { db, tables, ids: selected, isExplicitSelection }: Selection,
   options: UnknownRecord,
 ): Promise<{ readonly ids: readonly number[]; readonly notes: readonly string[] }> {
-  const asks = getPolicy(options, isExplicitSelection) === "ask";
+  const asks = hasSearchOption(options)
+    ? mayAsk(options)
+    : getPolicy(options, isExplicitSelection) === "ask";
   const ids = new Set(selected);
   const notes = new Map<string, string>();
   const offer = async ({ kind, find, effect }: (typeof RELATIVES)[number]): Promise<void> => {

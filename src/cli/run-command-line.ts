@@ -71,12 +71,8 @@ function toTargetOptions(
   positionals: readonly string[],
 ): TargetOptions {
   const settings = readSettings();
-  const {
-    url,
-    schema,
-    prefix,
-    "url-variable": variable,
-  } = values as Record<string, string | undefined>;
+  const { url, schema, prefix } = values as Record<string, string | undefined>;
+  const variable = values["url-variable"] as string | undefined;
   const correctsPayload = typeof values["payload"] === "string";
   return {
     url,

@@ -38,17 +38,20 @@ export interface ScheduledJobsChoice {
   readonly note?: string;
 }
 
+export const mayAsk = (options: UnknownRecord): boolean =>
+  isInteractive() && !options["yes"] && !options["dry-run"];
+
 /** `legacy` includes the jobs without being told to, as scripts for earlier releases expect. */
 type Policy = "include" | "skip" | "ask" | "legacy";
 
 export function getPolicy(options: UnknownRecord, isExplicitSelection: boolean): Policy {
-  const { "include-scheduled": includes, "skip-scheduled": skips, yes } = options;
+  const { "include-scheduled": includes, "skip-scheduled": skips } = options;
   if (includes && skips)
     throw new UsageError("--include-scheduled cannot be combined with --skip-scheduled.");
   if (skips) return "skip";
   if (includes || isExplicitSelection) return "include";
   if (hasStateFilter(options)) return "skip";
-  return isInteractive() && !yes && !options["dry-run"] ? "ask" : "legacy";
+  return mayAsk(options) ? "ask" : "legacy";
 }
 
 /** @throws {UsageError} If the operator declines. */

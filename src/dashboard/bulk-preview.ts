@@ -112,15 +112,10 @@ export async function readConfirmedJobs(
   { db, tables }: PageRequest,
   form: URLSearchParams,
 ): Promise<{ readonly ids: readonly number[]; readonly omitted: readonly string[] }> {
-  const preview = decodePreview(form.get("preview") ?? "");
-  const includes = form.has("includeScheduled");
   const [action = ""] = String(form.get("action")).split(":");
-  const ids = await recheckPreview(
-    toExecutor("dashboard", db),
-    tables,
-    { ...preview, action },
-    includes,
-  );
+  const preview = { ...decodePreview(form.get("preview") ?? ""), action };
+  const includes = form.has("includeScheduled");
+  const ids = await recheckPreview(toExecutor("dashboard", db), tables, preview, includes);
   const kept = new Set(ids);
   const toCodes = (seen: readonly number[], code: string): readonly string[] =>
     seen.filter((id) => !kept.has(id)).map(() => code);

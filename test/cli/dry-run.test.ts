@@ -41,7 +41,7 @@ test.each([
   const line = command.replace("IDS", [...ids, pruned, missing].join(" "));
   const dry = await dryRun(line);
   const real = await run(line);
-  expect(dry).toMatchObject({ code: real.code, errors: "" });
+  expect(dry).toMatchObject({ code: 0, errors: "" });
   const jobs: { id: number; answer: string }[] = JSON.parse(real.output).jobs;
   const changed = jobs.filter(({ answer }) => successes.split(" ").includes(answer));
   expect(JSON.parse(dry.output)).toMatchObject({

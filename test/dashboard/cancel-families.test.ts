@@ -145,6 +145,12 @@ test.each([
   ["--name account", "y y", FAMILY],
   ["--name account --yes", "", "account"],
   ["--name charge --key new", "", "new"],
+  ["--name charge --since 2020-01-01", "", "old new"],
+  ["--name account --include-scheduled", "", "account"],
+  ["--name charge --enqueued-since 1d", "y", FAMILY],
+  ["--name charge --enqueued-since 1d", "n n", ""],
+  ["--name charge --enqueued-since 1d --yes", "", "old new"],
+  ["--name account --enqueued-until 2999-01-01 --include-scheduled", "y", FAMILY],
 ])(
   "on a terminal, cancel %s with the answers %j cancels [%s]",
   async (line, answers, cancelled) => {

@@ -126,16 +126,11 @@ const CHECK_DELETE_SQL = checkJobsSql(
   ) then 'deleted' else 'missing' end`,
 );
 
-const WITH_OUTPUT = defineJobOperation<DeleteResult>(
-  "delete_jobs_and_output",
-  deleteJobsSql(true),
-  CHECK_DELETE_SQL,
-);
-const WITHOUT_OUTPUT = defineJobOperation<DeleteResult>(
-  "delete_jobs",
-  deleteJobsSql(false),
-  CHECK_DELETE_SQL,
-);
+const defineDelete = (name: string, hasOutput: boolean): JobOperation<DeleteResult> =>
+  defineJobOperation(name, deleteJobsSql(hasOutput), CHECK_DELETE_SQL);
+
+const WITH_OUTPUT = defineDelete("delete_jobs_and_output", true);
+const WITHOUT_OUTPUT = defineDelete("delete_jobs", false);
 
 export const deleteOperation =
   (

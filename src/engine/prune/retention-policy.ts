@@ -142,7 +142,7 @@ function describeConflicts(
     const ms = stored.defaults[key]?.ms ?? 0;
     return ms > (declared.defaults.get(key) ?? 0) ? `${key}: ${formatPeriod(ms)}` : [];
   });
-  const notice = `This worker's retention omits periods that a worker or drain has set, so it uses those instead of the shorter defaults (${inherited.join("; ")}). State the same periods to silence this.`;
+  const notice = `This worker's retention omits periods that a worker or drain has set, so it uses those instead of the shorter defaults (${inherited.join("; ")}). State the same periods to silence this, or shorter ones to delete that history.`;
   return [
     ...(inherited.length > 0 ? [notice] : []),
     ...describe(
