@@ -108,8 +108,8 @@ export const unstartedCheckSql = (success: string): string =>
     `case when ${isFinished()} then 'ended' when ${hasNotStartedSql("requested.id")} then '${success}' else 'started' end`,
   );
 
-const RESCHEDULE_SQL = `
-  with ${lockRequestedJobsCte(`${hasNotStartedSql("requested.id")} and (${HAS_MOVED_SQL}) is not true`)},
+const rescheduleSql = (condition: string): string => `
+  with ${lockRequestedJobsCte(`${hasNotStartedSql("requested.id")} and ${condition}`)},
   changed as (
     update {jobs} set ${setRescheduled(initialDueAtSql("$runAt::text", "$delayMs::float8"))}
     where id = any(array(select job_id from item where job_id is not null))
@@ -121,11 +121,12 @@ const RESCHEDULE_SQL = `
   )} as woken, ${CALL_MARK_COLUMN}
   from item`;
 
-const runStatement = defineJobOperation<RescheduleResult>(
-  "reschedule_jobs",
-  RESCHEDULE_SQL,
-  unstartedCheckSql("rescheduled"),
-);
+const defineReschedule = (name: string, condition: string): JobOperation<RescheduleResult> =>
+  defineJobOperation(name, rescheduleSql(condition), unstartedCheckSql("rescheduled"));
+
+const moveJobs = defineReschedule("reschedule_jobs", "true");
+/** A separate statement, because it needs grants on more columns. */
+const moveShownJobs = defineReschedule("reschedule_shown_jobs", `(${HAS_MOVED_SQL}) is not true`);
 
 /**
  * @param shownMs The due time that the operator saw. A job with another is reported as `busy`.
@@ -140,6 +141,7 @@ export function rescheduleJobs(
     throw usageError("reschedule(): pass the new time as { runAt: date } or { delay: duration }.");
   const runAt = parseRunAt(options);
   const delayMs = readDelay("reschedule(): ", options) ?? 0;
+  const runStatement = shownMs === null ? moveJobs : moveShownJobs;
   return (executor, tables, request) =>
     runStatement(executor, tables, { ...request, values: { runAt, delayMs, shownMs } });
 }
