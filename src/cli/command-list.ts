@@ -10,8 +10,8 @@ export const COMMON_OPTIONS = {
     ...stringOption("file", "Read variables from this file. If repeated, later files win"),
     multiple: true,
   },
-  schema: stringOption("name", "PostgreSQL schema of the queue tables (default: public)"),
-  prefix: stringOption("text", "Table name prefix (default: queue_)"),
+  schema: stringOption("name", "Schema of the tables (default: DRIZZLE_QUEUE_SCHEMA or public)"),
+  prefix: stringOption("text", "Table name prefix (default: DRIZZLE_QUEUE_PREFIX or queue_)"),
   json: { type: "boolean", about: "Print the output as JSON" },
   help: { type: "boolean", about: "Show this help" },
 } as const satisfies CommandOptions;

@@ -7,6 +7,7 @@ import { createServer, type RequestListener, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import process from "node:process";
 import { nodeListener } from "../base/node-listener.js";
+import { MAX_NAME_BYTES } from "../base/options.js";
 import { createDashboard, type DashboardOptions } from "../dashboard/create-dashboard.js";
 import { getOsUser, openAuditLog, printActions } from "./audit-log.js";
 import {
@@ -48,6 +49,17 @@ interface StudioSettings {
 /** The actions that need the app's definitions. */
 const APP_ACTIONS = ["enqueue", "send", "edit-payload", "run-schedule"] as const;
 
+/** Tells staging from production if they share a database. */
+function addTablesToName({
+  name,
+  queue,
+}: Pick<DashboardOptions, "name" | "queue">): string | undefined {
+  const tables = `${queue.tables.schema}.${queue.tables.prefix}*`;
+  if (tables === "public.queue_*") return name;
+  const both = `${tables} in ${name}`;
+  return name && Buffer.byteLength(both) <= MAX_NAME_BYTES ? both : tables;
+}
+
 /** Creates the studio's request listener. */
 export const createStudio = (
   app: Pick<DashboardOptions, "queue" | "db" | "name" | "environment" | "schedules">,
@@ -56,6 +68,7 @@ export const createStudio = (
   nodeListener(
     createDashboard({
       ...app,
+      name: addTablesToName(app),
       queue: {
         ...app.queue,
         instrumentation: [app.queue.instrumentation ?? [], openAuditLog(), printActions].flat(),

@@ -62,24 +62,19 @@ ${offers}<button name="confirmed" value="yes">${label}</button> <a href="?${quer
   return { status: 200, title, content };
 }
 
-/** How an offer begins, by the state of the box that includes the scheduled jobs. */
-const OFFER_CONDITIONS = {
-  absent: "",
-  empty: "With the box empty: ",
-  ticked: "With the box ticked: ",
-};
-
+/** @param box The state of the box for scheduled jobs in which the offers are visible. */
 async function offerRelatives(
   { db, tables }: PageRequest,
   ids: readonly number[],
-  box: keyof typeof OFFER_CONDITIONS,
+  box: "absent" | "empty" | "ticked",
 ): Promise<HtmlValue> {
   const offers: HtmlValue[] = [];
   for (const { kind, find, effect } of RELATIVES) {
-    const { length } = await find(toExecutor("dashboard", db), tables, ids);
-    if (length > 0)
+    const found = await find(toExecutor("dashboard", db), tables, ids);
+    const list = formatList(found.map(String), MAX_LISTED_NAMES);
+    if (found.length > 0)
       offers.push(
-        html`<p>${OFFER_CONDITIONS[box]}${effect}: <b>${formatJobs(length)}</b>. <button name="include" value="${kind}:${box}">Include the ${kind}</button></p>`,
+        html`<p class="remark if-${box}">${effect}: <b>${formatJobs(found.length)}</b> (${list}). <button name="include" value="${kind}:${box}">Include the ${kind}</button></p>`,
       );
   }
   return offers;

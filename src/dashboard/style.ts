@@ -50,6 +50,7 @@ p { margin: 0 0 12px; max-width: 75ch; }
 table + .none, ul + .none { margin-top: 8px; }
 .workers th:first-child { width: min(16em, 35vw); }
 .notice { background: var(--tint); border-left: 3px solid var(--link); padding: 8px 12px; }
+form:has(:checked) .if-empty, form:not(:has(:checked)) .if-ticked { display: none; }
 .remark { border-left: 3px solid var(--warn); padding-left: 10px; margin-bottom: 8px; }
 
 .badge { display: inline-block; border: 1px solid; border-radius: 4px; padding: 0 6px; font-size: 12px; font-weight: 500; line-height: 18px; vertical-align: 2px; color: var(--soft); white-space: nowrap; }

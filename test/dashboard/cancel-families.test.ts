@@ -84,7 +84,7 @@ const cancel = (line: string) => runInProcess(`cancel ${line}`.split(" "), fixtu
 test.for<[string, string, string[]]>([
   ["", "Cancelling includes 2 jobs of those", []],
   ["name=charge", "error handling: 2 jobs", ["parents:absent"]],
-  ["name=account", "ticked: Child jobs that will go on: 3 jobs", ["children:ticked"]],
+  ["name=account", "Child jobs that will go on: 3 jobs", ["children:ticked"]],
   ["name=renew", "go on: 2 jobs", ["parents:ticked", "children:absent"]],
 ])("Cancel all with the filter %j says %j", async ([filter, text, offers]) => {
   let page = await preview(filter);

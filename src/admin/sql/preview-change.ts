@@ -124,7 +124,7 @@ export const describePreview = ({ ready, scheduled: { length } }: ChangePreview)
 export function describeIncluded(action: string, { included: { length } }: ChangePreview): string {
   if (length === 0) return "";
   return action === "cancel"
-    ? ` Cancelling includes ${formatJobs(length)} of those, to keep parents and children together.`
+    ? ` Cancelling includes ${formatJobs(length)} of those, which wait for a selected child or were added by you.`
     : ` In ${formatJobs(length)} of those, a retry runs now even if the sleep continues.`;
 }
 
