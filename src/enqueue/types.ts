@@ -77,6 +77,12 @@ type GenericItem<M extends JobMap, Name extends keyof M, C> = {
   >;
 }[Name];
 
+/**
+ * Matches no item. If a name matches no job, the compiler blames the union's newest member, which
+ * the type parameter makes this one instead of an unrelated job.
+ */
+interface NameNeedsAsConst<_Name> extends NamedPayload<never, never, never> {}
+
 /** A Drizzle database that sends several queries as one transaction. */
 export interface BatchDatabase extends PgExecutor {
   batch(queries: never): unknown;
@@ -128,7 +134,7 @@ export interface Enqueue<M extends JobMap, C = never> {
   enqueueMany<T extends PgExecutor, N extends keyof M & string = never>(
     this: void,
     tx: T & RequireTx<T>,
-    items: readonly (EnqueueItem<M, C, KeyInput> | GenericItem<M, N, C>)[],
+    items: readonly (EnqueueItem<M, C, KeyInput> | GenericItem<M, N, C> | NameNeedsAsConst<N>)[],
   ): Promise<readonly Enqueued<keyof M & string>[]>;
 
   /**

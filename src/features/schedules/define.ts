@@ -256,7 +256,8 @@ export type WithIntervals<Call, Cron, Intervals> =
 export type SchedulesParameter<M extends JobMap, Call> = WithIntervals<
   Call,
   Schedules<M>,
-  AnySchedules<M>
+  // If one member lacks `payload`, the compiler reports a wrong one against its own job, not all.
+  Readonly<Record<string, AnySchedules<M>[string] | { readonly job: never }>>
 >;
 
 /** A worker's schedules, where the types of its jobs are not known. */
