@@ -17,6 +17,7 @@ import { waitUntilDrained } from "../drain/drain-round.js";
 import { HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
 import { hasDueWork, type WorkMonitor } from "../engine/workload.js";
 import type { QueueError } from "../errors.js";
+import { keptOnlyForTests } from "../features/results/wait-for-job.js";
 import { createInternalWorker, type DrainWorker } from "../worker/create-worker.js";
 import {
   createNextDueQuery,
@@ -57,10 +58,11 @@ export interface DrainOptions<
    * handlers, jumps to the next delay, retry, sleep, timeout or deadline. Any job that the report
    * still lists as `waiting` needs a message to continue.
    *
-   * A job that is snoozed or enqueued with a delay during the call is normally left for the next
-   * call. It runs in this call only if it is due before some step's sleep or timeout ends.
+   * A job that is snoozed or enqueued with a delay during the call runs if the clock reaches it on
+   * the way to something else. Otherwise it is left for the next call.
    *
-   * After 20 jumps for delays and retries, the jumps get coarser, and jobs may run together.
+   * After 20 jumps for delays and retries, jobs of a name that has had five of them may run late
+   * and together, and one that keeps snoozing or enqueueing itself skips turns.
    * PostgreSQL's `now()`, `setTimeout`, `performance.now()`, `Temporal`, a job's `timeout`, leases
    * and retention use real time. So does a `Date.now` that a module has saved in a variable.
    *
@@ -160,7 +162,8 @@ export async function drainJobs<
       instrumentation: [log, time, ...[options.queue?.instrumentation ?? []].flat()],
     },
   );
-  const { tables } = options.queue;
+  const { tables, jobs } = options.queue;
+  for (const job of Object.values(jobs)) if (job.retention?.done === 0) keptOnlyForTests.add(job);
   const drain = createTestDrain({
     worker,
     workload,

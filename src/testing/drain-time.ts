@@ -59,6 +59,7 @@ type ClockJumpKind = "wait" | "job" | "later";
  */
 interface ClockJump extends JobLeaseRef {
   readonly kind: ClockJumpKind;
+  readonly name?: string;
   readonly inMs: number;
 }
 
@@ -73,6 +74,8 @@ const clockStatesByClient = new WeakMap<object, Map<number, JobClockState>>();
  * worker, which is slow, so later jumps pass several due times at once.
  */
 const MAX_EXACT_CLOCK_JUMPS = 20;
+/** Each job name gets this many in any case, so that one busy job cannot use them all up. */
+const MIN_EXACT_JUMPS_PER_NAME = 5;
 /**
  * The due times of a waiting job and of its step count as equal if they differ by at most this.
  * Separate statements write them, so they do not match exactly.
@@ -146,10 +149,10 @@ export function createSimulatedTime(db: PgDatabase, fastForwards: boolean) {
   const getJumpTargets = (
     job: QueuedJobTimes & { readonly isWoken: boolean },
   ): readonly ClockJump[] => {
-    const { id, leaseVersion, dueInMs, waitInMs } = job;
+    const { id, name, leaseVersion, dueInMs, waitInMs } = job;
     if (madeDue.has(jobLeaseKey(job)) || dueInMs === Infinity) return [];
-    const lease: JobLeaseRef = { id, leaseVersion };
-    const target = (kind: ClockJumpKind, inMs: number): ClockJump => ({ ...lease, kind, inMs });
+    const ref = { id, name, leaseVersion };
+    const target = (kind: ClockJumpKind, inMs: number): ClockJump => ({ ...ref, kind, inMs });
     if (job.isWoken) return [target("wait", 0)];
     if (!fastForwards) return [];
     const jobTarget = target(scheduled.has(jobLeaseKey(job)) ? "job" : "later", dueInMs);
@@ -232,28 +235,30 @@ export function createSimulatedTime(db: PgDatabase, fastForwards: boolean) {
  * Creates a function that picks which of the sorted due times the test clock skips to next.
  *
  * A job that was delayed during this `drainJobs` call could snooze forever. So it is picked only if
- * it is due before a waiting step times out, as it might send what that step awaits. After
- * `MAX_EXACT_CLOCK_JUMPS`, it is picked at most once per waiting step.
+ * the clock has to pass it on the way to something else. Once it has used up its exact jumps, it
+ * is picked once before each other exact jump, as it might send what a waiting step awaits.
  */
 function createClockJumpPicker(): (targets: readonly ClockJump[]) => readonly ClockJump[] {
-  let exactJumps = 0;
+  const exactJumps: Record<"job" | "later", ClockJump[]> = { job: [], later: [] };
+  const isExact = ({ kind, name }: ClockJump): boolean =>
+    kind === "wait" ||
+    exactJumps[kind].length < MAX_EXACT_CLOCK_JUMPS ||
+    exactJumps[kind].filter((jump) => jump.name === name).length < MIN_EXACT_JUMPS_PER_NAME;
   let mayRunLater = true;
   return (targets) => {
-    const wait = targets.find(({ kind }) => kind === "wait");
-    const countsLater = wait !== undefined && mayRunLater;
-    const counted = targets.filter(({ kind }) => kind !== "later" || countsLater);
-    const upTo = (ms: number) => counted.filter(({ inMs }) => inMs <= Math.max(0, ms));
+    const last = targets.findLast(({ kind }) => kind !== "later");
+    const counted = targets
+      .filter(({ inMs }) => last !== undefined && inMs <= Math.max(0, last.inMs))
+      .filter((target) => target.kind !== "later" || mayRunLater || isExact(target));
     const [first] = counted;
     if (first === undefined) return [];
-    if (first === wait) {
+    const exact = counted.find(isExact);
+    if (first === exact) {
+      if (first.kind !== "wait") exactJumps[first.kind].push(first);
       mayRunLater = true;
-      return upTo(wait.inMs);
+      return counted.filter(({ inMs }) => inMs <= Math.max(0, first.inMs));
     }
-    if (exactJumps < MAX_EXACT_CLOCK_JUMPS) {
-      exactJumps += 1;
-      return upTo(first.inMs);
-    }
-    const together = wait === undefined ? counted : counted.slice(0, counted.indexOf(wait));
+    const together = exact === undefined ? counted : counted.slice(0, counted.indexOf(exact));
     if (together.some(({ kind }) => kind === "later")) mayRunLater = false;
     return together;
   };
@@ -261,6 +266,7 @@ function createClockJumpPicker(): (targets: readonly ClockJump[]) => readonly Cl
 
 /** The due time of a queued job. */
 interface QueuedJobTimes extends JobLeaseRef {
+  readonly name: string;
   /** When the job was created, in epoch milliseconds, rounded like `job.createdAt`. */
   readonly createdMs: number;
   /** When the job is due, in epoch milliseconds. Infinite if it waits without a timeout. */
@@ -281,7 +287,7 @@ const LIST_DUE_TIMES = statement(
   "list_due_times",
   `
   select json_build_object(
-    'id', id, 'leaseVersion', lease_version, 'isChild', parent_id is not null,
+    'id', id, 'name', name, 'leaseVersion', lease_version, 'isChild', parent_id is not null,
     'createdMs', case when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8) else 0 end,
     'dueAtMs', ${toMsSql("available_at")},
     'dueInMs', ${toMsSql("available_at")} - ${toMsSql("statement_timestamp()")},

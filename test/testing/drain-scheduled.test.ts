@@ -139,3 +139,31 @@ test("drainJobs does not return early if a retry starts during its query for the
   await pool.end();
   expect((await fixture.job(id))?.status).toBe("done");
 });
+
+test.each([undefined, "snooze", "repeat"] as const)(
+  "runs the jobs that handlers delay on the way to a later job (endless neighbour: %s)",
+  async (endless) => {
+    const startMs = Date.now();
+    const days: number[] = [];
+    if (endless) await queue.enqueueNow(fixture.db, endless as "snooze", {});
+    await queue.enqueueNow(fixture.db, "error", { n: 3 });
+    await queue.enqueueNow(fixture.db, "error", {}, { delay: { days: 14 } });
+    const error: typeof handlers.error = async ({ payload: { n } }) => {
+      days.push(Math.round((Date.now() - startMs) / 86_400_000));
+      if (n > 0) await queue.enqueueNow(fixture.db, "error", { n: n * 2 }, { delay: { days: n } });
+    };
+    await drain(fixture.db, { handlers: { ...handlers, error }, timeout: { minutes: 1 } });
+    expect(days).toEqual([0, 3, 9, 14]);
+  },
+);
+
+test("ends although an endless job keeps enqueueing jobs that need a later retry", async () => {
+  await queue.enqueueNow(fixture.db, "snooze", {});
+  const snooze = async (): Promise<void> => {
+    await queue.enqueueNow(fixture.db, "error", {});
+    throw new SnoozeJob({ delayMs: 40_000 });
+  };
+  await drain(fixture.db, { handlers: { ...handlers, snooze }, timeout: { minutes: 1 } });
+  const queued = await fixture.rows("select name from queue_jobs where status = 'queued'");
+  expect(queued).toEqual([{ name: "snooze" }]);
+});

@@ -16,6 +16,9 @@ import { createVisibilityCheck } from "./tenant-scope.js";
 
 const METHOD_NAME = "waitForJob()";
 
+/** Jobs whose done rows `drainJobs` keeps for inspection, although a worker would delete them. */
+export const keptOnlyForTests: WeakSet<object> = new WeakSet();
+
 export async function waitForJob(
   deps: JobWatchDeps,
   tenant: string | null,
@@ -90,10 +93,13 @@ function parseWaitOptions(options: WaitOptions): ParsedWaitOptions {
  * @throws {QueueError} `JOB_DELETED` if the job has a result schema but its result is no longer
  * stored.
  */
-function toJobEnd({ id, name, definition }: ResolvedJob, job: JobSnapshot): JobEnd<JobDefinition> {
+function toJobEnd(reference: ResolvedJob, job: JobSnapshot): JobEnd<JobDefinition> {
+  const { id, name, definition, pollRequest } = reference;
   const { status, result, error, thrown } = job;
   if (status === "failed" || status === "cancelled")
     return { status, id, error, ...toJobFailure(thrown) };
+  const hasKey = Boolean(job.key ?? pollRequest.key ?? definition.idempotencyKey);
+  if (keptOnlyForTests.has(definition) && !hasKey) throw unknownOutcomeError(reference);
   if (result === undefined && definition.result !== undefined) throw resultNotStoredError(id, name);
   return { status: "done", id, result: readResult({ id, name }, definition, result) };
 }

@@ -356,3 +356,16 @@ test.for(
     }),
   );
 });
+
+test.each(["a drain", "drainJobs"])("with done: 0, waitForJob needs a key after %s", async (by) => {
+  const queue = createQueue({ jobs: { ping: job({ done: 0 }) } });
+  const plain = await queue.enqueueNow(db, "ping", "a");
+  const keyed = await queue.enqueueNow(db, "ping", "b", { idempotencyKey: "b" });
+  const options = { queue, db, handlers: { ping() {} } };
+  if (by === "drainJobs") await drainJobs(options);
+  else await createDrain({ ...options, maxDuration: { minutes: 1 } }).now();
+  await expect(queue.waitForJob(db, plain)).rejects.toMatchObject({ code: "JOB_DELETED" });
+  expect(await queue.waitForJob(db, { id: keyed.id, name: "ping" })).toMatchObject({
+    status: "done",
+  });
+});
