@@ -92,18 +92,21 @@ function redactStack(error: unknown, safeMessage: string, maxLength: number): st
 type Causes = Pick<SanitizedError, "cause" | "errors">;
 
 function sanitizeCauses(error: unknown, traversal: CauseTraversal): Causes {
-  const [cause] = sanitizeCause(tryGetProperty(error, "cause"), traversal);
+  const message = readStringProperty(error, "message", MAX_CAUSE_LENGTHS.message);
+  const details = message && !message.startsWith("A non-Error") ? findDetails(error) : null;
+  const [cause] = sanitizeCause(tryGetProperty(error, "cause") ?? details, traversal);
   const errors = getAggregatedErrors(error).flatMap((each) => sanitizeCause(each, traversal));
   return { ...(cause && { cause }), ...(errors.length > 0 && { errors }) };
 }
 
 /**
- * Sanitizes a cause that is an error or a string. Other causes are omitted, because they may be
- * application data.
+ * Sanitizes a cause that is an error, a string or a response. Other causes are omitted, because they
+ * may be application data.
  */
 function sanitizeCause(cause: unknown, traversal: CauseTraversal): readonly SanitizedError[] {
   const error = typeof cause === "string" ? { message: cause } : unwrapDriverError(cause);
-  const message = readStringProperty(error, "message", MAX_CAUSE_LENGTHS.message);
+  const message =
+    readStringProperty(error, "message", MAX_CAUSE_LENGTHS.message) ?? findDetails(error);
   if (message === null || traversal.visited.has(error) || traversal.remaining === 0) return [];
   traversal.visited.add(error);
   traversal.remaining -= 1;
@@ -140,9 +143,36 @@ function shortenList(value: unknown): unknown {
   return isList ? (value as readonly unknown[]).slice(0, MAX_ERROR_LENGTHS.message) : value;
 }
 
+/** The symbol under which the copy of a step's error keeps the details of the original. */
+export const DETAILS_KEY = "drizzle-queue.details";
+
+/** What went wrong, for values whose message does not say. Their other fields may be secret. */
+export function findDetails(thrown: unknown): string | null {
+  const details = tryOrUndefined(() => listDetails(Object(thrown))) ?? [];
+  const text = details.filter((each) => typeof each === "string").join("; ");
+  return sanitizeMessage(text, MAX_CAUSE_LENGTHS.message) || null;
+}
+
+function listDetails(thrown: Readonly<Record<PropertyKey, unknown>>): readonly unknown[] {
+  if (Symbol.for(DETAILS_KEY) in thrown) return [thrown[Symbol.for(DETAILS_KEY)]];
+  const list = (key: string): readonly Record<string, string>[] =>
+    Array.isArray(thrown[key]) ? thrown[key].slice(0, MAX_CAUSES) : [];
+  // Ajv says only "validation failed". Yup counts its errors, whose own messages quote the input.
+  if (thrown["ajv"] === true) return list("errors").map(formatAjvError);
+  if (thrown["name"] === "ValidationError")
+    return list("inner").map(({ path, type }) => type && `${path}: ${type}`);
+  if (typeof thrown["message"] === "string") return [];
+  const { status, statusCode = status, error = list("errors")[0] } = thrown;
+  const reason = tryGetProperty(error, "message") ?? error;
+  return [typeof statusCode === "number" && `status ${statusCode}`, reason];
+}
+
+const formatAjvError = ({ instancePath = "", message }: Record<string, string>): string =>
+  `data${instancePath.replaceAll(/\/(\d+)\b/g, "[$1]").replaceAll("/", ".")} ${message}`;
+
 function describeNonError(thrown: unknown): string {
   const text =
-    tryOrUndefined(() => `: ${String(shortenList(thrown))}`) ??
+    tryOrUndefined(() => `: ${findDetails(thrown) ?? String(shortenList(thrown))}`) ??
     ", which cannot be converted to a string.";
   const message = `A non-Error ${typeof thrown} was thrown${text}`;
   return sanitizeMessage(message, MAX_ERROR_LENGTHS.message);

@@ -12,7 +12,7 @@ const WORD_CHAR_PATTERN = `[^][ "''(){}<>,;]`;
  */
 const HTTP_STATUS_KEYWORDS = ["status", "code", "HTTP"];
 const HTTP_STATUS_SQL = `case when ${HTTP_STATUS_KEYWORDS.map((word) => `last_error like '%${word}%'`).join(" or ")}
-      then coalesce(substring(last_error, '(?:${HTTP_STATUS_KEYWORDS.join("|")})[ :=]+([1-5][0-9][0-9])'), '') else '' end`;
+      then coalesce(substring(last_error, '(?:${HTTP_STATUS_KEYWORDS.join("|")})[ :=]+([1-5][0-9][0-9])'), substring(last_error, ' ([45][0-9][0-9]) status'), '') else '' end`;
 
 /**
  * SQL for a 64-bit fingerprint of `last_error`. It ignores words that contain a digit, slash,

@@ -1,6 +1,7 @@
 import { assertNotPromise } from "../../base/options.js";
 import { type SanitizedError, sanitizeError, sanitizeString } from "../../base/sanitize-error.js";
 import { type SnoozeHold, type SnoozeJob } from "../../base/snooze-job.js";
+import { summarizeMessage } from "../../base/summarize-message.js";
 import {
   isCausedBy,
   isCausedByLostStatement,
@@ -259,7 +260,7 @@ export function formatErrorSummary(error: SanitizedError, step?: string): string
 
 function formatSingleError({ code, name, message }: SanitizedError): string {
   const title = firstLine(errorTitle({ code, name }));
-  return message === "" ? title : `${title}: ${firstLine(message)}`;
+  return message === "" ? title : `${title}: ${summarizeMessage(message)}`;
 }
 
 const firstLine = (text: string): string => text.split("\n", 1)[0] ?? "";

@@ -1,5 +1,7 @@
 /** Serializes a step's error to JSON, and reconstructs a copy of it in later runs (ADR 0047). */
 import {
+  DETAILS_KEY,
+  findDetails,
   type SanitizedError,
   sanitizeError,
   sanitizeMessage,
@@ -244,7 +246,8 @@ function partitionFields(
   kept: object,
 ): Readonly<Record<"fields" | "brands", readonly FieldEntry[]> & { lost: readonly string[] }> {
   const fields = nameAndMessageFields(error, summary);
-  const brands: FieldEntry[] = [];
+  const details = findDetails(error);
+  const brands: FieldEntry[] = details === null ? [] : [[DETAILS_KEY, details]];
   const lost: string[] = [];
   const isSensitive = sensitiveFieldFilter(error);
   let remainingLength = MAX_TOTAL_FIELD_LENGTH;
@@ -380,7 +383,7 @@ function errorWithFields(copy: SerializedError, prototype: object): object {
   for (const [key, value] of Object.entries(structuredClone(copy.fields ?? {})))
     defineField(error, key, value);
   for (const [key, value] of Object.entries(copy.brands ?? {}))
-    defineField(error, Symbol.for(key), value);
+    defineField(error, Symbol.for(key), value, key !== DETAILS_KEY);
   return error;
 }
 
