@@ -162,13 +162,13 @@ export async function drainJobs<
       instrumentation: [log, time, ...[options.queue?.instrumentation ?? []].flat()],
     },
   );
-  const { tables, jobs } = options.queue;
-  for (const job of Object.values(jobs)) if (job.retention?.done === 0) keptOnlyForTests.add(job);
+  for (const job of Object.values(queue.jobs).filter((each) => each.retention?.done === 0))
+    keptOnlyForTests.add(job);
   const drain = createTestDrain({
     worker,
     workload,
     executor: drizzleExecutor(options.db),
-    tables,
+    tables: queue.tables,
     // A worker normally skips a job with an unparsable payload for a while, so that other workers
     // can try it. A test has no other workers, so disable that delay.
     served: { ...toNextDueOptions(queue, resolveServedJobs(options)), skipUnreadableMs: 0 },
