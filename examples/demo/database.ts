@@ -9,5 +9,6 @@ export function connect(url: string, name: string): Database {
   const pool = new pg.Pool({ connectionString: url, application_name: name });
   // The pool replaces a lost idle connection, but an unhandled error would crash the process.
   pool.on("error", () => undefined);
+  pool.on("connect", (client) => client.on("error", () => undefined));
   return drizzle(pool, { schema });
 }

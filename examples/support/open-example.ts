@@ -22,6 +22,7 @@ export async function openExample<Schema extends Record<string, unknown>>(
   const pool = new pg.Pool({ connectionString: database.url });
   // The pool replaces a lost idle connection, but an unhandled error would crash the process.
   pool.on("error", () => undefined);
+  pool.on("connect", (client) => client.on("error", () => undefined));
   database.interrupted.addEventListener("abort", () => void pool.end());
   const db = drizzle(pool, { schema });
   const statements = await generateMigration(generateDrizzleJson({}), generateDrizzleJson(schema));

@@ -5,6 +5,8 @@ const connectionString = process.env.DATABASE_URL;
 if (!connectionString) throw new Error("DATABASE_URL is not set");
 
 const pool = new Pool({ connectionString });
-pool.on("error", (error) => console.error(error.message)); // otherwise a lost idle connection ends the process
+// Without both listeners, a lost connection crashes the process.
+pool.on("error", (error) => console.error(error.message));
+pool.on("connect", (client) => client.on("error", () => undefined));
 
 export const db = drizzle({ client: pool });

@@ -5,7 +5,9 @@ import { Pool } from "pg";
 import { env } from "./env.js";
 
 const pool = new Pool({ connectionString: env.DATABASE_URL });
-pool.on("error", (error) => console.error(error.message)); // otherwise a lost idle connection ends the process
+// Without both listeners, a lost connection crashes the process.
+pool.on("error", (error) => console.error(error.message));
+pool.on("connect", (client) => client.on("error", () => undefined));
 
 export const db = drizzle({ client: pool });
 

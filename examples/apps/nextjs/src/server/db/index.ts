@@ -7,6 +7,8 @@ const pool = new Pool({
   max: 5,
   idleTimeoutMillis: 5_000,
 });
-pool.on("error", (error) => console.error(error.message)); // otherwise a lost idle connection ends the process
+// Without both listeners, a lost connection crashes the process.
+pool.on("error", (error) => console.error(error.message));
+pool.on("connect", (client) => client.on("error", () => undefined));
 
 export const db = drizzle({ client: pool });
