@@ -6,14 +6,15 @@ export type PackageName = "drizzle-orm" | "drizzle-kit" | "zod" | "pg" | "postgr
 
 interface Requirement {
   readonly oldest: string;
-  /** The smallest upgrade of an older version. */
+  /** The smallest safe upgrade of an older version. */
   readonly upgrade: string;
   /** The version for an app that lacks the package. */
   readonly fresh: string;
 }
 
 export const REQUIREMENTS: Readonly<Record<PackageName, Requirement>> = {
-  "drizzle-orm": { oldest: "0.43.0", upgrade: "0.43", fresh: "0.45" },
+  // Versions before 0.45.2 have an advisory for SQL injection.
+  "drizzle-orm": { oldest: "0.43.0", upgrade: "0.45", fresh: "0.45" },
   // With 0.30, every push after the first fails, because it cannot read our expression indexes.
   "drizzle-kit": { oldest: "0.31.0", upgrade: "0.31", fresh: "0.31" },
   zod: { oldest: "3.25.44", upgrade: "3.25", fresh: "4" },
@@ -51,6 +52,10 @@ function checkPackage(name: PackageName, from: string | undefined): VersionProbl
   const v1 = isDrizzle ? findDrizzleV1(from) : undefined;
   if (version === undefined)
     return { text: `${name} is not installed.`, install: `${name}@${v1 ?? fresh}`, isFatal: true };
+  if (/^drizzle-kit@0\.31\.[56]$/.test(`${name}@${version}`)) {
+    const text = `${name} ${version} can omit indexes in a push to PostgreSQL 18, so that work repeats.`;
+    return { text, install: `${name}@~0.31.7`, isFatal: false };
+  }
   const problem = { text: `${name} ${version} is too old.`, install: `${name}@${v1 ?? upgrade}` };
   if (isOlder(version, oldest)) return { ...problem, isFatal: isDrizzle || name === "zod" };
   return isEarlyV1(version) ? { ...problem, isFatal: false } : undefined;

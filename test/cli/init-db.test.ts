@@ -58,7 +58,10 @@ test("--new-db ignores the app's db, but keeps its driver", async () => {
 
 test.each([
   ["process.env.APP_DB", "APP_DB"],
-  ["env.POSTGRES_URL", "POSTGRES_URL"],
+  ["env.APP_DB", "APP_DB"],
+  ["process.env.POSTGRES_URL", "POSTGRES_URL"],
+  ["settings.DATABASE_URL", undefined],
+  ['process.env.DATABASE_URL ?? "postgres://" + process.env.DB_HOST', undefined],
   ["process.env.APP_DB ?? process.env.DIRECT_URL", undefined],
   ["settings.url", undefined],
 ])("uses the app's db on %s, and records %s", async (url, name) => {
@@ -90,6 +93,22 @@ test.each<[string, Files, string]>([
     { ...credentials("url: process.env.DIRECT_URL"), ...dbModule("drizzle(process.env.APP_DB);") },
     "APP_DB",
   ],
+  [
+    "clear only in the app",
+    {
+      ...credentials("url: process.env.DIRECT_URL ?? process.env.APP_DB"),
+      ...dbModule("drizzle(env.APP_DB);"),
+    },
+    "APP_DB",
+  ],
+  [
+    "beside another service's",
+    {
+      ".env": `APP_DB=${URL}\nSITE_URL=http://localhost`,
+      ...dbModule("drizzle(env.APP_DB); log(env.SITE_URL);"),
+    },
+    "APP_DB",
+  ],
   ["a literal", credentials(`url: "${URL}3"`), "DATABASE_URL"],
   ["in literal parts", credentials('host: "localhost", password: "hunter2_X"'), "DATABASE_URL"],
   ["absent", config(""), "DATABASE_URL"],
@@ -109,17 +128,62 @@ test.each([
     `url: \`postgres://${variable("DB_USER")}:hunter2@${variable("DB_HOST")}:5433/app\``,
     'host: requireEnv("DB_HOST"), port: 5433, user: requireEnv("DB_USER"), password: requireEnv("PGPASSWORD"), database: "app"',
   ],
-  [
-    'url: process.env.NODE_ENV === "production" ? process.env.PROD_DB_URL : process.env.APP_DB',
-    'requireEnv(process.env["NODE_ENV"] === "production" ? "PROD_DB_URL" : "APP_DB")',
-  ],
-  [
-    "url: process.env.DATABASE_URL ?? process.env.APP_DB",
-    'process.env["DATABASE_URL"] || requireEnv("APP_DB")',
-  ],
 ])("connects with several variables for %s", async (code, expected) => {
   expect(await generate(credentials(code))).toContain(expected);
   expect(recordedVariable()).toBeUndefined();
+});
+
+test.each<[string, Files]>([
+  ["DATABASE_REPLICA_URL, APP_DB", dbModule("drizzle(env.DATABASE_REPLICA_URL ?? env.APP_DB);")],
+  ["APP_DB, READ_URL", dbModule("withReplicas(drizzle(env.APP_DB), [drizzle(env.READ_URL)]);")],
+  ["DIRECT_URL, APP_DB", credentials("url: process.env.DIRECT_URL || process.env.APP_DB")],
+  [
+    "PROD_URL, APP_DB",
+    credentials('url: process.env.STAGE === "live" ? process.env.PROD_URL : process.env.APP_DB'),
+  ],
+  [
+    "LIVE_URL, APP_DB",
+    credentials(
+      "url: pick()",
+      "function pick() { return process.env.LIVE_URL ?? process.env.APP_DB; }",
+    ),
+  ],
+  [
+    "DATABASE_URL, APP_DB",
+    { ...credentials("url: process.env.APP_DB"), ...dbModule("drizzle(env.DATABASE_URL);") },
+  ],
+  ["APP_DB, RO", { ...credentials(`url: "${URL}"`), ".env": `APP_DB=${URL}\nRO=${URL}` }],
+])("asks which of %s the worker uses, and takes the answer", async (names, files) => {
+  enterApp({ ...ENV, ...files });
+  expect(await init()).toMatchObject({
+    code: 2,
+    errors: expect.stringContaining(`Found ${names}. Pass --url-variable`),
+  });
+  expect(await init("--url-variable", "APP_DB")).toMatchObject({ code: 0 });
+  expect(read("src/queue/db.ts")).toContain('connectionString: requireEnv("APP_DB"),');
+});
+
+test.each([
+  ['export const pgDb = connect("");', "{ pgDb as db }"],
+  ['export default connect("");', "db"],
+])("finds the db if drizzle is renamed, in %s", async (code, clause) => {
+  enterApp({
+    "src/db/index.ts": `import { drizzle as connect } from "drizzle-orm/node-postgres";\n${code}`,
+  });
+  await init();
+  expect(read("src/queue/worker.ts")).toContain(`import ${clause} from "../db"`);
+});
+
+test("listens for errors on the pool and on each client", async () => {
+  expect(await generate({})).toMatch(/\$client.on\("error".*on\("connect".* client.on\("error"/);
+});
+
+test.each<[string | undefined, Files, string[]]>([
+  [undefined, {}, []],
+  [".env, .env.test", { ".env.test": "A=1" }, []],
+  [".env.staging", { ".env.staging": "A=1" }, ["--env", ".env.staging"]],
+])("names the env files if drizzle-kit reads others: %s", async (named, files, args) => {
+  expect(/init read (.*?)\. drizzle-kit/.exec(await generate(files, ...args))?.[1]).toBe(named);
 });
 
 test("--url-variable chooses the variable", async () => {
@@ -187,14 +251,6 @@ test.each([
   });
   expect(/const ssl = (.*?);/.exec(text)?.[1]).toBe(ssl);
 });
-
-test.each(["env.DATABASE_URL ?? env.APP_DB", "env.DATABASE_URL"])(
-  "the config's variable does not replace the app's %s",
-  async (url) => {
-    const files = { ...credentials("url: process.env.APP_DB"), ...dbModule(`drizzle(${url});`) };
-    expect(await generate(files)).toContain('process.env["DATABASE_URL"] || requireEnv("APP_DB")');
-  },
-);
 
 test("keeps TLS that only the app's own code sets", async () => {
   expect(await generate(dbModule("drizzle(new Pool({ ssl: true }));"))).toContain(

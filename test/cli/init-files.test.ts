@@ -1,7 +1,7 @@
 /** The files that `init` writes. `init.heavy.test.ts` also runs drizzle-kit on them. */
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import process from "node:process";
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test } from "vitest";
 import manifest from "../../package.json" with { type: "json" };
 import { readSources } from "../../src/cli/init/app-files.js";
 import { readAppPackage } from "../../src/cli/init/app-package.js";
@@ -68,7 +68,7 @@ test.each<[string, Files]>([
   ["npm install -D drizzle-kit@0.31", installed({ "drizzle-kit": "0.30.6" })],
   ["drizzle-kit@1.0.0-rc.5", installed({ "drizzle-kit": "", "drizzle-orm": "1.0.0-rc.5" })],
   [
-    "npm install drizzle-orm@0.43 drizzle-kit@0.31 zod@3.25 pg@8",
+    "npm install drizzle-orm@0.45 drizzle-kit@0.31 zod@3.25 pg@8",
     installed({ "drizzle-orm": "0.36.0", "drizzle-kit": "0.28.0", zod: "3.9.0", pg: "" }),
   ],
 ])('init changes nothing, and says "%s"', async (message, files) => {
@@ -76,6 +76,41 @@ test.each<[string, Files]>([
   const before = [readSources(), read("package.json")];
   expect(await init()).toMatchObject({ code: 2, errors: expect.stringContaining(message) });
   expect([readSources(), read("package.json")]).toEqual(before);
+});
+
+test("the example greets a name more than once, and its worker runs user schedules", async () => {
+  enterApp(DB);
+  await init();
+  expect(read("src/queue/index.ts")).not.toContain("idempotencyKey:");
+  expect(read("src/queue/worker.ts")).toContain("userSchedules: true");
+});
+
+test.each<[boolean, Files, string[]]>([
+  [true, {}, []],
+  [false, {}, ["--schema", "jobs"]],
+  [false, { "src/db/schema.ts": 'export * from "drizzle-queue/schema";' }, []],
+])("init offers --schema only for new tables in public (%#)", async (isOffered, files, args) => {
+  enterApp(files);
+  const { code, output } = await init(...args);
+  expect([code, output.includes("--schema")]).toEqual([0, isOffered]);
+});
+
+test.each([
+  ["0.31.5", true],
+  ["0.31.6", true],
+  ["0.31.7", false],
+])("init warns of drizzle-kit %s: %s", async (version, warns) => {
+  enterApp(installed({ "drizzle-kit": version }));
+  const { code, output } = await init();
+  expect([code, output.includes("drizzle-kit@~0.31.7")]).toEqual([0, warns]);
+});
+
+test("the next steps run on Bun if init does", () => {
+  enterApp({ "bun.lock": "#" });
+  expect(readAppPackage().exec).toBe("bunx");
+  process.versions["bun"] = "1.3.0";
+  onTestFinished(() => void delete process.versions["bun"]);
+  expect(readAppPackage().exec).toBe("bunx --bun");
 });
 
 test("the queue goes into the fixed prefix of a schema glob", async () => {
@@ -170,7 +205,10 @@ test.each<[string, History, Files, string?]>([
       config: { dbCredentials: {} },
       sources: readSources(),
     };
-    expect(chooseNextStep(project, history).command).toBe(command);
+    const step = chooseNextStep(project, history);
+    expect(step.command).toBe(command);
+    const advice = [command, ...step.notes].join();
+    expect(advice.includes("can drop tables")).toBe(advice.includes("push"));
   },
 );
 

@@ -37,7 +37,7 @@ The command does not connect to a database, and overwrites nothing. A second run
       ...context.options,
       env: context.target.options.env,
     };
-    const plan = await planInit(flags, context.target.tableOptions);
+    const plan = await planInit(flags, context.target);
     for (const change of isDryRun ? [] : plan.changes) writeChange(change);
     return report(plan, isDryRun);
   },

@@ -1,6 +1,7 @@
 /** The app's package.json, and its drizzle-kit. */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
+import process from "node:process";
 import { UsageError } from "../command.js";
 import { detectManager, findInstalled } from "../packages.js";
 import { type FileChange, lineEndingOf, readJson, readText } from "./app-files.js";
@@ -28,7 +29,9 @@ export function readAppPackage(): AppPackage {
   const manager = detectManager();
   const { folder = "", bin } = findInstalled("drizzle-kit") ?? {};
   const kitBin = join(folder, bin?.["drizzle-kit"] ?? "");
-  return { manager, exec: EXEC[manager] ?? "npx", scripts, kitBin };
+  // The app may need Bun's APIs, and plain bunx runs Node.
+  const exec = "bun" in process.versions ? "bunx --bun" : (EXEC[manager] ?? "npx");
+  return { manager, exec, scripts, kitBin };
 }
 
 export const isV1 = (name: "drizzle-orm" | "drizzle-kit"): boolean =>

@@ -2,7 +2,7 @@
 import process from "node:process";
 import { UsageError } from "../command.js";
 import { optionalVariable, readProperty, requiredVariable, variablesIn } from "./expressions.js";
-import type { KitConfig } from "./kit-config.js";
+import { type KitConfig, toList } from "./kit-config.js";
 
 export interface ConnectionSources {
   readonly credentials: NonNullable<KitConfig["dbCredentials"]>;
@@ -35,13 +35,17 @@ export function findUrlVariable(code: string): string | undefined {
   return names.length === 1 ? names[0] : undefined;
 }
 
+/** Like `findUrlVariable`, but ignores an unset name whose value the app may build from parts. */
+export function findExistingVariable(code: string): string | undefined {
+  const name = findUrlVariable(code);
+  if (name === undefined || isSet(name)) return name;
+  return code.includes(`process.env.${name}`) && !/postgres(ql)?:/.test(code) ? name : undefined;
+}
+
 export const fromVariable = (urlVariable: string): Connection => ({
   options: { url: requiredVariable(urlVariable) },
   urlVariable,
 });
-
-/** Stands for code that chooses between variables in a way that cannot be copied. */
-const UNCLEAR: Connection = { options: {} };
 
 /**
  * The app's variable wins over the config's, which may be for the role that owns the tables.
@@ -49,48 +53,33 @@ const UNCLEAR: Connection = { options: {} };
  * @throws {UsageError} If it is unclear which variable applies in production.
  */
 export function planConnection(sources: ConnectionSources): Connection {
-  const fromConfig = readConfig(sources);
-  const connection = readApp(sources.appCode, fromConfig?.urlVariable) ?? fromConfig;
-  if (connection === UNCLEAR)
-    throw new UsageError(
-      "Your code chooses between several database URLs, and init cannot copy that choice. Pass --url-variable <name>, naming a variable that holds the worker's URL in every environment.",
-    );
-  return connection ?? fromVariable("DATABASE_URL");
+  const own = readApp(sources.appCode);
+  const ofConfig = readConfig(sources);
+  if (own.length === 0) return "options" in ofConfig ? ofConfig : fromOnlyVariable(ofConfig);
+  // If only the config's variable has a value here, either may be the one for production.
+  const rivals = own.some(isSet) || "options" in ofConfig ? [] : ofConfig.filter(isSet);
+  return fromOnlyVariable([...own, ...rivals]);
 }
 
-function readApp(code: string, configVariable = ""): Connection | undefined {
-  const choice = code
-    .split(/[;,{}]| = /)
-    .find(
-      (part) =>
-        /\?\? |\|\| | \? /.test(part) &&
-        !/\bif \(/.test(part) &&
-        urlVariablesIn(part).length > 0 &&
-        alternativesIn(part).length > 1,
+function fromOnlyVariable(names: readonly string[]): Connection {
+  if (names.length > 1)
+    throw new UsageError(
+      `Which variable holds the worker's database URL? Found ${names.join(", ")}. Pass --url-variable <name>, naming one that leads to the primary database, not a replica, in every environment.`,
     );
-  if (choice !== undefined) return readUrl(choice);
-  const own = findUrlVariable(code);
-  if (own === undefined) return undefined;
-  return !isSet(own) && isSet(configVariable)
-    ? fromChain([own, configVariable])
-    : fromVariable(own);
+  return fromVariable(names[0] ?? "DATABASE_URL");
 }
+
+const readApp = (code: string): readonly string[] =>
+  urlVariablesIn(code).length > 0 ? alternativesIn(code) : toList(findUrlVariable(code));
 
 /** Includes names such as PROD_URL, which have no value on this machine to go by. */
 const alternativesIn = (code: string): string[] =>
   variablesIn(code).filter(
-    (name) => /UR[LI](_|$)/.test(name) || urlVariablesIn(code).includes(name),
+    (name) => (/UR[LI](_|$)/.test(name) && !isSet(name)) || urlVariablesIn(code).includes(name),
   );
 
-const fromChain = (names: readonly string[]): Connection => ({
-  options: {
-    url: names
-      .map((name) => (name === names.at(-1) ? requiredVariable(name) : optionalVariable(name)))
-      .join(" || "),
-  },
-});
-
-function readConfig(sources: ConnectionSources): Connection | undefined {
+/** Returns a connection in parts, or else the variables that may hold the URL. */
+function readConfig(sources: ConnectionSources): Connection | string[] {
   const { credentials, configCode } = sources;
   const object = readProperty(configCode, "dbCredentials") ?? "";
   // Searches the credentials first, and then the rest of the file.
@@ -100,37 +89,18 @@ function readConfig(sources: ConnectionSources): Connection | undefined {
     if (parts !== undefined) return parts;
   }
   const url = readProperty(code, "url") ?? object;
-  return readUrl(url) ?? readTemplate(url) ?? findByValue(sources);
+  const isOneVariable = /^[\w.]*env\.\w+( \S\S "[^"]*")?$/i.test(url);
+  const names = isOneVariable ? variablesIn(url) : alternativesIn(url);
+  return names.length > 0 ? names : (readTemplate(url) ?? findIndirectVariables(sources));
 }
 
-function readUrl(code: string): Connection | undefined {
-  const isOneVariable = /^[\w.]*env\.\w+( \S\S "[^"]*")?$/i.test(code);
-  const names = isOneVariable ? variablesIn(code) : alternativesIn(code);
-  const [first, second] = names;
-  if (first === undefined) return undefined;
-  if (second === undefined) return fromVariable(first);
-  if (/\?\?|\|\|/.test(code) && !/ \? |&&/.test(code)) return fromChain(names);
-  return readCondition(code, names);
-}
-
-function readCondition(code: string, names: readonly string[]): Connection {
-  const [first, second] = names;
-  const condition = /\.(\w+) ([!=]== "\w+")\)? \? /.exec(code);
-  if (condition && names.length === 2 && !/!(?!=)|&&/.test(code)) {
-    const test = `${optionalVariable(condition[1] ?? "")} ${condition[2]}`;
-    return { options: { url: `requireEnv(${test} ? "${first}" : "${second}")` } };
-  }
-  return UNCLEAR;
-}
-
-/** Finds the variable of a URL that the config gets from a function or another module. */
-function findByValue({ credentials, configCode }: ConnectionSources): Connection | undefined {
+/** Finds the variables of a URL that the config gets from a function or another module. */
+function findIndirectVariables({ credentials, configCode }: ConnectionSources): string[] {
+  if (urlVariablesIn(configCode).length > 0) return alternativesIn(configCode);
   const address = (url = ""): string => url.replace(/\?.*/, "");
-  const names = Object.keys(process.env).filter(
+  return Object.keys(process.env).filter(
     (name) => credentials.url && address(process.env[name]) === address(credentials.url),
   );
-  const name = findUrlVariable(configCode) ?? names.sort((a, b) => a.length - b.length)[0];
-  return name === undefined ? undefined : fromVariable(name);
 }
 
 const PART = String.raw`(?:\$\{[^}]*\}|[^:@/?$\x60])+`;

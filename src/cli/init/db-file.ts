@@ -55,7 +55,7 @@ export async function planDbFile(request: DbFileRequest): Promise<DbFile> {
 
 function describeVariables({ options }: Connection): string[] {
   const code = Object.values(options).join();
-  const names = code.match(/(?<=(?:[([]|[?:] )")\w+/g) ?? [];
+  const names = code.match(/(?<=[([]")\w+/g) ?? [];
   const unset = names.filter((name) => code.includes(`("${name}")`) && !process.env[name]);
   return [
     `It takes the connection from ${names.join(", ")}.`,
@@ -84,8 +84,9 @@ const formatProperties = (
 ): string => properties.flatMap((property) => (property ? `${indent}${property},` : [])).join("\n");
 
 const POOL_LISTENER = `
-// Without a listener, a lost connection would crash the process.
+// Without both listeners, a lost connection would crash the process.
 db.$client.on("error", (error: Error) => console.error(error.message));
+db.$client.on("connect", (client: NodeJS.EventEmitter) => client.on("error", () => undefined));
 `;
 
 function formatFile(
@@ -130,7 +131,7 @@ ${driver === "pg" ? POOL_LISTENER : ""}`;
 const forExtension = (code: string, extension: string): string =>
   extension.endsWith("ts")
     ? code
-    : code.replaceAll(/\((\w+): (string|Error)\)(: string)?/g, "(/** @type {$2} */ $1)");
+    : code.replaceAll(/\((\w+): ([\w.]+)\)(: string)?/g, "(/** @type {$2} */ $1)");
 
 interface SchemaCode {
   readonly imports: readonly string[];

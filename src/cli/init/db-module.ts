@@ -129,7 +129,9 @@ const driversIn = (code: string): Driver[] =>
   DRIVERS.filter((name) => adaptersOf(code).includes(DRIZZLE_ADAPTERS[name]));
 
 function findImportClause(code: string): string | undefined {
-  const assigned = /^(?:export )?(?:const|let) (\w+)[^=;]*=\s*(?:await )?drizzle\b/gm;
+  const drizzle = ["drizzle", ...(code.match(/(?<=\bdrizzle as )\w+/g) ?? [])].join("|");
+  const call = String.raw`(?:await )?(?:${drizzle})\b`;
+  const assigned = new RegExp(String.raw`^(?:export )?(?:const|let) (\w+)[^=;]*=\s*${call}`, "gm");
   const names = new Set([...code.matchAll(assigned)].map(([, name]) => name));
   // A `db` may also be cached or re-exported. A function of that name is a factory.
   if (!/\bdb\s*=\s*(async\b|cache\(|function\b|\([^)]*\)\s*(=>|:))|function db\b/.test(code))
@@ -142,6 +144,6 @@ function findImportClause(code: string): string | undefined {
     return new RegExp(String.raw`export default ${name}\s*(;|$)`, "m").test(code) ? "default" : [];
   });
   if (exported.includes("db")) return "{ db }";
-  if (exported[0] === "default" || /export default drizzle\b/.test(code)) return "db";
+  if (exported[0] === "default" || new RegExp(`export default ${call}`).test(code)) return "db";
   return exported.length === 1 ? `{ ${exported[0]} as db }` : undefined;
 }

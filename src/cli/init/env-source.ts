@@ -45,6 +45,12 @@ export function findEnvSource(
   };
 }
 
+export function describeEnvFiles(files: readonly string[]): string[] {
+  const paths = files.map(toAppPath);
+  const note = `init read ${paths.join(", ")}. drizzle-kit by itself reads only this folder's .env, so make sure that the first step below gets the same database.`;
+  return paths.some((path) => path !== ".env") ? [note] : [];
+}
+
 function setsAll(file: string, names: readonly string[]): boolean {
   try {
     const variables = layerVariables([readEnvFile(file)]);

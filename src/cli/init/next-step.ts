@@ -83,6 +83,8 @@ function formatMigrate(project: Project): string {
   return `# Apply your migrations as usual${file ? `, with ${file}` : ""}`;
 }
 
+const PUSH_RISK = "Push applies your whole schema, and can drop tables and columns that it lacks.";
+
 export function chooseNextStep(project: Project, history: History): NextStep {
   const scripts = Object.values(project.app.scripts);
   const [push, migrate] = [formatKitCommand(project, "push"), formatMigrate(project)];
@@ -95,6 +97,7 @@ export function chooseNextStep(project: Project, history: History): NextStep {
       command: push,
       notes: [
         "No script applies migrations, so the next step is push. If you do migrate this database, do that instead: the new migration creates only the queue's tables, and would fail after a push.",
+        PUSH_RISK,
       ],
     };
   if (history === "none")
@@ -108,7 +111,10 @@ export function chooseNextStep(project: Project, history: History): NextStep {
     command: migrate,
     notes:
       pushes || !migrates
-        ? [`If you created your database with push and never migrate it, run \`${push}\` instead.`]
+        ? [
+            `If you created your database with push and never migrate it, run \`${push}\` instead.`,
+            PUSH_RISK,
+          ]
         : [],
   };
 }

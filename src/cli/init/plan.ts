@@ -2,14 +2,14 @@
 import { existsSync } from "node:fs";
 import { posix } from "node:path";
 import process from "node:process";
-import type { TableOptions } from "../../db/table-names.js";
 import { UsageError } from "../command.js";
 import { findInstalled, isDeclared } from "../packages.js";
+import type { Target } from "../target.js";
 import { checkVersions, describeVersions } from "../versions.js";
 import { addSources, type FileChange, readSources, type Sources } from "./app-files.js";
 import { isV1, planSettings, readAppPackage } from "./app-package.js";
 import { chooseDb, type DbChoice } from "./db-module.js";
-import { findEnvSource } from "./env-source.js";
+import { describeEnvFiles, findEnvSource } from "./env-source.js";
 import { readHistory } from "./history.js";
 import {
   type Filters,
@@ -65,7 +65,7 @@ export interface InitPlan {
 }
 
 /** @throws {UsageError} If something is unclear, or would fail later. */
-export async function planInit(flags: InitFlags, chosen: TableOptions): Promise<InitPlan> {
+export async function planInit(flags: InitFlags, target: Target): Promise<InitPlan> {
   const app = readAppPackage();
   const configFile = findConfigFile(flags.config, Object.values(app.scripts));
   const ownSources = readSources();
@@ -79,8 +79,8 @@ export async function planInit(flags: InitFlags, chosen: TableOptions): Promise<
     flags.db,
   ]);
   const project = { app, configFile, config, sources };
-  const existing = findExistingTables(sources, config, chosen);
-  const tableOptions = existing ?? chooseTableOptions(config, chosen);
+  const existing = findExistingTables(sources, config, target.tableOptions);
+  const tableOptions = existing ?? chooseTableOptions(config, target.tableOptions);
   if (existing === undefined) assertNamesAreFree(sources, tableOptions);
   const filters = widenFilters(config, tableOptions, isV1("drizzle-kit"));
   const tables = formatTables(tableOptions, definesSchema(sources, tableOptions));
@@ -113,7 +113,8 @@ export async function planInit(flags: InitFlags, chosen: TableOptions): Promise<
     notes: [
       ...queue.notes,
       ...env.notes,
-      ...describeTableOptions(tableOptions, config, filters),
+      ...describeEnvFiles(target.environment.files),
+      ...describeTableOptions(tableOptions, config, filters, existing === undefined),
       ...step.notes,
       ...warnings,
     ],
@@ -188,10 +189,14 @@ function describeTableOptions(
   tableOptions: ResolvedTableOptions,
   config: KitConfig,
   filters: Filters,
+  areNew: boolean,
 ): string[] {
   const { schema, prefix } = tableOptions;
   return [
     `The queue's tables are named ${prefix}*, in the schema ${schema}.`,
+    areNew &&
+      schema === "public" &&
+      "To give them their own schema, undo these changes before you create the tables, and run init with --schema <name>.",
     isSupabase(config) &&
       (schema === "public"
         ? "Warning: Supabase serves public over HTTP, so your jobs may be publicly accessible."

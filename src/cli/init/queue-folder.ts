@@ -2,7 +2,7 @@
 import { posix } from "node:path";
 import { type FileChange, readCode, toAppPath } from "./app-files.js";
 import { detectStyle } from "./code-style.js";
-import { findUrlVariable } from "./connection.js";
+import { findExistingVariable } from "./connection.js";
 import { planDbFile } from "./db-file.js";
 import type { DbChoice } from "./db-module.js";
 import { variablesIn } from "./expressions.js";
@@ -39,7 +39,7 @@ export async function planQueue(
   const worker = posix.join(folder, `worker${style.extension}`);
   if (db.module !== undefined) {
     const changes = planQueueFiles(folder, db.module, style, tableOptions);
-    const urlVariable = chosen ?? findUrlVariable(readCode(model));
+    const urlVariable = chosen ?? findExistingVariable(readCode(model));
     return { worker, changes, notes: [], urlVariable, variables: toList(urlVariable) };
   }
   const path = posix.join(folder, `db${style.extension}`);

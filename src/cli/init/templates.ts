@@ -78,8 +78,7 @@ import { z } from "zod";
 const jobs = {
   greet: defineJob({
     payload: z.object({ name: z.string().min(1) }),
-    // One job per name, even if it is enqueued twice.
-    idempotencyKey: (payload) => payload.name,
+    // To enqueue a job only once, add an idempotencyKey that names the work, such as an order id.
   }),
 };
 
@@ -107,7 +106,8 @@ import { handlers } from "${style.specifier(folder, file("handlers"))}";
 ${importQueue}
 
 // Started by \`drizzle-queue dev\`, and in production by \`drizzle-queue worker\`.
-export const worker = createWorker({ queue, db, handlers });
+// userSchedules runs the schedules that your app stores with queue.schedule().
+export const worker = createWorker({ queue, db, handlers, userSchedules: true });
 `,
   };
   const taken = [...Object.keys(files).map(file), folder + style.extension].filter(existsSync);
