@@ -87,7 +87,8 @@ function createVirtualProgram(files: ReadonlyMap<string, { readonly text: string
     const text = host.readFile(path);
     return text === undefined ? undefined : ts.createSourceFile(path, text, languageVersion);
   };
-  return ts.createProgram([join(fixtures, "globals.ts"), ...files.keys()], options, host);
+  const ambient = ["globals.ts", "next-cache.d.ts"].map((name) => join(fixtures, name));
+  return ts.createProgram([...ambient, ...files.keys()], options, host);
 }
 
 /** The path mappings of the package's entry points, from tsconfig.json. */
