@@ -1,4 +1,5 @@
 import { createAroundHook, createEmitter, type Listeners } from "./base/instrumentation.js";
+import { consoleWarnings } from "./base/logging.js";
 import { assertKnownOptions, checkBoolean, checkInteger, checkListeners } from "./base/options.js";
 import { getPrepareMode } from "./db/drivers/statement-cache.js";
 import { type TableNames, type TableOptions, tableNames } from "./db/table-names.js";
@@ -191,7 +192,9 @@ export function createQueue<
   const config = { jobs, tables, maxPayloadBytes, limits, messages, jobContext, instrumentation };
   const idleWorkerCacheFor = createIdleWorkerCaches(limits);
   const prepareMode = getPrepareMode(options);
-  const deps = { ...config, backlogs, idleWorkerCacheFor, prepareMode, emit, aroundHook };
+  const warn = instrumentation === undefined ? createEmitter(consoleWarnings) : emit;
+  const ignored = { warn, names: new Set<string>() };
+  const deps = { ...config, backlogs, idleWorkerCacheFor, prepareMode, emit, aroundHook, ignored };
   const enqueueMethods = createEnqueue<M, SchemaInput<C>>(deps);
   const send = createSend<S, SchemaInput<C>>(deps, messages);
   const resultMethods = createResultMethods<M>({ jobs, jobContext, tables, emit, aroundHook });

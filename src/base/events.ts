@@ -28,6 +28,11 @@ export type ConnectionRole = "main" | "renewal" | "listen" | "app";
  */
 export type QueueEvent =
   | (EventJob & { readonly type: "job.enqueued"; readonly created: boolean })
+  | (EventJob & {
+      /** An enqueue added nothing: this failed or cancelled job has its key. Once per job name. */
+      readonly type: "enqueue.ignored";
+      readonly advice: string;
+    })
   | {
       /**
        * An enqueue hit the limit on how many jobs, or payload bytes, may be waiting in the queue. A
@@ -128,6 +133,19 @@ export type QueueEvent =
       readonly type: "queue.resumed";
       readonly workerId: string;
       readonly queue: string;
+    }
+  | {
+      /** User schedules of this job are overdue, and nothing runs them. Once per job name. */
+      readonly type: "schedule.unserved";
+      readonly workerId: string;
+      readonly jobName: string;
+      readonly advice: string;
+    }
+  | {
+      /** The worker started on tables that lack these unique indexes. */
+      readonly type: "indexes.missing";
+      readonly indexes: readonly string[];
+      readonly remedy: string;
     }
   | SchedulerEvent
   | AdminActionEvent

@@ -28,6 +28,7 @@ type EventLogLevel = "debug" | "info" | "warn" | "error";
 const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
   "admin.action": "info",
   "job.enqueued": "debug",
+  "enqueue.ignored": "warn",
   "backlog.full": "warn",
   "job.claimed": "debug",
   "job.started": "debug",
@@ -80,6 +81,8 @@ const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
   "schedule.enqueued": "info",
   "schedule.skipped": "warn",
   "schedule.errored": "error",
+  "schedule.unserved": "warn",
+  "indexes.missing": "warn",
   "storage.set": "info",
   "worker.started": "info",
   "worker.repeated": "warn",
@@ -155,15 +158,20 @@ function mergeFields(fields: object, source: object, reserved: readonly string[]
 /** A recurring problem is logged once per window of this length. */
 const LOG_DEDUPE_WINDOW_MS = 60_000;
 const MAX_WARNINGS_PER_WINDOW = 20;
+/** These warnings are not emitted again, so a flood of others must not suppress them. */
+const ONE_TIME_EVENTS = /\.unserved$|^(enqueue\.ignored|indexes\.missing)$/;
+const RECOVERY_EVENTS = /^(connection\.restored|server\.writable|pool\.available)$/;
 
 /**
  * Logs warnings and errors to the console, each distinct problem at most once a minute.
  *
  * Without this limit, an unreachable database would flood the log. The number of suppressed
- * warnings is logged with the first warning of the next window.
+ * warnings is logged with the first warning of the next window. The end of an outage is logged too,
+ * but not again until another warning has been.
  */
 export function createConsoleWarnings(): Instrumentation {
   const written = new Set<string>();
+  const recoveries = new Set<string>();
   let suppressed = 0;
   let untilMs = 0;
 
@@ -177,24 +185,30 @@ export function createConsoleWarnings(): Instrumentation {
   return {
     event(event) {
       const level = LOG_LEVELS[event.type];
+      if (level === "info" && RECOVERY_EVENTS.test(event.type) && !recoveries.has(event.type)) {
+        recoveries.add(event.type);
+        // On the same stream as the outage.
+        writeEvent("warn", event);
+      }
       if (level !== "warn" && level !== "error") return;
       const nowMs = monotonicMs();
       if (nowMs >= untilMs) startWindow(nowMs);
       const problem = getDedupeKey(event);
-      if (written.has(problem) || written.size >= MAX_WARNINGS_PER_WINDOW) {
+      const isFull = written.size >= MAX_WARNINGS_PER_WINDOW && !ONE_TIME_EVENTS.test(event.type);
+      if (written.has(problem) || isFull) {
         suppressed += 1;
         return;
       }
       written.add(problem);
-      const { type, ...fields } = event;
-      writeToConsole(level, type, printAs(fields, formatEvent(fields)));
+      recoveries.clear();
+      writeEvent(level, event);
     },
   };
 }
 
 /**
- * Logs warnings to the console. Workers and schedulers use it if neither they nor their queue have
- * an `instrumentation` option. Its rate limit is shared across the process.
+ * Logs warnings to the console. Queues, workers and schedulers use it if no `instrumentation`
+ * option applies to them. Its rate limit is shared across the process.
  */
 export const consoleWarnings: Instrumentation = createConsoleWarnings();
 
@@ -209,6 +223,9 @@ function getDedupeKey(event: QueueEvent): string {
   const jobName = "jobName" in event ? event.jobName : undefined;
   return JSON.stringify([jobName, error?.code, error?.message ?? event.type]);
 }
+
+const writeEvent = (level: "warn" | "error", { type, ...fields }: QueueEvent): void =>
+  writeToConsole(level, type, printAs(fields, formatEvent(fields)));
 
 function writeToConsole(level: "warn" | "error", text: string, ...fields: object[]): void {
   // oxlint-disable-next-line no-console -- The app has configured no listener.

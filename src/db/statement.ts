@@ -6,7 +6,7 @@ import { fingerprint, type TableNames } from "./table-names.js";
 /** The values of a statement's parameters, by their names. */
 export type Values = Readonly<Record<string, Value>>;
 
-type StatementFactory = (tables: TableNames, values?: Values) => Statement;
+export type StatementFactory = (tables: TableNames, values?: Values) => Statement;
 
 /**
  * Starts SQL with a comment that names it in `pg_stat_activity` and in the server's log. `label`

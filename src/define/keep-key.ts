@@ -29,7 +29,7 @@ export function parseKeepKeyMs(spec: KeepKeySpec): number | null {
   if (holdKeyWhenFailed) throw optionError(option, "used without holdKeyWhenFailed");
   if (on !== undefined)
     throw usageError(
-      `${option} cannot be used with on, since messages would be lost while a job has the key. Use debounce instead.`,
+      `${option} cannot be used with on, since messages would be lost while a job has the key. Use debounce instead if only the latest message matters. Otherwise remove keepKey.`,
     );
   if (keepKey === "while open") return 0;
   const ms = isObject(keepKey) ? durationMs(option, keepKey) : undefined;

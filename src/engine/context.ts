@@ -5,7 +5,7 @@ import type { AroundHook, EmitClaimTiming, EmitLog } from "../base/instrumentati
 import type { WakeableTimer } from "../base/time.js";
 import type { Connection } from "../db/connection.js";
 import type { Driver } from "../db/drivers/driver.js";
-import type { PgDatabase } from "../db/executor.js";
+import type { Executor, PgDatabase } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobContext } from "../define/job-context.js";
 import type { JobMap } from "../define/job-definition.js";
@@ -140,6 +140,8 @@ export interface WorkerFeature {
    * background task of the feature must do this work later.
    */
   beforeStart?(): Promise<void>;
+  /** Looks for problems to warn of. Runs along with pruning, so it wakes no sleeping database. */
+  check?(connection: Executor): Promise<void>;
   /** The job names whose cancellation should notify this worker. */
   readonly cancelNames?: readonly string[];
   /** Receives NOTIFY payloads that the engine's listener does not handle itself. */

@@ -87,7 +87,7 @@ async function insertOne(
   if (!inserted.conflict) return reportEnqueued(deps, job, inserted, inserted.created);
   if (job.keepKeyMs !== null)
     throw new QueueError("IDEMPOTENCY_CONFLICT", `${conflictMessage(job)}.`);
-  const message = `${inputConflictMessage(job.name)} (job ${inserted.id}). Use another key, or keepKey: "while open". If it failed or was deleted, use requeue --payload or delete --free-key.`;
+  const message = `${inputConflictMessage(job.name)} (job ${inserted.id}). ${conflictRemedy(inserted)}`;
   const error = new QueueError("IDEMPOTENCY_CONFLICT", message);
   throw Object.defineProperty(error, CONFLICTING_JOB_ID, { value: inserted.id });
 }
@@ -99,6 +99,8 @@ export interface InsertDeps {
   readonly backlogs?: BacklogGuard | undefined;
   readonly emit: Emit;
   readonly aroundHook: AroundHook;
+  /** Emits `enqueue.ignored` once per name. Unset for child jobs, whose parent sees the failure. */
+  readonly ignored?: { readonly warn: Emit; readonly names: Set<string> };
 }
 
 /**
@@ -187,11 +189,17 @@ export const inputConflictMessage = (name: string | undefined): string =>
 const conflictMessage = ({ name, keepKeyMs }: NewJob): string =>
   keepKeyMs === null ? inputConflictMessage(name) : `Job "${name}": ${BEING_CANCELLED_MESSAGE}`;
 
-function describeKeyOwner({ id, status }: InsertedJob): string {
-  const owner = ` The key belongs to job ${id} (${status}).`;
-  if (status !== "failed" && status !== "cancelled") return owner;
-  return `${owner} Correct that job, or free its key: drizzle-queue delete ${id} --free-key`;
-}
+const isFailedOrCancelled = (status: string): boolean =>
+  status === "failed" || status === "cancelled";
+
+/** Never advises freeing the key of work that may succeed: a redelivery would then repeat it. */
+const conflictRemedy = ({ id, status }: InsertedJob): string =>
+  isFailedOrCancelled(status)
+    ? `Correct that job with requeue --payload. Or, if all of its work may run again, free its key: drizzle-queue delete ${id} --free-key`
+    : "If this is the same work, such as a redelivered webhook, leave the fields that vary out of the payload. Use another key only for different work.";
+
+const describeKeyOwner = (owner: InsertedJob): string =>
+  ` The key belongs to job ${owner.id} (${owner.status}). ${conflictRemedy(owner)}`;
 
 /** @param owner The stored job that has the key of the first conflict. */
 function assertNoConflicts(
@@ -204,18 +212,24 @@ function assertNoConflicts(
   const [first] = issues;
   if (first === undefined) return;
   const more = issues.length > 1 ? ` (and ${issues.length - 1} more)` : "";
-  const message = `enqueueMany(), job ${first.path[0]}: ${first.message}${more}. Nothing was inserted.${owner ? describeKeyOwner(owner) : ""}`;
+  const hasRemedy = owner !== undefined && jobs[indexes[0] ?? 0]?.keepKeyMs === null;
+  const message = `enqueueMany(), job ${first.path[0]}: ${first.message}${more}. Nothing was inserted.${hasRemedy ? describeKeyOwner(owner) : ""}`;
   throw new QueueError("IDEMPOTENCY_CONFLICT", message, { issues });
 }
 
 /** Emits `job.enqueued` and builds the enqueue's return value. */
 function reportEnqueued(
-  { emit }: InsertDeps,
-  { name, currentName = name, queue, idempotencyKey: key }: NewJob,
+  { emit, ignored }: InsertDeps,
+  { name, currentName = name, queue, idempotencyKey: key, keepKeyMs }: NewJob,
   { id, status }: Pick<InsertedJob, "id" | "status">,
   created: boolean,
 ): Enqueued {
   emit?.({ type: "job.enqueued", jobId: id, jobName: name, queue, created });
+  if (isFailedOrCancelled(status) && keepKeyMs === null && ignored?.names.has(name) === false) {
+    ignored.names.add(name);
+    const advice = `No job was added, because this ${status} job keeps its idempotency key. If its work should still run, requeue it. To move a job, reschedule it instead of cancelling it. For new work, add a date or version to the key.`;
+    ignored.warn?.({ type: "enqueue.ignored", jobId: id, jobName: name, queue, advice });
+  }
   const result = { id, name: currentName, created, status };
   return key === null ? result : Object.defineProperty(result, IDEMPOTENCY_PROP, { value: key });
 }

@@ -194,7 +194,7 @@ const RAISE_IF_INPUT_DIFFERS = `
     -- An earlier version of this function has hashed the numbers as they were written.
     if found_hash not in (new_hash, ${sha256Sql("$payload")}) then
       raise unique_violation using message =
-        format('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input, that of job %s. Use another key', found_id);
+        format('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input, that of job %s. Use another key only for different work', found_id);
     end if;`;
 
 const RAISE_IF_BEING_CANCELLED = `

@@ -30,6 +30,9 @@ export interface MissingObjects {
   readonly hasCitus: boolean;
 }
 
+export const MISSING_INDEXES_REMEDY =
+  "Recreate the indexes with the statements in your migrations. If you use drizzle-kit push, push again with 0.31.7 or later.";
+
 const expectedTablesCache = new WeakMap<TableNames, readonly TableStructure[]>();
 
 /** Lists the tables, columns and indexes in the Drizzle definitions. The jobs table comes first. */
@@ -165,8 +168,7 @@ export function describeMissingGrants(
 
 /**
  * Checks that this version's migration has run, and that the session's role has the grants for the
- * given operations. Missing indexes are only reported by `doctor`, since jobs run without them and
- * an operator may be rebuilding one.
+ * given operations. Missing indexes are only returned, since an operator may be rebuilding one.
  *
  * @throws {QueueError} `TABLES_MISSING`, naming what is missing and the remedy. For missing grants,
  * the cause has SQLSTATE 42501 (insufficient privilege).
@@ -175,7 +177,7 @@ export async function requireInstalled(
   executor: Executor,
   tables: TableNames,
   uses: readonly PrivilegedOperation[],
-): Promise<Pick<MissingObjects, "hasCitus">> {
+): Promise<MissingObjects> {
   const missing = await findMissingObjects(executor, tables, requiredGrants(uses));
   const absent = [
     ...missing.tables.map((name) => `"${tables.schema}"."${name}"`),

@@ -58,3 +58,42 @@ test("limits the log volume even if every warning is different", () => {
   for (let nth = 0; nth < 10_000; nth += 1) event(connectionLostEvent("main", `refused ${nth}`));
   expect(logCalls).toHaveLength(20);
 });
+
+test("logs a one-time warning even during a flood", () => {
+  const { event } = createConsoleWarnings();
+  for (let nth = 0; nth < 30; nth += 1) event(connectionLostEvent("main", `refused ${nth}`));
+  event({ type: "enqueue.ignored", ...attempt, advice: "" });
+  expect(logCalls.at(-1)?.[1]).toBe("drizzle-queue: enqueue.ignored");
+});
+
+test.each<[QueueEvent, QueueEvent]>([
+  [
+    connectionLostEvent("main", "refused"),
+    { type: "connection.restored", role: "main", afterMs: 1 },
+  ],
+  [
+    { type: "server.read_only", reason: "standby" },
+    { type: "server.writable", afterMs: 1 },
+  ],
+  [
+    {
+      type: "pool.unavailable",
+      workerId: "a",
+      error: { name: "Error", message: "No.", code: "28P01" },
+    },
+    { type: "pool.available", workerId: "a", afterMs: 1 },
+  ],
+])("logs the recovery after each logged $type, however often it flaps", (outage, recovery) => {
+  const { event } = createConsoleWarnings();
+  for (let second = 0; second < 120; second += 1) {
+    for (const each of [outage, recovery, recovery]) event(each);
+    vi.advanceTimersByTime(1_000);
+  }
+  expect(logCalls.map(([, text]) => String(text).replace("drizzle-queue: ", ""))).toEqual([
+    outage.type,
+    recovery.type,
+    "59 more warnings were suppressed",
+    outage.type,
+    recovery.type,
+  ]);
+});

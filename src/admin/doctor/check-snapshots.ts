@@ -104,7 +104,8 @@ export function toSnapshotFinding(holder: SnapshotHolder): Finding {
     },
     prepared: {
       fact: `The prepared transaction ${label} has been pending for ${age}`,
-      remedy: "Run commit prepared or rollback prepared in its database.",
+      remedy:
+        "Let its coordinator finish it. If that is gone, run commit prepared or rollback prepared in its database, whichever its other participants did.",
     },
     slot: {
       fact: `The replication slot ${label} is retaining an old snapshot`,

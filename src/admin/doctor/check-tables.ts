@@ -6,6 +6,7 @@ import type { Statement } from "../../db/executor.js";
 import { serverStatement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { MissingObjects, TableStructure } from "../../row/installed.js";
+import { MISSING_INDEXES_REMEDY } from "../../row/installed.js";
 import type { IndexInfo, TableInfo } from "./check-vacuum.js";
 
 /**
@@ -70,8 +71,7 @@ export function checkIndexes(
 function reportMissingIndexes({ name, indexes }: TableStructure): readonly Finding[] {
   if (indexes.length === 0) return [];
   const fact = `${name} is missing ${formatList(indexes)}. Keys may be duplicated, or workers may scan the whole table.`;
-  const remedy = "Recreate the indexes with the statements in your migrations.";
-  return [{ level: "error", check: "indexes", fact, remedy }];
+  return [{ level: "error", check: "indexes", fact, remedy: MISSING_INDEXES_REMEDY }];
 }
 
 const reportInvalidIndex = ({ name }: IndexInfo, tables: TableNames): Finding => ({

@@ -326,10 +326,10 @@ Without --status, --ordering-key and --tag select done, failed and cancelled job
     if (kept === 0) return ["No idempotency key stays in use."];
     if (ids.length === 1)
       return [
-        `Its idempotency key stays in use. To free it: drizzle-queue delete ${ids[0]} --free-key`,
+        `Its idempotency key stays in use. To free it, so that its work can run again: drizzle-queue delete ${ids[0]} --free-key`,
       ];
     return [
-      `Idempotency keys that stay in use: ${kept.toLocaleString("en")}. To free one, pass --free-key with the job's id, or with --name and --key.`,
+      `Idempotency keys that stay in use: ${kept.toLocaleString("en")}. To free one, so that its work can run again, pass --free-key with the job's id, or with --name and --key.`,
     ];
   },
 });

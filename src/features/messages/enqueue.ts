@@ -231,7 +231,8 @@ async function sendUnlessDuplicate(
         : [await insertWithSubscribers(deps, { tx, executor }, message, jobs)];
     assertStillOpen(result);
     const { earlier } = result;
-    const reason = "Its idempotency key was used with a different key or value. Use another one";
+    const reason =
+      "Its idempotency key was used with a different key or value. If this is a redelivery, leave the fields that vary out of the value. Use another key only for a different message";
     if (earlier === "other") throw conflictError(message, reason);
     if (earlier !== "unseen") return earlier !== "same";
   }

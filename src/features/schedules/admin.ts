@@ -26,7 +26,7 @@ import { requireInstalled } from "../../row/installed.js";
 import { epochMsToDate, epochMsToDateOrNull } from "../../row/read.js";
 import type { PauseScheduleResult, ResumeScheduleResult } from "./define.js";
 import { pauseUserSchedule, resumeUserSchedule, type UserScheduleRef } from "./pause.js";
-import { USER_DUE_AT_SQL } from "./sql.js";
+import { OVERDUE_AFTER_MS, USER_DUE_AT_SQL } from "./sql.js";
 import { parseTiming, type ScheduleTiming } from "./timing.js";
 
 /** The `QueueAdmin` methods for schedules. */
@@ -234,12 +234,6 @@ const LIST_SCHEDULES = statement(
 );
 
 /**
- * A schedule is reported as overdue this long after its due time. Its job is normally enqueued
- * within seconds, but retries after errors can take minutes.
- */
-const OVERDUE_AFTER_MS = 600_000;
-
-/**
  * True if a schedule was due long ago but no job was enqueued. Either no scheduler is running, or
  * the schedule has been removed from the code.
  */
@@ -434,7 +428,7 @@ const STUCK_SCHEDULE_WARNINGS = [
     hasError: false,
     fact: "User schedules for these jobs are overdue, and no scheduler has picked them up",
     remedy:
-      "Run a scheduler or a drain with userSchedules: true. If the job was removed from the code, delete its schedules with remove-schedule.",
+      "Set userSchedules: true on a worker, drain or scheduler. If the job was removed from the code, delete its schedules with remove-schedule.",
   },
 ] as const;
 

@@ -137,7 +137,7 @@ export function createScheduleRunner(
     if (aheadMs < MAX_CLOCK_SKEW_MS || reportedLastDueMs === lastDueMs) return;
     reportedLastDueMs = lastDueMs;
     const error = new Error(
-      "The schedule's row is ahead of the database's clock: nothing is due until then. Delete the row to reset the schedule.",
+      "The schedule's row is ahead of the database's clock: nothing is due until then. Delete the row to reset the schedule, unless occurrences that were enqueued early must not run again.",
     );
     emitError(lastDueMs, error, aheadMs);
   };

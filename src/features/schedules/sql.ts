@@ -8,7 +8,7 @@
 
 import type { Executor, Statement } from "../../db/executor.js";
 import { isPermissionDenied } from "../../db/sql-errors.js";
-import { pgIntArray, pgTextArray, statement } from "../../db/statement.js";
+import { pgIntArray, pgTextArray, type StatementFactory, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { capTimeoutSql } from "../../db/transaction-settings.js";
 import type { NextDueFragment } from "../../engine/next-due.js";
@@ -54,6 +54,18 @@ const earliestUserSchedulesSql = (names: string, condition = "is not null"): str
     where name = job.name and ${USER_DUE_AT_SQL} ${condition} and paused_at is null
     order by ${USER_DUE_AT_SQL} limit 1
   ) as first`;
+
+/**
+ * A schedule is reported as overdue this long after its due time. Its job is normally enqueued
+ * within seconds, but retries after errors can take minutes.
+ */
+export const OVERDUE_AFTER_MS = 600_000;
+
+export const FIND_OVERDUE_USER_SCHEDULES: StatementFactory = statement(
+  "find_overdue_user_schedules",
+  `select name, next_due_at::text as due from (${earliestUserSchedulesSql("$names")}) as schedule
+  where next_due_at < statement_timestamp() - interval '${OVERDUE_AFTER_MS} milliseconds'`,
+);
 
 const SCHEDULE_SUMMARY_SQL = `
   select count(*) filter (where cron is null or concat_ws(' ', name, cron, time_zone) = any($patterns::text::text[])) as number,

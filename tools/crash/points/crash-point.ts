@@ -222,6 +222,8 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "check the default isolation level", by: "worker", statement: /^default_isolation/ },
   { name: "check for stalled transactions", by: "worker", statement: /^find_stalled_transactions/ },
   { name: "check for unserved queues", by: "worker", statement: /^find_unserved_jobs/ },
+  { name: "check an optional grant", by: "worker", statement: /^may_read/ },
+  { name: "check for overdue schedules", by: "worker", statement: /^find_overdue_user_schedules/ },
   { name: "check row-level security", by: "worker", statement: /^find_hidden_rows/ },
   { name: "check the migration", by: "worker", statement: /^find_missing/ },
   { name: "read the limits of keys", by: "worker", statement: /^read_key_limits/ },

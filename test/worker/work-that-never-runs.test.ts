@@ -1,0 +1,201 @@
+import { format } from "node:util";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { createQueue, defineJob, FailJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { drainJobs } from "drizzle-queue/testing";
+import { createWorker } from "drizzle-queue/worker";
+import pg from "pg";
+import {
+  afterAll,
+  afterEach,
+  beforeEach,
+  describe,
+  expect,
+  onTestFinished,
+  test,
+  vi,
+} from "vitest";
+import { z } from "zod";
+import { createInternalWorker } from "../../src/worker/create-worker.js";
+import { runInProcess } from "../cli/in-process.js";
+import { openFixture } from "../support/fixture.js";
+import { uniqueRole } from "../support/roles.js";
+import { createSkippableClock } from "../support/timing.js";
+import { waitUntil } from "../support/wait-until.js";
+
+const fixture = await openFixture();
+const { db } = fixture;
+beforeEach(() => fixture.clear());
+afterEach(() => void vi.restoreAllMocks());
+afterAll(() => fixture.close());
+
+const payload = z.string();
+const idempotencyKey = (user: string): string => user;
+const plain = createQueue({ jobs: { digest: defineJob({ payload }) } });
+const app = { queue: plain, db, handlers: { digest() {} } };
+
+describe("an enqueue that meets a finished job's key", () => {
+  const createTrials = (options: object = { on: "started" }) =>
+    createQueue({
+      jobs: { expire: defineJob({ payload, idempotencyKey, ...options }) },
+      messages: { started: payload },
+      instrumentation: fixture.spy.listener,
+    });
+  type Trials = ReturnType<typeof createTrials>;
+  const calls = {
+    enqueueNow: (queue: Trials) => queue.enqueueNow(db, "expire", "ada"),
+    enqueueMany: (queue: Trials) =>
+      db.transaction((tx) => queue.enqueueMany(tx, [{ name: "expire", payload: "ada" }])),
+    send: (queue: Trials) => db.transaction((tx) => queue.send(tx, "started", "ada", "ada")),
+  };
+  const admin = createAdmin({ queue: plain });
+  const endings = {
+    queued: async () => {},
+    done: (queue: Trials) => drainJobs({ queue, db, handlers: { expire() {} } }),
+    failed: (queue: Trials) =>
+      drainJobs({ queue, db, handlers: { expire: () => Promise.reject(new FailJob("No.")) } }),
+    cancelled: (_: Trials, id: number) => admin.cancel(db, id),
+    deleted: (_: Trials, id: number) => admin.cancel(db, id).then(() => admin.deleteJob(db, id)),
+  };
+
+  test.each([
+    ["enqueueNow", "cancelled", 1, undefined],
+    ["enqueueMany", "cancelled", 1, undefined],
+    ["send", "cancelled", 1, undefined],
+    ["enqueueNow", "failed", 1, undefined],
+    ["enqueueNow", "deleted", 1, undefined],
+    ["enqueueNow", "queued", 0, undefined],
+    ["enqueueNow", "done", 0, undefined],
+    ["enqueueNow", "cancelled", 0, { keepKey: { days: 1 } }],
+  ] as const)("%s after a %s job warns %i times", async (call, ending, count, options) => {
+    const queue = createTrials(options);
+    await endings[ending](queue, (await calls.enqueueNow(queue)).id);
+    for (const _ of [1, 2]) await calls[call](queue);
+    expect(fixture.spy.all("enqueue.ignored")).toHaveLength(count);
+  });
+
+  test.each([
+    [{ instrumentation: [] }, []],
+    [{}, [expect.stringMatching(/enqueue.ignored lapse #\d+ .*reschedule/)]],
+  ])("logs to the console only without instrumentation: %j", async (options, lines) => {
+    const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
+    const queue = createQueue({
+      jobs: { lapse: defineJob({ payload, idempotencyKey }) },
+      ...options,
+    });
+    await admin.cancel(db, (await queue.enqueueNow(db, "lapse", "ada")).id);
+    await queue.enqueueNow(db, "lapse", "ada");
+    const logged = warn.mock.calls.map((args) => format(...args));
+    expect(logged.filter((line) => line.includes("enqueue.ignored"))).toEqual(lines);
+  });
+
+  test("requeue and reschedule move the cancelled job, as advised", async () => {
+    const { id } = await calls.enqueueNow(createTrials());
+    await admin.cancel(db, id);
+    const runAt = new Date("2100-01-01");
+    await db.transaction(async (tx) => {
+      await admin.requeue(tx, id);
+      await admin.reschedule(tx, id, { runAt });
+    });
+    expect(await fixture.job(id)).toMatchObject({ status: "queued", availableMs: Number(runAt) });
+  });
+});
+
+describe("an overdue user schedule", () => {
+  beforeEach(async () => {
+    await db.transaction((tx) =>
+      plain.schedule(tx, "digest", "ada", { key: "ada", cron: "@daily" }),
+    );
+    await fixture.rows(
+      "update queue_user_schedules set next_due_at = next_due_at - interval '2 days', last_due_at = last_due_at - interval '2 days'",
+    );
+  });
+
+  /** Lets a worker without `userSchedules` check three times, and returns its warnings. */
+  async function watch(afterEachCheck: () => unknown = () => {}, workerDb = db) {
+    const clock = createSkippableClock(fixture.spy);
+    const options = {
+      ...app,
+      db: workerDb,
+      queues: ["idle"],
+      instrumentation: fixture.spy.listener,
+    };
+    const { worker, workload } = createInternalWorker({ purpose: "app" }, options);
+    await worker.start();
+    for (const _ of [1, 2, 3]) {
+      workload()?.runTasksNow();
+      await waitUntil("the check has run", () => workload()?.hasWork() === false);
+      await afterEachCheck();
+      clock.skip(31_000);
+    }
+    await worker.stop();
+    return fixture.spy.all("schedule.unserved");
+  }
+
+  test("is reported once by a worker, and by doctor", async () => {
+    expect(await watch()).toMatchObject([{ jobName: "digest" }]);
+    const { output } = await runInProcess(["doctor"], fixture.url);
+    expect(output.replaceAll(/\s+/g, " ")).toMatch(
+      /overdue.*digest.*userSchedules: true on a worker/,
+    );
+  });
+
+  test("is not reported if the one worker that runs it starts late", async () => {
+    const runOther = async (): Promise<void> => {
+      const other = createWorker({ ...app, userSchedules: true });
+      await other.start();
+      await expect.poll(() => fixture.rows("select from queue_jobs")).not.toEqual([]);
+      await other.stop();
+    };
+    expect(await watch(vi.fn<() => Promise<void>>().mockImplementationOnce(runOther))).toEqual([]);
+  });
+
+  test.each([
+    ["a scheduler is catching up", "next_due_at = next_due_at + interval '1 minute'"],
+    ["it is paused", "paused_at = now()"],
+    [
+      "it is only a little late",
+      "next_due_at = now() - interval '1 minute' where next_due_at < now() - interval '1 hour'",
+    ],
+  ])("is not reported while %s", async (_, change) => {
+    expect(await watch(() => fixture.rows(`update queue_user_schedules set ${change}`))).toEqual(
+      [],
+    );
+  });
+
+  test("causes no error in a worker that may not read it", async () => {
+    const role = uniqueRole("worker");
+    await fixture.pool.query(`create role ${role};
+      grant all on all tables in schema public to ${role}; revoke all on queue_user_schedules from ${role}`);
+    const pool = new pg.Pool({ connectionString: fixture.url, options: `-c role=${role}` });
+    onTestFinished(async () => {
+      await pool.end();
+      await fixture.pool.query(`drop owned by ${role}; drop role ${role}`);
+    });
+    expect(await watch(undefined, drizzle(pool))).toEqual([]);
+    expect(fixture.spy.all("statement.errored").map(({ error }) => error.code)).not.toContain(
+      "42501",
+    );
+  });
+});
+
+test.each([
+  ["names every missing unique index", true],
+  ["leaves other missing indexes to doctor", false],
+])("a starting worker %s", async (_, isUnique) => {
+  const indexes = await fixture.rows<{ name: string; sql: string }>(
+    `select indexrelid::regclass::text as name, pg_get_indexdef(indexrelid) as sql from pg_index
+    where indrelid::regclass::text like 'queue%' and indisunique = $1 and not indisprimary`,
+    [isUnique],
+  );
+  const names = indexes.map(({ name }) => name).sort();
+  await fixture.pool.query(`drop index ${names.join()}`);
+  onTestFinished(
+    async () => void (await fixture.pool.query(indexes.map(({ sql }) => sql).join(";"))),
+  );
+  const worker = createWorker({ ...app, instrumentation: fixture.spy.listener });
+  await worker.start();
+  await worker.stop();
+  const reported = fixture.spy.all("indexes.missing").map((event) => [...event.indexes].sort());
+  expect(reported).toEqual(isUnique ? [names] : []);
+});
