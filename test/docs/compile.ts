@@ -20,7 +20,7 @@ export const SHARED_FILES: Readonly<Record<string, string>> = {
   "jobs.ts": 'export { jobs } from "../app.js";',
   "queue.ts": 'export { db, queue } from "../app.js";',
   "schema.ts":
-    'export { accounts, embeddings, products, reportFiles, reports, users } from "../app.js";',
+    'export { accounts, embeddings, products, reportFiles, reports, trials, users } from "../app.js";',
 };
 
 /** Type-checks snippets in strict mode, and returns the errors with their locations. */

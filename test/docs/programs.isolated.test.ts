@@ -1,7 +1,7 @@
 import process from "node:process";
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
 import { createDatabase, type TestDatabase } from "../support/database.js";
-import { readPages } from "./pages.js";
+import { codeBlocks, readPage, readPages } from "./pages.js";
 import { extractPrograms, runProgram } from "./run-program.js";
 
 const programs = readPages().flatMap(extractPrograms);
@@ -10,14 +10,15 @@ let database: TestDatabase;
 beforeAll(async () => {
   database = await createDatabase();
   await database.pool.query(
-    "create table products (name text); create table embeddings (id int, vector int[])",
+    `create table products (name text); create table embeddings (id int, vector int[]);
+    create table trials ("user" text primary key, ends_at timestamptz not null)`,
   );
   process.env["DATABASE_URL"] = database.url;
 });
 
 beforeEach(async () => {
   await database.pool.query(
-    "truncate queue_jobs, queue_steps, queue_messages, queue_processed_keys restart identity",
+    "truncate products, trials, queue_jobs, queue_steps, queue_messages, queue_processed_keys restart identity",
   );
 });
 
@@ -33,6 +34,88 @@ test.each(programs)(
     expect(await runProgram(program, database.pool)).toBe(program.expectedOutput);
   },
 );
+
+const IMPORTS = `
+  import { createAdmin } from "drizzle-queue/admin";
+  import { drainJobs } from "drizzle-queue/testing";
+  const drain = (others = {}) => drainJobs({ queue, db, handlers: { ...handlers, ...others }, runsScheduled: true });`;
+const cardExample = codeBlocks(readPage("docs/steps.md")).find(({ code }) =>
+  code.includes('step("card"'),
+);
+
+test.each([
+  {
+    title: "pays once for a webhook that is redelivered after its job was deleted",
+    file: "webhook.ts",
+    more: `await drain();
+      await createAdmin({ queue }).deleteJob(db, 1);
+      await receive({ id: "evt_1", cents: 500, delivery: 3 });`,
+    output: "Paid 500\n",
+  },
+  {
+    title: "ends a trial once, despite a double click and a late extension",
+    file: "trial.ts",
+    more: `await extendTrial("ada", new Date("2030-01-28"));
+      await drain();
+      await extendTrial("ada", new Date("2030-02-28")).catch(({ message }) => console.log(message));`,
+    output: "The trial ended at 2030-01-28T00:00:00.000Z\nThe trial has already ended.\n",
+  },
+  {
+    title: "reports no sum without a failed child, and reruns only that child",
+    file: "count-words.ts",
+    more: `await drain({ page: ({ payload }) => payload === "one" ? Promise.reject(new FailJob("No.")) : 7 });
+      console.log(await createAdmin({ queue }).requeue(db, 1));`,
+    output: "requeued\n1 + 7 + 7\n",
+  },
+  {
+    title: "imports more rows than a job can have steps",
+    file: "import.ts",
+    more: `await drain();
+      await queue.enqueueNow(db, "load", Array.from({ length: 2_500 }, (_, row) => String(row)));
+      await drain();
+      console.log(await db.$count(products));`,
+    output: "Imported 2 products\nImported 2500 products\n2502\n",
+  },
+  {
+    title: "skips no reader if an earlier one is deleted between pages",
+    file: "newsletter.ts",
+    more: "await drain({ page: async (run) => { await handlers.page(run); readers.shift(); } });",
+    output: "Ada, Ben\nCleo\n",
+  },
+  {
+    title: "gives the mail service one key per job, even if jobs reuse their idempotency key",
+    file: "trip.ts",
+    more: `await drain({ trip() {} });
+      {
+        const queue = createQueue({ jobs: { report: defineJob({ payload: z.void(), keepKey: "while open" }) } });
+        const keys = [];
+        const fetch = async (_, { headers }) => ({ ok: keys.push(headers["idempotency-key"]) > 1 });
+        ${codeBlocks(readPage("docs/recipes.md"))[0]?.code.replace("export ", "")}
+        for (const _ of [1, 2]) {
+          await queue.enqueueNow(db, "report", undefined, { idempotencyKey: "ada" });
+          await drainJobs({ queue, db, handlers, runsScheduled: true });
+        }
+        console.log(keys.length, new Set(keys).size);
+      }`,
+    output: "3 2\n",
+  },
+  ...[
+    ["card_declined", "invoice\n"],
+    ["ECONNRESET", ""],
+  ].map(([code, output]) => ({
+    title: `sends an invoice only if the card was certainly not charged: ${code}`,
+    file: "trip.ts",
+    more: `const charge = () => Promise.reject(Object.assign(new Error("No."), { code: "${code}" }));
+      const sendInvoice = () => console.log("invoice");
+      await drain({ trip: async ({ step }) => { ${cardExample?.code} } });`,
+    output,
+  })),
+])("a recipe $title", async ({ file, more, output }) => {
+  const program = programs.find(({ code }) => code.startsWith(`// ${file}`));
+  if (program === undefined) throw new Error(`The manual has no ${file}.`);
+  const code = `${program.code}${IMPORTS}${more}`;
+  expect(await runProgram({ ...program, code }, database.pool)).toBe(output);
+});
 
 test("the runner for docs examples returns a program's actual output, not its documented output", async () => {
   const code = `
