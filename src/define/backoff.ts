@@ -6,6 +6,7 @@ import {
   invalidOption,
   isObject,
 } from "../base/options.js";
+import { tryOrUndefined } from "../base/sanitize-error.js";
 import { MAX_DELAY_MS } from "../errors.js";
 
 /**
@@ -182,8 +183,10 @@ export function callBackoff(backoff: Backoff, attempt: number, error?: unknown):
   const result = backoff(attempt, error);
   try {
     return toDelayMs(result);
-  } catch {
-    return toDelayMs(backoff(attempt));
+  } catch (invalidResult) {
+    const delayMs = tryOrUndefined(() => toDelayMs(backoff(attempt)));
+    if (delayMs === undefined) throw invalidResult;
+    return delayMs;
   }
 }
 

@@ -1,6 +1,12 @@
 import fc from "fast-check";
 import { describe, expect, test, vi } from "vitest";
-import { DEFAULT_BACKOFF, exponential, fixed, retryDelayMs } from "../../src/define/backoff.js";
+import {
+  callBackoff,
+  DEFAULT_BACKOFF,
+  exponential,
+  fixed,
+  retryDelayMs,
+} from "../../src/define/backoff.js";
 import { MAX_DELAY_MS } from "../../src/errors.js";
 
 describe("exponential", () => {
@@ -151,4 +157,9 @@ describe("retryDelayMs", () => {
     expect(DEFAULT_BACKOFF(100)).toBeLessThanOrEqual(3_600_000);
     expect(DEFAULT_BACKOFF(100)).toBeGreaterThanOrEqual(2_700_000);
   });
+});
+
+test("a missing Retry-After is reported as an invalid result, not as a missing error", () => {
+  const backoff = (_: number, error: unknown) => Number((error as Error).cause);
+  expect(() => callBackoff(backoff, 1, new Error("429"))).toThrow("a duration or a number");
 });
