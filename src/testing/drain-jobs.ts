@@ -72,7 +72,7 @@ export interface DrainOptions<
   /**
    * Time limit for the call: from a millisecond to 24 days. When it expires, handlers are aborted
    * and get one more second to finish.
-   * @default { seconds: 2.5 }, which is below the default timeout of most test runners
+   * @default { seconds: 2.5 }, or 3.5 with `runsScheduled`: below the timeout of most test runners
    */
   readonly timeout?: Duration | undefined;
   /** @deprecated Use `timeout`, which takes a duration. This one takes milliseconds. */
@@ -139,8 +139,7 @@ export async function drainJobs<
   const { runsScheduled = false, concurrency = 1, ...rest } = options;
   const { timeout: _timeout, timeoutMs: _timeoutMs, ...served } = rest;
   checkBoolean("drainJobs(): runsScheduled", runsScheduled);
-  const timeoutMs =
-    readTimeOption("drainJobs(): ", options, "timeout", [1, MAX_INT32, true]) ?? 2_500;
+  const timeoutMs = readTimeoutMs(options, runsScheduled);
   if (isTransaction(options.db))
     throw invalidOption(
       "drainJobs(): db",
@@ -187,6 +186,10 @@ export async function drainJobs<
   // Build the report after the worker has stopped and emitted all its events.
   return log.report() as DrainReport<N>;
 }
+
+const readTimeoutMs = (options: object, runsScheduled: boolean): number =>
+  readTimeOption("drainJobs(): ", options, "timeout", [1, MAX_INT32, true]) ??
+  (runsScheduled ? 3_500 : 2_500);
 
 /**
  * Removes queue limits, so that a test never waits for them. `perKey` limits are set to the maximum

@@ -236,7 +236,8 @@ export function createSimulatedTime(db: PgDatabase, fastForwards: boolean) {
  *
  * A job that was delayed during this `drainJobs` call could snooze forever. So it is picked only if
  * the clock has to pass it on the way to something else. Once it has used up its exact jumps, it
- * is picked once before each other exact jump, as it might send what a waiting step awaits.
+ * is picked once before the next exact jump, as it might send what a waiting step awaits, and then
+ * along with that jump. Sleeps that it starts on the way earn it no further turns.
  */
 function createClockJumpPicker(): (targets: readonly ClockJump[]) => readonly ClockJump[] {
   const exactJumps: Record<"job" | "later", ClockJump[]> = { job: [], later: [] };
@@ -245,6 +246,7 @@ function createClockJumpPicker(): (targets: readonly ClockJump[]) => readonly Cl
     exactJumps[kind].length < MAX_EXACT_CLOCK_JUMPS ||
     exactJumps[kind].filter((jump) => jump.name === name).length < MIN_EXACT_JUMPS_PER_NAME;
   let mayRunLater = true;
+  let destination: ClockJump | undefined;
   return (targets) => {
     const last = targets.findLast(({ kind }) => kind !== "later");
     const counted = targets
@@ -255,11 +257,15 @@ function createClockJumpPicker(): (targets: readonly ClockJump[]) => readonly Cl
     const exact = counted.find(isExact);
     if (first === exact) {
       if (first.kind !== "wait") exactJumps[first.kind].push(first);
-      mayRunLater = true;
-      return counted.filter(({ inMs }) => inMs <= Math.max(0, first.inMs));
+      const reached = targets.filter(({ inMs }) => inMs <= Math.max(0, first.inMs));
+      mayRunLater ||= !targets.slice(reached.length).some(({ id }) => id === destination?.id);
+      return reached;
     }
     const together = exact === undefined ? counted : counted.slice(0, counted.indexOf(exact));
-    if (together.some(({ kind }) => kind === "later")) mayRunLater = false;
+    if (together.some(({ kind }) => kind === "later")) {
+      mayRunLater = false;
+      destination = exact;
+    }
     return together;
   };
 }

@@ -167,3 +167,28 @@ test("ends although an endless job keeps enqueueing jobs that need a later retry
   const queued = await fixture.rows("select name from queue_jobs where status = 'queued'");
   expect(queued).toEqual([{ name: "snooze" }]);
 });
+
+test("an endless job that sleeps does not run every turn until a distant job", async () => {
+  await queue.enqueueNow(fixture.db, "repeat", {});
+  await queue.enqueueNow(fixture.db, "error", {}, { delay: { days: 14 }, maxAttempts: 1 });
+  const repeat: typeof handlers.repeat = async (context) => {
+    await context.step.sleep("pause", { seconds: 10 });
+    await handlers.repeat(context);
+  };
+  await drain(fixture.db, { handlers: { ...handlers, repeat }, timeout: { minutes: 1 } });
+  expect(ran).toContain("error 1");
+  expect(ran.length).toBeLessThan(30);
+});
+
+test("runs the follow-ups of many delayed jobs before a later job", async () => {
+  const repeat: typeof handlers.repeat = async ({ payload: { n } }) => {
+    ran.push(`level ${n}`);
+    for (let hours = 1; hours <= ([25, 1][n] ?? 0); hours++)
+      await queue.enqueueNow(fixture.db, "repeat", { n: n + 1 }, { delay: { days: 3, hours } });
+  };
+  await queue.enqueueNow(fixture.db, "repeat", {});
+  await queue.enqueueNow(fixture.db, "error", {}, { delay: { days: 14 }, maxAttempts: 1 });
+  await drain(fixture.db, { handlers: { ...handlers, repeat }, timeout: { minutes: 1 } });
+  expect(ran.filter((each) => each === "level 2")).toHaveLength(25);
+  expect(ran.at(-1)).toBe("error 1");
+});
