@@ -3,7 +3,6 @@
 import type { QueueAdmin } from "../admin/index.js";
 import type { Duration } from "../base/duration.js";
 import type { PgDatabase, PgExecutor } from "../db/executor.js";
-import type { TableNames } from "../db/table-names.js";
 import type { Terminal } from "./output.js";
 import type { Target } from "./target.js";
 import { UsageError } from "./usage-error.js";
@@ -46,7 +45,6 @@ export interface CommandContext<O extends CommandOptions = CommandOptions> {
   /** The positional arguments after the command name. */
   readonly args: readonly string[];
   readonly options: OptionValues<O>;
-  readonly tables: TableNames;
   readonly target: Target;
   /** Adds the flags of `target` to the commands that a text suggests. */
   readonly addTarget: (advice: string) => string;

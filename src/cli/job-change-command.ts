@@ -181,7 +181,7 @@ async function connect(
 ): Promise<Pick<JobCommandRequest, "admin" | "db" | "tables" | "correction">> {
   const correction = await loadCorrectedPayload(context);
   const { db } = await context.open();
-  const { tables } = context;
+  const { tables } = context.target;
   return { admin: assembleAdmin(withAuditLog({ jobs: {}, tables })), db, tables, correction };
 }
 

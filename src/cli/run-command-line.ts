@@ -154,9 +154,6 @@ async function executeCommand(
   const context: CommandContext = {
     args,
     options: values as CommandContext["options"],
-    get tables() {
-      return target.tables;
-    },
     target,
     addTarget: (advice) => addFlagsToAdvice(advice, target.toFlags()),
     open,

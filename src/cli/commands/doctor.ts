@@ -15,7 +15,7 @@ export const doctor = defineCommand({
   hint     May be intentional; the exit code is 0 if there are only hints`,
   options: {},
   examples: ["doctor", "doctor --json | jq '.findings[].check'"],
-  async run({ tables, addTarget, open }) {
+  async run({ target: { tables }, addTarget, open }) {
     const queue = await open({ allowHiddenRows: true });
     const other = await open({ allowHiddenRows: true });
     const executor = drizzleExecutor(queue.db);

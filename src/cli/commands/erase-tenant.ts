@@ -18,7 +18,7 @@ Untagged jobs whose context mentions the tenant are only reported: use admin.era
     yes: { type: "boolean", about: "Do not ask for confirmation. Required outside a terminal" },
   },
   examples: ["erase-tenant acme --dry-run", "erase-tenant acme --yes"],
-  async run({ args, options, tables, open }) {
+  async run({ args, options, target: { tables }, open }) {
     const [tenant] = args;
     if (!tenant || args.length > 1)
       throw new UsageError(

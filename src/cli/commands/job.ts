@@ -43,7 +43,7 @@ are only shown with --payload.`,
     },
   },
   examples: ["job 4711", "job 4711 --payload --json", "job --name report --key 42"],
-  async run({ args, options, tables, open }) {
+  async run({ args, options, target: { tables }, open }) {
     const [id, ...others] = args;
     const key = parseIdempotencyKeyOption(options);
     const selector = id === undefined ? key : parseJobId(id);

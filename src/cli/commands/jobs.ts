@@ -85,7 +85,7 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
     "jobs --where customer.id=42 --enqueued-since 40m",
     "jobs --status failed --json | jq '.jobs[].lastError'",
   ],
-  async run({ options, open, tables }) {
+  async run({ options, open, target: { tables } }) {
     const filters = parseFilterOptions(options);
     const status = parseStatusOption(options, JOB_STATES);
     const key = parseKeyOptions(options, status);

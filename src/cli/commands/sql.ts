@@ -46,7 +46,7 @@ With --grants, print the GRANT statements for one of these roles:
     "sql --enqueue | psql -v ON_ERROR_STOP=1 $DATABASE_URL",
     "sql --citus > drizzle/0002_queue_citus.sql",
   ],
-  async run({ tables, options }) {
+  async run({ target: { tables }, options }) {
     const { grants, to, enqueue, citus, "max-payload-bytes": maxBytesOption } = options;
     const kinds = ["grants", "enqueue", "citus"].filter((kind) => kind in options);
     if (kinds.length > 1)

@@ -94,7 +94,7 @@ percentile (p99) of the wait time and run time of an attempt.`,
     period: stringOption("period", "Activity period: hour, day or week (default: hour)"),
   },
   examples: ["status", "status --period week", "status --json | jq '.unserved'"],
-  async run({ options, tables, open }) {
+  async run({ options, target: { tables }, open }) {
     const period = parseActivityPeriod(options.period);
     if (period === undefined)
       throw new UsageError(`--period must be hour, day or week, got "${options.period}".`);

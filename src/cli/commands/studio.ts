@@ -32,7 +32,12 @@ To reload it on save and run your jobs too, use drizzle-queue dev.`,
   },
   examples: ["studio", "studio src/queue.ts --open", "studio --env .env.production --read-only"],
   async run(context) {
-    const { args, options, tables, open } = context;
+    const {
+      args,
+      options,
+      target: { tables },
+      open,
+    } = context;
     const port = parsePort(options.port);
     // Registered before the app's modules can add handlers that would delay the exit.
     for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit());
