@@ -25,7 +25,8 @@ type BackoffFunction<Delay> = { call(attempt: number, error?: unknown): Delay }[
  * - `{ base, max }`: exponential backoff.
  * - A function that takes the 1-based number of the attempt and its error, and returns a duration
  *   or milliseconds. The delay is capped at ten years. If the function throws, is async or returns
- *   anything else, the default backoff is used and `option.errored` is emitted.
+ *   anything else, the default backoff is used and `option.errored` is emitted. Before that, a
+ *   function whose result was unusable is called once more, without the error.
  */
 export type BackoffOption = Duration | ExponentialBackoff | BackoffFunction<Duration | number>;
 

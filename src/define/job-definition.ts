@@ -302,3 +302,6 @@ export type ResultOutput<D> = D extends { readonly result: infer R }
 
 /** The job map of a queue. */
 export type JobsOf<Q> = Q extends { readonly jobs: infer M extends JobMap } ? M : never;
+
+/** Jobs whose done rows `drainJobs` keeps for inspection, although a worker would delete them. */
+export const keptOnlyForTests: WeakSet<object> = /* @__PURE__ */ new WeakSet();

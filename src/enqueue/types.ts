@@ -79,9 +79,14 @@ type GenericItem<M extends JobMap, Name extends keyof M, C> = {
 
 /**
  * Matches no item. If a name matches no job, the compiler blames the union's newest member, which
- * the type parameter makes this one instead of an unrelated job.
+ * the type parameter makes this one instead of an unrelated job. It is an alias, because an
+ * app's declaration files could not name an interface that we do not export.
  */
-interface NameNeedsAsConst<_Name> extends NamedPayload<never, never, never> {}
+type NameNeedsAsConst<Name> = {
+  readonly name: Exclude<Name, Name>;
+  readonly payload: never;
+  readonly options?: undefined;
+};
 
 /** A Drizzle database that sends several queries as one transaction. */
 export interface BatchDatabase extends PgExecutor {

@@ -10,14 +10,13 @@ import {
   type TxOf,
 } from "../db/executor.js";
 import { currentJobName } from "../define/earlier-names.js";
-import type { JobMap } from "../define/job-definition.js";
+import { type JobMap, keptOnlyForTests } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
 import { MAX_LIMIT_VALUE, type QueueLimits } from "../define/queue-limits.js";
 import { waitUntilDrained } from "../drain/drain-round.js";
 import { HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
 import { hasDueWork, type WorkMonitor } from "../engine/workload.js";
 import type { QueueError } from "../errors.js";
-import { keptOnlyForTests } from "../features/results/wait-for-job.js";
 import { createInternalWorker, type DrainWorker } from "../worker/create-worker.js";
 import {
   createNextDueQuery,

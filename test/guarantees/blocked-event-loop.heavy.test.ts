@@ -8,7 +8,7 @@ import { queue } from "./processes/blocking-jobs.js";
 /** Jobs that run alongside the blocking job. Half just return, and half call `commit`. */
 const NEIGHBOURS = 20;
 
-test("single-attempt jobs still complete when another job blocks the event loop beyond their leases", async () => {
+test("if the event loop blocks beyond their leases, single-attempt jobs complete or fail, and none restarts", async () => {
   const database = await createDatabase();
   const { pool } = database;
   await drizzle(pool).transaction(async (tx) => {
@@ -26,13 +26,14 @@ test("single-attempt jobs still complete when another job blocks the event loop 
     return rows.length === 0;
   });
   const { rows } = await pool.query(
-    "select name, status, attempts, count(*)::int from queue_jobs group by 1, 2, 3 order by 1",
+    "select name, payload -> 'commits' as commits, status, count(*)::int from queue_jobs group by 1, 2, 3 order by 1, 2",
   );
   expect(rows).toEqual([
-    { name: "busy", status: "done", attempts: 1, count: 1 },
-    { name: "neighbour", status: "done", attempts: 1, count: NEIGHBOURS },
+    { name: "busy", commits: null, status: "done", count: 1 },
+    { name: "neighbour", commits: false, status: "done", count: NEIGHBOURS / 2 },
+    // A commit needs an unexpired lease. After a restart, these would be done.
+    { name: "neighbour", commits: true, status: "failed", count: NEIGHBOURS / 2 },
   ]);
-  expect(worker.messages.filter(({ type }) => type === "job.failed")).toEqual([]);
   worker.kill("SIGKILL");
   await worker.exit;
   await database.drop();

@@ -92,7 +92,9 @@ describe.skipIf(!isLinux || !hasOpenSsl())("Bun and Deno over TLS", () => {
       code: "UNSUPPORTED_DRIVER",
       message: expect.stringMatching(/Bun's SQL.*drizzle-orm\/node-postgres/),
     };
-    expect(JSON.parse(output)).toMatchObject({
+    // The program enqueues the key of a job that it has cancelled.
+    expect(output).toContain("drizzle-queue: enqueue.ignored");
+    expect(JSON.parse(/^\{"worker".*/m.exec(output)?.[0] ?? output)).toMatchObject({
       worker: unsupportedDriver,
       drain: unsupportedDriver,
       enqueue: { status: "cancelled", payload: { name: "Ada" } },

@@ -4,7 +4,7 @@ import { assertKnownOptions, checkFunction, MAX_INT32 } from "../../base/options
 import { startTimer } from "../../base/time.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import { assertRowsVisible } from "../../db/row-security.js";
-import type { JobDefinition } from "../../define/job-definition.js";
+import { type JobDefinition, keptOnlyForTests } from "../../define/job-definition.js";
 import { readResult } from "../../define/parse-payload.js";
 import { QueueError } from "../../errors.js";
 import { toJobFailure } from "../../row/outcome-sql.js";
@@ -15,9 +15,6 @@ import type { JobSnapshot } from "./sql.js";
 import { createVisibilityCheck } from "./tenant-scope.js";
 
 const METHOD_NAME = "waitForJob()";
-
-/** Jobs whose done rows `drainJobs` keeps for inspection, although a worker would delete them. */
-export const keptOnlyForTests: WeakSet<object> = new WeakSet();
 
 export async function waitForJob(
   deps: JobWatchDeps,
