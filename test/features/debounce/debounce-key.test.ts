@@ -110,9 +110,12 @@ test.for(Object.entries(ENTRY_POINTS))(
 );
 
 test("debounces whenFailed jobs unless their debounce key is null or invalid", async () => {
-  for (const product of ["tea", "tea", "", null])
-    await queue.enqueueNow(fixture.db, "broken", { product, price: 1 });
-  await drainJobs({ queue, db: fixture.db, handlers });
+  // Two drains, because a follow-up cannot be replaced while the worker locks it to unblock it.
+  for (const products of [["tea"], ["tea", "", null]]) {
+    for (const product of products)
+      await queue.enqueueNow(fixture.db, "broken", { product, price: 1 });
+    await drainJobs({ queue, db: fixture.db, handlers });
+  }
   expect(await queuedKeys()).toEqual(['["alert","tea"]', null, null]);
 });
 
