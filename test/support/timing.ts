@@ -23,6 +23,9 @@ export function skipTime(ms: number): void {
   onTestFinished(() => spy.mockRestore());
 }
 
+/** Enough to cause a renewal. A lease survives two skips, in case we saw an earlier renewal. */
+const LEASES_PER_SKIP = 0.4;
+
 /** Like `skipTime`, but for several skips. `events` must listen to the worker. */
 export function createSkippableClock(events: EventSpy) {
   const now = performance.now.bind(performance);
@@ -33,9 +36,9 @@ export function createSkippableClock(events: EventSpy) {
     skip: (ms: number): void => void (skippedMs += ms),
     /** Lets time pass without a lease expiring. The worker must have a job until `isOver`. */
     async passLeases(count: number, leaseMs: number, isOver = () => false): Promise<void> {
-      for (let passed = 0; passed < count && !isOver(); passed += 0.5) {
+      for (let passed = 0; passed < count && !isOver(); passed += LEASES_PER_SKIP) {
         const renewals = events.all("leases.renewed").length;
-        skippedMs += leaseMs / 2;
+        skippedMs += leaseMs * LEASES_PER_SKIP;
         await waitUntil(
           "a renewal",
           () =>

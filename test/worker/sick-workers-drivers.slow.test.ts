@@ -27,10 +27,15 @@ describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
     });
     await app.enqueue(["commit"]);
     const clock = createSkippableClock(spy);
-    const ends = () => spy.all("job.released").length + spy.all("job.failed").length;
-    for (const run of [1, 2, 3]) {
-      await spy.next("job.started");
-      await clock.passLeases(Infinity, LONG_LEASE_MS, () => ends() >= run);
+    for (const type of ["job.released", "job.released", "job.failed"] as const) {
+      const { leaseVersion } = await spy.next("job.started");
+      const hasEnded = () => spy.all(type).some((event) => event.leaseVersion === leaseVersion);
+      // The next claim must not overlap a skip, which would use up a part of its lease.
+      await app.fixture.rows(
+        "insert into queue_controls (queue, paused_at) values ('default', now())",
+      );
+      await clock.passLeases(Infinity, LONG_LEASE_MS, hasEnded);
+      await app.fixture.rows("delete from queue_controls where queue = 'default'");
     }
     // Drizzle's own driver refuses the second connection with an error of its own.
     const reason =
@@ -40,7 +45,7 @@ describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
     expect(await app.finishedJobs()).toMatchObject([
       { status: "failed", error: expect.stringContaining(reason) },
     ]);
-    expect(spy.all("job.released")).toHaveLength(2);
+    expect(spy.all("job.started")).toHaveLength(3);
   });
 
   test.for([

@@ -42,9 +42,9 @@ test.for(DRIVERS)("hands its jobs over if BEGIN gets no response, on $driver", a
   proxy.intercept((chunk) => (/\bbegin\b/i.test(chunk.toString("latin1")) ? "drop" : "pass"));
   await app.enqueue(TRANSACTIONS);
   for (const _ of TRANSACTIONS) await spy.next("job.started");
-  await app.startWorker(open(app.url));
-  const isReleased = () => spy.all("job.released").length === TRANSACTIONS.length;
+  const isReleased = () => spy.all("job.released").length >= TRANSACTIONS.length;
   await createSkippableClock(spy).passLeases(Infinity, LONG_LEASE_MS, isReleased);
+  await app.startWorker(open(app.url));
   expect(await app.outcome()).toMatchObject(eachDoneOnce(TRANSACTIONS.length));
   expect(spy.all("pool.unavailable")).toMatchObject([
     {
