@@ -163,12 +163,17 @@ test.for(DRIVERS)("another database's refusal uses an attempt, on $driver", asyn
   expect(spy.all("pool.unavailable")).toEqual([]);
 });
 
-test.for(DRIVERS)("names a query on db inside commit, on $driver", async ({ open }) => {
+test.for(DRIVERS)("names a query on db inside commit, on $driver", async ({ driver, open }) => {
+  // Drizzle's own driver refuses the query itself.
+  const advice =
+    driver === "drizzle-orm/postgres"
+      ? "INSIDE its own transaction()"
+      : "query with tx instead of db";
   const app = await openApp();
   const pool = open(app.url, { max: 1 });
   await app.startWorker(pool, { inCommit: () => pool.db.execute(sql`select 1`) });
   await app.enqueue(["commit"]);
   expect(await app.finishedJobs()).toMatchObject([
-    { status: "failed", error: expect.stringContaining("query with tx instead of db") },
+    { status: "failed", error: expect.stringContaining(advice) },
   ]);
 });
