@@ -6,11 +6,11 @@ import {
   invalidOption,
   isObject,
 } from "../base/options.js";
-import { callExecutor } from "../db/caller-transaction.js";
+import { readWriteExecutor } from "../db/connections/read-only.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
-import { readWriteExecutor } from "../db/read-only.js";
-import { assertRealIfTransaction } from "../db/real-transaction.js";
 import type { TableNames } from "../db/table-names.js";
+import { callExecutor } from "../db/transactions/caller-transaction.js";
+import { assertRealIfTransaction } from "../db/transactions/real-transaction.js";
 import { allJobNames, currentJobName } from "../define/earlier-names.js";
 import { currentTenant, type JobContext } from "../define/job-context.js";
 import type { JobKey, KeyInput } from "../define/job-definition.js";

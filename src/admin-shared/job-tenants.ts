@@ -1,8 +1,8 @@
 /** Reads the tenants of jobs, and restricts calls that pass `{ id, tenant }` to that tenant's. */
 import { assertKnownOptions, invalidOption } from "../base/options.js";
-import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
-import { pgIntArray, statement, statementByShape } from "../db/statement.js";
+import { pgIntArray, statement, statementByShape } from "../db/statements/statement.js";
+import { CALL_MARK_COLUMN } from "../db/transactions/caller-transaction.js";
 import { OWNER_FIELDS_SQL, type OwnerEvidence, resolveJobOwner } from "../define/job-owner.js";
 import { checkTenant } from "../define/tenant.js";
 import { checkId, toExecutor } from "./arguments.js";

@@ -3,7 +3,7 @@
  * to enqueue it, but all tenants rely on them, so that tenant may not change or erase them yet.
  */
 import type { Executor } from "../db/executor.js";
-import { pgIntArray, pgTextArray, statement } from "../db/statement.js";
+import { pgIntArray, pgTextArray, statement } from "../db/statements/statement.js";
 import { allJobNames } from "../define/earlier-names.js";
 import { isShared, OWNER_FIELDS_SQL, resolveJobOwner } from "../define/job-owner.js";
 import { isUnfinished } from "../row/states.js";

@@ -11,10 +11,15 @@ import {
   toExecutor,
 } from "../admin-shared/arguments.js";
 import { assertKnownOptions, checkInteger } from "../base/options.js";
-import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
-import { pgTextArray, readIntegers, statementByShape, type Values } from "../db/statement.js";
+import {
+  pgTextArray,
+  readIntegers,
+  statementByShape,
+  type Values,
+} from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
+import { CALL_MARK_COLUMN } from "../db/transactions/caller-transaction.js";
 import type { KeyInput, TagFilter } from "../define/job-definition.js";
 import type { StoredJob, StoredJobDetails } from "../row/read.js";
 import { hasOutcome, isBlocked, isFailedAndBlocksKey, isFinished, isReady } from "../row/states.js";

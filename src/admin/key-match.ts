@@ -7,7 +7,7 @@
 
 import type { KeyLookupRequest } from "../admin-shared/arguments.js";
 import type { Executor } from "../db/executor.js";
-import { pgTextArray, readIntegers, statement } from "../db/statement.js";
+import { pgTextArray, readIntegers, statement } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { processedKeyMatchesSql, RELEASED_KEY_RETENTION } from "../row/outcome-sql.js";
 

@@ -7,8 +7,8 @@
 import type { ByIdempotencyKey } from "../admin-shared/arguments.js";
 import { type Duration, readDelay } from "../base/duration.js";
 import { assertKnownOptions } from "../base/options.js";
-import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { PgExecutor } from "../db/executor.js";
+import { CALL_MARK_COLUMN } from "../db/transactions/caller-transaction.js";
 import type { KeyInput } from "../define/job-definition.js";
 import { parseRunAt } from "../enqueue/options.js";
 import { dueBeforeNextPollSql, notifyWorkersSql } from "../enqueue/wake.js";

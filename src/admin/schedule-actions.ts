@@ -3,7 +3,7 @@ import { type AdminQueueConfig, toWriteExecutor } from "../admin-shared/argument
 import { type ActionReporter, reportAction } from "../admin-shared/report-action.js";
 import { assertKnownOptions, checkString, invalidOption, isObject } from "../base/options.js";
 import { isTransaction, type PgDatabase, type PgExecutor } from "../db/executor.js";
-import { pgTextArray, statement } from "../db/statement.js";
+import { pgTextArray, statement } from "../db/statements/statement.js";
 import { getDefinition } from "../define/define-jobs.js";
 import { currentJobName } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";

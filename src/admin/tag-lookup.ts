@@ -6,11 +6,17 @@ import {
   type TenantKeyConfig,
 } from "../admin-shared/arguments.js";
 import { assertKnownOptions, checkString, isObject, optionError } from "../base/options.js";
-import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { Executor } from "../db/executor.js";
-import { pgTextArray, readIntegers, readJson, statement, type Values } from "../db/statement.js";
+import {
+  pgTextArray,
+  readIntegers,
+  readJson,
+  statement,
+  type Values,
+} from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
-import { withoutJit } from "../db/transaction-settings.js";
+import { CALL_MARK_COLUMN } from "../db/transactions/caller-transaction.js";
+import { withoutJit } from "../db/transactions/transaction-settings.js";
 import { allJobNames } from "../define/earlier-names.js";
 import type { TagFilter } from "../define/job-definition.js";
 import { PAUSED_QUEUES_SQL } from "../engine/claim/request.js";

@@ -6,8 +6,8 @@
  */
 import type { AdminQueueConfig, ByIdempotencyKey } from "../admin-shared/arguments.js";
 import { assertKnownOptions, checkInteger } from "../base/options.js";
-import { CALL_MARK_COLUMN } from "../db/caller-transaction.js";
 import type { PgExecutor } from "../db/executor.js";
+import { CALL_MARK_COLUMN } from "../db/transactions/caller-transaction.js";
 import type { KeyInput } from "../define/job-definition.js";
 import { dueBeforeNextPollSql, notifyWorkersSql } from "../enqueue/wake.js";
 import { usageError } from "../errors.js";

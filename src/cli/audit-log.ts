@@ -10,7 +10,7 @@ import { formatEvent } from "../base/log-format.js";
 import { eventError, tryOrUndefined } from "../base/sanitize-error.js";
 import type { TableNames } from "../db/table-names.js";
 import { UsageError } from "./command.js";
-import { describeDatabase } from "./database-url.js";
+import { describeDatabase } from "./database/database-url.js";
 
 /** A process runs one command, so all its actions have the same target. */
 let targetFields: Readonly<Record<string, string | undefined>> = {};

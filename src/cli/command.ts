@@ -3,8 +3,8 @@
 import type { QueueAdmin } from "../admin/index.js";
 import type { Duration } from "../base/duration.js";
 import type { PgDatabase, PgExecutor } from "../db/executor.js";
-import type { Terminal } from "./output.js";
-import type { Target } from "./target.js";
+import type { Target } from "./database/target.js";
+import type { Terminal } from "./terminal/output.js";
 import { UsageError } from "./usage-error.js";
 
 export { UsageError };

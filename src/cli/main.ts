@@ -13,7 +13,7 @@ process.stdout.on("error", (error: NodeJS.ErrnoException) => {
 try {
   process.exitCode = await runCommandLine(process.argv.slice(2));
 } catch (error) {
-  const { describeFailure } = await import("./describe-failure.js");
+  const { describeFailure } = await import("./terminal/describe-failure.js");
   process.stderr.write(`${await describeFailure(error)}\n`);
   process.exitCode = 2;
 }

@@ -3,7 +3,6 @@ import { readFileSync } from "node:fs";
 import process from "node:process";
 import { parseArgs } from "node:util";
 import { toSanitizedJson } from "../admin-shared/json-text.js";
-import { addFlagsToAdvice } from "./advice.js";
 import {
   type Command,
   type CommandContext,
@@ -12,11 +11,12 @@ import {
   UsageError,
 } from "./command.js";
 import { COMMON_OPTIONS, type CommandEntry, findCommand, RENAMED_FLAGS } from "./command-list.js";
-import { unloadBunEnvFiles } from "./env-files.js";
+import { Target, type TargetOptions } from "./database/target.js";
 import { formatCommandHelp, formatHelp, formatMainHelp } from "./help.js";
-import { detectTerminal, isolateRtlText } from "./output.js";
-import { readSettings } from "./settings.js";
-import { Target, type TargetOptions } from "./target.js";
+import { unloadBunEnvFiles } from "./project/env-files.js";
+import { readSettings } from "./project/settings.js";
+import { addFlagsToAdvice } from "./terminal/advice.js";
+import { detectTerminal, isolateRtlText } from "./terminal/output.js";
 
 /** 0: success. 1: the command found a problem. 2: the command could not run or finish. */
 type ExitCode = 0 | 1 | 2;
@@ -49,7 +49,7 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
       values["json"] === true ? toSanitizedJson(result.data) : renderText(name, result, target);
     return print(output, result.isFailure === true ? 1 : 0);
   } catch (error) {
-    const { describeFailure } = await import("./describe-failure.js");
+    const { describeFailure } = await import("./terminal/describe-failure.js");
     process.stderr.write(`${addFlagsToAdvice(await describeFailure(error), target.toFlags())}\n`);
     return 2;
   }
@@ -141,7 +141,7 @@ async function executeCommand(
 ): Promise<CommandResult> {
   const opened: QueueConnection[] = [];
   const open = async ({ allowHiddenRows = false } = {}): Promise<QueueConnection> => {
-    const { connectToQueue, connectToTarget } = await import("./connect.js");
+    const { connectToQueue, connectToTarget } = await import("./database/connect.js");
     const connect = async (): Promise<QueueConnection> => {
       const connection = await connectToQueue(target.findDatabase().url, target.tables);
       opened.push(connection);

@@ -6,7 +6,7 @@ import {
   TIME_FILTER_KEYS,
   type TimeFilterKey,
 } from "../admin-shared/time-filters.js";
-import { isQueryCanceled } from "../db/sql-errors.js";
+import { isQueryCanceled } from "../db/errors/sql-errors.js";
 import { isQueueError } from "../errors.js";
 import { JOB_STATES } from "../row/types.js";
 import { html, type Markup } from "./html.js";

@@ -6,6 +6,7 @@
  */
 import { DELETE_RECEIPTS, INSERT_RECEIPT } from "../admin/sql/form-receipts.js";
 import { toExecutor } from "../admin-shared/arguments.js";
+import { isPermissionDenied, isSerializationFailure } from "../db/errors/sql-errors.js";
 import {
   isTransaction,
   type PgDatabase,
@@ -13,7 +14,6 @@ import {
   type Row,
   type Statement,
 } from "../db/executor.js";
-import { isPermissionDenied, isSerializationFailure } from "../db/sql-errors.js";
 import { isQueueError, usageError } from "../errors.js";
 import { type Markup, markupToString, rawHtml } from "./html.js";
 import type { PageRequest } from "./request.js";

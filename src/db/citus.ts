@@ -7,8 +7,8 @@
  * after a write to two shards, wherever they are.
  */
 import type { Executor } from "./executor.js";
-import { allTables } from "./row-security.js";
-import { pgTextArray, statement } from "./statement.js";
+import { allTables } from "./grants/row-security.js";
+import { pgTextArray, statement } from "./statements/statement.js";
 import type { TableNames } from "./table-names.js";
 
 /** The empty tables have their own schema, which `drizzle-kit push` leaves alone. */

@@ -5,13 +5,13 @@
 import { SQL, type SQLWrapper } from "drizzle-orm";
 import { createGlobalAsyncStore } from "../base/async-context.js";
 import { QueueError } from "../errors.js";
+import { withAutocommit } from "./connections/proxied-pool.js";
 import { getClient, getEntityKind, notifyDbActivity } from "./destination.js";
-import { warnOfLowMaxPipeline } from "./max-pipeline.js";
-import type { missingGrantsHint } from "./missing-grants.js";
-import { withAutocommit } from "./proxied-pool.js";
-import { ensureQueryError } from "./query-error.js";
-import { sqlState } from "./sql-errors.js";
-import { preservePermissionError, toLoggableError } from "./statement-error.js";
+import { warnOfLowMaxPipeline } from "./drivers/max-pipeline.js";
+import { ensureQueryError } from "./errors/query-error.js";
+import { sqlState } from "./errors/sql-errors.js";
+import { preservePermissionError, toLoggableError } from "./errors/statement-error.js";
+import type { missingGrantsHint } from "./grants/missing-grants.js";
 
 /** A bind parameter. The SQL casts every parameter, so drivers need not infer types. */
 export type Value = string | number | boolean | null;
@@ -94,7 +94,7 @@ let grantHintsLoading: Promise<void> | undefined;
  * successful statements never wait for it.
  */
 async function loadGrantHints(): Promise<void> {
-  suggestGrants = (await import("./missing-grants.js")).missingGrantsHint;
+  suggestGrants = (await import("./grants/missing-grants.js")).missingGrantsHint;
 }
 
 /** Drivers return an array or an object with `rows`, which Xata calls `records`. */

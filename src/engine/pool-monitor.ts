@@ -12,9 +12,9 @@ import { eventError } from "../base/sanitize-error.js";
 import { monotonicMs, timing, withDeadline } from "../base/time.js";
 import { getClient } from "../db/destination.js";
 import { forgetRefusedLogin } from "../db/drivers/drizzle-postgres.js";
+import { isCheckoutTimeout, isOutage } from "../db/errors/sql-errors.js";
 import type { PgDatabase } from "../db/executor.js";
-import { isCheckoutTimeout, isOutage } from "../db/sql-errors.js";
-import type { WriteTransactionRunner } from "../db/write-transaction.js";
+import type { WriteTransactionRunner } from "../db/transactions/write-transaction.js";
 import type { BackgroundTasks } from "./background-tasks.js";
 import { type LeasedJob, mustNotRestart } from "./lease/leased-job.js";
 

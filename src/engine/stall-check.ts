@@ -1,6 +1,6 @@
 import { monotonicMs, timing } from "../base/time.js";
 import type { Executor } from "../db/executor.js";
-import { createStallMonitor, STALL_CHECK } from "../db/stalled-transactions.js";
+import { createStallMonitor, STALL_CHECK } from "../db/transactions/stalled-transactions.js";
 import type { WorkerContext } from "./context.js";
 
 const MIN_INTERVAL_MS = 1_000;

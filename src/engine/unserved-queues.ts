@@ -7,7 +7,7 @@
  */
 import { monotonicMs } from "../base/time.js";
 import type { Executor } from "../db/executor.js";
-import { pgTextArray, statement } from "../db/statement.js";
+import { pgTextArray, statement } from "../db/statements/statement.js";
 import { WORKER_IS_ALIVE } from "../enqueue/wake.js";
 import { hasLiveLease, isReady, READY_PAIRS_CTE } from "../row/states.js";
 import type { WorkerContext } from "./context.js";

@@ -7,13 +7,16 @@ import {
   type TraceContext,
 } from "../base/instrumentation.js";
 import { invalidOption } from "../base/options.js";
-import { callExecutor } from "../db/caller-transaction.js";
 import { notifyDbActivity } from "../db/destination.js";
 import { preparedExecutor } from "../db/drivers/prepared-executor.js";
 import type { PrepareMode } from "../db/drivers/statement-cache.js";
 import { isTransaction, type PgExecutor, toLazyDrizzleQuery } from "../db/executor.js";
-import { assertRealIfTransaction, requireTransaction } from "../db/real-transaction.js";
 import type { TableNames } from "../db/table-names.js";
+import { callExecutor } from "../db/transactions/caller-transaction.js";
+import {
+  assertRealIfTransaction,
+  requireTransaction,
+} from "../db/transactions/real-transaction.js";
 import type { JobMap } from "../define/job-definition.js";
 import { toJson } from "../define/json-value.js";
 import { CONFLICTING_JOB_ID, QueueError } from "../errors.js";

@@ -1,6 +1,7 @@
 /** The statement behind `enqueueInBatch`, which the app sends through its driver's `batch()`. */
+
+import { WAIT_FOR_STANDBY_SQL } from "../db/connections/standby.js";
 import type { Statement } from "../db/executor.js";
-import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
 import type { TableNames } from "../db/table-names.js";
 import { BEING_CANCELLED_MESSAGE, isBeingCancelledIfReadable } from "../features/keep-key/sql.js";
 import type { NewJob, UsedOptions } from "../row/insert.js";
@@ -17,7 +18,7 @@ import {
 /**
  * Raises an error, which rolls back the whole batch. Plain SQL has no `raise`, so this casts the
  * message to an integer. Referencing a column stops the planner from constant-folding the cast.
- * Unlike the reasons of `db/sql-assert.ts`, this text reaches the app, which may match on it.
+ * Unlike the reasons of `db/statements/sql-assert.ts`, this text reaches the app, which may match on it.
  */
 const raiseErrorSql = (text: string, column: string): string =>
   `('drizzle-queue: ${text}' || left(${column}::text, 0))::integer::text`;

@@ -1,9 +1,19 @@
 /** Atomically inserts a batch of jobs, normally in one statement, and notifies idle workers. */
-import { assertStillOpen, CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../db/caller-transaction.js";
+
+import { WAIT_FOR_STANDBY_SQL } from "../db/connections/standby.js";
 import type { Executor, Row, Statement } from "../db/executor.js";
-import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
-import { pgIntArray, statement, statementByShape, type Values } from "../db/statement.js";
+import {
+  pgIntArray,
+  statement,
+  statementByShape,
+  type Values,
+} from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
+import {
+  assertStillOpen,
+  CALL_MARK_COLUMN,
+  IS_STILL_OPEN_SQL,
+} from "../db/transactions/caller-transaction.js";
 import { QueueError } from "../errors.js";
 import { getPostponingGuards, markCancellations } from "../features/keep-key/enqueue.js";
 import { MAY_READ_CANCELLATION_SQL } from "../features/keep-key/sql.js";

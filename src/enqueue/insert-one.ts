@@ -1,16 +1,17 @@
 /** Inserts a single job and notifies idle workers, unless a recent enqueue found none idle. */
+
+import { WAIT_FOR_STANDBY_SQL } from "../db/connections/standby.js";
+import { getDatabaseCacheKey } from "../db/destination.js";
+import { BACKEND_PID_COLUMN } from "../db/drivers/prepared-executor.js";
+import type { Executor, PgExecutor, Statement } from "../db/executor.js";
+import { statement, statementByShape, type Values } from "../db/statements/statement.js";
+import type { TableNames } from "../db/table-names.js";
 import {
   assertStillOpen,
   CALL_MARK_COLUMN,
   IS_STILL_OPEN_SQL,
   TRANSACTION_MARK_COLUMN,
-} from "../db/caller-transaction.js";
-import { getDatabaseCacheKey } from "../db/destination.js";
-import { BACKEND_PID_COLUMN } from "../db/drivers/prepared-executor.js";
-import type { Executor, PgExecutor, Statement } from "../db/executor.js";
-import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
-import { statement, statementByShape, type Values } from "../db/statement.js";
-import type { TableNames } from "../db/table-names.js";
+} from "../db/transactions/caller-transaction.js";
 import { hasClaimLimit, type QueueLimits } from "../define/queue-limits.js";
 import { initialBlockedFlagSql, USES_TRANSACTION_SNAPSHOT } from "../row/heads.js";
 import {

@@ -2,9 +2,10 @@
  * SQL that inserts one job per row of a query. It is used by batch enqueues, and by workers that
  * enqueue `whenFailed` and `whenCancelled` jobs ("follow-ups").
  */
-import { IS_STILL_OPEN_SQL } from "../db/caller-transaction.js";
+
 import type { Row } from "../db/executor.js";
-import type { Values } from "../db/statement.js";
+import type { Values } from "../db/statements/statement.js";
+import { IS_STILL_OPEN_SQL } from "../db/transactions/caller-transaction.js";
 import { jobsToReplaceCte, LOCK_JOBS_TO_CANCEL, replaceJobsCte } from "../features/debounce/sql.js";
 import {
   isBeingCancelled,

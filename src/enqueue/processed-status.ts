@@ -1,6 +1,6 @@
 /** Reads the status of pruned jobs. As part of the insert, this would slow down every enqueue. */
 import type { Executor } from "../db/executor.js";
-import { readJson, statement, statementByShape } from "../db/statement.js";
+import { readJson, statement, statementByShape } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { OUTCOME_ACCESS_SQL, OUTCOME_BY_ACCESS, type OutcomeAccess } from "../row/deleted-key.js";
 import type { InsertedJob, NewJob } from "../row/insert.js";

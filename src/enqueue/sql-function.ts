@@ -1,5 +1,5 @@
 /** Generates the PL/pgSQL functions that enqueue jobs directly from SQL (ADR 0036). */
-import { WAIT_FOR_STANDBY_SQL } from "../db/standby.js";
+import { WAIT_FOR_STANDBY_SQL } from "../db/connections/standby.js";
 import type { TableNames } from "../db/table-names.js";
 import { MAX_CONTEXT_BYTES } from "../define/job-context.js";
 import { MAX_TAG_BYTES, MAX_TAGS } from "../define/tags.js";

@@ -11,7 +11,7 @@
  * reused, by another job or another claim of the same job, so the token also includes the claim
  * time.
  */
-import { pgIntArray, type Values } from "../db/statement.js";
+import { pgIntArray, type Values } from "../db/statements/statement.js";
 
 /** The fencing token that identifies one attempt of a job. */
 export interface Attempt {

@@ -1,10 +1,10 @@
 /** Checks whether the migration has run and whether a role has the required grants. */
 import { getTableConfig } from "drizzle-orm/pg-core";
+import { tablesMissingError } from "../db/errors/statement-error.js";
 import type { Executor } from "../db/executor.js";
-import { formatGrantHint, type Grant } from "../db/grants.js";
-import { GRANTS, type PrivilegedOperation, splitPrivileges } from "../db/required-grants.js";
-import { pgTextArray, statement } from "../db/statement.js";
-import { tablesMissingError } from "../db/statement-error.js";
+import { formatGrantHint, type Grant } from "../db/grants/grants.js";
+import { GRANTS, type PrivilegedOperation, splitPrivileges } from "../db/grants/required-grants.js";
+import { pgTextArray, statement } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { QueueError } from "../errors.js";
 import { createQueueTables } from "../schema/create-queue-tables.js";

@@ -1,6 +1,6 @@
 /** The storage settings of the jobs table, which Drizzle cannot express. */
 import type { Executor } from "../db/executor.js";
-import { statement } from "../db/statement.js";
+import { statement } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
 
 /**

@@ -4,9 +4,9 @@
 import { dispatchByType, type EventAttempt, type QueueEvent } from "../base/events.js";
 import type { EventError } from "../base/sanitize-error.js";
 import type { Executor } from "../db/executor.js";
-import { pgTextArray, statement } from "../db/statement.js";
+import { pgTextArray, statement } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
-import { withoutJit } from "../db/transaction-settings.js";
+import { withoutJit } from "../db/transactions/transaction-settings.js";
 import { type NextDueFragment, servedQueuesCtes } from "../engine/next-due.js";
 import { claimableAt, hasStatus, isReady, isUnfinished } from "../row/states.js";
 import { nextDueSqlFragments, type ServedJobs } from "../worker/find-next-due.js";

@@ -7,7 +7,7 @@
  */
 import type { QueueEvent } from "../base/events.js";
 import type { Executor, PgDatabase } from "../db/executor.js";
-import { pgIntArray, pgTextArray, statement } from "../db/statement.js";
+import { pgIntArray, pgTextArray, statement } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import type { CheckedHandlers } from "../engine/attempt/handlers.js";
 import { PAUSED_QUEUES_SQL } from "../engine/claim/request.js";

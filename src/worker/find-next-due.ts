@@ -1,7 +1,7 @@
 import type { Executor } from "../db/executor.js";
-import { pgTextArray, statement } from "../db/statement.js";
+import { pgTextArray, statement } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
-import { withoutJit } from "../db/transaction-settings.js";
+import { withoutJit } from "../db/transactions/transaction-settings.js";
 import { usesCustomOrdering } from "../define/order-rules.js";
 import type { WorkerContext, WorkerSetup } from "../engine/context.js";
 import { type NextDue, type NextDueFragment, nextDueSql } from "../engine/next-due.js";

@@ -6,9 +6,8 @@
 
 export type { Duration } from "../base/duration.js";
 export { type ConsoleLogger, logEvents, type PinoLogger } from "../base/logging.js";
-export type { IsolationLevel } from "../db/isolation-level.js";
+export type { IsolationLevel } from "../db/transactions/isolation-level.js";
 export type { Log, Output } from "../define/output.js";
-export type { CommitOptions } from "../engine/attempt/commit-callback.js";
 export type { HandlerJob } from "../engine/attempt/handler-job.js";
 export {
   type AnyHandlers,
@@ -21,6 +20,7 @@ export {
   type Handlers,
 } from "../engine/attempt/handlers.js";
 export type { Added, HookedRun, Hooks, RunEnd, RunHandler } from "../engine/attempt/hooks.js";
+export type { CommitOptions } from "../engine/commit/commit-callback.js";
 export type { Days, Retention } from "../engine/prune/retention.js";
 export type {
   BatchCommit,

@@ -22,7 +22,7 @@ import {
 import { z } from "zod";
 import { getOsUser } from "../../src/cli/audit-log.js";
 import { COMMANDS } from "../../src/cli/command-list.js";
-import { createStudio } from "../../src/cli/studio-server.js";
+import { createStudio } from "../../src/cli/commands/studio-server.js";
 import { OPT_IN_ACTIONS } from "../../src/dashboard/request.js";
 import { runInProcess } from "../cli/in-process.js";
 import { type Browser, browse } from "../dashboard/fixture.js";

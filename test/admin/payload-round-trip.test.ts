@@ -8,7 +8,7 @@ import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
 import { parseTypedJson } from "../../src/admin-shared/json-text.js";
 import { assertNothingLost } from "../../src/admin-shared/typed-input.js";
-import { readExactText } from "../../src/cli/text-files.js";
+import { readExactText } from "../../src/cli/project/text-files.js";
 import { runInProcess } from "../cli/in-process.js";
 import { browse } from "../dashboard/fixture.js";
 import { openFixture } from "../support/fixture.js";

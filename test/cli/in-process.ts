@@ -1,7 +1,7 @@
 import process from "node:process";
 import { vi } from "vitest";
-import { formatCliError } from "../../src/cli/error-text.js";
 import { runCommandLine } from "../../src/cli/run-command-line.js";
+import { formatCliError } from "../../src/cli/terminal/error-text.js";
 import { type CommandResult, withoutDatabaseLine } from "./command-line.js";
 
 /**

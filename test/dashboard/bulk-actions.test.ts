@@ -2,7 +2,7 @@
 import { sql } from "drizzle-orm";
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeEach, expect, test } from "vitest";
-import { roleGrantsSql } from "../../src/db/roles.js";
+import { roleGrantsSql } from "../../src/db/grants/roles.js";
 import { runInProcess } from "../cli/in-process.js";
 import { answerOnTerminal } from "../cli/terminal.js";
 import { openFixture } from "../support/fixture.js";

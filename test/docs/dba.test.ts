@@ -2,8 +2,8 @@
 import { readFileSync } from "node:fs";
 import { expect, test } from "vitest";
 import { timing } from "../../src/base/time.js";
-import { beginWithSettingsSql, sessionSetupSql } from "../../src/db/session.js";
-import { MARKER_LOCK_CLASS } from "../../src/db/transaction-settings.js";
+import { beginWithSettingsSql, sessionSetupSql } from "../../src/db/connections/session.js";
+import { MARKER_LOCK_CLASS } from "../../src/db/transactions/transaction-settings.js";
 
 const page = readFileSync("docs/dba.md", "utf8");
 

@@ -3,7 +3,7 @@ import { sql } from "drizzle-orm";
 import { createQueue, defineJob } from "drizzle-queue";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
-import { roleGrantsSql } from "../../src/db/roles.js";
+import { roleGrantsSql } from "../../src/db/grants/roles.js";
 import { openFixture } from "../support/fixture.js";
 import { dropRoles } from "../support/roles.js";
 import { waitUntil } from "../support/wait-until.js";

@@ -4,7 +4,7 @@ import { createQueue, defineJob, defineJobs, isQueueError } from "drizzle-queue"
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { DrizzleQueryError } from "../../src/db/query-error.js";
+import { DrizzleQueryError } from "../../src/db/errors/query-error.js";
 import { createDatabase, createEmptyDatabase } from "../support/database.js";
 import { type AppDatabase, DATABASES, DRIVERS } from "../support/drivers.js";
 

@@ -26,9 +26,9 @@ async function createFailingEnqueue(
   load: () => Promise<never>,
 ): Promise<(error: Error) => Promise<unknown>> {
   vi.resetModules();
-  vi.doMock("../../src/db/missing-grants.js", load);
+  vi.doMock("../../src/db/grants/missing-grants.js", load);
   onTestFinished(() => {
-    vi.doUnmock("../../src/db/missing-grants.js");
+    vi.doUnmock("../../src/db/grants/missing-grants.js");
     // Later files in this process must not get the modules that are waiting for the mock.
     vi.resetModules();
   });

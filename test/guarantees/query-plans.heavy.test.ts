@@ -1,7 +1,7 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { createConnection } from "../../src/db/connection.js";
+import { createConnection } from "../../src/db/connections/connection.js";
 import { detectDriver } from "../../src/db/drivers/detect-driver.js";
 import type { Executor, Row, Statement } from "../../src/db/executor.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";

@@ -4,9 +4,9 @@
  */
 import { readdirSync, readFileSync } from "node:fs";
 import { afterAll, expect, onTestFinished, test, vi } from "vitest";
-import { beginWithSettingsSql, sessionSetupSql } from "../../src/db/session.js";
-import type * as Statements from "../../src/db/statement.js";
-import { preparedName } from "../../src/db/statement.js";
+import { beginWithSettingsSql, sessionSetupSql } from "../../src/db/connections/session.js";
+import type * as Statements from "../../src/db/statements/statement.js";
+import { preparedName } from "../../src/db/statements/statement.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { bareSql } from "../support/bare-sql.js";
 import { createDatabase } from "../support/database.js";
@@ -27,12 +27,15 @@ const { texts, labels, shaped, caller } = vi.hoisted(() => {
       const stack = String(new Error("Who calls?").stack).replaceAll("\\", "/");
       const [, ...frames] = stack.split(`${process.cwd().replaceAll("\\", "/")}/src/`);
       const files = frames.map((frame) => frame.slice(0, frame.indexOf(":")));
-      return files.find((file) => !/^db\/(statement|compose)\.ts/.test(file)) ?? "db/compose.ts";
+      return (
+        files.find((file) => !/^db\/statements\/(statement|compose)\.ts/.test(file)) ??
+        "db/statements/compose.ts"
+      );
     },
   };
 });
 
-vi.mock("../../src/db/statement.js", async (original): Promise<typeof Statements> => {
+vi.mock("../../src/db/statements/statement.js", async (original): Promise<typeof Statements> => {
   const real = await original<typeof Statements>();
   const withRecording =
     <Defined>(define: (name: string, text: string) => Defined) =>
@@ -63,7 +66,7 @@ vi.mock("../../src/db/statement.js", async (original): Promise<typeof Statements
 });
 
 afterAll(() => {
-  vi.doUnmock("../../src/db/statement.js");
+  vi.doUnmock("../../src/db/statements/statement.js");
   vi.resetModules();
 });
 
@@ -127,7 +130,9 @@ test("the statements that docs/dba.md names exist", () => {
 });
 
 /** Every statement as it is sent. Parameters are not bound, so any value will do. */
-const { statement } = await vi.importActual<typeof Statements>("../../src/db/statement.js");
+const { statement } = await vi.importActual<typeof Statements>(
+  "../../src/db/statements/statement.js",
+);
 const ANY_VALUES: Statements.Values = new Proxy({}, { get: () => null });
 const sent = [...byName.values()].map(
   ({ name, text }) => statement(name, text)(tableNames(), ANY_VALUES).text,

@@ -2,7 +2,7 @@ import { defineJob, defineJobs } from "drizzle-queue";
 import { onTestFinished } from "vitest";
 import { z } from "zod";
 import { createWakeableTimer } from "../../src/base/time.js";
-import type { Connection } from "../../src/db/connection.js";
+import type { Connection } from "../../src/db/connections/connection.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { BackgroundTasks } from "../../src/engine/background-tasks.js";
 import type { WorkerContext } from "../../src/engine/context.js";

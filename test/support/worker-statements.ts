@@ -1,10 +1,10 @@
-import { runFragments } from "../../src/db/compose.js";
 import type { Executor } from "../../src/db/executor.js";
+import { runFragments } from "../../src/db/statements/compose.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { createCommitGuard } from "../../src/engine/attempt/commit-sql.js";
 import { buildClaimFragment, claimJobs } from "../../src/engine/claim/loop.js";
 import { findOrphanedLeases } from "../../src/engine/claim/orphaned-leases.js";
 import { type ClaimRequest, withExtension } from "../../src/engine/claim/request.js";
+import { createCommitGuard } from "../../src/engine/commit/commit-sql.js";
 import { findCancelRequests } from "../../src/engine/lease/cancel-requests.js";
 import { renewLeases } from "../../src/engine/lease/renewal.js";
 import { createDeletedKeysPass } from "../../src/engine/prune/deleted-keys.js";

@@ -67,7 +67,7 @@ const DEFINITION_MODULES = [
 
 /** The modules that a queue object imports dynamically. */
 const LAZY_MODULES = [
-  "db/missing-grants",
+  "db/grants/missing-grants",
   "features/results/job-stream",
   "features/results/wait-for-job",
   "features/schedules/change-schedule",

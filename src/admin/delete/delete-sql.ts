@@ -4,9 +4,10 @@
  * Invariant: a key that is kept is never free in between, because one statement deletes the job and
  * records its key (ADR 0006).
  */
-import { IS_STILL_OPEN_SQL } from "../../db/caller-transaction.js";
-import { pgTextArray } from "../../db/statement.js";
-import { OVERWRITE_EXPIRED_KEY_SQL } from "../../engine/attempt/commit-sql.js";
+
+import { pgTextArray } from "../../db/statements/statement.js";
+import { IS_STILL_OPEN_SQL } from "../../db/transactions/caller-transaction.js";
+import { OVERWRITE_EXPIRED_KEY_SQL } from "../../engine/commit/commit-sql.js";
 import {
   CAN_MARK_SUPERSEDED_SQL,
   LOCK_SUPERSEDED_CTES,

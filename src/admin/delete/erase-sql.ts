@@ -4,8 +4,9 @@
  * Invariant: steps and output, which mostly name no tenant, are deleted by the same statement as
  * the rows that link them to one. So a crash leaves nothing that the next call cannot find.
  */
-import { IS_STILL_OPEN_SQL } from "../../db/caller-transaction.js";
-import { statement, statementByShape } from "../../db/statement.js";
+
+import { statement, statementByShape } from "../../db/statements/statement.js";
+import { IS_STILL_OPEN_SQL } from "../../db/transactions/caller-transaction.js";
 import { OWNER_FIELDS_SQL } from "../../define/job-owner.js";
 import { NOTIFY_WORKERS_SQL } from "../../engine/listen/sql.js";
 import { notifyOrderingKeysSql } from "../../features/ordering/sql.js";

@@ -13,14 +13,14 @@ import type { ActionDetails } from "../../base/action-event.js";
 import { assertKnownOptions, checkBoolean, invalidOption } from "../../base/options.js";
 import { tryOrUndefined } from "../../base/sanitize-error.js";
 import { isTransaction, type PgExecutor, type Row } from "../../db/executor.js";
-import { findHiddenRows } from "../../db/row-security.js";
+import { findHiddenRows } from "../../db/grants/row-security.js";
 import {
   pgIntArray,
   pgTextArray,
   readIntegers,
   readJson,
   type Values,
-} from "../../db/statement.js";
+} from "../../db/statements/statement.js";
 import type { JobOwner } from "../../define/job-definition.js";
 import { type OwnerEvidence, resolveJobOwner } from "../../define/job-owner.js";
 import { addTenantPrefix, checkTenant } from "../../define/tenant.js";

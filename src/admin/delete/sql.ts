@@ -1,8 +1,9 @@
 /** SQL that deleting a job and erasing a tenant share. */
-import { CALL_MARK_COLUMN } from "../../db/caller-transaction.js";
+
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { CALL_MARK_COLUMN } from "../../db/transactions/caller-transaction.js";
 import { DISPLAY_IDEMPOTENCY_KEY_SQL } from "../../row/states.js";
 import type { CallContext } from "../change-jobs.js";
 

@@ -2,10 +2,10 @@
 
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
 import type { Executor } from "../../db/executor.js";
-import type { Grant } from "../../db/grants.js";
-import type { PrivilegedOperation } from "../../db/required-grants.js";
-import { allowsAllRowsSql, allTables, findHiddenRows } from "../../db/row-security.js";
-import { pgTextArray, statement } from "../../db/statement.js";
+import type { Grant } from "../../db/grants/grants.js";
+import type { PrivilegedOperation } from "../../db/grants/required-grants.js";
+import { allowsAllRowsSql, allTables, findHiddenRows } from "../../db/grants/row-security.js";
+import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { enqueueFunctionNames } from "../../enqueue/sql-function.js";
 import {

@@ -1,8 +1,8 @@
 /** `doctor` checks for what duplicate enqueues need from the database. */
 
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
-import { HAS_STANDBY_SQL, WAL_FUNCTION_SQL } from "../../db/standby.js";
-import { pgTextArray, statement } from "../../db/statement.js";
+import { HAS_STANDBY_SQL, WAL_FUNCTION_SQL } from "../../db/connections/standby.js";
+import { pgTextArray, statement } from "../../db/statements/statement.js";
 import { enqueueFunctionNames } from "../../enqueue/sql-function.js";
 
 const FIND_ROLES_THAT_CANNOT_WAIT = statement(

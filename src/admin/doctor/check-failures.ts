@@ -2,7 +2,7 @@
 
 import type { DoctorContext, Finding } from "../../admin-shared/finding.js";
 import { shellQuote } from "../../admin-shared/format.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
 import { hasOutcome, isFinished } from "../../row/states.js";
 

@@ -2,8 +2,8 @@
 
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
 import type { Executor } from "../../db/executor.js";
-import { qualifyBuiltIns } from "../../db/qualify.js";
-import { labelSql, pgTextArray, statement } from "../../db/statement.js";
+import { qualifyBuiltIns } from "../../db/statements/qualify.js";
+import { labelSql, pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { childIdsSql } from "../../row/steps.js";
 

@@ -1,11 +1,11 @@
 /** `doctor` checks for the server's configuration and the connection. */
 
 import type { Finding } from "../../admin-shared/finding.js";
-import { chooseLevelHint, DEFAULT_LEVEL_SQL } from "../../db/default-isolation.js";
 import type { Executor } from "../../db/executor.js";
-import { isStrictLevel } from "../../db/isolation-level.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { chooseLevelHint, DEFAULT_LEVEL_SQL } from "../../db/transactions/default-isolation.js";
+import { isStrictLevel } from "../../db/transactions/isolation-level.js";
 import { epochMsToDate } from "../../row/read.js";
 
 /** A `statement_timeout` below this value may cancel ordinary statements. */

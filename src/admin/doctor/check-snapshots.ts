@@ -5,7 +5,7 @@
 
 import type { DoctorContext, Finding } from "../../admin-shared/finding.js";
 import { formatDuration } from "../../admin-shared/format.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 
 /** The age of a snapshot. The age in transactions is used if the server reports no start time. */
 export interface SnapshotAge {

@@ -3,7 +3,7 @@
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
 import { shellQuote } from "../../admin-shared/format.js";
 import type { Statement } from "../../db/executor.js";
-import { serverStatement } from "../../db/statement.js";
+import { serverStatement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { MissingObjects, TableStructure } from "../../row/installed.js";
 import { MISSING_INDEXES_REMEDY } from "../../row/installed.js";

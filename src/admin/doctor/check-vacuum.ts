@@ -3,7 +3,7 @@
 import { type Finding, formatList } from "../../admin-shared/finding.js";
 import { formatDuration } from "../../admin-shared/format.js";
 import type { Executor } from "../../db/executor.js";
-import { pgTextArray, statement } from "../../db/statement.js";
+import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { epochMsToDateOrNull } from "../../row/read.js";
 import { STORAGE_SETTINGS } from "../../row/storage.js";

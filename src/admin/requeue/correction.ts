@@ -8,10 +8,10 @@ import {
   toCurrentInput,
   valueAt,
 } from "../../admin-shared/typed-input.js";
-import { CALL_MARK_COLUMN } from "../../db/caller-transaction.js";
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { CALL_MARK_COLUMN } from "../../db/transactions/caller-transaction.js";
 import { getDefinition } from "../../define/define-jobs.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import { parseStoredPayload } from "../../define/parse-payload.js";

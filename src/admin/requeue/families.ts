@@ -3,11 +3,11 @@
  * requeue is safe and what else must change.
  */
 
-import { CALL_MARK_COLUMN } from "../../db/caller-transaction.js";
 import type { Executor, Row } from "../../db/executor.js";
-import { pgIntArray, statementByShape } from "../../db/statement.js";
+import { pgIntArray, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { CALL_MARK_COLUMN } from "../../db/transactions/caller-transaction.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { type FailureMetadata, failureMetadataSql } from "../../row/failure-metadata.js";
 import { canReadTable } from "../../row/installed.js";
 import {

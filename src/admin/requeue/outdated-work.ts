@@ -5,7 +5,7 @@
  * caller asked for that. If it cannot have both, it is refused (ADR 0067).
  */
 import type { Executor } from "../../db/executor.js";
-import { pgTextArray, statement } from "../../db/statement.js";
+import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { allJobNames, currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";

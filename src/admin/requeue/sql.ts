@@ -10,7 +10,7 @@
  * 6. Notify workers, and return one result per requested job.
  */
 import type { Executor, Value } from "../../db/executor.js";
-import { pgIntArray, pgTextArray, statementByShape } from "../../db/statement.js";
+import { pgIntArray, pgTextArray, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { notifyWorkersSql } from "../../enqueue/wake.js";
 import { staleRequeueCheckCtes } from "../../features/debounce/sql.js";

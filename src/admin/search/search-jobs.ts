@@ -3,7 +3,7 @@ import type { AdminQueueConfig, KeyLookupRequest } from "../../admin-shared/argu
 import { parseTagPairs } from "../../admin-shared/format.js";
 import { checkString } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, pgTextArray, readJson } from "../../db/statement.js";
+import { pgIntArray, pgTextArray, readJson } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { addTenantPrefix, checkTenant, TENANT_PREFIX } from "../../define/tenant.js";
 import { isQueueError } from "../../errors.js";

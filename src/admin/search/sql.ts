@@ -5,8 +5,8 @@
  * user knows only the key, so the search skips through the index to list the names and tenants, and
  * looks up the key under each.
  */
-import { statement, statementByShape } from "../../db/statement.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { statement, statementByShape } from "../../db/statements/statement.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { TENANT_PREFIX } from "../../define/tenant.js";
 import { deletedOutcomeSql, keyOutcomeSql } from "../../row/deleted-key.js";
 import { RELEASED_KEY_MARKER } from "../../row/outcome-sql.js";

@@ -3,10 +3,10 @@
  * statement waits for a row lock: a locked job is skipped and reported as `busy`.
  */
 import type { ActionDetails } from "../../base/action-event.js";
-import { CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../../db/caller-transaction.js";
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, readIntegers, statement, type Values } from "../../db/statement.js";
+import { pgIntArray, readIntegers, statement, type Values } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../../db/transactions/caller-transaction.js";
 import { notifyCancelledSql, notifyCancelRequestSql } from "../../engine/listen/sql.js";
 import { notifyWorkersSql, WORKER_IS_ALIVE } from "../../enqueue/wake.js";
 import { notifyOrderingKeysSql } from "../../features/ordering/sql.js";

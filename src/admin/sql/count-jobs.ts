@@ -1,8 +1,8 @@
 /** Counts jobs by queue, name and state. */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { IS_PAYLOAD_INVALID_SQL } from "../../features/unreadable/sql.js";
 import { epochMsToDateOrNull } from "../../row/read.js";
 import {

@@ -3,7 +3,7 @@
  * empty name, which no job can wait for. Its key starts with a date, because the `app` role may
  * not read `sent_at`.
  */
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 
 /** Returns no row if the receipt exists. */
 export const INSERT_RECEIPT = statement(

@@ -1,8 +1,8 @@
 /** Reads the data that `explainJob` needs to explain why a job is running or waiting. */
 import type { Executor, Row } from "../../db/executor.js";
-import { pgIntArray, statement } from "../../db/statement.js";
+import { pgIntArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { PAUSED_QUEUES_SQL, THROTTLED_QUEUES_SQL } from "../../engine/claim/request.js";
 import { WORKER_IS_ALIVE } from "../../enqueue/wake.js";
 import {

@@ -1,8 +1,8 @@
 /** Finds the parents and children that cancelling some jobs affects. Takes no locks. */
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement } from "../../db/statement.js";
+import { pgIntArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { findOpenChildren } from "../../features/steps/admin.js";
 import { isUnfinished } from "../../row/states.js";
 import { belongsToCurrentJob, unfinishedAwaitedJobsSql } from "../../row/steps.js";

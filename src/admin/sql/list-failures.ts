@@ -6,9 +6,9 @@
  * do not hide another's.
  */
 import type { Executor } from "../../db/executor.js";
-import { statementByShape } from "../../db/statement.js";
+import { statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
 import { epochMsToDate } from "../../row/read.js";
 import { hasOutcome, isFinished } from "../../row/states.js";

@@ -1,8 +1,13 @@
 /** Lists jobs, either with keyset pagination or as a complete list of ids. */
 import type { Executor, Row } from "../../db/executor.js";
-import { readIntegers, statement, statementByShape, type Values } from "../../db/statement.js";
+import {
+  readIntegers,
+  statement,
+  statementByShape,
+  type Values,
+} from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
 import type { StoredJob } from "../../row/read.js";
 import {

@@ -1,6 +1,6 @@
 /** Tells whether a requeue would reject a debounced job as `outdated`. Takes no locks. */
 import type { Executor } from "../../db/executor.js";
-import { statementByShape } from "../../db/statement.js";
+import { statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { canReadTable } from "../../row/installed.js";
 import type { StoredJob } from "../../row/read.js";

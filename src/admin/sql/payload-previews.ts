@@ -1,7 +1,7 @@
 /** Reads the start of each job's payload, for job lists. */
 import { escapeJsonLine } from "../../admin-shared/json-text.js";
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement } from "../../db/statement.js";
+import { pgIntArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 
 const PREVIEW_LENGTH = 120;

@@ -1,8 +1,8 @@
 /** Tells an operator which of the selected jobs a bulk action would take off their schedule. */
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement } from "../../db/statement.js";
+import { pgIntArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { hasFinishedAfter, hasStatus, isDelayedOnPurpose } from "../../row/states.js";
 import { findParents, sortIds } from "./job-relatives.js";
 

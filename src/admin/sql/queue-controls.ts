@@ -1,6 +1,6 @@
 /** Pauses and resumes queues, and lists the workers. */
 import type { Executor, Row } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { NOTIFY_WORKERS_SQL } from "../../engine/listen/sql.js";
 import { WORKER_IS_ALIVE } from "../../enqueue/wake.js";

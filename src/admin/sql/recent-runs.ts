@@ -1,8 +1,8 @@
 /** Reads when jobs last ran. This is the only trace of drains and of workers behind a pooler. */
 import type { Executor } from "../../db/executor.js";
-import { serverStatement, statementByShape } from "../../db/statement.js";
+import { serverStatement, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { isFinished } from "../../row/states.js";
 
 /** The recent runs of one queue and job name. Times are in epoch milliseconds. */

@@ -1,7 +1,7 @@
 /** Selects and parses job rows for the admin API, including progress and child job counts. */
 import { stringifyAnyDepth } from "../../admin-shared/json-text.js";
 import type { Executor, Row } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import {
   CURRENT_PROGRESS_SQL,

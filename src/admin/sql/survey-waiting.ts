@@ -5,9 +5,9 @@
  * from it. A retry is due soon or became due recently, so this scans outward from the present.
  */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { ERROR_FINGERPRINT_SQL, STEP_NAME_MARKER } from "../../row/error-fingerprint.js";
 import { epochMsToDate } from "../../row/read.js";
 import {

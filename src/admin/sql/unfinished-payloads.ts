@@ -1,6 +1,6 @@
 /** Reads the payloads of unfinished jobs for `checkJobs` to validate. */
 import type { Executor } from "../../db/executor.js";
-import { statement, statementByShape } from "../../db/statement.js";
+import { statement, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { LARGE_PAYLOAD_COLUMN, payloadCutoffSql } from "../../row/payload-budget.js";
 import {

@@ -7,9 +7,15 @@ import {
   type JobsCheck,
 } from "../../admin/index.js";
 import { BUNDLE_OPTION, defineCommand, stringOption } from "../command.js";
-import { loadApp } from "../load-app.js";
-import { formatTable, joinParagraphs, type Terminal, toPrintable, wrapText } from "../output.js";
-import { findWorkerModule } from "../settings.js";
+import { loadApp } from "../project/load-app.js";
+import { findWorkerModule } from "../project/settings.js";
+import {
+  formatTable,
+  joinParagraphs,
+  type Terminal,
+  toPrintable,
+  wrapText,
+} from "../terminal/output.js";
 
 export const check = defineCommand({
   usage: "[<file> …]",

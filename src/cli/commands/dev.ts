@@ -2,10 +2,10 @@
 import process from "node:process";
 import { type Command, defineCommand } from "../command.js";
 import { superviseApp, TOKEN_VARIABLE } from "../dev/supervisor.js";
-import { envFileNames } from "../env-files.js";
-import { assertNoDatabaseFlags } from "../load-app.js";
-import { findWorkerModule } from "../settings.js";
-import { openBrowser, parsePort, STUDIO_OPTIONS } from "../studio-server.js";
+import { envFileNames } from "../project/env-files.js";
+import { assertNoDatabaseFlags } from "../project/load-app.js";
+import { findWorkerModule } from "../project/settings.js";
+import { openBrowser, parsePort, STUDIO_OPTIONS } from "./studio-server.js";
 
 export const dev: Command = defineCommand({
   usage: "[<file>]",

@@ -1,10 +1,10 @@
 /** The `doctor` command, which diagnoses common installation problems. */
 import { runDoctorChecks } from "../../admin/doctor/run-checks.js";
 import type { Finding } from "../../admin-shared/finding.js";
+import { detectSharedBackends } from "../../db/connections/pooler-detector.js";
 import { drizzleExecutor } from "../../db/executor.js";
-import { detectSharedBackends } from "../../db/pooler-detector.js";
 import { defineCommand } from "../command.js";
-import { type Terminal, toPrintable, wrapText } from "../output.js";
+import { type Terminal, toPrintable, wrapText } from "../terminal/output.js";
 
 export const doctor = defineCommand({
   usage: "",

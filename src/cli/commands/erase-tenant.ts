@@ -3,8 +3,8 @@ import { type EraseReport, eraseTenant as erase } from "../../admin/delete/erase
 import { formatList } from "../../admin-shared/finding.js";
 import { withAuditLog } from "../audit-log.js";
 import { defineCommand, UsageError } from "../command.js";
-import { confirmDeletion } from "../confirm.js";
-import { formatTable, joinParagraphs, type Terminal, toPrintable } from "../output.js";
+import { confirmDeletion } from "../terminal/confirm.js";
+import { formatTable, joinParagraphs, type Terminal, toPrintable } from "../terminal/output.js";
 
 export const eraseTenant = defineCommand({
   usage: "<tenant>",

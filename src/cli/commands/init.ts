@@ -3,8 +3,8 @@ import { existsSync } from "node:fs";
 import { BUNDLE_OPTION, type CommandResult, defineCommand, stringOption } from "../command.js";
 import { writeChange } from "../init/app-files.js";
 import { type InitPlan, planInit } from "../init/plan.js";
-import { joinParagraphs, wrapText } from "../output.js";
-import { readSettings } from "../settings.js";
+import { readSettings } from "../project/settings.js";
+import { joinParagraphs, wrapText } from "../terminal/output.js";
 
 export const init = defineCommand({
   usage: "",

@@ -26,8 +26,8 @@ import {
   parseIdempotencyKeyOption,
   parseJobId,
   tenantKeyHint,
-} from "../job-options.js";
-import { formatTable, type Terminal, toPrintable, wrapText } from "../output.js";
+} from "../options/job-options.js";
+import { formatTable, type Terminal, toPrintable, wrapText } from "../terminal/output.js";
 
 export const job = defineCommand({
   usage: "<id> | --name <name> --key <key>",

@@ -49,9 +49,15 @@ import {
   timeRangeOptions,
   unfinishedJobOptions,
   withTenantKeyHint,
-} from "../job-options.js";
-import { formatTable, joinParagraphs, type TableColumn, type Terminal, widen } from "../output.js";
-import { defineFilterCommand, formatTimeOptions } from "../time-options.js";
+} from "../options/job-options.js";
+import { defineFilterCommand, formatTimeOptions } from "../options/time-options.js";
+import {
+  formatTable,
+  joinParagraphs,
+  type TableColumn,
+  type Terminal,
+  widen,
+} from "../terminal/output.js";
 
 /** The number of jobs shown per state when `--status` is omitted. */
 const PREVIEW_JOBS_PER_STATE = 5;

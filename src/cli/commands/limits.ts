@@ -11,7 +11,7 @@ import {
   stringOption,
   UsageError,
 } from "../command.js";
-import { joinParagraphs, toPrintable } from "../output.js";
+import { joinParagraphs, toPrintable } from "../terminal/output.js";
 
 const LIMIT_KEY_OPTION = { "limit-key": stringOption("key", "Select one limit key of the queue") };
 

@@ -4,13 +4,13 @@ import type { QueueAdmin } from "../../admin/index.js";
 import { formatUtc, shellQuote } from "../../admin-shared/format.js";
 import type { PgExecutor } from "../../db/executor.js";
 import { type Command, defineCommand, UsageError } from "../command.js";
-import { toPrintable } from "../output.js";
 import {
   describeMissingSchedule,
   parseUserScheduleKey,
   USER_SCHEDULE_OPTIONS,
   type UserScheduleKey,
-} from "../schedule-options.js";
+} from "../options/schedule-options.js";
+import { toPrintable } from "../terminal/output.js";
 
 /** The result of pausing or resuming one queue or schedule. */
 interface PauseChange {

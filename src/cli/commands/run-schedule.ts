@@ -3,14 +3,14 @@ import { assembleAdmin } from "../../admin/create-admin.js";
 import { SCHEDULE_RUN_MESSAGES } from "../../admin/report/schedule-run.js";
 import { withAuditLog } from "../audit-log.js";
 import { BUNDLE_OPTION, type Command, defineCommand, UsageError } from "../command.js";
-import { loadApp } from "../load-app.js";
-import { toPrintable } from "../output.js";
 import {
   describeMissingSchedule,
   parseUserScheduleKey,
   USER_SCHEDULE_OPTIONS,
-} from "../schedule-options.js";
-import { findWorkerModule } from "../settings.js";
+} from "../options/schedule-options.js";
+import { loadApp } from "../project/load-app.js";
+import { findWorkerModule } from "../project/settings.js";
+import { toPrintable } from "../terminal/output.js";
 
 export const runSchedule: Command = defineCommand({
   usage: "<schedule> [<file>]",

@@ -5,7 +5,7 @@ import { formatRelativeTime, formatTime } from "../../admin-shared/format.js";
 import { getLastOccurrence } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import { defineCommand, parseIntegerOption, stringOption } from "../command.js";
-import { formatTable } from "../output.js";
+import { formatTable } from "../terminal/output.js";
 
 const formatPattern = (schedule: StoredSchedule | StoredUserSchedule): string =>
   schedule.cron ? `${schedule.cron} ${describeZoneAndBounds(schedule)}`.trim() : "";

@@ -1,7 +1,7 @@
 /** The `sql` command, which prints optional migration SQL without connecting to a database. */
 import { checkString } from "../../base/options.js";
 import { citusSql } from "../../db/citus.js";
-import { ROLES, type Role, roleGrantsSql } from "../../db/roles.js";
+import { ROLES, type Role, roleGrantsSql } from "../../db/grants/roles.js";
 import { MAX_IDENTIFIER_BYTES, type TableNames } from "../../db/table-names.js";
 import { enqueueFunctionSql } from "../../enqueue/sql-function.js";
 import { queueExtrasSql } from "../../schema/create-queue-tables.js";

@@ -44,7 +44,7 @@ import {
   type TableColumn,
   type Terminal,
   toPrintable,
-} from "../output.js";
+} from "../terminal/output.js";
 
 const MAX_COUNTED_FAILED_JOBS = 1_000_000;
 

@@ -3,11 +3,11 @@ import process from "node:process";
 import { createAdmin } from "../../admin/index.js";
 import type { DashboardOptions } from "../../dashboard/index.js";
 import { drizzleExecutor } from "../../db/executor.js";
-import { assertRowsVisible } from "../../db/row-security.js";
+import { assertRowsVisible } from "../../db/grants/row-security.js";
 import { isQueueError } from "../../errors.js";
 import { type Command, defineCommand, type QueueConnection, UsageError } from "../command.js";
-import { loadApp } from "../load-app.js";
-import { toPrintable } from "../output.js";
+import { loadApp } from "../project/load-app.js";
+import { toPrintable } from "../terminal/output.js";
 import {
   createStudio,
   createToken,
@@ -15,7 +15,7 @@ import {
   openBrowser,
   parsePort,
   STUDIO_OPTIONS,
-} from "../studio-server.js";
+} from "./studio-server.js";
 
 type StudioQueue = DashboardOptions["queue"];
 

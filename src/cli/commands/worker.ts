@@ -13,9 +13,9 @@ import {
   parseDuration,
   stringOption,
 } from "../command.js";
-import { type AppWorker, assertNoDatabaseFlags, loadWorker } from "../load-app.js";
-import { announceStart, readDatabaseName } from "../session.js";
-import { findWorkerModule } from "../settings.js";
+import { announceStart, readDatabaseName } from "../database/session.js";
+import { type AppWorker, assertNoDatabaseFlags, loadWorker } from "../project/load-app.js";
+import { findWorkerModule } from "../project/settings.js";
 import { type HeldSignals, holdSignals } from "../signals.js";
 
 const HEALTH_POLL_MS = 250;

@@ -6,10 +6,10 @@ import { drizzleExecutor } from "../../db/executor.js";
 import { isQueueError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
 import type { CommandContext } from "../command.js";
-import { type AppWorker, loadWorker } from "../load-app.js";
-import { announceStart, readDatabaseName } from "../session.js";
+import { createStudio, listenLocally } from "../commands/studio-server.js";
+import { announceStart, readDatabaseName } from "../database/session.js";
+import { type AppWorker, loadWorker } from "../project/load-app.js";
 import { holdSignals } from "../signals.js";
-import { createStudio, listenLocally } from "../studio-server.js";
 import { closeInspector, TOKEN_VARIABLE } from "./supervisor.js";
 
 /** Runs the worker and the studio until the parent process disconnects. */

@@ -10,9 +10,9 @@ import { type IncomingMessage, request, type ServerResponse } from "node:http";
 import process from "node:process";
 import { pipeline } from "node:stream";
 import { withResolvers } from "../../base/with-resolvers.js";
+import { createToken, listenLocally } from "../commands/studio-server.js";
 import { watchModule } from "../loader/watch.js";
 import { holdSignals } from "../signals.js";
-import { createToken, listenLocally } from "../studio-server.js";
 
 /** Passes the studio's token to the child, which runs the same command line. */
 export const TOKEN_VARIABLE = "DRIZZLE_QUEUE_STUDIO_TOKEN";

@@ -10,7 +10,7 @@ import {
 } from "node:fs";
 import { dirname, posix, relative, sep } from "node:path";
 import { UsageError } from "../command.js";
-import { detectEncoding } from "../text-files.js";
+import { detectEncoding } from "../project/text-files.js";
 
 /** The code of each source file, by its path from the current folder, with forward slashes. */
 export type Sources = ReadonlyMap<string, string>;

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import process from "node:process";
 import { UsageError } from "../command.js";
-import { detectManager, findInstalled } from "../packages.js";
+import { detectManager, findInstalled } from "../project/packages.js";
 import { type FileChange, lineEndingOf, readJson, readText } from "./app-files.js";
 
 export interface AppPackage {

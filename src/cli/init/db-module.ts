@@ -2,7 +2,7 @@
 import { existsSync } from "node:fs";
 import { UsageError } from "../command.js";
 import { findFrameworkImport } from "../loader/analyze.js";
-import { findInstalled, isDeclared } from "../packages.js";
+import { findInstalled, isDeclared } from "../project/packages.js";
 import { readCode, type Sources, toAppPath } from "./app-files.js";
 import { isV1 } from "./app-package.js";
 

@@ -1,7 +1,12 @@
 /** Finds the env file that the Drizzle config loads by itself, which the worker needs too. */
 import { posix, resolve } from "node:path";
 import process from "node:process";
-import { envFileNames, findWorkspaceRoot, layerVariables, readEnvFile } from "../env-files.js";
+import {
+  envFileNames,
+  findWorkspaceRoot,
+  layerVariables,
+  readEnvFile,
+} from "../project/env-files.js";
 import { findFiles, readCode, toAppPath } from "./app-files.js";
 
 export interface EnvSource {

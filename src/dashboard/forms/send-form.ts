@@ -5,7 +5,7 @@ import { reportAction } from "../../admin-shared/report-action.js";
 import { toCurrentInput } from "../../admin-shared/typed-input.js";
 import type { ActionDetails } from "../../base/action-event.js";
 import type { PgDatabase } from "../../db/executor.js";
-import { transactWithLimit } from "../../db/transaction-settings.js";
+import { transactWithLimit } from "../../db/transactions/transaction-settings.js";
 import { messageSchema } from "../../define/messages.js";
 import { resolveTenant } from "../../define/tenant.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";

@@ -2,9 +2,9 @@
 import { QueueError } from "../../errors.js";
 import { getClient } from "../destination.js";
 import type { Row } from "../executor.js";
-import { warnOfLowMaxPipeline } from "../max-pipeline.js";
 import type { Driver } from "./driver.js";
 import { drizzlePostgresDriver, isDrizzlePool, isOnPGlite } from "./drizzle-postgres.js";
+import { warnOfLowMaxPipeline } from "./max-pipeline.js";
 import { isPgPool, nodePostgresDriver } from "./node-postgres.js";
 import { isPGlite, pgliteDriver } from "./pglite.js";
 import { isPostgresJs, postgresJsDriver } from "./postgres-js.js";

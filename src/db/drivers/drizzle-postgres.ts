@@ -1,6 +1,6 @@
 /** The driver for `drizzle-orm/postgres`, the client bundled with drizzle-orm 1.0 (ADR 0056). */
 import type { Row, Statement, Value } from "../executor.js";
-import { labelSql, preparedName } from "../statement.js";
+import { labelSql, preparedName } from "../statements/statement.js";
 import type { ConnectOptions, Driver, DriverConnection } from "./driver.js";
 import { createByteCounter, type Stream } from "./node-postgres.js";
 

@@ -1,7 +1,7 @@
 /** The driver for node-postgres, and for the pools that are built on it. */
 import { createMutex } from "../../base/mutex.js";
 import type { Statement } from "../executor.js";
-import { labelSql, preparedName } from "../statement.js";
+import { labelSql, preparedName } from "../statements/statement.js";
 import type { ConnectOptions, Driver, DriverConnection } from "./driver.js";
 import { getTrustOfClient } from "./proxy-trust.js";
 

@@ -1,7 +1,7 @@
 /** Sends several parameterized statements in one round trip on node-postgres. */
 import { withResolvers } from "../../base/with-resolvers.js";
 import type { Row } from "../executor.js";
-import type { Sql } from "../statement.js";
+import type { Sql } from "../statements/statement.js";
 import type { PrepareProtocol, StatementCache } from "./statement-cache.js";
 
 /** The wire protocol API that node-postgres exposes to custom query objects, such as cursors. */

@@ -2,7 +2,7 @@
 import { withDeadline } from "../../base/time.js";
 import { QueueError } from "../../errors.js";
 import type { Row } from "../executor.js";
-import { labelSql } from "../statement.js";
+import { labelSql } from "../statements/statement.js";
 import type { Driver } from "./driver.js";
 import { ProxyTrust } from "./proxy-trust.js";
 

@@ -1,5 +1,6 @@
 /** Prepares our statements in a postgres.js transaction of the app (ADR 0064). */
 import { getClient, getDrizzleIdentity } from "../destination.js";
+import { markIfLostStatement } from "../errors/sql-errors.js";
 import {
   drizzleExecutor,
   type Executor,
@@ -8,7 +9,6 @@ import {
   type Row,
   type Statement,
 } from "../executor.js";
-import { markIfLostStatement } from "../sql-errors.js";
 import { getTrustOfDrizzle } from "./proxy-trust.js";
 import { discardOldPlans, type PrepareMode, StatementCache } from "./statement-cache.js";
 import { getSession, hasOriginalMethod } from "./wrappers.js";

@@ -4,9 +4,9 @@
  */
 import { awaitAtMost, monotonicMs } from "../../base/time.js";
 import { errorCode } from "../../errors.js";
+import { isMissingPreparedStatement, markIfLostStatement } from "../errors/sql-errors.js";
 import type { Executor, Row, Statement } from "../executor.js";
-import { isMissingPreparedStatement, markIfLostStatement } from "../sql-errors.js";
-import { type Sql, serverStatement } from "../statement.js";
+import { type Sql, serverStatement } from "../statements/statement.js";
 import { getTrustOfClient, type ProxyTrust } from "./proxy-trust.js";
 
 /** On which of the app's connections we prepare statements. */

@@ -1,6 +1,6 @@
 import { startTimer, timing } from "../../base/time.js";
+import { abortedTransactionError } from "../errors/sql-errors.js";
 import { drizzleExecutor, type PgTransaction } from "../executor.js";
-import { abortedTransactionError } from "../sql-errors.js";
 import { type DrizzleConnection, type DrizzlePool, destroyConnection } from "./drizzle-postgres.js";
 import { parseRollback } from "./parse-rollback.js";
 import {

@@ -1,6 +1,6 @@
+import { isMissingPreparedStatement } from "../errors/sql-errors.js";
 import { drizzleExecutor, type PgTransaction } from "../executor.js";
-import { runRealTransaction } from "../real-transaction.js";
-import { isMissingPreparedStatement } from "../sql-errors.js";
+import { runRealTransaction } from "../transactions/real-transaction.js";
 import type { Driver } from "./driver.js";
 import { type Client, supportsPipelining } from "./pipeline.js";
 import { discardOldPlans, StatementCache } from "./statement-cache.js";

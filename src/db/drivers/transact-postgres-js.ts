@@ -1,12 +1,12 @@
 import { sleep } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
-import { drizzleExecutor, type PgTransaction, type Row } from "../executor.js";
 import {
   abortedTransactionError,
   isConnectionLoss,
   isMissingPreparedStatement,
-} from "../sql-errors.js";
-import { labelSql, type Sql, toInlinedSql } from "../statement.js";
+} from "../errors/sql-errors.js";
+import { drizzleExecutor, type PgTransaction, type Row } from "../executor.js";
+import { labelSql, type Sql, toInlinedSql } from "../statements/statement.js";
 import type { Driver } from "./driver.js";
 import { parseRollback } from "./parse-rollback.js";
 import {

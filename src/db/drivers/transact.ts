@@ -7,6 +7,7 @@
  */
 import { DeadlineError, startTimer, timing } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
+import { isServerError } from "../errors/sql-errors.js";
 import {
   drizzleExecutor,
   type Executor,
@@ -15,10 +16,9 @@ import {
   type Row,
   type Statement,
 } from "../executor.js";
-import type { IsolationLevel } from "../isolation-level.js";
-import { assertFailSql, assertSql } from "../sql-assert.js";
-import { isServerError } from "../sql-errors.js";
-import { type Sql, serverStatement, toInlinedSql } from "../statement.js";
+import { assertFailSql, assertSql } from "../statements/sql-assert.js";
+import { type Sql, serverStatement, toInlinedSql } from "../statements/statement.js";
+import type { IsolationLevel } from "../transactions/isolation-level.js";
 import type { RunBeforeCommit } from "./transaction-client.js";
 import { getSession, hasOriginalMethod, isDatabaseWrapped } from "./wrappers.js";
 

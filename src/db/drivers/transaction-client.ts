@@ -6,12 +6,12 @@
  */
 import { timing, withDeadline } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
+import { DrizzleQueryError } from "../errors/query-error.js";
+import { abortedTransactionError, isServerError } from "../errors/sql-errors.js";
+import { toLoggableError } from "../errors/statement-error.js";
 import type { Executor, Row, Statement } from "../executor.js";
-import { missingGrantsHint } from "../missing-grants.js";
-import { DrizzleQueryError } from "../query-error.js";
-import { abortedTransactionError, isServerError } from "../sql-errors.js";
-import type { Sql } from "../statement.js";
-import { toLoggableError } from "../statement-error.js";
+import { missingGrantsHint } from "../grants/missing-grants.js";
+import type { Sql } from "../statements/statement.js";
 import { parseRollback } from "./parse-rollback.js";
 import { type Client, type PipelineResult, sendPipeline } from "./pipeline.js";
 import { StatementCache } from "./statement-cache.js";

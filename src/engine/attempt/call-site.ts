@@ -5,7 +5,7 @@
  * constraint fails later still. So the driver's stack has no frame of the app.
  */
 import { splitStack, tryOrUndefined, unwrapDriverError } from "../../base/sanitize-error.js";
-import { isServerError } from "../../db/sql-errors.js";
+import { isServerError } from "../../db/errors/sql-errors.js";
 
 /** More than one, because the app may call `commit` through a helper. */
 const MAX_FRAMES_ADDED = 3;

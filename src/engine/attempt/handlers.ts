@@ -22,7 +22,7 @@ import { usageError } from "../../errors.js";
 import type { BatchHandler, KeepLiterals } from "../../features/batches/define.js";
 import type { Step } from "../../features/steps/define.js";
 import type { Progress } from "../../row/types.js";
-import type { CommitOptions, MustAwaitQueries } from "./commit-callback.js";
+import type { CommitOptions, MustAwaitQueries } from "../commit/commit-callback.js";
 import type { HandlerJob } from "./handler-job.js";
 import type { Added } from "./hooks.js";
 

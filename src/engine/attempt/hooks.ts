@@ -3,7 +3,7 @@
  * (ADR 0051).
  */
 import { checkFunction } from "../../base/options.js";
-import { type IsolationLevel, parseIsolationLevel } from "../../db/isolation-level.js";
+import { type IsolationLevel, parseIsolationLevel } from "../../db/transactions/isolation-level.js";
 import type { Log } from "../../define/output.js";
 import type { HandlerJob } from "./handler-job.js";
 

@@ -8,7 +8,7 @@ import {
   isDiskFull,
   isDuplicateIdError,
   isFromOwnServer,
-} from "../../db/sql-errors.js";
+} from "../../db/errors/sql-errors.js";
 import { retryDelayMs } from "../../define/backoff.js";
 import type { RetryContext, RetryDecision } from "../../define/job-definition.js";
 import {

@@ -5,8 +5,8 @@
 import type { Emit } from "../../base/events.js";
 import { eventErrorWithStack, tryOrUndefined } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
-import { isCausedByReadOnly } from "../../db/read-only.js";
-import { isConnectionRefused, isFromOwnServer } from "../../db/sql-errors.js";
+import { isCausedByReadOnly } from "../../db/connections/read-only.js";
+import { isConnectionRefused, isFromOwnServer } from "../../db/errors/sql-errors.js";
 import { parseResult, parseStoredPayload } from "../../define/parse-payload.js";
 import {
   type AttemptError,
@@ -18,6 +18,7 @@ import {
 import type { StepApiAndRun } from "../../features/steps/create-steps.js";
 import { getHandlerSignal, suppressUnhandled } from "../../features/steps/watched-signal.js";
 import type { Progress } from "../../row/types.js";
+import type { CommitJobFn, HandlerCommitFn } from "../commit/commit.js";
 import { assertNotInCleanup, defer } from "../lease/deferred.js";
 import {
   attemptError,
@@ -29,7 +30,6 @@ import type { AttemptLifecycle, RunJob } from "../lease/lifecycle.js";
 import { HandlerLog, HandlerOutput, type RunOutput } from "../lease/run-output.js";
 import type { PoolMonitor } from "../pool-monitor.js";
 import { captureCallSite } from "./call-site.js";
-import type { CommitJobFn, HandlerCommitFn } from "./commit.js";
 import { type HandlerJob, toHandlerJob } from "./handler-job.js";
 import type { CheckedHandlers } from "./handlers.js";
 import { classifyError, type Outcome } from "./outcome.js";

@@ -1,6 +1,6 @@
 /** Wraps a run to inject the job's context and call the app's hooks (ADR 0051). */
 import { invalidOption, isObject } from "../../base/options.js";
-import { withOriginalDbRole } from "../../db/transaction-settings.js";
+import { withOriginalDbRole } from "../../db/transactions/transaction-settings.js";
 import {
   assertTenantUnchanged,
   type JobContext,
@@ -9,10 +9,10 @@ import {
 import type { Log, LogLevel } from "../../define/output.js";
 import { parseStoredValue } from "../../define/parse-payload.js";
 import { type AttemptError, type QueueError, usageError } from "../../errors.js";
+import { awaitCallback } from "../commit/commit-callback.js";
 import { defer, getPendingOutcome, setPendingOutcome } from "../lease/deferred.js";
 import { isLastAttempt, type LeasedJob, mustNotRestart } from "../lease/leased-job.js";
 import type { RunJob } from "../lease/lifecycle.js";
-import { awaitCallback } from "./commit-callback.js";
 import { type HandlerJob, toHandlerJob } from "./handler-job.js";
 import { BUILT_IN_HANDLER_PROPS, type CheckedHooks, type HookedRun, type RunEnd } from "./hooks.js";
 import type { Outcome } from "./outcome.js";

@@ -5,10 +5,10 @@
 
 import type { EmitClaimTiming } from "../../base/instrumentation.js";
 import { createRetryBackoff, monotonicMs, type WakeableTimer } from "../../base/time.js";
-import { runFragments, type SqlFragment } from "../../db/compose.js";
-import type { Connection } from "../../db/connection.js";
+import type { Connection } from "../../db/connections/connection.js";
+import { isServerError } from "../../db/errors/sql-errors.js";
 import type { Executor } from "../../db/executor.js";
-import { isServerError } from "../../db/sql-errors.js";
+import { runFragments, type SqlFragment } from "../../db/statements/compose.js";
 import type { TableNames } from "../../db/table-names.js";
 import { BATCH_PREFETCH_RULE } from "../../features/batches/sql.js";
 import type { StatementKind } from "../connections.js";

@@ -1,6 +1,6 @@
 import { createRetryBackoff, monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement, statementByShape } from "../../db/statement.js";
+import { pgIntArray, statement, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, epochMicrosSql } from "../../row/fence.js";
 import { hasStatus } from "../../row/states.js";

@@ -2,7 +2,7 @@
  * The poll: one cheap statement that reports which of a worker's idle queues have a job to claim.
  */
 import type { Executor } from "../../db/executor.js";
-import { pgTextArray, readJson, statement } from "../../db/statement.js";
+import { pgTextArray, readJson, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { epochMicrosSql } from "../../row/fence.js";
 import { hasLiveLease, isReady } from "../../row/states.js";

@@ -11,9 +11,9 @@
  * - A poll claims nothing. It reports which idle queues have jobs.
  */
 
-import { mayHaveBeenSent } from "../../db/connection.js";
+import { mayHaveBeenSent } from "../../db/connections/connection.js";
+import { isQueryCanceled, isServerError } from "../../db/errors/sql-errors.js";
 import type { Value } from "../../db/executor.js";
-import { isQueryCanceled, isServerError } from "../../db/sql-errors.js";
 
 /** A (queue, priority) pair to claim from. A claim reads its pairs in the given order. */
 export interface QueuePriority {

@@ -1,5 +1,5 @@
 /** The result of a claim: its types, the SQL that serializes it, and its parser. */
-import type { TaggedRow } from "../../db/compose.js";
+import type { TaggedRow } from "../../db/statements/compose.js";
 import { keyOutcomeSql } from "../../row/deleted-key.js";
 import type { Attempt } from "../../row/fence.js";
 import { type ClaimRequest, listQueueAndJobNames, type SortPosition } from "./request.js";

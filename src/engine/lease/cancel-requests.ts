@@ -6,7 +6,7 @@
  */
 import { monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
-import { readIntegers, statement } from "../../db/statement.js";
+import { readIntegers, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, batchFenceSql, batchFenceValues } from "../../row/fence.js";
 import { hasStatus } from "../../row/states.js";

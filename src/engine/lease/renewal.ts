@@ -30,7 +30,7 @@ import {
   startTimer,
 } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement } from "../../db/statement.js";
+import { pgIntArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, fenceSql } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";

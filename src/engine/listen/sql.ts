@@ -1,5 +1,5 @@
 import type { Executor } from "../../db/executor.js";
-import { pgTextArray, readJson, statement } from "../../db/statement.js";
+import { pgTextArray, readJson, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { WORKER_IS_ALIVE } from "../../enqueue/wake.js";
 

@@ -6,7 +6,7 @@
  * cursor. The cursor starts at a random position, because a drain runs only one pass.
  */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { FOREVER_MS } from "../../define/retention.js";
 import { deletedOutcomeSql } from "../../row/deleted-key.js";

@@ -1,5 +1,5 @@
 /** Prunes the jobs of one outcome: all together, or name by name if some have their own period. */
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import { isFinished } from "../../row/states.js";
 import type { JobOutcome } from "../../row/types.js";
 import type { WorkerContext } from "../context.js";

@@ -1,8 +1,8 @@
 import type { QueueEvent } from "../../base/events.js";
 import { createWakeableTimer, monotonicMs, withJitter } from "../../base/time.js";
+import { isBrokenTriggerError, isDataError, sqlState } from "../../db/errors/sql-errors.js";
 import type { Executor } from "../../db/executor.js";
-import { findHiddenRows } from "../../db/row-security.js";
-import { isBrokenTriggerError, isDataError, sqlState } from "../../db/sql-errors.js";
+import { findHiddenRows } from "../../db/grants/row-security.js";
 import { applyStorageSettings } from "../../row/storage.js";
 import { JOB_OUTCOMES } from "../../row/types.js";
 import type { BackgroundTask } from "../background-tasks.js";

@@ -1,6 +1,6 @@
 import type { QueueEvent } from "../../base/events.js";
+import { isBrokenTriggerError } from "../../db/errors/sql-errors.js";
 import type { Executor } from "../../db/executor.js";
-import { isBrokenTriggerError } from "../../db/sql-errors.js";
 import type { CheckedRetention } from "./retention.js";
 import type { ExpiredRow, ExpiredRowQueries, JobsToPrune } from "./sql.js";
 

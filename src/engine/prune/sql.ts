@@ -1,7 +1,12 @@
 /** Statements that find and delete rows whose retention has expired. */
 
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement, statementByShape, type Values } from "../../db/statement.js";
+import {
+  pgIntArray,
+  statement,
+  statementByShape,
+  type Values,
+} from "../../db/statements/statement.js";
 import { fingerprint, JOBS_TABLE_NAME_SQL, type TableNames } from "../../db/table-names.js";
 import { isFailedAndBlocksKey } from "../../row/states.js";
 import type { JobOutcome } from "../../row/types.js";

@@ -6,7 +6,7 @@
  * code cannot delete what the others keep.
  */
 import type { Executor } from "../../db/executor.js";
-import { readJson, statement } from "../../db/statement.js";
+import { readJson, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { JobOutcome } from "../../row/types.js";
 

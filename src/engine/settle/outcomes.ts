@@ -7,8 +7,8 @@ import {
   type WakeableTimer,
   withJitter,
 } from "../../base/time.js";
-import { mayHaveBeenSent } from "../../db/connection.js";
-import { isServerError } from "../../db/sql-errors.js";
+import { mayHaveBeenSent } from "../../db/connections/connection.js";
+import { isServerError } from "../../db/errors/sql-errors.js";
 import type { Outcome } from "../attempt/outcome.js";
 import type { LeasedJob } from "../lease/leased-job.js";
 import { type OutcomeWriteOptions, toSettleItem } from "./outcome-mapping.js";

@@ -10,7 +10,7 @@ import {
   isPermissionDenied,
   isQueryCanceled,
   sqlState,
-} from "../../db/sql-errors.js";
+} from "../../db/errors/sql-errors.js";
 import { type Outcome, postponeUntilFixed } from "../attempt/outcome.js";
 import type { LeasedJob } from "../lease/leased-job.js";
 import { mustNotRestart } from "../lease/leased-job.js";

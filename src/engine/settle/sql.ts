@@ -14,9 +14,9 @@
  */
 
 import type { SnoozeHold } from "../../base/snooze-job.js";
-import { runFragments, type SqlFragment, type TaggedRow } from "../../db/compose.js";
 import type { Executor, Value } from "../../db/executor.js";
-import type { Values } from "../../db/statement.js";
+import { runFragments, type SqlFragment, type TaggedRow } from "../../db/statements/compose.js";
+import type { Values } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { notifyWorkersSql } from "../../enqueue/wake.js";
 import { type FailureMetadata, metadataIfFailedSql } from "../../row/failure-metadata.js";
@@ -33,7 +33,7 @@ import {
   TRIMMED_ERROR_HISTORY_SQL,
 } from "../../row/transitions.js";
 import type { StoredProgress } from "../../row/types.js";
-import { IDEMPOTENCY_COLUMNS, insertProcessedKeysSql } from "../attempt/commit-sql.js";
+import { IDEMPOTENCY_COLUMNS, insertProcessedKeysSql } from "../commit/commit-sql.js";
 import { insertThrottlesCte, THROTTLE_COLUMNS } from "./throttle-sql.js";
 
 /** The change to a job's row at the end of an attempt. */

@@ -2,7 +2,7 @@
 import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
 import { assertKnownOptions, invalidOption } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { requireInstalled } from "../../row/installed.js";
 import { mergeHistograms, percentileMs } from "./sql.js";

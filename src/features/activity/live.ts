@@ -4,7 +4,7 @@
  * once before and after its worker reports (ADR 0032).
  */
 import type { Executor } from "../../db/executor.js";
-import { readJson, statement } from "../../db/statement.js";
+import { readJson, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { requireInstalled } from "../../row/installed.js";
 import { displayDueAtSql, isFinished } from "../../row/states.js";

@@ -3,7 +3,7 @@
  * 0032).
  */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 
 /** Counts of the attempts that finished in one minute, for one queue and job name. */

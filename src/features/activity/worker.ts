@@ -1,6 +1,6 @@
 import { createServerClock, monotonicMs } from "../../base/time.js";
-import { mayHaveBeenSent } from "../../db/connection.js";
-import { isServerError } from "../../db/sql-errors.js";
+import { mayHaveBeenSent } from "../../db/connections/connection.js";
+import { isServerError } from "../../db/errors/sql-errors.js";
 import type { ClaimedJob } from "../../engine/claim/result.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { LeasedJob } from "../../engine/lease/leased-job.js";

@@ -4,9 +4,9 @@ import { type DoctorContext, type Finding, formatList } from "../../admin-shared
 import { formatDuration } from "../../admin-shared/format.js";
 import { assertKnownOptions, checkInteger } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { canReadTable } from "../../row/installed.js";
 import { hasStatus, isBlocked, isReady } from "../../row/states.js";
 import { PAYLOAD_BYTES_SQL, queuedJobsSql } from "./sql.js";

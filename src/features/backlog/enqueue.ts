@@ -4,10 +4,10 @@
  * reserves its size in the estimate until it finishes.
  */
 import type { Emit } from "../../base/events.js";
-import { callExecutor } from "../../db/caller-transaction.js";
 import { getDatabaseCacheKey, getDrizzleIdentity } from "../../db/destination.js";
 import { type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
+import { callExecutor } from "../../db/transactions/caller-transaction.js";
 import type { BacklogLimit, CheckedLimits } from "../../define/queue-limits.js";
 import { type InsertCall, insertOrFindMany } from "../../enqueue/insert-many.js";
 import type { InsertGuard } from "../../enqueue/insert-rows.js";

@@ -10,9 +10,9 @@ import type {
   ResultSchema,
 } from "../../define/job-definition.js";
 import type { Log } from "../../define/output.js";
-import type { CommitOptions, MustAwaitQueries } from "../../engine/attempt/commit-callback.js";
 import type { HandlerJob } from "../../engine/attempt/handler-job.js";
 import type { Added } from "../../engine/attempt/hooks.js";
+import type { CommitOptions, MustAwaitQueries } from "../../engine/commit/commit-callback.js";
 import type { Progress } from "../../row/types.js";
 
 /** One job of a batch. */

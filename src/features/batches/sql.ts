@@ -3,16 +3,21 @@
  * filter that lets a worker claim extra jobs to fill its batches.
  */
 import type { Executor } from "../../db/executor.js";
-import { ASSERT_PASS_SQL, assertFailSql, assertionReason, assertSql } from "../../db/sql-assert.js";
-import { readIntegers, statement, statementByShape } from "../../db/statement.js";
+import {
+  ASSERT_PASS_SQL,
+  assertFailSql,
+  assertionReason,
+  assertSql,
+} from "../../db/statements/sql-assert.js";
+import { readIntegers, statement, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import type { PrefetchRule } from "../../engine/claim/request.js";
 import {
   ALREADY_PROCESSED,
   IDEMPOTENCY_COLUMNS,
   insertProcessedKeysSql,
   LEASE_LOST,
-} from "../../engine/attempt/commit-sql.js";
-import type { PrefetchRule } from "../../engine/claim/request.js";
+} from "../../engine/commit/commit-sql.js";
 import { type Attempt, batchFenceSql, batchFenceValues } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
 import { setDone } from "../../row/transitions.js";

@@ -6,7 +6,7 @@
  * updated a running job's row would block its lease renewal.
  */
 import type { Executor, Statement } from "../../db/executor.js";
-import { pgTextArray, readIntegers, statement } from "../../db/statement.js";
+import { pgTextArray, readIntegers, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { ClaimedJob } from "../../engine/claim/result.js";
 import { notifyCancelledSql } from "../../engine/listen/sql.js";

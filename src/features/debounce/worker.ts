@@ -11,12 +11,12 @@ import { sleep } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
+import type { ClaimedJob } from "../../engine/claim/result.js";
 import type {
   GuardedTransaction,
   GuardedWork,
   TransactionResult,
-} from "../../engine/attempt/guarded-transaction.js";
-import type { ClaimedJob } from "../../engine/claim/result.js";
+} from "../../engine/commit/guarded-transaction.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import { LeasedJob } from "../../engine/lease/leased-job.js";
 import type { KeyRange, OrderingKey } from "../../row/heads.js";

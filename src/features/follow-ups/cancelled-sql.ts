@@ -10,9 +10,10 @@
  * option does not trigger follow-ups for old cancellations, and workers without the definition know
  * which rows to keep.
  */
-import { runFragments } from "../../db/compose.js";
+
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, pgTextArray, statement } from "../../db/statement.js";
+import { runFragments } from "../../db/statements/compose.js";
+import { pgIntArray, pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { NextDueFragment } from "../../engine/next-due.js";
 import { notifyWorkersCte } from "../../engine/settle/sql.js";

@@ -8,8 +8,8 @@
  *
  * As in any enqueue, idempotency keys and debouncing may merge several follow-ups into one job.
  */
-import type { TaggedRow } from "../../db/compose.js";
-import { pgTextArray } from "../../db/statement.js";
+import type { TaggedRow } from "../../db/statements/compose.js";
+import { pgTextArray } from "../../db/statements/statement.js";
 import {
   type ClaimExtension,
   type ClaimRequest,

@@ -1,7 +1,7 @@
 /** Builds and enqueues the jobs that the `whenFailed` and `whenCancelled` options name. */
 import { monotonicMs, withJitter } from "../../base/time.js";
+import { isDataError } from "../../db/errors/sql-errors.js";
 import type { Executor } from "../../db/executor.js";
-import { isDataError } from "../../db/sql-errors.js";
 import { getDefinition } from "../../define/define-jobs.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { CancelledJob, DoneStep, FailedJob } from "../../define/follow-ups.js";

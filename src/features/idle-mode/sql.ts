@@ -1,6 +1,6 @@
 /** The statements that a worker runs before it enters idle mode. */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 
 /**

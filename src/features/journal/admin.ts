@@ -20,9 +20,9 @@ import {
   optionError,
 } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
-import { statementByShape } from "../../db/statement.js";
+import { statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { allJobNames } from "../../define/earlier-names.js";
 import type { KeyInput, TagFilter } from "../../define/job-definition.js";
 import { resolveJobOwner } from "../../define/job-owner.js";

@@ -1,6 +1,6 @@
 /** Finds out whether the running jobs that an enqueue has found are being cancelled (ADR 0054). */
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement } from "../../db/statement.js";
+import { pgIntArray, statement } from "../../db/statements/statement.js";
 import { JOBS_TABLE_NAME_SQL, type TableNames } from "../../db/table-names.js";
 import type { InsertGuard } from "../../enqueue/insert-rows.js";
 import type { InsertResults } from "../../enqueue/processed-status.js";

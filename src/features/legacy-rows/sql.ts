@@ -1,6 +1,6 @@
 /** Converts legacy rows: jobs stored in the format of 0.2.0 (ADR 0048). */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { NextDueFragment } from "../../engine/next-due.js";
 import { notifyWorkersSql } from "../../enqueue/wake.js";

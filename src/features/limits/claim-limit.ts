@@ -1,6 +1,6 @@
 /** Converts the limits that an app declares into statement parameters. */
 
-import type { Values } from "../../db/statement.js";
+import type { Values } from "../../db/statements/statement.js";
 import {
   hasClaimLimit,
   type KeyLimit,

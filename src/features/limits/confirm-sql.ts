@@ -8,7 +8,7 @@
  */
 
 import type { Executor } from "../../db/executor.js";
-import { statement, type Values } from "../../db/statement.js";
+import { statement, type Values } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { ClaimRequest } from "../../engine/claim/request.js";
 import { PLAIN_CLAIM } from "../../engine/claim/sql.js";

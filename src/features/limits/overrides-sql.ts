@@ -5,7 +5,7 @@
  * does not block workers.
  */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { StoredLimit } from "../../define/queue-limits.js";
 import { NOTIFY_WORKERS_SQL } from "../../engine/listen/sql.js";

@@ -1,8 +1,8 @@
 /** Reads limit usage for the admin API, based on the limits stored by workers and on overrides. */
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, pgTextArray, statement } from "../../db/statement.js";
+import { pgIntArray, pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { THROTTLED_QUEUES_SQL } from "../../engine/claim/request.js";
 import {
   displayDueAtSql,

@@ -4,7 +4,7 @@
  */
 
 import type { Executor } from "../../db/executor.js";
-import { readJson, statement } from "../../db/statement.js";
+import { readJson, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { KeyLimit, QueueLimits } from "../../define/queue-limits.js";
 import { limitValues, toClaimLimits } from "./claim-limit.js";

@@ -3,9 +3,9 @@
  * `step.waitFor` (ADR 0055).
  */
 import { assertKnownOptions, checkBoolean } from "../../base/options.js";
-import { assertStillOpen, callExecutor } from "../../db/caller-transaction.js";
 import { type Executor, type PgExecutor, type RequireTx } from "../../db/executor.js";
-import { requireTransaction } from "../../db/real-transaction.js";
+import { assertStillOpen, callExecutor } from "../../db/transactions/caller-transaction.js";
+import { requireTransaction } from "../../db/transactions/real-transaction.js";
 import { getDefinition } from "../../define/define-jobs.js";
 import { resolveCallTenant } from "../../define/job-context.js";
 import type { JobKey, JobOwner, KeyInput } from "../../define/job-definition.js";

@@ -2,11 +2,12 @@
  * SQL that inserts a message, either on its own or within the statement that inserts its
  * subscribers.
  */
-import { CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../../db/caller-transaction.js";
+
+import { WAIT_FOR_STANDBY_SQL } from "../../db/connections/standby.js";
 import type { Row, Statement } from "../../db/executor.js";
-import { WAIT_FOR_STANDBY_SQL } from "../../db/standby.js";
-import { statement, statementByShape } from "../../db/statement.js";
+import { statement, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../../db/transactions/caller-transaction.js";
 import type { InsertGuard } from "../../enqueue/insert-rows.js";
 import { WORKER_IS_ALIVE } from "../../enqueue/wake.js";
 import { RECORD_FIRST_MESSAGE_TIME_SQL, sha256Sql } from "../../row/insert.js";

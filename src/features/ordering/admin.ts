@@ -2,8 +2,8 @@
 import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
 import { assertKnownOptions, checkInteger } from "../../base/options.js";
 import type { PgExecutor, Row } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { statement } from "../../db/statements/statement.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { blockingFailedJobSql, firstJobOfKeySql, unfinishedJobsOfKeySql } from "../../row/heads.js";
 import { epochMsToDate, epochMsToDateOrNull } from "../../row/read.js";
 import {

@@ -16,7 +16,7 @@ import {
   statement,
   statementByShape,
   type Values,
-} from "../../db/statement.js";
+} from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { QueuePriority } from "../../engine/claim/request.js";
 import { QUEUE_PRIORITIES_CTE, queuePriorityValues } from "../../engine/claim/sql.js";

@@ -3,8 +3,8 @@ import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.
 import { type ById, scopeIdToTenant } from "../../admin-shared/job-tenants.js";
 import { assertKnownOptions, checkInteger, MAX_INT32 } from "../../base/options.js";
 import type { PgExecutor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { statement } from "../../db/statements/statement.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import type { LogLine } from "../../define/output.js";
 import { jobCreatedAtSql } from "../results/output-pages.js";
 import { hasOutputPrivileges } from "./sql.js";

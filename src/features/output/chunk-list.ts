@@ -5,7 +5,7 @@
  * Invariant: each row from `takeUnsavedRows` describes an array splice. Applying the rows in order
  * reproduces this list, so readers need no knowledge of steps.
  */
-import { readJson } from "../../db/statement.js";
+import { readJson } from "../../db/statements/statement.js";
 import { isRestartBoundary, keepNewestThatFit } from "./compaction.js";
 import type { OutputHistory, OutputRow, StoredOutputRow } from "./sql.js";
 

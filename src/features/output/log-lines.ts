@@ -9,7 +9,7 @@ import {
   sanitizeString,
   tryOrUndefined,
 } from "../../base/sanitize-error.js";
-import { readJson } from "../../db/statement.js";
+import { readJson } from "../../db/statements/statement.js";
 import type { LogLine } from "../../define/output.js";
 import { stringifyBounded } from "./bounded-json.js";
 import { keepNewestThatFit, rowsSinceCompaction } from "./compaction.js";

@@ -6,15 +6,15 @@
  * and a later run sees all rows of earlier runs.
  */
 
-import { type BatchResults, ROW_LOCKED } from "../../db/batcher.js";
 import type { Executor } from "../../db/executor.js";
+import { type BatchResults, ROW_LOCKED } from "../../db/statements/batcher.js";
 import {
   pgTextArray,
   readIntegers,
   readJson,
   statement,
   statementByShape,
-} from "../../db/statement.js";
+} from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { OrphanSweepPage } from "../../engine/prune/orphans.js";
 import { type Attempt, FENCE, fenceSql, fenceValues } from "../../row/fence.js";

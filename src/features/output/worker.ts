@@ -1,7 +1,7 @@
 /** The worker side of job output and logs: a writer per run, batched flushes, and pruning. */
 import { monotonicMs, sleep } from "../../base/time.js";
-import { createBatcher } from "../../db/batcher.js";
-import { sqlState } from "../../db/sql-errors.js";
+import { sqlState } from "../../db/errors/sql-errors.js";
+import { createBatcher } from "../../db/statements/batcher.js";
 import { resolveJobOwner } from "../../define/job-owner.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { LeasedJob } from "../../engine/lease/leased-job.js";

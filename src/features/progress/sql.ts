@@ -1,8 +1,8 @@
 /** SQL that reads and writes job progress. */
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, readIntegers, statement } from "../../db/statement.js";
+import { pgIntArray, readIntegers, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { type Attempt, batchFenceSql, batchFenceValues } from "../../row/fence.js";
 import {
   hasStatus,

@@ -14,8 +14,8 @@ import {
   withDeadline,
 } from "../../base/time.js";
 import { getPoolIdentity } from "../../db/destination.js";
+import { sqlState } from "../../db/errors/sql-errors.js";
 import { drizzleExecutor, isTransaction, type PgExecutor } from "../../db/executor.js";
-import { sqlState } from "../../db/sql-errors.js";
 import { isQueueError, usageError } from "../../errors.js";
 import type { JobWatchDeps } from "./define.js";
 import { type OutputPage, pageKey } from "./output-pages.js";

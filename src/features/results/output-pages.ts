@@ -3,7 +3,7 @@
  * to that list. A reader only has to remember its position: the last row that it received.
  */
 import type { Row } from "../../db/executor.js";
-import { readJson, type Values } from "../../db/statement.js";
+import { readJson, type Values } from "../../db/statements/statement.js";
 import { epochMicrosSql } from "../../row/fence.js";
 
 /** The position of a reader that has received no output yet. */

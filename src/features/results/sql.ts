@@ -1,9 +1,14 @@
 /** The query that polls jobs for `waitForJob` and `watch`. */
 import { monotonicMs } from "../../base/time.js";
 import type { Executor, Row } from "../../db/executor.js";
-import { pgIntArray, readJson, statementByShape, type Values } from "../../db/statement.js";
+import {
+  pgIntArray,
+  readJson,
+  statementByShape,
+  type Values,
+} from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { OWNER_FIELDS_SQL, type OwnerEvidence } from "../../define/job-owner.js";
 import { hasTenantPrefix } from "../../define/tenant.js";
 import {

@@ -1,6 +1,6 @@
 /** Hides other tenants' jobs from `watch` and `waitForJob`. */
 import { checkBoolean } from "../../base/options.js";
-import { formatGrantHint } from "../../db/grants.js";
+import { formatGrantHint } from "../../db/grants/grants.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import { type OwnerEvidence, resolveJobOwner } from "../../define/job-owner.js";
 import { QueueError } from "../../errors.js";

@@ -3,7 +3,7 @@ import { readTimeOption } from "../../base/duration.js";
 import { assertKnownOptions, checkFunction, MAX_INT32 } from "../../base/options.js";
 import { startTimer } from "../../base/time.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
-import { assertRowsVisible } from "../../db/row-security.js";
+import { assertRowsVisible } from "../../db/grants/row-security.js";
 import { type JobDefinition, keptOnlyForTests } from "../../define/job-definition.js";
 import { readResult } from "../../define/parse-payload.js";
 import { QueueError } from "../../errors.js";

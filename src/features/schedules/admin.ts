@@ -10,7 +10,7 @@ import {
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
 import { assertKnownOptions, checkBoolean, checkInteger, checkString } from "../../base/options.js";
 import type { PgExecutor, Row } from "../../db/executor.js";
-import { pgTextArray, statement, type Values } from "../../db/statement.js";
+import { pgTextArray, statement, type Values } from "../../db/statements/statement.js";
 import { allJobNames } from "../../define/earlier-names.js";
 import type { KeyInput } from "../../define/job-definition.js";
 import {

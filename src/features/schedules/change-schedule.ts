@@ -3,10 +3,13 @@
  * Imported on first use.
  */
 import { assertKnownOptions, checkString, isObject } from "../../base/options.js";
-import { IS_STILL_OPEN_SQL, transactionEndedError } from "../../db/caller-transaction.js";
 import type { Executor } from "../../db/executor.js";
-import { findHiddenRows } from "../../db/row-security.js";
-import { pgTextArray, statement } from "../../db/statement.js";
+import { findHiddenRows } from "../../db/grants/row-security.js";
+import { pgTextArray, statement } from "../../db/statements/statement.js";
+import {
+  IS_STILL_OPEN_SQL,
+  transactionEndedError,
+} from "../../db/transactions/caller-transaction.js";
 import { getDefinition } from "../../define/define-jobs.js";
 import { allJobNames, originalJobName } from "../../define/earlier-names.js";
 import { contextToStore } from "../../define/job-context.js";

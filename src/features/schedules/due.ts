@@ -10,9 +10,9 @@ import {
   type PgDatabase,
   type PgTransaction,
 } from "../../db/executor.js";
-import { serverStatement } from "../../db/statement.js";
+import { serverStatement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import type { WriteTransactionRunner } from "../../db/write-transaction.js";
+import type { WriteTransactionRunner } from "../../db/transactions/write-transaction.js";
 import { isQueueError } from "../../errors.js";
 import type { ValidScheduleRules } from "./define.js";
 import type { Occurrences } from "./occurrences.js";

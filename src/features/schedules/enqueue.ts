@@ -1,7 +1,7 @@
-import { CALL_MARK_COLUMN, callExecutor } from "../../db/caller-transaction.js";
 import { type PgExecutor } from "../../db/executor.js";
-import { requireTransaction } from "../../db/real-transaction.js";
-import { serverStatement } from "../../db/statement.js";
+import { serverStatement } from "../../db/statements/statement.js";
+import { CALL_MARK_COLUMN, callExecutor } from "../../db/transactions/caller-transaction.js";
+import { requireTransaction } from "../../db/transactions/real-transaction.js";
 import type { JobMap } from "../../define/job-definition.js";
 import type { UserScheduleDeps, UserSchedules } from "./define.js";
 

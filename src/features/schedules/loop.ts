@@ -13,12 +13,15 @@ import {
   watchSystemResume,
   withDeadline,
 } from "../../base/time.js";
-import { isFatal } from "../../db/dedicated-connections.js";
+import { isFatal } from "../../db/connections/dedicated-connections.js";
+import {
+  createReadOnlyMonitor,
+  probeReadOnlyReason,
+} from "../../db/connections/read-only-monitor.js";
+import { COLD_START_TIMEOUT_MS } from "../../db/connections/session.js";
 import { watchDbActivity } from "../../db/destination.js";
 import type { Driver } from "../../db/drivers/driver.js";
-import { createReadOnlyMonitor, probeReadOnlyReason } from "../../db/read-only-monitor.js";
-import { COLD_START_TIMEOUT_MS } from "../../db/session.js";
-import { createWriteTransactionRunner } from "../../db/write-transaction.js";
+import { createWriteTransactionRunner } from "../../db/transactions/write-transaction.js";
 import { requireInstalled } from "../../row/installed.js";
 import type { ValidSchedule } from "./define.js";
 import { type SchedulerContext, transactWithTimeout } from "./due.js";

@@ -3,14 +3,15 @@
  *
  * Pausing also clears `next_due_at`, so index scans for due schedules never visit paused rows.
  */
+
+import type { Executor } from "../../db/executor.js";
+import { pgTextArray, readJson, statement, type Values } from "../../db/statements/statement.js";
+import type { TableNames } from "../../db/table-names.js";
 import {
   CALL_MARK_COLUMN,
   IS_STILL_OPEN_SQL,
   transactionEndedError,
-} from "../../db/caller-transaction.js";
-import type { Executor } from "../../db/executor.js";
-import { pgTextArray, readJson, statement, type Values } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
+} from "../../db/transactions/caller-transaction.js";
 import type { PauseScheduleResult, ResumeScheduleResult } from "./define.js";
 import { createCachedCronParser } from "./occurrences.js";
 import { clampTimestampSql, fromEpochMsSql, setUserDueAtSql, toEpochMsSql } from "./sql.js";

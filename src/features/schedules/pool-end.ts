@@ -1,6 +1,6 @@
 /** Tells a scheduler that the app has ended its pool, after which it can never run again. */
 import type { Driver } from "../../db/drivers/driver.js";
-import { isCausedBy } from "../../db/sql-errors.js";
+import { isCausedBy } from "../../db/errors/sql-errors.js";
 
 const listenersByClient = new WeakMap<object, Set<() => void>>();
 

@@ -4,8 +4,8 @@
  */
 import { eventError } from "../../base/sanitize-error.js";
 import { createRetryBackoff, monotonicMs, timing } from "../../base/time.js";
+import { isLockTimeout } from "../../db/errors/sql-errors.js";
 import type { Executor, PgTransaction } from "../../db/executor.js";
-import { isLockTimeout } from "../../db/sql-errors.js";
 import { getEffectiveOccurrences, hasOtherPattern, reconcileRow } from "./changed-pattern.js";
 import type { ValidSchedule } from "./define.js";
 import {

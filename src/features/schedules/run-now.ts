@@ -5,16 +5,17 @@
  * the next occurrence. The row is locked, so `overlap: "skip"` also holds against a scheduler,
  * and only one of two identical requests enqueues.
  */
+
+import { isLockTimeout } from "../../db/errors/sql-errors.js";
 import { drizzleExecutor, type PgDatabase, type PgTransaction } from "../../db/executor.js";
-import { isLockTimeout } from "../../db/sql-errors.js";
 import {
   pgTextArray,
   readJson,
   serverStatement,
   statement,
   type Values,
-} from "../../db/statement.js";
-import { capTimeoutSql, transactWithLimit } from "../../db/transaction-settings.js";
+} from "../../db/statements/statement.js";
+import { capTimeoutSql, transactWithLimit } from "../../db/transactions/transaction-settings.js";
 import { allJobNames, currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";

@@ -6,7 +6,7 @@ import type { EventOccurrence, QueueEvent } from "../../base/events.js";
 import { eventError } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import type { Executor, PgTransaction } from "../../db/executor.js";
-import { assertRowsVisible } from "../../db/row-security.js";
+import { assertRowsVisible } from "../../db/grants/row-security.js";
 import { allJobNames, currentJobName } from "../../define/earlier-names.js";
 import type { PrepareJobConfig } from "../../enqueue/prepare-job.js";
 import { isQueueError } from "../../errors.js";

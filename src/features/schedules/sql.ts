@@ -6,11 +6,16 @@
  * transaction.
  */
 
+import { isPermissionDenied } from "../../db/errors/sql-errors.js";
 import type { Executor, Statement } from "../../db/executor.js";
-import { isPermissionDenied } from "../../db/sql-errors.js";
-import { pgIntArray, pgTextArray, type StatementFactory, statement } from "../../db/statement.js";
+import {
+  pgIntArray,
+  pgTextArray,
+  type StatementFactory,
+  statement,
+} from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { capTimeoutSql } from "../../db/transaction-settings.js";
+import { capTimeoutSql } from "../../db/transactions/transaction-settings.js";
 import type { NextDueFragment } from "../../engine/next-due.js";
 import { dueEpochMsSql, isUnfinished } from "../../row/states.js";
 import type { ScheduleState, ScheduleUpdate } from "./due.js";

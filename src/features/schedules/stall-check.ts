@@ -3,7 +3,7 @@ import { eventError } from "../../base/sanitize-error.js";
 import { monotonicMs, timing } from "../../base/time.js";
 import type { Driver } from "../../db/drivers/driver.js";
 import { drizzleExecutor, type PgDatabase } from "../../db/executor.js";
-import { createStallMonitor, STALL_CHECK } from "../../db/stalled-transactions.js";
+import { createStallMonitor, STALL_CHECK } from "../../db/transactions/stalled-transactions.js";
 
 /**
  * Returns a function that starts a check for stalled transactions, if one is due. Schedulers cannot

@@ -1,6 +1,6 @@
 /** Reads and validates the stored payloads of user schedules, for the pre-deploy payload check. */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { PrepareJobConfig } from "../../enqueue/prepare-job.js";

@@ -1,6 +1,6 @@
 /** Warns of user schedules that nobody runs. */
 import { monotonicMs } from "../../base/time.js";
-import { pgTextArray } from "../../db/statement.js";
+import { pgTextArray } from "../../db/statements/statement.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import { canReadTable } from "../../row/installed.js";
 import { FIND_OVERDUE_USER_SCHEDULES } from "./sql.js";

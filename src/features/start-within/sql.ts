@@ -6,9 +6,10 @@
  * worker clears it just before the call, unless it has passed on the database clock. So later
  * attempts have no deadline.
  */
-import { parseTaggedRows } from "../../db/compose.js";
+
 import type { Executor } from "../../db/executor.js";
-import { pgTextArray, statement } from "../../db/statement.js";
+import { parseTaggedRows } from "../../db/statements/compose.js";
+import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type ClaimedJob, claimedRowSql, readClaimedJobs } from "../../engine/claim/result.js";
 import type { NextDueFragment } from "../../engine/next-due.js";

@@ -11,9 +11,9 @@ import {
 } from "../../admin-shared/job-tenants.js";
 import { assertKnownOptions, checkInteger, invalidOption, MAX_INT32 } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
-import { pgIntArray, pgTextArray, readIntegers, statement } from "../../db/statement.js";
+import { pgIntArray, pgTextArray, readIntegers, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { epochMsToDate, epochMsToDateOrNull } from "../../row/read.js";
 import { displayDueAtSql, isUnfinished, NEVER_DUE } from "../../row/states.js";
 import {

@@ -6,9 +6,14 @@
  * until the step is committed, so no other worker can claim the job in between.
  */
 
-import { BATCH_FULL, type BatchResults, MAX_BATCH_ITEMS, ROW_LOCKED } from "../../db/batcher.js";
 import type { Executor, Row } from "../../db/executor.js";
-import { pgIntArray, type Values } from "../../db/statement.js";
+import {
+  BATCH_FULL,
+  type BatchResults,
+  MAX_BATCH_ITEMS,
+  ROW_LOCKED,
+} from "../../db/statements/batcher.js";
+import { pgIntArray, type Values } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, fenceSql } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";

@@ -5,12 +5,12 @@ import { runTraced } from "../../base/instrumentation.js";
 import { assertKnownOptions, checkFunction, checkInteger, MAX_INT32 } from "../../base/options.js";
 import { eventError, eventErrorWithStack, sanitizeString } from "../../base/sanitize-error.js";
 import { monotonicMs, startTimer } from "../../base/time.js";
-import { ReadOnlyError } from "../../db/read-only.js";
+import { ReadOnlyError } from "../../db/connections/read-only.js";
 import {
   isCausedByLostStatement,
   isConnectionRefused,
   isDuplicateIdError,
-} from "../../db/sql-errors.js";
+} from "../../db/errors/sql-errors.js";
 import { type Backoff, callBackoff, DEFAULT_BACKOFF, parseBackoff } from "../../define/backoff.js";
 import type { RetryDecision } from "../../define/job-definition.js";
 import { callRetryIf, classifyError, isOutOfResources } from "../../engine/attempt/outcome.js";

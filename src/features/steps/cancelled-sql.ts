@@ -4,9 +4,9 @@
  */
 
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement } from "../../db/statement.js";
+import { pgIntArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { belongsToCurrentJob, childIdsSql } from "../../row/steps.js";
 import { collectChildOutcomesSql, STEP_VALUE_TEXT_SQL } from "./children-sql.js";
 

@@ -2,8 +2,8 @@
  * Deadlock detection: finds jobs that wait for themselves through their children. Takes no locks.
  */
 
-import { statement } from "../../db/statement.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { statement } from "../../db/statements/statement.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { firstJobOfKeySql } from "../../row/heads.js";
 import { isUnblocked, isUnfinished } from "../../row/states.js";
 import { belongsToCurrentJob, childIdsSql } from "../../row/steps.js";

@@ -14,7 +14,7 @@ import type {
 } from "../../define/job-definition.js";
 import type { JsonCheck, NotJson } from "../../define/json-check.js";
 import type { MessageMap, MessageOutput, TimedWaitValue } from "../../define/messages.js";
-import type { CommitOptions, MustAwaitQueries } from "../../engine/attempt/commit-callback.js";
+import type { CommitOptions, MustAwaitQueries } from "../../engine/commit/commit-callback.js";
 import type { EnqueueOptions } from "../../enqueue/options.js";
 import type { PayloadOf } from "../../enqueue/types.js";
 import type { JobError } from "../../errors.js";

@@ -3,9 +3,9 @@
  * and child states.
  */
 import type { Executor } from "../../db/executor.js";
-import { pgTextArray, statement } from "../../db/statement.js";
+import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { epochMsToDate, epochMsToDateOrNull } from "../../row/read.js";
 import { WAS_CANCELLED_WHILE_RUNNING } from "../../row/states.js";
 import {

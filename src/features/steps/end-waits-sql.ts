@@ -3,9 +3,9 @@
  * results. Each finished wait gets a `position`, its sequence number in the job's completion order.
  */
 
-import type { BatchResults } from "../../db/batcher.js";
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statementByShape } from "../../db/statement.js";
+import type { BatchResults } from "../../db/statements/batcher.js";
+import { pgIntArray, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import {
   childCountSql,

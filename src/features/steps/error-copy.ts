@@ -9,7 +9,7 @@ import {
   tryOrUndefined,
 } from "../../base/sanitize-error.js";
 import { SnoozeJob } from "../../base/snooze-job.js";
-import { DRIZZLE_ERROR_CLASSES } from "../../db/statement-error.js";
+import { DRIZZLE_ERROR_CLASSES } from "../../db/errors/statement-error.js";
 import type { ErrorClasses } from "../../define/messages.js";
 import {
   AttemptError,

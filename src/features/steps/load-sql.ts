@@ -1,8 +1,8 @@
 /** Loads the steps that a job's earlier runs have stored. */
 
-import { MAX_BATCH_CHARS } from "../../db/batcher.js";
 import type { Row } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { MAX_BATCH_CHARS } from "../../db/statements/batcher.js";
+import { statement } from "../../db/statements/statement.js";
 import {
   belongsToCurrentJob,
   isOrphanedStep,

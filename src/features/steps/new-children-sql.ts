@@ -6,8 +6,13 @@
  * same key.
  */
 
-import { MAX_BATCH_CHARS } from "../../db/batcher.js";
-import { pgIntArray, pgTextArray, readIntegers, statementByShape } from "../../db/statement.js";
+import { MAX_BATCH_CHARS } from "../../db/statements/batcher.js";
+import {
+  pgIntArray,
+  pgTextArray,
+  readIntegers,
+  statementByShape,
+} from "../../db/statements/statement.js";
 import { NOTIFY_WRITTEN_JOBS_SQL } from "../../enqueue/insert-many.js";
 import { NEXT_JOB_ID } from "../../enqueue/insert-rows.js";
 import {

@@ -1,7 +1,7 @@
 import { createMutex } from "../../base/mutex.js";
 import { monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
-import { lastStrictCommit } from "../../engine/attempt/strict-commit.js";
+import { lastStrictCommit } from "../../engine/commit/strict-commit.js";
 import type { WorkerContext } from "../../engine/context.js";
 import { attemptError, type LeasedJob } from "../../engine/lease/leased-job.js";
 import { isWaitStepKind, type StepKind } from "../../row/steps.js";

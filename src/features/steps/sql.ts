@@ -4,10 +4,20 @@
  */
 
 import type { Executor, Row } from "../../db/executor.js";
-import { ASSERT_PASS_SQL, assertFailSql, assertionReason, assertSql } from "../../db/sql-assert.js";
-import { pgIntArray, pgTextArray, statement, statementByShape } from "../../db/statement.js";
+import {
+  ASSERT_PASS_SQL,
+  assertFailSql,
+  assertionReason,
+  assertSql,
+} from "../../db/statements/sql-assert.js";
+import {
+  pgIntArray,
+  pgTextArray,
+  statement,
+  statementByShape,
+} from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { LEASE_LOST } from "../../engine/attempt/commit-sql.js";
+import { LEASE_LOST } from "../../engine/commit/commit-sql.js";
 import type { FeatureSettlementSql } from "../../engine/settle/sql.js";
 import { FENCE, fenceValues } from "../../row/fence.js";
 import type { NewJob } from "../../row/insert.js";

@@ -3,8 +3,8 @@
  * own connection (ADR 0050).
  */
 
-import { createBatcher } from "../../db/batcher.js";
 import type { Executor } from "../../db/executor.js";
+import { createBatcher } from "../../db/statements/batcher.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { StepRequest } from "./batch-sql.js";
 import { findDeadlockedSteps } from "./deadlocks-sql.js";

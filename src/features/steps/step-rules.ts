@@ -12,7 +12,7 @@ import {
   isLockTimeout,
   isProgrammingError,
   isServerError,
-} from "../../db/sql-errors.js";
+} from "../../db/errors/sql-errors.js";
 import { stepValueToJson } from "../../define/parse-payload.js";
 import type { HandlerJob } from "../../engine/attempt/handler-job.js";
 import type { HandOverReason } from "../../engine/attempt/outcome.js";

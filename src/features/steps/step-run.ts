@@ -5,8 +5,8 @@
  * Invariant: once the run is ending, no new step or commit starts.
  */
 import { monotonicMs, unrefTimer } from "../../base/time.js";
-import type { HandlerCommitFn } from "../../engine/attempt/commit.js";
 import { classifyError, type Outcome } from "../../engine/attempt/outcome.js";
+import type { HandlerCommitFn } from "../../engine/commit/commit.js";
 import { attemptError, attemptEventFields, type LeasedJob } from "../../engine/lease/leased-job.js";
 import type { AttemptLifecycle } from "../../engine/lease/lifecycle.js";
 import { errorKind } from "../../errors.js";

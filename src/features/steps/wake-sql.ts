@@ -5,7 +5,7 @@
  */
 
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, readIntegers, statement } from "../../db/statement.js";
+import { pgIntArray, readIntegers, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { NextDueFragment } from "../../engine/next-due.js";
 import type { OrphanSweepPage } from "../../engine/prune/orphans.js";

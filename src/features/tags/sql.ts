@@ -7,8 +7,8 @@
  * The queries take the parameters from {@link tagQueryParams}. In `condition`, the row's alias is
  * `job`.
  */
-import { allowsAllRowsSql } from "../../db/row-security.js";
-import { pgTextArray, type Values } from "../../db/statement.js";
+import { allowsAllRowsSql } from "../../db/grants/row-security.js";
+import { pgTextArray, type Values } from "../../db/statements/statement.js";
 import { tagColumns } from "../../row/insert.js";
 import { TAG_ID_RANGE_COUNT, tagIdRangeSql, tagIndexKeySql } from "../../row/states.js";
 import type { JobOutcome } from "../../row/types.js";

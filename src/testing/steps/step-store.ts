@@ -1,6 +1,6 @@
 /** In-memory storage for one job's steps, child jobs and messages, used by `runHandler`. */
 import type { Executor } from "../../db/executor.js";
-import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
+import type { GuardedTransaction } from "../../engine/commit/guarded-transaction.js";
 import type { RestartState } from "../../engine/settle/sql.js";
 import { inputConflictMessage } from "../../enqueue/enqueue.js";
 import { findDuplicates, type PrepareJobConfig } from "../../enqueue/prepare-job.js";

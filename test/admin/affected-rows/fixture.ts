@@ -8,8 +8,8 @@ import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, expect } from "vitest";
 import { z } from "zod";
 import { prepareDelete } from "../../../src/admin/delete/sql.js";
-import { callExecutor } from "../../../src/db/caller-transaction.js";
 import { drizzleExecutor, type Executor, type PgExecutor } from "../../../src/db/executor.js";
+import { callExecutor } from "../../../src/db/transactions/caller-transaction.js";
 import { openFixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";
 

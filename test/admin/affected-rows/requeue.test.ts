@@ -5,7 +5,7 @@ import {
   type StepAction,
 } from "../../../src/admin/requeue/sql.js";
 import { drizzleExecutor, type Executor } from "../../../src/db/executor.js";
-import { statement } from "../../../src/db/statement.js";
+import { statement } from "../../../src/db/statements/statement.js";
 import { tryLockOrderingKeySql } from "../../../src/row/heads.js";
 import {
   admin,

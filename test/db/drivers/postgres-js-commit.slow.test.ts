@@ -6,7 +6,7 @@ import postgres from "postgres";
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { withResolvers } from "../../../src/base/with-resolvers.js";
-import { sqlState } from "../../../src/db/sql-errors.js";
+import { sqlState } from "../../../src/db/errors/sql-errors.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 import { drizzle } from "../../support/matrix/postgres-js-drizzle.js";
 import { hasPgBouncer, startPgBouncer } from "../../support/pgbouncer.js";

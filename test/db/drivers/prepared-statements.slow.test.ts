@@ -13,7 +13,7 @@ import {
   vi,
 } from "vitest";
 import { z } from "zod";
-import { sqlState } from "../../../src/db/sql-errors.js";
+import { sqlState } from "../../../src/db/errors/sql-errors.js";
 import { createDatabase, type TestDatabase } from "../../support/database.js";
 import { createEventSpy } from "../../support/events.js";
 import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";

@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
 import type { Driver } from "../../../src/db/drivers/driver.js";
 import type { PgDatabase, PgTransaction } from "../../../src/db/executor.js";
-import { getTransactionRunner } from "../../../src/db/write-transaction.js";
+import { getTransactionRunner } from "../../../src/db/transactions/write-transaction.js";
 
 const tx = { execute: () => Promise.resolve([]) } as unknown as PgTransaction;
 const driver = { kind: "postgres.js" } as Driver;

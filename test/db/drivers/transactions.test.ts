@@ -11,10 +11,10 @@ import {
   type PrepareMode,
 } from "../../../src/db/drivers/statement-cache.js";
 import type { TransactionConnection } from "../../../src/db/drivers/transact.js";
+import { isCausedByLostStatement } from "../../../src/db/errors/sql-errors.js";
 import { drizzleExecutor } from "../../../src/db/executor.js";
-import { isCausedByLostStatement } from "../../../src/db/sql-errors.js";
-import type { Sql } from "../../../src/db/statement.js";
-import { getTransactionRunner } from "../../../src/db/write-transaction.js";
+import type { Sql } from "../../../src/db/statements/statement.js";
+import { getTransactionRunner } from "../../../src/db/transactions/write-transaction.js";
 import { createGate } from "../../support/fixture.js";
 import { queryRows } from "../../support/roles.js";
 import { setTiming } from "../../support/timing.js";

@@ -2,8 +2,8 @@ import { defineJob } from "drizzle-queue";
 import { expect, onTestFinished, vi } from "vitest";
 import { z } from "zod";
 import type { Executor, Statement } from "../../../src/db/executor.js";
-import type { GuardedTransaction } from "../../../src/engine/attempt/guarded-transaction.js";
 import type { ClaimedJob } from "../../../src/engine/claim/result.js";
+import type { GuardedTransaction } from "../../../src/engine/commit/guarded-transaction.js";
 import { LeasedJob } from "../../../src/engine/lease/leased-job.js";
 import { claimedJob } from "../../support/claims.js";
 

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
 import { SnoozeJob } from "../../../src/base/snooze-job.js";
-import { markFromOwnServer, markIfLostStatement } from "../../../src/db/sql-errors.js";
+import { markFromOwnServer, markIfLostStatement } from "../../../src/db/errors/sql-errors.js";
 import { fixed } from "../../../src/define/backoff.js";
 import { defineJob } from "../../../src/define/define-job.js";
 import {

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import type { Connection } from "../../../src/db/connection.js";
+import type { Connection } from "../../../src/db/connections/connection.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { createClaimSender } from "../../../src/engine/claim/loop.js";
 import type { SettleItem } from "../../../src/engine/settle/sql.js";

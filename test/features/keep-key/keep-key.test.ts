@@ -6,7 +6,7 @@ import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker, defineHandlers, type Retention } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { APP_GRANTS } from "../../../src/db/grants.js";
+import { APP_GRANTS } from "../../../src/db/grants/grants.js";
 import { enqueueFunctionSql } from "../../../src/enqueue/sql-function.js";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";

@@ -2,7 +2,7 @@ import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { drizzleExecutor } from "../../../src/db/executor.js";
-import { setTransactionTimeouts } from "../../../src/db/transaction-settings.js";
+import { setTransactionTimeouts } from "../../../src/db/transactions/transaction-settings.js";
 import { createDatabase, type TestDatabase } from "../../support/database.js";
 
 let database: TestDatabase;

@@ -1,5 +1,5 @@
-import { runFragments } from "../../../src/db/compose.js";
 import type { Executor } from "../../../src/db/executor.js";
+import { runFragments } from "../../../src/db/statements/compose.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { buildClaimFragment } from "../../../src/engine/claim/loop.js";
 import type { ClaimRequest } from "../../../src/engine/claim/request.js";

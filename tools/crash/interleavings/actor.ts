@@ -1,15 +1,15 @@
 import type pg from "pg";
 import { requeueJobs } from "../../../src/admin/requeue/requeue.js";
 import { cancelJobs } from "../../../src/admin/sql/change-jobs.js";
-import { runFragments } from "../../../src/db/compose.js";
 import type { Executor, Row } from "../../../src/db/executor.js";
+import { runFragments } from "../../../src/db/statements/compose.js";
 import { tableNames } from "../../../src/db/table-names.js";
-import { createCommitGuard } from "../../../src/engine/attempt/commit-sql.js";
 import { buildClaimFragment, claimJobs } from "../../../src/engine/claim/loop.js";
 import { findOrphanedLeases } from "../../../src/engine/claim/orphaned-leases.js";
 import type { ClaimRequest } from "../../../src/engine/claim/request.js";
 import { type ClaimResult, parseClaimResult } from "../../../src/engine/claim/result.js";
 import { createScanCursors } from "../../../src/engine/claim/scan-cursors.js";
+import { createCommitGuard } from "../../../src/engine/commit/commit-sql.js";
 import { renewLeases } from "../../../src/engine/lease/renewal.js";
 import { RELEASE_SETTLEMENT } from "../../../src/engine/settle/outcome-mapping.js";
 import {

@@ -1,5 +1,5 @@
-import { type BatchResults, ROW_LOCKED } from "../../../src/db/batcher.js";
 import type { Executor } from "../../../src/db/executor.js";
+import { type BatchResults, ROW_LOCKED } from "../../../src/db/statements/batcher.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import type { Settlement } from "../../../src/engine/settle/sql.js";
 import { createOutcomeWriter } from "../../../src/engine/settle/sql.js";

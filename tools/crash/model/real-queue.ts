@@ -5,13 +5,10 @@ import type pg from "pg";
 import { z } from "zod";
 import type { Executor, Row } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
-import {
-  createCommitGuard,
-  type LeaseCheckResult,
-} from "../../../src/engine/attempt/commit-sql.js";
 import { claimJobs } from "../../../src/engine/claim/loop.js";
 import type { ClaimResult } from "../../../src/engine/claim/result.js";
 import { createScanCursors } from "../../../src/engine/claim/scan-cursors.js";
+import { createCommitGuard, type LeaseCheckResult } from "../../../src/engine/commit/commit-sql.js";
 import { type RenewalResult, renewLeases } from "../../../src/engine/lease/renewal.js";
 import type { SettleItem, Settlement, UnsettledReason } from "../../../src/engine/settle/sql.js";
 import { createOutcomeWriter } from "../../../src/engine/settle/sql.js";

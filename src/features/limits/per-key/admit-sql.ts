@@ -7,7 +7,7 @@
  * claim checks the newest jobs, and a periodic sweep checks all of them, one page per claim.
  */
 
-import type { Values } from "../../../db/statement.js";
+import type { Values } from "../../../db/statements/statement.js";
 import { isReadyInQueueSql } from "../../../engine/claim/sql.js";
 import { isDue, wasNotDueAtLastCheck } from "../../../row/states.js";
 import { SET_CLAIMABLE_IF_DUE } from "../../../row/transitions.js";

@@ -13,7 +13,7 @@
  *    at the oldest remaining or delayed job.
  */
 import type { Executor } from "../../../db/executor.js";
-import { readJson, statement } from "../../../db/statement.js";
+import { readJson, statement } from "../../../db/statements/statement.js";
 import type { TableNames } from "../../../db/table-names.js";
 import { PRIORITIES } from "../../../engine/claim/scan-cursors.js";
 import {

@@ -14,7 +14,7 @@
  * 5. `next_visits` computes when to check each backlog again.
  */
 import type { Executor } from "../../../db/executor.js";
-import { statement } from "../../../db/statement.js";
+import { statement } from "../../../db/statements/statement.js";
 import type { TableNames } from "../../../db/table-names.js";
 import { hasNoLease, hasStatus, isParkedByLimit, wasDueAtLastCheck } from "../../../row/states.js";
 import { SET_CLAIMABLE_IF_DUE, SET_PARKED_BY_LIMIT } from "../../../row/transitions.js";

@@ -9,7 +9,7 @@
  * A statement that locks the queue's row and finds it unchanged therefore sees all of them.
  */
 import type { Executor } from "../../../db/executor.js";
-import { statement } from "../../../db/statement.js";
+import { statement } from "../../../db/statements/statement.js";
 import type { TableNames } from "../../../db/table-names.js";
 import { epochMicrosSql } from "../../../row/fence.js";
 import { NOW_US, startsInWindowSql, toTimestampSql } from "../effective-limit-sql.js";

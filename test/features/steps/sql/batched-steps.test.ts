@@ -1,7 +1,7 @@
 import pg from "pg";
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
+import { sessionSetupSql } from "../../../../src/db/connections/session.js";
 import type { Executor } from "../../../../src/db/executor.js";
-import { sessionSetupSql } from "../../../../src/db/session.js";
 import { tableNames } from "../../../../src/db/table-names.js";
 import type { NewStep, WrittenStep } from "../../../../src/features/steps/sql.js";
 import { createStepStatements } from "../../../../src/features/steps/statements.js";

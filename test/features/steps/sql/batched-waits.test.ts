@@ -1,8 +1,8 @@
 import pg from "pg";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { ROW_LOCKED } from "../../../../src/db/batcher.js";
+import { sessionSetupSql } from "../../../../src/db/connections/session.js";
 import type { Executor } from "../../../../src/db/executor.js";
-import { sessionSetupSql } from "../../../../src/db/session.js";
+import { ROW_LOCKED } from "../../../../src/db/statements/batcher.js";
 import { tableNames } from "../../../../src/db/table-names.js";
 import { findDeadlockedSteps } from "../../../../src/features/steps/deadlocks-sql.js";
 import { finishReadyWaits } from "../../../../src/features/steps/end-waits-sql.js";

@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, expect, onTestFinished, test } from "vitest";
+import { sessionSetupSql } from "../../../../src/db/connections/session.js";
 import type { Executor } from "../../../../src/db/executor.js";
-import { sessionSetupSql } from "../../../../src/db/session.js";
 import { tableNames } from "../../../../src/db/table-names.js";
 import {
   deliverMessages,

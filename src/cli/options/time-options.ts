@@ -1,0 +1,51 @@
+/** Fixes a command's time filters to instants when it starts, and tells the operator which. */
+import process from "node:process";
+import { formatUtc } from "../../admin-shared/format.js";
+import { parseRelativeTime, parseTimeFilter } from "../../admin-shared/time-filters.js";
+import type { UnknownRecord } from "../../base/options.js";
+import { defineCommand } from "../command.js";
+
+const MEANING_BY_FLAG: Readonly<Record<string, string>> = {
+  since: "due (if queued), started (if running) or finished since",
+  until: "due (if queued), started (if running) or finished before",
+  "enqueued-since": "enqueued since",
+  "enqueued-until": "enqueued before",
+  before: "finished before",
+};
+
+const getTimeOptions = (options: UnknownRecord): readonly (readonly [string, string])[] =>
+  Object.entries(options).filter((entry): entry is [string, string] => entry[0] in MEANING_BY_FLAG);
+
+/** Like `defineCommand`, but `run` receives each time filter as an ISO 8601 timestamp. */
+export const defineFilterCommand: typeof defineCommand = (command) =>
+  defineCommand({
+    ...command,
+    run(context) {
+      const now = new Date();
+      const given: UnknownRecord = context.options;
+      const instants: Record<string, string> = {};
+      const notes: string[] = [];
+      for (const [flag, text] of getTimeOptions(given)) {
+        const time = parseTimeFilter(`--${flag}`, text, now);
+        instants[flag] = time.toISOString();
+        if (given["json"] !== true || parseRelativeTime(text, now) !== undefined)
+          notes.push(`--${flag}: jobs ${MEANING_BY_FLAG[flag]} ${formatUtc(time)}\n`);
+      }
+      return command.run({
+        ...context,
+        options: { ...context.options, ...instants },
+        async open(options) {
+          // Connect first, so that the first line names the database.
+          const connection = await context.open(options);
+          for (const note of notes.splice(0)) process.stderr.write(note);
+          return connection;
+        },
+      });
+    },
+  });
+
+/** The flags that give the next page the same instants, each followed by a space. */
+export const formatTimeOptions = (options: UnknownRecord): string =>
+  getTimeOptions(options)
+    .map(([flag, time]) => `--${flag} ${time} `)
+    .join("");

@@ -1,0 +1,136 @@
+/** Finds, parses and layers env files, following the conventions of Next.js. */
+
+import { accessSync, constants, existsSync, readFileSync, statSync } from "node:fs";
+import { dirname, join, relative, resolve } from "node:path";
+import process from "node:process";
+import { UsageError } from "../usage-error.js";
+import { readSettings } from "./settings.js";
+import { decodeText, readTextFile } from "./text-files.js";
+
+/** The env files that apply in a mode such as "development", lowest precedence first. */
+export const envFileNames = (mode: string): readonly string[] =>
+  [".env", `.env.${mode}`, ".env.local", `.env.${mode}.local`].filter(
+    (name) => mode !== "test" || name !== ".env.local",
+  );
+
+/**
+ * Returns the env files of the setting `envFolder`, and then those of the current folder or, if it
+ * has none, of its monorepo's root.
+ */
+export function findEnvFiles(mode: string): readonly string[] {
+  const inFolder = (folder: string): string[] =>
+    envFileNames(mode)
+      .map((name) => relative(".", join(folder, name)))
+      .filter(isReadableFile);
+  const own = inFolder(".");
+  const root = own.length === 0 ? findWorkspaceRoot(resolve()) : undefined;
+  const { envFolder } = readSettings();
+  const further = envFolder === undefined ? [] : inFolder(envFolder);
+  return [...new Set([...further, ...(root === undefined ? own : inFolder(root))])];
+}
+
+const reportedFiles = new Set<string>();
+
+/** An image may contain a file of another user, while the platform sets all the variables. */
+function isReadableFile(file: string): boolean {
+  try {
+    accessSync(file, constants.R_OK);
+    // A Python virtual environment may be a folder named .env.
+    return !statSync(file).isDirectory();
+  } catch (error) {
+    const { code, message } = error as NodeJS.ErrnoException;
+    if (code === "ENOENT" || reportedFiles.has(resolve(file))) return false;
+    reportedFiles.add(resolve(file));
+    process.stderr.write(`Skipped the env file ${file}, which cannot be read: ${message}\n`);
+    return false;
+  }
+}
+
+export function findWorkspaceRoot(folder: string): string | undefined {
+  const manifest = join(folder, "package.json");
+  if (existsSync(join(folder, "pnpm-workspace.yaml"))) return folder;
+  if (existsSync(manifest) && /"workspaces"\s*:/.test(readTextFile(manifest))) return folder;
+  const isTop = existsSync(join(folder, ".git")) || dirname(folder) === folder;
+  return isTop ? undefined : findWorkspaceRoot(dirname(folder));
+}
+
+const REFERENCE_PATTERN = /\\\$|\$\{(\w+)(?::?-([^}]*))?\}|\$(\w+)/g;
+
+/**
+ * Merges the variables of several files, of which later ones win, and expands `$NAME`, `${NAME}`
+ * and `${NAME:-default}`. A reference to an unset variable stays as it is, because it may be part
+ * of a password.
+ */
+export function layerVariables(
+  files: readonly EnvVariables[],
+  shell: Readonly<Record<string, string | undefined>> = process.env,
+): EnvVariables {
+  const merged = new Map(files.flatMap((variables) => Object.entries(variables)));
+  const expanded = new Map<string, string | undefined>();
+  const lookUp = (name: string): string | undefined =>
+    Object.hasOwn(shell, name) ? shell[name] : expand(name);
+  const expand = (name: string): string | undefined => {
+    if (expanded.has(name)) return expanded.get(name);
+    // While a variable is being expanded, a reference back to it finds nothing.
+    expanded.set(name, undefined);
+    const value = merged
+      .get(name)
+      ?.replace(REFERENCE_PATTERN, (text, braced?: string, fallback?: string, bare?: string) => {
+        const reference = braced ?? bare;
+        if (reference === undefined) return "$";
+        const found = lookUp(reference);
+        return fallback === undefined ? (found ?? text) : found || fallback;
+      });
+    expanded.set(name, value);
+    return value;
+  };
+  return Object.fromEntries([...merged.keys()].map((name) => [name, expand(name) ?? ""]));
+}
+
+/**
+ * Removes the variables that Bun has loaded from env files by itself. They would pass for the
+ * shell's, which override every file.
+ */
+export function unloadBunEnvFiles(): void {
+  if (!("bun" in process.versions)) return;
+  const files = envFileNames(process.env["NODE_ENV"] || "development").filter(isReadableFile);
+  for (const [name, value] of Object.entries(layerVariables(files.map(readEnvFile))))
+    if (process.env[name] === value) delete process.env[name];
+}
+
+export type EnvVariables = Readonly<Record<string, string>>;
+
+/**
+ * Parses an env file as dotenv does. Node's built-in parser drops a variable that follows a
+ * byte order mark, a whitespace-only line or an indented comment.
+ *
+ * @throws {UsageError} If the file cannot be read.
+ */
+export function readEnvFile(file: string): EnvVariables {
+  try {
+    return parseEnvFile(readFileSync(file));
+  } catch (error) {
+    throw new UsageError(`Cannot read the env file ${file}: ${(error as Error).message}`);
+  }
+}
+
+const SPACE_PATTERN = String.raw`[^\S\n]`;
+const ENV_NAME_PATTERN = String.raw`^${SPACE_PATTERN}*(?:export${SPACE_PATTERN}+)?([\w.-]+)(?:${SPACE_PATTERN}*=|:${SPACE_PATTERN})${SPACE_PATTERN}*`;
+/** A quoted value may span lines. Only a comment may follow its closing quote. */
+const QUOTED_VALUE_PATTERN = String.raw`(["'\x60])((?:\\\2|(?!\2)[^])*)\2(?=${SPACE_PATTERN}*(?:#|$))`;
+const UNQUOTED_VALUE_PATTERN = String.raw`([^#\n]*)`;
+const ENV_ASSIGNMENT_PATTERN = new RegExp(
+  `${ENV_NAME_PATTERN}(?:${QUOTED_VALUE_PATTERN}|${UNQUOTED_VALUE_PATTERN})`,
+  "gm",
+);
+
+/** Parses the contents of a `.env` file. If a variable is repeated, the last value wins. */
+export function parseEnvFile(bytes: Uint8Array): EnvVariables {
+  const text = decodeText(bytes).replace(/\r\n?/g, "\n");
+  return Object.fromEntries(
+    [...text.matchAll(ENV_ASSIGNMENT_PATTERN)].map(([, name = "", quote, quoted = "", bare]) => [
+      name,
+      bare?.trim() ?? (quote === '"' ? quoted.replaceAll("\\n", "\n") : quoted),
+    ]),
+  );
+}

@@ -1,0 +1,149 @@
+/** Runs reads on the app's pool, whose connections may have died while the process was frozen. */
+import { startTimer } from "../../base/time.js";
+import { withResolvers } from "../../base/with-resolvers.js";
+import { isQueueError } from "../../errors.js";
+import { getClient, notifyDbActivity } from "../destination.js";
+import { type Driver, type DriverConnection, withTemporaryConnection } from "../drivers/driver.js";
+import { isDrizzlePool, sendOverDrizzlePool } from "../drivers/drizzle-postgres.js";
+import { isPgPool, watchPoolDisconnects } from "../drivers/node-postgres.js";
+import { isServerError } from "../errors/sql-errors.js";
+import { toLoggableError } from "../errors/statement-error.js";
+import {
+  drizzleExecutor,
+  type Executor,
+  type PgExecutor,
+  type Row,
+  type Statement,
+} from "../executor.js";
+import { missingGrantsHint } from "../grants/missing-grants.js";
+import { COLD_START_TIMEOUT_MS } from "./session.js";
+
+type Rows = readonly Row[];
+
+/** How long to wait for the pool's response before also sending the query on a new connection. */
+const HEDGE_DELAY_MS = 2_000;
+
+/**
+ * Runs read-only statements on the app's pool, and tolerates dead connections.
+ *
+ * Serverless platforms freeze a process between invocations. Meanwhile the server may close the
+ * pool's connections, or the network may silently drop them. So if the pooled connection is lost or
+ * unresponsive, the query is also sent on a new connection. If that responds first, the pool's
+ * connections are discarded before handlers can get them.
+ */
+export function hedgedExecutor(db: PgExecutor, driver: Driver): Executor {
+  if (!driver.hasDedicatedConnections) return drizzleExecutor(db);
+  return {
+    async run(statement) {
+      notifyDbActivity(db);
+      try {
+        return await runHedgedQuery(db, driver, statement);
+      } catch (error) {
+        throw toLoggableError(error, statement, missingGrantsHint);
+      }
+    },
+  };
+}
+
+async function runHedgedQuery(db: PgExecutor, driver: Driver, statement: Statement): Promise<Rows> {
+  const sent = sendOverPool(db, statement);
+  let hedge: Promise<Rows> | undefined;
+  const query = (connection: DriverConnection): Promise<Rows> => connection.query(statement, false);
+  const queryOnNewConnection = (): Promise<Rows> =>
+    (hedge ??= withTemporaryConnection(driver, statement.name, query, COLD_START_TIMEOUT_MS));
+  const { promise: hedgeSucceeded, resolve } = withResolvers<undefined>();
+  const onHedgeSuccess = (): void => resolve(undefined);
+  const cancelTimer = startTimer(HEDGE_DELAY_MS, () => {
+    // If the new connection fails, keep waiting for the pool: the server may be waking up, or be
+    // out of connections.
+    queryOnNewConnection().then(onHedgeSuccess, () => undefined);
+  });
+  const poolResponse = sent.response.catch((error: unknown) => {
+    if (isServerError(error) || isQueueError(error)) throw error;
+    return undefined;
+  });
+  try {
+    const rows = await Promise.race([poolResponse, hedgeSucceeded]);
+    if (rows !== undefined) return rows;
+  } finally {
+    cancelTimer();
+  }
+  sent.discardConnections();
+  return queryOnNewConnection();
+}
+
+/** A statement in flight on the app's pool. */
+interface PendingPoolQuery {
+  readonly response: Promise<Rows>;
+  /**
+   * Destroys the statement's connection and all idle connections, where the driver allows it. The
+   * pool then opens new ones.
+   */
+  discardConnections(): void;
+}
+
+/** The subset of a pooled node-postgres client that we use. */
+interface PooledClient {
+  query(config: object): Promise<{ readonly rows: Rows }>;
+  release(isBroken?: boolean): void;
+  readonly connection?: { readonly stream?: { destroy(): void } };
+}
+
+interface Pool {
+  readonly idleCount: number;
+  connect(): Promise<PooledClient>;
+}
+
+/** Sends a statement over the app's pool, whose connections may turn out to be dead. */
+function sendOverPool(db: PgExecutor, statement: Statement): PendingPoolQuery {
+  const pool = getClient(db);
+  if (isPgPool(pool)) return sendOverPgPool(pool as unknown as Pool, statement);
+  if (isDrizzlePool(pool)) return sendOverDrizzlePool(pool, statement);
+  const sql = pool as { readonly stats?: unknown; close?(): Promise<unknown> };
+  return {
+    response: drizzleExecutor(db, false).run(statement),
+    discardConnections() {
+      // Close the pool's connections only on postgres.js 4+, which is recognized by its `stats`
+      // property. In 3.4, `close` would permanently shrink the pool.
+      if (sql.stats !== undefined) sql.close?.().catch(() => undefined);
+    },
+  };
+}
+
+/**
+ * Sends a statement on a client taken directly from the node-postgres pool, so that we can discard
+ * the client if it does not respond. Drizzle does not expose the client that it uses.
+ */
+function sendOverPgPool(pool: Pool, { text, values }: Statement): PendingPoolQuery {
+  // A lost client also emits an "error" event, which would crash the process without a listener.
+  watchPoolDisconnects(pool, () => {})();
+  let acquired: PooledClient | undefined;
+  const runQuery = async (): Promise<Rows> => {
+    acquired = await pool.connect();
+    try {
+      const { rows } = await acquired.query({ text, values });
+      acquired?.release();
+      return rows;
+    } catch (error) {
+      acquired?.release(true);
+      throw error;
+    } finally {
+      acquired = undefined;
+    }
+  };
+  return {
+    response: runQuery(),
+    discardConnections() {
+      if (acquired !== undefined) discardClient(acquired);
+      acquired = undefined;
+      for (let left = pool.idleCount; left > 0; left -= 1)
+        pool.connect().then(discardClient, () => undefined);
+    },
+  };
+}
+
+function discardClient(client: PooledClient): void {
+  client.release(true);
+  // Destroy the socket too. The pool would close it gracefully, which waits for the server.
+  client.connection?.stream?.destroy();
+}

@@ -1,0 +1,104 @@
+/**
+ * Runs a worker's statements through a transaction pooler (ADR 0064).
+ *
+ * Invariant: each statement has a transaction of its own, which carries our settings, because the
+ * next one may get a different backend.
+ */
+import { createMutex } from "../../base/mutex.js";
+import type { DriverConnection } from "../drivers/driver.js";
+import { markIfLostStatement, sqlState } from "../errors/sql-errors.js";
+import type { Executor, Row, Statement } from "../executor.js";
+import { fingerprint } from "../table-names.js";
+import { markerLockSql } from "../transactions/transaction-settings.js";
+import { ReadOnlyError } from "./read-only.js";
+import { beginWithSettingsSql } from "./session.js";
+
+/** The SQLSTATE that a standby returns for BEGIN READ WRITE. */
+const STANDBY_ERROR_SQLSTATE = "0A000";
+
+/** @param maxPrepared How many statements may be prepared. Zero without `prepareBehindProxy`. */
+export function createPooledExecutor(
+  connection: DriverConnection,
+  deadlineMs: number,
+  maxPrepared: number,
+): Executor {
+  const mutex = createMutex();
+  const trust = maxPrepared > 0 ? connection.getProxyTrust?.() : undefined;
+  /** How to prepare each statement that has succeeded unprepared, by its text. */
+  const entries = new Map<string, PreparedEntry>();
+  let abandonedNames = 0;
+
+  const transact = async (statement: Statement, entry?: PreparedEntry): Promise<readonly Row[]> => {
+    const isPrepared = entry !== undefined;
+    const { name, text } = entry ?? statement;
+    // A prepared probe takes the marker itself. That is too late if the driver first waits for Parse.
+    const takesMarker = !(statement.isProbe && entry?.isParsed);
+    const begin = beginWithSettingsSql(deadlineMs, { isPrepared, takesMarker });
+    try {
+      await connection.runScript(begin).catch((error) => {
+        throw sqlState(error) === STANDBY_ERROR_SQLSTATE ? new ReadOnlyError(String(error)) : error;
+      });
+      const rows = await connection.query({ ...statement, name, text }, isPrepared);
+      await connection.runScript("commit");
+      return rows;
+    } catch (error) {
+      await connection.runScript("rollback");
+      throw error;
+    }
+  };
+
+  const run = async (statement: Statement): Promise<readonly Row[]> => {
+    if (trust === undefined || trust.hasLostStatement) return transact(statement);
+    const entry = entries.get(statement.text);
+    if (entry === undefined) {
+      const rows = await transact(statement);
+      if (entries.size + abandonedNames < maxPrepared)
+        entries.set(
+          statement.text,
+          toEntry(withMarkerIfProbe(statement, deadlineMs), abandonedNames),
+        );
+      return rows;
+    }
+    try {
+      const rows = await transact(statement, entry);
+      entry.isParsed = true;
+      return rows;
+    } catch (error) {
+      // PgBouncer keeps a name even if its Parse fails, as on a lock timeout during a migration,
+      // and disconnects a client that parses that name again.
+      if (!entry.isParsed) {
+        entries.delete(statement.text);
+        abandonedNames += 1;
+      }
+      if (!markIfLostStatement(error)) throw error;
+      trust.recordLoss();
+      return transact(statement);
+    }
+  };
+
+  return { run: (statement) => mutex(() => run(statement)) };
+}
+
+interface PreparedEntry {
+  readonly name: string;
+  readonly text: string;
+  isParsed: boolean;
+}
+
+/** A query of its own for the marker lock would add a third to the cost of a poll. */
+function withMarkerIfProbe({ text, isProbe }: Statement, deadlineMs: number): string {
+  if (!isProbe) return text;
+  const [label = ""] = /^\/\*.*?\*\/ /.exec(text) ?? [];
+  const marker = markerLockSql("transaction", deadlineMs);
+  return `${label}select *, ${marker} as marker from (${text.slice(label.length)}) as probe`;
+}
+
+function toEntry(sql: string, abandonedNames: number): PreparedEntry {
+  // PgBouncer shares a plan between all clients that send the same text. One space keeps us from
+  // using a plan that a `commit` has made without our planner settings. Further spaces yield a new
+  // name, which postgres.js chooses by the text.
+  const text = sql + " ".repeat(1 + abandonedNames);
+  // A pooler without support binds whatever another client has prepared under the name. That must
+  // not be the statement of another release, or one for other tables.
+  return { name: `drizzle_queue_${fingerprint(text).toString(36)}`, text, isParsed: false };
+}

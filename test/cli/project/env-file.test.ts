@@ -1,0 +1,129 @@
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import process from "node:process";
+import fc from "fast-check";
+import { afterAll, describe, expect, onTestFinished, test, vi } from "vitest";
+import { Target } from "../../../src/cli/database/target.js";
+import { layerVariables, parseEnvFile } from "../../../src/cli/project/env-files.js";
+
+const URL = "postgres://app:secret@db.example/app?application_name=a";
+
+const ENCODINGS: readonly ((text: string) => Uint8Array)[] = [
+  (text) => Buffer.from(text),
+  (text) => Buffer.from(`\uFEFF${text}`),
+  (text) => Buffer.from(text, "utf16le"),
+  (text) => Buffer.from(`\uFEFF${text}`, "utf16le"),
+  (text) => Buffer.from(`\uFEFF${text}`, "utf16le").swap16(),
+];
+
+test("parses an env file regardless of encoding, line endings, quoting and whitespace", () => {
+  const space = fc.constantFrom("", " ", "\t", " \u00A0");
+  const filler = fc.constantFrom("", "   ", "# A=1", "  # it's here", "[section]", "LONELY");
+  const variable = fc.record({
+    name: fc.constantFrom("DATABASE_URL", "PGSSLMODE", "a.b-c"),
+    value: fc.constantFrom(URL, "", "a b", "grüße=1", String.raw`C:\app`),
+    before: fc.array(filler, { maxLength: 2 }),
+    spaces: fc.tuple(space, space, space, space),
+    word: fc.constantFrom("", "export "),
+    quote: fc.constantFrom("", '"', "'", "`"),
+    comment: fc.constantFrom("", " # why"),
+  });
+  const property = fc.property(
+    fc.array(variable, { maxLength: 4 }),
+    fc.constantFrom("\n", "\r\n", "\r"),
+    fc.constantFrom(...ENCODINGS),
+    (variables, lineEnd, encode) => {
+      const lines = variables.flatMap(
+        ({ name, value, before, spaces: [a, b, c, d], word, quote, comment }) => [
+          ...before,
+          `${a}${word}${name}${b}=${c}${quote}${value}${quote}${d}${comment}`,
+        ],
+      );
+      expect(parseEnvFile(encode(lines.join(lineEnd)))).toEqual(
+        Object.fromEntries(variables.map(({ name, value }) => [name, value])),
+      );
+    },
+  );
+  fc.assert(property, { numRuns: 500 });
+});
+
+test.each([
+  ['A="x # y"', { A: "x # y" }],
+  ['A="one\nB=two"\nC=3', { A: "one\nB=two", C: "3" }],
+  [String.raw`A="one\ntwo"`, { A: "one\ntwo" }],
+  [String.raw`A='one\ntwo'`, { A: String.raw`one\ntwo` }],
+  ['A="open\nB="closed"', { A: '"open', B: "closed" }],
+  ["A: 1", { A: "1" }],
+])("parses the env file %j into the variables %j", (text, expected) => {
+  expect(parseEnvFile(Buffer.from(text))).toEqual(expected);
+});
+
+test.each([
+  ["$B-${B}", "b-b"],
+  ["$SHELL_WINS", "shell"],
+  ["$CHAIN", "b!"],
+  ["${UNSET:-c} ${B:-c}", "c b"],
+  ["pa$sword ${UNSET} $constructor", "pa$sword ${UNSET} $constructor"],
+  [String.raw`\$B`, "$B"],
+  ["${A:-itself}", "itself"],
+])("expands %j to %j", (value, expected) => {
+  const files = [
+    { A: "old", B: "b", SHELL_WINS: "file" },
+    { A: value, CHAIN: "$B!" },
+  ];
+  expect(layerVariables(files, { SHELL_WINS: "shell" })["A"]).toBe(expected);
+});
+
+test.each([
+  [".env.development", ".env"],
+  [".env.local", ".env.development"],
+  [".env.development.local", ".env.local"],
+])("%s overrides %s, as in Next.js", (winner, loser) => {
+  const folder = mkdtempSync(join(tmpdir(), "env-file-"));
+  const original = process.cwd();
+  onTestFinished(() => {
+    vi.unstubAllEnvs();
+    process.chdir(original);
+    rmSync(folder, { recursive: true });
+  });
+  process.chdir(folder);
+  vi.stubEnv("NODE_ENV", undefined);
+  vi.stubEnv("DATABASE_URL", undefined);
+  for (const file of [winner, loser]) writeFileSync(file, `DATABASE_URL=${URL}${file}`);
+  expect(new Target({ isReadOnly: true }).findDatabase().url).toBe(`${URL}${winner}`);
+});
+
+describe("database URL", () => {
+  const folder = mkdtempSync(join(tmpdir(), "env-file-"));
+  const file = join(folder, ".env");
+  afterAll(() => rmSync(folder, { recursive: true }));
+
+  test.each([`${URL}\r`, ` ${URL} `, `"${URL}"`, `'${URL}'`])(
+    "strips whitespace and quotes from %j",
+    (input) => {
+      expect(new Target({ url: input }).findDatabase().url).toBe(URL);
+    },
+  );
+
+  test.each([
+    [`# DATABASE_URL=${URL}`, "does not set DATABASE_URL."],
+    ["DATABASE_URL=", "is empty."],
+    [`DATABASE_URL=psql '${URL}'`, "does not start with postgres://"],
+    [`DATABASE_URL="${URL}";`, "Add the closing quote"],
+    [`DATABASE_URL='${URL}`, "Add the closing quote"],
+    [`DATABASE_URL=postgres://app:secret@\${DB_HOST}/app`, "refers to the variable DB_HOST"],
+    ["DATABASE_URL=$POSTGRES_URL", "refers to the variable POSTGRES_URL"],
+  ])(
+    "rejects an env file containing %j, naming the file and the reason but not the password",
+    (text, reason) => {
+      writeFileSync(file, text);
+      const read = () => new Target({ env: [file] }).findDatabase().url;
+      expect(read).toThrow(reason);
+      expect(read).toThrow(file);
+      expect(read).toThrow(
+        expect.objectContaining({ message: expect.not.stringContaining("secret") }),
+      );
+    },
+  );
+});
