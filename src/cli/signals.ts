@@ -3,6 +3,7 @@
  * close the pool or exit, which must wait until the worker has stopped.
  */
 import process from "node:process";
+import { STOP_LISTENER } from "../base/stop-listener.js";
 
 /** `listener` is set on the wrapper that `once` registers. */
 type Listener = ((signal: NodeJS.Signals) => unknown) & { readonly listener?: Listener };
@@ -28,8 +29,7 @@ export function holdSignals(
   // This stays attached, so a listener that raises the signal again does not kill the process.
   const onSignal: Listener = (signal) => (onceLoaded ?? whileLoading)(signal);
   const listRaw = (signal: NodeJS.Signals): Listener[] => target.rawListeners(signal) as Listener[];
-  // The app may have another copy of `runUntilSignal`, so its listener is known only by name.
-  const isExempt = (raw: Listener): boolean => raw === onSignal || raw.name === "dispatchSignal";
+  const isExempt = (raw: Listener): boolean => raw === onSignal || STOP_LISTENER in raw;
   const hold = (): void => {
     for (const signal of SIGNALS) {
       // tsx hides a listener from `listeners`, and kills the process unless that one answers.

@@ -5,6 +5,7 @@
  */
 /* oxlint-disable no-console -- the person who pressed Ctrl-C may have no logger */
 import { invalidOption } from "../base/options.js";
+import { STOP_LISTENER } from "../base/stop-listener.js";
 import { awaitAtMost, unrefTimer } from "../base/time.js";
 import { withResolvers } from "../base/with-resolvers.js";
 import { countRunningJobs, type Worker } from "./create-worker.js";
@@ -139,10 +140,10 @@ function listenForSignals(callback: (signal: NodeJS.Signals) => void): () => voi
   };
 }
 
-/** `cli/signals.ts` recognizes this function by its name. */
 function dispatchSignal(signal: NodeJS.Signals): void {
   for (const callback of signalCallbacks) callback(signal);
 }
+dispatchSignal[STOP_LISTENER] = true;
 
 /** Also lets pending I/O run, because a handler that blocks the event loop delays the duplicate. */
 function afterDuplicateSignal(action: () => void): void {

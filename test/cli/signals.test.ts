@@ -21,3 +21,15 @@ test.each(["SIGINT", "SIGTERM"] as const)(
     expect(calls).toEqual(["preloaded", "preloaded once", "imported once"]);
   },
 );
+
+test("the listener of runUntilSignal is known by its mark, and not by its name", () => {
+  const calls: string[] = [];
+  const dispatchSignal = () => void calls.push("app");
+  const minified = Object.assign(() => void calls.push("worker"), {
+    [Symbol.for("drizzle-queue.stop-listener")]: true,
+  });
+  const target = new EventEmitter().on("SIGTERM", dispatchSignal).on("SIGTERM", minified);
+  holdSignals(() => {}, target);
+  target.emit("SIGTERM");
+  expect(calls).toEqual(["worker"]);
+});
