@@ -22,7 +22,7 @@ const UPWARD = {
     // Every job passes through the batch code, and calling it through a hook would be slower.
     "features/batches/(define|sql)",
     // `step` is part of the handler context.
-    "features/steps/(define|create-steps|watched-signal)",
+    "features/steps/(define|create-steps|process-emit-patch|watched-signal)",
   ],
   // `defineWorker` returns the app's full queue object.
   worker: ["create-queue"],

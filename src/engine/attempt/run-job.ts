@@ -16,7 +16,8 @@ import {
   isSnoozeOrFail,
 } from "../../errors.js";
 import type { StepApiAndRun } from "../../features/steps/create-steps.js";
-import { getHandlerSignal, suppressUnhandled } from "../../features/steps/watched-signal.js";
+import { suppressUnhandled } from "../../features/steps/process-emit-patch.js";
+import { getHandlerSignal } from "../../features/steps/watched-signal.js";
 import type { Progress } from "../../row/types.js";
 import type { CommitJobFn, HandlerCommitFn } from "../commit/commit.js";
 import { assertNotInCleanup, defer } from "../lease/deferred.js";

@@ -12,6 +12,7 @@ import type { AttemptLifecycle } from "../../engine/lease/lifecycle.js";
 import { errorKind } from "../../errors.js";
 import type { StepKind } from "../../row/steps.js";
 import type { FinishedStep } from "./load-sql.js";
+import { suppressUnhandled } from "./process-emit-patch.js";
 import { JobStepStore, type StepsDeps } from "./run-step-store.js";
 import { WaitTracker } from "./run-waits.js";
 import type { NewStep, WrittenStep } from "./sql.js";
@@ -36,7 +37,6 @@ import {
   tooManyStepsError,
   toStepId,
 } from "./step-rules.js";
-import { suppressUnhandled } from "./watched-signal.js";
 
 export interface NamedStep {
   readonly kind: StepKind;

@@ -1,6 +1,6 @@
 import process from "node:process";
 import { setTimeout as pause } from "node:timers/promises";
-import { suppressUnhandled } from "../../../src/features/steps/watched-signal.js";
+import { suppressUnhandled } from "../../../src/features/steps/process-emit-patch.js";
 
 // A child process that leaves several harmless step rejections unhandled, then an ordinary error.
 // The optional argument names a process event whose listener exits with code 7.
