@@ -18,7 +18,7 @@ import type { BackgroundTasks } from "./background-tasks.js";
 import type { ClaimRequest } from "./claim/request.js";
 import type { ClaimedJob, ClaimResult } from "./claim/result.js";
 import type { ClaimStrategies } from "./claim/strategies.js";
-import type { GuardedTransaction } from "./commit/guarded-transaction.js";
+import type { JobTransactions } from "./commit/job-transaction.js";
 import type { StatementKind, WorkerConnections } from "./connections.js";
 import type { WorkerCapacity } from "./lease/capacity.js";
 import type { LeasedJob } from "./lease/leased-job.js";
@@ -91,7 +91,7 @@ export interface WorkerSetup extends CheckedHooks {
 export interface WorkerContext extends WorkerSetup {
   readonly connections: WorkerConnections;
   readonly connectionFor: (kind: StatementKind) => Connection;
-  readonly transact: GuardedTransaction;
+  readonly jobTransactions: JobTransactions;
   readonly pool: PoolMonitor;
   readonly retentionPolicy: RetentionPolicy;
   /** Emits `statement.errored`, unless the worker is stopping. */

@@ -14,7 +14,7 @@ import { getClient } from "../db/destination.js";
 import { forgetRefusedLogin } from "../db/drivers/drizzle-postgres.js";
 import { isCheckoutTimeout, isOutage } from "../db/errors/sql-errors.js";
 import type { PgDatabase } from "../db/executor.js";
-import type { WriteTransactionRunner } from "../db/transactions/write-transaction.js";
+import type { WriteTransactions } from "../db/transactions/write-transaction.js";
 import type { BackgroundTasks } from "./background-tasks.js";
 import { type LeasedJob, mustNotRestart } from "./lease/leased-job.js";
 
@@ -47,7 +47,7 @@ export interface PoolMonitorOptions {
   readonly onAvailable: () => void;
   readonly inContext: ContextRunner;
   readonly emit: Emit;
-  readonly transact: WriteTransactionRunner;
+  readonly writeTransactions: WriteTransactions;
   readonly shortestLeaseMs: number;
 }
 
@@ -89,7 +89,7 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
   const probe = (): Promise<void> =>
     (probing ??= options.inContext(async () => {
       const limitMs = (): number => Math.min(options.shortestLeaseMs, timing.responseTimeoutMs);
-      const transaction = options.transact(db, limitMs, async () => onBegin());
+      const transaction = options.writeTransactions.run(limitMs, async () => onBegin());
       try {
         await withDeadline(limitMs(), "begin", transaction);
       } catch (error) {

@@ -14,7 +14,7 @@ import { createRunJob, type RunJobOptions, serializeResult } from "../engine/att
 import { withHooks } from "../engine/attempt/run-with-hooks.js";
 import { type ClaimedJob, EMPTY_CLAIM_RESULT } from "../engine/claim/result.js";
 import { createCommit } from "../engine/commit/commit.js";
-import type { GuardedTransaction } from "../engine/commit/guarded-transaction.js";
+import type { JobTransactions } from "../engine/commit/job-transaction.js";
 import type { WorkerFeature } from "../engine/context.js";
 import { WorkerCapacity } from "../engine/lease/capacity.js";
 import type { LeasedJob } from "../engine/lease/leased-job.js";
@@ -103,7 +103,10 @@ async function runWithTestClock(attempt: TestAttempt): Promise<readonly TestAtte
     if (isStepWarning(event)) warnings.push(event);
   };
   const transaction = createTestTransactor(attempt.db, attempt.hooks?.isolationLevel);
-  const { getResult, ...commits } = createCommitFunctions(transaction.transact, maxResultBytes);
+  const { getResult, ...commits } = createCommitFunctions(
+    transaction.jobTransactions,
+    maxResultBytes,
+  );
   let usageError: QueueError | undefined;
   const progress = new Map<number, Progress>();
   const output = createMemoryOutput(store);
@@ -120,7 +123,7 @@ async function runWithTestClock(attempt: TestAttempt): Promise<readonly TestAtte
     warnedErrorClasses: new Set(),
     deadline: () => ({ atMs: Infinity, drainBudgetMs: Infinity }),
     statements: store.statements,
-    transact: store.withRollback(transaction.transact),
+    jobTransactions: store.withRollback(transaction.jobTransactions),
     enqueue: store.enqueue,
     beforeStep() {
       usageError = fakeTimersError("runHandler() with a handler that uses steps");
@@ -286,11 +289,11 @@ function determineOutcome(
 /**
  * Creates the worker's real `commit` functions, with the statements on the jobs table stubbed out.
  */
-function createCommitFunctions(transact: GuardedTransaction, maxResultBytes: number) {
+function createCommitFunctions(jobTransactions: JobTransactions, maxResultBytes: number) {
   const stored = new Map<number, string | null>();
   return {
     commit: createCommit({
-      transact,
+      jobTransactions,
       guard: { run: () => Promise.resolve("leased") },
       serializeResult(leased, result) {
         const text = serializeResult(leased, result, maxResultBytes);
@@ -299,7 +302,7 @@ function createCommitFunctions(transact: GuardedTransaction, maxResultBytes: num
       },
     }),
     commitBatch: createCommitBatch({
-      transact,
+      jobTransactions,
       lock: (_, items) => Promise.resolve(new Set(items.map(({ id }) => id))),
       complete(_, items) {
         for (const { id, result } of items) stored.set(id, result);

@@ -7,7 +7,8 @@ import {
   createAborter,
   preventCommit,
   runSetupStatements,
-  type TransactionRunner,
+  type TransactArgs,
+  type TransactionEnd,
 } from "./transact.js";
 import {
   getSession,
@@ -36,7 +37,9 @@ function guardClient(client: DrizzleConnection, state: { hasFailed: boolean }): 
 }
 
 /** Aborting destroys the connection. */
-export const transactOnDrizzlePostgres: TransactionRunner = async (db, opening, work, config) => {
+export async function transactOnDrizzlePostgres(
+  ...[db, opening, work, config]: TransactArgs
+): Promise<TransactionEnd> {
   /** Set while the connection is known to belong to this transaction. */
   let owned: DrizzleConnection | undefined;
   const { abort, isAborted, race, limitSetup } = createAborter(
@@ -99,4 +102,4 @@ export const transactOnDrizzlePostgres: TransactionRunner = async (db, opening, 
   } finally {
     owned = undefined;
   }
-};
+}

@@ -6,10 +6,11 @@ import { type Client, supportsPipelining } from "./pipeline.js";
 import { discardOldPlans, StatementCache } from "./statement-cache.js";
 import {
   createAborter,
+  type LostStatement,
   preventCommit,
   runSetupStatements,
+  type TransactArgs,
   type TransactionEnd,
-  type TransactionRunner,
 } from "./transact.js";
 import { TransactionClient } from "./transaction-client.js";
 import { getSession, hasOriginalMethod, isDatabaseWrapped } from "./wrappers.js";
@@ -32,8 +33,8 @@ function adoptClient(db: object, tx: PgTransaction): TransactionClient {
 /** Aborting destroys the connection, which rejects its pending query and frees its pool slot. */
 export async function transactOnNodePostgres(
   driver: Driver,
-  ...[db, opening, work, config]: Parameters<TransactionRunner>
-): Promise<TransactionEnd> {
+  ...[db, opening, work, config]: TransactArgs
+): Promise<TransactionEnd | LostStatement> {
   /** A wrapper may start transactions of its own beside ours. */
   const clientsByProxy = new Map<unknown, TransactionClient>();
   let current: TransactionClient | undefined;
@@ -95,9 +96,9 @@ export async function transactOnNodePostgres(
     return { value, isCommitCertain: current?.hasCommitted === true };
   } catch (error) {
     if (hasWorkStarted || !current?.beginRow || !isMissingPreparedStatement(error)) throw error;
+    // The cache of this connection has seen the error, and prepares no more.
+    return { restartCause: "lost statement", driver };
   } finally {
     current?.flush();
   }
-  // The app reset this session and dropped our prepared statements, so it prepares no more.
-  return transactOnNodePostgres(driver, db, opening, work, config);
 }

@@ -17,9 +17,10 @@ import {
 } from "./prepare-postgres-js.js";
 import {
   createAborter,
+  type LostStatement,
   PREVENT_COMMIT,
+  type TransactArgs,
   type TransactionEnd,
-  type TransactionRunner,
 } from "./transact.js";
 import { getSession, isDatabaseWrapped, isDeclaredAs, withMethods } from "./wrappers.js";
 
@@ -150,8 +151,8 @@ const isTransactionWrapped = (db: object): boolean =>
 /** Bun's SQL has the same interface. */
 export async function transactOnPostgresJs(
   driver: Driver,
-  ...[db, opening, work, config]: Parameters<TransactionRunner>
-): Promise<TransactionEnd> {
+  ...[db, opening, work, config]: TransactArgs
+): Promise<TransactionEnd | LostStatement> {
   const { kind, prepareMode = "direct" } = driver;
   const { abort, race, limitSetup } = createAborter();
   const isWrapped = isTransactionWrapped(db);
@@ -187,10 +188,9 @@ export async function transactOnPostgresJs(
   } catch (error) {
     if (hasWorkStarted || prepareMode === "never" || !isMissingPreparedStatement(error))
       throw error;
+    return { restartCause: "lost statement", driver: { ...driver, prepareMode: "never" } };
   } finally {
     hasEnded = true;
     ended.resolve();
   }
-  // The session has lost our prepared statements.
-  return transactOnPostgresJs({ ...driver, prepareMode: "never" }, db, opening, work, config);
 }

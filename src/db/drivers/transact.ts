@@ -19,6 +19,7 @@ import {
 import { assertFailSql, assertSql } from "../statements/sql-assert.js";
 import { type Sql, serverStatement, toInlinedSql } from "../statements/statement.js";
 import type { IsolationLevel } from "../transactions/isolation-level.js";
+import type { Driver } from "./driver.js";
 import type { RunBeforeCommit } from "./transaction-client.js";
 import { getSession, hasOriginalMethod, isDatabaseWrapped } from "./wrappers.js";
 
@@ -48,17 +49,20 @@ export interface TransactionEnd {
   readonly explainRollback?: (() => Error) | undefined;
 }
 
-/**
- * Runs `work` in a transaction on the app's database.
- *
- * @param opening Called once a connection is acquired. Returns the statements to run first.
- */
-export type TransactionRunner = (
+/** The session had dropped a prepared opening statement, so `work` was not called. */
+export interface LostStatement {
+  readonly restartCause: "lost statement";
+  /** The driver to use for the next try. */
+  readonly driver: Driver;
+}
+
+/** `opening` is called once a connection is acquired, and returns the statements to run first. */
+export type TransactArgs = [
   db: PgDatabase,
   opening: () => readonly Sql[],
   work: (tx: PgTransaction, connection: TransactionConnection) => Promise<unknown>,
-  config?: { readonly isolationLevel: IsolationLevel },
-) => Promise<TransactionEnd>;
+  config?: { readonly isolationLevel: IsolationLevel } | undefined,
+];
 
 /** Runs statements one by one with their numeric parameters inlined, and returns the first row. */
 export async function runSetupStatements(
@@ -123,7 +127,9 @@ export function createAborter(onAbort?: (reason: Error) => void): Aborter {
   };
 }
 
-export const transactOnPGlite: TransactionRunner = async (db, opening, work, config) => {
+export async function transactOnPGlite(
+  ...[db, opening, work, config]: TransactArgs
+): Promise<TransactionEnd> {
   const isWrapped =
     isDatabaseWrapped(db) || !hasOriginalMethod(Object(getSession(db).client), "transaction");
   let client: { readonly closed?: boolean } | undefined;
@@ -144,4 +150,4 @@ export const transactOnPGlite: TransactionRunner = async (db, opening, work, con
   }, config);
   // Inside an enclosing transaction of the app, a query to confirm the commit would wait forever.
   return { value, isCommitCertain: !isWrapped || client?.closed === false };
-};
+}

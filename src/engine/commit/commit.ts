@@ -16,10 +16,10 @@ import {
 } from "../lease/leased-job.js";
 import { type CommitOptions, parseCommitOptions } from "./commit-callback.js";
 import type { CommitGuard } from "./commit-sql.js";
-import type { GuardedTransaction } from "./guarded-transaction.js";
+import type { JobTransactions } from "./job-transaction.js";
 
 export interface CommitDeps {
-  readonly transact: GuardedTransaction;
+  readonly jobTransactions: JobTransactions;
   readonly guard: CommitGuard;
   /** Validates a result and returns the JSON to store, or null. Throws if the result is invalid. */
   readonly serializeResult: (leased: LeasedJob, result: unknown) => string | null;
@@ -48,7 +48,7 @@ export function createCommit(options: CommitDeps): CommitJobFn {
     assertCanCommit(leased);
     leased.recordCommit("committing");
     leased.output?.onHandlerEnd();
-    const transaction = await options.transact(leased, {
+    const transaction = await options.jobTransactions.run(leased, {
       isolationLevel,
       effect: (tx, _, callOnce) =>
         runCommitCallback(leased, tx, () => callOnce(() => effect(tx as never))),

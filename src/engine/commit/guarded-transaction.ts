@@ -1,14 +1,13 @@
 /**
+ * Runs one try of a job's transaction on the app's pool, and finds out whether it has committed.
+ *
  * Invariant: a handler's writes commit only if its attempt still has the job's lease. The guard,
  * which is the last statement before COMMIT, enforces this.
- *
- * The transaction runs on the app's pool. Levels above READ COMMITTED also need `strict-commit.ts`.
  */
 import { tryOrUndefined, unwrapDriverError } from "../../base/sanitize-error.js";
 import { monotonicMs, timing } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
 import { getBackendState, watchForLostResponse } from "../../db/connections/lost-response.js";
-import { isReadOnlyError } from "../../db/connections/read-only.js";
 import type { TransactionEnd } from "../../db/drivers/transact.js";
 import type { RunBeforeCommit } from "../../db/drivers/transaction-client.js";
 import {
@@ -18,36 +17,26 @@ import {
   markFromOwnServer,
   sqlState,
 } from "../../db/errors/sql-errors.js";
-import type { Executor, PgDatabase, PgTransaction, Row, Statement } from "../../db/executor.js";
+import type { Executor, PgTransaction, Row, Statement } from "../../db/executor.js";
 import { assertionReason } from "../../db/statements/sql-assert.js";
 import type { IsolationLevel } from "../../db/transactions/isolation-level.js";
 import { SWAP_WITH_SAVED_ROLE } from "../../db/transactions/transaction-settings.js";
 import type {
   WriteTransactionConnection,
-  WriteTransactionRunner,
+  WriteTransactions,
 } from "../../db/transactions/write-transaction.js";
 import { errorCode, errorKind, isAttemptError } from "../../errors.js";
-import {
-  type LeaseState,
-  leaseEndMs,
-  mustNotRestart,
-  throwIfAborted,
-} from "../lease/leased-job.js";
+import { type LeaseState, leaseEndMs, throwIfAborted } from "../lease/leased-job.js";
 import type { PoolMonitor } from "../pool-monitor.js";
 import type { CommitEvidence, CommitStatus, GetCommitStatus } from "./commit-status.js";
 import { saveQueueRole, withQueueRole } from "./queue-role.js";
-import { type TransactionTry, tryUntilOverdue } from "./wait-to-begin.js";
 
 export interface GuardedTransactionOptions {
-  readonly db: PgDatabase;
-  readonly transact: WriteTransactionRunner;
+  readonly writeTransactions: WriteTransactions;
   readonly getCommitStatus: GetCommitStatus;
-  /**
-   * A dedicated connection of the worker. Undefined for an in-process database, which has no
-   * outages to detect or retry.
-   */
+  /** A dedicated connection. This and `pool` are undefined on PGlite, which has no outages. */
   readonly workerConnection?: Executor | undefined;
-  readonly pool?: PoolMonitor;
+  readonly pool?: PoolMonitor | undefined;
   /** Returns the `role` setting of the worker's own connections. */
   readonly getQueueRole: () => Promise<string>;
   readonly reportError: (statement: string, error: unknown, retryInMs?: number) => void;
@@ -113,12 +102,6 @@ export interface GuardedWork<T> {
   readonly onCommitInDoubt?: (() => void) | undefined;
 }
 
-/** Runs work in a transaction that commits only while the attempt has its lease. Never rejects. */
-export type GuardedTransaction = <T>(
-  leased: LeaseState,
-  work: GuardedWork<T>,
-) => Promise<TransactionResult<T>>;
-
 /** One call of the callback that we pass to `db.transaction`. */
 interface Call<T> {
   readonly link: WriteTransactionConnection;
@@ -134,7 +117,7 @@ interface Call<T> {
 }
 
 /** How far one try of the transaction has progressed. */
-interface TransactionState<T> {
+export interface TransactionState<T> {
   /** There are several if the app's wrapper retries. The guard lets at most one commit. */
   readonly calls: Call<T>[];
   hasCallbackStarted?: true;
@@ -152,50 +135,8 @@ const IDLE_ADVICE =
 const NOT_COMMITTED_MESSAGE =
   "db.transaction resolved, but its commit could not be confirmed. Check whether a wrapper of db hides errors, rolls back, or runs a step inside another transaction.";
 
-export function createGuardedTransaction(options: GuardedTransactionOptions): GuardedTransaction {
-  return async <T>(leased: LeaseState, work: GuardedWork<T>): Promise<TransactionResult<T>> => {
-    try {
-      if (leased.output !== undefined) await leased.output.flush();
-    } catch (error) {
-      return { status: "none", error };
-    }
-    const { workerConnection, pool, reportError } = options;
-    if (!workerConnection || !pool) return tryOnce(options, leased, work, { calls: [] });
-    const start = (): TransactionTry<TransactionResult<T>> => {
-      const state: TransactionState<T> = { calls: [] };
-      return {
-        result: tryOnce(options, leased, work, state),
-        hasBegun: () => state.calls.length > 0,
-        abandon: () => void (state.isAbandoned = true),
-        findOutage: (end) =>
-          end.status === "none" && isRetryable(end.error, state, leased) ? end.error : undefined,
-      };
-    };
-    return tryUntilOverdue(pool, leased, start, reportError);
-  };
-}
-
-/**
- * Whether to retry the transaction. True if a database outage ended it before the app's callback
- * started. On a read-only server, the job returns to its queue instead, if it may restart.
- *
- * `beforeCommit` may throw the network error of another service. So while the connection is alive,
- * an error of the work counts only if the server is terminating the session (SQLSTATE 57P).
- */
-function isRetryable(
-  error: unknown,
-  state: TransactionState<unknown>,
-  { jobs }: LeaseState,
-): boolean {
-  const failure = state.calls.at(-1)?.failure;
-  if (state.hasCallbackStarted) return false;
-  if (failure?.isConnectionLost === false && failure.error === error)
-    return sqlState(error)?.startsWith("57P") === true;
-  return isOutage(error) && (!isReadOnlyError(error) || jobs.some(mustNotRestart));
-}
-
 /** Runs the transaction once, and records its progress in `state`. Never rejects. */
-async function tryOnce<T>(
+export async function runGuardedTransaction<T>(
   options: GuardedTransactionOptions,
   leased: LeaseState,
   work: GuardedWork<T>,
@@ -227,7 +168,7 @@ async function tryOnce<T>(
   const end = await options
     // Once the transaction has begun, a pooler may have no backend left for this.
     .getQueueRole()
-    .then(() => options.transact(options.db, limitMs, onCall, work.isolationLevel))
+    .then(() => options.writeTransactions.run(limitMs, onCall, work.isolationLevel))
     .catch((error: unknown) => ({ error }));
   state.isAbandoned = true;
   await state.calls.at(-1)?.guarding;
@@ -240,6 +181,10 @@ async function tryOnce<T>(
 /** How `db.transaction` settled. */
 type End = TransactionEnd | { readonly error: unknown };
 
+/**
+ * Without a guard that may have passed, nothing was committed. Otherwise only an acknowledged COMMIT
+ * is trusted. In every other case, such as a connection lost during COMMIT, the rows decide.
+ */
 async function decideResult<T>(
   { getCommitStatus, reportError }: GuardedTransactionOptions,
   leased: LeaseState,

@@ -13,44 +13,26 @@ import { isSerializationFailure } from "../../db/errors/sql-errors.js";
 import type { Executor, Row, Statement } from "../../db/executor.js";
 import { pgTextArray, serverStatement, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { type IsolationLevel, isStrictLevel } from "../../db/transactions/isolation-level.js";
+import type { IsolationLevel } from "../../db/transactions/isolation-level.js";
 import { batchFenceSql, batchFenceValues } from "../../row/fence.js";
 import { hasStatus } from "../../row/states.js";
 import { attemptError, type LeasedJob, type LeaseState } from "../lease/leased-job.js";
 import { renewLeases, toLeaseToRenew } from "../lease/renewal.js";
-import type { GuardedTransaction, GuardedWork, TransactionResult } from "./guarded-transaction.js";
+import type { GuardedWork, TransactionResult } from "./guarded-transaction.js";
 
-export interface IsolationOptions {
+export interface LockOptions {
   readonly tables: TableNames;
-  /** The worker's default. */
-  readonly isolationLevel?: IsolationLevel | undefined;
-  /** Undefined on PGlite, where nothing else runs during a transaction. */
-  readonly workerConnection: Executor | undefined;
+  readonly workerConnection: Executor;
   readonly reportError: (statement: string, error: unknown) => void;
 }
 
-type LockOptions = IsolationOptions & { readonly workerConnection: Executor };
+export interface LockingWork<T> extends GuardedWork<T> {
+  /** Whether a try failed to lock the rows, and may be repeated. Each call counts as one try. */
+  readonly shouldLockAgain?: (error: unknown) => boolean;
+}
 
 /** How often a transaction may restart because a row changed between its snapshot and its lock. */
 const MAX_LOCK_TRIES = 20;
-
-/** Applies the worker's default level, and locks the jobs' rows if the level is a strict one. */
-export function withIsolation(
-  transact: GuardedTransaction,
-  options: IsolationOptions,
-): GuardedTransaction {
-  const { workerConnection } = options;
-  return <T>(lease: LeaseState, work: GuardedWork<T>): Promise<TransactionResult<T>> => {
-    // Work without a guard consists of our own statements.
-    const isolationLevel = work.guard && (work.isolationLevel ?? options.isolationLevel);
-    const { jobs } = lease;
-    if (workerConnection === undefined) return transact(lease, { ...work, isolationLevel });
-    if (!isStrictLevel(isolationLevel)) return runInTurn(jobs, false, () => transact(lease, work));
-    return runInTurn(jobs, true, () =>
-      runLocked(transact, { ...options, workerConnection }, lease, { ...work, isolationLevel }),
-    );
-  };
-}
 
 interface Turns {
   /** Resolves when all of a job's transactions so far have ended. */
@@ -68,7 +50,7 @@ export const lastStrictCommit = (leased: LeasedJob): Promise<unknown> | undefine
  * Keeps a strict transaction from overlapping those of parallel steps. They lock the job's row
  * last, and could deadlock with one that locks it first.
  */
-function runInTurn<T>(
+export function runInTurn<T>(
   [leased]: readonly LeasedJob[],
   isStrict: boolean,
   run: () => Promise<T>,
@@ -81,11 +63,12 @@ function runInTurn<T>(
   return running;
 }
 
-async function runLocked<T>(
-  transact: GuardedTransaction,
+/** Calls `run` with work that first locks the jobs' rows, and renews their leases afterwards. */
+export async function withRowLocks<T>(
   options: LockOptions,
   lease: LeaseState,
   work: GuardedWork<T>,
+  run: (work: LockingWork<T>) => Promise<TransactionResult<T>>,
 ): Promise<TransactionResult<T>> {
   const { tables, workerConnection, reportError } = options;
   const { jobs } = lease;
@@ -100,14 +83,17 @@ async function runLocked<T>(
   const reportRenewal = (error: unknown): void => reportError("renew", error);
   if (work.beforeGuard !== undefined) {
     // For `readLatest`: a renewal erases the trace of our earlier locks, such as that of a flush.
-    // `transact` returns the flush's error.
+    // `run` returns the flush's error.
     await lease.output?.flush().catch(() => undefined);
     await renewLeases(workerConnection, tables, jobs.map(toLeaseToRenew)).catch(reportRenewal);
   }
   const lockRows = await prepareLock(options, jobs, work.isolationLevel);
   let locked: readonly Row[] | undefined;
-  const lockingWork: GuardedWork<T> = {
+  let tries = 0;
+  const lockingWork: LockingWork<T> = {
     ...work,
+    shouldLockAgain: (error) =>
+      !locked && isSerializationFailure(error) && (tries += 1) < MAX_LOCK_TRIES,
     async effect(tx, executor, callOnce) {
       locked = await lockRows(executor);
       return work.effect(tx, executor, callOnce, new Set(locked.map(({ id }) => Number(id))));
@@ -122,11 +108,7 @@ async function runLocked<T>(
   };
   for (const leased of jobs) leased.recordStrictCommit(true);
   try {
-    for (let tries = 1; ; tries += 1) {
-      const end = await transact(lease, lockingWork);
-      if (end.status !== "none" || locked || tries === MAX_LOCK_TRIES) return end;
-      if (!isSerializationFailure(end.error)) return end;
-    }
+    return await run(lockingWork);
   } finally {
     await catchUp(workerConnection).catch(reportRenewal);
     for (const leased of jobs) leased.recordStrictCommit(false);

@@ -12,11 +12,8 @@ import type { Executor } from "../../db/executor.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
 import type { ClaimedJob } from "../../engine/claim/result.js";
-import type {
-  GuardedTransaction,
-  GuardedWork,
-  TransactionResult,
-} from "../../engine/commit/guarded-transaction.js";
+import type { GuardedWork, TransactionResult } from "../../engine/commit/guarded-transaction.js";
+import type { JobTransactions } from "../../engine/commit/job-transaction.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import { LeasedJob } from "../../engine/lease/leased-job.js";
 import type { KeyRange, OrderingKey } from "../../row/heads.js";
@@ -38,7 +35,7 @@ export function getCancelsRunningNames(
 
 interface DebounceWorker extends WorkerFeature {
   /** Runs a handler's transaction. Rolls it back if a `cancelsRunning` enqueue replaced the job. */
-  readonly transact: GuardedTransaction;
+  readonly jobTransactions: JobTransactions;
   /**
    * Cancels each `cancelsRunning` job that has a job of the same name waiting behind it. Searches
    * the ordering keys in `keys` and in `range`.
@@ -69,9 +66,9 @@ export function debounceWorker(
   context: WorkerContext,
   cancel: (leased: LeasedJob) => void,
 ): DebounceWorker {
-  const { tables, transact, connectionFor, reportError } = context;
+  const { tables, jobTransactions, connectionFor, reportError } = context;
   const names = getCancelsRunningNames(context.jobs, context.names);
-  if (Object.keys(names).length === 0) return { transact };
+  if (Object.keys(names).length === 0) return { jobTransactions };
   /** Jobs to cancel before their handler starts, since their replacement is already enqueued. */
   const outdatedAtClaim = new WeakSet<ClaimedJob>();
 
@@ -106,12 +103,16 @@ export function debounceWorker(
   /**
    * Runs the handler's transaction, unless another enqueue has replaced the job.
    *
-   * If that enqueue is uncommitted or cannot be seen, this rolls back, waits for it and tries again.
-   * Waiting inside could deadlock, since the enqueuer may need a row that the handler has written.
+   * If that enqueue is uncommitted or cannot be seen, this rolls back, waits for it and calls the
+   * app's callback again. Waiting inside could deadlock, since the enqueuer may need a row that the
+   * handler has written.
    */
-  async function commit<T>(leased: LeasedJob, work: GuardedWork<T>): Promise<TransactionResult<T>> {
+  async function runUnlessOutdated<T>(
+    leased: LeasedJob,
+    work: GuardedWork<T>,
+  ): Promise<TransactionResult<T>> {
     let mustWait = false;
-    const result = await transact(leased, {
+    const result = await jobTransactions.run(leased, {
       ...work,
       async beforeGuard(executor, readLatest = (query) => executor.run(query)) {
         const isLocked = await lockWithRetries(executor, leased);
@@ -127,14 +128,16 @@ export function debounceWorker(
     if (!mustWait) return result;
     await waitForEnqueue(leased);
     if (leased.abortReason) return { status: "none", error: leased.abortReason };
-    return commit(leased, work);
+    return runUnlessOutdated(leased, work);
   }
 
   return {
-    transact: (leased, work) =>
-      work.guard !== undefined && leased instanceof LeasedJob && isCancellable(leased)
-        ? commit(leased, work)
-        : transact(leased, work),
+    jobTransactions: {
+      run: (leased, work) =>
+        work.guard !== undefined && leased instanceof LeasedJob && isCancellable(leased)
+          ? runUnlessOutdated(leased, work)
+          : jobTransactions.run(leased, work),
+    },
     // Also check the keys of this worker's own jobs, since paging through all keys can take long.
     async cancelOutdated(executor, keys, range) {
       const ownJobs = [...context.leasedJobs.all()].filter(isCancellable);

@@ -12,7 +12,7 @@ import {
 } from "../../db/executor.js";
 import { serverStatement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import type { WriteTransactionRunner } from "../../db/transactions/write-transaction.js";
+import type { WriteTransactions } from "../../db/transactions/write-transaction.js";
 import { isQueueError } from "../../errors.js";
 import type { ValidScheduleRules } from "./define.js";
 import type { Occurrences } from "./occurrences.js";
@@ -141,7 +141,7 @@ export interface SchedulerContext {
   readonly db: PgDatabase;
   readonly tables: TableNames;
   readonly emit: (event: QueueEvent) => void;
-  readonly transact: WriteTransactionRunner;
+  readonly writeTransactions: WriteTransactions;
   /** Whether the scheduler was stopped, so that no transaction may begin. */
   readonly isStopped: () => boolean;
   /** How long to wait for a pool connection. @default `timing.responseTimeoutMs` */
@@ -168,10 +168,11 @@ async function assertNotRolledBack(db: PgDatabase, id: string | null): Promise<v
  * `db.transaction` is not trusted.
  */
 export async function transactWithTimeout<T>(
-  { db, transact, isStopped, connectTimeoutMs = timing.responseTimeoutMs }: SchedulerContext,
+  context: SchedulerContext,
   work: (executor: Executor, tx: PgTransaction) => Promise<T>,
   needsConfirmation: (value: T) => boolean = () => false,
 ): Promise<T> {
+  const { db, writeTransactions, isStopped, connectTimeoutMs = timing.responseTimeoutMs } = context;
   let result: { readonly value: T; readonly transactionId: string | null } | undefined;
   let workError: Error | undefined;
   let hasTimedOut = false;
@@ -184,7 +185,7 @@ export async function transactWithTimeout<T>(
   });
   // Bounds how long a frozen process can keep a schedule's row locked.
   const limitMs = (): number => timing.responseTimeoutMs;
-  const run = transact(db, limitMs, async (tx, { isLost, abort, transactionId }) => {
+  const run = writeTransactions.run(limitMs, async (tx, { isLost, abort, transactionId }) => {
     cancelTimer();
     // The pool may provide a connection long after the wait for it timed out.
     if (hasTimedOut || isStopped()) throw new Error("The scheduler timed out or was stopped.");

@@ -21,7 +21,7 @@ import {
 import { COLD_START_TIMEOUT_MS } from "../../db/connections/session.js";
 import { watchDbActivity } from "../../db/destination.js";
 import type { Driver } from "../../db/drivers/driver.js";
-import { createWriteTransactionRunner } from "../../db/transactions/write-transaction.js";
+import { WriteTransactionRunner } from "../../db/transactions/write-transaction.js";
 import { requireInstalled } from "../../row/installed.js";
 import type { ValidSchedule } from "./define.js";
 import { type SchedulerContext, transactWithTimeout } from "./due.js";
@@ -76,7 +76,7 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
     db,
     tables,
     emit,
-    transact: createWriteTransactionRunner(options.driver, readOnlyMonitor.check),
+    writeTransactions: new WriteTransactionRunner(db, options.driver, readOnlyMonitor.check),
     isStopped: () => isStopped,
     connectTimeoutMs: sleepMs === undefined ? undefined : COLD_START_TIMEOUT_MS,
   };

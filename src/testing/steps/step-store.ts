@@ -1,6 +1,6 @@
 /** In-memory storage for one job's steps, child jobs and messages, used by `runHandler`. */
 import type { Executor } from "../../db/executor.js";
-import type { GuardedTransaction } from "../../engine/commit/guarded-transaction.js";
+import type { JobTransactions } from "../../engine/commit/job-transaction.js";
 import type { RestartState } from "../../engine/settle/sql.js";
 import { inputConflictMessage } from "../../enqueue/enqueue.js";
 import { findDuplicates, type PrepareJobConfig } from "../../enqueue/prepare-job.js";
@@ -67,8 +67,8 @@ export interface StepStore {
   readonly enqueue: EnqueueChildren;
   /** Starts an attempt, invalidating the previous lease. Returns the new lease version. */
   beginAttempt(): number;
-  /** Wraps `transact` so that steps written in a transaction are removed unless it commits. */
-  withRollback(transact: GuardedTransaction): GuardedTransaction;
+  /** Removes the steps that a transaction has written, unless it commits. */
+  withRollback(jobTransactions: JobTransactions): JobTransactions;
   /** Stores a step as completed. `value` is its return value as JSON, or null for undefined. */
   record(name: string, value: string | null): void;
   /** Clears the steps, but remembers which messages the handler has consumed. */
@@ -301,18 +301,20 @@ export function createStepStore(config: PrepareJobConfig): StepStore {
       lastIdBeforeRun = lastId;
       return leaseVersion;
     },
-    withRollback: (transact) => async (leased, work) => {
-      let used: Executor | undefined;
-      const end = await transact(leased, {
-        ...work,
-        async guard(executor, result) {
-          used = executor;
-          await work.guard?.(executor, result);
-        },
-      });
-      if (end.status !== "committed") steps = steps.filter(({ executor }) => executor !== used);
-      return end;
-    },
+    withRollback: (jobTransactions) => ({
+      async run(leased, work) {
+        let used: Executor | undefined;
+        const end = await jobTransactions.run(leased, {
+          ...work,
+          async guard(executor, result) {
+            used = executor;
+            await work.guard?.(executor, result);
+          },
+        });
+        if (end.status !== "committed") steps = steps.filter(({ executor }) => executor !== used);
+        return end;
+      },
+    }),
     record(name, value) {
       const position = (finishedSteps(steps).at(-1)?.position ?? 0) + 1;
       add(NOOP_EXECUTOR, { kind: "step", name, position, value });

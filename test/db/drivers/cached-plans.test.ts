@@ -4,7 +4,7 @@ import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test, vi } from "vitest";
 import { detectDriver } from "../../../src/db/drivers/detect-driver.js";
 import { tableNames } from "../../../src/db/table-names.js";
-import { createWriteTransactionRunner } from "../../../src/db/transactions/write-transaction.js";
+import { WriteTransactionRunner } from "../../../src/db/transactions/write-transaction.js";
 import { createCommitGuard, type LeaseCheckResult } from "../../../src/engine/commit/commit-sql.js";
 import { createDatabase, type TestDatabase } from "../../support/database.js";
 
@@ -43,22 +43,23 @@ async function commit(leaseVersion = 1, hasIdempotencyKey = false) {
   const attempt = { id: rows[0].id, leaseVersion, claimedUs: 0, hasIdempotencyKey, result: null };
   const db = drizzle(pool);
   let result: Promise<LeaseCheckResult> | undefined;
-  await createWriteTransactionRunner(detectDriver("test", db), async () => false)(
-    db,
-    () => 30_000,
-    async (tx, { runBeforeCommit }) => {
-      effects += 1;
-      await tx.execute(sql`insert into effects values (${attempt.id})` as never);
-      result = guard.run(
-        { run: async (last) => (await runBeforeCommit?.([last]))?.[0] ?? [] },
-        attempt,
-      );
-      result.catch(() => undefined);
-    },
-  ).catch(async (error: unknown) => {
-    // A failed guard fails the transaction too.
-    if ((await result) !== "lost") throw error;
-  });
+  await new WriteTransactionRunner(db, detectDriver("test", db), async () => false)
+    .run(
+      () => 30_000,
+      async (tx, { runBeforeCommit }) => {
+        effects += 1;
+        await tx.execute(sql`insert into effects values (${attempt.id})` as never);
+        result = guard.run(
+          { run: async (last) => (await runBeforeCommit?.([last]))?.[0] ?? [] },
+          attempt,
+        );
+        result.catch(() => undefined);
+      },
+    )
+    .catch(async (error: unknown) => {
+      // A failed guard fails the transaction too.
+      if ((await result) !== "lost") throw error;
+    });
   return result;
 }
 

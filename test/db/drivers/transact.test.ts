@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
 import type { Driver } from "../../../src/db/drivers/driver.js";
 import type { PgDatabase, PgTransaction } from "../../../src/db/executor.js";
-import { getTransactionRunner } from "../../../src/db/transactions/write-transaction.js";
+import { transactOnDriver } from "../../../src/db/transactions/write-transaction.js";
 
 const tx = { execute: () => Promise.resolve([]) } as unknown as PgTransaction;
 const driver = { kind: "postgres.js" } as Driver;
@@ -39,7 +39,7 @@ const flushPromises = (): Promise<void> => new Promise((resolve) => void setImme
 test("sends no ROLLBACK on a lost connection, even if the query error arrives before the close", async () => {
   const { db, close, callbacks } = createDatabase();
   const fatal = Object.assign(new Error("terminating connection"), { severity: "FATAL" });
-  const outcome = getTransactionRunner(driver)(db, openingStatements, () =>
+  const outcome = transactOnDriver(driver, db, openingStatements, () =>
     Promise.reject(new Error("Failed query", { cause: fatal })),
   );
   await flushPromises();
@@ -57,7 +57,7 @@ test("sends no COMMIT if the connection is lost while the transaction's callback
     resume = resolve;
   });
   const lostStates: boolean[] = [];
-  const outcome = getTransactionRunner(driver)(db, openingStatements, async (_tx, { isLost }) => {
+  const outcome = transactOnDriver(driver, db, openingStatements, async (_tx, { isLost }) => {
     lostStates.push(isLost());
     await paused;
     lostStates.push(isLost());
@@ -75,12 +75,10 @@ test("rolls back immediately if the callback throws, and commits if it succeeds"
   const failing = createDatabase();
   const callbackError = new Error("out of stock");
   await expect(
-    getTransactionRunner(driver)(failing.db, openingStatements, () =>
-      Promise.reject(callbackError),
-    ),
+    transactOnDriver(driver, failing.db, openingStatements, () => Promise.reject(callbackError)),
   ).rejects.toBe(callbackError);
   const succeeding = createDatabase();
-  await getTransactionRunner(driver)(succeeding.db, openingStatements, () => Promise.resolve());
+  await transactOnDriver(driver, succeeding.db, openingStatements, () => Promise.resolve());
   await flushPromises();
   expect([failing.callbacks, succeeding.callbacks]).toEqual([["rollback"], ["commit"]]);
 });
@@ -101,12 +99,17 @@ test("on node-postgres, aborting a transaction from the worker destroys its sock
       return run({ execute: async () => [], session: { client: await pool.connect() } });
     },
   } as unknown as PgDatabase;
-  const nodePostgres = getTransactionRunner({ kind: "node-postgres" } as Driver);
-  const outcome = nodePostgres(database, openingStatements, async (_tx, { abort, isLost }) => {
-    expect(isLost()).toBe(false);
-    abort?.(reason);
-    expect(isLost()).toBe(true);
-  });
+  const nodePostgres = { kind: "node-postgres" } as Driver;
+  const outcome = transactOnDriver(
+    nodePostgres,
+    database,
+    openingStatements,
+    async (_tx, { abort, isLost }) => {
+      expect(isLost()).toBe(false);
+      abort?.(reason);
+      expect(isLost()).toBe(true);
+    },
+  );
   expect(Object(database).session.client).toBe(pool);
   await expect(outcome).rejects.toBe(reason);
   expect(destroyed).toEqual([reason]);

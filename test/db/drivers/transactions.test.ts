@@ -10,11 +10,15 @@ import {
   getPrepareMode,
   type PrepareMode,
 } from "../../../src/db/drivers/statement-cache.js";
-import type { TransactionConnection } from "../../../src/db/drivers/transact.js";
+import type {
+  TransactArgs,
+  TransactionConnection,
+  TransactionEnd,
+} from "../../../src/db/drivers/transact.js";
 import { isCausedByLostStatement } from "../../../src/db/errors/sql-errors.js";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import type { Sql } from "../../../src/db/statements/statement.js";
-import { getTransactionRunner } from "../../../src/db/transactions/write-transaction.js";
+import { transactOnDriver } from "../../../src/db/transactions/write-transaction.js";
 import { createGate } from "../../support/fixture.js";
 import { queryRows } from "../../support/roles.js";
 import { setTiming } from "../../support/timing.js";
@@ -69,12 +73,9 @@ async function open(
   const app = await openApp(stack, options);
   const { db, driver } = app;
   if (wrapper) intercept(db, "transaction", wrapper);
-  const runner = getTransactionRunner({ ...driver, prepareMode: options.prepareMode });
-  const transact = (
-    work: Work,
-    opening = (): Sql[] => [SETUP],
-    config?: Parameters<typeof runner>[3],
-  ) => runner(db, opening, work as never, config);
+  const inMode = { ...driver, prepareMode: options.prepareMode };
+  const transact = (work: Work, opening = (): Sql[] => [SETUP], config?: TransactArgs[3]) =>
+    transactOnDriver(inMode, db, opening, work as never, config) as Promise<TransactionEnd>;
   const takeRows = async () =>
     (await queryRows(db, "delete from effects returning n")).map(({ n }) => n);
   await takeRows();
@@ -382,12 +383,13 @@ describeOn(/^pg/, (stack) => {
     const { db, takeRows, driver } = await open(stack);
     const transaction = (...[work]: [Callback]) => db.transaction((tx) => work(tx).catch(() => {}));
     const disguised = { $primary: db, session: sessionOf(db), transaction };
-    const end = await getTransactionRunner(driver)(
+    const end = await transactOnDriver(
+      driver,
       disguised as never,
       () => [SETUP],
       writeAndThrow as never,
     );
-    expect([end.isCommitCertain, await takeRows()]).toEqual([false, []]);
+    expect([end, await takeRows()]).toMatchObject([{ isCommitCertain: false }, []]);
   });
 
   test("sends delayed statements before the next query, also at a stricter level", async () => {
@@ -504,10 +506,11 @@ describeOn(/^(pg|postgres\.js)/, (stack) => {
   );
 
   test.each(["direct", "always"] as const)(
-    "starts again unprepared if its opening statement was lost, in mode %s",
+    "asks for a restart and stops preparing if its opening statement was lost, in mode %s",
     async (mode) => {
       const { db, transact, takeRows, repeat, prepared, warn } = await openBusy(stack, mode);
       await db.execute("select forget('select%')");
+      expect(await transact(writeOne)).toMatchObject({ restartCause: "lost statement" });
       await transact(writeOne);
       await repeat();
       expect([await takeRows(), await prepared()]).toEqual([[1], 0]);

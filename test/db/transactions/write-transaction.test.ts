@@ -1,58 +1,72 @@
-import { sql } from "drizzle-orm";
-import pg from "pg";
-import { afterAll, expect, onTestFinished, test } from "vitest";
-import { detectDriver } from "../../../src/db/drivers/detect-driver.js";
-import { createWriteTransactionRunner } from "../../../src/db/transactions/write-transaction.js";
-import { createDatabase } from "../../support/database.js";
-import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
+import { expect, test, vi } from "vitest";
+import { WriteTransactionRunner } from "../../../src/db/transactions/write-transaction.js";
+import { queryRows } from "../../support/roles.js";
+import { createDriverApps, describeOn, ON_SERVER } from "../drivers/driver-apps.js";
+import type { Stack } from "../drivers/wrappers/stacks.js";
 
-const database = await createDatabase();
-afterAll(() => database.drop());
+const { openApp } = await createDriverApps(`
+  create function forget_setup() returns void language plpgsql as $$ begin
+    execute (select string_agg(format('deallocate %I', name), ';')
+      from pg_prepared_statements where statement like '%statement_timeout%');
+  end $$`);
 
-/** Opens a pool whose sessions have `setting`. `seen` gets the mode of each run of the work. */
-function openRunner(setting: string, isServerReadOnly: boolean | undefined) {
-  const pool = new pg.Pool({ connectionString: database.url, options: `-c ${setting}` });
-  onTestFinished(() => pool.end());
-  const db = drizzle({ client: pool });
-  const runner = createWriteTransactionRunner(
-    detectDriver("test", db),
-    async () => isServerReadOnly,
-  );
-  const seen: unknown[] = [];
-  const run = () =>
-    runner(
-      db,
-      () => 30_000,
-      async (tx) => {
-        const result = await tx.execute(
-          sql`select current_setting('transaction_isolation') as level, current_setting('transaction_read_only') as "readOnly"` as never,
-        );
-        seen.push(...(result as pg.QueryResult).rows);
-      },
+const READ_MODE = `select current_setting('transaction_isolation') as level, current_setting('transaction_read_only') as "readOnly"`;
+const WRITABLE = { level: "read committed", readOnly: "off" };
+const STRICT = "-c default_transaction_isolation=serializable";
+const READ_ONLY = "-c default_transaction_read_only=on";
+
+/** `run` returns the number of tries, and the mode of each call of the work. */
+async function openRunner(stack: Stack, settings: string, isServerReadOnly: boolean | undefined) {
+  const { db, driver } = await openApp(stack, { settings });
+  const runner = new WriteTransactionRunner(db, driver, async () => isServerReadOnly);
+  const run = async (failure?: Error) => {
+    const limitMs = vi.fn<() => number>(() => 30_000);
+    const seen: unknown[] = [];
+    const work = async (tx: object): Promise<void> => {
+      seen.push(...(await queryRows(tx as never, READ_MODE)));
+      if (failure) throw failure;
+    };
+    const error = await runner.run(limitMs, work).then(
+      () => undefined,
+      (thrown: unknown) => thrown,
     );
-  return { run, seen };
+    return { tries: limitMs.mock.calls.length, seen, error };
+  };
+  return { db, run };
 }
 
-const WRITABLE = { level: "read committed", readOnly: "off" };
+describeOn(ON_SERVER, (stack) => {
+  // The pipelined BEGIN of node-postgres names the level itself.
+  const forLevel = stack.driver === "pg" ? 0 : 1;
+  test.each([
+    ["a stricter default level", STRICT, 1 + forLevel, 1],
+    ["a stale read-only setting", READ_ONLY, 3, 3],
+    ["both", `${STRICT} ${READ_ONLY}`, 3 + forLevel, 3],
+  ])("restarts a session with %s, and calls the work once", async (_, settings, first, later) => {
+    const { run } = await openRunner(stack, settings, false);
+    expect(await run()).toEqual({ tries: first, seen: [WRITABLE] });
+    for (const code of ["25006", "26000", "40001"]) {
+      const error = Object.assign(new Error("from the work"), { code });
+      expect(await run(error)).toEqual({ tries: later, seen: [WRITABLE], error });
+    }
+  });
 
-test("runs the work once and as READ COMMITTED if the server's default is stricter", async () => {
-  const { run, seen } = openRunner("default_transaction_isolation=serializable", false);
-  await run();
-  await run();
-  expect(seen).toEqual([WRITABLE, WRITABLE]);
+  test.for([true, undefined])(
+    "does not override a read-only session unless the server is known to be writable (read-only: %s)",
+    async (isServerReadOnly) => {
+      const { run } = await openRunner(stack, READ_ONLY, isServerReadOnly);
+      const error = { name: "ReadOnlyError", code: "25006" };
+      expect(await run()).toMatchObject({ tries: 1, seen: [], error });
+    },
+  );
 });
 
-test("writes in a session that has stayed read-only after the server became writable", async () => {
-  const { run, seen } = openRunner("default_transaction_read_only=on", false);
-  await run();
-  expect(seen).toEqual([WRITABLE]);
+describeOn(/^(pg|postgres\.js)/, (stack) => {
+  test("restarts if the session has lost the opening statement, and calls the work once", async () => {
+    vi.spyOn(performance, "now").mockReturnValue(performance.now());
+    const { db, run } = await openRunner(stack, "", false);
+    for (let n = 0; n < 3; n += 1) await run();
+    await db.execute("select forget_setup()");
+    expect(await run()).toEqual({ tries: 2, seen: [WRITABLE] });
+  });
 });
-
-test.for([true, undefined])(
-  "does not override a read-only session unless the server is known to be writable (read-only: %s)",
-  async (isServerReadOnly) => {
-    const { run, seen } = openRunner("default_transaction_read_only=on", isServerReadOnly);
-    await expect(run()).rejects.toMatchObject({ name: "ReadOnlyError", code: "25006" });
-    expect(seen).toEqual([]);
-  },
-);

@@ -3,7 +3,7 @@ import { expect, onTestFinished, vi } from "vitest";
 import { z } from "zod";
 import type { Executor, Statement } from "../../../src/db/executor.js";
 import type { ClaimedJob } from "../../../src/engine/claim/result.js";
-import type { GuardedTransaction } from "../../../src/engine/commit/guarded-transaction.js";
+import type { JobTransactions } from "../../../src/engine/commit/job-transaction.js";
 import { LeasedJob } from "../../../src/engine/lease/leased-job.js";
 import { claimedJob } from "../../support/claims.js";
 
@@ -25,7 +25,7 @@ export const labelOf = ({ text }: Statement): string =>
 
 /** Stands in for a guarded transaction, which commits unless its work throws. */
 export const fakeTransaction =
-  (executor: Executor): GuardedTransaction =>
+  (executor: Executor): JobTransactions["run"] =>
   async (_, work) => {
     try {
       const result = await work.effect({} as never, executor, (callback) => callback());

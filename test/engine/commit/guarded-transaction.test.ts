@@ -2,13 +2,12 @@ import { describe, expect, test, vi } from "vitest";
 import { createWakeableTimer, DeadlineError, sleep } from "../../../src/base/time.js";
 import type { TransactionEnd } from "../../../src/db/drivers/transact.js";
 import type { Executor, PgDatabase, PgTransaction, Row } from "../../../src/db/executor.js";
+import { tableNames } from "../../../src/db/table-names.js";
 import type { WriteTransactionConnection } from "../../../src/db/transactions/write-transaction.js";
 import { BackgroundTasks } from "../../../src/engine/background-tasks.js";
 import type { CommitStatus } from "../../../src/engine/commit/commit-status.js";
-import {
-  createGuardedTransaction,
-  type GuardedWork,
-} from "../../../src/engine/commit/guarded-transaction.js";
+import type { GuardedWork } from "../../../src/engine/commit/guarded-transaction.js";
+import { JobTransactionRunner } from "../../../src/engine/commit/job-transaction.js";
 import { attemptError, type LeasedJob } from "../../../src/engine/lease/leased-job.js";
 import type { RunOutput } from "../../../src/engine/lease/run-output.js";
 import { createPoolMonitor } from "../../../src/engine/pool-monitor.js";
@@ -52,24 +51,26 @@ function begin({ wrap = (call) => call(), status = "none", ...setup }: Setup) {
   const pool = createPoolMonitor({
     ...createTestContext(),
     db: {} as PgDatabase,
-    transact: () => Promise.reject(outage),
+    writeTransactions: { run: () => Promise.reject(outage) },
     shortestLeaseMs: LEASE_MS,
     onAvailable() {},
   });
-  const transact = createGuardedTransaction({
+  const runner = new JobTransactionRunner({
     pool,
-    db: {} as PgDatabase,
+    tables: tableNames(),
     workerConnection: { run: async () => (setup.backend ? [setup.backend] : []) },
-    async transact(_db, limitMs, work) {
-      await setup.connect?.();
-      limitsMs.push(limitMs());
-      const link = {
-        isLost: () => false,
-        role: "none",
-        ...setup.link,
-      } as WriteTransactionConnection;
-      const value = await wrap(() => work({} as PgTransaction, link));
-      return { value, isCommitCertain: true, ...setup.end };
+    writeTransactions: {
+      async run(limitMs, work) {
+        await setup.connect?.();
+        limitsMs.push(limitMs());
+        const link = {
+          isLost: () => false,
+          role: "none",
+          ...setup.link,
+        } as WriteTransactionConnection;
+        const value = await wrap(() => work({} as PgTransaction, link));
+        return { value, isCommitCertain: true, ...setup.end };
+      },
     },
     getCommitStatus: async () => ({ status }),
     getQueueRole: async () => "worker",
@@ -82,7 +83,7 @@ function begin({ wrap = (call) => call(), status = "none", ...setup }: Setup) {
     jobs: setup.jobs ?? [],
     output: setup.output as RunOutput | undefined,
   };
-  const result = transact(leased, {
+  const result = runner.run(leased, {
     effect: (_tx, _executor, callOnce) => callOnce(callback),
     evidence: vi.fn<() => never>(),
     ...setup.work,
@@ -201,8 +202,8 @@ describe("a long wait for a connection", () => {
   test("makes the worker unready after ten leases, even if its job has timed out", async () => {
     useFakeClock();
     const tasks = new BackgroundTasks({ createWakeableTimer, onError() {} });
-    const transact = () => new Promise<never>(() => {});
-    const options = { tasks, transact, shortestLeaseMs: LEASE_MS, onAvailable() {} };
+    const writeTransactions = { run: () => new Promise<never>(() => {}) };
+    const options = { tasks, writeTransactions, shortestLeaseMs: LEASE_MS, onAvailable() {} };
     const pool = createPoolMonitor({ ...createTestContext(), db: {} as PgDatabase, ...options });
     tasks.start();
     pool.pauseClaims(1);

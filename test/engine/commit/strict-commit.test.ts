@@ -4,16 +4,12 @@ import { expect, test, vi } from "vitest";
 import type { Executor, Row } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import type { GuardedWork } from "../../../src/engine/commit/guarded-transaction.js";
-import { lastStrictCommit, withIsolation } from "../../../src/engine/commit/strict-commit.js";
+import { JobTransactionRunner } from "../../../src/engine/commit/job-transaction.js";
+import { lastStrictCommit } from "../../../src/engine/commit/strict-commit.js";
 import type { LeasedJob } from "../../../src/engine/lease/leased-job.js";
 import { createGate } from "../../support/fixture.js";
-import {
-  codedError,
-  errorWith,
-  fakeTransaction,
-  labelOf,
-  leaseJob,
-} from "../attempt/attempt-fixture.js";
+import { createTestContext } from "../../support/worker-context.js";
+import { codedError, errorWith, labelOf, leaseJob } from "../attempt/attempt-fixture.js";
 
 /** By connection and statement. Any other statement returns the job's row. */
 type Responses = Readonly<Record<string, readonly Row[] | Error>>;
@@ -23,14 +19,24 @@ function setUp(responses: Responses = {}) {
   const connect = (name: string): Executor => ({
     async run(statement) {
       const key = `${name} ${labelOf(statement)}`;
-      sent.push(key);
+      if (!key.includes("_role")) sent.push(key);
       const response = responses[key] ?? [{ id: "1" }];
       if (response instanceof Error) throw response;
       return response;
     },
   });
   const reportError = vi.fn<() => void>();
-  const transact = withIsolation(fakeTransaction(connect("tx")), {
+  const link = { executor: connect("tx"), role: "none", isLost: () => false };
+  const runner = new JobTransactionRunner({
+    writeTransactions: {
+      run: async (_, work) => ({
+        value: await work({} as never, link as never),
+        isCommitCertain: true,
+      }),
+    },
+    pool: { ...createTestContext().pool, onBegin() {} },
+    getQueueRole: async () => "none",
+    getCommitStatus: vi.fn<() => never>(),
     tables: tableNames(),
     isolationLevel: "serializable",
     workerConnection: connect("worker"),
@@ -38,7 +44,12 @@ function setUp(responses: Responses = {}) {
   });
   const leased = leaseJob();
   const commit = (effect: GuardedWork<unknown>["effect"], isolationLevel?: "read committed") =>
-    transact(leased, { effect, isolationLevel, async guard() {}, evidence: vi.fn<() => never>() });
+    runner.run(leased, {
+      effect,
+      isolationLevel,
+      async guard() {},
+      evidence: vi.fn<() => never>(),
+    });
   return { leased, commit, reportError, sent };
 }
 
@@ -87,7 +98,7 @@ test("parallel steps overlap, except that a strict one runs alone", async () => 
     void commit(effect, name === "S" ? undefined : "read committed");
   }
   void lastStrictCommit(leased)?.then(() => (started += "."));
-  for (const [ending, expected] of Object.entries({ b: "ab", a: "abS", S: "abScd." })) {
+  for (const [ending, expected] of Object.entries({ b: "ab", a: "abS", S: "abS.cd" })) {
     gates.get(ending)?.open();
     await nextTurn();
     expect(started).toBe(expected);
