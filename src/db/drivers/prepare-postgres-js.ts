@@ -1,4 +1,5 @@
 /** Prepares our statements in a postgres.js transaction of the app (ADR 0064). */
+import { monotonicMs } from "../../base/time.js";
 import { getClient, getDrizzleIdentity } from "../destination.js";
 import { markIfLostStatement } from "../errors/sql-errors.js";
 import {
@@ -92,6 +93,7 @@ export function prepareOnPostgresJs(
   const copy = copyWith(tx, { session: copyWith(session, { client }) });
   const prepared = drizzleExecutor(tx, true, copy);
   const isPreparing = cache.shouldPrepare === true;
+  let backend = 0;
   /** Detects a proxy from the `backend` column, and keeps that backend's plans fresh. */
   const checkBackend = async (rows: Result): Promise<void> => {
     const row = getFirstRow(rows);
@@ -105,11 +107,14 @@ export function prepareOnPostgresJs(
     async run(statement, mayPrepare = canPrepare(statement.values)) {
       if (cache.shouldPrepare && hasDeallocated()) cache.stopPreparing();
       const isPrepared = mayPrepare && cache.nameOf(statement) !== undefined;
+      const sentAtMs = monotonicMs();
       const rows: Result = await (isPrepared ? prepared : plain).run(statement).catch((error) => {
         if (isPrepared) cache.recordError(error);
         throw error;
       });
       if (isPrepared && !wasPreparedAsSent(rows, statement)) cache.stopPreparing();
+      backend ||= Number(getFirstRow(rows)?.["backend"]);
+      cache.recordRun(statement, sentAtMs, backend);
       await checkBackend(rows);
       return rows;
     },

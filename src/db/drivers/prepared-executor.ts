@@ -1,4 +1,5 @@
 /** Runs an enqueue as a prepared statement on a connection of the app (ADR 0064). */
+import { monotonicMs } from "../../base/time.js";
 import { isUnmodifiedClient } from "../destination.js";
 import { drizzleExecutor, type Executor, type PgExecutor, type Statement } from "../executor.js";
 import { type Client, supportsPipelining, type WireProtocol } from "./pipeline.js";
@@ -36,6 +37,7 @@ function prepareOnNodePostgres(
       const cache = StatementCache.forClient(client);
       const { shouldPrepare } = cache;
       const wire = client.connection as WireProtocol;
+      const sentAtMs = monotonicMs();
       const sent = withStatementName(wire, cache, statement, () => plain.run(statement));
       const rows = await sent.catch((error: unknown) => {
         if (shouldPrepare) cache.recordError(error);
@@ -43,6 +45,7 @@ function prepareOnNodePostgres(
       });
       if (rows[0] === undefined) return rows;
       cache.recordBackend(rows[0], client.processID, mode);
+      cache.recordRun(statement, sentAtMs);
       if (shouldPrepare && mode === "always") await discardOldPlans(plain, rows[0], mode);
       return rows;
     },

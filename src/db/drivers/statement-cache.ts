@@ -28,12 +28,15 @@ export interface PrepareProtocol {
   on(event: "errorMessage", listener: (error: Error) => void): void;
 }
 
+/** After a pause this long, a statement is sent unprepared. So a quiet app prepares nothing. */
+const PAUSE_MS = 3_000;
+
 /**
- * How long a cached plan is used. A plan made for a nearly empty table is a sequential scan, and
- * the server would keep it as the table grows. We cannot disable such scans on the app's
- * connections.
+ * A plan made for a nearly empty table is a sequential scan, and the server would keep it as the
+ * table grows. We cannot disable such scans on the app's connections. So plans expire once a
+ * statement is slow several times in a row, or has run so often that planning costs little.
  */
-const PLAN_TTL_MS = 3_000;
+const PLAN_EXPIRY = { slowdownMs: 2, slowRuns: 3, runs: 100, minAgeMs: 3_000 } as const;
 
 /** The tags of the commands that may drop prepared statements. */
 const DEALLOCATING_COMMANDS = /^(DISCARD ALL|DEALLOCATE|DO$|CALL)/;
@@ -46,16 +49,15 @@ const MAX_CACHED_STATEMENTS = 32;
 
 const cacheByConnection = new WeakMap<object, StatementCache>();
 
-/**
- * Tracks our prepared statements on one node-postgres connection, or on a whole postgres.js pool.
- * Statements are prepared only if it is used more than once within `PLAN_TTL_MS`.
- */
+/** Tracks our prepared statements on a node-postgres connection, or a whole postgres.js pool. */
 export class StatementCache {
   /** Statement names by SQL text. */
   readonly #namesBySql = new Map<string, string>();
-  /** The statement names prepared in the current `PLAN_TTL_MS` period. */
+  /** The statement names that need no Parse. */
   readonly #preparedNames = new Set<string>();
-  #plansExpireAtMs = 0;
+  #pausesAtMs = 0;
+  /** The PID of the backend that answered last. */
+  #backend = 0;
   #isSafeToPrepare: boolean | undefined;
   #wasUsedRecently = false;
   readonly #getTrust: () => ProxyTrust;
@@ -73,11 +75,11 @@ export class StatementCache {
       cacheByConnection.get(key) ?? new StatementCache(client.connection, () => getTrust(client));
     cacheByConnection.set(key, cache);
     const nowMs = monotonicMs();
-    cache.#wasUsedRecently = nowMs < cache.#plansExpireAtMs;
-    if (!cache.#wasUsedRecently) {
-      cache.#plansExpireAtMs = nowMs + PLAN_TTL_MS;
-      cache.#preparedNames.clear();
-    }
+    cache.#wasUsedRecently = nowMs < cache.#pausesAtMs;
+    cache.#pausesAtMs = nowMs + PAUSE_MS;
+    // On postgres.js and behind a proxy, `discardOldPlans` renews the plans instead.
+    const isExpired = client.connection && !cache.#trust && expirePlans(cache.#backend);
+    if (isExpired || !cache.#wasUsedRecently) cache.#preparedNames.clear();
     return cache;
   }
 
@@ -102,9 +104,20 @@ export class StatementCache {
    * proxy reports a PID of its own, and may lose prepared statements.
    */
   recordBackend(row: Row | undefined, loginPid: unknown, mode: PrepareMode | undefined): void {
+    this.#backend = Number(row?.["backend"]);
     if (mode === "always") this.#trust ??= this.#getTrust();
-    if (mode === "always" || Number(row?.["backend"]) === loginPid) this.#isSafeToPrepare ??= true;
+    if (mode === "always" || this.#backend === loginPid) this.#isSafeToPrepare ??= true;
     else this.stopPreparing();
+  }
+
+  /** Records the duration of a statement, as evidence of whether its plan still fits. */
+  recordRun({ text }: Statement, sentAtMs: number, backend: number = this.#backend): void {
+    const plans = plansByBackend.get(backend);
+    if (!plans || plans.mayBeStale || !this.shouldPrepare || !this.#namesBySql.has(text)) return;
+    const runsMs = [...(plans.runsMs.get(text) ?? []), monotonicMs() - sentAtMs];
+    plans.runsMs.set(text, runsMs);
+    const slowdownMs = Math.min(...runsMs.slice(-PLAN_EXPIRY.slowRuns)) - Math.min(...runsMs);
+    plans.mayBeStale = slowdownMs > PLAN_EXPIRY.slowdownMs || runsMs.length >= PLAN_EXPIRY.runs;
   }
 
   stopPreparing(): void {
@@ -159,12 +172,25 @@ const ENDED_TRANSACTION_CODES = /^(25P02|UNSAFE_TRANSACTION|TRANSACTION_ROLLED_B
 /** postgres.js 3.4 neither sends nor rejects a statement that is queued behind the app's ROLLBACK. */
 const DISCARD_WAIT_MS = 1_000;
 
-/** When each backend's plans expire, by PID. Two servers with the same PID take turns. */
-const planExpiries = new Map<number, number>();
+/** A backend's plans. `runsMs` has the durations of each SQL text since they were made. */
+type Plans = { madeAtMs: number; runsMs: Map<string, number[]>; mayBeStale: boolean };
+
+/** By PID. Two servers with the same PID take turns. */
+const plansByBackend = new Map<number, Plans>();
 const MAX_TRACKED_BACKENDS = 1_000;
 
+/** Returns whether the caller must renew a backend's plans, or undefined for a new backend. */
+function expirePlans(backend: number): boolean | undefined {
+  const plans = plansByBackend.get(backend);
+  const nowMs = monotonicMs();
+  if (plans && (!plans.mayBeStale || nowMs < plans.madeAtMs + PLAN_EXPIRY.minAgeMs)) return false;
+  if (plansByBackend.size >= MAX_TRACKED_BACKENDS) plansByBackend.clear();
+  plansByBackend.set(backend, { madeAtMs: nowMs, runsMs: new Map(), mayBeStale: false });
+  return plans?.mayBeStale;
+}
+
 /**
- * Makes the backend that returned `row` plan its prepared statements again, once per `PLAN_TTL_MS`.
+ * Makes the backend that returned `row` plan its prepared statements again, if they may be stale.
  * This replaces closing them, which postgres.js does not offer and a pooler does not pass on.
  *
  * @param executor Runs in the same transaction as the statement that returned `row`.
@@ -174,14 +200,8 @@ export async function discardOldPlans(
   row: Row,
   mode: PrepareMode,
 ): Promise<void> {
-  const backend = Number(row["backend"]);
-  const nowMs = monotonicMs();
-  const expiresAtMs = planExpiries.get(backend);
-  if (expiresAtMs !== undefined && nowMs < expiresAtMs) return;
-  if (planExpiries.size >= MAX_TRACKED_BACKENDS) planExpiries.clear();
-  planExpiries.set(backend, nowMs + PLAN_TTL_MS);
   // Behind a pooler, a backend that is new to us may have the plans of an earlier client.
-  if (expiresAtMs === undefined && mode !== "always") return;
+  if (!(expirePlans(Number(row["backend"])) ?? mode === "always")) return;
   await awaitAtMost(DISCARD_WAIT_MS, executor.run(DISCARD_PLANS)).catch((error: unknown) => {
     if (!ENDED_TRANSACTION_CODES.test(String(errorCode(Object(error).cause)))) throw error;
   });

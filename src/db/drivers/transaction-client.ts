@@ -4,7 +4,7 @@
  * Invariant: COMMIT is sent only when Drizzle sends it, and the client never returns to its pool
  * inside a transaction.
  */
-import { timing, withDeadline } from "../../base/time.js";
+import { monotonicMs, timing, withDeadline } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
 import { DrizzleQueryError } from "../errors/query-error.js";
 import { abortedTransactionError, isServerError } from "../errors/sql-errors.js";
@@ -160,7 +160,9 @@ export class TransactionClient implements Executor {
   ): Promise<PipelineResult> {
     const cache = (this.cache ??= StatementCache.forClient(this.#client));
     const all = [...statements, ...more];
+    const sentAtMs = monotonicMs();
     const result = await this.#sendInOrder(() => sendPipeline(this.#client, cache, all));
+    if (statements[0] && !result.error) cache.recordRun(statements[0], sentAtMs);
     const failed = statements[result.rows.length];
     if (failed === undefined) return result;
     const error = new DrizzleQueryError(failed.name, [], result.error);

@@ -93,7 +93,7 @@ test("prepared statements remain usable after a commit fails because the job's l
   expect(await preparedUseCounts()).toEqual([1, 1]);
 });
 
-test("replaces prepared statements after a few seconds, so their plans reflect the current table size", async () => {
+test("replaces prepared statements after a pause, so their plans reflect the current table size", async () => {
   await commitMany(10);
   nowMs += 3_000;
   await commitMany(2);

@@ -162,7 +162,7 @@ describe("a prepared enqueue on drizzle-orm/node-postgres", () => {
     expect([await runs(), await jobCount()]).toEqual([2, 13]);
   });
 
-  test("replans after three seconds, so a sequential scan chosen for a small table does not persist", async () => {
+  test("replans after a pause, so a sequential scan chosen for a small table does not persist", async () => {
     await database.pool.query("vacuum analyze queue_jobs");
     const { db, queue, repeat, runs } = await createBusyApp();
     const countSeqScans = () =>

@@ -136,6 +136,9 @@ async function startWorker({ db, queue }: App) {
   };
 }
 
+/** A plan expires after 100 runs, which do not include a connection's first two. */
+const RUNS_TO_EXPIRE = 102;
+
 const GUARD = "with done as";
 
 const growJobsTable = () =>
@@ -184,7 +187,7 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
   test("an enqueue that is not awaited ends with its transaction, also when its plan has expired", async () => {
     freezeClocks();
     const { db, enqueue, enqueueIn, runs } = await createApp(stack);
-    await enqueue(3);
+    await enqueue(RUNS_TO_EXPIRE);
     skippedMs += 3_000;
     await enqueue();
     let pending: Promise<unknown> | undefined;
@@ -196,18 +199,7 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
     });
     await expect(rolledBack).rejects.toThrow("Rollback");
     expect(await pending).toMatchObject({ created: true });
-    expect([await runs(), await count("queue_jobs")]).toEqual([3, 4]);
-  });
-
-  test("a sequential scan that was chosen for an empty table is replaced after three seconds", async () => {
-    freezeClocks();
-    const { enqueue, countSeqScans, runs } = await createApp(stack);
-    await enqueue(10);
-    await growJobsTable();
-    expect(await countSeqScans()).toBe(1);
-    skippedMs += 3_000;
-    await enqueue(2);
-    expect([await countSeqScans(), await runs()]).toEqual([0, 12]);
+    expect([await runs(), await count("queue_jobs")]).toEqual([RUNS_TO_EXPIRE, RUNS_TO_EXPIRE + 1]);
   });
 
   test("an app that rarely enqueues prepares nothing", async () => {
@@ -297,7 +289,7 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
         throw Object.assign(new Error("lost"), lost);
     };
     const { enqueue } = await createApp(stack, { logger: { logQuery } });
-    await enqueue(3);
+    await enqueue(RUNS_TO_EXPIRE);
     skippedMs += 3_000;
     await enqueue();
     await expect(enqueue()).rejects.toThrow("lost");
@@ -311,9 +303,12 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
       const runJobs = await startWorker(await createApp(stack, { settings, logger: { logQuery } }));
       await runJobs(4);
       const now = performance.now.bind(performance);
-      vi.spyOn(performance, "now").mockImplementation(() => now() + 3_000);
-      logQuery.mockClear();
-      expect(await runJobs(3)).toEqual(["committed"]);
+      let delayMs = 0;
+      vi.spyOn(performance, "now").mockImplementation(() => now() + delayMs);
+      logQuery.mockClear().mockImplementation((query) => {
+        if (query.includes(GUARD)) delayMs += 1_000;
+      });
+      expect(await runJobs(5)).toEqual(["committed"]);
       expect(logQuery).toHaveBeenCalledWith("/* drizzle-queue:discard_plans */ discard plans", []);
     },
   );
@@ -384,8 +379,8 @@ describe.each(stacksOf(/^(pg|postgres\.js)/))("prepareBehindProxy on %s", (_, st
       const url = await behindPgBouncer(1, supporting(mode));
       freezeClocks();
       const { enqueue, runs, countSeqScans } = await createApp(stack, { url, ...always });
-      await enqueue(10);
-      expect(await runs()).toBe(9);
+      await enqueue(RUNS_TO_EXPIRE);
+      expect(await runs()).toBe(RUNS_TO_EXPIRE - 1);
       await growJobsTable();
       expect(await countSeqScans()).toBe(1);
       skippedMs += 3_000;

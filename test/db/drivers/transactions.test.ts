@@ -470,6 +470,16 @@ async function openBusy(stack: Stack, prepareMode: PrepareMode, setup = SETUP, o
       );
   };
   await repeat();
+  /** Runs a statement until its plan is due for renewal. */
+  const expirePlans = async (): Promise<void> => {
+    await app.transact(
+      async (_tx, { executor }) => {
+        for (let n = 0; n < 100; n += 1) await executor.run(GUARD);
+      },
+      () => [setup],
+    );
+    clock.mockReturnValue(performance.now() + 3_000);
+  };
   const prepared = () =>
     select(
       app.db,
@@ -477,7 +487,7 @@ async function openBusy(stack: Stack, prepareMode: PrepareMode, setup = SETUP, o
     );
   return {
     ...app,
-    clock,
+    expirePlans,
     warn,
     repeat,
     prepared,
@@ -499,7 +509,7 @@ describeOn(/^(pg|postgres\.js)/, (stack) => {
     async (mode, peer, count, discards) => {
       const app = await openBusy(stack, mode, peer === "a pooler" ? POOLED : SETUP);
       const before = app.discards();
-      app.clock.mockReturnValue(performance.now() + 3_000);
+      await app.expirePlans();
       await app.repeat();
       expect([await app.prepared(), app.discards() - before]).toEqual([count, discards]);
     },
@@ -521,9 +531,9 @@ describeOn(/^(pg|postgres\.js)/, (stack) => {
 
   test("with prepareBehindProxy, an enqueue renews its plan, and its loss cannot outlive a rollback", async () => {
     const mode = getPrepareMode({ prepareBehindProxy: true });
-    const { db, clock, discards, takeRows, warn } = await openBusy(stack, mode);
+    const { db, expirePlans, discards, takeRows, warn } = await openBusy(stack, mode);
     const enqueue: Callback = (tx) => preparedExecutor(tx, mode).run(INSERT);
-    clock.mockReturnValue(performance.now() + 3_000);
+    await expirePlans();
     for (const expected of [1, 2, 2]) {
       await db.transaction(enqueue);
       expect(discards()).toBe(expected);
