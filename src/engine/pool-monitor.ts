@@ -16,7 +16,7 @@ import { isCheckoutTimeout, isOutage } from "../db/errors/sql-errors.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { WriteTransactions } from "../db/transactions/write-transaction.js";
 import type { BackgroundTasks } from "./background-tasks.js";
-import { type LeasedJob, mustNotRestart } from "./lease/leased-job.js";
+import { type LeasedJob, mustNotRerun } from "./lease/leased-job.js";
 
 export interface PoolMonitor {
   /** False from `pauseClaims` or `stepAside` until a transaction begins. Nothing is claimed then. */
@@ -115,7 +115,7 @@ export function createPoolMonitor(options: PoolMonitorOptions): PoolMonitor {
 
   const release = (leased: LeasedJob, error: unknown): void => {
     const releases = releasesByJob.get(leased.job.id) ?? 0;
-    if (leased.abortReason || mustNotRestart(leased) || releases >= MAX_RELEASES) return;
+    if (leased.abortReason || mustNotRerun(leased) || releases >= MAX_RELEASES) return;
     releasesByJob.set(leased.job.id, releases + 1);
     const [oldest = 0] = releasesByJob.keys();
     if (releasesByJob.size > MAX_COUNTED_JOBS) releasesByJob.delete(oldest);

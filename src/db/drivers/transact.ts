@@ -28,7 +28,7 @@ export interface TransactionConnection {
   readonly beginRow: Row;
   /** Whether a wrapper of the app was detected, which may use the result of `work`. */
   readonly isWrapped: boolean;
-  /** Whether the connection was lost or aborted, in which case the transaction cannot commit. */
+  /** Whether the connection was lost or aborted, so that COMMIT can no longer be sent. */
   readonly isLost: () => boolean;
   /** Abandons the connection, so that the transaction rejects with `reason`. Absent on PGlite. */
   readonly abort?: (reason: Error) => void;
@@ -43,7 +43,7 @@ export interface TransactionConnection {
 export interface TransactionEnd {
   /** What `db.transaction` resolved with. */
   readonly value: unknown;
-  /** False if a wrapper may have hidden a rollback or an error. */
+  /** False if a wrapper or the driver may have hidden a rollback or an error. */
   readonly isCommitCertain: boolean;
   /** Returns the likely cause, once the transaction is known to have rolled back after all. */
   readonly explainRollback?: (() => Error) | undefined;

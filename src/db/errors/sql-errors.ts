@@ -118,10 +118,7 @@ export const isFromOwnServer = (thrown: unknown): boolean =>
 
 export const isPermissionDenied = (error: unknown): boolean => sqlState(error) === "42501";
 
-/**
- * Whether the error is a serialization failure. Our statements get one only if the database's
- * default isolation level is stricter than READ COMMITTED.
- */
+/** Our statements get one only above READ COMMITTED. */
 export const isSerializationFailure = (error: unknown): boolean => sqlState(error) === "40001";
 
 /**

@@ -126,6 +126,7 @@ export class WriteTransactionRunner {
       isTooStrict = isolationLevel === undefined && connection.beginRow["strict"] === true;
       if (isTooStrict) throw new Error("The transaction restarts as READ COMMITTED.");
       const info = parseTransactionInfo(connection.beginRow);
+      // A read-only session counts as a standby until it survives `TERMINATE_IF_STANDBY`.
       reason = info.transactionId === null ? "standby" : undefined;
       if (reason === undefined) return work(tx, Object.assign(connection, info));
       // Roll back before asking the server, since a pooler may have no other backend.

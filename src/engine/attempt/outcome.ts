@@ -22,7 +22,7 @@ import {
 } from "../../errors.js";
 import { STEP_NAME_MARKER } from "../../row/error-fingerprint.js";
 import { type ClaimedJob, isPoisonSuspect } from "../claim/result.js";
-import { type LeasedJob, mustNotRestart } from "../lease/leased-job.js";
+import { type LeasedJob, mustNotRerun } from "../lease/leased-job.js";
 import type { RestartState } from "../settle/sql.js";
 
 /**
@@ -126,7 +126,7 @@ function findRefund(
   const isShutdown = reason?.code === "WORKER_STOPPING";
   // By throwing at a shutdown, a handler asks to run again, even if it has a single attempt.
   if (isShutdown && leased.handlerState !== "finished") return { kind: "release" };
-  if (mustNotRestart(leased)) return undefined;
+  if (mustNotRerun(leased)) return undefined;
   if (leased.isReleased || isReadOnly) return { kind: "release" };
   if (reason === undefined) return findRefundForDatabaseError(thrown, leased);
   // A lost lease is rarely the handler's fault. But after two, the job may be blocking its workers.

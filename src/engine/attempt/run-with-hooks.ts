@@ -11,7 +11,7 @@ import { parseStoredValue } from "../../define/parse-payload.js";
 import { type AttemptError, type QueueError, usageError } from "../../errors.js";
 import { awaitCallback } from "../commit/commit-callback.js";
 import { defer, getPendingOutcome, setPendingOutcome } from "../lease/deferred.js";
-import { isLastAttempt, type LeasedJob, mustNotRestart } from "../lease/leased-job.js";
+import { isLastAttempt, type LeasedJob, mustNotRerun } from "../lease/leased-job.js";
 import type { RunJob } from "../lease/lifecycle.js";
 import { type HandlerJob, toHandlerJob } from "./handler-job.js";
 import { BUILT_IN_HANDLER_PROPS, type CheckedHooks, type HookedRun, type RunEnd } from "./hooks.js";
@@ -227,7 +227,7 @@ function runAroundHook(
  */
 function refreshAttemptFields(job: HandlerJob, leased: LeasedJob, outcome?: Outcome): void {
   const failsIfAbandoned =
-    mustNotRestart(leased) || (isLastAttempt(leased.job) && !leased.hasLostLease);
+    mustNotRerun(leased) || (isLastAttempt(leased.job) && !leased.hasLostLease);
   // Unlike an assignment, this does not throw if the app has frozen the job.
   Reflect.set(job, "attempt", leased.job.attempts);
   Reflect.set(job, "isLastAttempt", outcome ? outcome.kind === "fail" : failsIfAbandoned);

@@ -1,8 +1,8 @@
 /**
  * Finds out whether a transaction committed, when its own connection did not say (ADR 0016).
  *
- * Invariant: only the rows that the transaction wrote decide. A server reuses transaction ids after
- * a crash, so an id says no more than whether to keep waiting.
+ * Invariant: once the transaction has ended, only its rows decide. A server reuses transaction ids
+ * after a crash, so an id says no more than whether to keep waiting.
  */
 import { awaitAtMost, monotonicMs, timing, unrefTimer, withJitter } from "../../base/time.js";
 import { withLoginRoleSql } from "../../db/connections/lost-response.js";
@@ -38,7 +38,7 @@ type AppTransaction = TransactionInfo & { readonly executor: Executor };
 /**
  * Waits for a transaction to end, at most until the lease expires, and reads its outcome.
  *
- * @param hasResolved Whether a wrapped `db.transaction` reported success.
+ * @param hasResolved Whether `db.transaction` reported success.
  */
 export type GetCommitStatus = (
   leased: LeaseState,

@@ -19,6 +19,7 @@ import type { CommitGuard } from "./commit-sql.js";
 import type { JobTransactions } from "./job-transaction.js";
 
 export interface CommitDeps {
+  /** For jobs with `cancelsRunning`, `features/debounce/worker.ts` decorates the runner. */
   readonly jobTransactions: JobTransactions;
   readonly guard: CommitGuard;
   /** Validates a result and returns the JSON to store, or null. Throws if the result is invalid. */
@@ -50,8 +51,8 @@ export function createCommit(options: CommitDeps): CommitJobFn {
     leased.output?.onHandlerEnd();
     const transaction = await options.jobTransactions.run(leased, {
       isolationLevel,
-      effect: (tx, _, callOnce) =>
-        runCommitCallback(leased, tx, () => callOnce(() => effect(tx as never))),
+      effect: (tx, _, callApp) =>
+        runCommitCallback(leased, tx, () => callApp(() => effect(tx as never))),
       guard: (executor, result) => completeJob(options, leased, executor, result),
       evidence: () => ({ attempt: leased.job }),
       onCommitInDoubt: () => leased.recordCommit("unknown"),

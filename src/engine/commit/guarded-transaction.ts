@@ -50,10 +50,7 @@ export type TransactionResult<T> =
   | (CommitStatus & { readonly status: "committed"; readonly result: T })
   | { readonly status: "none" | "unknown"; readonly error: unknown };
 
-/**
- * Calls the app's `commit` callback. From then on, only the app's own wrapper may retry the
- * transaction. Throws instead if the worker has stopped waiting for it.
- */
+/** Calls the app's callback, which rules out a restart. Throws instead if the try was abandoned. */
 type CallbackInvoker = (callback: () => unknown) => unknown;
 
 /**
@@ -62,14 +59,14 @@ type CallbackInvoker = (callback: () => unknown) => unknown;
  */
 export interface GuardedWork<T> {
   /**
-   * Performs the app's writes. It must call the app's callback through `callOnce`. Until then, an
+   * Performs the app's writes. It must call the app's callback through `callApp`. Until then, an
    * outage causes this function to be retried. Library statements that must precede the callback
    * use `executor`. `lockedIds` is set if the transaction has already locked its jobs.
    */
   readonly effect: (
     tx: PgTransaction,
     executor: Executor,
-    callOnce: CallbackInvoker,
+    callApp: CallbackInvoker,
     lockedIds?: ReadonlySet<number>,
   ) => Promise<T> | T;
   /**

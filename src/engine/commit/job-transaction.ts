@@ -1,9 +1,9 @@
 /**
  * Runs the transaction of a `commit`, a batch or a step, and restarts it where that is safe.
  *
- * Invariant: a restart only replaces a try that did not reach the app's callback. So it never calls
- * the callback twice, though a wrapper of the app may. `runWithRestarts` handles the first two
- * causes, and `WriteTransactionRunner.run` the others.
+ * Invariant: a restart only replaces a try that did not reach the app's callback. Only a retrying
+ * wrapper of the app, or `cancelsRunning`, calls the callback twice. `runWithRestarts` handles the
+ * first two causes, and `WriteTransactionRunner.run` the others.
  *
  * | cause             | what happened                        | next try           | limit          |
  * |-------------------|--------------------------------------|--------------------|----------------|
@@ -16,7 +16,7 @@
 import { isReadOnlyError } from "../../db/connections/read-only.js";
 import { isOutage, sqlState } from "../../db/errors/sql-errors.js";
 import { type IsolationLevel, isStrictLevel } from "../../db/transactions/isolation-level.js";
-import { type LeaseState, mustNotRestart } from "../lease/leased-job.js";
+import { type LeaseState, mustNotRerun } from "../lease/leased-job.js";
 import {
   type GuardedTransactionOptions,
   type GuardedWork,
@@ -97,7 +97,7 @@ function findRestartCause<T>(
 ): "outage" | "lock conflict" | undefined {
   if (state.hasCallbackStarted) return undefined;
   if (isOwnOutage(error, state, lease)) return "outage";
-  return work.shouldLockAgain?.(error) ? "lock conflict" : undefined;
+  return work.takeLockRetry?.(error) ? "lock conflict" : undefined;
 }
 
 function isOwnOutage(error: unknown, state: TransactionState<unknown>, lease: LeaseState): boolean {
@@ -106,6 +106,6 @@ function isOwnOutage(error: unknown, state: TransactionState<unknown>, lease: Le
   // alive, an error of the work counts only if the server is terminating the session.
   if (failure?.isConnectionLost === false && failure.error === error)
     return sqlState(error)?.startsWith("57P") === true;
-  // On a read-only server, a job that may restart returns to its queue instead.
-  return isOutage(error) && (!isReadOnlyError(error) || lease.jobs.some(mustNotRestart));
+  // On a read-only server, a job whose handler may run again returns to its queue instead.
+  return isOutage(error) && (!isReadOnlyError(error) || lease.jobs.some(mustNotRerun));
 }

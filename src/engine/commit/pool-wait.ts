@@ -5,7 +5,7 @@
  */
 import { awaitAtMost, createRetryBackoff, monotonicMs, sleep } from "../../base/time.js";
 import { isCheckoutTimeout } from "../../db/errors/sql-errors.js";
-import { type LeaseState, mustNotRestart } from "../lease/leased-job.js";
+import { type LeaseState, mustNotRerun } from "../lease/leased-job.js";
 import { MAX_SILENT_LEASES, type PoolMonitor } from "../pool-monitor.js";
 import type { GuardedTransactionOptions, TransactionState } from "./guarded-transaction.js";
 
@@ -55,7 +55,10 @@ export class PoolWait {
     return sleep(delayMs);
   }
 
-  /** After the length of a lease, this also stops the worker's claims. */
+  /**
+   * After the length of a lease, this also stops the worker's claims, and releases the jobs if the
+   * pool is broken. A job whose handler must not run again waits even then.
+   */
   keepWaiting(): boolean {
     const { abortReason, definition, jobs } = this.#lease;
     if (abortReason !== undefined) return false;
@@ -65,7 +68,7 @@ export class PoolWait {
       else if (!this.#hasWarned) this.#pool.pauseClaims(this.#waitedMs);
       this.#hasWarned = true;
     }
-    return this.#fault === undefined || jobs.some(mustNotRestart);
+    return this.#fault === undefined || jobs.some(mustNotRerun);
   }
 
   /** Returns the error with which the transaction fails. */

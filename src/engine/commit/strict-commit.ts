@@ -28,7 +28,7 @@ export interface LockOptions {
 
 export interface LockingWork<T> extends GuardedWork<T> {
   /** Whether a try failed to lock the rows, and may be repeated. Each call counts as one try. */
-  readonly shouldLockAgain?: (error: unknown) => boolean;
+  readonly takeLockRetry?: (error: unknown) => boolean;
 }
 
 /** How often a transaction may restart because a row changed between its snapshot and its lock. */
@@ -92,11 +92,11 @@ export async function withRowLocks<T>(
   let tries = 0;
   const lockingWork: LockingWork<T> = {
     ...work,
-    shouldLockAgain: (error) =>
+    takeLockRetry: (error) =>
       !locked && isSerializationFailure(error) && (tries += 1) < MAX_LOCK_TRIES,
-    async effect(tx, executor, callOnce) {
+    async effect(tx, executor, callApp) {
       locked = await lockRows(executor);
-      return work.effect(tx, executor, callOnce, new Set(locked.map(({ id }) => Number(id))));
+      return work.effect(tx, executor, callApp, new Set(locked.map(({ id }) => Number(id))));
     },
     async beforeGuard(executor) {
       await executor.run(AVOID_TABLE_SCANS());

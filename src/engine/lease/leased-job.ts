@@ -17,7 +17,7 @@ import { type ErrorStepFields, StepTracker } from "./step-tracker.js";
  */
 export type AttemptPhase = "waiting" | "running" | "settling" | "finished";
 
-/** The state of the app's transaction that completes the job. `unknown`: COMMIT got no response. */
+/** The state of the app's transaction that completes the job. `unknown`: COMMIT is in doubt. */
 type CommitState = "none" | "committing" | "committed" | "unknown";
 
 /** `finished`: it has returned, or had only its commit left when the worker stopped waiting. */
@@ -401,7 +401,7 @@ export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>
  * Whether the app relies on `maxAttempts: 1` to keep this handler from starting again. A durable
  * function may resume, since its stored steps do not repeat.
  */
-export const mustNotRestart = ({ job, handlerState, steps }: LeasedJob): boolean =>
+export const mustNotRerun = ({ job, handlerState, steps }: LeasedJob): boolean =>
   job.maxAttempts === 1 && handlerState !== "uncalled" && !steps?.isDurable;
 
 /** The lease of one job, or the combined lease of a handler batch. */

@@ -13,7 +13,7 @@ import {
 } from "../../db/errors/sql-errors.js";
 import { type Outcome, postponeUntilFixed } from "../attempt/outcome.js";
 import type { LeasedJob } from "../lease/leased-job.js";
-import { mustNotRestart } from "../lease/leased-job.js";
+import { mustNotRerun } from "../lease/leased-job.js";
 import { type OutcomeWriteOptions, toSettleItem } from "./outcome-mapping.js";
 import type { SettleItem } from "./sql.js";
 
@@ -120,7 +120,7 @@ export function createOutcomeRetrier(options: OutcomeRetrierOptions) {
   const isolate = (batch: OutcomeBatch, error: unknown): void => {
     const [only] = batch;
     if (batch.length > 1 || only === undefined) splitBatches.push(...splitBatch(batch));
-    else if (isStopping && isDuplicateIdError(error) && !mustNotRestart(only.leased))
+    else if (isStopping && isDuplicateIdError(error) && !mustNotRerun(only.leased))
       requeueJob(only, error);
     else if (shouldPostpone(batch, error)) postpone(only, error);
     else useFallback(only, error);

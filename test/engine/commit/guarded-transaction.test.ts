@@ -84,7 +84,7 @@ function begin({ wrap = (call) => call(), status = "none", ...setup }: Setup) {
     output: setup.output as RunOutput | undefined,
   };
   const result = runner.run(leased, {
-    effect: (_tx, _executor, callOnce) => callOnce(callback),
+    effect: (_tx, _executor, callApp) => callApp(callback),
     evidence: vi.fn<() => never>(),
     ...setup.work,
   });

@@ -73,7 +73,7 @@ test.for<[string, string[], (leased: LeasedJob) => unknown]>([
 ])("a lease that %s under the lock is written by %j", async ([, renewals, meanwhile]) => {
   const error = codedError("ECONNRESET");
   const { leased, commit, reportError, sent } = setUp({ "worker renew": error });
-  const end = await commit((_tx, _executor, _callOnce, lockedIds) => {
+  const end = await commit((_tx, _executor, _callApp, lockedIds) => {
     meanwhile(leased);
     return [lockedIds, leased.isInStrictCommit];
   });
