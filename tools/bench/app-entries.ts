@@ -20,6 +20,8 @@ export interface AppSettings {
   readonly idleTimeoutMillis?: number;
   /** Overrides `--concurrency`. */
   readonly concurrency?: number;
+  /** Leaves the worker's settings and concurrency at the library's defaults, where they keep up. */
+  readonly isUntuned?: boolean;
   /** Makes the app part of a fleet, with its job names spread over this many queues. */
   readonly queues?: number;
   /** Runs jobs in batches, whose insert has one array parameter. */

@@ -14,7 +14,7 @@ export interface Benchmark {
 
 /** The servers, options and helpers available to a benchmark. */
 export interface BenchContext {
-  /** The release to compare with instead of the peers. */
+  /** The release to compare with, besides the peers. */
   readonly release: string | undefined;
   /** If latency is simulated, `urlOf` and `connect` go through the delay proxy. */
   readonly server: BenchServer;

@@ -13,6 +13,7 @@ import {
 import { overview } from "./overview-benchmark.js";
 import { idleBehindPooler } from "./pooler-benchmark.js";
 import { snapshotBenchmark } from "./snapshot-benchmark.js";
+import { wholePath } from "./whole-path-benchmark.js";
 
 /** The benchmarks that can compare with the last release. `--only headline` selects them. */
 export const HEADLINE_BENCHMARKS: readonly Benchmark[] = [
@@ -21,6 +22,7 @@ export const HEADLINE_BENCHMARKS: readonly Benchmark[] = [
   commitsAt10Ms,
   batchCommits,
   overview,
+  wholePath,
   latencyIdle,
   quietFleet,
 ];

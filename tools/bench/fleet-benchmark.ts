@@ -14,7 +14,7 @@ import {
   withFleets,
 } from "./fleet.js";
 import { createSamples, type Sample } from "./samples.js";
-import { against, entriesOf, pair, withRatios } from "./setups.js";
+import { entriesOf, pair, withRatios } from "./setups.js";
 
 const QUEUES = 20;
 const JOBS_PER_SECOND = 20;
@@ -30,8 +30,6 @@ const FINISH_TIMEOUT_MS = 70_000;
 const IDLE = "idle";
 const IDLE_AFTER_LOAD = "idle after the jobs";
 const LOADED = `${JOBS_PER_SECOND} jobs/s`;
-const CPU_RATIO = "CPU";
-const MEMORY_RATIO = "memory";
 const SERVER_CPU_COLUMN = "server CPU, ms/s";
 const MEMORY_COLUMN = "server memory, MiB/connection";
 
@@ -45,14 +43,13 @@ export const quietFleet: Benchmark = {
     const entries = entriesOf(bench, pairs, [variant(OURS, { queues: 100 }, "100 queues")]);
     const table = await withFleets(bench, entries, (fleets) => measure(bench, fleets));
     const rows = [IDLE, LOADED, IDLE_AFTER_LOAD].flatMap((phase) =>
-      pairs.map(
-        ([ours, other]) =>
-          [{ name: `${ours.name}, ${phase}` }, { name: `${other.name}, ${phase}` }] as const,
-      ),
+      pairs.map(({ ours, peer, release }) => ({
+        ours: { name: `${ours.name}, ${phase}` },
+        peer: { name: `${peer.name}, ${phase}` },
+        release: release && { name: `${release.name}, ${phase}` },
+      })),
     );
-    const heading = against(GRAPHILE.name, bench.release);
-    const withCpu = withRatios(table, SERVER_CPU_COLUMN, `${CPU_RATIO} ${heading}`, rows);
-    return withRatios(withCpu, MEMORY_COLUMN, `${MEMORY_RATIO} ${heading}`, rows);
+    return withRatios(table, [SERVER_CPU_COLUMN, MEMORY_COLUMN], GRAPHILE.name, rows);
   },
 };
 

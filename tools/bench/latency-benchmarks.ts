@@ -14,7 +14,7 @@ import {
   withDeployments,
 } from "./deployment.js";
 import { DEFAULT_ENTRY, GRAPHILE_DEFAULT } from "./entries.js";
-import { against, entriesOf, pair, withRatios } from "./setups.js";
+import { entriesOf, pair, withRatios } from "./setups.js";
 
 /**
  * Measures enqueue-to-start latency on idle workers. Libraries alternate, so noise affects all
@@ -47,7 +47,7 @@ export const latencyIdle: Benchmark = {
         `All workers stay up, and warm up with ${JOBS_PER_BURST} jobs. Each in turn then gets ${JOBS_PER_BURST} jobs at 8 per second, for a total of ${JOBS_PER_BURST * BURSTS} per round. Handlers are no-ops. Latency is measured from the enqueue call.`,
       ],
     };
-    return withRatios(table, "p50, ms", against(GRAPHILE.name, bench.release), pairs);
+    return withRatios(table, ["p50, ms"], GRAPHILE.name, pairs);
   },
 };
 

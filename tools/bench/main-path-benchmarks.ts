@@ -11,7 +11,6 @@ import { type DrainRun, drainOnce } from "./drain.js";
 import { createSamples, type Sample } from "./samples.js";
 import { costDelta } from "./server.js";
 import {
-  against,
   behindProxy,
   DIRECT_SETUPS,
   entriesOf,
@@ -58,19 +57,8 @@ type Rate = Pick<
 const SERVER_CPU = "server CPU, µs/job";
 const NODE_CPU = "node CPU, µs/job";
 
-/** The heading of the ratios beside a CPU column. */
-const cpuAgainstPeer = (column: string, release?: string): string =>
-  column.replace(", µs/job", ` ${against(GRAPHILE.name, release)}`);
-
-const withPeerRatios = (
-  { release }: BenchContext,
-  table: ResultTable,
-  pairs: readonly Pair[],
-): ResultTable =>
-  [SERVER_CPU, NODE_CPU].reduce(
-    (result, column) => withRatios(result, column, cpuAgainstPeer(column, release), pairs),
-    withRatios(table, "jobs/s", against(GRAPHILE.name, release), pairs),
-  );
+const withPeerRatios = (table: ResultTable, pairs: readonly Pair[]): ResultTable =>
+  withRatios(table, ["jobs/s", SERVER_CPU, NODE_CPU], GRAPHILE.name, pairs);
 
 const toSample = (rate: Rate): Sample => ({
   "jobs/s": rate.jobsPerSecond,
@@ -108,7 +96,7 @@ export const keyedEnqueues: Benchmark = {
         DRIVER_NOTE,
       ],
     );
-    return withPeerRatios(bench, table, pairs);
+    return withPeerRatios(table, pairs);
   },
 };
 
@@ -195,7 +183,9 @@ const createCommitBenchmark = (
     const jobs = Math.ceil(bench.jobs * share);
     const pairs = [...directPairs(bench), ...(hasAllPeers ? proxiedPairs(bench) : [])];
     const oneStatement = onSetup(GRAPHILE_ONE_STATEMENT, NODE_POSTGRES);
-    const handwritten: readonly Pair[] = [[onSetup(OURS, NODE_POSTGRES), oneStatement]];
+    const handwritten: readonly Pair[] = [
+      { ours: onSetup(OURS, NODE_POSTGRES), peer: oneStatement },
+    ];
     const others = [oneStatement, onSetup(PG_BOSS, NODE_POSTGRES)];
     const table = await compare(
       bench,
@@ -208,8 +198,8 @@ const createCommitBenchmark = (
         ...(hasAllPeers ? [PROXY_NOTE, OTHER_PEERS_NOTE] : []),
       ],
     );
-    const withHandwritten = withRatios(table, "jobs/s", against(ONE_STATEMENT), handwritten);
-    return withPeerRatios(bench, withHandwritten, pairs);
+    const withHandwritten = withRatios(table, ["jobs/s"], ONE_STATEMENT, handwritten);
+    return withPeerRatios(withHandwritten, pairs);
   },
 });
 
@@ -239,6 +229,6 @@ export const batchCommits: Benchmark = {
         "Both libraries run the same insert, with one array parameter. pg-boss runs it on its own node-postgres pool.",
       ],
     );
-    return withRatios(table, "jobs/s", against(PG_BOSS.name, bench.release), pairs);
+    return withRatios(table, ["jobs/s"], PG_BOSS.name, pairs);
   },
 };

@@ -48,8 +48,6 @@ const { values: options } = parseArgs({
 const { release } = options;
 if (release !== undefined && release !== LAST_RELEASE)
   throw new Error(`Invalid --release ${release}. Expected ${LAST_RELEASE}.`);
-if (release !== undefined && options.report !== undefined)
-  throw new Error("The report compares with no release. Leave out --release or --report.");
 
 const HELP = `npm run bench -- [options]
 
@@ -64,7 +62,7 @@ const HELP = `npm run bench -- [options]
   --seconds N       Duration of time-based benchmarks (default 60)
   --concurrency N   Concurrent handlers (default 24)
   --delay MS        Latency to add to each round trip (default 0, unless the benchmark sets one)
-  --release V       Compare with ${LAST_RELEASE} instead of the peers
+  --release V       Also compare with ${LAST_RELEASE}. Add --entries drizzle-queue to skip the peers
   --postgres-js N   The major version of postgres.js: 3 (default) or 4
   --no-fsync        Turn off fsync
 
@@ -111,6 +109,8 @@ async function measureAll(planned: readonly Benchmark[]): Promise<void> {
   if (postgresJsFolder === undefined) throw new Error("Invalid --postgres-js. Expected 3 or 4.");
   installPeers();
   const postgresJs = linkPostgresJs(postgresJsFolder);
+  // Each server adds an exit listener, and some benchmarks start a server per entry.
+  process.setMaxListeners(20);
   const startServer = () => startBenchServer(!options["no-fsync"]);
   const server = await startServer();
   const redis = await startRedisServer(!options["no-fsync"]);

@@ -5,15 +5,7 @@ import type { BenchEntry } from "./contender.js";
 import { type DrainOptions, drainOnce } from "./drain.js";
 import { DEFAULT_ENTRY, FASTEST_DBOS, GRAPHILE_TUNED, workloadEntry } from "./entries.js";
 import { createSamples, type Samples } from "./samples.js";
-import {
-  against,
-  DIRECT_SETUPS,
-  entriesOf,
-  onSetup,
-  type Pair,
-  pair,
-  withRatios,
-} from "./setups.js";
+import { DIRECT_SETUPS, entriesOf, onSetup, type Pair, pair, withRatios } from "./setups.js";
 
 interface Workload {
   readonly label: string;
@@ -58,7 +50,7 @@ export const overview: Benchmark = {
       "The peers run on node-postgres, the only driver that they support. DBOS is fastest with a pool of 100, and when a function is called directly, which records its start instead of claiming it.",
     ]);
     const pairs = WORKLOADS.flatMap((workload) => pairsOf(bench, workload));
-    return withRatios(table, "jobs/s", against(FASTEST_PEER, bench.release), pairs);
+    return withRatios(table, ["jobs/s"], FASTEST_PEER, pairs);
   },
 };
 

@@ -6,7 +6,7 @@ import type { BenchEntry } from "./contender.js";
 import { readProcFile } from "./cpu-time.js";
 import { sleep } from "./deployment.js";
 import { createSamples } from "./samples.js";
-import { DIRECT_SETUPS, onSetup, type Pair, withRatios } from "./setups.js";
+import { DIRECT_SETUPS, entriesOf, onSetup, type Pair, withRatios } from "./setups.js";
 
 const WORKERS = 4;
 const BACKENDS = 4;
@@ -31,13 +31,13 @@ export const idleBehindPooler: Benchmark = {
       const direct = variant(base, {}, "direct");
       const pooled = variant(base, { isProxied: true }, "pooled");
       return [
-        [pooled, direct],
-        [variant(pooled, { alwaysPrepares: true }, "prepareBehindProxy"), direct],
+        { ours: pooled, peer: direct },
+        { ours: variant(pooled, { alwaysPrepares: true }, "prepareBehindProxy"), peer: direct },
       ];
     });
-    const entries = [...new Set(pairs.flatMap((each) => each.toReversed()))].filter(bench.isChosen);
+    const entries = entriesOf(bench, pairs);
     const table = await bench.onOwnServer((own) => withWorkers(own, entries));
-    return withRatios(table, CPU_COLUMN, "against direct", pairs);
+    return withRatios(table, [CPU_COLUMN], "direct", pairs);
   },
 };
 

@@ -18,6 +18,8 @@ export interface BenchRecord {
   readonly result: ResultTable;
 }
 
+export type NamedResult = Pick<BenchRecord, "name" | "result">;
+
 /** The hardware, versions and options of a benchmark run. */
 export interface RunDescription {
   /** The start time, shared by all results of one run. */
@@ -117,7 +119,7 @@ export function readRecords(names: readonly string[]): readonly BenchRecord[] {
 
 /** Finds a cell by the row's and the column's names. */
 export function findCell(
-  records: readonly BenchRecord[],
+  records: readonly NamedResult[],
   name: string,
   row: string,
   column: string,

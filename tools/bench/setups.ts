@@ -2,7 +2,7 @@
 import { type AppSettings, variant } from "./app-entries.js";
 import { type BenchContext, type ResultTable, ratio } from "./benchmark.js";
 import type { BenchEntry } from "./contender.js";
-import { onRelease } from "./entries.js";
+import { LAST_RELEASE, onRelease } from "./entries.js";
 
 export interface AppSetup {
   readonly name: string;
@@ -28,42 +28,64 @@ export const withoutOption = ({ name, settings }: AppSetup): AppSetup => ({
 export const onSetup = (entry: BenchEntry, { name, settings }: AppSetup): BenchEntry =>
   variant(entry, settings, name);
 
-/** An entry of drizzle-queue, and the entry that it is compared with. */
-export type Pair = readonly [ours: BenchEntry, other: BenchEntry];
+/** An entry of drizzle-queue and its peer. `--release` adds our entry on that release. */
+export interface Pair<Entry = BenchEntry> {
+  readonly ours: Entry;
+  readonly peer: Entry;
+  readonly release?: Entry | undefined;
+}
 
-/** Pairs an entry with a peer or, under `--release`, with itself on that release. */
-export const pair = ({ release }: BenchContext, ours: BenchEntry, peer: BenchEntry): Pair => [
+type RowPair = Pair<Pick<BenchEntry, "name">>;
+
+export const pair = (
+  { release }: Pick<BenchContext, "release">,
+  ours: BenchEntry,
+  peer: BenchEntry,
+): Pair => ({
   ours,
-  release === undefined ? peer : onRelease(ours),
-];
+  peer,
+  release: release === undefined ? undefined : onRelease(ours),
+});
 
-/** Lists each entry that matches `--entries` once. `--release` leaves out the `extras`. */
+/** Lists each entry that matches `--entries` once, ours between those that it is compared with. */
 export function entriesOf(
-  bench: BenchContext,
+  bench: Pick<BenchContext, "isChosen">,
   pairs: readonly Pair[],
   extras: readonly BenchEntry[] = [],
 ): readonly BenchEntry[] {
-  const all = [...pairs.flat(), ...(bench.release === undefined ? extras : [])];
+  const paired = pairs.flatMap(({ ours, peer, release }) => [release, ours, peer]);
+  const all = [...paired, ...extras].filter((entry) => entry !== undefined);
   return [...new Map(all.map((entry) => [entry.name, entry])).values()].filter(bench.isChosen);
 }
 
-/** The heading of a column of ratios. */
-export const against = (peer: string, release?: string): string => `against ${release ?? peer}`;
-
-/**
- * Adds a column after `column`, which divides its value in the first row of each pair by that in
- * the second, round by round.
- */
+/** After each of `columns`, adds our ratio to the peer and to the release, round by round. */
 export function withRatios(
   table: ResultTable,
-  column: string,
-  heading: string,
-  pairs: readonly (readonly [Pick<BenchEntry, "name">, Pick<BenchEntry, "name">])[],
+  columns: readonly string[],
+  peerName: string,
+  pairs: readonly RowPair[],
 ): ResultTable {
+  const peers = new Map(pairs.map(({ ours, peer }) => [ours.name, peer.name]));
+  const releases = new Map(pairs.map(({ ours, release }) => [ours.name, release?.name]));
+  return columns.reduce((result, column) => {
+    const withRelease = withRatio(result, column, LAST_RELEASE, releases);
+    return withRatio(withRelease, column, peerName, peers);
+  }, table);
+}
+
+/** `divisors` maps a row's label to that of the row by which it is divided. */
+function withRatio(
+  table: ResultTable,
+  column: string,
+  against: string,
+  divisors: ReadonlyMap<string, string | undefined>,
+): ResultTable {
+  const [subject, unit] = column.split(", ");
+  const heading = unit === undefined ? `against ${against}` : `${subject} against ${against}`;
   const index = table.columns.indexOf(column);
   const ratios = table.rows.map(({ label, cells }) => {
-    const other = pairs.find(([ours]) => ours.name === label)?.[1];
-    return ratio(cells[index], table.rows.find((row) => row.label === other?.name)?.cells[index]);
+    const other = divisors.get(label);
+    return ratio(cells[index], table.rows.find((row) => row.label === other)?.cells[index]);
   });
   if (ratios.every((each) => each === undefined)) return table;
   return {

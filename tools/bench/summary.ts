@@ -1,16 +1,30 @@
-/** The table of rates that opens the report, and that the README copies. */
+/** The tables that open the report, and that the README copies. */
 import { GRAPHILE, OURS, PG_BOSS } from "./app-entries.js";
-import type { Benchmark } from "./benchmark.js";
-import { FASTEST_DBOS, GRAPHILE_TUNED } from "./entries.js";
-import { batchCommits, commitsAt2Ms, keyedEnqueues } from "./main-path-benchmarks.js";
+import { type Benchmark, type Cell, ratio } from "./benchmark.js";
+import { FASTEST_DBOS, GRAPHILE_TUNED, LAST_RELEASE, onRelease } from "./entries.js";
+import {
+  batchCommits,
+  commitsAt2Ms,
+  commitsAt10Ms,
+  keyedEnqueues,
+} from "./main-path-benchmarks.js";
 import { formatCell, markdownTable } from "./markdown.js";
 import { FUNCTIONS, NO_OP_JOBS, overview } from "./overview-benchmark.js";
-import { type BenchRecord, findCell } from "./records.js";
+import { findCell, type NamedResult } from "./records.js";
 import { type AppSetup, DIRECT_SETUPS, NODE_POSTGRES, onSetup } from "./setups.js";
+import {
+  JOBS_PER_SECOND,
+  LATENCY,
+  NODE_CPU,
+  SERVER_CPU,
+  wholePath,
+} from "./whole-path-benchmark.js";
 
 interface Metric {
   readonly what: string;
   readonly benchmark: Benchmark;
+  /** The column of the benchmark's table. Defaults to the rate. */
+  readonly column?: string;
   readonly peer: string;
   /** The label of the peer's row in the benchmark's table, if it is the same for both drivers. */
   readonly peerRow?: string;
@@ -21,8 +35,9 @@ interface Metric {
 const METRICS: readonly Metric[] = [
   { what: "enqueue with a key in your transaction", benchmark: keyedEnqueues, peer: GRAPHILE.name },
   { what: "jobs that `commit` one insert", benchmark: commitsAt2Ms, peer: GRAPHILE.name },
+  { what: "`commit` at 10 ms", benchmark: commitsAt10Ms, peer: GRAPHILE.name },
   {
-    what: "the same in batches of 100",
+    what: "batches of 100 that commit one insert",
     benchmark: batchCommits,
     peer: PG_BOSS.name,
     peerRow: PG_BOSS.name,
@@ -41,34 +56,48 @@ const METRICS: readonly Metric[] = [
     peerRow: FASTEST_DBOS.name,
     prefix: `${FUNCTIONS}: `,
   },
+  ...[SERVER_CPU, NODE_CPU, LATENCY].map((column) => ({
+    what: `enqueue to effect at ${JOBS_PER_SECOND} jobs a second`,
+    benchmark: wholePath,
+    column,
+    peer: GRAPHILE.name,
+  })),
 ];
 
-const EXPLANATION: string = `Each figure is the median of the rounds, with their range. The database is 2 ms away, except for empty handlers. With batches, empty handlers and steps, the peer always runs on ${NODE_POSTGRES.name}.
+const EXPLANATION: string = `Each figure is the median of the rounds, with their range. More jobs per second are better, and fewer milliseconds. The database is 2 ms away, except for empty handlers and the row at 10 ms. With batches, empty handlers and steps, the peer always runs on ${NODE_POSTGRES.name}.
 
 The tables below also have CPU time, latency, the cost of idle workers, and rates behind a proxy.`;
 
 /** Renders the summary, or nothing if the records contain none of its figures. */
-export function renderSummary(records: readonly BenchRecord[]): string {
+export function renderSummary(records: readonly NamedResult[]): string {
   const measured = METRICS.filter(({ benchmark }) =>
     records.some(({ name }) => name === benchmark.name),
   );
   if (measured.length === 0) return "";
-  const tables = DIRECT_SETUPS.map((setup) =>
-    markdownTable(
-      [`jobs per second on ${setup.name}`, "compared with", OURS.name, "the peer"],
-      measured.map((metric) => renderRow(records, metric, setup)),
-      2,
-    ),
-  );
+  const tables = DIRECT_SETUPS.map((setup) => {
+    const rows = measured.map((metric) => toRow(records, metric, setup));
+    const hasRelease = rows.some((row) => row.at(-1) !== undefined);
+    const head = [`on ${setup.name}`, "measure", "compared with", OURS.name, "the peer"];
+    if (hasRelease) head.push(`against ${LAST_RELEASE}`);
+    return markdownTable(
+      head,
+      rows.map((row) => row.slice(0, head.length).map(formatCell)),
+      3,
+    );
+  });
   return ["## Summary", ...tables, EXPLANATION].join("\n\n");
 }
 
-function renderRow(
-  records: readonly BenchRecord[],
-  { what, benchmark, peer, peerRow, prefix = "" }: Metric,
+/** The last cell is the ratio to the last release, if that was measured. */
+function toRow(
+  records: readonly NamedResult[],
+  { what, benchmark, column = "jobs/s", peer, peerRow, prefix = "" }: Metric,
   setup: AppSetup,
-): readonly string[] {
-  const rate = (row: string): string =>
-    formatCell(findCell(records, benchmark.name, `${prefix}${row}`, "jobs/s"));
-  return [what, peer, rate(onSetup(OURS, setup).name), rate(peerRow ?? `${peer}, ${setup.name}`)];
+): readonly (Cell | undefined)[] {
+  const cell = (row: string): Cell | undefined =>
+    findCell(records, benchmark.name, `${prefix}${row}`, column);
+  const entry = onSetup(OURS, setup);
+  const ours = cell(entry.name);
+  const theirs = cell(peerRow ?? `${peer}, ${setup.name}`);
+  return [what, column, peer, ours, theirs, ratio(ours, cell(onRelease(entry).name))];
 }

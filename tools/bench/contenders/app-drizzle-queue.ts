@@ -92,6 +92,7 @@ function createAdapter(app: App, migrate: Library["install"]): Library {
       };
       const handler = settings.batch === undefined ? single : batch;
       const handlers = Object.fromEntries(names.map((name) => [name, handler]));
+      if (settings.isUntuned) return createWorker({ queue, db, handlers }).start();
       const { pollIntervalMs: milliseconds } = settings;
       const pollInterval = milliseconds === undefined ? undefined : { milliseconds };
       return createWorker({ queue, db, concurrency, handlers, pollInterval }).start();

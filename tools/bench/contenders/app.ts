@@ -90,7 +90,7 @@ export function openApp(options: ContenderOptions, create: (app: App) => Library
         await library.enqueue(tx, createJob(n));
       }),
     async start(handler) {
-      // The fleet benchmark records when jobs start; drains record when they finish.
+      // The fleet benchmark records when jobs start; the others record when they finish.
       const reportsStart = settings.queues !== undefined;
       await library.start(async (numbers, write) => {
         started += numbers.length;

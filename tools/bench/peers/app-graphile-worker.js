@@ -44,14 +44,14 @@ function library({ db, pool: pgPool, names, concurrency, settings }) {
     },
     start(run) {
       const task = (payload) => run([payload.n], () => write(payload));
-      const worker = {
-        logger,
+      const tuning = {
         concurrentJobs: concurrency,
         // In a fleet, a long local queue would keep jobs from the other workers.
         localQueue: { size: settings.queues === undefined ? 500 : concurrency + 1 },
         completeJobBatchDelay: 50,
         failJobBatchDelay: 50,
       };
+      const worker = { logger, ...(!settings.isUntuned && tuning) };
       const taskList = Object.fromEntries(names.map((name) => [name, task]));
       return runWorker({ pgPool, noHandleSignals: true, taskList, preset: { worker } });
     },

@@ -20,6 +20,8 @@ export const open = (options) => openApp(options, library);
  * @returns {import("../contenders/app.js").Library}
  */
 function library({ db, url, settings }) {
+  // With its default of one job every two seconds, pg-boss would fall behind.
+  const notify = settings.isUntuned === true;
   let boss;
   const startBoss = (options) => {
     boss = new PgBoss({ connectionString: url, idleTimeoutMillis: 0, schedule: false, ...options });
@@ -35,7 +37,7 @@ function library({ db, url, settings }) {
   return {
     async install() {
       await startBoss({ supervise: false });
-      await boss.createQueue(QUEUE);
+      await boss.createQueue(QUEUE, { notify });
     },
     enqueue(tx, { n, key, nameIndex }) {
       const options = { id: key, priority: nameIndex % 3, db: fromDrizzle(tx, sql) };
@@ -47,7 +49,7 @@ function library({ db, url, settings }) {
         jobs.map(({ n, key }) => ({ id: key, data: { n } })),
       ),
     async start(run) {
-      await startBoss();
+      await startBoss({ useListenNotify: notify });
       const together = (jobs, tx) => {
         const numbers = jobs.map((job) => job.data.n);
         return run(numbers, () =>
@@ -58,7 +60,7 @@ function library({ db, url, settings }) {
         await Promise.all(jobs.map((job) => run([job.data.n], () => complete(job))));
       };
       const transactional = settings.batch !== undefined;
-      const options = { ...DRAIN, transactional };
+      const options = notify ? { batchSize: DRAIN.batchSize } : { ...DRAIN, transactional };
 
       await boss.work(QUEUE, options, transactional ? together : separately);
     },

@@ -1,0 +1,46 @@
+import { expect, test } from "vitest";
+import { GRAPHILE, OURS } from "../../tools/bench/app-entries.js";
+import { type ResultTable, summarize } from "../../tools/bench/benchmark.js";
+import { LAST_RELEASE } from "../../tools/bench/entries.js";
+import { formatCell } from "../../tools/bench/markdown.js";
+import { entriesOf, NODE_POSTGRES, onSetup, pair, withRatios } from "../../tools/bench/setups.js";
+import { renderSummary } from "../../tools/bench/summary.js";
+
+const ours = onSetup(OURS, NODE_POSTGRES);
+const peer = onSetup(GRAPHILE, NODE_POSTGRES);
+
+/** The medians are equal, so only ratios taken round by round differ from 1. */
+const ROUNDS: Readonly<Record<string, readonly number[]>> = {
+  [ours.name]: [4, 8, 16],
+  [peer.name]: [8, 16, 4],
+  [`${ours.name}, ${LAST_RELEASE}`]: [16, 4, 8],
+};
+
+function measure(column: string, release?: string): ResultTable {
+  const pairs = [pair({ release }, ours, peer)];
+  const rows = entriesOf({ isChosen: () => true }, pairs).map(({ name }) => ({
+    label: name,
+    cells: [summarize(ROUNDS[name] ?? [])],
+  }));
+  return withRatios({ columns: [column], rows, notes: [] }, [column], GRAPHILE.name, pairs);
+}
+
+test("one run compares with the peer and the last release, round by round", () => {
+  const { columns, rows } = measure("jobs/s", LAST_RELEASE);
+  const cells = rows.find(({ label }) => label === ours.name)?.cells;
+  expect(columns).toEqual(["jobs/s", "against graphile-worker", `against ${LAST_RELEASE}`]);
+  expect(cells?.map(formatCell)).toEqual(["8 (4–16)", "0.500 (0.500–4)", "2 (0.250–2)"]);
+});
+
+test.each([
+  ["commit-10ms", "jobs/s"],
+  ["whole-path", "server CPU, ms/job"],
+  ["whole-path", "node CPU, ms/job"],
+  ["whole-path", "latency p50, ms"],
+])("the summary shows %s (%s), with the release only if it was measured", (name, column) => {
+  const summary = (release?: string): string =>
+    renderSummary([{ name, result: measure(column, release) }]);
+  const row = `| ${column} | graphile-worker | 8 (4–16) | 8 (4–16) |`;
+  expect(summary()).toContain(`${row}\n`);
+  expect(summary(LAST_RELEASE)).toContain(`${row} 2 (0.250–2) |\n`);
+});
