@@ -10,8 +10,9 @@ import {
   type Row,
   type Statement,
 } from "../executor.js";
+import { discardOldPlans } from "./plan-expiry.js";
 import { getTrustOfDrizzle } from "./proxy-trust.js";
-import { discardOldPlans, type PrepareMode, StatementCache } from "./statement-cache.js";
+import { type PrepareMode, StatementCache } from "./statement-cache.js";
 import { getSession, hasOriginalMethod } from "./wrappers.js";
 
 interface ScopedSql {
@@ -100,7 +101,7 @@ export function prepareOnPostgresJs(
     if (row?.["backend"] === undefined) return;
     const loginPid = getLoginPid(rows);
     if (loginPid !== undefined) cache.recordBackend(row, loginPid, mode);
-    if (isPreparing && cache.shouldPrepare) await discardOldPlans(plain, row, mode);
+    if (isPreparing && cache.shouldPrepare) await discardOldPlans(plain, row, mode === "always");
   };
   return {
     isPreparing,

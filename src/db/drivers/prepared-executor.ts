@@ -3,8 +3,9 @@ import { monotonicMs } from "../../base/time.js";
 import { isUnmodifiedClient } from "../destination.js";
 import { drizzleExecutor, type Executor, type PgExecutor, type Statement } from "../executor.js";
 import { type Client, supportsPipelining, type WireProtocol } from "./pipeline.js";
+import { discardOldPlans } from "./plan-expiry.js";
 import { prepareOnPostgresJs } from "./prepare-postgres-js.js";
-import { discardOldPlans, type PrepareMode, StatementCache } from "./statement-cache.js";
+import { type PrepareMode, StatementCache } from "./statement-cache.js";
 import { getSession } from "./wrappers.js";
 
 /**
@@ -46,7 +47,7 @@ function prepareOnNodePostgres(
       if (rows[0] === undefined) return rows;
       cache.recordBackend(rows[0], client.processID, mode);
       cache.recordRun(statement, sentAtMs);
-      if (shouldPrepare && mode === "always") await discardOldPlans(plain, rows[0], mode);
+      if (shouldPrepare && mode === "always") await discardOldPlans(plain, rows[0], true);
       return rows;
     },
   };

@@ -1,12 +1,9 @@
-/**
- * Decides which statements are prepared on the app's connections, and how long their plans are used
- * (ADR 0064).
- */
-import { awaitAtMost, monotonicMs } from "../../base/time.js";
-import { errorCode } from "../../errors.js";
+/** Decides which statements are prepared on the app's connections (ADR 0064). */
+import { monotonicMs } from "../../base/time.js";
 import { isMissingPreparedStatement, markIfLostStatement } from "../errors/sql-errors.js";
-import type { Executor, Row, Statement } from "../executor.js";
-import { type Sql, serverStatement } from "../statements/statement.js";
+import type { Row, Statement } from "../executor.js";
+import type { Sql } from "../statements/statement.js";
+import { expirePlans, type RecentRuns, recordPlanRun } from "./plan-expiry.js";
 import { getTrustOfClient, type ProxyTrust } from "./proxy-trust.js";
 
 /** On which of the app's connections we prepare statements. */
@@ -31,13 +28,6 @@ export interface PrepareProtocol {
 /** After a pause this long, a statement is sent unprepared. So a quiet app prepares nothing. */
 const PAUSE_MS = 3_000;
 
-/**
- * A plan made for a nearly empty table is a sequential scan, and the server would keep it as the
- * table grows. We cannot disable such scans on the app's connections. So plans expire once a
- * statement is slow several times in a row, or has run so often that planning costs little.
- */
-const PLAN_EXPIRY = { slowdownMs: 2, slowRuns: 3, runs: 100, minAgeMs: 3_000 } as const;
-
 /** The tags of the commands that may drop prepared statements. */
 const DEALLOCATING_COMMANDS = /^(DISCARD ALL|DEALLOCATE|DO$|CALL)/;
 
@@ -55,6 +45,7 @@ export class StatementCache {
   readonly #namesBySql = new Map<string, string>();
   /** The statement names that need no Parse. */
   readonly #preparedNames = new Set<string>();
+  readonly #recentRuns: RecentRuns = new Map();
   #pausesAtMs = 0;
   /** The PID of the backend that answered last. */
   #backend = 0;
@@ -112,12 +103,8 @@ export class StatementCache {
 
   /** Records the duration of a statement, as evidence of whether its plan still fits. */
   recordRun({ text }: Statement, sentAtMs: number, backend: number = this.#backend): void {
-    const plans = plansByBackend.get(backend);
-    if (!plans || plans.mayBeStale || !this.shouldPrepare || !this.#namesBySql.has(text)) return;
-    const runsMs = [...(plans.runsMs.get(text) ?? []), monotonicMs() - sentAtMs];
-    plans.runsMs.set(text, runsMs);
-    const slowdownMs = Math.min(...runsMs.slice(-PLAN_EXPIRY.slowRuns)) - Math.min(...runsMs);
-    plans.mayBeStale = slowdownMs > PLAN_EXPIRY.slowdownMs || runsMs.length >= PLAN_EXPIRY.runs;
+    if (this.shouldPrepare && this.#namesBySql.has(text))
+      recordPlanRun(this.#recentRuns, backend, text, monotonicMs() - sentAtMs);
   }
 
   stopPreparing(): void {
@@ -162,47 +149,4 @@ export class StatementCache {
     wire.parse({ name, text });
     return name;
   }
-}
-
-const DISCARD_PLANS: Statement = serverStatement("discard_plans", "discard plans")();
-
-/** Errors that mean that the app has aborted or ended its transaction without awaiting us. */
-const ENDED_TRANSACTION_CODES = /^(25P02|UNSAFE_TRANSACTION|TRANSACTION_ROLLED_BACK)$/;
-
-/** postgres.js 3.4 neither sends nor rejects a statement that is queued behind the app's ROLLBACK. */
-const DISCARD_WAIT_MS = 1_000;
-
-/** A backend's plans. `runsMs` has the durations of each SQL text since they were made. */
-type Plans = { madeAtMs: number; runsMs: Map<string, number[]>; mayBeStale: boolean };
-
-/** By PID. Two servers with the same PID take turns. */
-const plansByBackend = new Map<number, Plans>();
-const MAX_TRACKED_BACKENDS = 1_000;
-
-/** Returns whether the caller must renew a backend's plans, or undefined for a new backend. */
-function expirePlans(backend: number): boolean | undefined {
-  const plans = plansByBackend.get(backend);
-  const nowMs = monotonicMs();
-  if (plans && (!plans.mayBeStale || nowMs < plans.madeAtMs + PLAN_EXPIRY.minAgeMs)) return false;
-  if (plansByBackend.size >= MAX_TRACKED_BACKENDS) plansByBackend.clear();
-  plansByBackend.set(backend, { madeAtMs: nowMs, runsMs: new Map(), mayBeStale: false });
-  return plans?.mayBeStale;
-}
-
-/**
- * Makes the backend that returned `row` plan its prepared statements again, if they may be stale.
- * This replaces closing them, which postgres.js does not offer and a pooler does not pass on.
- *
- * @param executor Runs in the same transaction as the statement that returned `row`.
- */
-export async function discardOldPlans(
-  executor: Executor,
-  row: Row,
-  mode: PrepareMode,
-): Promise<void> {
-  // Behind a pooler, a backend that is new to us may have the plans of an earlier client.
-  if (!(expirePlans(Number(row["backend"])) ?? mode === "always")) return;
-  await awaitAtMost(DISCARD_WAIT_MS, executor.run(DISCARD_PLANS)).catch((error: unknown) => {
-    if (!ENDED_TRANSACTION_CODES.test(String(errorCode(Object(error).cause)))) throw error;
-  });
 }

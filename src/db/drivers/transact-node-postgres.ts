@@ -3,7 +3,8 @@ import { drizzleExecutor, type PgTransaction } from "../executor.js";
 import { runRealTransaction } from "../transactions/real-transaction.js";
 import type { Driver } from "./driver.js";
 import { type Client, supportsPipelining } from "./pipeline.js";
-import { discardOldPlans, StatementCache } from "./statement-cache.js";
+import { discardOldPlans } from "./plan-expiry.js";
+import { StatementCache } from "./statement-cache.js";
 import {
   createAborter,
   type LostStatement,
@@ -64,7 +65,7 @@ export async function transactOnNodePostgres(
   ): Promise<unknown> => {
     const beginRow = await (client.beginRow ?? limitSetup(runSetupStatements(tx, opening())));
     const mayHaveOldPlans = driver.prepareMode === "always" && client.cache?.shouldPrepare;
-    if (mayHaveOldPlans && beginRow) await limitSetup(discardOldPlans(client, beginRow, "always"));
+    if (mayHaveOldPlans && beginRow) await limitSetup(discardOldPlans(client, beginRow, true));
     client.cache?.recordBackend(beginRow, client.proxy.processID, driver.prepareMode);
     hasWorkStarted = true;
     const methods = client.beginRow

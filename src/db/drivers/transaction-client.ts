@@ -162,7 +162,9 @@ export class TransactionClient implements Executor {
     const all = [...statements, ...more];
     const sentAtMs = monotonicMs();
     const result = await this.#sendInOrder(() => sendPipeline(this.#client, cache, all));
-    if (statements[0] && !result.error) cache.recordRun(statements[0], sentAtMs);
+    // Of several statements, the first only switches the role.
+    const [first, main = first] = statements;
+    if (main && !result.error) cache.recordRun(main, sentAtMs);
     const failed = statements[result.rows.length];
     if (failed === undefined) return result;
     const error = new DrizzleQueryError(failed.name, [], result.error);

@@ -301,7 +301,7 @@ describe.each(stacksOf(/^postgres\.js/))("%s", (_, stack) => {
       const logQuery = vi.fn<Logger["logQuery"]>();
       const settings = `-c default_transaction_isolation=${level}`;
       const runJobs = await startWorker(await createApp(stack, { settings, logger: { logQuery } }));
-      await runJobs(4);
+      await runJobs(8);
       const now = performance.now.bind(performance);
       let delayMs = 0;
       vi.spyOn(performance, "now").mockImplementation(() => now() + delayMs);

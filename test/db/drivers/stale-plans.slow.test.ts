@@ -12,9 +12,8 @@ import { queryRows } from "../../support/roles.js";
 import { createTcpProxy } from "../../support/tcp-proxy.js";
 import { type Db, STACKS, type Stack, type Tx } from "./wrappers/stacks.js";
 
-/** Each row stands for ten, which keeps the inserts cheap. */
-const BURST = 5_000;
-const ROWS_PER_MS = 1_000;
+const BURST = 50_000;
+const ROWS_PER_MS = 10_000;
 const TABLES = "queue_jobs, queue_processed_keys, queue_steps";
 const FILL = {
   jobs: "queue_jobs (queue, name, payload) select 'other', 'other', '{}'",
@@ -23,7 +22,6 @@ const FILL = {
     "queue_steps (job_id, name, kind) select (select min(id) from queue_jobs), gen_random_uuid(), 'step'",
 };
 
-const jobs = { job: defineJob({ payload: z.object({}), lease: { hours: 1 } }) };
 let database: TestDatabase;
 
 beforeAll(async () => {
@@ -48,12 +46,15 @@ afterAll(() => database.drop());
 const grow = (table: keyof typeof FILL, rows: number) =>
   database.pool.query(`insert into ${FILL[table]} from generate_series(1, ${rows})`);
 const markScans = async (tx: Tx) => void (await tx.execute("select mark_scans()"));
-const withUniqueKey = () => ({ idempotencyKey: crypto.randomUUID() });
 
 type Call = "enqueue" | "commit" | "step.commit";
 
 /** Creates a process that makes only one kind of call, on empty tables. */
-async function createApp(stack: Stack, call: Call, { prepareBehindProxy = false, max = 1 } = {}) {
+async function createApp(
+  stack: Stack,
+  call: Call,
+  { prepareBehindProxy = false, max = 1, hasDuplicates = false, cancelsRunning = false } = {},
+) {
   await database.pool.query(`truncate ${TABLES} cascade`);
   await database.pool.query(`vacuum analyze ${TABLES}`);
   let nowMs = Math.ceil(performance.now());
@@ -76,12 +77,22 @@ async function createApp(stack: Stack, call: Call, { prepareBehindProxy = false,
   onTestFinished(async () => void (await end()));
   const db = stack.drizzle({ client: pool as never }) as Db;
   await Promise.all(Array.from({ length: max }, () => db.transaction(markScans)));
-  const queue = createQueue({ jobs, prepareBehindProxy });
+  const debounce = { key: () => crypto.randomUUID(), cancelsRunning };
+  const job = defineJob({
+    payload: z.object({}),
+    lease: { hours: 1 },
+    ...(cancelsRunning && { debounce }),
+  });
+  let keys = 0;
+  const nextKey = () => ({
+    idempotencyKey: (keys += 1) % 3 === 0 && hasDuplicates ? "1" : String(keys),
+  });
+  const queue = createQueue({ jobs: { job }, prepareBehindProxy });
   const enqueue = () =>
     db.transaction(async (tx) => {
       await markScans(tx);
       // A delayed job always looks for idle workers, so all enqueues use the same statement.
-      await queue.enqueue(tx, "job", {}, { ...withUniqueKey(), delay: { hours: 1 } });
+      await queue.enqueue(tx, "job", {}, { ...nextKey(), delay: { hours: 1 } });
     });
 
   let onCommit = (): void => {};
@@ -100,7 +111,12 @@ async function createApp(stack: Stack, call: Call, { prepareBehindProxy = false,
   const runJob = () =>
     Promise.all([
       new Promise<void>((resolve) => (onCommit = resolve)),
-      queue.enqueueNow(drizzle({ client: database.pool }), "job", {}, withUniqueKey()),
+      queue.enqueueNow(
+        drizzle({ client: database.pool }),
+        "job",
+        {},
+        cancelsRunning ? {} : nextKey(),
+      ),
     ]);
 
   /** Returns how many rows each call has scanned. */
@@ -121,11 +137,11 @@ const stacks = STACKS.filter(({ driver }) => /^(pg|postgres\.js)/.test(driver));
 
 describe.each(stacks)("$driver", (stack) => {
   test.each([
-    ["enqueue", "jobs", false, 3],
-    ["enqueue", "keys", true, 3],
-    ["commit", "jobs", false, 3],
-    ["commit", "jobs", true, 3],
-    ["step.commit", "jobs", false, 3],
+    ["enqueue", "jobs", false, 4],
+    ["enqueue", "keys", true, 4],
+    ["commit", "jobs", false, 4],
+    ["commit", "jobs", true, 4],
+    ["step.commit", "jobs", false, 4],
     // These tables are only inserted into.
     ["commit", "keys", false, 0],
     ["step.commit", "steps", false, 0],
@@ -150,6 +166,21 @@ describe.each(stacks)("$driver", (stack) => {
       expect(seen.renewals).toBe(renewals);
     },
   );
+
+  test.each([
+    ["every third enqueue is a duplicate", "enqueue", "keys", { hasDuplicates: true }, 4],
+    ["a commit runs several statements", "commit", "jobs", { cancelsRunning: true }, 4],
+    ["commits use four connections", "commit", "jobs", { max: 4 }, 4],
+    // An enqueue learns only from its own result which backend it has.
+    ["enqueues use four connections", "enqueue", "keys", { max: 4 }, 4 + 3],
+  ] as const)("recovers as soon if %s", async (_, call, table, options, most) => {
+    const { repeat } = await createApp(stack, call, options);
+    await repeat("max" in options ? 32 : 9);
+    await grow(table, BURST);
+    const scans = (await repeat(12)).filter((rows) => rows >= BURST).length;
+    expect(scans).toBeGreaterThan(0);
+    expect(scans).toBeLessThanOrEqual(most);
+  });
 
   test("growth that is too gradual to notice ends a plan after 100 runs", async () => {
     const { repeat } = await createApp(stack, "enqueue");

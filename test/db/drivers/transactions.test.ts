@@ -3,13 +3,10 @@ import channels from "node:diagnostics_channel";
 import { sql } from "drizzle-orm";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { timing } from "../../../src/base/time.js";
+import { discardOldPlans } from "../../../src/db/drivers/plan-expiry.js";
 import type { prepareOnPostgresJs } from "../../../src/db/drivers/prepare-postgres-js.js";
 import { BACKEND_PID_COLUMN, preparedExecutor } from "../../../src/db/drivers/prepared-executor.js";
-import {
-  discardOldPlans,
-  getPrepareMode,
-  type PrepareMode,
-} from "../../../src/db/drivers/statement-cache.js";
+import { getPrepareMode, type PrepareMode } from "../../../src/db/drivers/statement-cache.js";
 import type {
   TransactArgs,
   TransactionConnection,
@@ -679,7 +676,7 @@ test.each([
       Promise.reject(
         new Error("Failed query", { cause: Object.assign(new Error(code), { code }) }),
       );
-    const renewed = discardOldPlans({ run }, { backend: (frozenMs += 1) }, mode);
+    const renewed = discardOldPlans({ run }, { backend: (frozenMs += 1) }, mode === "always");
     expect(await renewed.then(() => "resolved", describeError)).toBe(outcome);
   },
 );
