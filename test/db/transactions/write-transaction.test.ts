@@ -51,6 +51,13 @@ describeOn(ON_SERVER, (stack) => {
     }
   });
 
+  test("restarts for a stricter default level even if a wrapper hides the error", async () => {
+    const { db, run } = await openRunner(stack, STRICT, false);
+    const transaction = db.transaction.bind(db);
+    db.transaction = (...args) => transaction(...args).catch(() => undefined as never);
+    expect(await run()).toEqual({ tries: 2, seen: [WRITABLE] });
+  });
+
   test.for([true, undefined])(
     "does not override a read-only session unless the server is known to be writable (read-only: %s)",
     async (isServerReadOnly) => {

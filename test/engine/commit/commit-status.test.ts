@@ -68,3 +68,15 @@ test("polls through an outage, and reports it once", async () => {
     [error, 100],
   ]);
 });
+
+test("a statement that confirms both jobs and steps reads the steps table", async () => {
+  const run = vi.fn<Executor["run"]>(async () => [1, 2, 3].map(() => ({ status: "committed" })));
+  const getStatus = createCommitStatusReader({ run }, tableNames(), () => {});
+  const leased = leaseJob();
+  const transaction = { executor: { run }, backendPid: 1, transactionId: "3", role: "none" };
+  const ofJob = { attempt: leased.job };
+  const all = [ofJob, ofJob, { ...ofJob, step: { kind: "step", name: "ship" } } as const];
+  await Promise.all(all.map((each) => getStatus(leased, transaction, each, true)));
+  expect(run.mock.calls.length).toBeLessThan(all.length);
+  expect(run.mock.lastCall?.[0].text).toContain("queue_steps");
+});
