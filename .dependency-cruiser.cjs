@@ -1,4 +1,4 @@
-/** Import rules for src/, explained in docs/architecture.md. tools/ is only checked for cycles. */
+/** Import rules for src/, explained in docs/contributing/architecture.md. tools/ is only checked for cycles. */
 
 /** The layers, from the bottom. A folder imports from its own layer and from those below. */
 const LAYERS = [

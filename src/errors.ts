@@ -5,7 +5,7 @@ export const BRAND: unique symbol = Symbol.for("drizzle-queue.error");
 /** A hidden property of an enqueue's `IDEMPOTENCY_CONFLICT`: the id of the job that has the key. */
 export const CONFLICTING_JOB_ID: unique symbol = Symbol.for("drizzle-queue.conflicting-job-id");
 
-/** The codes of a {@link QueueError}. See docs/errors.md for causes and remedies. */
+/** The codes of a {@link QueueError}. See docs/reference/errors.md for causes and remedies. */
 export type QueueErrorCode =
   | "INVALID_OPTION"
   | "UNKNOWN_JOB"
@@ -25,7 +25,7 @@ export type QueueErrorCode =
   | "JOB_DELETED"
   | "TEST_TIMED_OUT";
 
-/** The codes of an {@link AttemptError}. See docs/errors.md for causes and remedies. */
+/** The codes of an {@link AttemptError}. See docs/reference/errors.md for causes and remedies. */
 export type AttemptErrorCode =
   | "ATTEMPT_TIMED_OUT"
   | "LEASE_LOST"

@@ -1,5 +1,5 @@
 /**
- * A durable `useChat` agent (docs/agents.md). Reload the page or kill the worker mid-answer.
+ * A durable `useChat` agent (docs/guide/agents.md). Reload the page or kill the worker mid-answer.
  *
  *     npx tsx examples/agent/main.ts
  */

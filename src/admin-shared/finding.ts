@@ -12,7 +12,7 @@ import type { TableNames } from "../db/table-names.js";
  */
 export type FindingLevel = "error" | "warning" | "hint";
 
-/** Identifies a `doctor` check. docs/cli.md describes each check. */
+/** Identifies a `doctor` check. docs/reference/cli.md describes each check. */
 export type DoctorCheckName =
   | "tables"
   | "citus"

@@ -1,4 +1,4 @@
-/** The deprecated names of the admin API (docs/deprecated.md). */
+/** The deprecated names of the admin API (docs/reference/deprecated.md). */
 import type { LimitStateAdmin } from "../features/limits/admin.js";
 import type { OrderingAdmin } from "../features/ordering/admin.js";
 import type { JobResult } from "./change-jobs.js";

@@ -23,7 +23,7 @@ export interface EventAttempt extends EventJob {
 export type ConnectionRole = "main" | "renewal" | "listen" | "app";
 
 /**
- * All queue events, discriminated by `type` and listed in docs/events.md. Each event is emitted
+ * All queue events, discriminated by `type` and listed in docs/reference/events.md. Each event is emitted
  * after the change that it reports.
  */
 export type QueueEvent =

@@ -201,7 +201,7 @@ export const COMMANDS: readonly CommandEntry[] = [
   },
 ];
 
-/** Deprecated names, which still work but appear in no help text (docs/deprecated.md). */
+/** Deprecated names, which still work but appear in no help text (docs/reference/deprecated.md). */
 export const RENAMED_COMMANDS: ReadonlyMap<string, string> = new Map([
   ["end-hold", "clear-throttle"],
 ]);

@@ -73,7 +73,7 @@ begin
       group by shardid, is_local order by is_local desc, shardid limit 2
     ) as chosen having count(*) = 2;
     if target is null then
-      raise 'drizzle-queue: first distribute the table ${SCHEMA}.on_nodes from the coordinator. See docs/citus.md.';
+      raise 'drizzle-queue: first distribute the table ${SCHEMA}.on_nodes from the coordinator. See docs/reference/citus.md.';
     end if;
   end if;
 
@@ -155,10 +155,10 @@ export async function findCitusProblem(
       kind: "managed",
       fact: `Citus manages ${managed.join(", ")}, and cannot run the queue's statements there.`,
       remedy:
-        "Undo the distribution with undistribute_table or citus_schema_undistribute. A foreign key from one of your tables may have caused it. See docs/citus.md.",
+        "Undo the distribution with undistribute_table or citus_schema_undistribute. A foreign key from one of your tables may have caused it. See docs/reference/citus.md.",
     };
   if (!layout.hasOtherServers) return undefined;
-  const rerun = `Run the output of \`drizzle-queue sql --citus\` on ${isNode ? "this node" : "the coordinator"}. See docs/citus.md.`;
+  const rerun = `Run the output of \`drizzle-queue sql --citus\` on ${isNode ? "this node" : "the coordinator"}. See docs/reference/citus.md.`;
   if (unguarded.length > 0 || (isNode && layout.shards < 2))
     return {
       kind: "unsafe",

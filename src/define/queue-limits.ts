@@ -37,7 +37,7 @@ export interface QueueLimit {
  * Limits a queue's backlog of waiting jobs. Set `jobs`, `bytes` or both.
  *
  * Concurrent enqueues never block each other, so they may slightly exceed the limit. See
- * docs/backlogs.md for the bounds.
+ * docs/guide/concurrency.md for the bounds.
  *
  * @example
  * createQueue({ jobs, limits: { default: { waiting: { jobs: 100_000, bytes: 50_000_000 } } } });

@@ -15,7 +15,7 @@ export const QUEUE_ATTRIBUTE = "messaging.destination.name";
 type JobCounter = Pick<Counter, "add">;
 type DurationHistogram = Pick<Histogram, "record">;
 
-/** The counters and histograms, which docs/events.md lists. */
+/** The counters and histograms, which docs/reference/events.md lists. */
 export interface Meters {
   readonly sent: JobCounter;
   readonly sendDuration: DurationHistogram;

@@ -1,6 +1,6 @@
 /**
  * The SET lists for every change of a job's state or due time. Statements that update jobs use
- * these, and only select and lock the rows themselves (docs/state-machine.md).
+ * these, and only select and lock the rows themselves (docs/contributing/state-machine.md).
  *
  * String parameters are SQL expressions. Unqualified columns refer to the row before the update.
  */

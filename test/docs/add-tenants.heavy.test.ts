@@ -64,12 +64,12 @@ async function runUntil(
   await fixture.spy.next(event, ({ jobName }) => jobName === name);
 }
 
-test("the script in docs/add-tenants.md assigns existing keys, schedules and waiting jobs to a tenant", async () => {
+test("the script in docs/reference/add-tenants.md assigns existing keys, schedules and waiting jobs to a tenant", async () => {
   expect(await storeKeys(queueWithoutTenants)).toEqual([true, true, true]);
   await runUntil(queueWithoutTenants, "parent", "job.waits");
   await runUntil(queueWithoutTenants, "child", "job.done");
 
-  const script = codeBlocks(readPage("docs/add-tenants.md")).find(
+  const script = codeBlocks(readPage("docs/reference/add-tenants.md")).find(
     ({ language }) => language === "sql",
   );
   await fixture.pool.query(script?.code ?? "");

@@ -47,7 +47,7 @@ Not this.
   expect(extractGuideSections({ path: "docs/page.md", text })).toEqual([
     `## Part
 
-See [above](../../docs/page.md#title), [jobs](../../docs/jobs.md#define), [a program](../../examples/demo/main.ts) and [more](https://example.com/a).
+See [above](../../docs/page.md#title), [jobs](../../docs/guide/jobs.md#define), [a program](../../examples/demo/main.ts) and [more](https://example.com/a).
 
 \`\`\`ts
 f(a[0](b));

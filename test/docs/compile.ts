@@ -4,7 +4,7 @@ import { projectFolder } from "./pages.js";
 
 /** A piece of TypeScript from a page or a doc comment. */
 export interface Snippet {
-  /** The source location for failure messages, such as "docs/errors.md:21". */
+  /** The source location for failure messages, such as "docs/reference/errors.md:21". */
   readonly at: string;
   /** A virtual folder shared by all snippets of a page. */
   readonly folder: string;

@@ -11,7 +11,7 @@ const payload = z.object({ n: z.number() });
 const jobs = { keyed: defineJob({ payload, idempotencyKey: ({ n }) => `key ${n}` }) };
 
 /** Split into single statements, because a multi-statement query returns an array of results. */
-const statements = codeBlocks(readPage("docs/schema.md"))
+const statements = codeBlocks(readPage("docs/reference/schema.md"))
   .filter(({ language }) => language === "sql")
   .flatMap(({ code }) => code.replaceAll(/^--.*\n/gm, "").split(/;\s*/))
   .filter((statement) => statement !== "");
@@ -23,7 +23,7 @@ beforeAll(async () => {
 });
 afterAll(() => database.drop());
 
-describe("the statements of docs/schema.md", () => {
+describe("the statements of docs/reference/schema.md", () => {
   test("every documented SQL statement runs without errors", async () => {
     expect(statements.length).toBeGreaterThan(10);
     for (const statement of statements) {

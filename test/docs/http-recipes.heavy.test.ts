@@ -23,7 +23,7 @@ afterEach(() => void vi.useRealTimers());
 
 describe("the recipe for an API's rate limit", () => {
   function callWith(response: Response): Promise<void> {
-    const { report } = evaluateDocsBlock("docs/concurrency.md", "retry-after", "handlers", {
+    const { report } = evaluateDocsBlock("docs/guide/concurrency.md", "retry-after", "handlers", {
       SnoozeJob,
       queue,
       db: {},
@@ -70,7 +70,7 @@ test("the documented HTTP route for pg_net runs due jobs after responding, if th
     console,
     after: (act: () => Promise<void>) => afterResponseCallbacks.push(act),
   };
-  const GET = evaluateDocsBlock("docs/serverless.md", "drain-later/route.ts", "GET", bindings);
+  const GET = evaluateDocsBlock("docs/guide/serverless.md", "drain-later/route.ts", "GET", bindings);
   const call = (authorization: string) =>
     (GET as (request: Request) => Response)(
       new Request("http://localhost/api/drain-later", { headers: { authorization } }),
@@ -93,7 +93,7 @@ test.for([
 ])(
   "the documented cron route requires the right secret (secret: $secret, header: $sent, accepted: $isLetIn)",
   ({ secret, sent, isLetIn }) => {
-    const { authorize } = evaluateDocsBlock("docs/serverless.md", "// drain.ts", "drain", {
+    const { authorize } = evaluateDocsBlock("docs/guide/serverless.md", "// drain.ts", "drain", {
       createDrain: (options: object) => options,
       process: { env: { CRON_SECRET: secret } },
       queue,

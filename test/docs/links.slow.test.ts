@@ -28,8 +28,8 @@ test("test/guarantees/README.md links to every test in its folder", () => {
   expect(tests.length).toBeGreaterThan(0);
 });
 
-test("every source file mentioned in docs/architecture.md exists", () => {
-  const referenced = extractInlineCode(stripCodeBlocks(readPage("docs/architecture.md"))).filter(
+test("every source file mentioned in docs/contributing/architecture.md exists", () => {
+  const referenced = extractInlineCode(stripCodeBlocks(readPage("docs/contributing/architecture.md"))).filter(
     (code) => /^[a-z-]+(\/[a-z-]+)+\.ts$/.test(code),
   );
   expect(referenced.filter((path) => !existsSync(join(projectFolder, "src", path)))).toEqual([]);

@@ -4,7 +4,7 @@ import { manualPages } from "../../tools/assistants/manual.js";
 import { isExternalLink, resolveLinkPath } from "./broken-links.js";
 import { extractLinks, isShipped, readPage, readPages, readReference } from "./pages.js";
 
-const CONTRIBUTOR_PAGES = ["docs/architecture.md", "docs/proof.md", "docs/state-machine.md"];
+const CONTRIBUTOR_PAGES = ["docs/contributing/architecture.md", "docs/contributing/proof.md", "docs/contributing/state-machine.md"];
 
 const listed = manualPages();
 
@@ -25,7 +25,7 @@ test("pages in the npm package link only to files that are also in the package",
       .map((target) => `${page.path}: ${target}`),
   );
   expect(outside).toEqual([]);
-  expect(["src/index.ts", "tools/bench/main.ts", "docs/adr/README.md"].filter(isShipped)).toEqual(
+  expect(["src/index.ts", "tools/bench/main.ts", "docs/contributing/adr/README.md"].filter(isShipped)).toEqual(
     [],
   );
 });

@@ -24,7 +24,7 @@ export interface CodeBlock {
 /** Reads the Markdown pages of the root, docs, tests, tools and example apps, except docs/api. */
 export function readPages(): readonly Page[] {
   const subfolders = ["tools", "examples/apps"].flatMap(foldersIn);
-  const folders = [".", "docs", "docs/adr", "test", "test/guarantees", ...subfolders];
+  const folders = [".", "docs", "docs/contributing/adr", "test", "test/guarantees", ...subfolders];
   return folders.flatMap(pagesIn).sort().map(readPage);
 }
 

@@ -39,7 +39,7 @@ const IMPORTS = `
   import { createAdmin } from "drizzle-queue/admin";
   import { drainJobs } from "drizzle-queue/testing";
   const drain = (others = {}) => drainJobs({ queue, db, handlers: { ...handlers, ...others }, runsScheduled: true });`;
-const cardExample = codeBlocks(readPage("docs/steps.md")).find(({ code }) =>
+const cardExample = codeBlocks(readPage("docs/guide/steps.md")).find(({ code }) =>
   code.includes('step("card"'),
 );
 
@@ -90,7 +90,7 @@ test.each([
         const queue = createQueue({ jobs: { report: defineJob({ payload: z.void(), keepKey: "while open" }) } });
         const keys = [];
         const fetch = async (_, { headers }) => ({ ok: keys.push(headers["idempotency-key"]) > 1 });
-        ${codeBlocks(readPage("docs/recipes.md"))[0]?.code.replace("export ", "")}
+        ${codeBlocks(readPage("docs/guide/recipes.md"))[0]?.code.replace("export ", "")}
         for (const _ of [1, 2]) {
           await queue.enqueueNow(db, "report", undefined, { idempotencyKey: "ada" });
           await drainJobs({ queue, db, handlers, runsScheduled: true });

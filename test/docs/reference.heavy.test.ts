@@ -51,11 +51,11 @@ test("every options type mentioned in the API reference has its own section", ()
   expect(named.size).toBeGreaterThan(20);
 });
 
-test("docs/deprecated.md lists every name that the reference marks as deprecated", () => {
+test("docs/reference/deprecated.md lists every name that the reference marks as deprecated", () => {
   const names = [...pages.values()].flatMap(
     (text) => text.split("\n## Deprecated\n")[1]?.match(/(?<=`)\w+(?=`)/g) ?? [],
   );
-  const listed = new Set(readPage("docs/deprecated.md").text.match(/\w+/g));
+  const listed = new Set(readPage("docs/reference/deprecated.md").text.match(/\w+/g));
   expect(names.filter((name) => !listed.has(name))).toEqual([]);
   expect(names).toEqual(expect.arrayContaining(["delayMs", "listHolds", "CancelAnswer"]));
 });

@@ -1,4 +1,4 @@
-/** What docs/roles.md says about a race of `enqueueMany` under the `enqueue` role. */
+/** What docs/reference/roles.md says about a race of `enqueueMany` under the `enqueue` role. */
 import { sql } from "drizzle-orm";
 import { createQueue, defineJob } from "drizzle-queue";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";

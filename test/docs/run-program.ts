@@ -11,7 +11,7 @@ import { type CodeBlock, codeBlocks, type Page, projectFolder } from "./pages.js
 
 /** A runnable example from the docs, with its documented output. */
 export interface Program {
-  /** The source location for failure messages, such as "docs/jobs.md:21". */
+  /** The source location for failure messages, such as "docs/guide/jobs.md:21". */
   readonly at: string;
   readonly code: string;
   readonly expectedOutput: string;

@@ -1,4 +1,4 @@
-/** Runs the examples of docs/switching.md as printed, and again without what the page advises. */
+/** Runs the examples of docs/guide/switching.md as printed, and again without what the page advises. */
 import { createQueue, defineJob, defineJobs, StepFailedError } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker, defineHandlers, type Worker } from "drizzle-queue/worker";
@@ -48,7 +48,7 @@ beforeEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
 function findExample(marker: string): string {
-  const block = codeBlocks(readPage("docs/switching.md")).find(
+  const block = codeBlocks(readPage("docs/guide/switching.md")).find(
     (each) => !isPeerExample(each) && each.code.includes(marker),
   );
   if (block === undefined) throw new Error(`No example contains ${marker}.`);

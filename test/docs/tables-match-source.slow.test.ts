@@ -8,10 +8,10 @@ import { expect, test } from "vitest";
 import { COMMANDS } from "../../src/cli/command-list.js";
 import { extractInlineCode, type Page, projectFolder, readPage, tableRows } from "./pages.js";
 
-const errors = readPage("docs/errors.md");
-const events = tableRows(readPage("docs/events.md"), ["event", "level", "group", "own fields"]);
+const errors = readPage("docs/reference/errors.md");
+const events = tableRows(readPage("docs/reference/events.md"), ["event", "level", "group", "own fields"]);
 
-test("docs/errors.md documents exactly the error codes in the source", () => {
+test("docs/reference/errors.md documents exactly the error codes in the source", () => {
   expect(headingsUnder(errors, "Codes of QueueError")).toEqual(
     readStringLiterals("src/errors.ts", "QueueErrorCode"),
   );
@@ -20,7 +20,7 @@ test("docs/errors.md documents exactly the error codes in the source", () => {
   );
 });
 
-test("docs/errors.md documents the error codes that appear only in job rows", () => {
+test("docs/reference/errors.md documents the error codes that appear only in job rows", () => {
   const written = new Set(
     sourceFiles(["src/engine", "src/features", "src/row"]).flatMap((text) =>
       [...text.matchAll(/\bcode'?[:,] ["']([A-Z]+_[A-Z]+)["']/g)].map(([, code]) => code ?? ""),
@@ -29,7 +29,7 @@ test("docs/errors.md documents the error codes that appear only in job rows", ()
   expect(headingsUnder(errors, "Codes stored only in job rows")).toEqual([...written].sort());
 });
 
-test("docs/events.md lists every event with its fields", () => {
+test("docs/reference/events.md lists every event with its fields", () => {
   const documented = events.map((row) => ({
     type: extractInlineCode(row["event"] ?? "")[0],
     group: row["group"],
@@ -38,7 +38,7 @@ test("docs/events.md lists every event with its fields", () => {
   expect(documented.sort(byType)).toEqual([...parseEventTypes()].sort(byType));
 });
 
-test("docs/events.md gives each event's log level", () => {
+test("docs/reference/events.md gives each event's log level", () => {
   const logged: string[] = [];
   const at = (level: string) => (type: string) => void logged.push(`${type} ${level}`);
   const logger = { debug: at("debug"), info: at("info"), warn: at("warn"), error: at("error") };
@@ -48,30 +48,30 @@ test("docs/events.md gives each event's log level", () => {
   expect(logged).toEqual(types.map((type, index) => `${type} ${events[index]?.["level"]}`));
 });
 
-test("docs/cli.md lists every command", () => {
-  const rows = tableRows(readPage("docs/cli.md"), ["to", "commands"]);
+test("docs/reference/cli.md lists every command", () => {
+  const rows = tableRows(readPage("docs/reference/cli.md"), ["to", "commands"]);
   expect(rows.flatMap((row) => extractInlineCode(row["commands"] ?? "")).sort()).toEqual(
     COMMANDS.map(({ name }) => name).sort(),
   );
 });
 
-test("docs/cli.md lists every doctor check", () => {
-  const checks = tableRows(readPage("docs/cli.md"), ["check", "level", "finds"]);
+test("docs/reference/cli.md lists every doctor check", () => {
+  const checks = tableRows(readPage("docs/reference/cli.md"), ["check", "level", "finds"]);
   expect(checks.flatMap((row) => extractInlineCode(row["check"] ?? "")).sort()).toEqual(
     readStringLiterals("src/admin-shared/finding.ts", "DoctorCheckName"),
   );
 });
 
-test("docs/schema.md lists every job status", () => {
-  const rows = tableRows(readPage("docs/schema.md"), ["`status`", "means", "next"]);
+test("docs/reference/schema.md lists every job status", () => {
+  const rows = tableRows(readPage("docs/reference/schema.md"), ["`status`", "means", "next"]);
   const states = readStringLiterals("src/row/types.ts", "JOB_STATES");
   expect(rows.flatMap((row) => extractInlineCode(row["`status`"] ?? "")).sort()).toEqual(states);
   const next = rows.flatMap((row) => extractInlineCode(row["next"] ?? ""));
   expect(next.filter((state) => !states.includes(state))).toEqual([]);
 });
 
-test("docs/state-machine.md mentions only existing states and columns", () => {
-  const page = readPage("docs/state-machine.md");
+test("docs/contributing/state-machine.md mentions only existing states and columns", () => {
+  const page = readPage("docs/contributing/state-machine.md");
   const states = readStringLiterals("src/row/types.ts", "JOB_STATES");
   const steps = tableRows(page, ["step", "from", "to"]);
   const named = steps.flatMap((row) => [
@@ -121,9 +121,9 @@ test.each([
   ["a cron pattern", "features/schedules/cron-pattern.ts", "MAX_CRON_BYTES", bytes],
   ["jobs that one action", "dashboard/actions.ts", "MAX_JOBS_PER_ACTION", count],
 ] as const)(
-  "the limit for %s in docs/limits.md equals the constant in the source (%s, %s)",
+  "the limit for %s in docs/reference/limits.md equals the constant in the source (%s, %s)",
   (what, path, name, written) => {
-    const rows = readPage("docs/limits.md").text.split("\n");
+    const rows = readPage("docs/reference/limits.md").text.split("\n");
     const [, , limit] = rows.find((row) => row.startsWith(`| ${what}`))?.split("|") ?? [];
     expect(limit).toMatch(
       new RegExp(` ${written(readNumericConstant(`src/${path}`, name))}(?!,?\\d)`),

@@ -31,7 +31,7 @@ interface Recipe {
 
 /** Evaluates the manual's code on `db`. */
 function loadRecipe(db: AppDatabase["db"]): Recipe {
-  const block = codeBlocks(readPage("docs/sharding.md")).find(({ code }) =>
+  const block = codeBlocks(readPage("docs/reference/sharding.md")).find(({ code }) =>
     code.includes("enterSchema"),
   );
   const source = block?.code.replaceAll(/^import .*$|^export /gm, "") ?? "";

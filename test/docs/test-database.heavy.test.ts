@@ -1,4 +1,4 @@
-/** Runs the test database recipe of docs/testing.md as written, under the app's own vitest. */
+/** Runs the test database recipe of docs/guide/testing.md as written, under the app's own vitest. */
 import { execFile } from "node:child_process";
 import { cpSync, mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -99,7 +99,7 @@ beforeAll(async () => {
   await installOwnPackage(folder);
   cpSync(migrationsFolder, join(folder, "drizzle"), { recursive: true });
   for (const [name, text] of Object.entries(APP)) write(name, text);
-  for (const { code } of codeBlocks(readPage("docs/testing.md"))) {
+  for (const { code } of codeBlocks(readPage("docs/guide/testing.md"))) {
     const name = parseFileName(code);
     if (name === "vitest.config.ts" || name === "test-setup.ts") write(name, code);
   }

@@ -1,4 +1,4 @@
-/** Follows docs/uninstall.md with the real drizzle-kit. */
+/** Follows docs/reference/uninstall.md with the real drizzle-kit. */
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, expect, onTestFinished, test } from "vitest";
@@ -9,7 +9,7 @@ import { createEmptyDatabase } from "../support/database.js";
 import { codeBlocks, readPage } from "./pages.js";
 
 const dropFunctions =
-  codeBlocks(readPage("docs/uninstall.md")).find(({ language }) => language === "sql")?.code ?? "";
+  codeBlocks(readPage("docs/reference/uninstall.md")).find(({ language }) => language === "sql")?.code ?? "";
 
 const appSchema = (reference: string): string => `
 import { bigint, pgTable } from "drizzle-orm/pg-core";

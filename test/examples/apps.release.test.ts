@@ -202,7 +202,7 @@ async function stopWhileBusy({ server, worker, origin, paths }: Deployment) {
 describe("the Next.js example", () => {
   const paths = ["/api/users", "/"] as const;
   const [serverCommand = [], workerCommand = []] =
-    codeBlocks(readPage("docs/nextjs.md"))
+    codeBlocks(readPage("docs/guide/nextjs.md"))
       .find(({ code }) => code.includes("next start"))
       ?.code.split("\n")
       .map((line) => line.split(" ")) ?? [];
@@ -300,7 +300,7 @@ describe("the Next.js example", () => {
     expect((await database.pool.query("select name from users")).rows).toEqual([{ name: "Dora" }]);
   });
 
-  const blocks = codeBlocks(readPage("docs/frameworks.md"));
+  const blocks = codeBlocks(readPage("docs/guide/frameworks.md"));
   const [fromSource, bundled] = blocks.filter(({ language }) => language === "dockerfile");
 
   /** Copies the app, and adds the manual's files and an email template in JSX. */

@@ -10,7 +10,7 @@ import { allPackages, createAppFolder, installOwnPackage } from "../support/app-
 import { createEmptyDatabase, type TestDatabase } from "../support/database.js";
 import { waitUntil } from "../support/wait-until.js";
 
-const page = readPage("docs/getting-started.md");
+const page = readPage("docs/guide/getting-started.md");
 const [, firstJob = ""] = page.text.split("\n## A first job\n");
 const blocks = codeBlocks({
   path: page.path,
@@ -35,7 +35,7 @@ afterAll(async () => {
   await database.drop();
 });
 
-test("the tutorial in docs/getting-started.md works exactly as written", async () => {
+test("the tutorial in docs/guide/getting-started.md works exactly as written", async () => {
   const commands = blocks
     .filter(({ language }) => language === "sh")
     .flatMap(({ code }) => code.split("\n"))

@@ -38,11 +38,11 @@ const runDocumented = (page: string, marker: string) =>
   );
 
 test("setting the range again, restarting identities or skipping ids stays in the range", async () => {
-  await runDocumented("docs/sharding.md", "shard 3");
+  await runDocumented("docs/reference/sharding.md", "shard 3");
   expect(await enqueue()).toBe(3 * SIZE + 1);
   await setRange(3);
   expect(await enqueue()).toBe(3 * SIZE + 2);
-  await runDocumented("docs/restores.md", "skip ids");
+  await runDocumented("docs/reference/restores.md", "skip ids");
   expect(await enqueue()).toBe(3 * SIZE + 10_000_004);
   await fixture.rows("truncate queue_jobs restart identity cascade");
   expect(await enqueue()).toBe(3 * SIZE);
@@ -54,7 +54,7 @@ test("a wrong shard number is rejected, unless a copy is renumbered as documente
   await setRange(3);
   for (const shard of [2, 5]) await expect(setRange(shard)).rejects.toThrow("ids of shard 3");
   expect(await enqueue()).toBe(3 * SIZE + 1);
-  await runDocumented("docs/sharding.md", "renumber a copy");
+  await runDocumented("docs/reference/sharding.md", "renumber a copy");
   expect(await enqueue()).toBe(5 * SIZE + 1);
 });
 

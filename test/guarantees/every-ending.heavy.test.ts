@@ -1,6 +1,6 @@
 /**
  * Crosses each interruption with each way in which a handler can react to it. The expectations are
- * the table "What uses an attempt" in docs/guarantees.md, and are compared with what handlers did.
+ * the table "What uses an attempt" in docs/reference/guarantees.md, and are compared with what handlers did.
  */
 import { once } from "node:events";
 import { sql } from "drizzle-orm";

@@ -15,7 +15,7 @@ import { openFixture } from "../support/fixture.js";
 import { waitUntil } from "../support/wait-until.js";
 
 const findInManual = (text: string): string =>
-  codeBlocks(readPage("docs/upgrading.md")).find(({ code }) => code.includes(text))?.code ?? "";
+  codeBlocks(readPage("docs/guide/upgrading.md")).find(({ code }) => code.includes(text))?.code ?? "";
 
 const payload = z.string();
 const queue = createQueue({

@@ -69,7 +69,7 @@ export default {
 };`,
 };
 
-const { path, text } = readPage("docs/serverless.md");
+const { path, text } = readPage("docs/guide/serverless.md");
 const [, section = ""] = text.split("\n## Cloudflare\n");
 const [recipe] = codeBlocks({ path, text: section.split("\n## ")[0] ?? "" });
 

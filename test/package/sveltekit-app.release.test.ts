@@ -1,4 +1,4 @@
-/** Runs the code of docs/sveltekit.md in real SvelteKit, and compares a worker's modules with its. */
+/** Runs the code of docs/guide/frameworks.md in real SvelteKit, and compares a worker's modules with its. */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { cpSync, rmSync } from "node:fs";
@@ -18,7 +18,7 @@ type Strings = Readonly<Record<string, string>>;
 
 const CREATE_TASK = "create table task (title text)";
 const DOCUMENTED: Strings = Object.fromEntries(
-  codeBlocks(readPage("docs/sveltekit.md"))
+  codeBlocks(readPage("docs/guide/frameworks.md"))
     .filter(({ language }) => language === "typescript")
     .map(({ code }) => [code.slice("// ".length, code.indexOf("\n")), code]),
 );

@@ -122,8 +122,8 @@ test("every label is short, and has no hash or number", () => {
   expect([...labels].filter((label) => !/^[a-z_]{1,32}$/.test(label))).toEqual([]);
 });
 
-test("the statements that docs/dba.md names exist", () => {
-  const tables = readFileSync("docs/dba.md", "utf8").match(/^\| name \|.*?\n\r?\n/gms) ?? [];
+test("the statements that docs/reference/dba.md names exist", () => {
+  const tables = readFileSync("docs/reference/dba.md", "utf8").match(/^\| name \|.*?\n\r?\n/gms) ?? [];
   const names = tables.join("").match(/(?<=^\| [^|]*`)\w+(?=`)/gm) ?? [];
   expect(names).toContain("claim");
   expect(names.filter((name) => !labels.has(name))).toEqual([]);

@@ -1,4 +1,4 @@
-/** Checks the import rules in docs/architecture.md that `npm run lint:imports` does not cover. */
+/** Checks the import rules in docs/contributing/architecture.md that `npm run lint:imports` does not cover. */
 import { readdirSync, readFileSync } from "node:fs";
 import { posix } from "node:path";
 import { expect, test } from "vitest";

@@ -29,7 +29,7 @@ ${exampleLinks().join("\n")}
 ## Optional
 
 - [Changes](CHANGELOG.md): release notes
-- [Proof](docs/proof.md): what was measured and tested
+- [Proof](docs/contributing/proof.md): what was measured and tested
 `;
 }
 

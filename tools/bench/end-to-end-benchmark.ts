@@ -51,7 +51,7 @@ const WORKLOADS: readonly Workload[] = [
 ];
 
 /**
- * Measures throughput with producer, database and worker on one machine. docs/scaling.md links to
+ * Measures throughput with producer, database and worker on one machine. docs/reference/scaling.md links to
  * the result.
  */
 export const endToEnd: Benchmark = {

@@ -20,7 +20,7 @@ export function renderReport(records: readonly BenchRecord[], missing: readonly 
 const INTRODUCTION = `# Performance
 
 This report compares drizzle-queue with other job queues ("peers") on one machine. Rely on the ratios, since absolute rates depend on the hardware.
-[Scaling](../../docs/scaling.md) extrapolates to larger servers, and compares with message brokers.`;
+[Scaling](../../docs/reference/scaling.md) extrapolates to larger servers, and compares with message brokers.`;
 
 const METHOD = `## Method
 
@@ -29,7 +29,7 @@ const METHOD = `## Method
 - Pools keep idle connections open, except in the fleet benchmark. By default they close after ten seconds, and the next enqueue waits 30 ms to reconnect.
 - Each drain starts from a copy of a database. Its tables are preloaded into shared buffers, as they would be in a running app.
 - A row's label lists every setting other than concurrency. The driver is node-postgres unless it says otherwise. "2 ms away" means that a proxy adds that latency to each round trip.
-- A drizzle-queue worker runs once before the queue is filled, to apply the jobs table's [storage settings](../../docs/schema.md#storage-settings) as in a deployed app. "Full pages" rows omit these settings, as when the workers do not own the table.
+- A drizzle-queue worker runs once before the queue is filled, to apply the jobs table's [storage settings](../../docs/reference/schema.md#storage-settings) as in a deployed app. "Full pages" rows omit these settings, as when the workers do not own the table.
 - The libraries give different guarantees. See [the contenders](#the-contenders) before comparing.`;
 
 function resultSection({ title, run, result }: BenchRecord): string {

@@ -1,5 +1,5 @@
 /**
- * Measures the CPU time of each Citus server per job, in the layouts of docs/citus.md. Linux only.
+ * Measures the CPU time of each Citus server per job, in the layouts of docs/reference/citus.md. Linux only.
  *
  * A job is an enqueue and a `commit`. Each inserts one row into a distributed table.
  */

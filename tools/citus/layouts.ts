@@ -1,4 +1,4 @@
-/** Installs queues on a Citus cluster as docs/citus.md describes, with Drizzle's own migrator. */
+/** Installs queues on a Citus cluster as docs/reference/citus.md describes, with Drizzle's own migrator. */
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
@@ -17,10 +17,10 @@ const kit: typeof Kit = createRequire(import.meta.url)("drizzle-kit/api");
 const readProjectFile = (path: string): string =>
   readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
 
-/** Returns the SQL block of docs/citus.md that starts with this comment. */
+/** Returns the SQL block of docs/reference/citus.md that starts with this comment. */
 export function readManualSql(title: string): string {
-  const [, rest] = readProjectFile("docs/citus.md").split(`\`\`\`sql\n-- ${title}\n`);
-  if (rest === undefined) throw new Error(`docs/citus.md has no block "${title}".`);
+  const [, rest] = readProjectFile("docs/reference/citus.md").split(`\`\`\`sql\n-- ${title}\n`);
+  if (rest === undefined) throw new Error(`docs/reference/citus.md has no block "${title}".`);
   return rest.slice(0, rest.indexOf("```"));
 }
 

@@ -9,7 +9,7 @@ import { findAppRoot, readConfig } from "./sveltekit-app.js";
 import { ENV_MODULE_PATTERN, loadEnvModule } from "./sveltekit-env.js";
 
 const IN_SERVER =
-  "run the worker inside your server (node_modules/drizzle-queue/docs/frameworks.md)";
+  "run the worker inside your server (node_modules/drizzle-queue/docs/guide/frameworks.md)";
 const MOVE_CODE = "Move the code that jobs need to a file without this import";
 
 const COMPONENT_PATTERN = /\.(svelte|vue|astro)$/;
@@ -32,7 +32,7 @@ const UNAVAILABLE_MODULES: readonly (readonly [RegExp, owner: string, advice: st
   [
     /^cloudflare:/,
     "Cloudflare Workers",
-    `${MOVE_CODE}, or run a drain there (node_modules/drizzle-queue/docs/serverless.md)`,
+    `${MOVE_CODE}, or run a drain there (node_modules/drizzle-queue/docs/guide/serverless.md)`,
   ],
 ];
 

@@ -16,7 +16,7 @@ interface ServerError extends Error {
 
 /** Appended to the server's message when the app's role is denied access to a queue table. */
 export const SET_ROLE_HINT =
-  ". If the transaction sets a role, call the queue before `set local role` or after `reset role`, or grant that role the minimum privileges: see docs/tenants.md#enqueue-under-a-tenants-role in drizzle-queue.";
+  ". If the transaction sets a role, call the queue before `set local role` or after `reset role`, or grant that role the minimum privileges: see docs/guide/tenants.md#enqueue-under-a-tenants-role in drizzle-queue.";
 
 const MISSING_STATEMENT_HINT =
   ". Retry the transaction. If your pooler does not support prepared statements, remove `prepareBehindProxy` from createQueue(), and give postgres.js `prepare: false`. If your app drops them, pass `preparedStatements: false`.";

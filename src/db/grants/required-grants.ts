@@ -1,6 +1,6 @@
 /**
  * The grants that each queue operation requires. Checks ask for single operations, and `roles.ts`
- * combines them into the roles of docs/roles.md.
+ * combines them into the roles of docs/reference/roles.md.
  */
 import { APP_GRANTS, type Grant } from "./grants.js";
 

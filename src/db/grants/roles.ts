@@ -1,4 +1,4 @@
-/** The roles that `drizzle-queue sql --grants` prints, as described in docs/roles.md. */
+/** The roles that `drizzle-queue sql --grants` prints, as described in docs/reference/roles.md. */
 import { dollarQuote } from "../citus.js";
 import type { TableNames } from "../table-names.js";
 import { APP_GRANTS, type Grant } from "./grants.js";

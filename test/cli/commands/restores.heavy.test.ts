@@ -13,9 +13,9 @@ import { type PostgresServer, startPostgresServer } from "../../support/postgres
 import { waitUntil } from "../../support/wait-until.js";
 import { runCommand } from "../command-line.js";
 
-/** The SQL blocks of docs/restores.md, keyed by the comment on their first line. */
+/** The SQL blocks of docs/reference/restores.md, keyed by the comment on their first line. */
 const blocks = new Map(
-  [...readPage("docs/restores.md").text.matchAll(/```sql\n\s*-- (.+)\n([^`]+)```/g)].map(
+  [...readPage("docs/reference/restores.md").text.matchAll(/```sql\n\s*-- (.+)\n([^`]+)```/g)].map(
     ([, name = "", sql = ""]) => [name, sql],
   ),
 );
@@ -85,7 +85,7 @@ beforeAll(async () => {
 });
 afterAll(() => Promise.all(servers.map((server) => server.dispose())));
 
-test("the SQL in docs/restores.md switches a queue to a logical replica without rerunning jobs", async () => {
+test("the SQL in docs/reference/restores.md switches a queue to a logical replica without rerunning jobs", async () => {
   const [old, replica] = (await Promise.all(servers.map(({ url }) => createDatabaseOn(url)))) as [
     TestDatabase,
     TestDatabase,

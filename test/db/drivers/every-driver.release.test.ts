@@ -1,4 +1,4 @@
-/** Checks the table in docs/drivers.md against the real packages. */
+/** Checks the table in docs/reference/drivers.md against the real packages. */
 import { execFile } from "node:child_process";
 import { cpSync, readdirSync, rmSync, symlinkSync } from "node:fs";
 import { join } from "node:path";

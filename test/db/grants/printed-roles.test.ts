@@ -1,4 +1,4 @@
-/** Each role of `sql --grants` can do what docs/roles.md says, and nothing that it rules out. */
+/** Each role of `sql --grants` can do what docs/reference/roles.md says, and nothing that it rules out. */
 import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, FailJob, SnoozeJob } from "drizzle-queue";
 import { checkJobs, createAdmin } from "drizzle-queue/admin";
@@ -144,7 +144,7 @@ const privilegesOf = (role: string) =>
 
 test("every operation belongs to a role, and the manual lists every role", () => {
   expect(new Set(Object.values(ROLES).flat())).toEqual(new Set(Object.keys(GRANTS)));
-  const rows = tableRows(readPage("docs/roles.md"), ["role", "can", "reads payloads"]);
+  const rows = tableRows(readPage("docs/reference/roles.md"), ["role", "can", "reads payloads"]);
   expect(rows.flatMap((row) => extractInlineCode(row["role"] ?? ""))).toEqual(ROLE_NAMES);
 });
 
@@ -325,7 +325,7 @@ test("an erasure that may not delete the tenant's override keeps the jobs that i
 });
 
 test("the extra grants in the manual are valid, and the app role has them all", async () => {
-  const manual = stripCodeBlocks(readPage("docs/roles.md"));
+  const manual = stripCodeBlocks(readPage("docs/reference/roles.md"));
   const grants = extractInlineCode(manual).filter((code) => / on queue_/.test(code));
   expect(grants.length).toBeGreaterThan(8);
   const client = await fixture.pool.connect();

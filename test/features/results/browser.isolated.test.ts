@@ -12,8 +12,8 @@ import { codeBlocks, projectFolder, readPage } from "../../docs/pages.js";
 import { chromiumPath, openBrowser } from "../../support/browser.js";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 
-/** The example in docs/results.md: the job, the route and the page with the progress bar. */
-const blocks = codeBlocks(readPage("docs/results.md"));
+/** The example in docs/guide/results.md: the job, the route and the page with the progress bar. */
+const blocks = codeBlocks(readPage("docs/guide/results.md"));
 const files = blocks.filter(({ code }) =>
   ["import.ts", "events.ts"].includes(parseFileName(code) ?? ""),
 );

@@ -10,7 +10,7 @@ export const handlers = handlersFor(setup, {
     // Tenants choose this URL. In production, send through a proxy that refuses internal addresses.
     const answer = await fetch(account.webhookUrl, {
       method: "POST",
-      // With several databases, give each an id range (docs/sharding.md), or these ids repeat.
+      // With several databases, give each an id range (docs/reference/sharding.md), or these ids repeat.
       headers: { "content-type": "application/json", "webhook-id": String(job.id) },
       body: JSON.stringify(payload),
       redirect: "error",
