@@ -1,22 +1,20 @@
 import { expect, test } from "vitest";
-import { GUIDE_PATH } from "../../tools/assistants/guide.js";
 import { manualPages } from "../../tools/assistants/manual.js";
+import { SKILL_PATH } from "../../tools/assistants/skill.js";
 import { isExternalLink, resolveLinkPath } from "./broken-links.js";
 import { extractLinks, isShipped, readPage, readPages, readReference } from "./pages.js";
 
-const CONTRIBUTOR_PAGES = ["docs/contributing/architecture.md", "docs/contributing/proof.md", "docs/contributing/state-machine.md"];
-
 const listed = manualPages();
 
-test("the README lists each user-facing page in docs/ exactly once", () => {
+test("the contents list each user-facing page in docs/ exactly once", () => {
   const pages = readPages()
     .map(({ path }) => path)
-    .filter((path) => /^docs\/[\w-]+\.md$/.test(path) && !CONTRIBUTOR_PAGES.includes(path));
+    .filter((path) => /^docs\/(?!contributing\/|README)/.test(path));
   expect(listed.map(({ path }) => path).sort()).toEqual([...pages, "docs/api/README.md"].sort());
 });
 
 test("pages in the npm package link only to files that are also in the package", () => {
-  const generated = [readPage("llms.txt"), readPage(GUIDE_PATH), ...readReference()];
+  const generated = [readPage("llms.txt"), readPage(SKILL_PATH), ...readReference()];
   const pages = [...generated, ...readPages()].filter(({ path }) => isShipped(path));
   const outside = pages.flatMap((page) =>
     extractLinks(page)
@@ -25,7 +23,7 @@ test("pages in the npm package link only to files that are also in the package",
       .map((target) => `${page.path}: ${target}`),
   );
   expect(outside).toEqual([]);
-  expect(["src/index.ts", "tools/bench/main.ts", "docs/contributing/adr/README.md"].filter(isShipped)).toEqual(
-    [],
-  );
+  expect(
+    ["src/index.ts", "tools/bench/main.ts", "docs/contributing/adr/README.md"].filter(isShipped),
+  ).toEqual([]);
 });

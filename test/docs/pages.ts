@@ -24,7 +24,10 @@ export interface CodeBlock {
 /** Reads the Markdown pages of the root, docs, tests, tools and example apps, except docs/api. */
 export function readPages(): readonly Page[] {
   const subfolders = ["tools", "examples/apps"].flatMap(foldersIn);
-  const folders = [".", "docs", "docs/contributing/adr", "test", "test/guarantees", ...subfolders];
+  const docs = ["", "guide", "reference", "contributing", "contributing/adr"].map(
+    (name) => `docs/${name}`,
+  );
+  const folders = [".", ...docs, "test", "test/guarantees", ...subfolders];
   return folders.flatMap(pagesIn).sort().map(readPage);
 }
 

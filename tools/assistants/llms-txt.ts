@@ -1,8 +1,8 @@
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { projectFolder, readPage } from "../../test/docs/pages.js";
-import { GUIDE_PATH } from "./guide.js";
 import { manualPages } from "./manual.js";
+import { SKILL_PATH } from "./skill.js";
 
 /**
  * Builds the package's index for coding assistants, in the format of https://llmstxt.org. Links are
@@ -14,11 +14,11 @@ export function buildLlmsTxt(): string {
 
 > ${withoutLinks(summary)}
 
-These files belong to the installed version. Read the guide before you write code for jobs, then the page that answers your question.
+These files belong to the installed version. Read the skill before you write code for jobs, then the page that answers your question.
 
-## Guide
+## Skill
 
-- [Guide](${GUIDE_PATH}): define, enqueue, run and test jobs, and avoid common mistakes
+- [Skill](${SKILL_PATH}): define, enqueue, run and test jobs, and avoid common mistakes
 
 ${manualSections().join("\n\n")}
 
@@ -41,8 +41,11 @@ function manualSections(): readonly string[] {
   return [...new Set(pages.map(({ group }) => group))].map((name) => {
     const lines = pages
       .filter(({ group }) => group === name)
-      .map(({ title, path }) => `- [${title}](${path}): ${firstSentence(path)}`);
-    return `## ${name}\n\n${[...lines, ...(name === "Reference" ? entryPointLinks() : [])].join("\n")}`;
+      .flatMap(({ title, path }) => [
+        `- [${title}](${path}): ${firstSentence(path)}`,
+        ...(path === "docs/api/README.md" ? entryPointLinks() : []),
+      ]);
+    return `## ${name}\n\n${lines.join("\n")}`;
   });
 }
 

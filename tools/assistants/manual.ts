@@ -1,27 +1,25 @@
 import { readPage } from "../../test/docs/pages.js";
 
-/** A page of the manual, as the README lists it. */
+/** A page of the manual, as the contents list it. */
 export interface ManualPage {
-  /** Such as "Jobs" or "Reference". */
+  /** Such as "Jobs" or "Database reference". */
   readonly group: string;
   readonly title: string;
   /** Relative to the project root, with forward slashes. */
   readonly path: string;
 }
 
-/**
- * Lists the manual and reference pages in README order. In the README, each group is a line or
- * table row with a bold name followed by links.
- */
+export const CONTENTS_PATH = "docs/README.md";
+
+/** Lists the pages in the order of the contents, where a group is a heading and a list of links. */
 export function manualPages(): readonly ManualPage[] {
-  const [, section = ""] = readPage("README.md").text.split(/^## The manual$/m);
-  const groups = [...section.matchAll(/^(?:\| )?\*\*([^*:]+):?\*\*(.+)$/gm)];
-  if (groups.length === 0) throw new Error('README.md: "The manual" has no groups of pages.');
+  const groups = [...readPage(CONTENTS_PATH).text.matchAll(/^### (.+)\n\n((?:- .+\n)+)/gm)];
+  if (groups.length === 0) throw new Error(`${CONTENTS_PATH} has no groups of pages.`);
   return groups.flatMap(([, group = "", links = ""]) =>
     [...links.matchAll(/\[([^\]]+)\]\(([^)]+)\)/g)].map(([, title = "", path = ""]) => ({
       group,
       title,
-      path,
+      path: `docs/${path}`,
     })),
   );
 }

@@ -57,12 +57,13 @@ function processTerm(term: string): string | null {
     .replace(/(?<=\w{2})([a-z])\1$/, "$1");
 }
 
-/** Ranks the manual first, then the API reference, then the changelog and reports. */
+/** Ranks the guide first, then the reference, the API, and the changelog and reports. */
 function boostDocument(url: string): number {
-  if (url.includes("/docs/api/README")) return 0.1;
+  if (/\/docs\/(api\/)?README/.test(url)) return 0.1;
   if (url.includes("/docs/api/")) return 0.4;
   if (/\/(CHANGELOG|tools\/)/.test(url)) return 0.2;
-  return /\/docs\/(?!upgrading-older|deprecated)/.test(url) ? 1 : 0.6;
+  if (url.includes("/docs/guide/")) return 1;
+  return /\/docs\/reference\/(?!upgrading-older|deprecated)/.test(url) ? 0.9 : 0.6;
 }
 
 export const search: DefaultTheme.LocalSearchOptions = {

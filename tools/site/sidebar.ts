@@ -5,7 +5,7 @@ import { linkedPath, pageLink } from "./contents.js";
 
 export const API_CONTENTS = "docs/api/README.md";
 
-/** Builds the sidebar from "The manual" in the README. A group opens when it has the current page. */
+/** Builds the sidebar from the manual's contents. A group opens when it has the current page. */
 export function sidebar(): DefaultTheme.SidebarItem[] {
   const pages = manualPages();
   return [...new Set(pages.map(({ group }) => group))].map((text, index) => ({

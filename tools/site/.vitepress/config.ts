@@ -1,7 +1,7 @@
 import { fileURLToPath } from "node:url";
 import { defineConfig, type Plugin } from "vitepress";
 import { projectFolder, readPage } from "../../../test/docs/pages.js";
-import { manualPages } from "../../assistants/manual.js";
+import { CONTENTS_PATH, manualPages } from "../../assistants/manual.js";
 import { checkLinks } from "../check-links.js";
 import { everythingExcept, isMarkdown, pageLink, SOURCE_TEMPLATE, sitePaths } from "../contents.js";
 import { markdown } from "../markdown.js";
@@ -37,7 +37,7 @@ export default defineConfig({
   vite: { plugins: [resolveVue] },
   themeConfig: {
     nav: [
-      { text: "Manual", link: "/#the-manual" },
+      { text: "Manual", link: pageLink(CONTENTS_PATH) },
       { text: "API", link: pageLink(API_CONTENTS), activeMatch: "^/docs/api/" },
       { text: `Changelog (${version})`, link: pageLink("CHANGELOG.md") },
     ],
