@@ -41,7 +41,7 @@ const partsText = (parts: readonly CommentDisplayPart[], site: LinkContext): str
   parts
     .map(({ kind, text }) => {
       if (kind === "inline-tag") return link(text.trim(), site);
-      return kind === "code" ? text : text.replaceAll(/docs\/([\w-]+\.md)/g, "[$1](../$1)");
+      return kind === "code" ? text : text.replaceAll(/docs\/(\w+\/([\w-]+\.md))/g, "[$2](../$1)");
     })
     .join("")
     .trim();

@@ -104,7 +104,7 @@ function overview(
 function frontPage(api: Api, site: LinkContext): readonly string[] {
   return [
     "# API reference",
-    "Every export, option, default and method, grouped by import path. To learn how they work together, read the [manual](../../README.md#the-manual).",
+    "Every export, option, default and method, grouped by import path. To learn how they work together, read the [manual](../README.md).",
     `A \`?\` marks an optional field or parameter. Types are shown without their type parameters, and \`${COMPUTED_PLACEHOLDER}\` stands for a type that depends on your definitions. Your editor shows the exact types.`,
     "<!-- `npm run docs:api` writes this folder from the doc comments. Change those, not these pages. -->",
     ...[...api].flatMap(([entry, declarations]) => [
@@ -135,7 +135,7 @@ function footerBlocks(all: readonly DeclarationReflection[], site: LinkContext):
     return members.filter(isDeprecated).map(({ name }) => `\`${name}\``);
   });
   const advice =
-    "These names still work. [Deprecated names](../deprecated.md) lists their replacements.";
+    "These names still work. [Deprecated names](../reference/deprecated.md) lists their replacements.";
   return [
     ...(shared.length === 0 ? [] : ["## Also exported here", links(shared.sort(), site)]),
     ...(deprecated.length === 0
