@@ -12,7 +12,7 @@ import { parseFileName, typeErrors } from "./compile.js";
 import { codeBlocks, projectFolder, readPage } from "./pages.js";
 
 test("the nestjs-cls recipe compiles, and commits a service's writes once", async () => {
-  const blocks = codeBlocks(readPage("docs/guide/frameworks.md"));
+  const blocks = codeBlocks(readPage("docs/reference/runtimes.md"));
   const code = blocks.find((block) => parseFileName(block.code) === "worker-db.ts")?.code ?? "";
   const installed = installFixture("test/docs/nestjs");
   const folder = relative(join(projectFolder, "test/docs/fixtures"), installed);

@@ -300,7 +300,8 @@ describe("the Next.js example", () => {
     expect((await database.pool.query("select name from users")).rows).toEqual([{ name: "Dora" }]);
   });
 
-  const blocks = codeBlocks(readPage("docs/guide/frameworks.md"));
+  const pages = ["docs/guide/frameworks.md", "docs/reference/runtimes.md"];
+  const blocks = pages.flatMap((path) => codeBlocks(readPage(path)));
   const [fromSource, bundled] = blocks.filter(({ language }) => language === "dockerfile");
 
   /** Copies the app, and adds the manual's files and an email template in JSX. */

@@ -17,8 +17,10 @@ import { waitUntil } from "../support/wait-until.js";
 type Strings = Readonly<Record<string, string>>;
 
 const CREATE_TASK = "create table task (title text)";
+const PAGE = readPage("docs/guide/frameworks.md");
+const [, SECTION = ""] = PAGE.text.split("\n## SvelteKit\n");
 const DOCUMENTED: Strings = Object.fromEntries(
-  codeBlocks(readPage("docs/guide/frameworks.md"))
+  codeBlocks({ ...PAGE, text: SECTION })
     .filter(({ language }) => language === "typescript")
     .map(({ code }) => [code.slice("// ".length, code.indexOf("\n")), code]),
 );
