@@ -50,6 +50,10 @@ Sent to Ben
 Sent to Ada
 Resumed: 0 due, 0 failed
 `,
+  "audit-log": `
+ada cancel [ 1 ]
+1 entry
+`,
   dashboard: `
 Without a password: 401
 The page of Ada's letter: Error: the post office is closed

@@ -33,7 +33,7 @@ import type { Added } from "./hooks.js";
  * The effect therefore happens once, even if the handler runs again.
  *
  * Each statement in `effect`, and each idle period between statements, is limited to the remaining
- * lease, about two thirds of `lease`. After that, the server aborts the transaction.
+ * lease, as of the start of the transaction. After that, the server aborts the transaction.
  *
  * The return value of `effect` is awaited inside the transaction, so you can return a Drizzle
  * query. If the job has a `result` schema, the value becomes the job's result and `commit` returns

@@ -65,7 +65,7 @@ export type BatchResults<D> = [ResultSchema<D>] extends [undefined]
  * processed idempotency keys and the completion of exactly these jobs commit atomically.
  *
  * Leases cannot be renewed while the rows are locked, so a READ COMMITTED transaction must finish
- * within about two thirds of `lease`, or nothing is written.
+ * within the remaining lease, or nothing is written.
  *
  * If the job has a `result` schema, `effect` returns one result per job in `held`.
  *
