@@ -5,15 +5,20 @@ import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { createEventSpy } from "../support/events.js";
-import { codeBlocks, readPage } from "./pages.js";
+import { readPage } from "./pages.js";
 
 const payload = z.object({ n: z.number() });
 const jobs = { keyed: defineJob({ payload, idempotencyKey: ({ n }) => `key ${n}` }) };
 
 /** Split into single statements, because a multi-statement query returns an array of results. */
-const statements = codeBlocks(readPage("docs/reference/schema.md"))
-  .filter(({ language }) => language === "sql")
-  .flatMap(({ code }) => code.replaceAll(/^--.*\n/gm, "").split(/;\s*/))
+const statements = ["monitor", "manage"]
+  .map((name) => readPage(`examples/sql/${name}.sql`))
+  .flatMap(({ text }) =>
+    text
+      .replaceAll(/^--.*\n/gm, "")
+      .trim()
+      .split(/;\s*/),
+  )
   .filter((statement) => statement !== "");
 
 let database: TestDatabase;
@@ -23,7 +28,7 @@ beforeAll(async () => {
 });
 afterAll(() => database.drop());
 
-describe("the statements of docs/reference/schema.md", () => {
+describe("the statements of examples/sql", () => {
   test("every documented SQL statement runs without errors", async () => {
     expect(statements.length).toBeGreaterThan(10);
     for (const statement of statements) {

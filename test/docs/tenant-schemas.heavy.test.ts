@@ -1,18 +1,18 @@
 import { randomUUID } from "node:crypto";
-import { eq, sql } from "drizzle-orm";
-import { pgTable, text, uuid } from "drizzle-orm/pg-core";
+import { sql } from "drizzle-orm";
 import { createQueue, defineJob, FailJob, failedJob, type TxOf } from "drizzle-queue";
-import { createWorker, type Worker } from "drizzle-queue/worker";
-import { transformSync } from "esbuild";
+import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
+import {
+  createApp,
+  enterSchema,
+  letters,
+  queue as recipeQueue,
+} from "../../examples/shards/tenant-schemas.js";
 import { type AppDatabase, DRIVERS } from "../support/drivers.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
-import { codeBlocks, readPage } from "./pages.js";
-
-const users = pgTable("users", { id: uuid("id"), name: text("name") });
-const letters = pgTable("letters", { userId: uuid("user_id"), body: text("body") });
 
 const LONGEST_TENANT = "x".repeat(63 - "tenant_".length);
 const TENANTS = ["acme", "Acme", `o'b"r, public`, LONGEST_TENANT];
@@ -20,29 +20,6 @@ const TENANTS = ["acme", "Acme", `o'b"r, public`, LONGEST_TENANT];
 const SCHEMAS = ["public", ...TENANTS.map((tenant) => `tenant_${tenant}`)];
 
 type Tx = TxOf<AppDatabase["db"]>;
-interface Recipe {
-  readonly enterSchema: (tx: Tx, tenant: string) => Promise<void>;
-  readonly queue: {
-    enqueueNow(db: unknown, name: string, payload: object, options: object): Promise<unknown>;
-  };
-  readonly worker: Worker;
-  readonly signUp: (tenant: string, user: { id: string; name: string }) => Promise<unknown>;
-}
-
-/** Evaluates the manual's code on `db`. */
-function loadRecipe(db: AppDatabase["db"]): Recipe {
-  const block = codeBlocks(readPage("docs/reference/sharding.md")).find(({ code }) =>
-    code.includes("enterSchema"),
-  );
-  const source = block?.code.replaceAll(/^import .*$|^export /gm, "") ?? "";
-  const body = `${transformSync(source, { loader: "ts" }).code}; return { enterSchema, queue, worker, signUp };`;
-  const observed = (options: never): Worker =>
-    createWorker({ ...Object(options), instrumentation: fixture.spy.listener });
-  const bindings = { db, sql, eq, z, users, letters, createQueue, defineJob };
-  // oxlint-disable-next-line typescript/no-implied-eval -- The manual's own text is what is tested.
-  const evaluate = new Function("createWorker", ...Object.keys(bindings), body);
-  return evaluate(observed, ...Object.values(bindings));
-}
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -69,11 +46,11 @@ const unfinishedJobs = () => fixture.rows("select from queue_jobs where outcome 
 
 describe.each(DRIVERS)("one queue for many tenant schemas on $driver", ({ open }) => {
   let app: AppDatabase;
-  let recipe: Recipe;
+  let recipe: ReturnType<typeof createApp>;
   beforeEach(() => {
     // With one connection, all tenants share its settings and prepared statements.
     app = open(fixture.url, { max: 1 });
-    recipe = loadRecipe(app.db);
+    recipe = createApp(app.db, { instrumentation: fixture.spy.listener });
   });
   afterEach(async () => {
     await app.close();
@@ -103,7 +80,7 @@ describe.each(DRIVERS)("one queue for many tenant schemas on $driver", ({ open }
   ])("a job of the tenant %s, which lacks the tables, writes nothing", async (tenant, message) => {
     const before = await searchPath();
     const options = { context: { tenant }, maxAttempts: 1 };
-    await recipe.queue.enqueueNow(app.db, "welcome", { userId: randomUUID() }, options);
+    await recipeQueue.enqueueNow(app.db, "welcome", { userId: randomUUID() }, options);
     await using worker = recipe.worker;
     await worker.start();
     expect((await fixture.spy.next("job.failed")).error.message).toContain(message);
@@ -130,7 +107,7 @@ describe.each(DRIVERS)("one queue for many tenant schemas on $driver", ({ open }
       queue,
       db: app.db,
       instrumentation: fixture.spy.listener,
-      beforeCommit: (tx, { context }) => recipe.enterSchema(tx, context.tenant),
+      beforeCommit: (tx, { context }) => enterSchema(tx, context.tenant),
       handlers: {
         async parent({ step, context }) {
           await step.commit("write", async (tx) => {

@@ -194,7 +194,7 @@ async function withRole(grants: string, use: (role: string) => Promise<void>): P
 }
 
 const readDocsPage = (page: string): string =>
-  readFileSync(new URL(`../../docs/${page}.md`, import.meta.url), "utf8");
+  readFileSync(new URL(`../../docs/reference/${page}.md`, import.meta.url), "utf8");
 
 test("the SQL examples in the docs work, including the trigger for a role without queue grants", async () => {
   await fixture.rows("create table users (id bigint default 9007199254740993)");

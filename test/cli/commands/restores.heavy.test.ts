@@ -13,11 +13,12 @@ import { type PostgresServer, startPostgresServer } from "../../support/postgres
 import { waitUntil } from "../../support/wait-until.js";
 import { runCommand } from "../command-line.js";
 
-/** The SQL blocks of docs/reference/restores.md, keyed by the comment on their first line. */
+/** The SQL blocks of the manual and the steps of its script, keyed by their first comment. */
 const blocks = new Map(
-  [...readPage("docs/reference/restores.md").text.matchAll(/```sql\n\s*-- (.+)\n([^`]+)```/g)].map(
-    ([, name = "", sql = ""]) => [name, sql],
-  ),
+  [
+    ...readPage("docs/reference/restores.md").text.matchAll(/```sql\n\s*-- (.+)\n([^`]+)```/g),
+    ...readPage("examples/sql/switch-over.sql").text.matchAll(/^-- Step \d: (.+)\n([^;]+;)/gm),
+  ].map(([, name = "", sql = ""]) => [name, sql]),
 );
 const used = new Set<string>();
 function getSqlBlock(name: string): string {
@@ -85,7 +86,7 @@ beforeAll(async () => {
 });
 afterAll(() => Promise.all(servers.map((server) => server.dispose())));
 
-test("the SQL in docs/reference/restores.md switches a queue to a logical replica without rerunning jobs", async () => {
+test("the documented SQL switches a queue to a logical replica without rerunning jobs", async () => {
   const [old, replica] = (await Promise.all(servers.map(({ url }) => createDatabaseOn(url)))) as [
     TestDatabase,
     TestDatabase,
