@@ -1,10 +1,12 @@
 import process from "node:process";
-import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
+import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test, vi } from "vitest";
 import { createDatabase, type TestDatabase } from "../support/database.js";
+import { SHARED_FILES } from "./compile.js";
 import { codeBlocks, readPage, readPages } from "./pages.js";
-import { extractPrograms, runProgram } from "./run-program.js";
+import { extractPrograms, readRecipe, runProgram } from "./run-program.js";
 
-const programs = readPages().flatMap(extractPrograms);
+const RECIPES = ["cancel-on", "count-words", "inbox", "newsletter", "trial", "trip"];
+const programs = [...readPages().flatMap(extractPrograms), ...RECIPES.map(readRecipe)];
 let database: TestDatabase;
 
 beforeAll(async () => {
@@ -43,15 +45,32 @@ const cardExample = codeBlocks(readPage("docs/guide/steps.md")).find(({ code }) 
   code.includes('step("card"'),
 );
 
+const recipeBlocks = codeBlocks(readPage("docs/guide/recipes.md"));
+const mailExample = recipeBlocks.find(({ code }) => code.includes("mail.example.com"));
+const webhookExample = recipeBlocks.find(({ code }) => code.startsWith("// webhook.ts"));
+
+test("the webhook recipe checks signatures, and pays once even after its job was deleted", async () => {
+  vi.stubEnv("WEBHOOK_SECRET", "secret");
+  onTestFinished(() => void vi.unstubAllEnvs());
+  const code = `${webhookExample?.code}${IMPORTS}
+    async function deliver(id, delivery, signature) {
+      const body = JSON.stringify({ id, cents: 500, delivery });
+      const headers = { "x-signature": signature ?? createHmac("sha256", "secret").update(body).digest("hex") };
+      console.log((await POST(new Request("http://localhost", { method: "POST", body, headers }))).status);
+    }
+    await deliver("unsigned", 1, "");
+    await deliver("forged", 1, "00".repeat(32));
+    await deliver("evt_1", 1);
+    await deliver("evt_1", 2);
+    await drain();
+    await createAdmin({ queue }).deleteJob(db, 1);
+    await deliver("evt_1", 3);`;
+  const expectedOutput = "401\n401\n202\n202\nPaid 500\n202\n";
+  const program = { at: "webhook.ts", code, expectedOutput, files: SHARED_FILES };
+  expect(await runProgram(program, database.pool)).toBe(expectedOutput);
+});
+
 test.each([
-  {
-    title: "pays once for a webhook that is redelivered after its job was deleted",
-    file: "webhook.ts",
-    more: `await drain();
-      await createAdmin({ queue }).deleteJob(db, 1);
-      await receive({ id: "evt_1", cents: 500, delivery: 3 });`,
-    output: "Paid 500\n",
-  },
   {
     title: "ends a trial once, despite a double click and a late extension",
     file: "trial.ts",
@@ -90,7 +109,7 @@ test.each([
         const queue = createQueue({ jobs: { report: defineJob({ payload: z.void(), keepKey: "while open" }) } });
         const keys = [];
         const fetch = async (_, { headers }) => ({ ok: keys.push(headers["idempotency-key"]) > 1 });
-        ${codeBlocks(readPage("docs/guide/recipes.md"))[0]?.code.replace("export ", "")}
+        ${mailExample?.code.replace("export ", "")}
         for (const _ of [1, 2]) {
           await queue.enqueueNow(db, "report", undefined, { idempotencyKey: "ada" });
           await drainJobs({ queue, db, handlers, runsScheduled: true });
@@ -111,7 +130,9 @@ test.each([
     output,
   })),
 ])("a recipe $title", async ({ file, more, output }) => {
-  const program = programs.find(({ code }) => code.startsWith(`// ${file}`));
+  const program = programs.find(
+    ({ at, code }) => at.endsWith(`/${file}`) || code.startsWith(`// ${file}`),
+  );
   if (program === undefined) throw new Error(`The manual has no ${file}.`);
   const code = `${program.code}${IMPORTS}${more}`;
   expect(await runProgram({ ...program, code }, database.pool)).toBe(output);

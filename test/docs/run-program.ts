@@ -7,7 +7,7 @@ import { drainJobs } from "drizzle-queue/testing";
 import type pg from "pg";
 import { vi } from "vitest";
 import { parseFileName, SHARED_FILES } from "./compile.js";
-import { type CodeBlock, codeBlocks, type Page, projectFolder } from "./pages.js";
+import { type CodeBlock, codeBlocks, type Page, projectFolder, readPage } from "./pages.js";
 
 /** A runnable example from the docs, with its documented output. */
 export interface Program {
@@ -26,7 +26,8 @@ export function extractPrograms(page: Page): readonly Program[] {
   const blocks = codeBlocks(page);
   const named = blocks.flatMap(({ language, code }): [string, string][] => {
     const name = language === "ts" ? parseFileName(code) : undefined;
-    return name === undefined ? [] : [[name, code]];
+    // An excerpt from examples/ is not a whole file.
+    return name === undefined || name.startsWith("examples/") ? [] : [[name, code]];
   });
   const files = { ...SHARED_FILES, ...Object.fromEntries(named) };
   return blocks.flatMap((block, index) => {
@@ -36,6 +37,14 @@ export function extractPrograms(page: Page): readonly Program[] {
       { at: `${page.path}:${block.line}`, code: block.code, expectedOutput: next.code, files },
     ];
   });
+}
+
+/** Reads a program in examples/recipes, whose last comment has its output. */
+export function readRecipe(name: string): Program {
+  const at = `examples/recipes/${name}.ts`;
+  const [code = "", output] = readPage(at).text.split("// A worker with these handlers prints:\n");
+  if (output === undefined) throw new Error(`${at} does not say what it prints.`);
+  return { at, code, expectedOutput: output.replaceAll(/^\/\/ /gm, ""), files: SHARED_FILES };
 }
 
 /**
