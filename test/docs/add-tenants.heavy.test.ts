@@ -1,9 +1,9 @@
+import { readFileSync } from "node:fs";
 import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../support/fixture.js";
-import { codeBlocks, readPage } from "./pages.js";
 
 const tenant = 'ac"me';
 const payload = z.object({ tenant: z.string() });
@@ -64,15 +64,12 @@ async function runUntil(
   await fixture.spy.next(event, ({ jobName }) => jobName === name);
 }
 
-test("the script in docs/reference/add-tenants.md assigns existing keys, schedules and waiting jobs to a tenant", async () => {
+test("add-tenants.sql assigns existing keys, schedules and waiting jobs to a tenant", async () => {
   expect(await storeKeys(queueWithoutTenants)).toEqual([true, true, true]);
   await runUntil(queueWithoutTenants, "parent", "job.waits");
   await runUntil(queueWithoutTenants, "child", "job.done");
 
-  const script = codeBlocks(readPage("docs/reference/add-tenants.md")).find(
-    ({ language }) => language === "sql",
-  );
-  await fixture.pool.query(script?.code ?? "");
+  await fixture.pool.query(readFileSync("examples/sql/add-tenants.sql", "utf8"));
 
   const schedules = await fixture.rows("select key, settings from queue_user_schedules");
   expect(await storeKeys(queueWithTenants)).toEqual([false, false, false]);

@@ -32,7 +32,7 @@ test("the newest indexes can be built separately with CREATE INDEX CONCURRENTLY"
 });
 
 test("the upgrade guide builds the same retention index as the migration", async () => {
-  const guide = readFileSync("docs/guide/upgrading.md", "utf8");
+  const guide = readFileSync("docs/reference/upgrading-older.md", "utf8");
   const [recipe = ""] =
     /^create index concurrently "queue_jobs_retention_idx".*/m.exec(guide) ?? [];
   const create = 'CREATE INDEX "queue_jobs_retention_idx"';

@@ -18,7 +18,7 @@ import {
   type FixtureApp,
 } from "./fixture-app.js";
 
-const { path, text } = readPage("docs/guide/upgrading.md");
+const { path, text } = readPage("docs/reference/upgrading-older.md");
 const [, busyDatabaseSection = ""] = text.split("\n## Migrate a busy database\n");
 /** The code blocks of the upgrade guide, in page order. */
 const [
