@@ -18,7 +18,7 @@ import { CREATE_BOOKINGS_SQL, createExternalState, createShop, startShop } from 
 
 vi.setConfig({ testTimeout: 120_000 });
 
-// The grants of docs/operations.md of 0.1.0 and docs/reference/schema.md of 0.2.0.
+// The grants of docs/operations.md of 0.1.0 and docs/schema.md of 0.2.0.
 const ALL = "select, insert, update, delete";
 const WORKER_GRANTS_0_1 = [
   `${ALL} on queue_jobs, queue_workers, queue_processed_keys`,
