@@ -70,7 +70,12 @@ test("the documented HTTP route for pg_net runs due jobs after responding, if th
     console,
     after: (act: () => Promise<void>) => afterResponseCallbacks.push(act),
   };
-  const GET = evaluateDocsBlock("docs/guide/serverless.md", "drain-later/route.ts", "GET", bindings);
+  const GET = evaluateDocsBlock(
+    "docs/guide/serverless.md",
+    "drain-later/route.ts",
+    "GET",
+    bindings,
+  );
   const call = (authorization: string) =>
     (GET as (request: Request) => Response)(
       new Request("http://localhost/api/drain-later", { headers: { authorization } }),

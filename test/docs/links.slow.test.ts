@@ -29,9 +29,9 @@ test("test/guarantees/README.md links to every test in its folder", () => {
 });
 
 test("every source file mentioned in docs/contributing/architecture.md exists", () => {
-  const referenced = extractInlineCode(stripCodeBlocks(readPage("docs/contributing/architecture.md"))).filter(
-    (code) => /^[a-z-]+(\/[a-z-]+)+\.ts$/.test(code),
-  );
+  const referenced = extractInlineCode(
+    stripCodeBlocks(readPage("docs/contributing/architecture.md")),
+  ).filter((code) => /^[a-z-]+(\/[a-z-]+)+\.ts$/.test(code));
   expect(referenced.filter((path) => !existsSync(join(projectFolder, "src", path)))).toEqual([]);
   expect(referenced.length).toBeGreaterThan(10);
 });

@@ -9,7 +9,12 @@ import { COMMANDS } from "../../src/cli/command-list.js";
 import { extractInlineCode, type Page, projectFolder, readPage, tableRows } from "./pages.js";
 
 const errors = readPage("docs/reference/errors.md");
-const events = tableRows(readPage("docs/reference/events.md"), ["event", "level", "group", "own fields"]);
+const events = tableRows(readPage("docs/reference/events.md"), [
+  "event",
+  "level",
+  "group",
+  "own fields",
+]);
 
 test("docs/reference/errors.md documents exactly the error codes in the source", () => {
   expect(headingsUnder(errors, "Codes of QueueError")).toEqual(

@@ -9,7 +9,8 @@ import { createEmptyDatabase } from "../support/database.js";
 import { codeBlocks, readPage } from "./pages.js";
 
 const dropFunctions =
-  codeBlocks(readPage("docs/reference/uninstall.md")).find(({ language }) => language === "sql")?.code ?? "";
+  codeBlocks(readPage("docs/reference/uninstall.md")).find(({ language }) => language === "sql")
+    ?.code ?? "";
 
 const appSchema = (reference: string): string => `
 import { bigint, pgTable } from "drizzle-orm/pg-core";

@@ -123,7 +123,8 @@ test("every label is short, and has no hash or number", () => {
 });
 
 test("the statements that docs/reference/dba.md names exist", () => {
-  const tables = readFileSync("docs/reference/dba.md", "utf8").match(/^\| name \|.*?\n\r?\n/gms) ?? [];
+  const tables =
+    readFileSync("docs/reference/dba.md", "utf8").match(/^\| name \|.*?\n\r?\n/gms) ?? [];
   const names = tables.join("").match(/(?<=^\| [^|]*`)\w+(?=`)/gm) ?? [];
   expect(names).toContain("claim");
   expect(names.filter((name) => !labels.has(name))).toEqual([]);

@@ -6,7 +6,8 @@ import { pathToFileURL } from "node:url";
 import { installFixture } from "../../test/support/matrix/install-fixture.js";
 
 /** The code behind the guarantees. */
-const MUTATED = /^(db\/drivers\/|db\/transactions\/write-|engine\/(attempt|commit|lease)\/|admin\/requeue\/rule).*\.ts$/;
+const MUTATED =
+  /^(db\/drivers\/|db\/transactions\/write-|engine\/(attempt|commit|lease)\/|admin\/requeue\/rule).*\.ts$/;
 
 /** Lines and columns count from 0. */
 interface Position {
