@@ -102,7 +102,7 @@ export interface QueueOptions<
   /**
    * One or more event listeners, such as `logEvents(console)`. They receive enqueue events, and the
    * events of workers and schedulers that have no instrumentation of their own.
-   * @default none for enqueues; workers and schedulers log warnings and errors to the console
+   * @default the console, for `enqueue.ignored` and the warnings and errors of workers and schedulers
    */
   readonly instrumentation?: Listeners | undefined;
 }

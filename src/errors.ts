@@ -55,9 +55,9 @@ export interface QueueErrorDetails {
  * Thrown when the library is used incorrectly.
  *
  * An enqueue usually throws it before sending any SQL, so your transaction stays usable. Only
- * `IDEMPOTENCY_CONFLICT`, `KEY_CONTENDED`, `BACKLOG_FULL` and `TABLES_MISSING` may come after the
- * statement, which then wrote nothing. `SEQUENCE_BEHIND` comes from a database error, and aborts
- * the transaction.
+ * `IDEMPOTENCY_CONFLICT`, `KEY_CONTENDED` and `BACKLOG_FULL` may come after the statement, which
+ * then wrote nothing. `TABLES_MISSING` and `SEQUENCE_BEHIND` come from a database error, which
+ * aborts the transaction.
  */
 export class QueueError extends Error {
   override readonly name: string = "QueueError";

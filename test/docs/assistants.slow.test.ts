@@ -29,7 +29,7 @@ test("llms.txt and the skill have no broken links", () => {
 test("the skill covers the core API", () => {
   for (const name of ["defineJob", "enqueue(tx", "createWorker", "commit(", "step(", "runHandler"])
     expect(skillPage.text).toContain(name);
-  for (const name of ["cron:", "cancelJob", "limits:"]) expect(skillPage.text).toContain(name);
+  for (const name of ["cron:", "admin.cancel(", "limits:"]) expect(skillPage.text).toContain(name);
 });
 
 test("a docs section copied into the skill has its relative links rewritten, except in code", () => {
@@ -49,7 +49,7 @@ Not this.
   expect(extractSkillSections({ path: "docs/page.md", text })).toEqual([
     `## Part
 
-See [above](../../docs/page.md#title), [jobs](../../docs/guide/jobs.md#define), [a program](../../examples/demo/main.ts) and [more](https://example.com/a).
+See [above](../../docs/page.md#title), [jobs](../../docs/jobs.md#define), [a program](../../examples/demo/main.ts) and [more](https://example.com/a).
 
 \`\`\`ts
 f(a[0](b));

@@ -74,7 +74,7 @@ test("every docs page and heading referenced in src exists", () => {
 
 test("every architecture decision record cited in src exists", () => {
   const cited = searchSource(/ADR (\d+)/g);
-  const existing = pages.map(({ path }) => /^docs\/adr\/(\d{4})-/.exec(path)?.[1]);
+  const existing = pages.map(({ path }) => /^docs\/contributing\/adr\/(\d{4})-/.exec(path)?.[1]);
   expect(cited.filter((number) => !existing.includes(number))).toEqual([]);
   expect(new Set(cited).size).toBeGreaterThan(2);
 });

@@ -53,7 +53,7 @@ export interface RequeueOptions {
    */
   readonly evenIfHandled?: boolean | undefined;
   /**
-   * Implies `evenIfHandled`, and also requeues two kinds of jobs whose data may be stale:
+   * Implies `evenIfHandled`, and also requeues these jobs, whose data may be stale:
    *
    * - A debounced job, if it is `unknown` whether a newer job with its key has existed.
    * - The child of a debounced job that a newer job has made `outdated`.
