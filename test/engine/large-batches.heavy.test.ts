@@ -2,7 +2,7 @@ import pg from "pg";
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
 import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { renewLeases } from "../../src/engine/lease/renewal.js";
+import { renewLeases } from "../../src/engine/lease/renewal-sql.js";
 import type { SettleItem } from "../../src/engine/settle/sql.js";
 import { createOutcomeWriter } from "../../src/engine/settle/sql.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";

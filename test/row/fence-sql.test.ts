@@ -2,7 +2,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { renewLeases } from "../../src/engine/lease/renewal.js";
+import { renewLeases } from "../../src/engine/lease/renewal-sql.js";
 import { createOutcomeWriter } from "../../src/engine/settle/sql.js";
 import { lockBatch } from "../../src/features/batches/sql.js";
 import { checkOrder } from "../../src/features/ordering/sql.js";

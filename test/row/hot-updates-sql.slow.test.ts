@@ -4,7 +4,7 @@ import type { Executor, Row } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
 import type { ClaimedJob } from "../../src/engine/claim/result.js";
-import { renewLeases } from "../../src/engine/lease/renewal.js";
+import { renewLeases } from "../../src/engine/lease/renewal-sql.js";
 import { tagColumns } from "../../src/row/insert.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabaseOn, type TestDatabase } from "../support/database.js";

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest"
 import type { Executor, Row } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
-import { renewLeases } from "../../src/engine/lease/renewal.js";
+import { renewLeases } from "../../src/engine/lease/renewal-sql.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
 import { createOutcomeWriter } from "../../src/engine/settle/sql.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";

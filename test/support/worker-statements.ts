@@ -6,7 +6,7 @@ import { findOrphanedLeases } from "../../src/engine/claim/orphaned-leases.js";
 import { type ClaimRequest, withExtension } from "../../src/engine/claim/request.js";
 import { createCommitGuard } from "../../src/engine/commit/commit-sql.js";
 import { findCancelRequests } from "../../src/engine/lease/cancel-requests.js";
-import { renewLeases } from "../../src/engine/lease/renewal.js";
+import { renewLeases } from "../../src/engine/lease/renewal-sql.js";
 import { createDeletedKeysPass } from "../../src/engine/prune/deleted-keys.js";
 import { expiredJobs, expiredProcessedKeys } from "../../src/engine/prune/sql.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";

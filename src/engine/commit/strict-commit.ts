@@ -17,7 +17,7 @@ import type { IsolationLevel } from "../../db/transactions/isolation-level.js";
 import { batchFenceSql, batchFenceValues } from "../../row/fence.js";
 import { hasStatus } from "../../row/states.js";
 import { attemptError, type LeasedJob, type LeaseState } from "../lease/leased-job.js";
-import { renewLeases, toLeaseToRenew } from "../lease/renewal.js";
+import { renewLeases, toLeaseToRenew } from "../lease/renewal-sql.js";
 import type { GuardedWork, TransactionResult } from "./guarded-transaction.js";
 
 export interface LockOptions {

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, onTestFinished, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { findCancelRequests } from "../../../src/engine/lease/cancel-requests.js";
-import { renewLeases } from "../../../src/engine/lease/renewal.js";
+import { renewLeases } from "../../../src/engine/lease/renewal-sql.js";
 import { createDatabase, type TestDatabase } from "../../support/database.js";
 
 let database: TestDatabase;

@@ -10,7 +10,7 @@ import type { ClaimRequest } from "../../../src/engine/claim/request.js";
 import { type ClaimResult, parseClaimResult } from "../../../src/engine/claim/result.js";
 import { createScanCursors } from "../../../src/engine/claim/scan-cursors.js";
 import { createCommitGuard } from "../../../src/engine/commit/commit-sql.js";
-import { renewLeases } from "../../../src/engine/lease/renewal.js";
+import { renewLeases } from "../../../src/engine/lease/renewal-sql.js";
 import { RELEASE_SETTLEMENT } from "../../../src/engine/settle/outcome-mapping.js";
 import {
   buildSettleFragment,

@@ -9,7 +9,7 @@ import { claimJobs } from "../../../src/engine/claim/loop.js";
 import type { ClaimResult } from "../../../src/engine/claim/result.js";
 import { createScanCursors } from "../../../src/engine/claim/scan-cursors.js";
 import { createCommitGuard, type LeaseCheckResult } from "../../../src/engine/commit/commit-sql.js";
-import { type RenewalResult, renewLeases } from "../../../src/engine/lease/renewal.js";
+import { type RenewalResult, renewLeases } from "../../../src/engine/lease/renewal-sql.js";
 import type { SettleItem, Settlement, UnsettledReason } from "../../../src/engine/settle/sql.js";
 import { createOutcomeWriter } from "../../../src/engine/settle/sql.js";
 import type { Attempt } from "../../../src/row/fence.js";
