@@ -77,7 +77,7 @@ async function createApp(
   onTestFinished(async () => void (await end()));
   const db = stack.drizzle({ client: pool as never }) as Db;
   await Promise.all(Array.from({ length: max }, () => db.transaction(markScans)));
-  const debounce = { key: () => crypto.randomUUID(), cancelsRunning };
+  const debounce = { key: () => crypto.randomUUID(), cancelsRunning: true } as const;
   const job = defineJob({
     payload: z.object({}),
     lease: { hours: 1 },
@@ -167,13 +167,13 @@ describe.each(stacks)("$driver", (stack) => {
     },
   );
 
-  test.each([
+  test.for([
     ["every third enqueue is a duplicate", "enqueue", "keys", { hasDuplicates: true }, 4],
     ["a commit runs several statements", "commit", "jobs", { cancelsRunning: true }, 4],
     ["commits use four connections", "commit", "jobs", { max: 4 }, 4],
     // An enqueue learns only from its own result which backend it has.
     ["enqueues use four connections", "enqueue", "keys", { max: 4 }, 4 + 3],
-  ] as const)("recovers as soon if %s", async (_, call, table, options, most) => {
+  ] as const)("recovers as soon if %s", async ([, call, table, options, most]) => {
     const { repeat } = await createApp(stack, call, options);
     await repeat("max" in options ? 32 : 9);
     await grow(table, BURST);
