@@ -98,5 +98,7 @@ test.for([
   await worker.start();
   await waitUntil("the second start", () => starts === 2);
   await worker.stop({ gracePeriod: { seconds: 0 } });
-  expect(fixture.spy.all(type).at(-1)).toMatchObject({ leaseVersion: 2 });
+  // A claim that is in flight may take a released job once more, but must not start it.
+  expect(fixture.spy.all(type)[0]).toMatchObject({ leaseVersion: 2 });
+  expect(starts).toBe(2);
 });
