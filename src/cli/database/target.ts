@@ -2,7 +2,7 @@
 import process from "node:process";
 import { shellQuote } from "../../admin-shared/format.js";
 import { type TableNames, type TableOptions, tableNames } from "../../db/table-names.js";
-import { layerVariables } from "../project/env-files.js";
+import { isReadableFile, layerVariables } from "../project/env-files.js";
 import {
   applyEnvironment,
   type Environment,
@@ -32,10 +32,13 @@ export class Target {
   #tables: TableNames;
   #database: Database | undefined;
 
-  /** @throws {UsageError} If an `--env` file cannot be read, or the schema is empty. */
+  /** @throws {UsageError} If a needed `--env` file cannot be read, or the schema is empty. */
   constructor(options: TargetOptions) {
     this.options = options;
-    this.environment = readEnvironment(options);
+    // A script may pass both flags, and run where the file does not exist.
+    const needsFiles = options.url === undefined || options.importsApp;
+    const env = needsFiles ? options.env : options.env?.filter(isReadableFile);
+    this.environment = readEnvironment({ ...options, env });
     const [schema, prefix] = TABLE_OPTIONS.map((option) => this.#findChoice(option));
     if (schema?.value === "")
       throw new UsageError(`${describeSource(schema)} is empty. Name a schema, such as public.`);
@@ -89,8 +92,16 @@ export class Target {
 
   /** @throws {UsageError} If a change may be meant for another of the database's sets of tables. */
   assertUnambiguous(sets: readonly TableOptions[]): void {
+    const { env, schema, prefix } = this.options;
+    const skipped = env?.find((file) => !this.environment.files.includes(file));
+    if (skipped !== undefined && sets.length > 1 && (schema ?? prefix) === undefined)
+      refuseChange(
+        this.options,
+        `Cannot read the env file ${skipped}, and the database has several sets of queue tables.`,
+        "Correct the file's path, or pass --schema or --prefix.",
+      );
     const other = this.#findOtherSchema();
-    if (other !== undefined && sets.some(({ schema }) => schema === other))
+    if (other !== undefined && sets.some((set) => set.schema === other))
       refuseChange(
         this.options,
         `Your env file sets QUEUE_SCHEMA to "${other}", but this command uses the schema "${this.tables.schema}".`,

@@ -32,7 +32,7 @@ export function findEnvFiles(mode: string): readonly string[] {
 const reportedFiles = new Set<string>();
 
 /** An image may contain a file of another user, while the platform sets all the variables. */
-function isReadableFile(file: string): boolean {
+export function isReadableFile(file: string): boolean {
   try {
     accessSync(file, constants.R_OK);
     // A Python virtual environment may be a folder named .env.

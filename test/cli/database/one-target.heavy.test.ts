@@ -247,3 +247,35 @@ test("the audit file names the tables that the app chose", async () => {
   await run("run-schedule nightly app.ts --env own-name.env", { DRIZZLE_QUEUE_AUDIT_LOG: file });
   expect(JSON.parse(readFileSync(file, "utf8"))).toMatchObject({ schema: "staging" });
 });
+
+describe("with --url and an env file that does not exist", () => {
+  const flags = `--url ${url} --env missing.env`;
+  const lines = LINES.filter((line) => !importsApp(line) && line !== "sql");
+
+  test.each(lines)("%s does not guess among several sets of tables", async (line) => {
+    expect(await observe(`${line} ${flags}`)).toMatchObject(
+      objects("Cannot read the env file", isReadOnly(line)),
+    );
+  });
+
+  // `dev` and `worker` have no --url.
+  const appLines = LINES.filter((line) => importsApp(line) && !/^(dev|worker)/.test(line));
+  test.each(appLines)("%s does not import the app", async (line) => {
+    const result = await observe(`${line} ${flags} --schema staging`);
+    expect(result).toMatchObject(objects("Cannot read the env file", false));
+  });
+
+  test.each([
+    ["--schema staging", STAGING],
+    ["--prefix stage_", PREFIXED],
+  ])("a change runs with %s", async (flag, set) => {
+    expect(await observe(`cancel 1 ${flags} ${flag}`)).toMatchObject(usesOnly(set, "cancel"));
+  });
+
+  test("a change runs if the database has one set", async ({ onTestFinished }) => {
+    const other = await openFixture();
+    onTestFinished(() => other.close());
+    await run(`pause-queue default --url ${other.url} --env missing.env`);
+    expect(await other.rows("select queue from queue_controls")).toEqual([{ queue: "default" }]);
+  });
+});
