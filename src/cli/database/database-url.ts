@@ -57,5 +57,5 @@ function identify(url: string): string {
   const project = host.includes(".pooler.supabase.")
     ? tenant
     : /^db\.(\w+)\.supabase\./.exec(host)?.[1];
-  return `${project ?? `${tenant}@${server}`}${path || `/${user}`}`;
+  return `${project ?? `${tenant}@${server}`}/${path.slice(1) || user}`;
 }

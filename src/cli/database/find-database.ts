@@ -93,7 +93,8 @@ export function announceAppDatabase(
  * Compares the app's `db` with the database that a flag or an `--env` file names.
  *
  * @param own The database of the command's own connection. Without one, it acts on the app's `db`.
- * @throws {UsageError} If they differ, unless they may be two routes to one database.
+ * @throws {UsageError} If they differ, unless they may be two routes to one database, or a worker
+ * uses the variable that package.json names.
  */
 export function checkAppDatabase(
   options: DatabaseOptions,
@@ -107,16 +108,26 @@ export function checkAppDatabase(
   const accepted = own === undefined ? inFiles : [own.source];
   if (!expected || accepted.some(({ value }) => isSameDatabase(value, url))) return;
   const problem = `Expected ${describe(expected)}, but your app connects to ${describe(traceUrl(url, variables))}.`;
-  // A tunnel or a pooler changes the host, but rarely the database's name.
-  const hasSameName = parseAddress(url).path === parseAddress(expected.value).path;
-  const actsOnOtherVariable = own === undefined && Object.values(process.env).includes(url);
-  if (!hasSameName || actsOnOtherVariable)
+  const mayBeIntended =
+    own === undefined ? mayWorkerUse(url, expected, options) : hasSameName(url, expected);
+  if (!mayBeIntended)
     refuseChange(
       options,
       problem,
       "Set the variables that your app reads to the expected database.",
     );
   else if (!options.isJson) tell(`Warning: ${problem}`);
+}
+
+/** A tunnel or a pooler changes the host, but rarely the database's name. */
+const hasSameName = (url: string, { value }: Variable): boolean =>
+  parseAddress(url).path === parseAddress(value).path;
+
+function mayWorkerUse(url: string, expected: Variable, { urlVariable }: DatabaseOptions): boolean {
+  // The queue may have its own database, whose URL comes from the platform instead of the file.
+  const declared = urlVariable && urlVariable !== expected.name && process.env[urlVariable];
+  if (declared && isSameDatabase(declared, url)) return true;
+  return hasSameName(url, expected) && !Object.values(process.env).includes(url);
 }
 
 const hasDatabaseFlag = ({ url, env, hasVariableFlag }: DatabaseOptions): boolean =>

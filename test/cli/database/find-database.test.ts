@@ -144,17 +144,23 @@ test.each<[Case, string]>([
   expect(printed).toBe(text);
 });
 
-test.each([
+test.for<[string, string, string, string?]>([
   ["passes", `DATABASE_URL=${A}`, "postgres://other@h:5432/a"],
   ["passes", `DATABASE_URL=${A}\nQUEUE_URL=${B}`, B],
   ["passes", `WAREHOUSE=${A}`, B],
   ["warns", `DATABASE_URL=${A}`, "postgres://u@proxy/a"],
   ["stops", `DATABASE_URL=${A}`, "postgres://u@shell/a"],
   ["stops", `POSTGRES_URL=${A}`, B],
-])("a worker %s if its --env file has %j and its db %s", (outcome, file, url) => {
+  ["passes", "DATABASE_URL=postgres://u@h/", "postgres://u@h/u"],
+  ["warns", `DATABASE_URL=${A}`, "postgres://u@shell/a", "APP_URL"],
+  ["warns", `DATABASE_URL=${A}`, "postgres://u@shell/jobs", "JOBS_URL"],
+  ["stops", `DATABASE_URL=${A}`, "postgres://u@shell/a", "JOBS_URL"],
+  ["stops", `JOBS_URL=${A}`, "postgres://u@shell/jobs", "JOBS_URL"],
+])("a worker %s if its --env file has %j and its db %s", ([outcome, file, url, urlVariable]) => {
   writeAppFiles(".", { ".env": file });
   vi.stubEnv("APP_URL", "postgres://u@shell/a");
-  const options = { env: [".env"] };
+  vi.stubEnv("JOBS_URL", "postgres://u@shell/jobs");
+  const options = { env: [".env"], urlVariable };
   let error = "";
   try {
     checkAppDatabase(options, readEnvironment(options), url);
