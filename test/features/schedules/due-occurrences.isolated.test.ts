@@ -85,11 +85,11 @@ describe("a schedule", () => {
   test("skips an occurrence that is overdue by more than maxLateMs", async () => {
     const schedule = {
       job: "note",
-      cron: NEW_YEAR,
+      cron: "0 0 0 1 1 * 2024,2070",
       payload: dueAtPayload,
       maxLateMs: 60_000,
     } as const;
-    await fixture.backdate("yearly", 400 * 86_400);
+    await fixture.backdate("yearly", 50 * 365 * 86_400);
     await fixture.create({ yearly: schedule }).start();
     expect(await fixture.jobs()).toEqual([]);
     expect(fixture.spy.all("schedule.skipped")).toMatchObject([

@@ -76,12 +76,12 @@ test("each occurrence becomes a job, with the payload and the options of its sch
   });
 });
 
-/** Starts a scheduler after simulating 800 days of downtime. */
+/** Starts a scheduler after simulating two years of downtime. */
 async function startAfterYears(schedules: Schedules<Jobs>): Promise<Scheduler> {
   await using first = schedulerOf(schedules);
   await first.start();
   await fixture.rows(
-    "update queue_schedules set last_due_at = now() - interval '800 days', next_due_at = null",
+    "update queue_schedules set last_due_at = now() - interval '2 years', next_due_at = null",
   );
   await first.stop();
   const scheduler = schedulerOf(schedules);
