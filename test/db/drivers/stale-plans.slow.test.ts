@@ -6,8 +6,9 @@ import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
-import { createDatabase, type TestDatabase } from "../../support/database.js";
+import { createDatabaseOn, type TestDatabase } from "../../support/database.js";
 import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
+import { type PostgresServer, startPostgresServer } from "../../support/postgres-server.js";
 import { queryRows } from "../../support/roles.js";
 import { createTcpProxy } from "../../support/tcp-proxy.js";
 import { type Db, STACKS, type Stack, type Tx } from "./wrappers/stacks.js";
@@ -22,10 +23,13 @@ const FILL = {
     "queue_steps (job_id, name, kind) select (select min(id) from queue_jobs), gen_random_uuid(), 'step'",
 };
 
+// A burst of DDL in any database can make a server discard every plan, so this one is not shared.
+let server: PostgresServer;
 let database: TestDatabase;
 
 beforeAll(async () => {
-  database = await createDatabase();
+  server = await startPostgresServer({ settings: { autovacuum: "off" } });
+  database = await createDatabaseOn(server.url);
   await database.pool.query(`
     create function mark_scans() returns bigint language sql as $$
       select set_config('test.scanned', sum(pg_stat_get_xact_tuples_returned(id))::text, true)::bigint
@@ -36,12 +40,16 @@ beforeAll(async () => {
         if marked is not null then raise notice 'scanned % rows', mark_scans() - marked; end if;
         return null;
       end $$`);
+  // A worker alters a table without storage parameters, which would also discard its plans.
   for (const table of TABLES.split(", "))
     await database.pool.query(`
       alter table ${table} set (autovacuum_enabled = off);
       create trigger report after insert or update on ${table} execute function report_scans()`);
 });
-afterAll(() => database.drop());
+afterAll(async () => {
+  await database.drop();
+  await server.dispose();
+});
 
 const grow = (table: keyof typeof FILL, rows: number) =>
   database.pool.query(`insert into ${FILL[table]} from generate_series(1, ${rows})`);
