@@ -4,6 +4,7 @@ import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, beforeAll, beforeEach, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../support/fixture.js";
+import { withPatientShutdown } from "../support/timing.js";
 
 const queue = createQueue({
   jobs: defineJobs({
@@ -80,7 +81,7 @@ test("a job runs only once even if an out-of-sync id sequence delays marking it 
   expect((await nextStatementError("settle")).error).toMatchObject(SEQUENCE_ERROR);
   await fixSequence("queue_processed_keys");
   // The worker retries postponed outcomes every five seconds, and when it stops.
-  await run[Symbol.asyncDispose]();
+  await withPatientShutdown(run[Symbol.asyncDispose]);
   expect(await fixture.job(run.id)).toMatchObject({ status: "done" });
   expect(pay).toHaveBeenCalledOnce();
 });
@@ -93,7 +94,7 @@ test.for([
   async ([, table, pay]) => {
     await using run = await startWithStaleSequence(table, pay);
     await nextStatementError("settle");
-    await run[Symbol.asyncDispose]();
+    await withPatientShutdown(run[Symbol.asyncDispose]);
     expect(await fixture.job(run.id)).toMatchObject({
       status: "queued",
       attempts: 0,

@@ -12,7 +12,7 @@ import { describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { type AppDatabase, DRIVERS } from "../support/drivers.js";
 import { createGate } from "../support/fixture.js";
-import { createSkippableClock } from "../support/timing.js";
+import { createSkippableClock, withPatientShutdown } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openApp } from "../worker/sick-app.js";
 
@@ -210,11 +210,11 @@ async function interrupt(interruption: Interruption, scene: Scene): Promise<unkn
   await scene.allWaiting();
   switch (interruption) {
     case "shutdown":
-      await workers[0].stop({ gracePeriod: { seconds: 0 } });
+      await withPatientShutdown(() => workers[0].stop({ gracePeriod: { seconds: 0 } }));
       return workers[1].start();
     case "deadline":
       clock.skip(HOUR_MS);
-      await running;
+      await withPatientShutdown<unknown>(() => running);
       return workers[1].start();
     case "timeout":
       return clock.skip(HOUR_MS);

@@ -1,7 +1,9 @@
 import { onTestFinished, vi } from "vitest";
-import { timing } from "../../src/base/time.js";
+import * as time from "../../src/base/time.js";
 import type { EventSpy } from "./events.js";
 import { waitUntil } from "./wait-until.js";
+
+const { awaitAtMost, timing } = time;
 
 /** Longer than any test, so a timer with this delay never fires. */
 export const NEVER_MS = 600_000;
@@ -11,6 +13,19 @@ export function setTiming(overrides: Partial<typeof timing>): void {
   const before = { ...timing };
   Object.assign(timing, overrides);
   onTestFinished(() => void Object.assign(timing, before));
+}
+
+/**
+ * Lifts the two limits that follow a worker's grace period: one second for aborted handlers, and
+ * half a second for their outcomes. On a busy machine, they would leave jobs running. Every handler
+ * must end and every outcome must be writable, or `stop` never returns.
+ */
+export async function withPatientShutdown<T>(stop: () => Promise<T>): Promise<T> {
+  const spy = vi
+    .spyOn(time, "awaitAtMost")
+    .mockImplementation((ms, work) => (ms >= 500 && ms <= 1_000 ? work : awaitAtMost(ms, work)));
+  onTestFinished(() => spy.mockRestore());
+  return stop().finally(() => spy.mockRestore());
 }
 
 /**

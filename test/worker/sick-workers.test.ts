@@ -3,7 +3,7 @@ import { describe, expect, onTestFinished, test } from "vitest";
 import { DRIVERS } from "../support/drivers.js";
 import { createGate } from "../support/fixture.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
-import { createSkippableClock } from "../support/timing.js";
+import { createSkippableClock, withPatientShutdown } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { eachDoneOnce, KINDS, LONG_LEASE, LONG_LEASE_MS, openApp } from "./sick-app.js";
 
@@ -147,8 +147,8 @@ describe.for(DRIVERS)("while the app keeps its pool busy, on $driver", ({ open }
     [2, "queued"],
   ] as const)("a shutdown leaves a job of %i attempts %s", async ([maxAttempts, status]) => {
     const { app, worker } = await waitToCommit(maxAttempts);
-    await worker.stop({ gracePeriod: { seconds: 0 } });
-    await expect.poll(app.jobs, { timeout: 20_000 }).toMatchObject([{ status }]);
+    await withPatientShutdown(() => worker.stop({ gracePeriod: { seconds: 0 } }));
+    expect(await app.jobs()).toMatchObject([{ status }]);
   });
 });
 

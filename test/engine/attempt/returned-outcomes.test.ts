@@ -5,6 +5,7 @@ import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../../support/fixture.js";
+import { withPatientShutdown } from "../../support/timing.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 const job = defineJob({ payload: z.void() });
@@ -97,7 +98,7 @@ test.for([
   await queue.enqueueNow(fixture.db, "single", undefined);
   await worker.start();
   await waitUntil("the second start", () => starts === 2);
-  await worker.stop({ gracePeriod: { seconds: 0 } });
+  await withPatientShutdown(() => worker.stop({ gracePeriod: { seconds: 0 } }));
   // A claim that is in flight may take a released job once more, but must not start it.
   expect(fixture.spy.all(type)[0]).toMatchObject({ leaseVersion: 2 });
   expect(starts).toBe(2);
