@@ -1,4 +1,5 @@
 import { onTestFinished, vi } from "vitest";
+import type { QueueEvent } from "../../src/base/events.js";
 import * as time from "../../src/base/time.js";
 import type { EventSpy } from "./events.js";
 import { waitUntil } from "./wait-until.js";
@@ -41,6 +42,14 @@ export function skipTime(ms: number): void {
 /** Enough to cause a renewal. A lease survives two skips, in case we saw an earlier renewal. */
 const LEASES_PER_SKIP = 0.4;
 
+const ATTEMPT_END = /^(job\.(done|failed|cancelled|released|snoozed|waits)|attempt\.errored)$/;
+
+/** A renewal that finds a row locked is repeated, unless the lock was for the attempt's outcome. */
+function hasRenewed(events: readonly QueueEvent[]): boolean {
+  const ended = events.filter(({ type }) => ATTEMPT_END.test(type)).length;
+  return events.some((event) => event.type === "leases.renewed" && event.busy <= ended);
+}
+
 /** Like `skipTime`, but for several skips. `events` must listen to the worker. */
 export function createSkippableClock(events: EventSpy) {
   const now = performance.now.bind(performance);
@@ -52,17 +61,9 @@ export function createSkippableClock(events: EventSpy) {
     /** Lets time pass without a lease expiring. The worker must have a job until `isOver`. */
     async passLeases(count: number, leaseMs: number, isOver = () => false): Promise<void> {
       for (let passed = 0; passed < count && !isOver(); passed += LEASES_PER_SKIP) {
-        const renewals = events.all("leases.renewed").length;
+        const seen = events.all().length;
         skippedMs += leaseMs * LEASES_PER_SKIP;
-        await waitUntil(
-          "a renewal",
-          () =>
-            isOver() ||
-            events
-              .all("leases.renewed")
-              .slice(renewals)
-              .some(({ busy }) => busy === 0),
-        );
+        await waitUntil("a renewal", () => isOver() || hasRenewed(events.all().slice(seen)));
       }
     },
   };
