@@ -213,7 +213,7 @@ export function createServerClock() {
 
 /**
  * Built-in timeouts and intervals, in milliseconds. Users cannot configure them, but our tests
- * shorten them, so read them at the point of use and not at module load.
+ * change them, so read them at the point of use and not at module load.
  */
 export const timing = {
   /** How long a strict commit waits for the worker's connection before it does without. */
@@ -245,6 +245,10 @@ export const timing = {
    * that a slow query during a database outage does not trigger the report.
    */
   wedgedMs: 120_000,
+  /** How long shutdown waits for handlers to return after aborting them. */
+  afterAbortMs: 1_000,
+  /** How long shutdown waits for the last outcomes to be written, and then for background tasks. */
+  finalWriteMs: 500,
   /** How long a process that is about to exit waits for its running jobs to be released. */
   releaseMs: 1_000,
 };

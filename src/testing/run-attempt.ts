@@ -3,7 +3,7 @@
 import { captureContext } from "../base/async-context.js";
 import type { QueueEvent } from "../base/events.js";
 import type { EventError } from "../base/sanitize-error.js";
-import { monotonicMs, startTimer } from "../base/time.js";
+import { monotonicMs, startTimer, timing } from "../base/time.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { JobDefinition, JobMap } from "../define/job-definition.js";
 import type { MessageMap } from "../define/messages.js";
@@ -36,7 +36,6 @@ import type { StepsDeps } from "../features/steps/run-step-store.js";
 import type { NewJob } from "../row/insert.js";
 import type { Progress } from "../row/types.js";
 import type { WorkerQueue } from "../worker/options.js";
-import { WAIT_AFTER_ABORT_MS } from "../worker/stop.js";
 import { type AbortCode, checkAbortCode } from "./attempt-setup.js";
 import { isStepWarning, type StepWarning } from "./drain-log.js";
 import { createMemoryOutput, type RecordedOutput } from "./output-store.js";
@@ -236,7 +235,7 @@ async function waitForHandler(
       // Simulate another attempt taking over the lease.
       if (code === "LEASE_LOST") store.beginAttempt();
       const giveUp = (): void => reject(abortIgnoredError(running, code));
-      cancelTimers.push(startTimer(WAIT_AFTER_ABORT_MS, giveUp));
+      cancelTimers.push(startTimer(timing.afterAbortMs, giveUp));
     };
     if (typeof abort === "string") abortWith(abort);
     else abort?.then(abortWith).then(undefined, reject);
@@ -267,7 +266,7 @@ function simulateAbort(code: AbortCode, lifecycle: AttemptLifecycle, leased: Lea
 
 const abortIgnoredError = ([leased]: readonly LeasedJob[], code: AbortCode): Error =>
   testTimeoutError(
-    `runHandler(): the handler of job "${leased?.job.name}" is still running ${WAIT_AFTER_ABORT_MS} ms after its signal was aborted (${code}). Pass the signal on to whatever it waits for.`,
+    `runHandler(): the handler of job "${leased?.job.name}" is still running ${timing.afterAbortMs} ms after its signal was aborted (${code}). Pass the signal on to whatever it waits for.`,
   );
 
 function determineOutcome(

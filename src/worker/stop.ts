@@ -31,10 +31,6 @@ interface ShutdownDeps {
 /** Makes `worker.stop`, which compares it by identity, release jobs whose handlers still run. */
 export const RELEASE_RUNNING_JOBS: StopOptions = { gracePeriod: { seconds: 1 } };
 
-/** How long to wait for handlers to return after aborting them. */
-export const WAIT_AFTER_ABORT_MS = 1_000;
-/** How long shutdown waits for the last outcomes to be written, and then for background tasks. */
-const FINAL_WRITE_TIMEOUT_MS = 500;
 const DISCONNECT_TIMEOUT_MS = 400;
 
 /**
@@ -64,7 +60,7 @@ export async function stopWorker(
   await awaitAtMost(gracePeriodMs, Promise.race([lifecycle.idle(), forced]));
   if (lifecycle.running().length > 0) {
     lifecycle.abortAll();
-    await awaitAtMost(WAIT_AFTER_ABORT_MS, Promise.race([lifecycle.idle(), forced]));
+    await awaitAtMost(timing.afterAbortMs, Promise.race([lifecycle.idle(), forced]));
   }
   const stuck = lifecycle.running();
   const cleanedUp = stuck.map(lifecycle.abandonAtShutdown);
@@ -72,14 +68,14 @@ export async function stopWorker(
   const remainingGraceMs = Math.max(0, graceEndsAtMs - monotonicMs());
   const settled = lifecycle.awaitOutputFlushes().then(loops.finish);
   await awaitAtMost(
-    isForced ? timing.releaseMs : remainingGraceMs + FINAL_WRITE_TIMEOUT_MS,
+    isForced ? timing.releaseMs : remainingGraceMs + timing.finalWriteMs,
     Promise.race([Promise.all([settled, ...cleanedUp]), releaseTimeout]),
   );
   loops.end();
   leaseKeeper.stop();
   // Other jobs may be waiting for the jobs that just finished. Let the background tasks wake them
   // now, or they would wait until another worker's periodic scan.
-  await awaitAtMost(FINAL_WRITE_TIMEOUT_MS, tasks.finish());
+  await awaitAtMost(timing.finalWriteMs, tasks.finish());
   const closed = connections.close(DISCONNECT_TIMEOUT_MS, wakeUp?.stop(DISCONNECT_TIMEOUT_MS));
   await awaitAtMost(DISCONNECT_TIMEOUT_MS * 1.25, closed);
   const left = isForced ? stuck.filter(({ phase }) => phase !== "finished") : stillRunning;

@@ -1,10 +1,8 @@
 import { onTestFinished, vi } from "vitest";
 import type { QueueEvent } from "../../src/base/events.js";
-import * as time from "../../src/base/time.js";
+import { timing } from "../../src/base/time.js";
 import type { EventSpy } from "./events.js";
 import { waitUntil } from "./wait-until.js";
-
-const { awaitAtMost, timing } = time;
 
 /** Longer than any test, so a timer with this delay never fires. */
 export const NEVER_MS = 600_000;
@@ -22,11 +20,9 @@ export function setTiming(overrides: Partial<typeof timing>): void {
  * must end and every outcome must be writable, or `stop` never returns.
  */
 export async function withPatientShutdown<T>(stop: () => Promise<T>): Promise<T> {
-  const spy = vi
-    .spyOn(time, "awaitAtMost")
-    .mockImplementation((ms, work) => (ms >= 500 && ms <= 1_000 ? work : awaitAtMost(ms, work)));
-  onTestFinished(() => spy.mockRestore());
-  return stop().finally(() => spy.mockRestore());
+  const { afterAbortMs, finalWriteMs } = timing;
+  setTiming({ afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
+  return stop().finally(() => Object.assign(timing, { afterAbortMs, finalWriteMs }));
 }
 
 /**
