@@ -4,6 +4,7 @@ import { drizzleExecutor, type PgTransaction } from "../executor.js";
 import { type DrizzleConnection, type DrizzlePool, destroyConnection } from "./drizzle-postgres.js";
 import { parseRollback } from "./parse-rollback.js";
 import {
+  beginTimeoutError,
   createAborter,
   preventCommit,
   runSetupStatements,
@@ -50,10 +51,15 @@ export async function transactOnDrizzlePostgres(
   const poolMethods = (pool: DrizzlePool): object => ({
     transaction(options: { readonly readOnly?: boolean }, callback: (client: object) => unknown) {
       let cancelTimer = (): void => {};
+      let timeout: Error | undefined;
       const acquire = async (): Promise<DrizzleConnection> => {
         const connection = await pool.acquire();
         // No timeout of the server covers a BEGIN that never arrives.
-        cancelTimer = startTimer(timing.responseTimeoutMs, () => destroyConnection(connection));
+        cancelTimer = startTimer(timing.responseTimeoutMs, () => {
+          // The driver's own error would make a busy pooler look like a broken connection.
+          timeout = beginTimeoutError();
+          destroyConnection(connection);
+        });
         return connection;
       };
       const onBegin = (client: object): unknown => {
@@ -66,6 +72,7 @@ export async function transactOnDrizzlePostgres(
       const readOnly = options.readOnly || undefined;
       return pool.transaction
         .call(self, { ...options, readOnly }, onBegin)
+        .catch((error: unknown) => Promise.reject(timeout ?? error))
         .finally(() => cancelTimer());
     },
   });

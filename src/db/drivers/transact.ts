@@ -104,6 +104,9 @@ interface Aborter {
   readonly limitSetup: <T>(response: Promise<T>) => Promise<T>;
 }
 
+export const beginTimeoutError = (): DeadlineError =>
+  new DeadlineError(`No response after ${timing.responseTimeoutMs} ms: begin.`);
+
 export function createAborter(onAbort?: (reason: Error) => void): Aborter {
   let isAborted = false;
   const { promise: aborted, reject } = withResolvers<never>();
@@ -118,9 +121,7 @@ export function createAborter(onAbort?: (reason: Error) => void): Aborter {
     isAborted: () => isAborted,
     race: (pending) => Promise.race([pending, aborted]),
     limitSetup(response) {
-      const cancelTimer = startTimer(timing.responseTimeoutMs, () =>
-        abort(new DeadlineError(`No response after ${timing.responseTimeoutMs} ms: begin.`)),
-      );
+      const cancelTimer = startTimer(timing.responseTimeoutMs, () => abort(beginTimeoutError()));
       response.then(cancelTimer, cancelTimer);
       return response;
     },
