@@ -29,7 +29,7 @@ export async function startCli(
   const killed = Promise.all([once(child, "exit"), once(child.stdout, "close")]);
   const stop = async (signal: NodeJS.Signals = "SIGINT"): Promise<unknown> => {
     child.kill(signal);
-    await (signal === "SIGKILL" ? killed : closed);
+    await ([signal, child.signalCode].includes("SIGKILL") ? killed : closed);
     return child.exitCode;
   };
   onTestFinished(async () => void (await stop(args[0] === "dev" ? "SIGTERM" : "SIGKILL")));
