@@ -114,6 +114,8 @@ describe.each(DRIVERS)("a worker on $driver", ({ open }) => {
     await spy.next("job.done", (event) => event.jobName === "plain");
     const keys = await app.db.select().from(queueProcessedKeys);
     expect(keys).toMatchObject([{ name: "keyed", idempotencyKey: "key 7", jobId: id }]);
+    // The enqueued job can finish before the worker has learned that the commit succeeded.
+    await spy.next("job.done", (event) => event.jobId === id);
     expect(spy.all("job.done")).toHaveLength(2);
   });
 
