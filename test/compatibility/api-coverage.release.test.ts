@@ -1,8 +1,8 @@
 import { existsSync, readdirSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import ts from "typescript";
 import { describe, expect, test } from "vitest";
+import { compileWithRelease, getFitsFile } from "./compile-with-release.js";
 import { listApiItems } from "./declared-api.js";
 import { getReleaseFolder, VERSIONS, type Version } from "./releases.js";
 
@@ -18,18 +18,6 @@ const ENTRY_POINTS = [
   "otel",
   "testing",
 ];
-
-const OPTIONS: ts.CompilerOptions = {
-  target: ts.ScriptTarget.ES2023,
-  lib: ["lib.es2023.d.ts", "lib.es2024.string.d.ts"],
-  module: ts.ModuleKind.NodeNext,
-  types: ["node"],
-  strict: true,
-  noUncheckedIndexedAccess: true,
-  exactOptionalPropertyTypes: true,
-  skipLibCheck: true,
-  noEmit: true,
-};
 
 const UNUSED_SINCE_0_3 = [
   // Internal to the library.
@@ -54,6 +42,8 @@ const UNUSED_SINCE_0_3 = [
 const UNUSED_SINCE_0_4 = [...UNUSED_SINCE_0_3, "Debounce.deriveKey"];
 // The string is part of a compiler message.
 const UNUSED_SINCE_0_5 = [...UNUSED_SINCE_0_4, 'Enqueue "enqueueNow(dbOrTx, …) takes either"'];
+// A member of the queue that is passed in. The option of the same name is used.
+const UNUSED_SINCE_0_6 = [...UNUSED_SINCE_0_5, "createAdmin.instrumentation"];
 
 /** Declared API members for which the analysis finds no use in the frozen programs. */
 const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
@@ -75,17 +65,8 @@ const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
   "0.3.0": UNUSED_SINCE_0_3,
   "0.4.0": UNUSED_SINCE_0_4,
   "0.5.0": UNUSED_SINCE_0_5,
-  // A member of the queue that is passed in. The option of the same name is used.
-  "0.6.0": [...UNUSED_SINCE_0_5, "createAdmin.instrumentation"],
-};
-
-/** All compilations share a cache of parsed files, mostly Drizzle and zod. */
-const host = ts.createCompilerHost(OPTIONS);
-const parse = host.getSourceFile.bind(host);
-const parsed = new Map<string, ts.SourceFile | undefined>();
-host.getSourceFile = (path, ...rest) => {
-  if (!parsed.has(path)) parsed.set(path, parse(path, ...rest));
-  return parsed.get(path);
+  "0.6.0": UNUSED_SINCE_0_6,
+  "0.7.0": UNUSED_SINCE_0_6,
 };
 
 describe.each(VERSIONS)("with %s installed", (version) => {
@@ -98,27 +79,9 @@ describe.each(VERSIONS)("with %s installed", (version) => {
   const programs = versions
     .map((each) => join(here, "programs", each))
     .flatMap((folder) => readdirSync(folder).map((name) => join(folder, name)));
-  /** Files that compare the installed release's types with the current types. */
-  const typeChecks = versions.map((each) => join(here, "fixtures", each, "fits.ts"));
-  const paths = {
-    "drizzle-queue": [join(released, "index.d.ts")],
-    "drizzle-queue/*": [join(released, "*/index.d.ts")],
-  };
-  const program = ts.createProgram(
-    [...entryPoints, ...programs, ...typeChecks],
-    { ...OPTIONS, paths },
-    host,
-  );
-
-  function errorsIn(path: string): readonly string[] {
-    const source = program.getSourceFile(path);
-    return program.getSemanticDiagnostics(source).map(({ start = 0, messageText }) => {
-      const line = (source?.getLineAndCharacterOfPosition(start).line ?? 0) + 1;
-      const lines = ts.flattenDiagnosticMessageText(messageText, "\n").split("\n");
-      // The last lines name the difference; those before repeat whole types.
-      return `${path}:${line}: ${lines.slice(-2).join(" ").replace(/\s+/g, " ")}`;
-    });
-  }
+  const typeChecks = versions.map(getFitsFile);
+  const files = [...entryPoints, ...programs, ...typeChecks];
+  const { program, errorsIn } = compileWithRelease(version, files);
 
   test("the sample apps written for that release compile", () => {
     // 0.3.0 broke this program of 0.2.0. It compiles again with the source.

@@ -28,6 +28,7 @@ const DATABASE_FACTORIES = {
   "0.4.0": createDatabase040,
   "0.5.0": createDatabase050,
   "0.6.0": createDatabase060,
+  "0.7.0": () => createDatabase060("0.7.0"),
 };
 
 let fresh: TestDatabase;
