@@ -321,6 +321,22 @@ export type QueueEvent =
       readonly error: EventError;
     })
   | (EventAttempt & {
+      /**
+       * A handler returned after its `signal` had aborted, so its job runs again or fails. Emitted
+       * once per job name and process, unless the definition sets `doneOnReturn`.
+       */
+      readonly type: "handler.returned_after_abort";
+      readonly advice: string;
+    })
+  | (EventAttempt & {
+      /**
+       * A shutdown or a drain's deadline interrupted a handler without steps, which will start again
+       * despite `maxAttempts: 1`. Emitted once per job name and process.
+       */
+      readonly type: "handler.repeated";
+      readonly advice: string;
+    })
+  | (EventAttempt & {
       /** A callback passed to `defer` threw. The attempt's outcome is unaffected. */
       readonly type: "defer.errored";
       readonly error: EventError;

@@ -54,6 +54,8 @@ const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
   "leases.renewed": "debug",
   "handler.stuck": "error",
   "handler.errored_after_commit": "error",
+  "handler.returned_after_abort": "warn",
+  "handler.repeated": "warn",
   "defer.errored": "error",
   "statement.errored": "warn",
   "connection.lost": "warn",
@@ -159,7 +161,8 @@ function mergeFields(fields: object, source: object, reserved: readonly string[]
 const LOG_DEDUPE_WINDOW_MS = 60_000;
 const MAX_WARNINGS_PER_WINDOW = 20;
 /** These warnings are not emitted again, so a flood of others must not suppress them. */
-const ONE_TIME_EVENTS = /\.unserved$|^(enqueue\.ignored|indexes\.missing)$/;
+const ONE_TIME_EVENTS =
+  /\.unserved$|^(enqueue\.ignored|indexes\.missing|handler\.(repeated|returned_after_abort))$/;
 const RECOVERY_EVENTS = /^(connection\.restored|server\.writable|pool\.available)$/;
 
 /**

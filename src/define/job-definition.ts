@@ -2,6 +2,7 @@
 
 import { type Duration, readDuration, readTimeOption } from "../base/duration.js";
 import {
+  checkBoolean,
   checkFunction,
   checkInteger,
   checkString,
@@ -129,6 +130,20 @@ export interface JobSettings {
    * @default no deadline
    */
   readonly startWithin?: Duration | undefined;
+  /**
+   * Whether the job is done if its handler has read its `signal`, and returns after a shutdown, a
+   * drain's deadline or a lost lease has aborted it.
+   *
+   * - `true`: the job is done, and in a batch every job that was not rejected. Use it only if the
+   *   handler never returns before it has finished, rejected or handed over all its work. **A loop
+   *   that just breaks on the abort loses its remaining work.**
+   * - `false`: the job runs again. With `maxAttempts: 1` and no steps, it fails.
+   *
+   * Returning never completes a job after a timeout, a cancel or an interrupted step, or if another
+   * worker has taken the job over.
+   * @default as `false`, with one `handler.returned_after_abort` warning per job name and process
+   */
+  readonly doneOnReturn?: boolean | undefined;
 }
 
 export const JOB_SETTING_NAMES = [
@@ -142,6 +157,7 @@ export const JOB_SETTING_NAMES = [
   "backoff",
   "retryIf",
   "startWithin",
+  "doneOnReturn",
 ] as const satisfies readonly (keyof JobSettings)[];
 
 const ERROR_PREFIX = "defineJob(): ";
@@ -168,7 +184,10 @@ export function parseJobSettings(spec: SettingsSpec): Pick<JobDefinition, Parsed
     rest.backoff === undefined ? undefined : parseBackoff("defineJob(): backoff", rest.backoff);
   checkFunction("defineJob(): retryIf", retryIf);
   const startWithinMs = parseStartWithinMs(rest);
-  return { queue, priority, maxAttempts, leaseMs, timeoutMs, backoff, retryIf, startWithinMs };
+  const { doneOnReturn } = rest;
+  if (doneOnReturn !== undefined) checkBoolean("defineJob(): doneOnReturn", doneOnReturn);
+  const durations = { leaseMs, timeoutMs, startWithinMs };
+  return { queue, priority, maxAttempts, ...durations, backoff, retryIf, doneOnReturn };
 }
 
 /** Includes `holdKeyWhenFailed` because it conflicts with `startWithin`. */
@@ -209,7 +228,9 @@ export interface JobDefinition<
   O extends string = string,
   T extends string = string,
   W extends Schema | undefined = AnySchema,
-> extends StrictRequired<Omit<JobSettings, DurationSetting | "leaseMs" | "timeoutMs" | "backoff">> {
+> extends StrictRequired<Pick<JobSettings, "queue" | "priority" | "maxAttempts" | "retryIf">>,
+    // New settings must be optional, because apps build values of this type.
+    Pick<JobSettings, "doneOnReturn"> {
   readonly [DEFINITION]: true;
   readonly payload: S;
   readonly result: R;

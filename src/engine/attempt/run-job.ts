@@ -30,6 +30,7 @@ import {
 import type { AttemptLifecycle, RunJob } from "../lease/lifecycle.js";
 import { HandlerLog, HandlerOutput, type RunOutput } from "../lease/run-output.js";
 import type { PoolMonitor } from "../pool-monitor.js";
+import { warnOfReturnAfterAbort } from "./abort-warnings.js";
 import { captureCallSite } from "./call-site.js";
 import { type HandlerJob, toHandlerJob } from "./handler-job.js";
 import type { CheckedHandlers } from "./handlers.js";
@@ -267,12 +268,15 @@ export const hasReadSignal = (leased: LeasedJob): boolean =>
  * validation.
  */
 export function outcomeAfterReturn(
-  { maxResultBytes }: AttemptOptions,
+  { maxResultBytes, emit }: AttemptOptions,
   leased: LeasedJob,
   returned: unknown,
   wasSignalRead: boolean,
 ): Outcome {
-  if (wasSignalRead && leased.abortReason !== undefined) throw leased.abortReason;
+  if (wasSignalRead && leased.abortReason !== undefined && !leased.definition.doneOnReturn) {
+    warnOfReturnAfterAbort(emit, leased);
+    throw leased.abortReason;
+  }
   // Send the outcome even if the lease appears lost. The server accepts it unless another attempt
   // has claimed the job.
   if (leased.abortReason?.code !== "LEASE_LOST") throwIfAborted(leased);

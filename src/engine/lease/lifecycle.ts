@@ -21,6 +21,7 @@
  */
 import type { QueueEvent } from "../../base/events.js";
 import { monotonicMs } from "../../base/time.js";
+import { warnOfRepeatedHandler } from "../attempt/abort-warnings.js";
 import type { Outcome } from "../attempt/outcome.js";
 import { type ClaimCapacity, NO_CAPACITY } from "../claim/request.js";
 import type { ClaimedJob, ClaimResult, LeaseExpiredJob } from "../claim/result.js";
@@ -299,6 +300,7 @@ export class AttemptLifecycle {
   #onSettled(leased: LeasedJob, outcome: Outcome): void {
     const isDone = OUTCOME_MAPPINGS[outcome.kind].countsAs === "done";
     if (isDone) leased.markDone();
+    else if (outcome.kind === "release") warnOfRepeatedHandler(this.#context.emit, leased);
     const emits = this.#context.emit !== undefined && (this.#context.emitsPerJobEvents || !isDone);
     const event = emits ? buildOutcomeEvent(leased, outcome) : undefined;
     this.#unregister(leased.job, outcome.kind, event, leased);
