@@ -56,11 +56,22 @@ export interface JobSpec<
    *
    * Without `keepKey`, the key stays reserved as long as the job's row or its processed key exists,
    * even after the job is done or has failed. A repeated enqueue must have the same input as the
-   * first (before defaults are filled in), or it throws `IDEMPOTENCY_CONFLICT`. Under REPEATABLE
-   * READ or SERIALIZABLE, you get a serialization error (40001) if another transaction has just
-   * used the key. Under SERIALIZABLE, unrelated keys can also cause that error. @default no key
+   * first (before defaults are filled in), or it throws `IDEMPOTENCY_CONFLICT`, unless
+   * `comparePayloads` is false. Under REPEATABLE READ or SERIALIZABLE, you get a serialization error
+   * (40001) if another transaction has just used the key. Under SERIALIZABLE, unrelated keys can
+   * also cause that error. @default no key
    */
   readonly idempotencyKey?: ((payload: SchemaOutput<S>) => K | null) | undefined;
+  /**
+   * Set it to false if the idempotency key alone identifies the work. An enqueue with a used key
+   * and a different payload then returns the existing job instead of throwing
+   * `IDEMPOTENCY_CONFLICT`. That job keeps its payload, and the new one is dropped.
+   *
+   * It also applies to keys that were used before you set it, and to the job as a child or a
+   * subscriber. The SQL function `queue_enqueue` and a message's own idempotency key still compare.
+   * @default true, except with `keepKey`, which never compares payloads
+   */
+  readonly comparePayloads?: boolean | undefined;
   /**
    * When the idempotency key can be reused. `"while open"` releases it as soon as the job is done,
    * failed or cancelled. A duration such as `{ minutes: 5 }` releases it that much later. Until

@@ -12,7 +12,7 @@ import {
   parseJobSettings,
 } from "./job-definition.js";
 import type { CheckedSchema, JsonCheck } from "./json-check.js";
-import { parseKeepKeyMs } from "./keep-key.js";
+import { parseComparePayloads, parseKeepKeyMs } from "./keep-key.js";
 import { parseOrderingOptions } from "./order-rules.js";
 import { parseJobRetention } from "./retention.js";
 import { checkSchema, type Schema, type SchemaOutput } from "./schema.js";
@@ -21,6 +21,7 @@ import { parseSubscriptions } from "./subscriptions.js";
 const JOB_OPTION_NAMES = [
   "payload",
   "idempotencyKey",
+  "comparePayloads",
   "keepKey",
   "orderingKey",
   "holdKeyWhenFailed",
@@ -198,6 +199,7 @@ export function defineJob(options: AnyJobSpec): JobDefinition {
     result,
     output,
     idempotencyKey: idempotencyKey as JobDefinition["idempotencyKey"],
+    ...parseComparePayloads(spec),
     keepKeyMs: parseKeepKeyMs(spec),
     orderingKey: orderingKey as JobDefinition["orderingKey"],
     ...parseOrderingOptions(spec),

@@ -249,6 +249,8 @@ export interface JobDefinition<
    * definitions with different payload types fit into one map.
    */
   readonly idempotencyKey: ((payload: never) => JobKey | null) | undefined;
+  /** False if the idempotency key alone identifies the work. */
+  readonly comparePayloads?: boolean;
   /**
    * How many milliseconds the idempotency key stays reserved after the job finishes. Null without
    * `keepKey`.

@@ -1,6 +1,6 @@
-/** Validation of the `keepKey` option of `defineJob`. */
+/** Validation of the `keepKey` and `comparePayloads` options of `defineJob`. */
 import { type Duration, durationMs } from "../base/duration.js";
-import { invalidOption, isObject, optionError } from "../base/options.js";
+import { checkBoolean, invalidOption, isObject, optionError } from "../base/options.js";
 import { usageError } from "../errors.js";
 
 /** How long a job reserves its idempotency key: until it finishes, or for a duration after that. */
@@ -36,4 +36,17 @@ export function parseKeepKeyMs(spec: KeepKeySpec): number | null {
   if (ms === undefined)
     throw invalidOption(option, '"while open", or a duration such as { minutes: 5 }', keepKey);
   return Math.ceil(ms);
+}
+
+/** @throws {QueueError} `INVALID_OPTION` when `comparePayloads` is invalid or contradicts `keepKey`. */
+export function parseComparePayloads(
+  spec: KeepKeySpec & { readonly comparePayloads?: boolean | undefined },
+): { readonly comparePayloads?: boolean } {
+  const { comparePayloads, keepKey } = spec;
+  if (comparePayloads === undefined) return {};
+  const option = "defineJob(): comparePayloads";
+  checkBoolean(option, comparePayloads);
+  if (comparePayloads && keepKey !== undefined)
+    throw optionError(option, "false or omitted with keepKey, which never compares payloads");
+  return { comparePayloads };
 }

@@ -195,14 +195,22 @@ const conflictMessage = ({ name, keepKeyMs }: NewJob): string =>
 const isFailedOrCancelled = (status: string): boolean =>
   status === "failed" || status === "cancelled";
 
-/** Never advises freeing the key of work that may succeed: a redelivery would then repeat it. */
+export const SAME_WORK_REMEDY: string =
+  "If this is the same work, such as a redelivered webhook or a payload with a new field, define the job with comparePayloads: false, which keeps the first payload.";
+
+const INPUT_CONFLICT_REMEDY = `${SAME_WORK_REMEDY} Use another key only for different work.`;
+
+/**
+ * Never advises freeing the key of work that may succeed: a redelivery would then repeat it. Nor
+ * does it advise `comparePayloads` for work that will not run: that would drop a corrected payload.
+ */
 const conflictRemedy = ({ id, status }: InsertedJob): string =>
   isFailedOrCancelled(status)
     ? `Correct that job with requeue --payload. Or, if all of its work may run again, free its key: drizzle-queue delete ${id} --free-key`
-    : "If this is the same work, such as a redelivered webhook, leave the fields that vary out of the payload. Use another key only for different work.";
+    : INPUT_CONFLICT_REMEDY;
 
 const describeKeyOwner = (owner: InsertedJob): string =>
-  ` The key belongs to job ${owner.id} (${owner.status}). ${conflictRemedy(owner)}`;
+  `The key belongs to job ${owner.id} (${owner.status}). ${conflictRemedy(owner)}`;
 
 /** @param owner The stored job that has the key of the first conflict. */
 function assertNoConflicts(
@@ -215,8 +223,9 @@ function assertNoConflicts(
   const [first] = issues;
   if (first === undefined) return;
   const more = issues.length > 1 ? ` (and ${issues.length - 1} more)` : "";
-  const hasRemedy = owner !== undefined && jobs[indexes[0] ?? 0]?.keepKeyMs === null;
-  const message = `enqueueMany(), job ${first.path[0]}: ${first.message}${more}. Nothing was inserted.${hasRemedy ? describeKeyOwner(owner) : ""}`;
+  const hasRemedy = jobs[indexes[0] ?? 0]?.keepKeyMs === null;
+  const remedy = owner === undefined ? INPUT_CONFLICT_REMEDY : describeKeyOwner(owner);
+  const message = `enqueueMany(), job ${first.path[0]}: ${first.message}${more}. Nothing was inserted.${hasRemedy ? ` ${remedy}` : ""}`;
   throw new QueueError("IDEMPOTENCY_CONFLICT", message, { issues });
 }
 

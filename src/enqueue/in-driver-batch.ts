@@ -11,7 +11,7 @@ import {
   canUseSingleInsert,
   idempotentInsertCtes,
   insertKeylessSql,
-  KNOWN_INPUT_DIFFERS_SQL,
+  knownInputDiffersSql,
   singleInsertStatement,
 } from "./insert-one.js";
 
@@ -63,7 +63,7 @@ const INSERT_SINGLE_JOB = singleInsertStatement(
     shape.includes("keyed")
       ? `with ${idempotentInsertCtes(shape, wakeMode)}
         select case when first is null then ${insertedIdSql("hash")}
-          when ${KNOWN_INPUT_DIFFERS_SQL} then ${raiseConflictSql("hash")}
+          when ${knownInputDiffersSql(shape)} then ${raiseConflictSql("hash")}
           when ${WAIT_FOR_STANDBY_SQL} then first[1] end as id, first is null as created from known`
       : `with inserted as (${insertKeylessSql(shape, wakeMode)})
         select ${insertedIdSql("clock")} as id, true as created from (select statement_timestamp() as clock) as now`,

@@ -139,7 +139,10 @@ const idempotencyLookups = idempotencyKeyLookups("$name::text", "$idempotencyKey
  * SQL condition on `known`: the existing job's hash matches the new payload neither before nor after
  * defaults are applied (ADR 0006). Null for a job that was inserted manually, without a hash.
  */
-export const KNOWN_INPUT_DIFFERS_SQL = `first[3] <> hash::text and ($input::text is null or first[3] <> ${sha256Sql("$payload::text::jsonb")}::text)`;
+export const knownInputDiffersSql = (shape: UsedOptions): string =>
+  shape.includes("anyInput")
+    ? "false"
+    : `first[3] <> hash::text and ($input::text is null or first[3] <> ${sha256Sql("$payload::text::jsonb")}::text)`;
 
 /**
  * The CTEs `known`, which looks up the idempotency key, and `inserted`, which inserts the job if
@@ -185,7 +188,7 @@ const INSERT_JOB = singleInsertStatement((shape, wakeMode) => {
   if (shape.includes("keyed"))
     return `with ${idempotentInsertCtes(shape, wakeMode)}
       select case when first is null then (select id from inserted)
-        else concat_ws(' ', first[1], first[2], ${WAIT_FOR_STANDBY_SQL}, ${KNOWN_INPUT_DIFFERS_SQL}) end as id, ${mark}, ${BACKEND_PID_COLUMN} from known`;
+        else concat_ws(' ', first[1], first[2], ${WAIT_FOR_STANDBY_SQL}, ${knownInputDiffersSql(shape)}) end as id, ${mark}, ${BACKEND_PID_COLUMN} from known`;
   if (shape.includes("ordered"))
     return `with inserted as (${insertKeylessSql(shape, wakeMode, `(select) as one where ${IS_STILL_OPEN_SQL}`)})
       select (select id from inserted) as id, ${mark}, ${BACKEND_PID_COLUMN}`;

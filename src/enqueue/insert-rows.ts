@@ -76,9 +76,11 @@ const idempotencyLookups = idempotencyKeyLookups("given.name", "given.idempotenc
 
 /**
  * SQL condition: the idempotency key was used with different input. The existing job's hash matches
- * the new payload neither before nor after defaults are applied (ADR 0006).
+ * the new payload neither before nor after defaults are applied (ADR 0006). Null if the new job has
+ * `comparePayloads: false`.
  */
-const INPUT_DIFFERS_SQL = `case when known.input_hash is not null then
+const inputDiffersSql = (shape: UsedOptions): string =>
+  `case when known.input_hash is not null${shape.includes("anyInput") ? " and not matches_any_input" : ""} then
       known.input_hash not in (${sha256Sql("coalesce(input, payload)")}, ${sha256Sql("payload")}) end`;
 
 /**
@@ -87,7 +89,7 @@ const INPUT_DIFFERS_SQL = `case when known.input_hash is not null then
  * cancelled but is still running. Without `checking`, `markCancellations` finds that out.
  */
 const keepKeyConflictSql = (shape: UsedOptions): string => `
-    case when keep_key_ms is null then ${INPUT_DIFFERS_SQL}
+    case when keep_key_ms is null then ${inputDiffersSql(shape)}
       when keep_key_ms = 0 and ${hasStatus("running", "known.")} then ${shape.includes("checking") ? isBeingCancelled("known.id") : "false"} end`;
 
 /**
@@ -100,7 +102,7 @@ const keepKeyConflictSql = (shape: UsedOptions): string => `
 const joinExistingJobsSql = (rowsSql: string, idColumn: string, shape: UsedOptions): string => `
   select given.*, case when idempotency_key is not null then ${sha256Sql("coalesce(input, payload)")} end as hash,
     known.id as ${idColumn}, known.status as known_status,
-    ${shape.includes("freeing") ? keepKeyConflictSql(shape) : INPUT_DIFFERS_SQL} as is_conflict
+    ${shape.includes("freeing") ? keepKeyConflictSql(shape) : inputDiffersSql(shape)} as is_conflict
   from (${shape.includes("freeing") ? markExpiredKeysSql(rowsSql) : rowsSql}) given
   left join lateral (
     select id, status, input_hash from ${idempotencyLookups.jobs}

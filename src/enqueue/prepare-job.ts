@@ -93,6 +93,7 @@ function buildJob(
     delayMs,
     idempotencyKey,
     keepKeyMs: idempotencyKey === null ? null : definition.keepKeyMs,
+    matchesAnyInput: definition.comparePayloads === false,
     orderingKey,
     holdsKey: rules.holdsKey,
     sequenceNumber: rules.sequenceNumber,
@@ -260,11 +261,13 @@ export function findDuplicates(jobs: readonly NewJob[]): EnqueueBatchDuplicates 
     const first = firstOfIdempotencyKey.get(identity) ?? unique.length;
     const earlier = unique[first];
     if (earlier === undefined) firstOfIdempotencyKey.set(identity, add(job));
-    else if (job.keepKeyMs === null && !hasSameInput(earlier, job)) conflicts.push(index);
+    else if (comparesInput(job) && !hasSameInput(earlier, job)) conflicts.push(index);
     return first;
   });
   return { unique, uniqueIndexes, conflicts };
 }
+
+const comparesInput = (job: NewJob): boolean => job.keepKeyMs === null && !job.matchesAnyInput;
 
 const queueAndOrderingKey = ({ queue, orderingKey }: NewJob): string => `${queue}\0${orderingKey}`;
 

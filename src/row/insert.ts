@@ -31,6 +31,8 @@ export interface NewJob {
    * `keepKey`.
    */
   readonly keepKeyMs: number | null;
+  /** Whether a used idempotency key alone makes this job a duplicate (`comparePayloads: false`). */
+  readonly matchesAnyInput: boolean;
   readonly orderingKey: string | null;
   /** True if the job blocks its ordering key after failing (`holdKeyWhenFailed`). */
   readonly holdsKey: true | null;
@@ -106,6 +108,7 @@ const OPTION_PREDICATES = {
   ordered: (job) => job.orderingKey !== null,
   keyed: (job) => job.idempotencyKey !== null,
   freeing: (job) => job.keepKeyMs !== null,
+  anyInput: (job) => job.matchesAnyInput && job.idempotencyKey !== null,
   checking: (job) => job.readsCancellation === true,
   ruled: (job) => job.holdsKey !== null || job.sequenceNumber !== null,
   perKey: (job) => job.isPerKey,
@@ -153,6 +156,14 @@ export const JOB_FIELDS: readonly JobField[] = [
   { name: "orderingKey", column: "ordering_key", type: "text", option: "ordered" },
   { name: "idempotencyKey", column: "idempotency_key", type: "text", option: "keyed" },
   { name: "keepKeyMs", column: "keep_key_ms", type: "bigint", option: "freeing" },
+  // Not stored, so the option also covers the keys of earlier jobs.
+  {
+    name: "matchesAnyInput",
+    column: "matches_any_input",
+    type: "boolean",
+    option: "anyInput",
+    batch: "inherited",
+  },
   { name: "holdsKey", column: "holds_key", type: "boolean", option: "ruled" },
   { name: "sequenceNumber", column: "sequence_number", type: "bigint", option: "ruled" },
   // Not stored. It decides whether the insert sets `line_checked_at`, which `perKey` queues need.
@@ -308,7 +319,12 @@ function buildColumnValues(shape: UsedOptions, source: InsertSource): ColumnValu
   const { dueAt, hash, blockers, extraColumns } = source;
   const entries = fieldsToInsert(shape).map((field) => [field.column, source.fieldSql(field)]);
   const fields: ColumnValues = Object.fromEntries(entries);
-  const { is_per_key: isPerKey, start_within_ms: startWithinMs, ...columns } = fields;
+  const {
+    is_per_key: isPerKey,
+    start_within_ms: startWithinMs,
+    matches_any_input: _,
+    ...columns
+  } = fields;
   return {
     ...columns,
     available_at: dueAt,

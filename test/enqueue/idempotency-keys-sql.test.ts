@@ -131,7 +131,7 @@ describe.each(["node-postgres", "postgres.js"] as const)("idempotency keys on %s
       await expect(queue.enqueue(tx, "keyed", { id: "k", note: "hush" })).rejects.toMatchObject({
         code: "IDEMPOTENCY_CONFLICT",
         message: expect.stringContaining(
-          `(job ${id}). If this is the same work, such as a redelivered webhook, leave the fields that vary out of the payload. Use another key only for different work.`,
+          `(job ${id}). If this is the same work, such as a redelivered webhook or a payload with a new field, define the job with comparePayloads: false, which keeps the first payload. Use another key only for different work.`,
         ),
       });
       await queue.enqueue(tx, "report", { id: "after" });

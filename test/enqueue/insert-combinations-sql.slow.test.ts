@@ -30,6 +30,7 @@ const PLAIN_JOB: NewJob = {
   maxDelayMs: null,
   cancelsRunning: null,
   keepKeyMs: null,
+  matchesAnyInput: false,
   startWithinMs: null,
   tags: null,
   payload: "1",

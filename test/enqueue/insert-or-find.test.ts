@@ -21,6 +21,7 @@ const job = (idempotencyKey: string, orderingKey: string | null = null): NewJob 
   maxDelayMs: null,
   cancelsRunning: null,
   keepKeyMs: null,
+  matchesAnyInput: false,
   startWithinMs: null,
   tags: null,
   payload: "1",

@@ -125,16 +125,18 @@ describe("validation before any SQL is sent", () => {
   test("rejects a batch that reuses a key with different payloads, and reports every conflict", async () => {
     const items = [1, 1, 2, 3].map((payload) => ({ name: "keyed", payload }));
     const message = 'Job "keyed": its idempotency key was used with different input';
+    const remedy =
+      "If this is the same work, such as a redelivered webhook or a payload with a new field, define the job with comparePayloads: false, which keeps the first payload. Use another key only for different work.";
     await expect(enqueueMany(tx, items)).rejects.toMatchObject({
       code: "IDEMPOTENCY_CONFLICT",
-      message: `enqueueMany(), job 2: ${message} (and 1 more). Nothing was inserted.`,
+      message: `enqueueMany(), job 2: ${message} (and 1 more). Nothing was inserted. ${remedy}`,
       issues: [
         { path: [2], message },
         { path: [3], message },
       ],
     });
     await expect(enqueueMany(tx, items.slice(0, 3))).rejects.toMatchObject({
-      message: `enqueueMany(), job 2: ${message}. Nothing was inserted.`,
+      message: `enqueueMany(), job 2: ${message}. Nothing was inserted. ${remedy}`,
     });
     expect(sent).toEqual([]);
   });

@@ -434,6 +434,7 @@ const buildFollowUp = (id: number): NewJob => ({
   maxDelayMs: null,
   cancelsRunning: null,
   keepKeyMs: null,
+  matchesAnyInput: false,
   startWithinMs: null,
   tags: null,
   payload: "{}",

@@ -15,7 +15,7 @@ import { inputForHash } from "../../define/stored-input.js";
 import { subscribersByMessage } from "../../define/subscriptions.js";
 import { NO_TENANT, resolveKeyTenant, scopeKeyToTenant } from "../../define/tenant.js";
 import { stripUnusedFields } from "../../define/used-fields.js";
-import { type EnqueueDeps, insertJobBatch } from "../../enqueue/enqueue.js";
+import { type EnqueueDeps, insertJobBatch, SAME_WORK_REMEDY } from "../../enqueue/enqueue.js";
 import { keyContendedError, MAX_INSERT_TRIES } from "../../enqueue/insert-many.js";
 import { parseRequiredKey, resolveKey } from "../../enqueue/options.js";
 import {
@@ -258,8 +258,7 @@ async function insertWithSubscribers(
       const [row] = await executor.run(DELETE_MESSAGE(deps.tables, { id: result.sent }));
       assertStillOpen(row);
     }
-    const remedy =
-      "Include the differing fields in that job's idempotencyKey, or debounce it instead";
+    const remedy = `${SAME_WORK_REMEDY} Otherwise include the differing fields in that job's idempotencyKey, or debounce it instead`;
     throw isConflict ? conflictError(message, `${error.issues[0]?.message}. ${remedy}`) : error;
   }
 }

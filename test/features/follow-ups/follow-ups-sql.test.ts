@@ -47,6 +47,7 @@ const followUp = (overrides: Partial<NewJob> = {}): NewJob => ({
   maxDelayMs: null,
   cancelsRunning: null,
   keepKeyMs: null,
+  matchesAnyInput: false,
   startWithinMs: null,
   tags: null,
   payload: '{"id": 12345678901234567890, "text": "$1 {jobs} \\"\'"}',
