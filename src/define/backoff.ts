@@ -193,12 +193,19 @@ export function callBackoff(backoff: Backoff, attempt: number, error?: unknown):
 
 function toDelayMs(result: unknown): number {
   assertNotPromise("backoff", result);
-  // A `Date` would convert to milliseconds since 1970 and postpone the retry by ten years.
-  // Converting a `Temporal.Duration` throws.
-  const delayMs =
-    result instanceof Date || isTemporalDuration(result) ? Number.NaN : Number(result);
+  const delayMs = isNumeric(result) ? Number(result) : Number.NaN;
   if (!Number.isNaN(delayMs)) return Math.min(MAX_DELAY_MS, Math.max(0, delayMs));
   if (!isObject(result))
     throw invalidOption("backoff", "a function that returns a duration or a number", result);
   return Math.min(MAX_DELAY_MS, readDuration("backoff()", result, 0, Infinity));
+}
+
+/** `Number` turns `null`, `false`, `""` and `[]` into 0, which would use up all attempts at once. */
+function isNumeric(result: unknown): boolean {
+  if (typeof result === "string") return result.trim() !== "";
+  if (!isObject(result)) return typeof result === "number" || typeof result === "bigint";
+  // Converting a `Temporal.Duration` throws.
+  if (Array.isArray(result) || result instanceof Date || isTemporalDuration(result)) return false;
+  // The durations of date libraries convert to milliseconds, and their dates to the time since 1970.
+  return Number(result) <= MAX_DELAY_MS;
 }

@@ -1,5 +1,8 @@
+import { createQueue, defineJob } from "drizzle-queue";
+import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import fc from "fast-check";
 import { describe, expect, test, vi } from "vitest";
+import { z } from "zod";
 import {
   callBackoff,
   DEFAULT_BACKOFF,
@@ -162,4 +165,49 @@ describe("retryDelayMs", () => {
 test("a missing Retry-After is reported as an invalid result, not as a missing error", () => {
   const backoff = (_: number, error: unknown) => Number((error as Error).cause);
   expect(() => callBackoff(backoff, 1, new Error("429"))).toThrow("a duration or a number");
+});
+
+describe.each<[string, unknown]>([
+  ["null", null],
+  ["undefined", undefined],
+  ["false", false],
+  ["true", true],
+  ["an empty header", ""],
+  ["a blank header", " "],
+  ["an empty list", []],
+  ["a list of headers", ["30"]],
+  ["a unit that is null", { seconds: null }],
+  ["a unit that is undefined", { seconds: undefined }],
+  ["a date of a library", Object.create({ valueOf: () => Date.UTC(2020, 0) })],
+])("a backoff that returns %s", (_, result) => {
+  const backoff = (_attempt: number, _error: unknown): number => result as number;
+
+  test("is reported as invalid", () => {
+    expect(() => callBackoff(backoff, 1)).toThrow(
+      expect.objectContaining({ code: "INVALID_OPTION" }),
+    );
+  });
+
+  test.each([
+    ["a job", undefined],
+    ["a step that inherits it", { maxAttempts: 2 }],
+    ["a step", { backoff }],
+  ])("gives %s the default delay", async (_place, options) => {
+    const fail = (): Promise<void> => Promise.reject(new Error("429"));
+    const queue = createQueue({ jobs: { call: defineJob({ payload: z.string(), backoff }) } });
+    const end = await runHandler({
+      queue,
+      handlers: { call: ({ step }) => (options ? step("call", fail, options) : fail()) },
+      name: "call",
+      payload: "",
+      steps: createTestSteps(queue),
+    });
+    const delayMs = end.kind === "wait" ? end.dueInMs : end.kind === "retry" && end.delayMs;
+    expect(delayMs).toBeGreaterThanOrEqual(3_750);
+    expect(delayMs).toBeLessThanOrEqual(5_000);
+  });
+});
+
+test.each([250, "250", 250n, { valueOf: () => 250 }])("%o counts as milliseconds", (result) => {
+  expect(callBackoff(() => result as number, 1)).toBe(250);
 });
