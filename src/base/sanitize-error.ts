@@ -162,9 +162,45 @@ function listDetails(thrown: Readonly<Record<PropertyKey, unknown>>): readonly u
   if (thrown["name"] === "ValidationError")
     return list("inner").map(({ path, type }) => type && `${path}: ${type}`);
   if (typeof thrown["message"] === "string") return [];
-  const { status, statusCode = status, error = list("errors")[0] } = thrown;
-  const reason = tryGetProperty(error, "message") ?? error;
-  return [typeof statusCode === "number" && `status ${statusCode}`, reason];
+  const { status, statusCode = status, title } = thrown;
+  // Without a status, a `title` is more likely the app's data than that of an RFC 9457 problem.
+  if (typeof statusCode !== "number") return [findReason(thrown)];
+  return [`status ${statusCode}`, findReason(thrown) ?? title];
+}
+
+const REASON_FIELDS: readonly string[] = [
+  "error",
+  "errors",
+  "detail",
+  "message",
+  "msg",
+  "errorMessage",
+];
+
+/** Finds the reason in an API's error body, which clients such as openapi-fetch hand over as is. */
+function findReason(value: unknown, depth: number = 0): string | undefined {
+  const body: unknown = Array.isArray(value) ? value[0] : value;
+  // The strings of a bare list may be data.
+  if (typeof body === "string" && depth > 0) return body;
+  if (!body || depth > 2) return undefined;
+  const [message, code] = [tryGetProperty(body, "message"), tryGetProperty(body, "code")];
+  if (typeof message === "string") return message;
+  // The `detail` of a PostgreSQL error quotes the row.
+  const hasSqlState = typeof code === "string" && /^[\dA-Z]{5}$/.test(code);
+  return REASON_FIELDS.filter((field) => field !== "detail" || !hasSqlState)
+    .map((field) => findReason(tryGetProperty(body, field), depth + 1))
+    .find(Boolean);
+}
+
+/** Like `String`, but names an object's fields. It omits values, and keys that may be data. */
+function describeValue(value: unknown): string {
+  const text = String(shortenList(value));
+  if (typeof value !== "object" || !text.startsWith("[object Object]")) return text;
+  const keys = Object.keys(Array.isArray(value) ? value[0] : value);
+  return `{ ${keys
+    .filter((key) => /^[a-z_]{1,20}$/i.test(key))
+    .slice(0, 10)
+    .join(", ")} }`;
 }
 
 const formatAjvError = ({ instancePath = "", message }: Record<string, string>): string =>
@@ -172,7 +208,7 @@ const formatAjvError = ({ instancePath = "", message }: Record<string, string>):
 
 function describeNonError(thrown: unknown): string {
   const text =
-    tryOrUndefined(() => `: ${findDetails(thrown) ?? String(shortenList(thrown))}`) ??
+    tryOrUndefined(() => `: ${findDetails(thrown) ?? describeValue(thrown)}`) ??
     ", which cannot be converted to a string.";
   const message = `A non-Error ${typeof thrown} was thrown${text}`;
   return sanitizeMessage(message, MAX_ERROR_LENGTHS.message);

@@ -5,6 +5,7 @@ import fc from "fast-check";
 import { expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { z as z3 } from "zod/v3";
+import { sanitizeError } from "../../../src/base/sanitize-error.js";
 import { summarizeMessage } from "../../../src/base/summarize-message.js";
 import { openFixture } from "../../support/fixture.js";
 
@@ -37,6 +38,21 @@ const cases: Readonly<Record<string, unknown>> = {
   "status 502": new Response(token, { status: 502 }),
   "Card declined": { token, error: { message: "Card declined" } },
   "Unknown field": { token, errors: [{ message: "Unknown field" }] },
+  "No such order": { token, detail: "No such order" },
+  "status 403; No credit": {
+    status: 403,
+    title: "Forbidden",
+    detail: "No credit",
+    instance: token,
+  },
+  "status 410; Gone": { status: 410, title: "Gone", token },
+  "Field required": { detail: [{ loc: ["body", "to"], msg: "Field required", input: token }] },
+  "Plan expired": { detail: { message: "Plan expired", token } },
+  "Whole result": { error: { detail: "Whole result", token }, response: new Response(token) },
+  "Too short": { errors: [{ detail: "Too short", meta: { token } }] },
+  "In a list": [{ message: "In a list", token }],
+  "must be an email": { message: ["must be an email"], token },
+  "Timed out": { errorMessage: "Timed out", token },
   "Over quota": new Error(JSON.stringify({ token, error: { message: "Over quota" } }, null, 2)),
   "Not sent: Mailbox full": new Error(`\nNot sent:\r\n  Mailbox full\n${token}`),
 };
@@ -63,7 +79,7 @@ test.each(["handler", "step", "step with its own attempts"])(
         },
       },
     });
-    const { groups } = await createAdmin({ queue }).listFailures(db);
+    const { groups } = await createAdmin({ queue }).listFailures(db, { limit: 100 });
     const lines = groups
       .map(({ latest }) => latest)
       .sort((a, b) => a.id - b.id)
@@ -72,6 +88,20 @@ test.each(["handler", "step", "step with its own attempts"])(
     expect(lines.join()).not.toContain(token);
   },
 );
+
+test.each<[string, unknown]>([
+  ["No credit", new Error("Not paid", { cause: { detail: "No credit", token } })],
+  ["Not saved", new Error("Not saved", { cause: { title: token } })],
+  ["Not sent", new Error("Not sent", { cause: [token] })],
+  ["{ apiKey, title }", { apiKey: token, title: token, [token]: 1 }],
+  ["{ apiKey }", [{ apiKey: token }]],
+  ["{ code, detail }", { code: "23505", detail: `Key (email)=(${token}) already exists.` }],
+  ["duplicate key", errorWith("duplicate key", { detail: token })],
+])("a stored error says %s, and omits the data beside it", (text, thrown) => {
+  const stored = JSON.stringify(sanitizeError(thrown));
+  expect(stored).toContain(text);
+  expect(stored).not.toContain(token);
+});
 
 test("JSON that is cut anywhere becomes one line without its other fields", () => {
   fc.assert(
