@@ -32,6 +32,11 @@ export async function createEmptyDatabase(): Promise<TestDatabase> {
   return createFromTemplate(getSharedServerUrl(), "template1");
 }
 
+/** Copies a database of the shared server, as a backup does. Nobody may be connected to it. */
+export async function copyDatabase({ name }: TestDatabase): Promise<TestDatabase> {
+  return createFromTemplate(getSharedServerUrl(), name);
+}
+
 /** Like `createDatabase`, but on the given server. */
 export async function createDatabaseOn(serverUrl: string): Promise<TestDatabase> {
   return createFromTemplate(serverUrl, await ensureTemplate(serverUrl));
