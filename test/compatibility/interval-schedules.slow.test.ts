@@ -39,7 +39,7 @@ function createApp(release: Release) {
 
 /** A database may still have the rows that 0.5.0 changed while it ran beside 0.6.0. */
 const old = createApp(await importRelease("0.5.0"));
-const previous = createApp(await importRelease("0.6.0"));
+const previous = createApp(await importRelease("0.7.0"));
 const current = createApp(currentRelease);
 const user = { name: "digest", key: "ada" };
 const past = { startAt: new Date("2020-01-01Z"), endAt: new Date("2021-06-01Z") };
@@ -56,7 +56,7 @@ describe.each([
   const future = { ...pattern, startAt: FUTURE_DUE_AT };
 
   test.for([
-    ["0.6.0", previous, current],
+    ["0.7.0", previous, current],
     ["this release", current, previous],
   ] as const)("stored by %s, it fires once per occurrence on the other", async ([, one, other]) => {
     await one.store({ ...pattern, ...past });

@@ -7,12 +7,12 @@ import { currentRelease, importRelease, type Release } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const previous = await importRelease("0.6.0");
+const previous = await importRelease("0.7.0");
 const LARGE = "x".repeat(2 ** 20 - 2);
 
 let database: ReleasedTables;
 beforeEach(async () => {
-  database = await createReleasedTables("0.6.0");
+  database = await createReleasedTables("0.7.0");
   await upgradeTables(database);
 });
 afterEach(() => database.drop());
@@ -62,7 +62,7 @@ async function runOn(release: Release): Promise<unknown> {
 }
 
 test.each([
-  ["a 0.6.0 worker", previous],
+  ["a 0.7.0 worker", previous],
   ["a current worker", currentRelease],
 ])("%s accepts jobs, follow-ups, results and children of 1 MiB", async (_, release) => {
   expect(await runOn(release)).toEqual({

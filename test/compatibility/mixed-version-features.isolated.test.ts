@@ -25,14 +25,14 @@ import {
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const previous = await importRelease("0.6.0");
+const previous = await importRelease("0.7.0");
 const both = [previous, currentRelease];
 const LONG_TIMEOUT = { timeout: 30_000 };
 
 let database: ReleasedTables;
 let world: ExternalState;
 beforeEach(async () => {
-  database = await createReleasedTables("0.6.0");
+  database = await createReleasedTables("0.7.0");
   await database.pool.query(CREATE_BOOKINGS_SQL);
   await upgradeTables(database);
   world = createExternalState();

@@ -8,7 +8,7 @@ import { type App, createApp, currentRelease, importRelease, type Release } from
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const previous = await importRelease("0.6.0");
+const previous = await importRelease("0.7.0");
 
 /** The app running on one release, with a worker whose events are recorded. */
 interface Deployed {
@@ -23,7 +23,7 @@ type Log = number[];
 let database: ReleasedTables;
 let log: Log;
 beforeEach(async () => {
-  database = await createReleasedTables("0.6.0");
+  database = await createReleasedTables("0.7.0");
   await upgradeTables(database);
   log = [];
 });
@@ -183,7 +183,7 @@ describe.each(directions)("with mixed versions ($title)", ({ act, on }) => {
 });
 
 test.for([
-  { producer: "0.6.0", enqueuing: previous, working: currentRelease },
+  { producer: "0.7.0", enqueuing: previous, working: currentRelease },
   { producer: "this release", enqueuing: currentRelease, working: previous },
 ])(
   "$producer can enqueue in a process whose worker of the other release uses letDatabaseSleep",

@@ -81,16 +81,16 @@ test.for(["0.4.0", "0.5.0"] as const)(
   },
 );
 
-test("the tables of 0.6.0 need no migration", async () => {
-  expect(await generateUpgrade("0.6.0")).toEqual([]);
+test.for(["0.6.0", "0.7.0"] as const)("the tables of %s need no migration", async (version) => {
+  expect(await generateUpgrade(version)).toEqual([]);
 });
 
-test("the doctor of 0.6.0 finds nothing missing in the migrated tables", async () => {
-  await using database = await createReleasedTables("0.6.0");
+test("the doctor of 0.7.0 finds nothing missing in the migrated tables", async () => {
+  await using database = await createReleasedTables("0.7.0");
   await upgradeTables(database);
   const doctor = spawnSync(
     process.execPath,
-    [join(getReleaseFolder("0.6.0"), "dist/cli/main.js"), "doctor", "--json"],
+    [join(getReleaseFolder("0.7.0"), "dist/cli/main.js"), "doctor", "--json"],
     { encoding: "utf8", env: { ...process.env, DATABASE_URL: database.url } },
   );
   // Other checks concern the whole server, which tests share.

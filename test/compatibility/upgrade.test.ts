@@ -7,7 +7,7 @@ import { createUpgradeApp } from "./upgrade-app.js";
 
 const queue = createUpgradeApp(entry);
 
-test.each(["0.2.0", "0.6.0"] as const)(
+test.each(["0.2.0", "0.7.0"] as const)(
   "after the migration, the keys of %s still deduplicate and its jobs finish",
   async (version) => {
     await using database = await createReleasedTables(version);

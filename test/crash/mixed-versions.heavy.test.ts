@@ -5,8 +5,8 @@ import { describeFailure, runAndCheck } from "../../tools/crash/run-and-check.js
 
 vi.setConfig({ testTimeout: 600_000 });
 
-/** `npm run crash-test -- --level T1 --beside 0.6.0` runs a larger fleet. */
-test("no job is lost, duplicated or reordered during an upgrade from 0.6.0 and a rollback", async () => {
+/** `npm run crash-test -- --level T1 --beside 0.7.0` runs a larger fleet. */
+test("no job is lost, duplicated or reordered during an upgrade from 0.7.0 and a rollback", async () => {
   const run = await runAndCheck({ level, seed: 1, plan: makeFaultPlan(level, 1) });
   const { isGreen, verdicts } = run;
   expect(isGreen, describeFailure(run)).toBe(true);

@@ -129,7 +129,7 @@ export const FASTEST_DBOS: BenchEntry = postgresEntry({
 });
 
 /** The release that `--release` compares with. The compatibility tests install it. */
-export const LAST_RELEASE = "0.6.0";
+export const LAST_RELEASE = "0.7.0";
 
 /** Derives an entry that runs on the last release and its tables. */
 export const onRelease = (entry: BenchEntry): BenchEntry => ({

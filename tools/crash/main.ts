@@ -14,7 +14,7 @@ import { SICK_FAULT_NAMES } from "./production/sick/faults.js";
 import { createProgressLine } from "./report/progress-line.js";
 import { type CheckedRun, runAndCheck } from "./run-and-check.js";
 
-const usage = `npm run crash-test -- [--level T0|T1|T2|throughput] [--beside 0.6.0] [--seed n] [--plan file] [--only kind] [--out file] [--keep]
+const usage = `npm run crash-test -- [--level T0|T1|T2|throughput] [--beside 0.7.0] [--seed n] [--plan file] [--only kind] [--out file] [--keep]
   --level  size of the run (default: T0)
   --beside upgrade from this release, roll back to it and upgrade again, under the same faults
   --seed   random seed for faults and jobs (default: 1)

@@ -89,8 +89,8 @@ test("runs the corrected payload, derives its tags and notes the edit", async ()
   expect(await drain()).toEqual([19]);
 });
 
-test("takes the original and the corrected request as duplicates, also in 0.6.0 and after pruning", async () => {
-  const { queue: release } = await importRelease("0.6.0");
+test("takes the original and the corrected request as duplicates, also in 0.7.0 and after pruning", async () => {
+  const { queue: release } = await importRelease("0.7.0");
   const old = release.createQueue({
     jobs: { bill: release.defineJob({ payload, idempotencyKey: byId }) },
   });
@@ -129,8 +129,8 @@ test.for([
   expect(await admin.requeue(db, id, { payload: GOOD })).toBe("requeued");
 });
 
-test("0.6.0 runs an updated job, and takes its original request as a duplicate", async () => {
-  const release = await importRelease("0.6.0");
+test("0.7.0 runs an updated job, and takes its original request as a duplicate", async () => {
+  const release = await importRelease("0.7.0");
   const old = release.queue.createQueue({
     jobs: { bill: release.queue.defineJob({ payload, idempotencyKey: byId }) },
   });

@@ -27,7 +27,7 @@ const defineTestJobs = (release: { defineJob: typeof defineJob; defineJobs: type
     ordered: release.defineJob({ payload: note, orderingKey: () => "one" }),
   });
 
-const previousRelease: typeof present = await import(`drizzle-queue-0.6.0${""}`);
+const previousRelease: typeof present = await import(`drizzle-queue-0.7.0${""}`);
 const previousQueue = previousRelease.createQueue({ jobs: defineTestJobs(previousRelease) });
 
 /**

@@ -1,8 +1,8 @@
 /** The schedule rows of the table in docs/guide/changing-jobs.md. */
 import { createDrain } from "drizzle-queue/drain";
 import type { Schedules } from "drizzle-queue/scheduler";
-import * as released from "drizzle-queue-0.6.0";
-import { createScheduler as createReleasedScheduler } from "drizzle-queue-0.6.0/scheduler";
+import * as released from "drizzle-queue-0.7.0";
+import { createScheduler as createReleasedScheduler } from "drizzle-queue-0.7.0/scheduler";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { runInProcess } from "../../cli/in-process.js";
 import { dueAtPayload, jobs, openScheduleFixture, queue } from "./fixture.js";
@@ -63,7 +63,7 @@ test.each([
 );
 
 test.each([-6, -8])(
-  "a rolling deploy beside 0.6.0 and a rollback repeat nothing (%i)",
+  "a rolling deploy beside 0.7.0 and a rollback repeat nothing (%i)",
   async (hours) => {
     const schedules = { digest: daily(-7) };
     const oldQueue = released.createQueue({

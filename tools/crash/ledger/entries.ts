@@ -262,7 +262,7 @@ export interface FinalState {
 }
 
 /**
- * The ids of the jobs that were unfinished at the rollback (`open`), and of those that 0.6.0 then
+ * The ids of the jobs that were unfinished at the rollback (`open`), and of those that 0.7.0 then
  * failed to finish (`left`).
  */
 export interface Rollback {

@@ -1,5 +1,5 @@
 /** The earlier release that may run beside this one. */
-export const OLD_RELEASE = "0.6.0";
+export const OLD_RELEASE = "0.7.0";
 
 /**
  * The release whose SQL function enqueues in a mixed fleet. It survives upgrades, and its rows need
