@@ -6,6 +6,7 @@ import type { Executor, PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import { currentJobName } from "../define/earlier-names.js";
 import { collectFieldNames } from "../define/field-names.js";
+import { findOriginalIssues, parseOriginalPayload } from "../define/follow-ups.js";
 import type { JobContext } from "../define/job-context.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap } from "../define/messages.js";
@@ -111,7 +112,10 @@ export async function checkJobs(options: CheckJobsOptions): Promise<JobsCheck> {
       for (const job of page) {
         const check = checks.get(job.name) ?? createValidatorForName(job.name, options);
         checks.set(job.name, check);
-        check.add(job, () => findContextProblem(options, job.context));
+        check.add(
+          job,
+          () => findContextProblem(options, job.context) ?? findFollowUpProblem(jobs, job),
+        );
         queues.add(job.queue);
       }
   const names = getSortedResults(checks);
@@ -130,6 +134,13 @@ function findContextProblem({ queue }: CheckJobsOptions, context: unknown): stri
     return undefined;
   return context === null ? "the context is missing" : "the context does not fit";
 }
+
+const findFollowUpProblem = (
+  jobs: JobMap,
+  { name, payload }: { readonly name: string; readonly payload: unknown },
+): string | undefined =>
+  findOriginalIssues(jobs, currentJobName(jobs, name), payload) &&
+  "the original job's payload does not fit, and would be null";
 
 const canRunAllJobs = (names: readonly CheckedName[], waits: readonly CheckedWaits[]): boolean =>
   names.every(({ unfit, hasHandler }) => unfit === 0 && hasHandler) &&
@@ -307,7 +318,7 @@ function createValidator(
       if (!read.ok || problem !== undefined) {
         counts.unfit += 1;
         recordIssues(id, read.ok ? [{ path: [], message: `${problem}` }] : read.issues);
-      } else if (read.lifted !== undefined) counts.lifted += 1;
+      } else if ([read, parseOriginalPayload(schema, payload)].some((each) => each?.ok && each.lifted)) counts.lifted += 1;
     },
     result: () => ({
       ...jobInfo,

@@ -3,8 +3,9 @@
  */
 import { $ZodTransform, type $ZodType } from "zod/v4/core";
 import { isObject } from "../base/options.js";
-import type { JobMap, PayloadInput } from "./job-definition.js";
-import { parseStoredValue } from "./parse-payload.js";
+import type { Issue } from "../errors.js";
+import type { JobDefinition, JobMap, PayloadInput } from "./job-definition.js";
+import { parseCurrentVersion, parseStoredValue, type StoredParseResult } from "./parse-payload.js";
 import type { Schema, SchemaOutput } from "./schema.js";
 
 /**
@@ -36,7 +37,8 @@ export type FailedJob<P = unknown> = {
  * Creates the payload schema for a `whenFailed` follow-up.
  *
  * The handler receives a {@link FailedJob}. Its `payload` is parsed with the schema that you pass
- * here, and is null if validation fails.
+ * here. If validation fails, workers leave the follow-up to other versions of the app for up to an
+ * hour, and then pass null. They do not wait if the job failed with `STORED_PAYLOAD_INVALID`.
  *
  * If the follow-up is debounced, failures with the same ordering key are merged into one run, which
  * receives the latest failure.
@@ -101,7 +103,8 @@ export type DoneStep = {
  * Creates the payload schema for a `whenCancelled` follow-up.
  *
  * The handler receives a {@link CancelledJob}. Its `payload` is parsed with the schema that you
- * pass here, and is null if validation fails.
+ * pass here. If validation fails, workers leave the follow-up to other versions of the app for up
+ * to an hour, and then pass null.
  *
  * - The follow-up is enqueued by a worker or drain that has a handler for the cancelled job, even
  *   if the queue is paused. The cancelled job is not deleted before then.
@@ -145,9 +148,70 @@ const followUpSchema = (
         return value;
       }
       const parsed = parseStoredValue(payload, value["payload"]);
+      // The original job may itself be a follow-up.
+      (value as ObservedInput)[ON_PARSED]?.(
+        parseOriginalPayload(payload, value["payload"]) ?? parsed,
+      );
       return { ...value, payload: parsed.ok ? parsed.output : null };
     },
   });
+
+/** Uses `Symbol.for`, since an app's bundles may each contain a copy of this module. */
+const ON_PARSED: unique symbol = Symbol.for("drizzle-queue.onOriginalParsed");
+type ObservedInput = { readonly [ON_PARSED]?: (result: StoredParseResult) => void };
+
+/**
+ * Parses the original job's payload within a follow-up's payload. Undefined for any other job.
+ *
+ * The result arrives through a callback on the input, because the output does not reveal it: null
+ * can be a valid payload, and the app may wrap `failedJob()` in a union or a transform.
+ */
+export function parseOriginalPayload(
+  schema: Schema,
+  stored: unknown,
+): StoredParseResult | undefined {
+  if (!isObject(stored) || !("payload" in stored && ("error" in stored || "steps" in stored)))
+    return undefined;
+  const results: StoredParseResult[] = [];
+  const value = (result: StoredParseResult): void => void results.push(result);
+  parseStoredValue(schema, Object.defineProperty({ ...stored }, ON_PARSED, { value }));
+  return results.at(-1);
+}
+
+type OriginalJob = Pick<FailedJob, "name" | "payload"> & Partial<FailedJob>;
+
+/**
+ * Says why a follow-up cannot read the original job's payload. Undefined if it can, or if no other
+ * version of the app is expected to.
+ */
+export function findOriginalIssues(
+  jobs: JobMap,
+  name: string,
+  stored: unknown,
+): readonly Issue[] | undefined {
+  const schema = jobs[name]?.payload;
+  const parsed = schema && parseOriginalPayload(schema, stored);
+  if (parsed?.ok !== false) return undefined;
+  const original = stored as OriginalJob;
+  const isExpected =
+    original.error?.code === "STORED_PAYLOAD_INVALID" || isSharedOnPurpose(jobs, name, original);
+  return isExpected ? undefined : parsed.issues;
+}
+
+/**
+ * Whether the original is a valid job of this app version, and shares the follow-up with other
+ * jobs. An alert's schema may fit only some of them, and waiting would not change that.
+ */
+function isSharedOnPurpose(jobs: JobMap, followUp: string, original: OriginalJob): boolean {
+  const usesFollowUp = (job: JobDefinition): boolean =>
+    job.whenFailed === followUp || job.whenCancelled === followUp;
+  const source = jobs[original.name];
+  if (source === undefined || !usesFollowUp(source)) return false;
+  const isShared = Object.values(jobs).some(
+    (job) => usesFollowUp(job) && job.payload !== source.payload,
+  );
+  return isShared && parseCurrentVersion(source.payload, original.payload).ok;
+}
 
 /**
  * Checks at compile time that each `whenFailed` and `whenCancelled` names an existing job that

@@ -84,8 +84,8 @@ const WORKER_EDITS = {
   userSchedules: true,
 };
 
-/** Builds one version of the app. The old one finishes no job: each sleeps or waits for a retry. */
-function buildApp(side: 0 | 1, isOld: boolean, effects: string[]) {
+/** Builds one version of the app. While `isOld()`, each job sleeps or waits for a retry. */
+function buildApp(side: 0 | 1, isOld: () => boolean, effects: string[]) {
   const versions = Object.entries(EDITS).map(([name, pair]) => ({ name, ...pair[side] }));
   const followUps: object = {
     failed: defineJob({ payload: failedJob(payload) }),
@@ -103,7 +103,7 @@ function buildApp(side: 0 | 1, isOld: boolean, effects: string[]) {
     messages: { signedUp: payload },
   });
   const finish = (id: number): void => {
-    if (isOld) throw new Error("Try again after the deploy.");
+    if (isOld()) throw new Error("Try again after the deploy.");
     effects.push(`end of ${id}`);
   };
   const kinds = defineHandlers(
@@ -121,7 +121,7 @@ function buildApp(side: 0 | 1, isOld: boolean, effects: string[]) {
       },
       async steps({ payload: text, job, step }) {
         await step("first", () => void effects.push(`step of ${job.id}`));
-        if (text === "sleeps") await step.sleep("nap", isOld ? hour : { seconds: 0 });
+        if (text === "sleeps") await step.sleep("nap", isOld() ? hour : { seconds: 0 });
         finish(job.id);
         return text;
       },
@@ -138,6 +138,7 @@ function buildApp(side: 0 | 1, isOld: boolean, effects: string[]) {
       db,
       handlers: handlers as never,
       instrumentation: [],
+      pollInterval: { milliseconds: 200 },
       ...(side === 1 && WORKER_EDITS),
     }),
     enqueue: (text: string) =>
@@ -160,18 +161,30 @@ test.each([
   ["added", 0, 1],
   ["removed", 1, 0],
 ] as const)(
-  "due, blocked, retrying and sleeping jobs finish once after an option is %s",
+  "due, blocked, retrying and sleeping jobs finish once after an option is %s, beside old workers and in a rollback",
   async (_, from, to) => {
     const effects: string[] = [];
-    const [before, after] = [buildApp(from, true, effects), buildApp(to, false, effects)];
+    let hasDeployed = false;
+    const build = (side: 0 | 1) => buildApp(side, () => !hasDeployed, effects);
+    const [before, after] = [build(from), build(to)];
     for (const text of ["retries", "sleeps"]) await before.enqueue(text);
     await skipWaits();
     await before.worker.start();
     await expect.poll(namesWhere("available_at <= now()")).toEqual([]);
     await before.worker.stop();
+    hasDeployed = true;
     for (const app of [before, after]) await app.enqueue("retries");
     await skipWaits();
     await after.worker.start();
+    await expect.poll(namesWhere("status <> 'done'")).toEqual([]);
+    // Both versions now enqueue and run side by side, until the deploy is rolled back.
+    await build(from).worker.start();
+    for (const app of [before, after]) await app.enqueue("overlaps");
+    await skipWaits();
+    await expect.poll(namesWhere("status <> 'done'")).toEqual([]);
+    await after.worker.stop();
+    await after.enqueue("outlives");
+    await skipWaits();
     await expect.poll(namesWhere("status <> 'done'")).toEqual([]);
     const ends = await fixture.rows("select 'end of ' || id as effect from queue_jobs");
     expect(effects).toEqual(expect.arrayContaining(ends.map((row) => row["effect"])));

@@ -245,7 +245,7 @@ function explainMissingWorker(diagnostics: JobDiagnostics): JobReason | undefine
 
 function explainBadPayload({ job, unreadable, now }: JobDiagnostics): JobReason | undefined {
   if (unreadable === null || job.status !== "queued") return undefined;
-  return { reason: "unreadable", text: describeUnreadablePayload(unreadable, now) };
+  return { reason: "unreadable", text: describeUnreadablePayload(unreadable, now, job.lastError) };
 }
 
 function explainReadyToRun({ job, key, now, ...diagnostics }: JobDiagnostics): JobReason {

@@ -270,7 +270,7 @@ const reportBadPayloads = (count: JobCounts): StuckWorkIssue => ({
   level: "warning",
   check: "payloads",
   description: richText`No worker can read the payload of ${formatJobCount(count.unreadable)} ${jobAndQueueLabel(count)}.`,
-  remedy: richText`Deploy a worker whose schema accepts them, or they will fail after a day. ${viewJobsLink({ status: "queued", queue: count.queue, name: count.name, phase: "unreadable" })}.`,
+  remedy: richText`Deploy a worker whose schema accepts them, or they will fail after a day. Follow-ups run with a null payload within an hour. ${viewJobsLink({ status: "queued", queue: count.queue, name: count.name, phase: "unreadable" })}.`,
 });
 
 /** Reports a queue whose due jobs have waited too long, as one issue for all its job names. */

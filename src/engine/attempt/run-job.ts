@@ -46,6 +46,8 @@ export interface AttemptOptions {
    * Undefined in tests, which have no other workers: there the job fails.
    */
   readonly onUnreadablePayload: ((leased: LeasedJob, error: unknown) => void) | undefined;
+  /** Throws if the job is a follow-up that this worker should leave to others. Unset in tests. */
+  readonly checkFollowUp?: ((leased: LeasedJob) => void) | undefined;
   readonly emit: Emit;
   readonly emitsPerJobEvents: boolean;
 }
@@ -196,7 +198,7 @@ class JobHandlerArgument {
     this.#leased = leased;
     this.#createSteps = options.steps;
     this.#commitsAndSteps = usage;
-    this.payload = readPayload(leased);
+    this.payload = readPayload(options, leased);
     this.job = toHandlerJob(leased);
     this.commit = (effect, commitOptions) => {
       assertNotInCleanup(leased, "commit was called");
@@ -402,16 +404,17 @@ export function serializeResult(leased: LeasedJob, result: unknown, limit: numbe
  *
  * @throws {AttemptError} `STORED_PAYLOAD_INVALID` if validation fails.
  */
-export function readPayload(leased: LeasedJob): unknown {
+export function readPayload(options: AttemptOptions, leased: LeasedJob): unknown {
   const stored = parseStoredPayload(leased.definition, leased.job.payload);
-  if (stored.ok) return stored.output;
-  throw storedSchemaError(leased, "payload", stored.issues);
+  if (!stored.ok) throw storedSchemaError(leased, "payload", stored.issues);
+  options.checkFollowUp?.(leased);
+  return stored.output;
 }
 
 /** Builds the error for a stored payload or context that fails this worker's schema. */
 export function storedSchemaError(
   leased: LeasedJob,
-  what: "payload" | "context",
+  what: "payload" | "context" | "payload of the original job",
   issues: readonly Issue[],
 ): AttemptError {
   const details = issues.map(({ path, message }) => `${path.join(".") || what}: ${message}`);

@@ -23,6 +23,8 @@ interface OptionalJobFields {
   readonly parentId: number | null;
   /** Whether an earlier attempt stored an error, even if it did not count towards `maxAttempts`. */
   readonly hasErrored: boolean;
+  /** When a worker first found the payload unreadable, in ISO 8601. */
+  readonly firstUnreadableAt?: string;
   /** Whether the job has to start by a certain time. */
   readonly hasDeadline: boolean;
 }
@@ -202,6 +204,10 @@ const OPTIONAL_FIELDS: Readonly<Record<keyof OptionalJobFields, OptionalFieldSql
   traceContext: { column: "trace_context" },
   parentId: { column: "parent_id" },
   hasErrored: { column: "last_error", value: "true" },
+  firstUnreadableAt: {
+    column: "last_error",
+    value: `jsonb_path_query_first(error_history, '$[*] ? (@.dueAt > 0).at')`,
+  },
   hasDeadline: { column: "start_by", value: "true" },
 };
 

@@ -4,9 +4,15 @@ import { isDataError } from "../../db/errors/sql-errors.js";
 import type { Executor } from "../../db/executor.js";
 import { getDefinition } from "../../define/define-jobs.js";
 import { currentJobName } from "../../define/earlier-names.js";
-import type { CancelledJob, DoneStep, FailedJob } from "../../define/follow-ups.js";
+import {
+  type CancelledJob,
+  type DoneStep,
+  type FailedJob,
+  parseOriginalPayload,
+} from "../../define/follow-ups.js";
 import { tryGetTenant } from "../../define/job-context.js";
 import type { JobMap } from "../../define/job-definition.js";
+import { parsePayload } from "../../define/parse-payload.js";
 import { deriveTags } from "../../define/tags.js";
 import { toStoredError } from "../../engine/attempt/outcome.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
@@ -25,6 +31,7 @@ import {
   saveCancelHooks,
 } from "./cancelled-sql.js";
 import { claimJobsToFail, type FollowUpJob, readFollowUps } from "./sql.js";
+import { withoutPayloadKeys } from "./unreadable-original.js";
 
 /**
  * A `whenFailed` or `whenCancelled` job has no payload size limit. It embeds the original job's
@@ -109,7 +116,7 @@ function prepareFollowUp(
   const context =
     (config.jobContext ?? rawContext) === null ? undefined : JSON.stringify(rawContext);
   try {
-    return prepareJob(unlimited, name, payload, { [PREPARSED_PAYLOAD]: { context } });
+    return prepareValidFollowUp(unlimited, name, payload, context);
   } catch {
     if ("error" in payload) {
       const { step, ...error } = payload.error;
@@ -125,6 +132,21 @@ function prepareFollowUp(
     const tenant = config.jobContext ? tryGetTenant(config.jobContext, () => rawContext) : null;
     return { ...job, tags: deriveTags(name, keyless, payload, { tenant }) };
   }
+}
+
+/** @throws if the follow-up's schema or one of its key functions rejects the payload. */
+function prepareValidFollowUp(config: PrepareJobConfig, name: string, payload: FailedJob | CancelledJob, context: string | undefined): NewJob {
+const definition = getDefinition(config.jobs, name);
+    const { input, output, stored } = parsePayload(name, definition, payload, NO_SIZE_LIMIT);
+    const original = parseOriginalPayload(definition.payload, payload);
+    const keyed =
+      original?.ok === false ? withoutPayloadKeys(definition, output, payload.id) : definition;
+    // Keep a payload of another app version as it is, so that its workers can still read it.
+    const isOtherVersion = original && (!original.ok || original.lifted);
+    const parsed = { input, output, stored: isOtherVersion ? input : stored, context };
+    return prepareJob({ ...config, jobs: { [name]: keyed } }, name, payload, {
+      [PREPARSED_PAYLOAD]: parsed,
+    });
 }
 
 const NO_KEYS_OR_TAGS = {

@@ -23,6 +23,9 @@ export const BAD_PAYLOAD_TIMEOUT_MS = 86_400_000;
 /** How long a worker skips a job whose payload it could not parse, unless the job changes. */
 export const SKIP_BAD_PAYLOAD_MS = 300_000;
 
+/** How errors refer to the payload that a follow-up embeds. */
+export const ORIGINAL_PAYLOAD = "payload of the original job";
+
 const LAST_ERROR_ENTRY_SQL = "(error_history -> -1)";
 
 /** SQL condition: the payload failed validation, and no worker has parsed it since. */
@@ -47,10 +50,12 @@ export const SKIP_BAD_PAYLOAD_SQL = ` and (${IS_PAYLOAD_INVALID_SQL} and ${LAST_
 
 /**
  * The new status of a job whose payload failed validation: `failed` if it was enqueued from SQL or
- * no worker could parse it for a day, otherwise `queued`.
+ * no worker could parse it for a day, otherwise `queued`. A follow-up never fails because of the
+ * original job's payload.
  */
-const NEXT_STATUS_SQL = `
-  case when ${hasUnvalidatedPayload()} then 'failed'
+const nextStatusSql = (item: Parameters<FeatureSettlementSql>[0]): string => `
+  case when ${item.text("errorLine")} like '%${ORIGINAL_PAYLOAD}%' then 'queued'
+    when ${hasUnvalidatedPayload()} then 'failed'
     when ${PAYLOAD_INVALID_SINCE_SQL} <= statement_timestamp() - interval '${BAD_PAYLOAD_TIMEOUT_MS} milliseconds' then 'failed'
     else 'queued' end`;
 
@@ -72,12 +77,12 @@ const TRIED_WORKER_IDS_SQL = `
  */
 export const badPayloadUpdateSql: FeatureSettlementSql = (item) => ({
   set: `
-  ${setAttemptEnded(NEXT_STATUS_SQL)}, ${setDueAt("statement_timestamp()")},
-  attempts = attempts - (${statusOrCancelled(NEXT_STATUS_SQL)} <> 'failed')::int, last_error = ${item.text("errorLine")},
+  ${setAttemptEnded(nextStatusSql(item))}, ${setDueAt("statement_timestamp()")},
+  attempts = attempts - (${statusOrCancelled(nextStatusSql(item))} <> 'failed')::int, last_error = ${item.text("errorLine")},
   error_history = case when ${IS_PAYLOAD_INVALID_SQL} then error_history - -1 else ${TRIMMED_ERROR_HISTORY_SQL} end
     || (case when ${IS_PAYLOAD_INVALID_SQL} then ${LAST_ERROR_ENTRY_SQL} else ${item.json("error")} || ${ATTEMPT_METADATA_SQL} end
     || jsonb_build_object('dueAt', extract(epoch from statement_timestamp()), 'triedBy', ${TRIED_WORKER_IDS_SQL})
-    || ${metadataIfFailedSql(NEXT_STATUS_SQL, item.json("facts"))})`,
+    || ${metadataIfFailedSql(nextStatusSql(item), item.json("facts"))})`,
   extraReturning: ", queue, name, error_history",
   // The first time a payload fails to parse, wake all idle workers, since any of them may run an
   // app version that can parse it. The job count determines how many workers are woken, so report
