@@ -318,7 +318,10 @@ function createValidator(
       if (!read.ok || problem !== undefined) {
         counts.unfit += 1;
         recordIssues(id, read.ok ? [{ path: [], message: `${problem}` }] : read.issues);
-      } else if ([read, parseOriginalPayload(schema, payload)].some((each) => each?.ok && each.lifted)) counts.lifted += 1;
+      } else if (
+        [read, parseOriginalPayload(schema, payload)].some((each) => each?.ok && each.lifted)
+      )
+        counts.lifted += 1;
     },
     result: () => ({
       ...jobInfo,

@@ -135,18 +135,23 @@ function prepareFollowUp(
 }
 
 /** @throws if the follow-up's schema or one of its key functions rejects the payload. */
-function prepareValidFollowUp(config: PrepareJobConfig, name: string, payload: FailedJob | CancelledJob, context: string | undefined): NewJob {
-const definition = getDefinition(config.jobs, name);
-    const { input, output, stored } = parsePayload(name, definition, payload, NO_SIZE_LIMIT);
-    const original = parseOriginalPayload(definition.payload, payload);
-    const keyed =
-      original?.ok === false ? withoutPayloadKeys(definition, output, payload.id) : definition;
-    // Keep a payload of another app version as it is, so that its workers can still read it.
-    const isOtherVersion = original && (!original.ok || original.lifted);
-    const parsed = { input, output, stored: isOtherVersion ? input : stored, context };
-    return prepareJob({ ...config, jobs: { [name]: keyed } }, name, payload, {
-      [PREPARSED_PAYLOAD]: parsed,
-    });
+function prepareValidFollowUp(
+  config: PrepareJobConfig,
+  name: string,
+  payload: FailedJob | CancelledJob,
+  context: string | undefined,
+): NewJob {
+  const definition = getDefinition(config.jobs, name);
+  const { input, output, stored } = parsePayload(name, definition, payload, NO_SIZE_LIMIT);
+  const original = parseOriginalPayload(definition.payload, payload);
+  const keyed =
+    original?.ok === false ? withoutPayloadKeys(definition, output, payload.id) : definition;
+  // Keep a payload of another app version as it is, so that its workers can still read it.
+  const isOtherVersion = original && (!original.ok || original.lifted);
+  const parsed = { input, output, stored: isOtherVersion ? input : stored, context };
+  return prepareJob({ ...config, jobs: { [name]: keyed } }, name, payload, {
+    [PREPARSED_PAYLOAD]: parsed,
+  });
 }
 
 const NO_KEYS_OR_TAGS = {
