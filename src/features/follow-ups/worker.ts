@@ -30,8 +30,8 @@ import {
   type JobAwaitingFollowUp,
   saveCancelHooks,
 } from "./cancelled-sql.js";
+import { withoutPayloadKeys } from "./payload-keys.js";
 import { claimJobsToFail, type FollowUpJob, readFollowUps } from "./sql.js";
-import { withoutPayloadKeys } from "./unreadable-original.js";
 
 /**
  * A `whenFailed` or `whenCancelled` job has no payload size limit. It embeds the original job's

@@ -1,9 +1,11 @@
 import { eventErrorWithStack } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
+import { findOriginalIssues } from "../../define/follow-ups.js";
+import { type AttemptOptions, storedSchemaError } from "../../engine/attempt/run-job.js";
 import { type ClaimExtension, withExtension } from "../../engine/claim/request.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import { attemptEventFields, type LeasedJob } from "../../engine/lease/leased-job.js";
-import { SKIP_BAD_PAYLOAD_MS, SKIP_BAD_PAYLOAD_SQL } from "./sql.js";
+import { ORIGINAL_PAYLOAD, SKIP_BAD_PAYLOAD_MS, SKIP_BAD_PAYLOAD_SQL } from "./sql.js";
 
 /** Makes a worker skip jobs whose payload it cannot parse, leaving them to other app versions. */
 export interface BadPayloadHooks extends WorkerFeature {
@@ -43,5 +45,24 @@ export function badPayloadHooks({ isSingleVersion, emit }: WorkerContext): BadPa
     },
     beforeClaim: (request) =>
       monotonicMs() < skipUntilMs ? withExtension(request, SKIP_BAD_PAYLOADS) : request,
+  };
+}
+
+/** An hour, less the time for which a worker skips the job after releasing it. */
+const LAST_RELEASE_MS: number = 3_600_000 - SKIP_BAD_PAYLOAD_MS;
+
+/** Leaves a follow-up with an unreadable original payload to other workers, for up to an hour. */
+export function createFollowUpCheck({
+  jobs,
+  isSingleVersion,
+}: WorkerContext): AttemptOptions["checkFollowUp"] {
+  if (isSingleVersion) return undefined;
+  return (leased) => {
+    const { job, definition } = leased;
+    const issues = findOriginalIssues(jobs, definition.presentName ?? job.name, job.payload);
+    if (issues === undefined) return;
+    const since = job.firstUnreadableAt;
+    if (since === undefined || job.claimedUs / 1_000 - Date.parse(since) < LAST_RELEASE_MS)
+      throw storedSchemaError(leased, ORIGINAL_PAYLOAD, issues);
   };
 }

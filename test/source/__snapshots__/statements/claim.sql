@@ -181,6 +181,8 @@ claimed as (
       case
       when last_error is not null then '"hasErrored":' || to_json(true)::text end,
       case
+      when last_error is not null then '"firstUnreadableAt":' || to_json(jsonb_path_query_first(error_history, '$[*] ? (@.dueAt > 0).at'))::text end,
+      case
       when start_by is not null then '"hasDeadline":' || to_json(true)::text end
     ) || '}' end
   ) as tagged_row
