@@ -1,0 +1,41 @@
+import { setImmediate as turn } from "node:timers/promises";
+import { runHandler } from "drizzle-queue/testing";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { type Flow, queue } from "./fixture.js";
+
+type Step = Parameters<Flow>[0]["step"];
+const work = (): never => Promise.reject(new Error("No.")) as never;
+
+test.each<readonly [string, (step: Step) => Promise<unknown>]>([
+  ["in a race", (step) => step.race([work(), step.sleep("limit", { hours: 1 })])],
+  [
+    "chained to a step in a refused race",
+    (step) => step.race([step("a", () => 1).then(work), 1 as never]),
+  ],
+  ["as a race's list", (step) => step.race(work())],
+  ["as a race's second argument", (step) => Reflect.apply(step.race, step, [1, work()])],
+  ["in a race's nested list", (step) => step.race([[work()]] as never)],
+  ["in a race's set", (step) => step.race(new Set([work()]) as never)],
+  ["in a race's object", (step) => step.race({ work: work() } as never)],
+  ["as a step's function", (step) => step("a", work())],
+  ["as a commit's function", (step) => step.commit("a", work())],
+  ["as a time", (step) => step.sleep("a", work())],
+  ["as a message key", (step) => step.waitFor("approved", work())],
+  ["as a payload", (step) => step.job("child", work())],
+  ["among payloads", (step) => step.jobs("child", [work()])],
+  ["as a restart's payload", (step) => step.restart(work())],
+])("a rejected promise %s fails the job, not the process", async (_, call) => {
+  const onUnhandled = vi.fn<() => void>();
+  process.on("unhandledRejection", onUnhandled);
+  onTestFinished(() => void process.off("unhandledRejection", onUnhandled));
+  const flow: Flow = ({ step }) => call(step);
+  const run = runHandler({
+    queue,
+    handlers: { flow: flow as never },
+    name: "flow",
+    payload: "ada",
+  });
+  expect((await run).kind).toBe("fail");
+  await turn();
+  expect(onUnhandled).not.toHaveBeenCalled();
+});
