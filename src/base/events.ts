@@ -237,6 +237,17 @@ export type QueueEvent =
     })
   | (EventAttempt & {
       /**
+       * The handler read a field that the copy of a step's error lacks, such as
+       * `response.data.message`. A worker emits it once per job name and field, and counts a
+       * response's body or headers as one field.
+       */
+      readonly type: "step.error_field_dropped";
+      readonly step: string;
+      readonly field: string;
+      readonly advice: string;
+    })
+  | (EventAttempt & {
+      /**
        * The handler kept executing after the worker had ended its run, for example because a
        * parallel sleep had suspended the job, or a timer fired after it had returned. Its next step,
        * `commit` or return was therefore ignored.

@@ -41,6 +41,7 @@ const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
   "step.repeated": "warn",
   "step.not_repeated": "warn",
   "step.error_class_unlisted": "warn",
+  "step.error_field_dropped": "warn",
   "step.ignored": "warn",
   "job.released": "info",
   "job.cut_off": "warn",

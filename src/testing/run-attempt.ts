@@ -120,6 +120,7 @@ async function runWithTestClock(attempt: TestAttempt): Promise<readonly TestAtte
     errorClasses: queue.errorClasses,
     pollIntervalMs: 0,
     warnedErrorClasses: new Set(),
+    warnedErrorFields: new Set(),
     deadline: () => ({ atMs: Infinity, drainBudgetMs: Infinity }),
     statements: store.statements,
     jobTransactions: store.withRollback(transaction.jobTransactions),

@@ -19,8 +19,9 @@ import type { StepExecution } from "../../engine/lease/run-output.js";
 import { errorKind, isAttemptError, isQueueError } from "../../errors.js";
 import type { StepOptions, StepTry } from "./define.js";
 import type { FailedTryJson } from "./details-sql.js";
-import { serializeError } from "./error-copy.js";
+import { credentialFilter, findUnreadResponses, serializeError } from "./error-copy.js";
 import type { FinishedStep } from "./load-sql.js";
+import { prefetchBody } from "./response-copy.js";
 import type { StepsDeps, WriteStepValue } from "./run-step-store.js";
 import type { NewStep } from "./sql.js";
 import type { StoredFailure } from "./step-errors.js";
@@ -192,6 +193,8 @@ export function callStep(
     emit?.({ type: "step.errored", ...attemptEventFields(leased), ...details });
     const tries = policy && appendFailedTry(lastPause(), { attempt, startedAtMs, error });
     if (retryInMs !== null) return pause(error, { attempts: attempt, tries }, retryInMs);
+    const unread = findUnreadResponses(error);
+    if (unread.length > 0) await Promise.all(unread.map(prefetchBody));
     if (policy !== undefined) waits.removeWait(pauseId);
     const failedTry = { priorErrorCount, startedAtMs, attempts: policy && attempt, tries };
     return errors.add(name, error, failedTry, callState);
@@ -329,7 +332,8 @@ function appendFailedTry(
 ): readonly FailedTryJson[] {
   const { name, code = name, message } = eventErrorWithStack(error);
   const tookMs = Math.round(monotonicMs() - startedAtMs);
-  const line = sanitizeString(`${code}: ${message.split("\n", 1)[0]}`, MAX_ERROR_LINE_LENGTH);
+  const [firstLine] = credentialFilter(error)(message).split("\n", 1);
+  const line = sanitizeString(`${code}: ${firstLine}`, MAX_ERROR_LINE_LENGTH);
   const latest: FailedTryJson = { attempt, atMs: Date.now(), tookMs, error: line };
   return [...(earlier?.tries ?? []), latest].slice(-MAX_STORED_TRIES);
 }

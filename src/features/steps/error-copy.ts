@@ -18,6 +18,14 @@ import {
   QueueError,
   StepFailedError,
 } from "../../errors.js";
+import type { OnMiss, Outlines } from "./outline.js";
+import {
+  AWS_REQUEST_FIELDS,
+  findUnreadResponse,
+  outlineResponse,
+  restorePart,
+  withoutCredentials,
+} from "./response-copy.js";
 
 /**
  * A serialized step error: JSON of bounded size that contains no database row data.
@@ -45,6 +53,8 @@ export interface SerializedError extends SanitizedError {
   readonly brands?: Fields;
   /** The names of the fields that were not stored. */
   readonly lostFields?: readonly string[];
+  /** The fields with an HTTP response. They are in `lostFields` too, for workers of 0.7.0. */
+  readonly parts?: Outlines;
 }
 
 type FieldKey = string | symbol;
@@ -103,6 +113,12 @@ const classNameByPlaceholder = new WeakMap<object, string>();
 /** The getters that a deserialized error has in place of fields that were not stored. */
 const droppedFieldGetters = new WeakSet<object>();
 
+/** The stored parts of each deserialized error, in case another step throws it. */
+const partsByCopy = new WeakMap<object, Outlines>();
+
+/** Loggers and promises read these from any error, so a read does not show that the app needs it. */
+const PROBED_KEYS = new Set(["cause", "errors", "code", "toJSON", "inspect", "then"]);
+
 /**
  * A deserialized error reports when the app reads a field that was not stored. This flag turns that
  * reporting off while this module itself reads the error.
@@ -120,13 +136,32 @@ function readUntracked<T>(read: () => T): T | undefined {
 /** Converts any value that a step has thrown to storable JSON. Never throws. */
 export function serializeError(thrown: unknown, classes: ErrorClasses): SerializedError {
   const allClasses = { ...KNOWN_CLASSES, ...classes };
-  const state = { classes: allClasses, path: [], remainingCauses: MAX_CAUSES };
+  const redact = credentialFilter(thrown);
+  const state = { classes: allClasses, redact, path: [], remainingCauses: MAX_CAUSES };
   const serialized = readUntracked(() => serializeWithCauses(thrown, state));
-  return serialized ?? { ...summarizeError(thrown, ERROR_MAX_LENGTHS), lostClass: "?" };
+  return serialized ?? { ...summarizeError(thrown, ERROR_MAX_LENGTHS, redact), lostClass: "?" };
 }
+
+type Redact = (text: string) => string;
+
+/** Redacts the text of an error that an HTTP client caused. Other errors keep their URLs. */
+export function credentialFilter(thrown: unknown): Redact {
+  const isOfRequest = (error: unknown): boolean =>
+    tryOrUndefined(() => "request" in Object(error) || "$metadata" in Object(error)) === true;
+  return [...collectErrorChain(thrown)].some(isOfRequest) ? withoutCredentials : String;
+}
+
+/** The `fetch` responses in an error and its causes, whose bodies must be read before it is stored. */
+export const findUnreadResponses = (thrown: unknown): readonly Response[] =>
+  [...collectErrorChain(thrown)]
+    .slice(0, MAX_CAUSES + 1)
+    .flatMap((each) =>
+      partsByCopy.has(each as object) ? [] : (readUntracked(() => findUnreadResponse(each)) ?? []),
+    );
 
 interface SerializerState {
   readonly classes: ErrorClasses;
+  readonly redact: Redact;
   /** The errors from the root down to the current cause, for cycle detection. */
   readonly path: unknown[];
   remainingCauses: number;
@@ -134,7 +169,7 @@ interface SerializerState {
 
 function serializeWithCauses(thrown: unknown, state: SerializerState): SerializedError {
   const limits = state.path.length === 0 ? ERROR_MAX_LENGTHS : CAUSE_MAX_LENGTHS;
-  const summary = summarizeError(thrown, limits);
+  const summary = summarizeError(thrown, limits, state.redact);
   if (!isObject(thrown)) {
     if (typeof thrown !== "string")
       return { ...summary, primitive: isNonStringScalar(thrown) ? [thrown] : [] };
@@ -148,6 +183,7 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
   const kept = state.classes[classInfo.class]?.prototype as object;
   const { fields, brands, lost } = partitionFields(thrown, summary, kept);
   const lostFields = [...causes.lost, ...lost];
+  const parts = findParts(thrown);
   return {
     ...summary,
     ...classInfo,
@@ -155,14 +191,30 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
     ...(fields.length > 0 && { fields: Object.fromEntries(fields) }),
     ...(brands.length > 0 && { brands: Object.fromEntries(brands) }),
     ...(lostFields.length > 0 && { lostFields }),
+    ...(parts && { parts }),
   };
 }
 
-function summarizeError(thrown: unknown, limits: typeof ERROR_MAX_LENGTHS): SerializedError {
+const findParts = (error: object): Outlines | undefined =>
+  partsByCopy.get(error) ?? tryOrUndefined(() => outlineResponse(error as Fields));
+
+function summarizeError(
+  thrown: unknown,
+  limits: typeof ERROR_MAX_LENGTHS,
+  redact: Redact,
+): SerializedError {
   const { name, message, code, stack } = sanitizeError(thrown);
   const [head = "", ...frames] = stack?.split(/(?=\n[ \t]+at )/) ?? [];
-  const short = sanitizeString(head.slice(0, limits.stack / 3) + frames.join(""), limits.stack);
-  return { name, message: sanitizeString(message, limits.message), code, stack: short || null };
+  const short = sanitizeString(
+    redact(head).slice(0, limits.stack / 3) + frames.join(""),
+    limits.stack,
+  );
+  return {
+    name,
+    message: sanitizeString(redact(message), limits.message),
+    code,
+    stack: short || null,
+  };
 }
 
 /**
@@ -253,7 +305,12 @@ function partitionFields(
   let remainingLength = MAX_TOTAL_FIELD_LENGTH;
   for (const [name, key] of listFieldKeys(error, kept)) {
     const isIssues = name === "issues";
-    const value = isSensitive(name) ? undefined : toStorableValue(readField(error, key), isIssues);
+    const raw = readField(error, key);
+    const safe =
+      name === "request" && typeof raw === "string"
+        ? withoutCredentials(raw.slice(0, ERROR_MAX_LENGTHS.message))
+        : raw;
+    const value = isSensitive(name) ? undefined : toStorableValue(safe, isIssues);
     const length = value === undefined ? Infinity : JSON.stringify(value).length;
     if (length <= Math.min(remainingLength, MAX_FIELD_LENGTH)) {
       remainingLength -= length + name.length;
@@ -280,9 +337,10 @@ function nameAndMessageFields(error: object, summary: SerializedError): FieldEnt
   return (["name", "message"] as const).filter(has).map((key) => [key, summary[key]]);
 }
 
-/** Returns a predicate for fields that may contain bound parameters or row data. */
+/** Returns a predicate for fields that may contain bound parameters, row data or credentials. */
 function sensitiveFieldFilter(error: object): (name: string) => boolean {
   if (isDatabaseError(error)) return (name) => !SAFE_DATABASE_ERROR_FIELDS.test(name);
+  if ("$metadata" in error) return (name) => AWS_REQUEST_FIELDS.test(name);
   return (name) => (name === "query" || name === "params") && isQueryError(error);
 }
 
@@ -357,25 +415,47 @@ const readField = (error: unknown, key: FieldKey): unknown =>
 export function deserializeError(
   copy: SerializedError,
   classes: ErrorClasses,
-  onMiss?: () => void,
+  onMiss?: OnMiss,
 ): unknown {
   if (copy.primitive !== undefined) return copy.primitive[0];
-  const miss = (): void => void (isReadTrackingOff || onMiss?.());
+  const miss: OnMiss = (field) => void (isReadTrackingOff || onMiss?.(field));
   const prototype = resolvePrototype(copy, { ...KNOWN_CLASSES, ...classes }, miss);
   const error = errorWithFields(copy, prototype);
   if (copy.cause) defineField(error, "cause", deserializeError(copy.cause, classes, onMiss), false);
   const members = copy.errors?.map((each) => deserializeError(each, classes, onMiss));
   if (members) defineField(error, "errors", members, false);
   for (const key of copy.lostFields ?? []) {
+    let restored: unknown;
     const get = (): unknown => {
-      miss();
+      const part = copy.parts && Object.hasOwn(copy.parts, key) && copy.parts[key];
+      if (part) return (restored ??= restorePart(part, key, miss));
+      miss(PROBED_KEYS.has(key) ? undefined : key);
       return key === "errors" ? members : undefined;
     };
     droppedFieldGetters.add(get);
     const set = (value: unknown): void => defineField(error, key, value);
     Object.defineProperty(error, key, { get, set, configurable: true });
   }
+  if (copy.parts) partsByCopy.set(error, copy.parts);
+  if (copy.lostFields) allowLogging(error, prototype);
   return error;
+}
+
+/** Lets the worker and the error's own class format it, without reporting the fields they read. */
+function allowLogging(error: object, prototype: object): void {
+  defineField(
+    error,
+    Symbol.for(DETAILS_KEY),
+    readUntracked(() => findDetails(error)),
+    false,
+  );
+  for (const key of ["toJSON", Symbol.for("nodejs.util.inspect.custom")]) {
+    const format = readField(prototype, key);
+    if (typeof format !== "function") continue;
+    const untracked = (...args: unknown[]): unknown =>
+      readUntracked(() => format.apply(error, args)) ?? error;
+    defineField(error, key, untracked, false);
+  }
 }
 
 function errorWithFields(copy: SerializedError, prototype: object): object {

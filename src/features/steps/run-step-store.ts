@@ -26,6 +26,8 @@ export interface StepsDeps
   readonly enqueue: EnqueueChildren;
   /** Error classes missing from `errorClasses` that this worker has already warned about. */
   readonly warnedErrorClasses: Set<string>;
+  /** The job names and fields for which `step.error_field_dropped` has been emitted. */
+  readonly warnedErrorFields: Set<string>;
   /** Called before each step. May throw to reject it. */
   readonly beforeStep?: () => void;
   /** Called when a step's callback starts. The returned function is called when it finishes. */

@@ -72,11 +72,13 @@ interface ErrorRecord {
 const MAX_STORED_ERRORS = 10_000;
 
 const MAX_ATTEMPTS_HINT = "Set maxAttempts on the step to make its failure final.";
+const READ_INSIDE_STEP_HINT =
+  "Catch the error inside the step, and return what you need, or throw an error that has it as a string or number field.";
 const STEP_RETRY_ADVICE = {
   ownError: `The function caught this step's error, continued, and then threw its own error, so the step runs again when the job is retried. ${MAX_ATTEMPTS_HINT}`,
   rethrown: `The function ran other steps after this step's error, and then rethrew it. The step runs again when the job is retried, even if those steps have undone earlier ones. ${MAX_ATTEMPTS_HINT}`,
   laterError: `The function caught this step's error, continued, and then threw an earlier step's error, so both run again when the job is retried. ${MAX_ATTEMPTS_HINT}`,
-  diverged: `The function treats the stored copy of this step's error differently from the error itself, so the step runs again. Tell errors apart by name or code, or list the class in createQueue({ errorClasses }). Or: ${MAX_ATTEMPTS_HINT}`,
+  diverged: `The function treats the stored copy of this step's error differently from the error itself, so the step runs again. If it uses instanceof, list the class in createQueue({ errorClasses }). Otherwise: ${READ_INSIDE_STEP_HINT}`,
   tooMany: `The job has reached the limit of ${MAX_STORED_ERRORS} stored errors, so this step runs again in the next run. ${MAX_ATTEMPTS_HINT}`,
 } as const;
 const STEP_NOT_RETRIED_ADVICE = `The function threw its own error right after a later step failed, so only that step runs again. If this one should too, throw an AggregateError of both errors. ${MAX_ATTEMPTS_HINT}`;
@@ -223,7 +225,10 @@ export class StepErrors {
     } = stored.value as StoredFailure;
     const error =
       attempts === undefined
-        ? deserializeError(copy, this.#deps.errorClasses, () => this.#onMissingFieldRead(row))
+        ? deserializeError(copy, this.#deps.errorClasses, (field) => {
+            this.#onMissingFieldRead(row);
+            this.#warnDroppedField(step, field);
+          })
         : this.#stepFailedError(step, attempts, copy);
     const { position } = stored;
     return this.#throwToHandler({
@@ -418,7 +423,10 @@ export class StepErrors {
   }
 
   #stepFailedError(step: string, attempts: number, copy: SerializedError): StepFailedError {
-    return new StepFailedError(step, attempts, deserializeError(copy, this.#deps.errorClasses));
+    const cause = deserializeError(copy, this.#deps.errorClasses, (field) =>
+      this.#warnDroppedField(step, field),
+    );
+    return new StepFailedError(step, attempts, cause);
   }
 
   async #throwToHandler(thrown: ErrorRecord): Promise<never> {
@@ -485,6 +493,22 @@ export class StepErrors {
     const advice = `Later runs get a copy of this step's error, for which "instanceof ${errorClass}" is false. Write createQueue({ errorClasses: { ${errorClass} } }), or tell errors apart by name or code.`;
     const attempt = attemptEventFields(this.#leased);
     emit?.({ type: "step.error_class_unlisted", ...attempt, step, errorClass, advice });
+  }
+
+  #warnDroppedField(step: string, field: string | undefined): void {
+    const { warnedErrorFields, emit } = this.#deps;
+    // A body counts as one field, since its keys are unbounded. So are the names of steps.
+    const key = `${this.#leased.job.name} ${field?.split(".", field.startsWith("data.") ? 1 : 2).join()}`;
+    if (field === undefined || warnedErrorFields.has(key)) return;
+    warnedErrorFields.add(key);
+    const advice = `The function read ${field} from a copy of this step's error, in which it is missing or incomplete. ${READ_INSIDE_STEP_HINT}`;
+    emit?.({
+      type: "step.error_field_dropped",
+      ...attemptEventFields(this.#leased),
+      step,
+      field,
+      advice,
+    });
   }
 
   #warnForEachStep(

@@ -61,6 +61,7 @@ export function stepsWorker(context: WorkerContext & Pick<StepsDeps, "watchStep"
     ...context,
     pollIntervalMs: settings.pollIntervalMs,
     warnedErrorClasses: new Set(),
+    warnedErrorFields: new Set(),
     statements: {
       ...statements,
       // Activate the task that wakes waiting jobs when a handler first loads its steps. Activating

@@ -120,18 +120,18 @@ describe("a step error restored on replay", () => {
   });
 
   test("reports when the app reads an object-valued field, which is never stored", () => {
-    const response = { status: 404, headers: { authorization: "secret" } };
-    const { error, stored, onMiss } = replay(Object.assign(new CardDeclined("no"), { response }));
+    const request = { status: 404, headers: { authorization: "secret" } };
+    const { error, stored, onMiss } = replay(Object.assign(new CardDeclined("no"), { request }));
     expect(stored).not.toContain("secret");
     sanitizeError(error);
     errorKind(error);
     collectErrorChain(error);
     expect(serializeError(error, {})).toMatchObject({
       lostClass: "CardDeclined",
-      lostFields: expect.arrayContaining(["response"]),
+      lostFields: expect.arrayContaining(["request"]),
     });
     expect(onMiss).not.toHaveBeenCalled();
-    expect(error.response).toBeUndefined();
+    expect(error.request).toBeUndefined();
     expect(onMiss).toHaveBeenCalledOnce();
   });
 

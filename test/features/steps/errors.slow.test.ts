@@ -15,7 +15,7 @@ type Context = Parameters<Flow>[0];
 
 class Declined extends Error {
   readonly code = "DECLINED";
-  readonly response = { status: 402 };
+  readonly payment = { status: 402 };
 }
 
 let log: string[] = [];
@@ -301,7 +301,7 @@ describe("a caught step error that still ends the attempt", () => {
 
 test.for([
   ["class", (error: unknown) => error instanceof Declined],
-  ["nested field", (error: unknown) => (error as Partial<Declined>).response?.status === 402],
+  ["nested field", (error: unknown) => (error as Partial<Declined>).payment?.status === 402],
 ] as const)(
   "reruns a failed step if its catch block checks a %s that was lost when the error was stored",
   async ([, isDeclined]) => {

@@ -1,8 +1,9 @@
 import { setImmediate as turn } from "node:timers/promises";
 import { runHandler } from "drizzle-queue/testing";
 import { expect, onTestFinished, test, vi } from "vitest";
-import { type Flow, queue } from "./fixture.js";
+import { type Flow, queue, useFlows } from "./fixture.js";
 
+const app = useFlows();
 type Step = Parameters<Flow>[0]["step"];
 const work = (): never => Promise.reject(new Error("No.")) as never;
 
@@ -30,6 +31,7 @@ test.each<readonly [string, (step: Step) => Promise<unknown>]>([
   onTestFinished(() => void process.off("unhandledRejection", onUnhandled));
   const flow: Flow = ({ step }) => call(step);
   const run = runHandler({
+    db: app.fixture.db,
     queue,
     handlers: { flow: flow as never },
     name: "flow",

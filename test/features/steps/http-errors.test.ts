@@ -1,0 +1,297 @@
+import { Console } from "node:console";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { PassThrough } from "node:stream";
+import { inspect, isDeepStrictEqual } from "node:util";
+import { GetObjectCommand, S3Client } from "@aws-sdk/client-s3";
+import axios, { AxiosError } from "axios";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createTestSteps, runHandler } from "drizzle-queue/testing";
+import * as previous from "drizzle-queue-0.7.0";
+import { createWorker as createPreviousWorker } from "drizzle-queue-0.7.0/worker";
+import fc from "fast-check";
+import got from "got";
+import ky, { type HTTPError } from "ky";
+import { ofetch } from "ofetch";
+import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { z } from "zod";
+import { deserializeError, serializeError } from "../../../src/features/steps/error-copy.js";
+import { type Flow, queue, useFlows } from "./fixture.js";
+
+const app = useFlows();
+const SECRET = "planted-secret";
+const headers = { authorization: `Bearer ${SECRET}`, cookie: `id=${SECRET}` };
+let origin: string;
+const url = (): string => `${origin}/orders?key=${SECRET}`;
+
+/** Answers 409, and repeats the request's credentials wherever it can. */
+const server = createServer((request, response) => {
+  const isS3 = request.url?.startsWith("/bucket");
+  response.writeHead(409, {
+    "content-type": isS3 ? "application/xml" : "application/json",
+    "retry-after": "7",
+    "set-cookie": `id=${SECRET}`,
+    "x-token": SECRET,
+  });
+  const body = {
+    message: `Bad key ${SECRET}`,
+    errors: [{ code: "shipped" }],
+    echo: { ...request.headers, code: SECRET },
+  };
+  if (request.url === "/endless") response.write("x".repeat(500_000));
+  else
+    response.end(
+      isS3
+        ? `<Error><Code>shipped</Code><AWSAccessKeyId>${SECRET}</AWSAccessKeyId><CanonicalRequest>${SECRET}</CanonicalRequest></Error>`
+        : JSON.stringify(body),
+    );
+});
+beforeAll(async () => {
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+});
+afterAll(() => server.close().closeAllConnections());
+
+/** An untyped error, as a JavaScript handler sees it. */
+type Caught = ReturnType<typeof JSON.parse>;
+type Read = (error: Caught) => unknown;
+interface Client {
+  readonly call: () => Promise<unknown>;
+  /** Reads the status in two ways, `Retry-After`, and the error's code. */
+  readonly kept: Read;
+  readonly dropped: Read;
+}
+const ANSWERS = [409, 409, "7", "shipped"];
+const CLIENTS = {
+  axios: {
+    call: () => axios.post(url(), { password: SECRET }, { headers, proxy: false }),
+    kept: (e) => [
+      axios.isAxiosError(e) && e.status,
+      e.response?.status,
+      e.response?.headers.get("Retry-After"),
+      e.response?.data.errors[0].code,
+    ],
+    dropped: (e) => e.response?.data.message.includes("key"),
+  },
+  ky: {
+    call: () => ky.post(url(), { headers }),
+    kept: async (e) => [
+      e.response.status,
+      !e.response.ok && e.response.status,
+      e.response.headers.get("retry-after"),
+      (e.data ?? (await e.response.clone().json())).errors[0].code,
+    ],
+    dropped: async (e) =>
+      e.data?.message ?? JSON.parse(await e.response?.clone().text()).message.length,
+  },
+  got: {
+    call: () => got.post(url(), { headers, username: "u", password: SECRET, responseType: "json" }),
+    kept: (e) => [
+      e.response.statusCode,
+      e.response.status ?? e.response.statusCode,
+      e.response.headers["retry-after"],
+      e.response.body.errors[0].code,
+    ],
+    dropped: (e) => JSON.parse(new TextDecoder().decode(e.response?.rawBody)).errors[0].code,
+  },
+  ofetch: {
+    call: () => ofetch(url(), { method: "POST", headers }),
+    kept: (e) => [
+      e.statusCode,
+      e.response.status,
+      e.response.headers.get("retry-after"),
+      e.data.errors[0].code,
+    ],
+    dropped: (e) => [Object.fromEntries(e.response.headers), e.response.headers.getSetCookie()],
+  },
+  aws: {
+    call: () =>
+      new S3Client({
+        endpoint: origin,
+        region: "us-east-1",
+        defaultsMode: "standard",
+        forcePathStyle: true,
+        maxAttempts: 1,
+        credentials: { accessKeyId: SECRET, secretAccessKey: SECRET, sessionToken: SECRET },
+      }).send(new GetObjectCommand({ Bucket: "bucket", Key: "key" })),
+    kept: (e) => [
+      e.$metadata.httpStatusCode,
+      e.$response.statusCode,
+      e.$response.headers["retry-after"],
+      e.name,
+    ],
+    dropped: (e) => e.$response?.headers["x-token"].length,
+  },
+} satisfies Record<string, Client>;
+
+/** A handler that reads a step's error, falls back, and waits. `seen` has an entry for each run. */
+function catching(call: Client["call"], hasOptions: boolean, read: Read) {
+  const seen: unknown[] = [];
+  const flow: Flow = async ({ step }) => {
+    try {
+      const ship = async (): Promise<void> => void (await call());
+      await (hasOptions ? step("ship", ship, { maxAttempts: 1 }) : step("ship", ship));
+    } catch (error) {
+      seen.push(await read(hasOptions ? Object(error).cause : error));
+      await step("fallback", () => null);
+    }
+    return step.waitFor("approved", "ada");
+  };
+  return { flow, seen };
+}
+
+/** Runs a handler twice in the test kit, and returns the dropped fields of the second run. */
+async function replayInKit(flow: Flow, errorClasses = {}): Promise<readonly string[]> {
+  const jobs = defineJobs({ flow: defineJob({ payload: z.string() }) });
+  const kit = createQueue({ jobs, messages: queue.messages, errorClasses });
+  const options = {
+    queue: kit,
+    handlers: { flow: flow as never },
+    name: "flow",
+    payload: "ada",
+    steps: createTestSteps(kit),
+  } as const;
+  await runHandler(options);
+  const { warnings = [] } = await runHandler(options);
+  return warnings.flatMap((each) => (each.type === "step.error_field_dropped" ? each.field : []));
+}
+
+function log(error: Caught): void {
+  new Console(new PassThrough().resume()).log(error);
+  inspect(error, { showHidden: true, depth: 3 });
+  JSON.stringify(error, (key, value) => (key === "options" ? null : value));
+  // What pino reads.
+  inspect([error.constructor.name, error.cause, error.errors, { ...error }]);
+}
+
+describe.each([true, false])("a step with options: %s", (hasOptions) => {
+  describe.each(Object.entries<Client>(CLIENTS))("%s", (_, { call, kept, dropped }) => {
+    test("has true answers in every run, and stores no secret", async () => {
+      const { flow, seen } = catching(call, hasOptions, kept);
+      await using _worker = await app.start(flow);
+      const id = await app.enqueue();
+      await app.fixture.spy.next("job.waits");
+      expect(JSON.stringify(await app.fixture.rows("select * from queue_steps"))).not.toContain(
+        SECRET,
+      );
+      await app.approve();
+      await app.result(id);
+      expect(app.fixture.spy.all("step.errored")).toHaveLength(1);
+      expect(app.fixture.spy.all("step.error_field_dropped")).toEqual([]);
+      expect(await replayInKit(flow)).toEqual([]);
+      expect(seen).toEqual([ANSWERS, ANSWERS, ANSWERS, ANSWERS]);
+    });
+
+    test("warns once of a dropped field, and does not throw", async () => {
+      const { flow, seen } = catching(call, hasOptions, async (e) => [
+        await dropped(e),
+        await dropped(e),
+      ]);
+      expect(await replayInKit(flow)).toHaveLength(1);
+      expect(seen).toHaveLength(2);
+    });
+
+    test("does not warn if the error is logged", async () => {
+      const { flow, seen } = catching(call, hasOptions, log);
+      expect([await replayInKit(flow), await replayInKit(flow, { AxiosError })]).toEqual([[], []]);
+      expect(seen).toHaveLength(4);
+    });
+  });
+
+  test.each([
+    ["0.7.0 stored", true],
+    ["0.7.0 replays", false],
+  ])("an error that %s has only its flat fields", async (_, isPreviousFirst) => {
+    const { flow, seen } = catching(CLIENTS.axios.call, hasOptions, (e) => [
+      e.status,
+      e.response?.status,
+    ]);
+    const start = async (isPrevious: boolean) => {
+      if (!isPrevious) return app.start(flow);
+      const jobs = previous.defineJobs({
+        flow: previous.defineJob({ payload: z.string(), result: z.unknown() }),
+      });
+      const worker = createPreviousWorker({
+        queue: previous.createQueue({ jobs, messages: queue.messages }),
+        db: app.fixture.db,
+        handlers: { flow: flow as never },
+        instrumentation: app.fixture.spy.listener as never,
+      });
+      await worker.start();
+      return worker;
+    };
+    const id = await app.enqueue();
+    await using first = await start(isPreviousFirst);
+    await app.fixture.spy.next("job.waits");
+    await first.stop();
+    await app.approve();
+    await using _second = await start(!isPreviousFirst);
+    await app.result(id);
+    expect(seen.slice(1)).toEqual([[409, undefined]]);
+  });
+});
+
+test("rethrowing a copy does not warn, and stores no secret", async () => {
+  const calls = [
+    ...Object.values<Client>(CLIENTS).map(({ call }) => call),
+    () => Promise.reject({ error: { a: 1 }, detail: [{}], status: {} }),
+    () => app.fixture.db.execute("select 1 from missing"),
+  ];
+  await using _worker = await app.start(({ step, payload }) =>
+    step("ship", async () => void (await calls[Number(payload)]?.()), { maxAttempts: 1 }),
+  );
+  for (const at of calls.keys()) await app.error(await app.enqueue(String(at)));
+  expect(app.fixture.spy.all("step.error_field_dropped")).toEqual([]);
+  expect(JSON.stringify(await app.fixture.rows("select * from queue_jobs"))).not.toContain(SECRET);
+});
+
+test("a flat field, as the warning advises, is kept", async () => {
+  const call = () =>
+    CLIENTS.axios.call().catch((cause) => {
+      throw Object.assign(new Error("No.", { cause }), {
+        reason: cause.response.data.message.slice(0, 7),
+      });
+    });
+  const { flow, seen } = catching(call, true, (e) => e.reason);
+  expect([await replayInKit(flow), seen]).toEqual([[], ["Bad key", "Bad key"]]);
+});
+
+test("an endless body holds up neither the step nor a handler that cancels it", async () => {
+  const { flow, seen } = catching(
+    () => ky.post(`${origin}/endless`),
+    false,
+    async ({ response }: HTTPError) => {
+      await response.body?.cancel();
+      return response.status;
+    },
+  );
+  await replayInKit(flow);
+  expect(seen).toEqual([409, 409]);
+});
+
+test("aborting a request with an endless body leaves no rejection unhandled", async () => {
+  const controller = new AbortController();
+  const call = () => ky.post(`${origin}/endless`, { signal: controller.signal });
+  const { flow, seen } = catching(call, true, () => controller.abort());
+  await replayInKit(flow);
+  expect(seen).toHaveLength(2);
+});
+
+test("the copy of any body equals it, or reports that it does not", () => {
+  const key = fc.constantFrom("error", "code", "message", "__proto__", "a@b.c");
+  const anyBody = fc.oneof(
+    fc.jsonValue(),
+    fc.json(),
+    fc.object({ key, values: [fc.string(), fc.nat(), fc.boolean()] }),
+  );
+  fc.assert(
+    fc.property(anyBody, (data) => {
+      const stored = JSON.stringify(serializeError({ response: { status: 400, data } }, {}));
+      let isReported = false;
+      const copy: Caught = deserializeError(JSON.parse(stored), {}, () => (isReported = true));
+      const [restored, original] = JSON.parse(JSON.stringify([copy.response.data, data]));
+      expect(isDeepStrictEqual(restored, original) || isReported).toBe(true);
+    }),
+  );
+});
