@@ -17,6 +17,7 @@ import { jobsByAllNames } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
 import { HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
+import type { DrainDeadline } from "../engine/context.js";
 import { isQueueError, QueueError } from "../errors.js";
 import type { AnySchedules, Schedules, SchedulesParameter } from "../features/schedules/define.js";
 import { requireInstalled } from "../row/installed.js";
@@ -83,9 +84,10 @@ export interface DrainConfig<
    * The maximum duration of a call, from 5 seconds to 24 days. Choose a few seconds less than your
    * platform's timeout.
    *
-   * The drain stops starting jobs three to five seconds before the deadline. It then aborts any
-   * running handlers and releases their jobs without counting the attempt. Durable functions are
-   * released earlier, between two steps.
+   * The drain stops starting jobs three to five seconds before the deadline, and earlier for a job
+   * name whose recent runs would not fit. Three seconds before the deadline, it aborts any running
+   * handlers and releases their jobs without counting the attempt. Durable functions are released
+   * earlier, between two steps.
    */
   readonly maxDuration: Duration;
   /** @deprecated Use `maxDuration`, which takes a duration. */
@@ -304,8 +306,14 @@ function createDrainComponents<
   const listeners = resolveListeners(options);
   const instrumentation = [tally, ...listeners];
   const driver = detectDriver("createDrain()", db);
+  const drain: DrainDeadline = {
+    abortsAtMs: () => run.abortsAtMs(),
+    hasTimeFor: (name) => run.hasTimeFor(name),
+    onRunEnded: tally.onRunEnded,
+    watchBatch: tally.watchBatch,
+  };
   const worker = createInternalWorker<M, DB, N, S, C, D>(
-    { purpose: "drain", drainEndsAtMs: () => run.abortsAtMs() },
+    { purpose: "drain", drain },
     {
       queue,
       db,
@@ -327,20 +335,22 @@ function createDrainComponents<
   );
   // Separate from the worker, because most rounds need no scheduler.
   const createScheduler = prepareWorkerScheduler({ ...options, isInDrain: true }, instrumentation);
+  const served = resolveServedJobs(options);
   const find = createNextDueQuery(queue.tables, {
-    ...toNextDueOptions(queue, resolveServedJobs(options)),
+    ...toNextDueOptions(queue, served),
     schedules,
     userScheduleJobs: userSchedules ? Object.keys(jobsByAllNames(queue.jobs)) : undefined,
   });
   const executor = hedgedExecutor(db, driver);
   const run: DrainLoop = createDrainLoop({
-    queryNextDue: (mode) =>
-      find(executor, mode).catch(async (error: unknown) => {
+    queryNextDue: (mode, names) =>
+      find(executor, mode, names).catch(async (error: unknown) => {
         // PostgreSQL's error names only one table. Report all missing grants, as the worker would
         // at startup.
         if (isPermissionDenied(error)) await requireInstalled(executor, queue.tables, ["run jobs"]);
         throw error;
       }),
+    names: served.names,
     worker,
     createScheduler,
     schedules: Object.keys(schedules ?? {}).length,

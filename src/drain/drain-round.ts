@@ -8,7 +8,8 @@ import type { DueQueryDepth } from "../worker/find-next-due.js";
 import type { DrainStats, InterruptedWork } from "./tally.js";
 
 export interface DrainDeps {
-  readonly queryNextDue: (mode: DueQueryDepth) => Promise<NextDue>;
+  /** `names` defaults to all job names that the drain handles. */
+  readonly queryNextDue: (mode: DueQueryDepth, names?: readonly string[]) => Promise<NextDue>;
   readonly worker: DrainWorker;
   /** Undefined if the drain has no schedules. */
   readonly createScheduler: (() => SchedulerRun) | undefined;
@@ -25,11 +26,13 @@ export interface WorkerRunOptions {
   readonly runsSchedules: boolean;
   /** The time that remains for starting jobs. */
   readonly remainingMs: () => number;
+  /** The job names for which enough time remains. */
+  readonly startableNames: () => readonly string[];
+  /** The time from the start of a call until it aborts its handlers. */
+  readonly budgetMs: number;
 }
 
 export interface WorkerRunResult extends InterruptedWork {
-  /** How long the scheduler and the worker took to start. */
-  readonly startupMs: number;
   /** True if the worker was stopped because it kept failing to claim work that was due. */
   readonly isStalled: boolean;
 }
@@ -57,14 +60,14 @@ export async function runWorkerUntilIdle(
   deps: DrainDeps,
   options: WorkerRunOptions,
 ): Promise<WorkerRunResult> {
-  const { shouldPrune, runsSchedules, remainingMs } = options;
+  const { shouldPrune, runsSchedules, remainingMs, startableNames } = options;
   const { worker, tally, timer } = deps;
   const scheduler = runsSchedules ? deps.createScheduler?.() : undefined;
   const isOutOfTime = (): boolean => remainingMs() <= 0;
   const beganMs = monotonicMs();
   let startupMs = 0;
   let isStalled = false;
-  let stopped: InterruptedWork = { cutOff: [], stoppedBetweenSteps: false };
+  let stopped: InterruptedWork = { tooLong: [], stoppedBetweenSteps: false };
   try {
     // Resolves when the jobs of all due schedules are enqueued.
     await scheduler?.start();
@@ -73,15 +76,15 @@ export async function runWorkerUntilIdle(
     if (!isOutOfTime()) await worker.worker.start();
     startupMs = monotonicMs() - beganMs;
     const workload = worker.workload();
-    if (workload === undefined) return { ...stopped, startupMs, isStalled };
+    if (workload === undefined) return { ...stopped, isStalled };
     if (shouldPrune) workload.runTasksNow();
     const checkStalled = createStallDetector(workload, tally);
     const queryNextDue = async (): Promise<NextDue> => {
-      const nextDue = await deps.queryNextDue("quick");
+      const nextDue = await deps.queryNextDue("quick", startableNames());
       // The quick query has a row limit and may miss due work. Repeat it without the limit, unless
       // a job is due soon and keeps the worker running anyway.
       const needsFullCheck = nextDue.isPartial && !isDueSoon(nextDue.jobsMs, nextDue);
-      return needsFullCheck ? deps.queryNextDue("full") : nextDue;
+      return needsFullCheck ? deps.queryNextDue("full", startableNames()) : nextDue;
     };
     await waitUntilDrained({
       hasWork: workload.hasWork,
@@ -98,12 +101,12 @@ export async function runWorkerUntilIdle(
     });
     isStalled &&= !isOutOfTime();
   } finally {
-    tally.beginStop();
+    tally.beginStop(options.budgetMs - startupMs);
     const gracePeriod = { milliseconds: deps.graceMs };
     await Promise.all([scheduler?.stop(), worker.worker.stop({ gracePeriod })]);
     stopped = tally.endStop();
   }
-  return { ...stopped, startupMs, isStalled };
+  return { ...stopped, isStalled };
 }
 
 const isDueSoon = (atMs: number | null, { nowMs }: NextDue): boolean =>

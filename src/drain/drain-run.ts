@@ -9,8 +9,8 @@ import type { Emit } from "../base/events.js";
 import { awaitAtMost, monotonicMs, withDeadline } from "../base/time.js";
 import type { NextDue } from "../engine/next-due.js";
 import { hasDueWork } from "../engine/workload.js";
+import { reportTooLong } from "./cut-off.js";
 import { type DrainDeps, runWorkerUntilIdle } from "./drain-round.js";
-import type { AbortedAttempt } from "./tally.js";
 
 export interface DrainLoopResult {
   /** Null if no work is pending. */
@@ -23,6 +23,8 @@ export type DrainLoop = ReturnType<typeof createDrainLoop>;
 
 export interface DrainLoopOptions extends DrainDeps {
   readonly maxDurationMs: number;
+  /** The job names that the drain handles. */
+  readonly names: readonly string[];
   /** The number of schedules defined in code. */
   readonly schedules: number;
   readonly emit: Emit;
@@ -45,7 +47,8 @@ const FULL_SCAN_INTERVAL_MS = 60_000;
 const STALL_RETRY_DELAY_MS = 30_000;
 
 export function createDrainLoop(options: DrainLoopOptions) {
-  const { maxDurationMs, schedules, graceMs, emit } = options;
+  const { maxDurationMs, names, schedules, graceMs, tally, emit } = options;
+  const budgetMs = maxDurationMs - SHUTDOWN_RESERVE_MS;
   let running: Promise<DrainLoopResult> | undefined;
   /** Counts drain calls, to detect one that arrives while the query for due work is in flight. */
   let callCount = 0;
@@ -54,10 +57,15 @@ export function createDrainLoop(options: DrainLoopOptions) {
   let hasRunSchedules = false;
   let prunedAtMs = -Infinity;
   let nextFullCheckMs = 0;
+  let startsBeforeRun = 0;
 
   const remainingMs = (): number => deadlineMs - monotonicMs();
   const remainingForJobsMs = (): number => remainingMs() - SHUTDOWN_RESERVE_MS - graceMs;
   const isOutOfTime = (): boolean => remainingForJobsMs() <= 0;
+  /** However slow the startup or the earlier jobs were, each call starts some jobs. */
+  const hasTimeFor = (name: string): boolean =>
+    tally.starts() === startsBeforeRun ||
+    tally.runTimes.neededMs(name, { budgetMs, graceMs }) <= remainingMs() - SHUTDOWN_RESERVE_MS;
 
   /**
    * Queries when work is next due. The query usually has a row limit. It runs without one once a
@@ -88,7 +96,7 @@ export function createDrainLoop(options: DrainLoopOptions) {
 
   /**
    * True if too little time is left to start the worker again. Also true once a job was released
-   * because its next step would outlast the deadline: it would only be released again.
+   * or skipped because it would outlast the deadline: that would only happen again.
    */
   const isTooLate = ({ callCountAtTimeout }: LoopState, callCountAtStart: number): boolean =>
     isOutOfTime() || callCountAtTimeout === callCountAtStart;
@@ -109,23 +117,37 @@ export function createDrainLoop(options: DrainLoopOptions) {
       const fullCheckInMs = Math.ceil(Math.max(0, nextFullCheckMs - monotonicMs()));
       return { nextDueAt: getNextDueAt(nextDue, isStalled, fullCheckInMs), advice };
     }
+    await runRound(state, nextDue, callCountAtStart);
+    return undefined;
+  };
+
+  const runRound = async (
+    state: LoopState,
+    nextDue: NextDue,
+    callCountAtStart: number,
+  ): Promise<void> => {
     const shouldPrune = needsPruning();
     // A schedule may become due while a long job is running.
     const runsSchedules = hasNewSchedules(nextDue) || isScheduleDue(nextDue, remainingMs());
-    const round = { shouldPrune, runsSchedules, remainingMs: remainingForJobsMs };
-    const result = await runWorkerUntilIdle(options, round);
+    const result = await runWorkerUntilIdle(options, {
+      shouldPrune,
+      runsSchedules,
+      budgetMs,
+      remainingMs: remainingForJobsMs,
+      startableNames: () => names.filter(hasTimeFor),
+    });
     state.hasWorkerRun = true;
     hasRunSchedules ||= runsSchedules;
     if (shouldPrune && !isOutOfTime()) prunedAtMs = monotonicMs();
     if (result.isStalled) state.callCountAtStall = callCountAtStart;
-    if (result.stoppedBetweenSteps) state.callCountAtTimeout = callCountAtStart;
-    const longestMs = maxDurationMs - SHUTDOWN_RESERVE_MS - result.startupMs;
-    advice.push(...reportTooLongJobs(result.cutOff, longestMs, emit));
-    return undefined;
+    if (result.stoppedBetweenSteps || !names.every(hasTimeFor))
+      state.callCountAtTimeout = callCountAtStart;
+    for (const job of result.tooLong) state.advice.push(reportTooLong(job, emit));
   };
 
   const run = async (): Promise<DrainLoopResult> => {
     const state: LoopState = { advice: [], hasWorkerRun: false };
+    startsBeforeRun = tally.starts();
     for (;;) {
       const callCountAtStart = callCount;
       const result = await runIteration(state, callCountAtStart).catch((error: unknown) => {
@@ -165,6 +187,7 @@ export function createDrainLoop(options: DrainLoopOptions) {
      * function postpones this time.
      */
     abortsAtMs: (): number => deadlineMs - SHUTDOWN_RESERVE_MS,
+    hasTimeFor,
   };
 }
 
@@ -178,7 +201,7 @@ interface LoopState {
    */
   callCountAtStall?: number;
   /**
-   * How many times the drain had been called when a job last stopped for lack of time for its next
+   * How many times the drain had been called when it last lacked the time for a job or its next
    * step. The worker is not restarted until another call extends the deadline.
    */
   callCountAtTimeout?: number;
@@ -194,51 +217,4 @@ function getNextDueAt(nextDue: NextDue, isStalled: boolean, fullCheckInMs: numbe
     .filter((atMs) => atMs !== null)
     .map((atMs) => (isStalled && atMs <= nowMs ? nowMs + STALL_RETRY_DELAY_MS : atMs));
   return times.length === 0 ? null : new Date(Math.min(...times));
-}
-
-/**
- * The minimum fraction of a drain's time for which an aborted job must have run before it is
- * reported as too long for `maxDuration`.
- */
-const LONG_JOB_DRAIN_RATIO = 0.8;
-
-/**
- * Emits `job.cut_off`, with advice, for jobs that are too long for any drain.
- *
- * Such a job has been aborted before, ran for nearly the whole drain, and completed no new step. A
- * released job is due immediately, so the next drain starts it first. If it still does not finish,
- * it never will.
- *
- * @param longestMs The longest that a job could have run in this drain.
- * @returns The advice from each event.
- */
-function reportTooLongJobs(
-  cutOff: readonly AbortedAttempt[],
-  longestMs: number,
-  emit: Emit,
-): readonly string[] {
-  const isTooLong = (job: AbortedAttempt): boolean =>
-    wasAbortedBefore(job) && !job.hasCompletedStep && job.ranMs >= longestMs * LONG_JOB_DRAIN_RATIO;
-  return cutOff.filter(isTooLong).map((job) => {
-    const { jobId, jobName, queue, attempt, leaseVersion } = job.attempt;
-    const advice = formatLongJobAdvice(job);
-    const attemptFields = { jobId, jobName, queue, attempt, leaseVersion };
-    emit?.({ type: "job.cut_off", ...attemptFields, ranMs: job.ranMs, advice });
-    return advice;
-  });
-}
-
-/**
- * Infers whether a previous drain also aborted this job. Each claim increments both `leaseVersion`
- * and `attempt`. Releasing an aborted job undoes only the latter, so the two then differ.
- */
-const wasAbortedBefore = ({ attempt, ignoredAbort }: AbortedAttempt): boolean =>
-  attempt.leaseVersion > (ignoredAbort ? 1 : attempt.attempt);
-
-function formatLongJobAdvice({ attempt, ranMs, ignoredAbort }: AbortedAttempt): string {
-  const { jobId, jobName } = attempt;
-  const problem = `Job ${jobId} ("${jobName}") was cut off again, after ${Math.round(ranMs / 1_000)} s.`;
-  const remedy = "Raise maxDuration, split the job into steps, or run it in a worker.";
-  const ignored = "Its handler ignores its signal, so this attempt counts: pass the signal on.";
-  return [problem, remedy, ...(ignoredAbort ? [ignored] : [])].join(" ");
 }

@@ -2,6 +2,8 @@ import type { QueueEvent } from "../base/events.js";
 import { type AttemptEndEvent, dispatchByType, type EventAttempt } from "../base/events.js";
 import { monotonicMs } from "../base/time.js";
 import { getOutcomeCounter, isAttemptEnd } from "../engine/settle/outcome-mapping.js";
+import { type AbortedAttempt, isTooLong } from "./cut-off.js";
+import { RunTimes } from "./run-times.js";
 
 interface OutcomeCounts {
   readonly done: number;
@@ -10,32 +12,24 @@ interface OutcomeCounts {
   readonly cutOff: number;
 }
 
-/** An attempt that was aborted because the drain ran out of time. */
-export interface AbortedAttempt {
-  readonly attempt: EventAttempt;
-  readonly ranMs: number;
-  /** Whether the attempt completed a step, which the next attempt will not have to repeat. */
-  readonly hasCompletedStep: boolean;
-  /**
-   * True if the handler ignored the abort signal. The job stays running until its lease expires.
-   */
-  readonly ignoredAbort: boolean;
-}
-
 /** The work that was interrupted by stopping the drain's worker. */
 export interface InterruptedWork {
-  readonly cutOff: readonly AbortedAttempt[];
+  /** The aborted attempts that no call has enough time for. */
+  readonly tooLong: readonly AbortedAttempt[];
   /** Whether a job stopped by itself because its next step would not fit before the deadline. */
   readonly stoppedBetweenSteps: boolean;
 }
 
-/** Counts the outcomes of a drain's jobs by listening to worker events. */
+/** Counts and times a drain's jobs by listening to worker events. */
 export type DrainStats = ReturnType<typeof createDrainStats>;
 
 interface RunningAttempt {
   readonly attempt: EventAttempt;
   readonly startedAtMs: number;
-  hasCompletedStep: boolean;
+  /** Set once a step is done. A durable function needs time for only one step in each call. */
+  longestStepMs?: number;
+  /** Shared by the jobs of a batch, which is timed as one run. */
+  batch?: { readonly jobIds: readonly number[]; hasDoneJob: boolean };
 }
 
 /**
@@ -43,39 +37,43 @@ interface RunningAttempt {
  */
 export function createDrainStats(onIdle: () => void) {
   const running = new Map<number, RunningAttempt>();
-  let released: AbortedAttempt[] = [];
+  const runTimes = new RunTimes();
+  let released: [run: RunningAttempt, atMs: number][] = [];
+  /** The longest that a job could have run. Known only while the worker stops. */
+  let longestMs = Infinity;
+  let starts = 0;
   let stoppedBetweenSteps = false;
   let occurrences = 0;
   const counts = { done: 0, failed: 0, retrying: 0, cutOff: 0 };
 
+  const outlastsAnyCall = (job: AbortedAttempt): boolean => isTooLong(job, longestMs);
   const countOccurrence = (): void => {
     occurrences += 1;
-  };
-  const cutOff = (run: RunningAttempt, ignoredAbort: boolean): AbortedAttempt => {
-    const { attempt, startedAtMs, hasCompletedStep } = run;
-    const ranMs = Math.round(monotonicMs() - startedAtMs);
-    return { attempt, ranMs, hasCompletedStep, ignoredAbort };
   };
 
   const onAttemptEnd = (event: AttemptEndEvent): void => {
     const counter = getOutcomeCounter(event);
     if (counter !== undefined) counts[counter === "retried" ? "retrying" : counter] += 1;
     const run = running.get(event.jobId);
+    if (run === undefined) return;
     if (event.type === "job.released") {
-      if (event.handOver !== undefined) stoppedBetweenSteps = true;
-      else if (run !== undefined) released.push(cutOff(run, false));
+      if (event.handOver === undefined) released.push([run, monotonicMs()]);
+      else stoppedBetweenSteps = true;
     }
-    if (running.delete(event.jobId) && running.size === 0) onIdle();
+    if (counter === "done" && run.batch) run.batch.hasDoneJob = true;
+    running.delete(event.jobId);
+    if (running.size === 0) onIdle();
   };
   const onOtherEvent = dispatchByType({
     "schedule.enqueued": countOccurrence,
     "schedule.skipped": countOccurrence,
     "job.started"(attempt) {
-      running.set(attempt.jobId, { attempt, startedAtMs: monotonicMs(), hasCompletedStep: false });
+      starts += 1;
+      running.set(attempt.jobId, { attempt, startedAtMs: monotonicMs() });
     },
-    "step.done"({ jobId }) {
+    "step.done"({ jobId, durationMs }) {
       const run = running.get(jobId);
-      if (run !== undefined) run.hasCompletedStep = true;
+      if (run !== undefined) run.longestStepMs = Math.max(run.longestStepMs ?? 0, durationMs);
     },
   });
 
@@ -87,20 +85,49 @@ export function createDrainStats(onIdle: () => void) {
     counts: (): OutcomeCounts => ({ ...counts }),
     /** How many scheduled runs the scheduler has enqueued or skipped. */
     occurrences: (): number => occurrences,
+    starts: (): number => starts,
+    runTimes,
+    onRunEnded(jobId: number): void {
+      const run = running.get(jobId);
+      if (run === undefined || (run.batch && run.batch.jobIds[0] !== jobId)) return;
+      runTimes.record(run.attempt.jobName, run.longestStepMs ?? monotonicMs() - run.startedAtMs);
+    },
+    watchBatch(jobIds: readonly number[]): () => boolean {
+      const batch = { jobIds, hasDoneJob: false };
+      const runs = jobIds.flatMap((id) => running.get(id) ?? []);
+      for (const run of runs) run.batch = batch;
+      return () => runs.some((run) => outlastsAnyCall(toAborted(run, monotonicMs())));
+    },
     /**
      * Call before stopping the worker. Jobs released from then on count as aborted by the deadline.
+     *
+     * @param availableMs The longest that a job could have run in this drain.
      */
-    beginStop(): void {
+    beginStop(availableMs: number): void {
+      longestMs = availableMs;
       stoppedBetweenSteps = false;
       released = [];
     },
-    /** Call after stopping the worker. Counts and returns the attempts that the stop aborted. */
+    /** Call after stopping the worker. Counts the attempts that the stop aborted. */
     endStop(): InterruptedWork {
-      const all = [...released, ...[...running.values()].map((run) => cutOff(run, true))];
+      const all = [
+        ...released.map(([run, atMs]) => toAborted(run, atMs)),
+        ...[...running.values()].map((run) => toAborted(run)),
+      ];
+      const tooLong = all.filter(outlastsAnyCall);
       counts.cutOff += all.length;
+      longestMs = Infinity;
       released = [];
       running.clear();
-      return { cutOff: all, stoppedBetweenSteps };
+      return { tooLong, stoppedBetweenSteps };
     },
   };
 }
+
+const toAborted = (run: RunningAttempt, endedAtMs?: number): AbortedAttempt => ({
+  attempt: run.attempt,
+  ranMs: Math.round((endedAtMs ?? monotonicMs()) - run.startedAtMs),
+  hasProgressed: run.longestStepMs !== undefined || run.batch?.hasDoneJob === true,
+  batchSize: run.batch?.jobIds.length,
+  ignoredAbort: endedAtMs === undefined,
+});

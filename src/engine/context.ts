@@ -66,11 +66,8 @@ export interface WorkerSetup extends CheckedHooks {
   readonly driver: Driver;
   /** True if no workers with another version of the app can exist, as in a test. */
   readonly isSingleVersion: boolean;
-  /**
-   * When the drain will abort running handlers, on the monotonic clock. Each new drain call
-   * postpones it. `Infinity` if the worker is not part of a drain.
-   */
-  readonly drainEndsAtMs: () => number;
+  /** Undefined if the worker is not part of a drain. */
+  readonly drain?: DrainDeadline | undefined;
   readonly emit: Emit;
   readonly emitLog: EmitLog;
   readonly emitClaimTiming?: EmitClaimTiming;
@@ -122,6 +119,18 @@ export interface CompletedClaim {
   readonly request: ClaimRequest;
   readonly result: ClaimResult;
   readonly sentAtMs: number;
+}
+
+/** What a drain tells its worker about the time that remains. */
+export interface DrainDeadline {
+  /** When running handlers will be aborted, on the monotonic clock. Each new call postpones it. */
+  readonly abortsAtMs: () => number;
+  /** Whether a job of this name is expected to finish if it starts now. */
+  readonly hasTimeFor: (name: string) => boolean;
+  /** Times a run. Its final event would be too late: the next claim carries its outcome. */
+  readonly onRunEnded: (jobId: number) => void;
+  /** Announces a started batch. The result tells whether it has proved too long for any call. */
+  readonly watchBatch: (jobIds: readonly number[]) => () => boolean;
 }
 
 /**

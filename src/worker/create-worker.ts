@@ -19,6 +19,7 @@ import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
 import { type CheckedHandlers, checkHandlers } from "../engine/attempt/handlers.js";
 import { checkHooks } from "../engine/attempt/hooks.js";
+import type { DrainDeadline } from "../engine/context.js";
 import type { WorkMonitor } from "../engine/workload.js";
 import { QueueError } from "../errors.js";
 import type { AnySchedules, SchedulesParameter } from "../features/schedules/define.js";
@@ -115,10 +116,7 @@ export function createWorker<
 interface InternalWorkerOptions {
   /** What the worker is for: `createWorker` ("app"), `drainJobs` ("test") or `createDrain`. */
   readonly purpose: "app" | "test" | "drain";
-  /**
-   * For a worker run by `createDrain`: returns the time at which running handlers will be aborted.
-   */
-  readonly drainEndsAtMs?: () => number;
+  readonly drain?: DrainDeadline;
   /** Wraps the handlers after they have been validated. */
   readonly wrapHandlers?: (handlers: CheckedHandlers) => CheckedHandlers;
 }
@@ -144,7 +142,7 @@ export function createInternalWorker<
   internal: InternalWorkerOptions,
   options: WorkerOptions<M, DB, N, S, C, D, AnySchedules<NoInfer<M>>>,
 ): DrainWorker {
-  const { purpose, drainEndsAtMs = () => Infinity, wrapHandlers } = internal;
+  const { purpose, drain, wrapHandlers } = internal;
   assertKnownOptions("createWorker()", options, WORKER_OPTION_NAMES, MISPLACED_OPTION_HINTS);
   checkRequiredOptions(options);
   const { queue, db } = options;
@@ -212,7 +210,7 @@ export function createInternalWorker<
       db,
       driver: { ...driver, prepareMode: getPrepareMode(queue) },
       isSingleVersion: purpose === "test",
-      drainEndsAtMs,
+      drain,
       emit,
       emitLog: createLogEmitter(instrumentation),
       emitClaimTiming: createClaimTimingEmitter(instrumentation),

@@ -113,15 +113,17 @@ export const nextDueSqlFragments = (options: NextDueOptions): readonly NextDueFr
 export function createNextDueQuery(
   tables: TableNames,
   options: NextDueOptions,
-): (executor: Executor, mode: DueQueryDepth) => Promise<NextDue> {
+): (executor: Executor, mode: DueQueryDepth, names?: readonly string[]) => Promise<NextDue> {
   const fragments = nextDueSqlFragments(options);
   // The statement is built for each worker, because its SQL depends on the worker's options.
   const find = statement("find_next_due", withoutJit(nextDueSql(fragments), "found"));
-  const served = { queues: pgTextArray(options.queues), names: pgTextArray(options.names) };
+  const served = { queues: pgTextArray(options.queues) };
   const values = Object.assign(served, ...fragments.map((fragment) => fragment.values));
-  return async (executor, mode) => {
+  return async (executor, mode, names = options.names) => {
     const maxRows = mode === "quick" ? QUICK_CHECK_MAX_ROWS : null;
-    const [row] = await executor.run(find(tables, { ...values, maxRows }));
+    const [row] = await executor.run(
+      find(tables, { ...values, names: pgTextArray(names), maxRows }),
+    );
     return JSON.parse(String(row?.["found"]));
   };
 }

@@ -47,7 +47,7 @@ function createIdleDeps() {
   return { deps, starts: () => starts };
 }
 
-const settings = { schedules: 0, maxDurationMs: 10_000, emit: undefined };
+const settings = { names: [], schedules: 0, maxDurationMs: 10_000, emit: undefined };
 
 /**
  * Creates a drain run and completes its first call. The test resolves or rejects each later poll
@@ -130,7 +130,13 @@ test("a drain starts no worker if its deadline passed while the scheduler was st
   const scheduler = { start, stop, status: () => "running" as const };
   await runWorkerUntilIdle(
     { ...deps, createScheduler: () => scheduler, queryNextDue: async () => NOTHING_DUE },
-    { shouldPrune: false, runsSchedules: true, remainingMs: () => (isOver ? 0 : 1_000) },
+    {
+      shouldPrune: false,
+      runsSchedules: true,
+      budgetMs: 7_000,
+      startableNames: () => [],
+      remainingMs: () => (isOver ? 0 : 1_000),
+    },
   );
   expect(starts()).toBe(0);
 });

@@ -89,13 +89,23 @@ const ENDINGS = {
 } satisfies Record<string, Endings>;
 type Interruption = keyof typeof ENDINGS;
 
+/** Whether `doneOnReturn` completes this job, although its handler has stopped early. */
+const isDoneByOption = (interruption: Interruption, { kind, reaction }: Case) =>
+  ["shutdown", "deadline", "lost lease"].includes(interruption) &&
+  kind !== "step" &&
+  (reaction === "returns early" || reaction === "swallows errors");
+
 function expectedEnding(interruption: Interruption, { kind, reaction, maxAttempts }: Case) {
   const { several, single, steps = several, singleSteps = steps }: Endings = ENDINGS[interruption];
   const [ofSingle, ofSeveral] = kind === "step" ? [singleSteps, steps] : [single, several];
   return (maxAttempts === 1 ? ofSingle : ofSeveral)[REACTIONS.indexOf(reaction)];
 }
 
-async function createScene(interruption: Interruption, open: (typeof DRIVERS)[number]["open"]) {
+async function createScene(
+  interruption: Interruption,
+  open: (typeof DRIVERS)[number]["open"],
+  doneOnReturn?: true,
+) {
   const { fixture, role, url } = await openApp();
   const pool = open(url);
   const { db } = pool;
@@ -141,6 +151,7 @@ async function createScene(interruption: Interruption, open: (typeof DRIVERS)[nu
 
   const job = defineJob({
     payload: z.number(),
+    doneOnReturn,
     lease: { milliseconds: LEASE_MS },
     timeout: interruption === "timeout" ? { hours: 1 } : null,
     backoff: { seconds: 0 },
@@ -256,35 +267,47 @@ async function duringFault(scene: Scene, fault: string, cure: string, wait: () =
   await fixture.rows(`alter role ${role} ${cure}`);
 }
 
+async function findProblems(...args: Parameters<typeof createScene>) {
+  const [interruption, , doneOnReturn] = args;
+  const scene = await createScene(...args);
+  await interrupt(interruption, scene);
+  const readJobs = () =>
+    scene.fixture.rows<{ status: string; effects: number }>(`
+        select status, (select count(*)::int from effects where n = job.id) as effects
+        from queue_jobs as job where name <> 'sentinel' order by id`);
+  await waitUntil("every job has finished", async () =>
+    (await readJobs()).every(({ status }) => !/queued|running/.test(status)),
+  );
+  const rows = await readJobs();
+  return scene.runs.flatMap((run, index) => {
+    const { status, effects } = rows[index] ?? {};
+    const isTrusted = doneOnReturn && isDoneByOption(interruption, run);
+    const [ending, expected] = [
+      `${status} after ${run.starts}`,
+      isTrusted ? ONCE : expectedEnding(interruption, run),
+    ];
+    return [
+      status === "done" && !run.isComplete && !isTrusted && "is done, but was cut short",
+      effects !== Number(status === "done" && scene.writes(run)) && `has ${effects} effects`,
+      ending !== expected && `is ${ending} starts, not ${expected}`,
+    ].flatMap((text) =>
+      text ? `a ${run.kind} of ${run.maxAttempts} that ${run.reaction} ${text}` : [],
+    );
+  });
+}
+
 describe.for(DRIVERS)("on $driver", ({ open }) => {
   test.for(Object.keys(ENDINGS) as Interruption[])(
     "every reaction to a %s",
     async (interruption) => {
-      const scene = await createScene(interruption, open);
-      await interrupt(interruption, scene);
-      const readJobs = () =>
-        scene.fixture.rows<{ status: string; effects: number }>(`
-        select status, (select count(*)::int from effects where n = job.id) as effects
-        from queue_jobs as job where name <> 'sentinel' order by id`);
-      await waitUntil("every job has finished", async () =>
-        (await readJobs()).every(({ status }) => !/queued|running/.test(status)),
-      );
-      const rows = await readJobs();
-      const problems = scene.runs.flatMap((run, index) => {
-        const { status, effects } = rows[index] ?? {};
-        const [ending, expected] = [
-          `${status} after ${run.starts}`,
-          expectedEnding(interruption, run),
-        ];
-        return [
-          status === "done" && !run.isComplete && "is done, but was cut short",
-          effects !== Number(status === "done" && scene.writes(run)) && `has ${effects} effects`,
-          ending !== expected && `is ${ending} starts, not ${expected}`,
-        ].flatMap((text) =>
-          text ? `a ${run.kind} of ${run.maxAttempts} that ${run.reaction} ${text}` : [],
-        );
-      });
-      expect(problems).toEqual([]);
+      expect(await findProblems(interruption, open)).toEqual([]);
+    },
+  );
+
+  test.for(["shutdown", "deadline", "timeout", "cancel", "lost lease"] as const)(
+    "every reaction to a %s, with doneOnReturn",
+    async (interruption) => {
+      expect(await findProblems(interruption, open, true)).toEqual([]);
     },
   );
 });

@@ -78,6 +78,7 @@ export interface HandlerContext<
    *
    * A handler that has read the signal, and returns after the abort without a `commit`, may have
    * stopped early. So its job is not done: it runs again, or fails if its `maxAttempts` is 1.
+   * The definition's `doneOnReturn` changes that.
    *
    * In a durable function, read `context.signal` inside each step that needs it. A step that reads
    * the signal and returns after the abort may run again, since its result may be incomplete.

@@ -64,12 +64,14 @@ export type Outcome =
    * - `error` is set if this worker cannot parse the payload. Another app version may be able to.
    * - `isRerun` is set if the handler only rethrew an error that a step had stored in a previous
    *   run. The next run executes that step again.
+   * - `batchError` is stored as the job's last error, which keeps it out of later batches.
    */
   | {
       readonly kind: "release";
       readonly error?: unknown;
       readonly handOver?: HandOverReason;
       readonly isRerun?: true;
+      readonly batchError?: AttemptError;
     }
   /** `error` is set if the attempt errored before it received the cancel request. */
   | { readonly kind: "cancel"; readonly error?: unknown }

@@ -56,7 +56,14 @@ export type RunJob = (
 export interface LifecycleContext
   extends Pick<
     WorkerContext,
-    "workerId" | "limits" | "leasedJobs" | "capacity" | "emit" | "emitsPerJobEvents" | "inContext"
+    | "workerId"
+    | "limits"
+    | "leasedJobs"
+    | "capacity"
+    | "emit"
+    | "emitsPerJobEvents"
+    | "inContext"
+    | "drain"
   > {
   readonly retentionPolicy: Pick<WorkerContext["retentionPolicy"], "onDone">;
   readonly connections: Pick<WorkerContext["connections"], "canWrite">;
@@ -233,6 +240,8 @@ export class AttemptLifecycle {
    */
   #cleanUpRun(leased: LeasedJob, outcome: Outcome): Promise<void> | undefined {
     leased.markRunEnded();
+    // The time of an interrupted run says nothing about how much it needed.
+    if (!leased.isReleased) this.#context.drain?.onRunEnded(leased.job.id);
     if (hasCleanups(leased))
       return runCleanups(leased, outcome).then((first) => this.#setOutcome(leased, first));
     this.#setOutcome(leased, outcome);
@@ -327,9 +336,10 @@ export class AttemptLifecycle {
    * worker may now claim the job, but may not have done so yet, so an outcome is still sent:
    *
    * - An unstarted job is released. An outcome that is already decided stays as it is.
-   * - A running handler's signal is aborted. If it returns without having read it, the outcome is
-   *   `done`. Otherwise it is `lost`, which requeues the job and refunds the attempt. For a
-   *   suspected poison job, or one that must not restart, the abort counts as an ordinary error.
+   * - A running handler's signal is aborted. If it returns without having read it, or with
+   *   `doneOnReturn`, the outcome is `done`. Otherwise it is `lost`, which requeues the job and
+   *   refunds the attempt. For a suspected poison job, or one that must not restart, the abort
+   *   counts as an ordinary error.
    * - An earlier abort takes precedence: after a timeout or a cancellation, the attempt ends as
    *   timed out or cancelled even if the handler returns.
    * - A handler that ignores the abort loses its slot after five seconds, and is treated as if it

@@ -129,10 +129,14 @@ export const OUTCOME_MAPPINGS: { readonly [O in Outcome as O["kind"]]: OutcomeMa
   release: {
     // `error` is set if this worker could not parse the payload. The job then returns to its queue,
     // in case a worker on another version of the app can.
-    settlement: (leased, { error }) =>
-      error === undefined
-        ? RELEASE_SETTLEMENT
-        : { kind: "leave", ...serializeError(leased, error) },
+    settlement: (leased, { error, batchError }) => {
+      if (error !== undefined) return { kind: "leave", ...serializeError(leased, error) };
+      if (batchError === undefined) return RELEASE_SETTLEMENT;
+      return buildStatusChange("queued", {
+        ...serializeError(leased, batchError),
+        isUncounted: true,
+      });
+    },
     event: "job.released",
     eventFields: (_, { handOver }) => (handOver === undefined ? {} : { handOver }),
   },
