@@ -31,9 +31,10 @@ import {
  * - Call methods such as `.refine()` on `to`. Except in zod 4, calling them on the returned schema
  *   drops the conversion.
  * - If an idempotency key was used with the previous shape, enqueueing it with the current shape
- *   throws `IDEMPOTENCY_CONFLICT` and creates no second job.
- * - A worker with the old code still runs the follow-up of a job with the new shape. The failed
- *   job's payload is then null.
+ *   throws `IDEMPOTENCY_CONFLICT`, unless the job has `comparePayloads: false`. Neither creates a
+ *   second job.
+ * - A worker with the old code leaves the follow-up of a job with the new shape to other workers
+ *   for up to an hour. It then runs it with null as that job's payload.
  *
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown or missing.
  * @example

@@ -121,7 +121,7 @@ const getCheckAdvice = (
       ? "No queued or running jobs."
       : ok && "All jobs are valid and have a handler.",
     names.some(({ unfit }) => unfit > 0) &&
-      "Invalid jobs would fail after a day. Migrate their payloads with migratePayload(), or cancel them.",
+      "Invalid jobs would fail after a day. Migrate their payloads with migratePayload(), or cancel them. A follow-up that cannot read its original job's payload would run with null.",
     names.some(({ hasHandler }) => !hasHandler) &&
       "Jobs without a handler would wait forever. Keep the handler, set earlierNames, or cancel them.",
     userSchedules === null

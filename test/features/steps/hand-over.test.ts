@@ -237,7 +237,8 @@ describe("a drain with a 100 s time budget", () => {
     const drain = createTestDrain();
     await drain.now();
     await queue.enqueueNow(fixture.db, "free", [40], { priority: 0 });
-    expect(await drain.now()).toMatchObject({ done: 1, cutOff: 0 });
+    // A drain that had timed the first step would not even claim the job.
+    expect(await createTestDrain().now()).toMatchObject({ done: 1, cutOff: 0 });
     expect(await drain.now()).toMatchObject({ done: 1 });
     expect(log).toBe("|0|0||1");
   });
