@@ -47,8 +47,27 @@ export function sanitizeError(thrown: unknown): SanitizedError {
     readStringProperty(error, "message", MAX_ERROR_LENGTHS.message) ?? describeNonError(error);
   const traversal = { visited: new Set([error]), remaining: MAX_CAUSES };
   const fields = sanitizeFields(error, message, MAX_ERROR_LENGTHS.stack);
-  return { ...fields, ...sanitizeCauses(error, traversal) };
+  const sanitized = { ...fields, ...sanitizeCauses(error, traversal) };
+  return [...traversal.visited].some(isHttpClientError) ? redactRequest(sanitized) : sanitized;
 }
+
+export const isHttpClientError = (error: unknown): boolean =>
+  tryOrUndefined(() => "request" in Object(error) || "$metadata" in Object(error)) === true;
+
+/** Removes what clients quote from a request: a URL's user, password and query, or an AWS token. */
+export const withoutCredentials = (text: string): string =>
+  text
+    .replaceAll(/(https?:\/\/)[^\s/?]*@/g, "$1")
+    .replaceAll(/(https?:\/\/[^\s?"]*)\?[^\s"]+/g, "$1")
+    .replaceAll(/(x-amz-security-token:)\S+/gi, "$1");
+
+const redactRequest = (error: SanitizedError): SanitizedError => ({
+  ...error,
+  message: withoutCredentials(error.message),
+  stack: error.stack && withoutCredentials(error.stack),
+  ...(error.cause && { cause: redactRequest(error.cause) }),
+  ...(error.errors && { errors: error.errors.map(redactRequest) }),
+});
 
 function sanitizeFields(error: unknown, message: string, stackLength: number): SanitizedError {
   // An error copied from another job, such as a failed child job, is already sanitized. Keep its

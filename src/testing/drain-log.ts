@@ -11,14 +11,26 @@ import { type NextDueFragment, servedQueuesCtes } from "../engine/next-due.js";
 import { claimableAt, hasStatus, isReady, isUnfinished } from "../row/states.js";
 import { nextDueSqlFragments, type ServedJobs } from "../worker/find-next-due.js";
 
-/** A worker event that warns about a handler's use of steps, such as `step.repeated`. */
+/**
+ * A worker event that warns about a handler's use of steps, such as `step.repeated`.
+ * `step.error_field_dropped` appears here as `step.ignored`, with its own advice.
+ */
+// Apps switch over this union, so it cannot grow.
 export type StepWarning = Extract<
   QueueEvent,
-  { readonly type: `step.${string}`; readonly advice: string }
+  {
+    readonly type:
+      | "step.repeated"
+      | "step.not_repeated"
+      | "step.error_class_unlisted"
+      | "step.ignored";
+  }
 >;
 
-export const isStepWarning = (event: QueueEvent): event is StepWarning =>
-  event.type.startsWith("step.") && "advice" in event;
+export function toStepWarnings(event: QueueEvent): readonly StepWarning[] {
+  if (event.type === "step.error_field_dropped") return [{ ...event, type: "step.ignored" }];
+  return "step" in event && "advice" in event ? [event] : [];
+}
 
 /** Attaches `warnings` as a non-enumerable property, so that equality assertions ignore it. */
 export const withWarnings = <T extends object>(result: T, warnings: readonly StepWarning[]): T =>
@@ -155,7 +167,7 @@ export function createJobRecorder(
     event(emitted: QueueEvent): void {
       const named =
         "jobName" in emitted ? { ...emitted, jobName: resolveName(emitted.jobName) } : emitted;
-      if (isStepWarning(named)) warnings.push(named);
+      warnings.push(...toStepWarnings(named));
       event(named);
     },
     /** The jobs that the worker has leased, according to its events. */

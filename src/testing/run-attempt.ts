@@ -37,7 +37,7 @@ import type { NewJob } from "../row/insert.js";
 import type { Progress } from "../row/types.js";
 import type { WorkerQueue } from "../worker/options.js";
 import { type AbortCode, checkAbortCode } from "./attempt-setup.js";
-import { isStepWarning, type StepWarning } from "./drain-log.js";
+import { type StepWarning, toStepWarnings } from "./drain-log.js";
 import { createMemoryOutput, type RecordedOutput } from "./output-store.js";
 import { createStepStore, type StepStore } from "./steps/step-store.js";
 import { fakeTimersError, testTimeoutError, withDateOverride } from "./test-clock.js";
@@ -99,7 +99,7 @@ async function runWithTestClock(attempt: TestAttempt): Promise<readonly TestAtte
   const warnings: StepWarning[] = [];
   const emit = (event: QueueEvent): void => {
     events.push(event);
-    if (isStepWarning(event)) warnings.push(event);
+    warnings.push(...toStepWarnings(event));
   };
   const transaction = createTestTransactor(attempt.db, attempt.hooks?.isolationLevel);
   const { getResult, ...commits } = createCommitFunctions(

@@ -19,7 +19,7 @@ import type { StepExecution } from "../../engine/lease/run-output.js";
 import { errorKind, isAttemptError, isQueueError } from "../../errors.js";
 import type { StepOptions, StepTry } from "./define.js";
 import type { FailedTryJson } from "./details-sql.js";
-import { credentialFilter, findUnreadResponses, serializeError } from "./error-copy.js";
+import { findUnreadResponses, serializeError } from "./error-copy.js";
 import type { FinishedStep } from "./load-sql.js";
 import { prefetchBody } from "./response-copy.js";
 import type { StepsDeps, WriteStepValue } from "./run-step-store.js";
@@ -332,7 +332,7 @@ function appendFailedTry(
 ): readonly FailedTryJson[] {
   const { name, code = name, message } = eventErrorWithStack(error);
   const tookMs = Math.round(monotonicMs() - startedAtMs);
-  const [firstLine] = credentialFilter(error)(message).split("\n", 1);
+  const [firstLine] = message.split("\n", 1);
   const line = sanitizeString(`${code}: ${firstLine}`, MAX_ERROR_LINE_LENGTH);
   const latest: FailedTryJson = { attempt, atMs: Date.now(), tookMs, error: line };
   return [...(earlier?.tries ?? []), latest].slice(-MAX_STORED_TRIES);

@@ -2,11 +2,13 @@
 import {
   DETAILS_KEY,
   findDetails,
+  isHttpClientError,
   type SanitizedError,
   sanitizeError,
   sanitizeMessage,
   sanitizeString,
   tryOrUndefined,
+  withoutCredentials,
 } from "../../base/sanitize-error.js";
 import { SnoozeJob } from "../../base/snooze-job.js";
 import { DRIZZLE_ERROR_CLASSES } from "../../db/errors/statement-error.js";
@@ -24,7 +26,6 @@ import {
   findUnreadResponse,
   outlineResponse,
   restorePart,
-  withoutCredentials,
 } from "./response-copy.js";
 
 /**
@@ -145,11 +146,8 @@ export function serializeError(thrown: unknown, classes: ErrorClasses): Serializ
 type Redact = (text: string) => string;
 
 /** Redacts the text of an error that an HTTP client caused. Other errors keep their URLs. */
-export function credentialFilter(thrown: unknown): Redact {
-  const isOfRequest = (error: unknown): boolean =>
-    tryOrUndefined(() => "request" in Object(error) || "$metadata" in Object(error)) === true;
-  return [...collectErrorChain(thrown)].some(isOfRequest) ? withoutCredentials : String;
-}
+const credentialFilter = (thrown: unknown): Redact =>
+  [...collectErrorChain(thrown)].some(isHttpClientError) ? withoutCredentials : String;
 
 /** The `fetch` responses in an error and its causes, whose bodies must be read before it is stored. */
 export const findUnreadResponses = (thrown: unknown): readonly Response[] =>

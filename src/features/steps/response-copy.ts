@@ -172,10 +172,3 @@ function getBound(source: object, key: string | symbol): unknown {
 /** The fields in which S3's errors repeat the request's signature and credentials. */
 export const AWS_REQUEST_FIELDS: RegExp =
   /^(AWSAccessKeyId|CanonicalRequest|StringToSign|SignatureProvided|Token-|ArgumentValue)/;
-
-/** Removes what clients quote from a request: a URL's user, password and query, or an AWS token. */
-export const withoutCredentials = (text: string): string =>
-  text
-    .replaceAll(/(https?:\/\/)[^\s/?]*@/g, "$1")
-    .replaceAll(/(https?:\/\/[^\s?"]*)\?[^\s"]+/g, "$1")
-    .replaceAll(/(x-amz-security-token:)\S+/gi, "$1");

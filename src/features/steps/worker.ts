@@ -51,8 +51,13 @@ export interface StepsWorker extends WorkerFeature {
  */
 const MESSAGE_RETENTION_DAYS = 30;
 
+/** By a worker's handlers, which a drain keeps although it restarts the worker for each call. */
+const warnedFieldsByHandlers = new WeakMap<object, Set<string>>();
+
 export function stepsWorker(context: WorkerContext & Pick<StepsDeps, "watchStep">): StepsWorker {
   const { tables, settings, connections } = context;
+  const warnedErrorFields = warnedFieldsByHandlers.get(context.handlers) ?? new Set<string>();
+  warnedFieldsByHandlers.set(context.handlers, warnedErrorFields);
   const waker = createJobWaker(context);
   const { keepsJournal } = settings.retention;
   const statements = createStepStatements(connections.main, tables, keepsJournal);
@@ -61,7 +66,7 @@ export function stepsWorker(context: WorkerContext & Pick<StepsDeps, "watchStep"
     ...context,
     pollIntervalMs: settings.pollIntervalMs,
     warnedErrorClasses: new Set(),
-    warnedErrorFields: new Set(),
+    warnedErrorFields,
     statements: {
       ...statements,
       // Activate the task that wakes waiting jobs when a handler first loads its steps. Activating

@@ -225,3 +225,21 @@ test("reports a lost connection without the database password", async () => {
   expect(password.length).toBeGreaterThan(8);
   expect(recorded.text()).not.toContain(password);
 });
+
+test("an HTTP client's error is stored and reported without its URL's password and query", async () => {
+  const message = `GET https://ann:${MARKER}@example.com/orders?key=${MARKER} failed`;
+  const cause = Object.assign(new Error(message), { request: {} });
+  const { db, spy } = fixture;
+  const { id } = await queue.enqueueNow(db, "result", { value: "" });
+  const handlers = { result: () => Promise.reject(new Error(`Not sent: ${message}`, { cause })) };
+  await createWorker({
+    queue,
+    db,
+    handlers,
+    only: ["result"],
+    instrumentation: spy.listener,
+  }).start();
+  const text = JSON.stringify([await spy.next("job.failed"), await fixture.job(id)]);
+  expect(text).toContain("GET https://example.com/orders failed");
+  expect(text).not.toContain(MARKER);
+});

@@ -154,7 +154,7 @@ async function replayInKit(flow: Flow, errorClasses = {}): Promise<readonly stri
   } as const;
   await runHandler(options);
   const { warnings = [] } = await runHandler(options);
-  return warnings.flatMap((each) => (each.type === "step.error_field_dropped" ? each.field : []));
+  return warnings.flatMap((each) => ("field" in each ? String(each.field) : []));
 }
 
 function log(error: Caught): void {
