@@ -2,7 +2,9 @@
  * Runs one attempt: calls the handler with its context, and decides the outcome from how the
  * handler ends.
  */
+
 import type { Emit } from "../../base/events.js";
+import { ignoreRejections } from "../../base/ignore-rejections.js";
 import { eventErrorWithStack, tryOrUndefined } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import { isCausedByReadOnly } from "../../db/connections/read-only.js";
@@ -201,6 +203,7 @@ class JobHandlerArgument {
     this.payload = readPayload(options, leased);
     this.job = toHandlerJob(leased);
     this.commit = (effect, commitOptions) => {
+      ignoreRejections(effect, 0);
       assertNotInCleanup(leased, "commit was called");
       const addCallSite = captureCallSite(this.commit);
       const commit: HandlerCommitFn = (callback) => {

@@ -1,7 +1,9 @@
 /** The cleanup functions that a run registers with `defer`, and the outcome that waits for them. */
+
 import { AsyncLocalStorage } from "node:async_hooks";
 import { captureContext } from "../../base/async-context.js";
 import type { Emit } from "../../base/events.js";
+import { ignoreRejections } from "../../base/ignore-rejections.js";
 import { invalidOption } from "../../base/options.js";
 import { eventErrorWithStack } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
@@ -34,6 +36,7 @@ const pendingOutcomes = new WeakMap<LeasedJob, Readonly<{ outcome: Outcome; sinc
  * @throws {QueueError} `INVALID_OPTION` if `cleanUp` is not a function.
  */
 export function defer(jobs: NonEmptyJobs, cleanUp: () => unknown, emit: Emit): void {
+  ignoreRejections(cleanUp, 0);
   if (typeof cleanUp !== "function")
     throw invalidOption("defer()", "a function, such as () => lock.release()", cleanUp);
   const [first] = jobs;

@@ -93,21 +93,6 @@ const thenWithoutTracking = (
   onError: (error: unknown) => void,
 ): void => void Promise.prototype.then.call(promise, onValue, onError);
 
-/**
- * Handles the rejections of promises that were passed to a step by mistake, as in
- * `step("a", work())`. The call fails with its own error, and nothing else can await them.
- *
- * @param depth How many levels of lists and objects to search.
- */
-export function ignoreRejections(value: unknown, depth: number): void {
-  const ignore = (): void => {};
-  if (value instanceof Promise) return thenWithoutTracking(value, ignore, ignore);
-  if (depth === 0 || typeof value !== "object" || value === null) return;
-  const members =
-    value instanceof Set || value instanceof Map ? value.values() : Object.values(value);
-  for (const member of members) ignoreRejections(member, depth - 1);
-}
-
 interface Failure {
   readonly error: unknown;
 }

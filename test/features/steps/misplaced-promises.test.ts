@@ -1,6 +1,8 @@
 import { setImmediate as turn } from "node:timers/promises";
+import { createQueue, defineJob } from "drizzle-queue";
 import { runHandler } from "drizzle-queue/testing";
 import { expect, onTestFinished, test, vi } from "vitest";
+import { z } from "zod";
 import { type Flow, queue, useFlows } from "./fixture.js";
 
 const app = useFlows();
@@ -39,5 +41,25 @@ test.each<readonly [string, (step: Step) => Promise<unknown>]>([
   });
   expect((await run).kind).toBe("fail");
   await turn();
+  expect(onUnhandled).not.toHaveBeenCalled();
+});
+
+test.each([
+  ["commit", "single-job"],
+  ["commit", "batch"],
+  ["defer", "single-job"],
+  ["defer", "batch"],
+] as const)("a rejected promise passed to %s in a %s handler is handled", async (method, kind) => {
+  const onUnhandled = vi.fn<() => void>();
+  process.on("unhandledRejection", onUnhandled);
+  onTestFinished(() => void process.off("unhandledRejection", onUnhandled));
+  const run = vi.fn<Flow>((context) => context[method](work()) as never);
+  const flow = (kind === "batch" ? { batch: { max: 2 }, run } : run) as never;
+  const retrying = createQueue({ jobs: { flow: defineJob({ payload: z.null() }) } });
+  await Promise.allSettled([
+    runHandler({ queue: retrying, handlers: { flow }, name: "flow", payload: null }),
+  ]);
+  await turn();
+  expect(run).toHaveBeenCalled();
   expect(onUnhandled).not.toHaveBeenCalled();
 });
