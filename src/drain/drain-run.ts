@@ -140,7 +140,9 @@ export function createDrainLoop(options: DrainLoopOptions) {
     hasRunSchedules ||= runsSchedules;
     if (shouldPrune && !isOutOfTime()) prunedAtMs = monotonicMs();
     if (result.isStalled) state.callCountAtStall = callCountAtStart;
-    if (result.stoppedBetweenSteps || !names.every(hasTimeFor))
+    const skipped = names.filter((name) => !hasTimeFor(name));
+    for (const name of skipped) tally.runTimes.recordSkip(name);
+    if (result.stoppedBetweenSteps || skipped.length > 0)
       state.callCountAtTimeout = callCountAtStart;
     for (const job of result.tooLong) state.advice.push(reportTooLong(job, emit));
   };

@@ -9,6 +9,7 @@ const USUAL_RUN_FACTOR = 1.5;
 const RARE_RUN_SHARE = 0.06;
 /** With this fraction of a call left, any job may start: the next call would have little more. */
 const MAX_NEEDED_SHARE = 0.8;
+const MAX_SKIPS = 3;
 
 export interface CallBudget {
   /** The time from the start of a call until it aborts its handlers. */
@@ -19,11 +20,20 @@ export interface CallBudget {
 
 export class RunTimes {
   readonly #byName = new Map<string, number[]>();
+  readonly #skipsSinceRun = new Map<string, number>();
 
   record(name: string, tookMs: number): void {
     const times = this.#byName.get(name) ?? [];
     if (times.push(tookMs) > RUNS_PER_NAME) times.shift();
     this.#byName.set(name, times);
+    this.#skipsSinceRun.delete(name);
+  }
+
+  /** Notes that a call ended without time for a name. Outdated times must not block it forever. */
+  recordSkip(name: string): void {
+    const skips = (this.#skipsSinceRun.get(name) ?? 0) + 1;
+    this.#skipsSinceRun.set(name, skips);
+    if (skips >= MAX_SKIPS) this.#byName.delete(name);
   }
 
   /** The time that must be left for a job to start. Zero until one of its name has run. */

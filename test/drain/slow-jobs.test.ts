@@ -185,3 +185,16 @@ describe("the time that a job needs in a drain of 55 seconds", () => {
     expect(neededAfter([40_000, ...short(100)])).toBe(25);
   });
 });
+
+test.each([
+  ["forgets the times of a name that no longer gets to run", false, 0],
+  ["keeps the times of a name that runs in each call", true, 32_000],
+])("a drain %s", (_, runsInEachCall, neededMs) => {
+  const runTimes = new RunTimes();
+  for (let run = 0; run < 2; run += 1) runTimes.record("report", 30_000);
+  for (let call = 0; call < 3; call += 1) {
+    if (runsInEachCall) runTimes.record("report", 30_000);
+    runTimes.recordSkip("report");
+  }
+  expect(runTimes.neededMs("report", { budgetMs: 52_000, graceMs: 2_000 })).toBe(neededMs);
+});
