@@ -14,6 +14,7 @@ import {
   stringOption,
 } from "../command.js";
 import { announceStart, readDatabaseName } from "../database/session.js";
+import { type HealthAddress, parseHealthAddress, serveHealth } from "../health-server.js";
 import { type AppWorker, assertNoDatabaseFlags, loadWorker } from "../project/load-app.js";
 import { findWorkerModule } from "../project/settings.js";
 import { type HeldSignals, holdSignals } from "../signals.js";
@@ -35,12 +36,14 @@ Exit codes:
   130, 143  A second signal released the running jobs`,
   options: {
     "grace-period": stringOption("time", "How long a stop waits for running jobs (default: 30s)"),
+    health: stringOption("port", "Serve /alive and /ready on this port, or on host:port"),
     ...BUNDLE_OPTION,
   },
   examples: ["worker", "worker src/queue/worker.ts --grace-period 25s"],
   async run(context) {
-    const { "grace-period": grace = "30s" } = context.options;
+    const { "grace-period": grace = "30s", health } = context.options;
     const stopOptions = { gracePeriod: parseDuration("--grace-period", grace) };
+    const healthAddress = health === undefined ? undefined : parseHealthAddress(health);
     assertNoDatabaseFlags("worker", context);
     const file = findWorkerModule("worker", context.args);
     // As a container's first process, Node would ignore a signal that has no listener.
@@ -52,7 +55,7 @@ Exit codes:
     process.on("exit", (code) => {
       if (code === 0 && !isClean) process.exitCode = 1;
     });
-    const { problem, signal } = await supervise(app, stopOptions, signals);
+    const { problem, signal } = await supervise(app, stopOptions, signals, healthAddress);
     isClean = problem === null;
     if (problem !== null) process.stderr.write(`${problem}\n`);
     await cleanUp(app, signals.deliver(signal));
@@ -87,15 +90,22 @@ async function supervise(
   { api, options, worker = api.createWorker(options) }: AppWorker,
   stopOptions: StopOptions,
   signals: HeldSignals,
+  healthAddress: HealthAddress | undefined,
 ): Promise<{ readonly problem: string | null; readonly signal: NodeJS.Signals }> {
   let problem: string | null = null;
   let report: Promise<StopReport> | undefined;
   let signal: NodeJS.Signals = "SIGTERM";
+  let isSignalled = false;
   let announced: Promise<unknown> | undefined;
   const stop = (received: NodeJS.Signals): void => {
     signal = received;
     report ??= worker.stop(stopOptions);
   };
+  // A failed liveness probe would cut short the app's cleanup, which follows the worker's stop.
+  if (healthAddress !== undefined)
+    await serveHealth(healthAddress, () =>
+      report !== undefined ? { isAlive: isSignalled, isReady: false } : worker.health(),
+    );
   const poll = setInterval(() => {
     const { status, isAlive, isReady, problem: reason } = worker.health();
     if (isReady) announced ??= readDatabaseName(options).then(announceStart);
@@ -105,7 +115,10 @@ async function supervise(
   }, HEALTH_POLL_MS);
   const stopped = api.runUntilSignal(worker, stopOptions);
   // Joins the shutdown of runUntilSignal, once that has had the signal, to get its report.
-  signals.markLoaded((received) => queueMicrotask(() => stop(received)));
+  signals.markLoaded((received) => {
+    isSignalled = true;
+    queueMicrotask(() => stop(received));
+  });
   await stopped.finally(() => clearInterval(poll));
   // This is how runUntilSignal reports an uncaught error, which it has logged.
   if (process.exitCode === 1) problem ??= "The app had an uncaught error.";
