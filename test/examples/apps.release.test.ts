@@ -24,6 +24,7 @@ import {
   onTestFinished,
   test,
 } from "vitest";
+import { freePort } from "../../examples/support/postgres-server.js";
 import { parseFileName } from "../docs/compile.js";
 import { codeBlocks, readPage } from "../docs/pages.js";
 import { packTarball } from "../package/consumer-project.js";
@@ -300,9 +301,9 @@ describe("the Next.js example", () => {
     expect((await database.pool.query("select name from users")).rows).toEqual([{ name: "Dora" }]);
   });
 
-  const pages = ["docs/guide/frameworks.md", "docs/reference/runtimes.md"];
+  const pages = ["docs/guide/deploying.md", "docs/reference/runtimes.md"];
   const blocks = pages.flatMap((path) => codeBlocks(readPage(path)));
-  const [fromSource, bundled] = blocks.filter(({ language }) => language === "dockerfile");
+  const [built, bundled] = blocks.filter(({ code }) => code.startsWith("FROM "));
 
   /** Copies the app, and adds the manual's files and an email template in JSX. */
   function createDockerContext(dockerfile = ""): string {
@@ -321,16 +322,20 @@ describe("the Next.js example", () => {
         ${readFileSync(join(app, handlers), "utf8").replace(/body = .*/, "body = renderLetter(user.name);")}`,
     };
     for (const [name, text] of Object.entries(files)) writeFileSync(join(context, name), text);
+    if (dockerfile.includes("drizzle-queue build"))
+      npm(context, "install", "--save-dev", "--package-lock-only", "@vercel/nft");
     return context;
   }
 
   test.for([
-    { kind: "source files", dockerfile: fromSource?.code },
+    { kind: "a built folder", dockerfile: built?.code },
     { kind: "a bundle", dockerfile: bundled?.code },
   ])(
     "in the manual's image with $kind, the worker renders JSX and finishes its job on SIGTERM",
     async ({ dockerfile }) => {
-      const image = buildImage(createDockerContext(dockerfile));
+      const image = buildImage(
+        createDockerContext(dockerfile?.replace("8080", `127.0.0.1:${await freePort()}`)),
+      );
       const lock = await lockLetters();
       await enqueueWelcome("Ada");
       const worker = start(image.folder, image.command, { NODE_ENV: "production" });

@@ -1,5 +1,5 @@
 import { execFileSync } from "node:child_process";
-import { cpSync, mkdirSync, readFileSync } from "node:fs";
+import { cpSync, mkdirSync, readdirSync, readFileSync } from "node:fs";
 import { basename, join, relative } from "node:path";
 import process from "node:process";
 
@@ -27,7 +27,7 @@ export function runDockerfile(context: string, target: string): Image {
     const stage = from === undefined ? undefined : stages.get(from.slice("--from=".length));
     const paths = args.slice(from === undefined ? 0 : 1);
     const to = paths.at(-1) ?? "";
-    for (const path of paths.slice(0, -1)) {
+    for (const path of paths.slice(0, -1).flatMap((each) => expandWildcard(context, each))) {
       const source =
         stage === undefined ? join(context, path) : join(stage, path.slice("/app".length));
       cpSync(source, join(folder, to.endsWith("/") ? join(to, basename(path)) : to), {
@@ -54,6 +54,13 @@ export function runDockerfile(context: string, target: string): Image {
       throw new Error(`Dockerfile: this is not known here: ${line}`);
   }
   return { folder, command };
+}
+
+/** Expands one `*` in the name of a file at the top of the context. */
+function expandWildcard(context: string, pattern: string): readonly string[] {
+  const [start = "", end] = pattern.split("*");
+  if (end === undefined) return [pattern];
+  return readdirSync(context).filter((name) => name.startsWith(start) && name.endsWith(end));
 }
 
 function readDockerignore(context: string): (path: string) => boolean {

@@ -1,6 +1,7 @@
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
+import { freePort } from "../../../examples/support/postgres-server.js";
 import { createAppFolder, installOwnPackage, writeAppFiles } from "../../support/app-folder.js";
 import { openFixture } from "../../support/fixture.js";
 import { type CliProcess, startCli } from "../studio-process.js";
@@ -203,6 +204,44 @@ describe("worker", () => {
       expect(cli.output()).toContain("cleaning up");
     },
   );
+
+  test("--health refuses a taken port, and stays alive but not ready from SIGTERM until the exit", async () => {
+    const until = (file: string) =>
+      `while (!(await import("node:fs")).existsSync("${file}")) await new Promise((end) => setTimeout(end, 10));`;
+    writeAppFiles(folder, {
+      "handlers.ts": handlersFile(`console.log("running"); ${until("finish")}`),
+      "worker.ts": workerFile("createWorker({ ...options, concurrency: 1 })"),
+      "db.ts": dbFile("node-postgres")
+        .replace('"SIGTERM", ', "$&async ")
+        .replace("process.exit", `${until("exit")} $&`),
+    });
+    const address = `127.0.0.1:${await freePort()}`;
+    const probe = () =>
+      Promise.all(
+        ["alive", "ready"].map(async (path) => (await fetch(`http://${address}/${path}`)).status),
+      );
+    await insertJob();
+    const cli = await startCli(folder, ["worker", "--health", address]);
+    await sees(cli, "running");
+    expect(await probe()).toEqual([200, 200]);
+
+    await insertJob();
+    const second = await startCli(folder, ["worker", "--health", address]);
+    expect(await second.exited).toBe(2);
+    expect(second.output()).toContain("is already in use");
+
+    const stopped = cli.stop("SIGTERM");
+    await expect.poll(probe, SLOW).toEqual([200, 503]);
+    writeAppFiles(folder, { finish: "" });
+    await sees(cli, "cleaning up");
+    expect(await probe()).toEqual([200, 503]);
+    writeAppFiles(folder, { exit: "" });
+    expect(await stopped).toBe(0);
+    expect(await jobs()).toEqual([
+      { status: "done", attempts: 1 },
+      { status: "queued", attempts: 0 },
+    ]);
+  });
 
   test("a preloaded tracer flushes after the jobs, although it returns no promise and raises the signal again", async () => {
     const body = `console.log("running"); await new Promise((end) => process.once("SIGTERM", end));
