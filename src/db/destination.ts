@@ -71,7 +71,13 @@ export function getPoolIdentity(db: object): object | undefined {
 }
 
 /** The driver's pool or client behind a Drizzle database. */
-export const getClient = (db: object): unknown => (db as { readonly $client?: unknown }).$client;
+export function getClient(db: object): unknown {
+  const { $client } = db as { readonly $client?: unknown };
+  // A lazy `db` may bind or wrap every function that it returns. The clients of postgres.js and Bun
+  // are functions, and lose their methods that way.
+  const isStripped = typeof $client === "function" && !("unsafe" in $client);
+  return (isStripped && getPrimaryDb(db).session?.client) || $client;
+}
 
 /** The name of a Drizzle object's class, which survives minification. */
 export function getEntityKind(value: object): string | undefined {

@@ -6,6 +6,7 @@
  * misses its deadline just because the clock jumped far past its due time.
  */
 import type { QueueEvent } from "../base/events.js";
+import { getClient } from "../db/destination.js";
 import type { Executor, PgDatabase } from "../db/executor.js";
 import { pgIntArray, pgTextArray, statement } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
@@ -99,7 +100,7 @@ const jobLeaseKey = ({ id, leaseVersion }: JobLeaseRef): string => `${id} ${leas
  */
 export function createSimulatedTime(db: PgDatabase, fastForwards: boolean) {
   // Tolerate an invalid `db` here. The worker validates it.
-  const client: object = Object((db as { readonly $client?: unknown } | undefined)?.$client ?? db);
+  const client: object = Object(getClient(Object(db)) ?? db);
   /**
    * The `runAt` values that handlers have passed to `enqueue`. They refer to the test clock. They
    * are stored without conversion to real time, because tests assert on them.

@@ -72,8 +72,12 @@ export const readCode = (path: string): string => blankComments(readFileSync(pat
 const readAll = (paths: readonly string[]): Sources =>
   new Map(paths.map((path) => [path, readCode(path)]));
 
-/** Reads the package in the current folder, without its tests, build output and nested packages. */
-export const readSources = (): Sources => readAll(listSources("."));
+/**
+ * Reads the package in the current folder, without its tests and build output. A nested package
+ * counts only if `isWanted` accepts one of its files.
+ */
+export const readSources = (isWanted?: (path: string) => boolean): Sources =>
+  readAll(listSources(".", isWanted));
 
 /** Adds those of `namedFiles` that exist, wherever they are. */
 export function addSources(sources: Sources, namedFiles: readonly (string | undefined)[]): Sources {
@@ -83,13 +87,16 @@ export function addSources(sources: Sources, namedFiles: readonly (string | unde
   return new Map([...sources, ...readAll(named.map(toAppPath))]);
 }
 
-function listSources(folder: string): string[] {
+function listSources(folder: string, isWanted?: (path: string) => boolean): string[] {
   return readFolder(folder)
     .filter(({ name }) => !NOT_APP_CODE.test(name))
     .flatMap((entry) => {
       const path = posix.join(folder, entry.name);
-      if (entry.isDirectory()) return existsSync(`${path}/package.json`) ? [] : listSources(path);
-      return entry.isFile() && SOURCE_EXTENSION.test(path) ? [path] : [];
+      if (!entry.isDirectory()) return entry.isFile() && SOURCE_EXTENSION.test(path) ? [path] : [];
+      if (!existsSync(`${path}/package.json`)) return listSources(path, isWanted);
+      if (isWanted === undefined) return [];
+      const files = listSources(path, isWanted);
+      return files.some(isWanted) ? files : [];
     });
 }
 

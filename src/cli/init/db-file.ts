@@ -45,7 +45,7 @@ export async function planDbFile(request: DbFileRequest): Promise<DbFile> {
   const connection = request.urlVariable
     ? fromVariable(request.urlVariable)
     : planConnection(found);
-  const tls = planTls(found, connection.urlVariable);
+  const tls = planTls(found, connection.urlVariable, request.driver);
   return {
     code: formatFile(request, connection, tls, appCode),
     notes: [...describeVariables(connection), ...describeTls(tls, path)],
@@ -72,7 +72,7 @@ function describeTls(tls: Tls | undefined, path: string): string[] {
     return [
       `Warning: your TLS settings could not be copied, so it requires a verified certificate${tls.code === "true" ? "" : ", except in development"}. Check ssl in ${path}.`,
     ];
-  const isUnverified = tls.code.includes("rejectUnauthorized: false");
+  const isUnverified = /rejectUnauthorized: false|"allow"|"prefer"/.test(tls.code);
   return [
     `It has your ssl option${isUnverified ? ", which accepts an unverified certificate" : ""}.`,
   ];

@@ -37,11 +37,12 @@ function inlineConstants(code: string, expression: string, depth: number): strin
 }
 
 /** Returns the code of the first property named `key`, with the file's constants inlined. */
-export function readProperty(code: string, key: string): string | undefined {
-  const expression = readAfter(
-    code,
-    new RegExp(String.raw`[{,]\s*("?${key}"?: |(?=${key}\s*[,}]))`),
-  );
+export const readProperty = (code: string, key: string): string | undefined =>
+  readExpression(code, new RegExp(String.raw`[{,]\s*("?${key}"?: |(?=${key}\s*[,}]))`));
+
+/** Returns the code that follows the first match of `start`, with the file's constants inlined. */
+export function readExpression(code: string, start: RegExp): string | undefined {
+  const expression = readAfter(code, start);
   return (
     expression &&
     inlineConstants(code, expression, MAX_INLINING_DEPTH).replaceAll(/env\["(\w+)"\]/g, "env.$1")

@@ -14,6 +14,7 @@ import { readHistory } from "./history.js";
 import {
   type Filters,
   findConfigFile,
+  isSchemaFile,
   isSupabase,
   type KitConfig,
   planFilters,
@@ -68,16 +69,9 @@ export interface InitPlan {
 export async function planInit(flags: InitFlags, target: Target): Promise<InitPlan> {
   const app = readAppPackage();
   const configFile = findConfigFile(flags.config, Object.values(app.scripts));
-  const ownSources = readSources();
-  const db = await chooseDb(ownSources, flags);
-  const warnings = checkPackages(db);
   const knownVariables = Object.keys(process.env);
-  const config = await readKitConfig(configFile, flags);
-  const sources = addSources(ownSources, [
-    ...toList(config.schema),
-    flags["schema-file"],
-    flags.db,
-  ]);
+  const { config, db, sources } = await readApp(configFile, flags);
+  const warnings = checkPackages(db);
   const project = { app, configFile, config, sources };
   const existing = findExistingTables(sources, config, target.tableOptions);
   const tableOptions = existing ?? chooseTableOptions(config, target.tableOptions);
@@ -120,6 +114,23 @@ export async function planInit(flags: InitFlags, target: Target): Promise<InitPl
     ],
     next: [step.command, `${app.exec} drizzle-queue dev${envFlags.join("")}`],
   };
+}
+
+/** Looks for the db in this package, and then in the nested packages that hold the schema. */
+async function readApp(
+  configFile: string,
+  flags: InitFlags,
+): Promise<{ config: KitConfig; db: DbChoice; sources: Sources }> {
+  const ownDb = await chooseDb(readSources(), flags);
+  const config = await readKitConfig(configFile, flags).catch((error: unknown) => {
+    // A missing package is the likelier cause, and has the better remedy.
+    checkPackages(ownDb);
+    throw error;
+  });
+  const found = readSources((path) => isSchemaFile(config, path));
+  const db = ownDb.module ? ownDb : await chooseDb(found, flags);
+  const named = [...toList(config.schema), flags["schema-file"], flags.db];
+  return { config, db, sources: addSources(found, named) };
 }
 
 /**

@@ -4,10 +4,11 @@
  */
 import process from "node:process";
 import { type ConnectionSources, findUrlVariable } from "./connection.js";
-import { optionalVariable, readProperty, requiredVariable } from "./expressions.js";
+import type { Driver } from "./db-module.js";
+import { optionalVariable, readExpression, readProperty, requiredVariable } from "./expressions.js";
 
 export interface Tls {
-  /** An expression that both drivers accept. If it is falsy, the URL decides. */
+  /** An expression that the driver accepts. If it is falsy, the URL decides. */
   readonly code: string;
   readonly isCopied: boolean;
 }
@@ -27,29 +28,43 @@ const KNOWN_FORMS = new RegExp(
 /** What drizzle-kit and postgres.js mean by "require". */
 const UNVERIFIED = "{ rejectUnauthorized: false }";
 const SETS_TLS = /[{,]\s*"?ssl"?\s*[:,}]|\.ssl = /g;
+/** A spread in Drizzle's `schema` option cannot hold TLS settings. */
+const SCHEMAS = /\bschema(:| =) \{[^{}]*\}/g;
 const ADDS_TLS_TO_URL = /(?<!includes\(")\bssl(mode\b(?!=disable)|=true)/;
 
 /** Prefers the option with which the app runs. Returns undefined if the URL alone decides. */
 export function planTls(
   sources: ConnectionSources,
   urlVariable: string | undefined,
+  driver: Driver,
 ): Tls | undefined {
   const { appCode, configCode } = sources;
-  const own = readOption(appCode);
+  const own = readOption(appCode, driver);
+  if (own === "false" && connectsByUrlAlone(appCode, urlVariable)) return undefined;
   const ofConfig = readOption(configCode);
   // In postgres.js, the config's option would even override sslmode=verify-full.
   const mayWeaken = appCode !== "" && /rejectUnauthorized: (?!true)/.test(ofConfig ?? "");
-  if (mayWeaken && own === "false" && connectsByUrlAlone(appCode)) return undefined;
   const options = [own, mayWeaken ? undefined : ofConfig].filter((code) => code !== "false");
   const [code] = options;
   if (code !== undefined) return { code, isCopied: true };
   return planVerifiedTls(sources, urlVariable, options.length > 0);
 }
 
-/** Options may come from another module, and serverless drivers always use TLS. */
-const connectsByUrlAlone = (appCode: string): boolean =>
-  findUrlVariable(appCode) !== undefined &&
-  !/\.\.\.|Pool\(\w|postgres\(.*, \w+[.()]|neon|vercel/.test(appCode);
+/** Another module may add TLS to the options or the URL, and serverless drivers always use it. */
+function connectsByUrlAlone(appCode: string, urlVariable: string | undefined): boolean {
+  const url =
+    readProperty(appCode, "connectionString") ??
+    readExpression(appCode, /\bpostgres\(|\bconnection: \{[^{}]*\burl: /) ??
+    readProperty(appCode, "connection") ??
+    readExpression(appCode, /\bdrizzle\(/);
+  return (
+    findUrlVariable(appCode) === urlVariable &&
+    new RegExp(String.raw`^[\w.]*(\(")?${urlVariable}("\))?( (\?\?|\|\|) "[^"]*")?$`).test(
+      url ?? "",
+    ) &&
+    !/Pool\(\s*\w|postgres\([^,;]*,\s*\w|\.\.\.|neon|vercel/.test(appCode.replaceAll(SCHEMAS, ""))
+  );
+}
 
 function planVerifiedTls(
   { configCode, credentials }: ConnectionSources,
@@ -67,7 +82,7 @@ function planVerifiedTls(
 }
 
 /** Returns "false" if the code sets no TLS, and undefined if its setting cannot be copied. */
-function readOption(code: string): string | undefined {
+function readOption(code: string, driver?: Driver): string | undefined {
   const count = code.match(SETS_TLS)?.length ?? 0;
   if (count === 0) return ADDS_TLS_TO_URL.test(code) ? undefined : "false";
   // As in `...(isDevelopment && { ssl })`, the condition may be outside the property.
@@ -80,9 +95,15 @@ function readOption(code: string): string | undefined {
     .replaceAll("void 0", "undefined")
     .replaceAll(/(?<!= |\()"require"/g, UNVERIFIED)
     .replaceAll(/(?<!= |\()"verify-full"/g, "true");
-  if (option?.replaceAll(KNOWN_FORMS, "") !== "") return undefined;
+  if (!isCopyable(option, driver)) return undefined;
   return option
     .replaceAll(/(?<=readFileSync\()process\.env\.(\w+)/g, requiredVariable("$1"))
     .replaceAll(/process\.env\.(\w+)(?=\.)/g, requiredVariable("$1"))
     .replaceAll(/process\.env\.(\w+)/g, optionalVariable("$1"));
+}
+
+function isCopyable(option: string | undefined, driver: Driver | undefined): option is string {
+  // node-postgres has no optional TLS.
+  const allowedRest = driver === "postgres" ? /^("allow"|"prefer")*$/ : /^$/;
+  return option !== undefined && allowedRest.test(option.replaceAll(KNOWN_FORMS, ""));
 }

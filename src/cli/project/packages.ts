@@ -7,6 +7,7 @@ import { readTextFile } from "./text-files.js";
 
 interface Manifest {
   readonly version?: string;
+  readonly type?: string;
   readonly packageManager?: string;
   readonly workspaces?: unknown;
   readonly bin?: Readonly<Record<string, string>>;
@@ -44,6 +45,8 @@ export const isDeclared = (name: string): boolean =>
   foldersUpwards()
     .map(readManifest)
     .some(({ dependencies, devDependencies }) => name in { ...dependencies, ...devDependencies });
+
+export const isEsmApp = (): boolean => readManifest(".").type === "module";
 
 /** The nearest `packageManager` or lock file decides. */
 export function detectManager(): string {

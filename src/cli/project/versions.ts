@@ -1,6 +1,6 @@
 /** Checks the versions of Node and of the app's packages, so it must import none of them. */
 import process from "node:process";
-import { findInstalled, formatInstall } from "./packages.js";
+import { findInstalled, formatInstall, isEsmApp } from "./packages.js";
 
 export type PackageName = "drizzle-orm" | "drizzle-kit" | "zod" | "pg" | "postgres";
 
@@ -49,16 +49,29 @@ function checkPackage(name: PackageName, from: string | undefined): VersionProbl
   const version = findInstalled(name, from)?.version;
   const isDrizzle = name.startsWith("drizzle");
   const { oldest, upgrade, fresh } = REQUIREMENTS[name];
-  const v1 = isDrizzle ? findDrizzleV1(from) : undefined;
+  const preferred = findPreferredVersion(name, from);
   if (version === undefined)
-    return { text: `${name} is not installed.`, install: `${name}@${v1 ?? fresh}`, isFatal: true };
+    return {
+      text: `${name} is not installed.`,
+      install: `${name}@${preferred ?? fresh}`,
+      isFatal: true,
+    };
   if (/^drizzle-kit@0\.31\.[56]$/.test(`${name}@${version}`)) {
     const text = `${name} ${version} can omit indexes in a push to PostgreSQL 18, so that work repeats.`;
     return { text, install: `${name}@~0.31.7`, isFatal: false };
   }
-  const problem = { text: `${name} ${version} is too old.`, install: `${name}@${v1 ?? upgrade}` };
+  const problem = {
+    text: `${name} ${version} is too old.`,
+    install: `${name}@${preferred ?? upgrade}`,
+  };
   if (isOlder(version, oldest)) return { ...problem, isFatal: isDrizzle || name === "zod" };
   return isEarlyV1(version) ? { ...problem, isFatal: false } : undefined;
+}
+
+function findPreferredVersion(name: PackageName, from: string | undefined): string | undefined {
+  if (name.startsWith("drizzle")) return findDrizzleV1(from);
+  // postgres.js 4 survives lost connections, but drizzle-orm 0.45 cannot load it in CommonJS.
+  return name === "postgres" && isEsmApp() ? "4" : undefined;
 }
 
 const OLDEST_V1 = "1.0.0-rc.4";

@@ -252,6 +252,74 @@ test.each([
   expect(/const ssl = (.*?);/.exec(text)?.[1]).toBe(ssl);
 });
 
+test.each<[string, boolean, ...string[]]>([
+  ["drizzle(env.APP_DB)", false],
+  ['drizzle(getEnv("APP_DB"), { schema: { ...a, ...b } })', false],
+  ["drizzle({ connection: env.APP_DB })", false],
+  ["drizzle({ connection: { url: env.APP_DB } })", false],
+  ['drizzle(postgres(env.APP_DB ?? "", { max: 1 }))', false],
+  ["const connectionString = env.APP_DB; drizzle(new Pool({ connectionString }))", false],
+  ["drizzle(env.APP_DB)", true, "--url-variable", "DIRECT_URL"],
+  ["drizzle(secure(env.APP_DB))", true],
+  ["drizzle(env.APP_DB + suffix)", true],
+  ["drizzle({ connection: optionsFor(env.APP_DB) })", true],
+  ["drizzle(postgres(\nenv.APP_DB,\nisLive ? live : local\n))", true],
+  ["drizzle(new Pool({ connectionString: env.APP_DB, ...options }))", true],
+  ["assert(env.APP_DB); drizzle(pool)", true],
+])("for %j, the config's TLS applies: %s", async (code, applies, ...args) => {
+  const files = credentials('url: process.env.APP_DB, ssl: process.env.NODE_ENV === "production"');
+  const text = await generate({ ...files, ...dbModule(code) }, ...args);
+  expect(text.includes("const ssl")).toBe(applies);
+});
+
+test.each([
+  ["postgres-js", "postgres(env.APP_DB)", undefined],
+  ["postgres-js", 'postgres(env.APP_DB, { ssl: "allow" })', '"allow"'],
+  ["postgres-js", 'postgres(env.APP_DB, { ssl: "prefer" })', '"prefer"'],
+  ["postgres-js", "postgres(env.APP_DB, options)", "true"],
+  ["node-postgres", 'new Pool({ ssl: "allow" })', "true"],
+])("optional TLS is copied only from the app: %s, %s", async (adapter, client, ssl) => {
+  const text = await generate({
+    ...credentials('url: process.env.APP_DB, ssl: "allow"'),
+    ...dbModule(`drizzle(${client});`, adapter),
+  });
+  expect(/const ssl = (.*?);/.exec(text)?.[1]).toBe(ssl);
+});
+
+const EXPORTED_DB = `import { drizzle } from "drizzle-orm/postgres-js";
+export const db = drizzle(process.env.APP_DB);`;
+
+test.each<[string, Files, string]>([
+  ["./packages/data/src/schema.ts", {}, "packages/data/src"],
+  ["packages/data/src", installed({ pg: "" }), "packages/data/src"],
+  ["packages/*/src/schema.ts", {}, "packages/data/src"],
+  ["packages/data/src/schema.ts", { "src/db.ts": EXPORTED_DB }, "src"],
+])("finds the nearest db for the nested schema %s (%#)", async (schema, files, folder) => {
+  enterApp({
+    ...config(`schema: "${schema}"`),
+    "packages/data/package.json": "{}",
+    "packages/data/src/schema.ts": SCHEMA,
+    "packages/data/src/db.ts": EXPORTED_DB,
+    "packages/other/package.json": "{}",
+    "packages/other/src/db.ts": EXPORTED_DB,
+    ...files,
+  });
+  expect(await init("--dir", "queue")).toMatchObject({ code: 0 });
+  expect(read("queue/worker.ts")).toContain(`import { db } from "../${folder}/db"`);
+});
+
+test.each([
+  ["module", "", "4"],
+  ["module", "3.3.0", "4"],
+  ["commonjs", "", "3.4"],
+  [undefined, "3.3.0", "3.4"],
+])('an app of type %s with postgres "%s" is advised %s', async (type, postgres, advised) => {
+  const manifest = JSON.stringify({ type, dependencies: { postgres } });
+  enterApp({ ...installed({ postgres }), "package.json": manifest });
+  const { errors, output } = await init();
+  expect(errors + output).toContain(`npm install postgres@${advised}`);
+});
+
 test("keeps TLS that only the app's own code sets", async () => {
   expect(await generate(dbModule("drizzle(new Pool({ ssl: true }));"))).toContain(
     "const ssl = true;",

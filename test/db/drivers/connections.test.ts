@@ -275,6 +275,28 @@ test.each([
   );
 });
 
+type Method = (...args: unknown[]) => unknown;
+
+describeOn(/./, (stack) => {
+  test.each<[string, (method: Method, db: object) => Method]>([
+    ["binds", (method, db) => method.bind(db)],
+    [
+      "wraps",
+      (method, db) =>
+        (...args) =>
+          method.apply(db, args),
+    ],
+  ])("a worker connects through a lazy db that %s functions", async (_, forward) => {
+    const { db } = await openApp(stack);
+    const get = (_target: object, key: PropertyKey): unknown => {
+      const value = Reflect.get(db, key);
+      return typeof value === "function" ? forward(value, db) : value;
+    };
+    const { run } = await connect(detectDriver("test", new Proxy({}, { get })));
+    expect(await run("select 1 as n")).toEqual([{ n: 1 }]);
+  });
+});
+
 test("a scheduler shares the pool of Bun's SQL", async () => {
   const driver = detectSchedulerDriver("test", { $client: bunSql });
   expect(driver).toMatchObject({ kind: "bun-sql", hasDedicatedConnections: false });
