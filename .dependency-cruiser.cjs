@@ -35,7 +35,8 @@ const PACKAGES = {
   croner: "features/schedules/",
   "@opentelemetry/api": "otel/",
   pg: "cli/",
-  esbuild: "cli/loader",
+  esbuild: "cli/(loader|build)",
+  "@vercel/nft": "cli/build",
   acorn: "cli/loader",
   "get-tsconfig": "cli/loader",
   // The driver adapter loads postgres.js only if the app already uses it.

@@ -44,6 +44,12 @@ export const COMMANDS: readonly CommandEntry[] = [
     load: async () => (await import("./commands/worker.js")).worker,
   },
   {
+    name: "build",
+    summary: "Write the worker to a folder that runs on its own",
+    isReadOnly: true,
+    load: async () => (await import("./commands/build.js")).build,
+  },
+  {
     name: "status",
     summary: "Show job counts, recent activity and workers",
     isReadOnly: true,

@@ -13,6 +13,7 @@ import {
 import { COMMON_OPTIONS, type CommandEntry, findCommand, RENAMED_FLAGS } from "./command-list.js";
 import { Target, type TargetOptions } from "./database/target.js";
 import { formatCommandHelp, formatHelp, formatMainHelp } from "./help.js";
+import { getBuiltApp } from "./loader/built-app.js";
 import { unloadBunEnvFiles } from "./project/env-files.js";
 import { readSettings } from "./project/settings.js";
 import { addFlagsToAdvice } from "./terminal/advice.js";
@@ -70,7 +71,7 @@ function toTargetOptions(
   values: ParsedOptions,
   positionals: readonly string[],
 ): TargetOptions {
-  const settings = readSettings();
+  const settings = getBuiltApp() ?? readSettings();
   const { url, schema, prefix } = values as Record<string, string | undefined>;
   const variable = values["url-variable"] as string | undefined;
   const correctsPayload = typeof values["payload"] === "string";

@@ -19,9 +19,15 @@ export interface BuildCache {
   readonly followsAllImports: boolean;
   readonly resolve: Resolver;
   readonly loadSource: SourceLoader;
+  /** These take precedence over the loader's own. */
+  readonly plugins: readonly esbuild.Plugin[];
 }
 
-export const createBuildCache = (followsAllImports: boolean = true): BuildCache => ({
+export const createBuildCache = (
+  followsAllImports: boolean = true,
+  plugins: readonly esbuild.Plugin[] = [],
+): BuildCache => ({
+  plugins,
   followsAllImports,
   resolve: createResolver(),
   loadSource: createSourceLoader(followsAllImports),
@@ -32,8 +38,6 @@ export function buildOptions(files: readonly string[], shared?: BuildCache): esb
   const paths = files.map((file) => JSON.stringify(resolve(file)));
   const imports = paths.map((path, index) => `import * as module${index} from ${path};`);
   const contents = `${imports.join("")} export default [${paths.map((_, index) => `module${index}`).join()}];`;
-  const flags = [...process.execArgv, process.env["NODE_OPTIONS"] ?? ""].join(" ");
-  const conditions = [...flags.matchAll(/(?:--conditions|-C)[= ](\S+)/g)].map(([, name]) => name);
   return {
     stdin: { contents, resolveDir: process.cwd(), sourcefile: ENTRY_NAME },
     absWorkingDir: process.cwd(),
@@ -42,11 +46,7 @@ export function buildOptions(files: readonly string[], shared?: BuildCache): esb
     format: "esm",
     platform: "node",
     target: `node${process.versions.node}`,
-    conditions: [
-      "bun" in process.versions ? "bun" : "module-sync",
-      "node-addons",
-      ...(conditions as string[]),
-    ],
+    conditions: listConditions(),
     jsx: "automatic",
     // The queue stores the names of error classes, which the bundle might otherwise change.
     keepNames: true,
@@ -56,8 +56,22 @@ export function buildOptions(files: readonly string[], shared?: BuildCache): esb
       js: `var __runtime = globalThis[Symbol.for("${RUNTIME_KEY}")], __source = __runtime.scopeOf(${paths[0]}), require = __source.nativeRequire, __bundleResolve = (name) => import.meta.resolve(name), __sourceModule;`,
     },
     define: SOURCE_DEFINES,
-    plugins: [{ name: "drizzle-queue", setup: (build) => setUpPlugin(build, shared) }],
+    plugins: [
+      ...(shared?.plugins ?? []),
+      { name: "drizzle-queue", setup: (build) => setUpPlugin(build, shared) },
+    ],
   };
+}
+
+/** The conditions of `exports` that this process adds to "node". */
+export function listConditions(): string[] {
+  const flags = [...process.execArgv, process.env["NODE_OPTIONS"] ?? ""].join(" ");
+  const conditions = [...flags.matchAll(/(?:--conditions|-C)[= ](\S+)/g)].map(([, name]) => name);
+  return [
+    "bun" in process.versions ? "bun" : "module-sync",
+    "node-addons",
+    ...(conditions as string[]),
+  ];
 }
 
 function setUpPlugin(build: esbuild.PluginBuild, shared: BuildCache | undefined): void {

@@ -47,10 +47,13 @@ async function writeBundle(files: readonly string[], outfile: string): Promise<v
 type CheckedDraft = Draft & { readonly warnings: readonly string[] };
 
 /** A computed import may match a file that is never used, and would fail the build or hang it. */
-async function chooseDraft(files: readonly string[]): Promise<CheckedDraft> {
-  const full = await buildDraft(files, createBuildCache()).catch(() => undefined);
+export async function chooseDraft(
+  files: readonly string[],
+  plugins: readonly esbuild.Plugin[] = [],
+): Promise<CheckedDraft> {
+  const full = await buildDraft(files, createBuildCache(true, plugins)).catch(() => undefined);
   if (full !== undefined && !full.warnings.some(isHangWarning)) return full;
-  const narrow = await buildDraft(files, createBuildCache(false));
+  const narrow = await buildDraft(files, createBuildCache(false, plugins));
   const countHangs = ({ warnings }: CheckedDraft): number => warnings.filter(isHangWarning).length;
   return full !== undefined && countHangs(full) <= countHangs(narrow) ? full : narrow;
 }

@@ -32,7 +32,7 @@ export function followComputedImports(
     const files = isComputed ? findMatches(call.pattern, file, followsAll) : [];
     const problem = files.length === 0 && describeProblem(call, file);
     if (problem) warnings.unshift({ text: `${call.text} ${problem}`, location: { file } });
-    watchDirs.push(...files.map(dirname));
+    watchDirs.push(...files.map(({ path }) => dirname(path)));
     // An `import(url)` may be in a function that is sent to a browser as text.
     const mayBeUrl = /^import (\*$|https?:)/.test(`${call.name} ${call.pattern}`);
     if (isComputed && !mayBeUrl) contents = addTable(contents, call, files);
@@ -40,8 +40,14 @@ export function followComputedImports(
   return { ...(contents !== code && { contents }), warnings, watchDirs };
 }
 
+interface Match {
+  readonly path: string;
+  /** The path, and the file's name under the alias with which the pattern begins, if any. */
+  readonly keys: readonly string[];
+}
+
 /** Returns the app's files that a pattern matches, under any spelling. */
-function findMatches(pattern: string, importer: string, followsAll: boolean): readonly string[] {
+function findMatches(pattern: string, importer: string, followsAll: boolean): readonly Match[] {
   const [, prefix, rest = ""] = /^([^*]*\/)(.*?)(\?raw)?$/.exec(pattern) ?? [];
   const hasExtension = /\.\w+$/.test(rest);
   if (
@@ -64,7 +70,10 @@ function findMatches(pattern: string, importer: string, followsAll: boolean): re
     .flatMap((folder) =>
       listFiles(folder, start)
         .filter(isMatch)
-        .map((name) => join(folder, name)),
+        .map((name) => {
+          const path = join(folder, name);
+          return { path, keys: prefix.startsWith(".") ? [path] : [path, join(prefix, name)] };
+        }),
     );
 }
 
@@ -81,12 +90,15 @@ const listFiles = (folder: string, start: string = ""): readonly string[] =>
     );
 
 /** Replaces `import(` with `__source.import(table, `. See `scopeOf` in runtime.ts. */
-function addTable(code: string, call: Call, files: readonly string[]): string {
+function addTable(code: string, call: Call, files: readonly Match[]): string {
   const { name, start, pattern, text } = call;
   const suffix = pattern.endsWith("?raw") || /\btype: "text"/.test(text) ? "?raw" : "";
-  const table = files.map(
-    (file) => `${JSON.stringify(file)}: () => ${name}(${JSON.stringify(file + suffix)})`,
-  );
+  // If an alias has several folders, the first must win.
+  const table = files
+    .toReversed()
+    .flatMap(({ path, keys }) =>
+      keys.map((key) => `${JSON.stringify(key)}: () => ${name}(${JSON.stringify(path + suffix)})`),
+    );
   const rest = code.slice(code.indexOf("(", start) + 1);
   return `${code.slice(0, start)}__source.${name}({ ${table.join()} }, ${rest}`;
 }

@@ -38,7 +38,7 @@ export async function importModules(
       ? `\nWith --no-bundle, TypeScript and path aliases need tsx. Install it in your app, and ${LIST_AS_DEPENDENCY}`
       : "";
     throw new UsageError(
-      `${files.join(", ")} could not be imported:\n${addAdvice(await describe(error))}${advice}`,
+      `${files.join(", ")} could not be imported:\n${addAdvice(await describeLoadError(error))}${advice}`,
     );
   }
 }
@@ -90,7 +90,7 @@ export function assertExists(file: string): void {
     throw new UsageError(`File not found: ${resolve(file)}.\n${DEPLOY_SOURCES}`);
 }
 
-async function describe(error: unknown): Promise<string> {
+export async function describeLoadError(error: unknown): Promise<string> {
   const { errors, warnings } = Object(error) as Partial<esbuild.BuildFailure>;
   if (errors !== undefined && warnings !== undefined) {
     // esbuild's notes advise changing its options, which the user cannot do.

@@ -1,6 +1,6 @@
 /** The functions that a bundle calls while it runs, which it knows as `__runtime`. */
 import { createRequire, isBuiltin, Module } from "node:module";
-import { basename, dirname } from "node:path";
+import { basename, dirname, normalize } from "node:path";
 import process from "node:process";
 import { fileURLToPath, pathToFileURL } from "node:url";
 import { expandSpecifier, isFile, listCandidates } from "./app-paths.js";
@@ -10,25 +10,51 @@ export const RUNTIME_KEY = "drizzle-queue.loader";
 
 export const IS_NODE: boolean = !("bun" in process.versions || "deno" in process.versions);
 
-export const installRuntime = (): boolean =>
+/** Converts a path or URL that is written in the bundle to where the file is now. */
+type Relocate = (path: string) => string;
+
+/** @param hasPreloads Whether a tracer may have been loaded without a flag of Node. */
+export const installRuntime = (
+  relocate: Relocate = (path) => path,
+  hasPreloads: boolean = false,
+): boolean =>
   Reflect.set(globalThis, Symbol.for(RUNTIME_KEY), {
-    scopeOf,
-    loadAtOnce,
-    loadPackage,
-    linkPackage,
+    scopeOf: (file: string, resolve: (specifier: string) => string) =>
+      scopeOf(relocate(file), resolve, relocate),
+    loadAtOnce: (url: string) => hasPreloads || loadAtOnce(relocate(url)),
+    loadPackage: (url: string, names: readonly ImportedName[]) => loadPackage(relocate(url), names),
+    linkPackage: (url: string, standIn: object) => linkPackage(relocate(url), standIn),
+    relocate,
   });
 
-/** The bundled files that one computed import may mean, by path. */
+/** The bundled files that one computed import may mean, by path and by alias. */
 type ImportTable = Readonly<Record<string, () => unknown>>;
 
 /** Returns what depends on a file's location. The file knows it as `__source`. */
-function scopeOf(file: string, resolveInBundle: (specifier: string) => string): object {
+function scopeOf(
+  file: string,
+  resolveInBundle: (specifier: string) => string,
+  relocate: Relocate,
+): object {
   const nativeRequire = createRequire(file);
   const url = pathToFileURL(file).href;
   const findFile = (specifier: string, table: ImportTable = {}): string | undefined =>
     (isBuiltin(specifier) ? [] : expandSpecifier(specifier, file))
       .flatMap(listCandidates)
       .find((path) => path in table || isFile(path));
+  const findBundled = (
+    specifier: string,
+    written: ImportTable,
+  ): ImportTable[string] | undefined => {
+    const table = Object.fromEntries(
+      Object.entries(written).map(([path, load]) => [relocate(path), load]),
+    );
+    // A built folder has no tsconfig.json with which to expand an alias.
+    const aliased = listCandidates(specifier)
+      .map(normalize)
+      .find((name) => Object.hasOwn(table, name));
+    return table[findFile(specifier, table) ?? aliased ?? ""];
+  };
   const resolvePath = (specifier: string, options?: { paths?: string[] }): string =>
     nativeRequire.resolve((!options && findFile(specifier)) || specifier, options);
   const resolveUrl = (specifier: string): string => {
@@ -64,16 +90,17 @@ function scopeOf(file: string, resolveInBundle: (specifier: string) => string): 
       file: basename(file),
       require: nativeRequire,
     },
-    nativeRequire,
+    nativeRequire: Object.assign((path: string) => nativeRequire(relocate(path)), nativeRequire),
     resolvePath: Object.assign(resolvePath, nativeRequire.resolve),
     require(table: ImportTable, specifier: string): unknown {
-      const path = findFile(specifier, table) ?? "";
-      if (table[path] !== undefined) return table[path]();
+      const bundled = findBundled(specifier, table);
+      if (bundled !== undefined) return bundled();
+      const path = findFile(specifier) ?? "";
       return nativeRequire(path.endsWith(".json") ? path : specifier);
     },
     async import(table: ImportTable, target: string | URL, options?: object): Promise<unknown> {
       const specifier = String(target);
-      const bundled = table[findFile(specifier.replace(/\?raw$/, ""), table) ?? ""];
+      const bundled = findBundled(specifier.replace(/\?raw$/, ""), table);
       if (bundled !== undefined) return bundled();
       if (!specifier.endsWith(".json")) return importUnbundled(specifier, options);
       const data: object = nativeRequire(resolvePath(specifier));

@@ -18,15 +18,22 @@ export function loadEnvModule(specifier: string, root: string): OnLoadResult {
     return { contents: "export const defineEnvVars = (variables) => variables;" };
   const [scope, timing, access] = specifier.split("/");
   if (access === undefined) return { contents: appEnvironment(root) };
-  const declarations = ["src/env.ts", "src/env.js"].find((file) => existsSync(join(root, file)));
-  if (scope === "$app") return declaredVariables(declarations, access === "public");
-  // In SvelteKit 3, `$env` is another name for `$app/env`. In 2, src/env.ts can be anything.
-  const source = declarations === undefined ? "" : readFileSync(join(root, declarations), "utf8");
-  if (!/\bdefineEnvVars\b|\bexport const variables\b/.test(source))
+  if (scope === "$app") return declaredVariables(findDeclarations(root), access === "public");
+  if (!declaresVariables(root))
     return prefixedVariables(root, timing === "static", access === "public");
   return timing === "static"
     ? { contents: `export * from "$app/env/${access}";` }
     : { contents: `export const env = require("$app/env/${access}");` };
+}
+
+const findDeclarations = (root: string): string | undefined =>
+  ["src/env.ts", "src/env.js"].find((file) => existsSync(join(root, file)));
+
+/** In SvelteKit 3, `$env` is another name for `$app/env`. In 2, src/env.ts can be anything. */
+export function declaresVariables(root: string): boolean {
+  const file = findDeclarations(root);
+  const source = file === undefined ? "" : readFileSync(join(root, file), "utf8");
+  return /\bdefineEnvVars\b|\bexport const variables\b/.test(source);
 }
 
 function appEnvironment(root: string): string {

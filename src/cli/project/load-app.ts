@@ -3,7 +3,6 @@ import { createRequire } from "node:module";
 import { resolve } from "node:path";
 import process from "node:process";
 import { pathToFileURL } from "node:url";
-import { isQueue } from "../../admin/check-jobs.js";
 import type { CheckJobsOptions } from "../../admin/index.js";
 import { WORKER_OPTIONS } from "../../base/app-options.js";
 import { tryOrUndefined } from "../../base/sanitize-error.js";
@@ -16,7 +15,9 @@ import { setAuditTarget } from "../audit-log.js";
 import { type CommandContext, UsageError } from "../command.js";
 import { getAppUrl } from "../database/app-database.js";
 import { announceAppDatabase, checkAppDatabase } from "../database/find-database.js";
-import { importModules, type ModuleExports } from "../loader/import-modules.js";
+import { getBuiltApp } from "../loader/built-app.js";
+import { importBuiltApp } from "../loader/import-built-app.js";
+import type { ModuleExports } from "../loader/import-modules.js";
 import { announceEnvFiles, preserveDriverVariables } from "./environment.js";
 
 type AppWorkerOptions = WorkerApi.WorkerOptions<JobMap, PgDatabase, string>;
@@ -41,6 +42,8 @@ export async function loadApp(
       checkAppDatabase(target.options, target.environment, url, database);
     return all;
   });
+  // A worker starts sooner without the admin API.
+  const { isQueue } = await import("../../admin/check-jobs.js");
   // A worker stands for the queue and the handlers that it was created with.
   const modules = imported.map((exports) => {
     const workers = findWorkers(exports).map(getWorkerOptions);
@@ -138,7 +141,12 @@ async function importExports(
   const warning = `Still importing ${files.join(", ")}. Does it run a worker? ${DO_NOT_START}\n`;
   const timer = setTimeout(() => process.stderr.write(warning), SLOW_IMPORT_MS);
   unrefTimer(timer);
-  const modules = await importModules(files, options).finally(() => clearTimeout(timer));
+  const built = getBuiltApp();
+  // A built folder has no esbuild.
+  const importing = built
+    ? importBuiltApp(built, options)
+    : (await import("../loader/import-modules.js")).importModules(files, options);
+  const modules = await importing.finally(() => clearTimeout(timer));
   // A CommonJS module's exports appear under `default`.
   return modules.map((exports) => ({ ...Object(exports["default"]), ...exports }));
 }

@@ -1,0 +1,115 @@
+/** Asks `@vercel/nft` which files the bundles need at run time. */
+import { existsSync, readFileSync, realpathSync } from "node:fs";
+import { basename, dirname, join, relative, resolve } from "node:path";
+import process from "node:process";
+import type * as Nft from "@vercel/nft";
+import { listConditions } from "../loader/build-options.js";
+import { orNone } from "../loader/or-none.js";
+import { formatInstall } from "../project/packages.js";
+import { UsageError } from "../usage-error.js";
+import type { Source } from "./bundle-app.js";
+import { contains, isInstalled } from "./paths.js";
+
+/** @throws {UsageError} If it is not installed. */
+export const importTracer = (): Promise<typeof Nft> =>
+  import("@vercel/nft").catch((error: unknown) => {
+    if (Object(error).code !== "ERR_MODULE_NOT_FOUND") throw error;
+    throw new UsageError(
+      `build needs @vercel/nft to find the files that your worker uses.\nRun: ${formatInstall(["-D", "@vercel/nft"])}`,
+    );
+  });
+
+export interface TraceRequest {
+  readonly sources: readonly Source[];
+  /** Files that are loaded as they are. */
+  readonly entries: readonly string[];
+  /** The executable of the command line. */
+  readonly main: string;
+  readonly out: string;
+}
+
+export interface Trace {
+  /** The folder that the build mirrors. */
+  readonly root: string;
+  /** Each file or link, with the files that refer to it. An entry refers to itself. */
+  readonly files: ReadonlyMap<string, readonly string[]>;
+  readonly warnings: readonly string[];
+}
+
+/** The tracer sees a source under another name, since a thread may also load the file itself. */
+const SOURCE_SUFFIX = ".bundled.mjs";
+
+/** What the command line imports only for other commands. */
+const UNUSED_BY_WORKER =
+  /^(esbuild|acorn|@vercel\/nft|pg|postgres|drizzle-orm\/(node-postgres|postgres-js))$|^\.\/commands\/(?!worker)/;
+
+export async function traceFiles(
+  nft: typeof Nft,
+  { sources, entries, main, out }: TraceRequest,
+): Promise<Trace> {
+  const virtual = new Map(sources.map((source) => [source.path + SOURCE_SUFFIX, source]));
+  const starts = [...new Set([main, ...entries, ...virtual.keys()])];
+  const project = findProject(process.cwd());
+  const root = findCommonFolder(project, [...starts, ...entries.map((path) => realpathSync(path))]);
+  // A linked copy of the library is outside node_modules.
+  const isPackaged = (path: string): boolean =>
+    isInstalled(path) || contains(join(main, "../.."), path);
+  const isWanted = (path: string, isConfiguration: boolean): boolean =>
+    isPackaged(path) ||
+    basename(path) === "package.json" ||
+    (contains(project, path) && !isConfiguration);
+  const warnings: string[] = [];
+  const result = await nft.nodeFileTrace(starts, {
+    base: root,
+    processCwd: process.cwd(),
+    conditions: ["node", ...listConditions()],
+    mixedModules: true,
+    ignore: (name) =>
+      contains(out, join(root, name)) || /\.([cm]?tsx?|[cm]?[jt]s\.map)$/.test(name),
+    readFile: async (path) =>
+      virtual.get(path)?.code ?? orNone(() => readFileSync(path, "utf8"))[0] ?? null,
+    resolve: async (id, parent, job, isRequire) => {
+      const source = virtual.get(parent);
+      if (
+        source?.bundled.includes(id) ||
+        (contains(dirname(main), parent) && UNUSED_BY_WORKER.test(id))
+      )
+        return [];
+      // Like a bundler, `require` finds a file without its extension.
+      return nft
+        .resolve(id, parent, job, isRequire)
+        .catch(() => nft.resolve(id, parent, job, true))
+        .catch(() => {
+          // Packages try many optional dependencies.
+          if (!isPackaged(parent))
+            warnings.push(
+              `${relative(".", source?.path ?? parent)}: "${id}" was not found. If the worker needs it, install it and build again.`,
+            );
+          return [];
+        });
+    },
+  });
+  const files = new Map<string, readonly string[]>();
+  for (const [name, { type, parents: names }] of result.reasons) {
+    const path = join(root, name);
+    const parents = [...names].map((parent) => join(root, parent));
+    if (virtual.has(path) || !result.fileList.has(name)) continue;
+    // What a package finds in the app's folder is configuration, such as dotenv's files.
+    const isConfiguration = type.includes("asset") && parents.every(isInstalled);
+    if (type.includes("initial")) files.set(path, [path]);
+    else if (isWanted(path, isConfiguration)) files.set(path, parents);
+  }
+  return { root, files, warnings };
+}
+
+const findCommonFolder = (folder: string, paths: readonly string[]): string =>
+  dirname(folder) === folder || paths.every((path) => contains(folder, path))
+    ? folder
+    : findCommonFolder(dirname(folder), paths);
+
+const LOCK_FILES = ["package-lock.json", "pnpm-lock.yaml", "yarn.lock", "bun.lock", "bun.lockb"];
+
+function findProject(folder: string): string {
+  if (LOCK_FILES.some((name) => existsSync(join(folder, name)))) return folder;
+  return dirname(folder) === folder ? resolve() : findProject(dirname(folder));
+}

@@ -1,0 +1,59 @@
+/** The `build` command, whose folder runs the worker without the app's sources or node_modules. */
+import { join, resolve } from "node:path";
+import { fileURLToPath } from "node:url";
+import { shellQuote } from "../../admin-shared/format.js";
+import { type BuildReport, buildWorker } from "../build/build-worker.js";
+import { createSecretTest } from "../build/secrets.js";
+import { type Command, defineCommand, stringOption, UsageError } from "../command.js";
+import { isFile } from "../loader/app-paths.js";
+import { findWorkerModule } from "../project/settings.js";
+
+export const build: Command = defineCommand({
+  usage: "[<file>]",
+  about: `Write the worker, and the installed files that it needs, to a folder. This runs none of your code,
+and needs no database or secrets. Build on the platform and the Node version of your image.
+Start the worker with node .worker/worker.mjs, which takes the options of the worker command.`,
+  options: {
+    out: stringOption("folder", "Where to write (default: .worker)"),
+    include: {
+      ...stringOption("name", "Also copy this file, folder or package. Can be repeated"),
+      multiple: true,
+    },
+    import: {
+      ...stringOption("file", "Load this file first, such as a tracer's setup. Can be repeated"),
+      multiple: true,
+    },
+  },
+  examples: ["build", "build --include templates --import src/instrumentation.ts"],
+  async run({ args, options, target }) {
+    const { out = ".worker", include: includes = [], import: preloads = [] } = options;
+    const file = findWorkerModule("build", args);
+    const missing = [file, ...preloads].find((each) => !isFile(each));
+    if (missing !== undefined)
+      throw new UsageError(`File not found: ${resolve(missing)}. Name a file of your app.`);
+    const report = await buildWorker({
+      file,
+      preloads,
+      includes,
+      out: resolve(out),
+      main: fileURLToPath(new URL("../main.js", import.meta.url)),
+      isSecret: createSecretTest(target.environment.variables),
+    });
+    return { data: { out, ...report }, text: () => formatReport(out, report) };
+  },
+});
+
+function formatReport(out: string, report: BuildReport): string {
+  const list = (heading: string, names: readonly string[]): readonly string[] =>
+    names.length === 0 ? [] : [heading, ...names.map((name) => `  ${name}`)];
+  return [
+    ...list("Data files in the bundle:", report.inlined),
+    ...list("Copied from your app:", report.copied),
+    ...list(
+      `Left out as secrets. If the worker needs one, mount it relative to ${report.appFolder}. If one is no secret, name it with --include:`,
+      report.withheld,
+    ),
+    ...report.warnings.map((text) => `Warning: ${text}`),
+    `Wrote ${out} (${(report.bytes / 1e6).toFixed(1)} MB). Start it with: node ${shellQuote(join(out, "worker.mjs"))}`,
+  ].join("\n");
+}
