@@ -52,6 +52,8 @@ const CHUNKS: Readonly<Record<string, ChunkRule>> = {
   "engine-sql": (by) => by("worker/index") && by("admin/index"),
   engine: (by) => by("worker/create-worker"),
   texts: (by) => by("admin/index") && by("cli/main"),
+  // A worker starts without the admin API.
+  session: (by) => by("admin/index") && by("cli/commands/worker"),
   admin: (by) => by("admin/index"),
 };
 

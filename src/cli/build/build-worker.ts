@@ -91,8 +91,21 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
     copied: toNames(copies.filter((path) => isOwn(path) && !isAppManifest(path))),
     inlined: toNames(data.filter((path) => isOwn(path) && !isSecret(path))),
     withheld: toNames([...withheld]),
-    warnings: [...new Set([...bundles, trace].flatMap(({ warnings }) => warnings))],
+    warnings: [
+      ...new Set([
+        ...bundles.flatMap(({ warnings }) => warnings),
+        ...describeSkipped(toNames(trace.skipped.filter((path) => !isSecret(path)))),
+        ...trace.warnings,
+      ]),
+    ],
   };
+}
+
+function describeSkipped(names: readonly string[]): readonly string[] {
+  const list = names.slice(0, 5).join(", ") + (names.length > 5 ? " and others" : "");
+  return names.length === 0
+    ? []
+    : [`A package may read ${list}. Pass --include for any that the worker needs.`];
 }
 
 const toNames = (paths: readonly string[]): readonly string[] =>

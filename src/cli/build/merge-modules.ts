@@ -38,6 +38,8 @@ export async function mergeModules({ files }: Trace): Promise<MergedModules> {
           format: "esm",
           platform: "node",
           keepNames: true,
+          minifyWhitespace: true,
+          lineLimit: 200,
           tsconfigRaw: {},
           logLevel: "silent",
         })

@@ -33,7 +33,8 @@ export function createSecretTest(variables: readonly Variable[]): SecretTest {
     .filter((value) => value.length >= 12 && /\d/.test(value));
   return (path) => {
     const name = `/${relative(".", path).replaceAll(sep, "/")}`;
-    if (ENV_FILE.test(name)) return true;
+    // TypeScript can run only as part of the bundle.
+    if (ENV_FILE.test(name)) return !/\.[cm]?ts$/.test(name);
     if (isCode(path)) return false;
     const stats = statSync(path);
     const text =

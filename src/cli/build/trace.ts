@@ -8,7 +8,7 @@ import { orNone } from "../loader/or-none.js";
 import { formatInstall } from "../project/packages.js";
 import { UsageError } from "../usage-error.js";
 import type { Source } from "./bundle-app.js";
-import { contains, isInstalled } from "./paths.js";
+import { contains, isCode, isInstalled } from "./paths.js";
 
 /** @throws {UsageError} If it is not installed. */
 export const importTracer = (): Promise<typeof Nft> =>
@@ -33,6 +33,8 @@ export interface Trace {
   readonly root: string;
   /** Each file or link, with the files that refer to it. An entry refers to itself. */
   readonly files: ReadonlyMap<string, readonly string[]>;
+  /** Files of the app to which only a package refers. */
+  readonly skipped: readonly string[];
   readonly warnings: readonly string[];
 }
 
@@ -89,6 +91,7 @@ export async function traceFiles(
         });
     },
   });
+  const skipped: string[] = [];
   const files = new Map<string, readonly string[]>();
   for (const [name, { type, parents: names }] of result.reasons) {
     const path = join(root, name);
@@ -96,10 +99,37 @@ export async function traceFiles(
     if (virtual.has(path) || !result.fileList.has(name)) continue;
     // What a package finds in the app's folder is configuration, such as dotenv's files.
     const isConfiguration = type.includes("asset") && parents.every(isInstalled);
-    if (type.includes("initial")) files.set(path, [path]);
+    if (type.includes("initial")) files.set(path, [path, ...parents]);
     else if (isWanted(path, isConfiguration)) files.set(path, parents);
+    else skipped.push(path);
   }
-  return { root, files, warnings };
+  return {
+    root,
+    files,
+    skipped: skipped.filter((path) => contains(project, path)),
+    warnings: [...warnings, ...describeUntracedReads(sources, files)],
+  };
+}
+
+/** The tracer is silent about a path that it cannot compute. */
+function describeUntracedReads(
+  sources: readonly Source[],
+  files: Trace["files"],
+): readonly string[] {
+  const traced = new Set(
+    [...files]
+      .filter(([path]) => !isInstalled(path) && !isCode(path) && basename(path) !== "package.json")
+      .flatMap(([, parents]) => parents),
+  );
+  return sources
+    .filter(({ path }) => !isInstalled(path) && !traced.has(path + SOURCE_SUFFIX))
+    .filter(({ code }) =>
+      /\b(read(File|dir)(Sync)?|createReadStream)\(|\bmigrationsFolder\b/.test(code),
+    )
+    .map(
+      ({ path }) =>
+        `${relative(".", path)} reads files that could not be traced. If they are part of your app, make sure that --include names them.`,
+    );
 }
 
 const findCommonFolder = (folder: string, paths: readonly string[]): string =>

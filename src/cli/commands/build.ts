@@ -44,6 +44,7 @@ Start the worker with node .worker/worker.mjs, which takes the options of the wo
 });
 
 function formatReport(out: string, report: BuildReport): string {
+  const entry = join(out, "worker.mjs");
   const list = (heading: string, names: readonly string[]): readonly string[] =>
     names.length === 0 ? [] : [heading, ...names.map((name) => `  ${name}`)];
   return [
@@ -54,6 +55,6 @@ function formatReport(out: string, report: BuildReport): string {
       report.withheld,
     ),
     ...report.warnings.map((text) => `Warning: ${text}`),
-    `Wrote ${out} (${(report.bytes / 1e6).toFixed(1)} MB). Start it with: node ${shellQuote(join(out, "worker.mjs"))}`,
+    `Wrote ${out} (${(report.bytes / 1e6).toFixed(1)} MB). Start it with: node ${/^[\w./-]+$/.test(entry) ? entry : shellQuote(entry)}`,
   ].join("\n");
 }

@@ -1,0 +1,84 @@
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import {
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  realpathSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import process from "node:process";
+import { afterAll, expect, onTestFinished, test } from "vitest";
+import { openFixture } from "../../support/fixture.js";
+import { installWorkspace, linkTool, SECRET } from "./workspace.js";
+
+const fixture = await openFixture();
+afterAll(() => fixture.close());
+
+/** Runs Node, and stops it during the job. The output ends with the exit code. */
+async function run(cwd: string, args: readonly string[], env = {}): Promise<string> {
+  const child = spawn(process.execPath, args, { cwd, env });
+  onTestFinished(() => void child.kill("SIGKILL"));
+  let output = "";
+  for (const stream of [child.stdout, child.stderr])
+    stream.on("data", (chunk: Buffer) => {
+      output += chunk.toString();
+      if (/Job saw|failed/.test(output) && !child.killed) child.kill("SIGTERM");
+    });
+  const [code] = await once(child, "close");
+  return `${output}exit ${code}`;
+}
+
+test.each(["npm", "pnpm"])(
+  "a folder built in a workspace of %s runs alone, and holds no secret",
+  async (manager) => {
+    const folder = realpathSync(mkdtempSync(join(tmpdir(), "build-")));
+    onTestFinished(() => rmSync(folder, { recursive: true }));
+    const app = await installWorkspace(join(folder, "machine"), manager);
+    const cli = join(
+      app,
+      manager === "npm" ? ".." : ".",
+      "node_modules/drizzle-queue/dist/cli/main.js",
+    );
+    const build = (...args: string[]): Promise<string> => run(app, [cli, "build", ...args]);
+    expect(await build()).toMatch(new RegExp(`Run: ${manager} \\w+ -D @vercel/nft\nexit 2`));
+    linkTool(join(folder, "machine"), "@vercel");
+
+    const report = await build("--include", "templates", "--import", "src/preload.ts");
+    expect(report).toContain("in the bundle:\n  src/messages/en.json\nCopied");
+    expect(report).toContain(
+      "app:\n  ../db/data/query.sql\n  src/thread.mjs\n  templates/mail.html\nLeft out",
+    );
+    expect(report).toContain("  src/messages/project-1a2b.json\n");
+    expect(report.match(/Warning: .*/g)).toEqual([
+      expect.stringMatching(/import\(path\).*--include/),
+      expect.stringMatching(/src\/worker.ts reads.*--include/),
+    ]);
+    expect(report).toMatch(/MB\). Start it with: node .worker\/worker.mjs\nexit 0/);
+    expect(report).not.toContain("App loaded");
+    expect(await build("src/broken.ts")).toMatch(/could not be built.*exit 2/s);
+
+    const image = join(folder, "an image");
+    renameSync(join(app, ".worker"), image);
+    rmSync(join(folder, "machine"), { recursive: true });
+    const files = readdirSync(image, { recursive: true, withFileTypes: true })
+      .filter((entry) => entry.isFile())
+      .map(({ parentPath, name }) => join(parentPath, name));
+    expect(
+      files.filter((path) => readFileSync(path, "utf8").toLowerCase().includes(SECRET)),
+    ).toEqual([]);
+
+    writeFileSync(join(folder, "variables"), `DATABASE_URL=${fixture.url}\nMAIL_TOKEN=token`);
+    const start = ["an image/worker.mjs", "--env", "variables"];
+    expect(await run(folder, start)).toMatch(/Set ONLY_LATER for.*exit 2/s);
+    writeFileSync(join(image, "web/src/account.json"), `{ "type": "mounted" }`);
+    const output = await run(folder, start, { ONLY_LATER: "later" });
+    expect(output).toMatch(/App loaded preloaded Error:? ?\n.*web\/src\/worker\.ts:1:/);
+    expect(output).toContain("Job saw computed beside included thread mounted token later");
+    expect(output).toMatch(/Job finished.*Worker stopped.*exit 0/s);
+  },
+);
