@@ -53,7 +53,7 @@ const CHUNKS: Readonly<Record<string, ChunkRule>> = {
   engine: (by) => by("worker/create-worker"),
   texts: (by) => by("admin/index") && by("cli/main"),
   // A worker starts without the admin API.
-  session: (by) => by("admin/index") && by("cli/commands/worker"),
+  formats: (by) => by("admin/index") && by("cli/commands/worker"),
   admin: (by) => by("admin/index"),
 };
 

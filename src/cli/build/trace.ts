@@ -97,7 +97,7 @@ export async function traceFiles(
     const path = join(root, name);
     const parents = [...names].map((parent) => join(root, parent));
     if (virtual.has(path) || !result.fileList.has(name)) continue;
-    // What a package finds in the app's folder is configuration, such as dotenv's files.
+    // What a package finds in the app's folder is configuration, which may hold secrets.
     const isConfiguration = type.includes("asset") && parents.every(isInstalled);
     if (type.includes("initial")) files.set(path, [path, ...parents]);
     else if (isWanted(path, isConfiguration)) files.set(path, parents);
