@@ -5,6 +5,7 @@ import process from "node:process";
 import { pathToFileURL } from "node:url";
 import { isFile } from "../loader/app-paths.js";
 import { BUILT_APP_KEY, type BuiltApp } from "../loader/built-app.js";
+import { findInstalled } from "../project/packages.js";
 import { readSettings } from "../project/settings.js";
 import { type AppBundle, bundleApp, listStaticVariables, type Source } from "./bundle-app.js";
 import { listIncluded } from "./includes.js";
@@ -115,7 +116,13 @@ const toNames = (paths: readonly string[]): readonly string[] =>
 function listImplicitImports(file: string, sources: readonly Source[]): readonly Source[] {
   const transports = sources
     .filter(({ code }) => /pino|\btransport\b/.test(code))
-    .flatMap(({ code }) => code.match(/(?<=\btarget: )"[@\w][\w@/.-]*"/g) ?? []);
+    .flatMap(({ code }) => [
+      ...(code.match(/(?<=\btarget: )"[@\w][\w@/.-]*"/g) ?? []),
+      // A condition or a constant may choose the target.
+      ...(code.match(/(?<!from )"(@[\w.-]+\/pino|pino-)[\w.-]*"/g) ?? []).filter((name) =>
+        findInstalled(name.slice(1, -1)),
+      ),
+    ]);
   return [
     {
       path: `${realpathSync(file)} (library)`,

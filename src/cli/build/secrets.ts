@@ -11,11 +11,17 @@ const PRIVATE_KEY = /PRIVATE KEY( BLOCK)?-----(\s|\\[rn])+[\w+/:-]{8}/;
 // Packages have harmless files that look like the following, such as descriptions of APIs.
 const CREDENTIAL_FILE =
   /\/\.(git|ssh|aws|kube|docker|gnupg)\/|\/\.?(secrets?|credentials?)(\/[^/.]*|(\/[^/]*)?\.(json|ya?ml|toml|ini|txt))?$|\.(key|p8|p12|pfx|ppk|jks|keystore|tfstate|tfvars)$|service[-_]?account([-_]?key)?\.json$/i;
+/** Translations are named after the pages of the app. */
+const TRANSLATION_FILE =
+  /\/(locales?|i18n|lang|messages|translations)\/[a-z]{2}([-_]\w+)?\/[^/]*\.(json|ya?ml)$/;
 const CREDENTIAL_TEXTS: readonly RegExp[] = [
   /"type"\s*:\s*"(service_account|authorized_user)"/,
   // A private JSON Web Key.
   /^(?=.*"kty"\s*:).*"[dk]"\s*:\s*"/s,
   /\b(postgres(ql)?|mysql|rediss?|amqps?|smtps?|mongodb(\+srv)?):\/\/[^\s:/@]*:(?!pass(word)?@)[^\s/@$<{]+@/,
+  /\bgit\+https?:\/\/(?!git@)[^\s/@$<{"]+@/,
+  // Connection settings, however weak the password. A translation has no real host or port.
+  /^(?=.*("port"\s*:\s*\d|"host"\s*:\s*"(?![^"]*example)[\w-]+\.[\w-]+\.\w)).*"pass(word)?"\s*:\s*"[^\s"$<{][^\s"]*"/s,
   /^(export )?[A-Z\d_]*(SECRET|TOKEN|PASSWORD|KEY)=["']?[\w+/-]{8}/m,
   // The digit tells a credential from a translation of the word "password".
   /(secret|token|password|(api|access|private|secret)[-_]?key)["']?\s*[:=]\s*["']?(?=[\w+/.-]*\d)[\w+/.-]{12}/i,
@@ -27,7 +33,7 @@ export type SecretTest = (path: string) => boolean;
 /** @param variables A data file that holds the value of a secret one is a secret too. */
 export function createSecretTest(variables: readonly Variable[]): SecretTest {
   const values = variables
-    .filter(({ name }) => /(SECRET|TOKEN|PASSWORD|KEY)$/.test(name) && !name.includes("PUBLIC"))
+    .filter(({ name }) => /(SECRET|TOKEN|PASS(WORD)?|KEY)$/.test(name) && !name.includes("PUBLIC"))
     .map(({ value }) => value)
     // A placeholder such as "development" occurs in harmless files.
     .filter((value) => value.length >= 12 && /\d/.test(value));
@@ -42,7 +48,7 @@ export function createSecretTest(variables: readonly Variable[]): SecretTest {
     // A native library may hold a key for its self-test.
     if (isInstalled(path)) return !text.includes("\0") && PRIVATE_KEY.test(text);
     return (
-      CREDENTIAL_FILE.test(name) ||
+      (CREDENTIAL_FILE.test(name) && !TRANSLATION_FILE.test(name)) ||
       [PRIVATE_KEY, ...CREDENTIAL_TEXTS].some((pattern) => pattern.test(text)) ||
       values.some((value) => text.includes(value))
     );

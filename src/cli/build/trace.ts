@@ -116,16 +116,16 @@ function describeUntracedReads(
   sources: readonly Source[],
   files: Trace["files"],
 ): readonly string[] {
-  const traced = new Set(
-    [...files]
-      .filter(([path]) => !isInstalled(path) && !isCode(path) && basename(path) !== "package.json")
-      .flatMap(([, parents]) => parents),
-  );
+  const readers = [...files]
+    .filter(([path]) => !isInstalled(path) && !isCode(path) && basename(path) !== "package.json")
+    .flatMap(([, parents]) => parents);
   return sources
-    .filter(({ path }) => !isInstalled(path) && !traced.has(path + SOURCE_SUFFIX))
-    .filter(({ code }) =>
-      /\b(read(File|dir)(Sync)?|createReadStream)\(|\bmigrationsFolder\b/.test(code),
-    )
+    .filter(({ path, code }) => {
+      const reads =
+        code.match(/\b(read(File|dir)(Sync)?|createReadStream)\(|\bmigrationsFolder\b/g) ?? [];
+      const traced = readers.filter((reader) => reader === path + SOURCE_SUFFIX);
+      return !isInstalled(path) && reads.length > traced.length;
+    })
     .map(
       ({ path }) =>
         `${relative(".", path)} reads files that could not be traced. If they are part of your app, make sure that --include names them.`,

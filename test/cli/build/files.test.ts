@@ -15,6 +15,7 @@ afterEach(() => rmSync(root, { recursive: true }));
 
 const isSecret = createSecretTest([
   { name: "MAIL_TOKEN", value: "abcdef123456" },
+  { name: "SMTP_PASS", value: "uvwxyz123456" },
   { name: "AUTH_SECRET", value: "administrator" },
 ]);
 
@@ -42,6 +43,15 @@ test.each([
   ["db.yaml", true, "url: postgres://app:hunter2@db/app"],
   ["variables", true, "API_KEY=abcdefgh"],
   ["notes.txt", true, "Use abcdef123456."],
+  ["smtp.txt", true, "Use uvwxyz123456."],
+  ["db.json", true, `{ "password": "hunter2", "host": "db.acme.test" }`],
+  ["smtp.json", true, `{ "port": 587, "auth": { "pass": "Summer!" } }`],
+  ["package.json", true, `{ "dependencies": { "a": "git+https://abc@host/a.git" } }`],
+  ["locales/credentials.json", true, ""],
+  ["locales/en/credentials.json", false, `{ "title": "Your credentials" }`],
+  ["de.json", false, `{ "host": "smtp.example.com", "port": "Port", "password": "Passwort" }`],
+  ["defaults.json", false, `{ "port": 587, "password": "" }`],
+  ["reset.html", false, `<a href="https://acme.test/reset?token={{token}}">`],
   ["ca.pem", false, "-----BEGIN CERTIFICATE-----\nabcdefgh"],
   ["public-jwk.json", false, `{ "x": "a", "kty": "EC" }`],
   ["en.json", false, `{ "password": "Administratorpasswort", "role": "administrator" }`],

@@ -48,6 +48,7 @@ const SOURCES = {
   "web/templates/notes.txt": `The value is ${SECRET}`,
   "web/src/messages/en.json": `{ "password": "computed" }`,
   "web/src/messages/project-1a2b.json": ACCOUNT,
+  "web/src/footer.txt": "traced",
   "web/src/account.json": ACCOUNT,
   "web/src/thread.mjs": `import { parentPort } from "node:worker_threads";
     import { z } from "zod";
@@ -68,6 +69,8 @@ const SOURCES = {
     export const load = (path: string) => import(path);
     const translate = (locale: string) => import(\`@/messages/\${locale}.json\`);
     const render = (path: string) => readFileSync(path, "utf8");
+    export const footer = readFileSync(__dirname + "/footer.txt");
+    export const transport = { target: process.env.QUIET ? "pino-absent" : "pino-sink" };
     const queue = createQueue({ jobs: { mail: defineJob({ payload: z.object({}) }) } });
     async function mail() {
       const stopping = once(process, "SIGTERM");
@@ -103,6 +106,10 @@ export async function installWorkspace(folder: string, manager: string): Promise
     "index.js": `const path = require("path");
       exports.config = () => [path.resolve(process.cwd(), ".env"), path.resolve(process.cwd(), "settings.ini")];`,
   });
+  writeAppFiles(join(folder, "packages/pino-sink"), {
+    "package.json": `{ "name": "pino-sink", "version": "1.0.0" }`,
+    "index.js": "",
+  });
   const cwd = join(folder, "checkout");
   writeAppFiles(cwd, {
     ...SOURCES,
@@ -117,7 +124,7 @@ export async function installWorkspace(folder: string, manager: string): Promise
       name: "web",
       scripts: { deploy: `deploy ${SECRET}` },
       "drizzle-queue": { worker: "src/worker.ts" },
-      dependencies: { "@acme/db": "*", ...locate(["drizzle-queue", "zod"]) },
+      dependencies: { "@acme/db": "*", ...locate(["drizzle-queue", "zod", "pino-sink"]) },
     }),
   });
   const cache = join(folder, "cache");

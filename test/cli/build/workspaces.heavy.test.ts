@@ -51,7 +51,7 @@ test.each(["npm", "pnpm"])(
     const report = await build("--include", "templates", "--import", "src/preload.ts");
     expect(report).toContain("in the bundle:\n  src/messages/en.json\nCopied");
     expect(report).toContain(
-      "app:\n  ../db/data/query.sql\n  src/thread.mjs\n  templates/mail.html\nLeft out",
+      "app:\n  ../db/data/query.sql\n  src/footer.txt\n  src/thread.mjs\n  templates/mail.html\nLeft out",
     );
     expect(report).toContain("  src/messages/project-1a2b.json\n");
     expect(report.match(/Warning: .*/g)).toEqual([
@@ -71,6 +71,7 @@ test.each(["npm", "pnpm"])(
     expect(
       files.filter((path) => readFileSync(path, "utf8").toLowerCase().includes(SECRET)),
     ).toEqual([]);
+    expect(files).toContainEqual(expect.stringContaining("pino-sink/index.js"));
 
     writeFileSync(join(folder, "variables"), `DATABASE_URL=${fixture.url}\nMAIL_TOKEN=token`);
     const start = ["an image/worker.mjs", "--env", "variables"];
