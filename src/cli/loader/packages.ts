@@ -26,7 +26,7 @@ export function setUpPackages(
   build.onResolve({ filter: /^/, namespace: "commonjs" }, ({ path }) => ({ path, external: true }));
   // Through `require`, all of a package's exports can be imported by name, as with any bundler.
   build.onLoad({ filter: /^/, namespace: "commonjs" }, ({ path }) => ({
-    contents: `module.exports = require(${JSON.stringify(path)});`,
+    contents: `module.exports = require(${JSON.stringify(path)});${polyfillFor(path)}`,
   }));
   if (!followsAllImports) build.onResolve({ filter: /^\.[^?]*$/ }, allowMissingFile);
   build.onResolve({ filter: /^[^.]|\.node$/ }, async (args) => {
@@ -171,3 +171,7 @@ const isEsModule = (path: string): boolean =>
     ? readManifest(dirname(path)).type === "module" ||
       /^(import|export)\s*[\s{*]/m.test(readFileSync(path, "utf8"))
     : extname(path) === ".mjs";
+
+/** Next.js 14 adds `cache` to React 18. Outside a render, it only calls its function. */
+const polyfillFor = (path: string): string =>
+  /[\\/]node_modules[\\/]react[\\/]index\.js$/.test(path) ? "module.exports.cache ??= (fn) => fn;" : "";
