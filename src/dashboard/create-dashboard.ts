@@ -21,11 +21,11 @@ import type {
   UntypedSchedules,
   WithIntervals,
 } from "../features/schedules/define.js";
+import { checkRunnableSchedules } from "./actions/run-schedule.js";
 import { handleRequest, respond } from "./handle-request.js";
-import { layout } from "./layout.js";
 import { type AppQueue, createPaths, type DashboardDeps, OPT_IN_ACTIONS } from "./request.js";
-import { checkRunnableSchedules } from "./run-schedule.js";
-import { messagePage } from "./widgets.js";
+import { layout } from "./ui/layout.js";
+import { messagePage } from "./ui/widgets.js";
 
 /**
  * The access that `authorize` grants to a request:

@@ -3,20 +3,20 @@ import { userFacingMessage } from "../admin-shared/format.js";
 import { eventError } from "../base/sanitize-error.js";
 import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
 import { isQueueError, usageError } from "../errors.js";
-import { notEnabledPage, performAction, previewBulkAction } from "./actions.js";
-import { activityPage } from "./activity-page.js";
-import { definitionsPage } from "./definitions-page.js";
-import { pinRelativeTimes, withFilterForm } from "./filter-form.js";
+import { notEnabledPage, performAction, previewBulkAction } from "./actions/actions.js";
+import { withRescheduleForm } from "./actions/reschedule-form.js";
+import { addFormTokens, type Submission, submitOnce, takeToken } from "./actions/submit-once.js";
+import { definitionsPage } from "./definitions/definitions-page.js";
+import { schedulesPage } from "./definitions/schedules-page.js";
 import { editPayloadForm } from "./forms/edit-payload-form.js";
 import { enqueueForm } from "./forms/enqueue-form.js";
 import { type JsonForm, maxJsonFormBytes, showForm, submitForm } from "./forms/json-form.js";
 import { sendForm } from "./forms/send-form.js";
-import { type Markup, markupToString } from "./html.js";
-import { jobPage } from "./job-page.js";
-import { jobsPage, recentJobsPage } from "./jobs-page.js";
-import { encodeResults, layout } from "./layout.js";
-import { REFRESH_SCRIPT } from "./live-script.js";
-import { overviewPage } from "./overview-page.js";
+import { pinRelativeTimes, withFilterForm } from "./jobs/filter-form.js";
+import { jobsPage, recentJobsPage } from "./jobs/jobs-page.js";
+import { searchPage } from "./jobs/search-page.js";
+import { activityPage } from "./overview/activity-page.js";
+import { overviewPage } from "./overview/overview-page.js";
 import {
   type DashboardDeps,
   type FormName,
@@ -28,12 +28,12 @@ import {
   parseStatus,
   type Route,
 } from "./request.js";
-import { withRescheduleForm } from "./reschedule-form.js";
-import { schedulesPage } from "./schedules-page.js";
-import { searchPage } from "./search-page.js";
-import { STYLE } from "./style.js";
-import { addFormTokens, type Submission, submitOnce, takeToken } from "./submit-once.js";
-import { messagePage } from "./widgets.js";
+import { jobPage } from "./run/job-page.js";
+import { type Markup, markupToString } from "./ui/html.js";
+import { encodeResults, layout } from "./ui/layout.js";
+import { REFRESH_SCRIPT } from "./ui/live-script.js";
+import { STYLE } from "./ui/style.js";
+import { messagePage } from "./ui/widgets.js";
 
 /**
  * Handles an authorized request.

@@ -21,7 +21,7 @@ import type { Enqueued } from "../enqueue/types.js";
 import { type QueueError, usageError } from "../errors.js";
 import type { ValidSchedule } from "../features/schedules/define.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
-import type { Markup } from "./html.js";
+import type { Markup } from "./ui/html.js";
 
 /** The app name and environment shown in the page header. */
 export interface AppLabels {

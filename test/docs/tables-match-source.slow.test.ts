@@ -124,7 +124,7 @@ test.each([
   ["the note of a", "features/progress/worker.ts", "MAX_NOTE_LENGTH", count],
   ["`running` of a queue", "define/queue-limits.ts", "MAX_LIMIT_VALUE", count],
   ["a cron pattern", "features/schedules/cron-pattern.ts", "MAX_CRON_BYTES", bytes],
-  ["jobs that one action", "dashboard/actions.ts", "MAX_JOBS_PER_ACTION", count],
+  ["jobs that one action", "dashboard/actions/actions.ts", "MAX_JOBS_PER_ACTION", count],
 ] as const)(
   "the limit for %s in docs/reference/limits.md equals the constant in the source (%s, %s)",
   (what, path, name, written) => {

@@ -174,4 +174,6 @@ const isEsModule = (path: string): boolean =>
 
 /** Next.js 14 adds `cache` to React 18. Outside a render, it only calls its function. */
 const polyfillFor = (path: string): string =>
-  /[\\/]node_modules[\\/]react[\\/]index\.js$/.test(path) ? "module.exports.cache ??= (fn) => fn;" : "";
+  /[\\/]node_modules[\\/]react[\\/]index\.js$/.test(path)
+    ? "module.exports.cache ??= (fn) => fn;"
+    : "";

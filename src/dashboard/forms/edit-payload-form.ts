@@ -16,10 +16,10 @@ import { toSanitizedJson } from "../../admin-shared/json-text.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { Schema } from "../../define/schema.js";
 import { usageError } from "../../errors.js";
-import { type HtmlValue, html } from "../html.js";
+import { hashText } from "../actions/submit-once.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
-import { hashText } from "../submit-once.js";
-import { hiddenInput, renderKey } from "../widgets.js";
+import { type HtmlValue, html } from "../ui/html.js";
+import { hiddenInput, renderKey } from "../ui/widgets.js";
 import { type JsonForm, type Rejection, resultUrl } from "./json-form.js";
 
 export function editPayloadForm(request: PageRequest): JsonForm {

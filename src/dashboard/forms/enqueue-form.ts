@@ -4,9 +4,9 @@ import { reportAction } from "../../admin-shared/report-action.js";
 import type { ActionDetails } from "../../base/action-event.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import { CONFLICTING_JOB_ID, usageError } from "../../errors.js";
-import { type HtmlValue, html } from "../html.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
-import { renderTextSegment } from "../widgets.js";
+import { type HtmlValue, html } from "../ui/html.js";
+import { renderTextSegment } from "../ui/widgets.js";
 import { type FormValues, type JsonForm, type Rejection, resultUrl } from "./json-form.js";
 
 export function enqueueForm(request: PageRequest): JsonForm {

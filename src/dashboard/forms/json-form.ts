@@ -8,10 +8,10 @@ import {
   isDefinitionError,
 } from "../../enqueue/definition-errors.js";
 import { isQueueError, QueueError } from "../../errors.js";
-import { type HtmlValue, html, type Markup, textareaContent } from "../html.js";
-import { encodeResults } from "../layout.js";
 import type { Page, Paths } from "../request.js";
-import { capitalize } from "../widgets.js";
+import { type HtmlValue, html, type Markup, textareaContent } from "../ui/html.js";
+import { encodeResults } from "../ui/layout.js";
+import { capitalize } from "../ui/widgets.js";
 import { sampleInput } from "./sample.js";
 import { formatShape } from "./shape.js";
 

@@ -9,8 +9,8 @@ import { transactWithLimit } from "../../db/transactions/transaction-settings.js
 import { messageSchema } from "../../define/messages.js";
 import { resolveTenant } from "../../define/tenant.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";
-import { type HtmlValue, html } from "../html.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
+import { type HtmlValue, html } from "../ui/html.js";
 import { type JsonForm, type Rejection, resultUrl } from "./json-form.js";
 
 export function sendForm({ appQueue, query, paths, admin, db }: PageRequest): JsonForm {

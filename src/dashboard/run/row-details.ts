@@ -11,9 +11,9 @@ import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import { toSanitizedJson } from "../../admin-shared/json-text.js";
 import { flattenCauses } from "../../errors.js";
 import { formatStepError } from "../../features/steps/admin.js";
-import { type HtmlValue, html, type Markup } from "../html.js";
 import type { PageRequest } from "../request.js";
-import { absoluteTime, formatCount } from "../widgets.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
+import { absoluteTime, formatCount } from "../ui/widgets.js";
 import { barsStartMs, type TimelineRow } from "./rows.js";
 import { errorIdentity, omitLibraryFrames, renderStack } from "./stack.js";
 

@@ -1,7 +1,7 @@
 /** Renders a stored error's stack, with the frames of libraries folded away. */
 import type { StoredCause, StoredError } from "../../admin/index.js";
 import { flattenCauses } from "../../errors.js";
-import { type HtmlValue, html, type Markup } from "../html.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
 
 /** A frame in a dependency, in the runtime, or without a source file. */
 const LIBRARY_FRAME =

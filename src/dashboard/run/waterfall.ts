@@ -6,9 +6,9 @@ import type {
   StoredLogLine,
 } from "../../admin/index.js";
 import { formatPreciseDuration } from "../../admin-shared/format.js";
-import { type HtmlValue, html, type Markup } from "../html.js";
 import type { PageRequest } from "../request.js";
-import { formatCount } from "../widgets.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
+import { formatCount } from "../ui/widgets.js";
 import { type Axis, createAxis } from "./axis.js";
 import { renderRowDetails } from "./row-details.js";
 import {

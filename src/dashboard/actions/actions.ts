@@ -1,15 +1,12 @@
 /** Performs the action of a submitted dashboard form, such as cancel, requeue or pause. */
 
-import { cancelParentsFirst } from "../admin/cancel-families.js";
-import type { JobResult, LimitTarget, RequeueOptions } from "../admin/index.js";
-import { getFailureHookWarning } from "../admin/requeue/requeue.js";
-import { toExecutor } from "../admin-shared/arguments.js";
-import { checkJobRefs } from "../admin-shared/job-tenants.js";
-import { usageError } from "../errors.js";
-import { acceptOffer, BULK_ACTIONS, previewPage, readConfirmedJobs } from "./bulk-preview.js";
-import { html } from "./html.js";
-import { encodeResults } from "./layout.js";
-import { freeKey } from "./removed-jobs.js";
+import { cancelParentsFirst } from "../../admin/cancel-families.js";
+import type { JobResult, LimitTarget, RequeueOptions } from "../../admin/index.js";
+import { getFailureHookWarning } from "../../admin/requeue/requeue.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import { checkJobRefs } from "../../admin-shared/job-tenants.js";
+import { usageError } from "../../errors.js";
+import { freeKey } from "../jobs/removed-jobs.js";
 import {
   describeFilter,
   type JobsQuery,
@@ -18,11 +15,14 @@ import {
   parseJobsQuery,
   type Route,
   toJobSelection,
-} from "./request.js";
+} from "../request.js";
+import { html } from "../ui/html.js";
+import { encodeResults } from "../ui/layout.js";
+import { confirmationPage, messagePage, renderKey } from "../ui/widgets.js";
+import { acceptOffer, BULK_ACTIONS, previewPage, readConfirmedJobs } from "./bulk-preview.js";
 import { encodeSkippedIds } from "./requeue-forms.js";
 import { reschedule } from "./reschedule-form.js";
 import { runSchedule } from "./run-schedule.js";
-import { confirmationPage, messagePage, renderKey } from "./widgets.js";
 
 /** What an action did to each job, queue or schedule, such as "requeued" or "paused". */
 type ResultCodes = readonly string[];

@@ -1,10 +1,10 @@
 /** The overview's table of queues, and the aggregation of its job counts. */
-import type { JobCounts, PausedQueue, StoredWorker } from "../admin/index.js";
-import type { WaitingCounts } from "../admin/sql/survey-waiting.js";
-import { formatDuration } from "../admin-shared/format.js";
-import { html, type Markup } from "./html.js";
-import { COUNTED_JOBS, type PageRequest } from "./request.js";
-import { button, DIMMED_ZERO, formatCount, relativeTime } from "./widgets.js";
+import type { JobCounts, PausedQueue, StoredWorker } from "../../admin/index.js";
+import type { WaitingCounts } from "../../admin/sql/survey-waiting.js";
+import { formatDuration } from "../../admin-shared/format.js";
+import { COUNTED_JOBS, type PageRequest } from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { button, DIMMED_ZERO, formatCount, relativeTime } from "../ui/widgets.js";
 
 /** The table of queues, with the job names in each. */
 export function queueTable(request: PageRequest, queues: readonly QueueSummary[]): Markup {

@@ -1,5 +1,5 @@
-import { LIST_CSS } from "./list-style.js";
-import { JOB_PAGE_CSS } from "./run/style.js";
+import { LIST_CSS } from "../jobs/list-style.js";
+import { JOB_PAGE_CSS } from "../run/style.js";
 
 /** The style sheet of all pages. The Content Security Policy allows only this one, by its hash. */
 export const STYLE = `

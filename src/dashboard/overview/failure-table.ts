@@ -1,10 +1,10 @@
 /** The table of failed jobs grouped by error, used on the overview and the failed jobs page. */
 
-import type { FailureGroup, FailureGroups } from "../admin/index.js";
-import { formatCommand, shellQuote } from "../admin-shared/format.js";
-import { type HtmlValue, html, type Markup } from "./html.js";
-import type { JobsQuery, PageRequest } from "./request.js";
-import { button, formatCount, hiddenInput, relativeTime } from "./widgets.js";
+import type { FailureGroup, FailureGroups } from "../../admin/index.js";
+import { formatCommand, shellQuote } from "../../admin-shared/format.js";
+import type { JobsQuery, PageRequest } from "../request.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
+import { button, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
 
 /** Maximum number of additional job names listed per error group. */
 const MAX_NAMES_PER_ERROR = 3;

@@ -1,16 +1,16 @@
 /** Small HTML components shared by several pages. */
-import type { StoredJob, TaggedJob } from "../admin/index.js";
+import type { StoredJob, TaggedJob } from "../../admin/index.js";
 import {
   formatRelativeTime,
   formatTags,
   formatUtc,
   type TextSegment,
-} from "../admin-shared/format.js";
-import { splitTenantPrefix } from "../define/tenant.js";
-import { formatProgress } from "../features/progress/admin.js";
-import type { JobState, Progress } from "../row/types.js";
+} from "../../admin-shared/format.js";
+import { splitTenantPrefix } from "../../define/tenant.js";
+import { formatProgress } from "../../features/progress/admin.js";
+import type { JobState, Progress } from "../../row/types.js";
+import type { Page, PageRequest, Paths } from "../request.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
-import type { Page, PageRequest, Paths } from "./request.js";
 
 /** Renders one segment of an admin report, such as a name, a time or a job link, as HTML. */
 export function renderTextSegment({ paths, now }: PageRequest, segment: TextSegment): HtmlValue {

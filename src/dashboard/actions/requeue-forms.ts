@@ -1,8 +1,8 @@
 /** The "Requeue anyway" form for jobs that a requeue skipped. */
-import type { JobResult, RequeueResult } from "../admin/index.js";
-import { type HtmlValue, html } from "./html.js";
-import type { Paths } from "./request.js";
-import { button } from "./widgets.js";
+import type { JobResult, RequeueResult } from "../../admin/index.js";
+import type { Paths } from "../request.js";
+import { type HtmlValue, html } from "../ui/html.js";
+import { button } from "../ui/widgets.js";
 
 const OVERRIDABLE_REASONS: readonly RequeueResult[] = ["handled", "gave_up", "unknown"];
 

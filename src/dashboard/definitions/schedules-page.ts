@@ -1,11 +1,11 @@
 /** The page that lists schedules: those defined in code, and those created at run time. */
-import type { StoredSchedule, StoredUserSchedule } from "../admin/index.js";
-import { emptyIfNotGranted, getLastOccurrence, isOverdue } from "../features/schedules/admin.js";
-import { describeZoneAndBounds } from "../features/schedules/timing.js";
-import { html, type Markup } from "./html.js";
-import { getQueryParam, mayUse, type Page, type PageRequest } from "./request.js";
-import { findRunnableSchedule } from "./run-schedule.js";
-import { button, formatKey, hiddenInput, relativeTime } from "./widgets.js";
+import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
+import { emptyIfNotGranted, getLastOccurrence, isOverdue } from "../../features/schedules/admin.js";
+import { describeZoneAndBounds } from "../../features/schedules/timing.js";
+import { findRunnableSchedule } from "../actions/run-schedule.js";
+import { getQueryParam, mayUse, type Page, type PageRequest } from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { button, formatKey, hiddenInput, relativeTime } from "../ui/widgets.js";
 
 /** Lists each schedule with its pattern and its last and next due time. */
 export async function schedulesPage(request: PageRequest): Promise<Page> {

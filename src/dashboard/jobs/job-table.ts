@@ -1,15 +1,15 @@
 /** The table of jobs that the lists and the search show. */
-import type { TaggedJob } from "../admin/index.js";
-import { summarizeWait } from "../admin/report/explain-job.js";
-import { readJobDiagnostics } from "../admin/sql/job-diagnostics.js";
-import { readPayloadPreviews } from "../admin/sql/payload-previews.js";
-import { toExecutor } from "../admin-shared/arguments.js";
-import { isNeverDue } from "../admin-shared/format.js";
-import { hidePayloads } from "../admin-shared/hidden-data.js";
-import type { JobState } from "../row/types.js";
-import { html, type Markup } from "./html.js";
-import type { PageRequest, Paths } from "./request.js";
-import { jobSummary, relativeTime, renderKey } from "./widgets.js";
+import type { TaggedJob } from "../../admin/index.js";
+import { summarizeWait } from "../../admin/report/explain-job.js";
+import { readJobDiagnostics } from "../../admin/sql/job-diagnostics.js";
+import { readPayloadPreviews } from "../../admin/sql/payload-previews.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import { isNeverDue } from "../../admin-shared/format.js";
+import { hidePayloads } from "../../admin-shared/hidden-data.js";
+import type { JobState } from "../../row/types.js";
+import type { PageRequest, Paths } from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { jobSummary, relativeTime, renderKey } from "../ui/widgets.js";
 
 /** The timestamp column shown for each job state: its heading and its field. */
 const TIME_COLUMN_BY_STATUS = {

@@ -1,10 +1,10 @@
 /** The list of the app's job definitions. It runs no query. */
-import { formatPreciseDuration } from "../admin-shared/format.js";
-import type { JobDefinition } from "../define/job-definition.js";
-import { formatShape } from "./forms/shape.js";
-import { html } from "./html.js";
-import { mayUse, type Page, type PageRequest } from "./request.js";
-import { messagePage } from "./widgets.js";
+import { formatPreciseDuration } from "../../admin-shared/format.js";
+import type { JobDefinition } from "../../define/job-definition.js";
+import { formatShape } from "../forms/shape.js";
+import { mayUse, type Page, type PageRequest } from "../request.js";
+import { html } from "../ui/html.js";
+import { messagePage } from "../ui/widgets.js";
 
 export function definitionsPage(request: PageRequest): Page {
   const { definitions, paths } = request;

@@ -1,5 +1,5 @@
 /** The page that confirms a bulk action. Its form names the jobs, so later matches are left out. */
-import { RELATIVES } from "../admin/sql/job-relatives.js";
+import { RELATIVES } from "../../admin/sql/job-relatives.js";
 import {
   type ChangePreview,
   countOptional,
@@ -8,13 +8,13 @@ import {
   formatJobs,
   previewAction,
   recheckPreview,
-} from "../admin/sql/preview-change.js";
-import { toExecutor } from "../admin-shared/arguments.js";
-import { formatList } from "../admin-shared/finding.js";
-import { usageError } from "../errors.js";
-import { type HtmlValue, html } from "./html.js";
-import type { Page, PageRequest } from "./request.js";
-import { hiddenInput } from "./widgets.js";
+} from "../../admin/sql/preview-change.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import { formatList } from "../../admin-shared/finding.js";
+import { usageError } from "../../errors.js";
+import type { Page, PageRequest } from "../request.js";
+import { type HtmlValue, html } from "../ui/html.js";
+import { hiddenInput } from "../ui/widgets.js";
 
 /** The label of each bulk action, and what it does to jobs that are sleeping or due later. */
 export const BULK_ACTIONS: ReadonlyMap<string, readonly [label: string, effect: string]> = new Map([

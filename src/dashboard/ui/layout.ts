@@ -1,11 +1,11 @@
 /** The layout shared by all pages: navigation, the last action's result, and the refresh script. */
 
-import { ALL_RESULT_MESSAGES } from "../admin/report/result-messages.js";
-import type { JobState } from "../row/types.js";
+import { ALL_RESULT_MESSAGES } from "../../admin/report/result-messages.js";
+import type { JobState } from "../../row/types.js";
+import { forceRequeueForm } from "../actions/requeue-forms.js";
+import type { AppLabels, Page, Paths } from "../request.js";
 import { html, type Markup, rawHtml } from "./html.js";
 import { REFRESH_SCRIPT } from "./live-script.js";
-import type { AppLabels, Page, Paths } from "./request.js";
-import { forceRequeueForm } from "./requeue-forms.js";
 import { STYLE } from "./style.js";
 import { capitalize } from "./widgets.js";
 

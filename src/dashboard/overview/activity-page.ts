@@ -1,17 +1,17 @@
 /** The activity page: throughput, wait time and run time per job name. */
-import type { ActivityPeriod, ActivitySlice, JobActivity } from "../admin/index.js";
-import { toExecutor } from "../admin-shared/arguments.js";
-import { formatPreciseDuration } from "../admin-shared/format.js";
+import type { ActivityPeriod, ActivitySlice, JobActivity } from "../../admin/index.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import { formatPreciseDuration } from "../../admin-shared/format.js";
 import {
   ACTIVITY_PERIODS,
   parseActivityPeriod,
   REPORT_DELAY_NOTICE,
-} from "../features/activity/admin.js";
-import { readLiveActivity } from "../features/activity/live.js";
+} from "../../features/activity/admin.js";
+import { readLiveActivity } from "../../features/activity/live.js";
+import { getQueryParam, invalidParamError, type Page, type PageRequest } from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { capitalize, DIMMED_ZERO, formatCount } from "../ui/widgets.js";
 import { activityCharts, timeSliceLabel } from "./charts.js";
-import { html, type Markup } from "./html.js";
-import { getQueryParam, invalidParamError, type Page, type PageRequest } from "./request.js";
-import { capitalize, DIMMED_ZERO, formatCount } from "./widgets.js";
 
 const MAX_JOB_NAMES_SHOWN = 200;
 

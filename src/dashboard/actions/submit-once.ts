@@ -4,20 +4,20 @@
  * Invariant: a submission acts only after it has inserted its receipt under a unique index. The
  * receipt is withdrawn only if the submission is known to have changed nothing.
  */
-import { DELETE_RECEIPTS, INSERT_RECEIPT } from "../admin/sql/form-receipts.js";
-import { toExecutor } from "../admin-shared/arguments.js";
-import { isPermissionDenied, isSerializationFailure } from "../db/errors/sql-errors.js";
+import { DELETE_RECEIPTS, INSERT_RECEIPT } from "../../admin/sql/form-receipts.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import { isPermissionDenied, isSerializationFailure } from "../../db/errors/sql-errors.js";
 import {
   isTransaction,
   type PgDatabase,
   type PgExecutor,
   type Row,
   type Statement,
-} from "../db/executor.js";
-import { isQueueError, usageError } from "../errors.js";
-import { type Markup, markupToString, rawHtml } from "./html.js";
-import type { PageRequest } from "./request.js";
-import { hiddenInput } from "./widgets.js";
+} from "../../db/executor.js";
+import { isQueueError, usageError } from "../../errors.js";
+import type { PageRequest } from "../request.js";
+import { type Markup, markupToString, rawHtml } from "../ui/html.js";
+import { hiddenInput } from "../ui/widgets.js";
 
 const TOKEN_FIELD = "once";
 const MAX_FORM_AGE_DAYS = 7;

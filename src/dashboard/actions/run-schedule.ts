@@ -1,18 +1,18 @@
 /** The "Run now" action of the schedules page. */
-import { SCHEDULE_RUN_MESSAGES } from "../admin/report/schedule-run.js";
-import { runAndReport } from "../admin/schedule-actions.js";
-import { formatUtc } from "../admin-shared/format.js";
-import { checkFunction } from "../base/options.js";
-import type { PgDatabase } from "../db/executor.js";
-import { currentJobName } from "../define/earlier-names.js";
-import type { JobMap } from "../define/job-definition.js";
-import type { SchedulerQueue } from "../features/schedules/create-scheduler.js";
-import { checkSchedules, type ValidSchedule } from "../features/schedules/define.js";
-import { type RunScheduleResult, type ScheduleToRun } from "../features/schedules/run-now.js";
-import { type HtmlValue, html } from "./html.js";
-import { encodeResults } from "./layout.js";
-import type { Page, PageRequest } from "./request.js";
-import { confirmationPage, formatKey } from "./widgets.js";
+import { SCHEDULE_RUN_MESSAGES } from "../../admin/report/schedule-run.js";
+import { runAndReport } from "../../admin/schedule-actions.js";
+import { formatUtc } from "../../admin-shared/format.js";
+import { checkFunction } from "../../base/options.js";
+import type { PgDatabase } from "../../db/executor.js";
+import { currentJobName } from "../../define/earlier-names.js";
+import type { JobMap } from "../../define/job-definition.js";
+import type { SchedulerQueue } from "../../features/schedules/create-scheduler.js";
+import { checkSchedules, type ValidSchedule } from "../../features/schedules/define.js";
+import { type RunScheduleResult, type ScheduleToRun } from "../../features/schedules/run-now.js";
+import type { Page, PageRequest } from "../request.js";
+import { type HtmlValue, html } from "../ui/html.js";
+import { encodeResults } from "../ui/layout.js";
+import { confirmationPage, formatKey } from "../ui/widgets.js";
 
 /**
  * Validates what "Run now" needs of the dashboard's options.

@@ -1,21 +1,21 @@
-import type { StoredWorker } from "../admin/index.js";
-import { findStuckWork, type StuckWorkIssue } from "../admin/report/stuck-work.js";
+import type { StoredWorker } from "../../admin/index.js";
+import { findStuckWork, type StuckWorkIssue } from "../../admin/report/stuck-work.js";
 import {
   describeUnregisteredWorkers,
   findJobsWithoutWorker,
   readUnregisteredRuns,
-} from "../admin/report/worker-coverage.js";
-import { surveyWaitingJobs } from "../admin/sql/survey-waiting.js";
-import { formatCommand, formatDuration } from "../admin-shared/format.js";
-import { drizzleExecutor } from "../db/executor.js";
+} from "../../admin/report/worker-coverage.js";
+import { surveyWaitingJobs } from "../../admin/sql/survey-waiting.js";
+import { formatCommand, formatDuration } from "../../admin-shared/format.js";
+import { drizzleExecutor } from "../../db/executor.js";
+import { COUNTED_JOBS, type Page, type PageRequest } from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { button, capitalize, formatCount, relativeTime, renderTextSegment } from "../ui/widgets.js";
 import { activityList, loadActivity, parsePeriod, periodLinks } from "./activity-page.js";
 import { failureTable } from "./failure-table.js";
-import { html, type Markup } from "./html.js";
 import { limitTable } from "./limit-table.js";
 import { type JobTotals, queueTable, summarizeQueues } from "./queue-table.js";
-import { COUNTED_JOBS, type Page, type PageRequest } from "./request.js";
 import { retryTable } from "./retry-table.js";
-import { button, capitalize, formatCount, relativeTime, renderTextSegment } from "./widgets.js";
 
 /** Counting stops at this many jobs per queue and priority, and at this many failed jobs. */
 const JOB_COUNT_CAP = 10_000;

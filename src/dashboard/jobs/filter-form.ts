@@ -1,16 +1,14 @@
 /** The form that filters a list of jobs, above the list and again below an error. */
-import { parseStateFilters } from "../admin/state-filters.js";
-import { formatUtc } from "../admin-shared/format.js";
+import { parseStateFilters } from "../../admin/state-filters.js";
+import { formatUtc } from "../../admin-shared/format.js";
 import {
   parseRelativeTime,
   TIME_FILTER_KEYS,
   type TimeFilterKey,
-} from "../admin-shared/time-filters.js";
-import { isQueryCanceled } from "../db/errors/sql-errors.js";
-import { isQueueError } from "../errors.js";
-import { JOB_STATES } from "../row/types.js";
-import { html, type Markup } from "./html.js";
-import { timeHeading } from "./job-table.js";
+} from "../../admin-shared/time-filters.js";
+import { isQueryCanceled } from "../../db/errors/sql-errors.js";
+import { isQueueError } from "../../errors.js";
+import { JOB_STATES } from "../../row/types.js";
 import {
   getQueryParam,
   type JobsQuery,
@@ -19,8 +17,10 @@ import {
   parseJobsQuery,
   parseStatus,
   toStateFilters,
-} from "./request.js";
-import { hiddenInput } from "./widgets.js";
+} from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { hiddenInput } from "../ui/widgets.js";
+import { timeHeading } from "./job-table.js";
 
 export const NARROWING_ADVICE =
   "To search fewer jobs, list one state, and filter by tag or by when they are due or finished.";

@@ -5,30 +5,21 @@ import type {
   StoredJobDetails,
   StoredOutput,
   StoredStep,
-} from "../admin/index.js";
-import { getJobFields, type JobField } from "../admin/report/job-fields.js";
-import { formatJobOutput, parseModelToken } from "../admin/report/job-output.js";
-import { formatUtc } from "../admin-shared/format.js";
-import { hidePayloads } from "../admin-shared/hidden-data.js";
-import { toSanitizedJson } from "../admin-shared/json-text.js";
-import { listStepsIfAny } from "../features/steps/admin.js";
-import type { JobState } from "../row/types.js";
-import { editPayloadHint, editPayloadLink } from "./forms/edit-payload-form.js";
-import { enqueueAgainLink } from "./forms/enqueue-form.js";
-import { sendLinks } from "./forms/send-form.js";
-import { type HtmlValue, html, type Markup } from "./html.js";
-import { missingJobPage } from "./removed-jobs.js";
-import type { Page, PageRequest } from "./request.js";
-import { rescheduleForm } from "./reschedule-form.js";
-import { logList, textBlock } from "./run/row-details.js";
-import {
-  buildTimelineRows,
-  collapseRows,
-  MAX_STORED_ERRORS,
-  type TimelineEntry,
-  type TimelineRow,
-} from "./run/rows.js";
-import { renderWaterfall } from "./run/waterfall.js";
+} from "../../admin/index.js";
+import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
+import { formatJobOutput, parseModelToken } from "../../admin/report/job-output.js";
+import { formatUtc } from "../../admin-shared/format.js";
+import { hidePayloads } from "../../admin-shared/hidden-data.js";
+import { toSanitizedJson } from "../../admin-shared/json-text.js";
+import { listStepsIfAny } from "../../features/steps/admin.js";
+import type { JobState } from "../../row/types.js";
+import { rescheduleForm } from "../actions/reschedule-form.js";
+import { editPayloadHint, editPayloadLink } from "../forms/edit-payload-form.js";
+import { enqueueAgainLink } from "../forms/enqueue-form.js";
+import { sendLinks } from "../forms/send-form.js";
+import { missingJobPage } from "../jobs/removed-jobs.js";
+import type { Page, PageRequest } from "../request.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import {
   ACTIONS_BY_STATUS,
   button,
@@ -36,7 +27,16 @@ import {
   formatCount,
   hiddenInput,
   renderTextSegment,
-} from "./widgets.js";
+} from "../ui/widgets.js";
+import { logList, textBlock } from "./row-details.js";
+import {
+  buildTimelineRows,
+  collapseRows,
+  MAX_STORED_ERRORS,
+  type TimelineEntry,
+  type TimelineRow,
+} from "./rows.js";
+import { renderWaterfall } from "./waterfall.js";
 
 /** The page does not load a step's return value if it is larger than this. */
 const MAX_STEP_VALUE_BYTES = 10_000;

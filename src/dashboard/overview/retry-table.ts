@@ -1,8 +1,8 @@
 /** The overview's table of retrying jobs, grouped by error. */
-import type { RetryGroup, WaitingSurvey } from "../admin/sql/survey-waiting.js";
-import { type HtmlValue, html, type Markup } from "./html.js";
-import { COUNTED_JOBS, type PageRequest } from "./request.js";
-import { formatCount, relativeTime } from "./widgets.js";
+import type { RetryGroup, WaitingSurvey } from "../../admin/sql/survey-waiting.js";
+import { COUNTED_JOBS, type PageRequest } from "../request.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
+import { formatCount, relativeTime } from "../ui/widgets.js";
 
 export function retryTable(request: PageRequest, survey: WaitingSurvey): Markup {
   const { groups, groupCount, isAtLeast } = survey;

@@ -1,19 +1,16 @@
 /** The pages that list jobs. */
 
-import { parseRecentFilter } from "../admin/job-pages.js";
-import type { ScannedJobPage } from "../admin/report/fill-page.js";
-import { listFullJobPage } from "../admin/report/fill-page.js";
-import { listRecentJobs, MAX_SCANNED_ROWS } from "../admin/sql/list-jobs.js";
-import { hasSearchFilter } from "../admin/state-filters.js";
-import { toExecutor } from "../admin-shared/arguments.js";
-import { parseTimeFilters } from "../admin-shared/time-filters.js";
-import { checkInteger } from "../base/options.js";
-import { JOB_STATES } from "../row/types.js";
-import { MAX_JOBS_PER_ACTION } from "./actions.js";
-import { failureTable } from "./failure-table.js";
-import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
-import { html, type Markup } from "./html.js";
-import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
+import { parseRecentFilter } from "../../admin/job-pages.js";
+import type { ScannedJobPage } from "../../admin/report/fill-page.js";
+import { listFullJobPage } from "../../admin/report/fill-page.js";
+import { listRecentJobs, MAX_SCANNED_ROWS } from "../../admin/sql/list-jobs.js";
+import { hasSearchFilter } from "../../admin/state-filters.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import { parseTimeFilters } from "../../admin-shared/time-filters.js";
+import { checkInteger } from "../../base/options.js";
+import { JOB_STATES } from "../../row/types.js";
+import { MAX_JOBS_PER_ACTION } from "../actions/actions.js";
+import { failureTable } from "../overview/failure-table.js";
 import {
   describeFilter,
   getQueryParam,
@@ -23,8 +20,11 @@ import {
   parseJobsQuery,
   toJobSelection,
   toStateFilters,
-} from "./request.js";
-import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "./widgets.js";
+} from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "../ui/widgets.js";
+import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
+import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
 
 const PAGE_SIZE = 50;
 /** Maximum number of failed jobs read for grouping by error. */

@@ -5,10 +5,10 @@
  * Content Security Policy forbids `style` attributes, so sizes are SVG coordinates. Attribute names
  * are lower case; the HTML parser restores their case.
  */
-import type { ActivityPeriod, ActivitySlice, JobActivity } from "../admin/index.js";
-import { formatPreciseDuration } from "../admin-shared/format.js";
-import { type HtmlValue, html, type Markup } from "./html.js";
-import { formatCount } from "./widgets.js";
+import type { ActivityPeriod, ActivitySlice, JobActivity } from "../../admin/index.js";
+import { formatPreciseDuration } from "../../admin-shared/format.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
+import { formatCount } from "../ui/widgets.js";
 
 /** The three charts for a job name: throughput, wait time and run time. */
 export const activityCharts = (job: JobActivity, period: ActivityPeriod): readonly Markup[] => [

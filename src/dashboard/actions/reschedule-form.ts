@@ -1,12 +1,12 @@
 /** The form that reschedules a job, on the job's page and again below an error. */
-import { createOneAndManyMethods } from "../admin/change-jobs.js";
-import { rescheduleJobs } from "../admin/reschedule.js";
-import { formatUtc } from "../admin-shared/format.js";
-import { parseTimestamp } from "../admin-shared/parse-timestamp.js";
-import { html, type Markup } from "./html.js";
-import { encodeResults } from "./layout.js";
-import type { Page, PageRequest } from "./request.js";
-import { button, hiddenInput, messagePage } from "./widgets.js";
+import { createOneAndManyMethods } from "../../admin/change-jobs.js";
+import { rescheduleJobs } from "../../admin/reschedule.js";
+import { formatUtc } from "../../admin-shared/format.js";
+import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
+import type { Page, PageRequest } from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { encodeResults } from "../ui/layout.js";
+import { button, hiddenInput, messagePage } from "../ui/widgets.js";
 
 /** Uses a text field, because users would read a `datetime-local` picker as their local time. */
 export const rescheduleForm = (id: string, time: string, shownMs: string): Markup =>

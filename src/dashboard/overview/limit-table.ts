@@ -3,14 +3,14 @@
  * concurrency limit, temporary throttles, and limits that an operator has overridden.
  */
 
-import type { FullKey, JobCounts, StoredHold, StoredOverride } from "../admin/index.js";
-import { toExecutor } from "../admin-shared/arguments.js";
-import { formatCommand } from "../admin-shared/format.js";
-import { formatLimit, formatLimitTarget } from "../features/limits/admin.js";
-import { countWaitingJobs, MAX_COUNTED_JOBS } from "../features/limits/state-sql.js";
-import { type HtmlValue, html, type Markup } from "./html.js";
-import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "./request.js";
-import { button, formatCount, relativeTime } from "./widgets.js";
+import type { FullKey, JobCounts, StoredHold, StoredOverride } from "../../admin/index.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import { formatCommand } from "../../admin-shared/format.js";
+import { formatLimit, formatLimitTarget } from "../../features/limits/admin.js";
+import { countWaitingJobs, MAX_COUNTED_JOBS } from "../../features/limits/state-sql.js";
+import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "../request.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
+import { button, formatCount, relativeTime } from "../ui/widgets.js";
 
 /**
  * Maximum rows shown for each kind of entry in the limits table: keys at their concurrency limit,

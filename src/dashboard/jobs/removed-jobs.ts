@@ -1,13 +1,13 @@
 /** Shows the jobs that are deleted or pruned, and frees their idempotency keys. */
-import { describeRemoval, findPrunedJobs, type PrunedJob } from "../admin/search/search-jobs.js";
-import { toExecutor } from "../admin-shared/arguments.js";
-import { describeJournalEntry } from "../features/journal/admin.js";
-import { epochMsToDate } from "../row/read.js";
-import { html, type Markup } from "./html.js";
+import { describeRemoval, findPrunedJobs, type PrunedJob } from "../../admin/search/search-jobs.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import { describeJournalEntry } from "../../features/journal/admin.js";
+import { epochMsToDate } from "../../row/read.js";
+import { mayUse, type Page, type PageRequest } from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { encodeResults } from "../ui/layout.js";
+import { button, confirmationPage, hiddenInput, messagePage, relativeTime } from "../ui/widgets.js";
 import { keyLine } from "./job-table.js";
-import { encodeResults } from "./layout.js";
-import { mayUse, type Page, type PageRequest } from "./request.js";
-import { button, confirmationPage, hiddenInput, messagePage, relativeTime } from "./widgets.js";
 
 export const prunedTable = (request: PageRequest, pruned: readonly PrunedJob[]): Markup =>
   html`<h2 id="pruned">No longer in the jobs table</h2>

@@ -1,11 +1,11 @@
 /** The results of the search field in the page header. */
-import { type SearchResult, searchJobs } from "../admin/search/search-jobs.js";
-import { toExecutor } from "../admin-shared/arguments.js";
-import { html, type Markup } from "./html.js";
+import { type SearchResult, searchJobs } from "../../admin/search/search-jobs.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import { getQueryParam, type Page, type PageRequest } from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { hiddenInput, messagePage } from "../ui/widgets.js";
 import { jobsTable, loadListDetails } from "./job-table.js";
 import { prunedTable } from "./removed-jobs.js";
-import { getQueryParam, type Page, type PageRequest } from "./request.js";
-import { hiddenInput, messagePage } from "./widgets.js";
 
 const SEARCH_HINT =
   'Enter a job id, a whole key such as INV-7 or ["INV",7], a tenant, or a tag as name=value.';
