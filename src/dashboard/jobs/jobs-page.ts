@@ -6,11 +6,9 @@ import { listFullJobPage } from "../../admin/report/fill-page.js";
 import { listRecentJobs, MAX_SCANNED_ROWS } from "../../admin/sql/list-jobs.js";
 import { hasSearchFilter } from "../../admin/state-filters.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
-import { parseTimeFilters } from "../../admin-shared/time-filters.js";
 import { checkInteger } from "../../base/options.js";
 import { JOB_STATES } from "../../row/types.js";
-import { MAX_JOBS_PER_ACTION } from "../actions/actions.js";
-import { failureTable } from "../overview/failure-table.js";
+import { errorGroupsSection } from "../overview/error-groups.js";
 import {
   describeFilter,
   getQueryParam,
@@ -27,8 +25,6 @@ import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
 import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
 
 const PAGE_SIZE = 50;
-/** Maximum number of failed jobs read for grouping by error. */
-const MAX_FAILURES_TO_GROUP = 10_000;
 
 /** Time budget for finding enough matching jobs to fill the first page. */
 const SEARCH_BUDGET_MS = 100;
@@ -129,7 +125,8 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
 ${filterForm(request, selection)}
 ${(hasSearchFilter(selection) || (selection.since ?? selection.until) !== undefined) && html`<p class="none">Showing ${describeFilter(selection)}.</p>`}
 ${((tag ?? limitKey) !== undefined || hasSearchFilter(selection)) && stateFilterLinks(request, selection)}
-${failures}
+${failures !== undefined && html`${failures}
+<h2>Individual jobs</h2>`}
 ${jobs.length > 0 && bulkActionsForm(request, selection, listed)}
 ${scanNote(request, selection, { jobs, next, searched })}
 ${paginationLinks(request, { ...selection, after }, next, searched)}`,
@@ -157,36 +154,6 @@ const stateFilterLinks = ({ paths }: PageRequest, selection: JobsQuery): Markup 
     (status) =>
       html`<a href="${paths.jobsUrl({ ...selection, status, error: undefined, phase: undefined, retrying: undefined })}"${status === selection.status && html` aria-current="true"`}>${capitalize(status ?? "any state")}</a>`,
   )}</nav>`;
-
-/** Maximum number of error groups shown above the list of failed jobs. */
-const MAX_ERROR_GROUPS = 20;
-
-/**
- * Renders failed jobs grouped by error. If the user clicked a group's "Count all" link, it reads up
- * to `MAX_JOBS_PER_ACTION` failed jobs and counts those with that error.
- */
-async function errorGroupsSection(
-  request: PageRequest,
-  { status, tag, limitKey, ...filter }: JobsQuery,
-): Promise<Markup | undefined> {
-  // Error groups and their requeue buttons cannot apply these filters.
-  if (status !== "failed" || (tag ?? limitKey) !== undefined || hasSearchFilter(filter))
-    return undefined;
-  const isSingleError = filter.error !== undefined;
-  const countsAll = isSingleError && request.query.get("count") === "all";
-  const failures = await request.admin.listFailures(request.db, {
-    queue: filter.queue,
-    name: filter.name,
-    error: filter.error,
-    ...parseTimeFilters(filter),
-    limit: MAX_ERROR_GROUPS,
-    scanLimit: countsAll ? MAX_JOBS_PER_ACTION : MAX_FAILURES_TO_GROUP,
-  });
-  if (failures.groups.length === 0) return undefined;
-  return html`<h2 id="errors">${isSingleError ? "This error" : "By error"}</h2>
-${failureTable(request, failures, "errors", filter)}
-<h2>Individual jobs</h2>`;
-}
 
 /**
  * Returns the message for an empty job list. Filters are case-sensitive, so it suggests any job or

@@ -1,4 +1,5 @@
 import { LIST_CSS } from "../jobs/list-style.js";
+import { OVERVIEW_CSS } from "../overview/style.js";
 import { JOB_PAGE_CSS } from "../run/style.js";
 
 /** The style sheet of all pages. The Content Security Policy allows only this one, by its hash. */
@@ -48,7 +49,6 @@ h2 { font-size: 14px; margin: 28px 0 8px; }
 p { margin: 0 0 12px; max-width: 75ch; }
 .none { color: var(--soft); }
 table + .none, ul + .none { margin-top: 8px; }
-.workers th:first-child { width: min(16em, 35vw); }
 .notice { background: var(--tint); border-left: 3px solid var(--link); padding: 8px 12px; }
 form:has(:checked) .if-empty, form:not(:has(:checked)) .if-ticked { display: none; }
 .remark { border-left: 3px solid var(--warn); padding-left: 10px; margin-bottom: 8px; }
@@ -56,14 +56,8 @@ form:has(:checked) .if-empty, form:not(:has(:checked)) .if-ticked { display: non
 .badge { display: inline-block; border: 1px solid; border-radius: 4px; padding: 0 6px; font-size: 12px; font-weight: 500; line-height: 18px; vertical-align: 2px; color: var(--soft); white-space: nowrap; }
 .done { color: var(--good); } .failed, .bad { color: var(--bad); } .running { color: var(--link); } .paused { color: var(--warn); vertical-align: 0; }
 
-.figures { display: grid; grid-template-columns: repeat(7, 1fr); margin: 0; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
-.figures div { padding: 10px 14px; border-left: 1px solid var(--line); }
-.figures div:first-child { border-left: 0; }
 dt { color: var(--soft); font-size: 12px; }
 dd { margin: 0; }
-.figures dd { font-size: 20px; line-height: 1.3; }
-.figures small { display: inline-block; }
-.figures a { color: inherit; }
 .narrow { display: none; }
 
 table { width: 100%; border-collapse: collapse; background: var(--card); outline: 1px solid var(--line); outline-offset: -1px; border-radius: 6px; }
@@ -71,20 +65,13 @@ th, td { padding: 7px 10px; text-align: left; vertical-align: top; }
 thead th { color: var(--soft); font-size: 12px; font-weight: 500; }
 tbody tr { border-top: 1px solid var(--line); }
 tbody th { font-weight: 600; }
-.end, .queues :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
-.part { border-top: 0; }
-.part > * { padding-top: 0; color: var(--soft); font-weight: 400; }
-.part th { padding-left: 24px; }
+.end { text-align: right; white-space: nowrap; }
 .retrying { color: var(--warn); }
 .zero { color: var(--faint); }
 .error { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 2; overflow: hidden; color: var(--soft); font-size: 12.5px; font-weight: 400; }
 .reason { display: block; }
 .queue { min-width: 120px; }
 .tenant { width: 22%; min-width: 6em; }
-.limits th:first-child { min-width: 6em; }
-.limits div { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 10px; }
-.limits div + div { margin-top: 8px; }
-.limits .of-queue { font-style: italic; font-weight: 400; }
 .choice { width: 34px; padding-right: 0; }
 .choice input { margin: 2px 0 0; width: 16px; height: 16px; }
 
@@ -107,46 +94,9 @@ table + .actions { position: sticky; bottom: 0; margin: 0; padding: 10px 0; max-
 .filter .time, .filter [name="runAt"] { width: 230px; }
 .pager { display: flex; gap: 20px; margin-top: 12px; }
 
-.fine::before { content: "\\2713"; color: var(--good); font-weight: 700; margin-right: 8px; }
 ul, ol { list-style: none; margin: 0; padding: 0; }
-.stuck, .activity, .definitions { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
-.stuck li { display: flex; align-items: center; gap: 12px; padding: 9px 12px; }
-.stuck li + li, .activity li + li, .definitions li + li { border-top: 1px solid var(--line); }
-.stuck li::before { content: "\\2013"; flex: none; width: 20px; height: 20px; border: 1px solid var(--warn); border-radius: 50%; color: var(--warn); font-weight: 700; line-height: 18px; text-align: center; }
-.stuck .bad::before { content: "!"; border-color: var(--bad); background: var(--bad); color: var(--card); }
-.stuck .bad { color: inherit; }
-.stuck div { flex: 1; min-width: 0; overflow-wrap: anywhere; }
-.stuck p { margin: 0; max-width: none; }
-
-.failures th small:not(.narrow) { display: block; }
-.failures td code { white-space: normal; }
-.failures .error { color: var(--ink); font-family: ui-monospace, "SF Mono", Menlo, Consolas, monospace; }
-
-.periods { display: flex; gap: 16px; margin-bottom: 8px; }
-.periods a { color: var(--soft); border-bottom: 2px solid transparent; }
-.periods [aria-current] { color: var(--ink); border-color: var(--link); font-weight: 600; }
-.activity li { display: grid; grid-template-columns: 132px 1.3fr 1fr 1fr; gap: 8px 24px; padding: 12px; }
-.activity h3 { font-size: 14px; margin: 0; overflow-wrap: anywhere; }
-.activity h3 small { display: block; }
-figure { display: flex; flex-direction: column; justify-content: space-between; min-width: 0; margin: 0; }
-figcaption { display: flex; flex-wrap: wrap; gap: 0 10px; color: var(--soft); font-size: 12px; }
-figcaption .title { margin-right: auto; color: var(--ink); font-weight: 500; }
-figcaption b { color: var(--ink); font-weight: 600; }
-figure .done { --mark: var(--bar); } figure .failed { --mark: var(--bad); } figure .retried { --mark: var(--amber); } figure .longest { --mark: var(--pale); } figure .median { --mark: var(--bar-ink); }
-figure .mark { color: inherit; white-space: nowrap; }
-figure .mark::before { content: ""; display: inline-block; width: 8px; height: 9px; margin-right: 4px; background: var(--mark); forced-color-adjust: none; }
-figure .mark:is(.retried, .median)::before { width: 4px; }
-.plot { display: grid; grid-template-columns: 38px minmax(0, 1fr); gap: 3px 6px; margin-top: 12px; color: var(--faint); font-size: 10px; line-height: 12px; white-space: nowrap; }
-.plot .scale { display: flex; flex-direction: column; align-items: end; justify-content: space-between; margin: -6px 0; }
-.plot .ends { grid-column: 2; display: flex; justify-content: space-between; }
-.chart { display: block; width: 100%; height: 54px; overflow: visible; }
-.chart path { fill: var(--mark); }
-.chart .rule { stroke: var(--line); vector-effect: non-scaling-stroke; }
-.large { display: grid; gap: 12px; }
-.large figure { background: var(--card); border: 1px solid var(--line); border-radius: 6px; padding: 12px; }
-.large figcaption { font-size: 13px; }
-.large .chart { height: 132px; }
-.numbers :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
+.definitions { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+.definitions li + li { border-top: 1px solid var(--line); }
 
 .button { overflow-wrap: anywhere; }
 .definitions li { display: flex; align-items: start; gap: 12px; padding: 12px; }
@@ -176,25 +126,12 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
   .app { flex: 1; }
   header nav { order: 1; flex: 1 0 100%; gap: 0 18px; padding: 4px 0; }
   header a { padding: 6px 0 4px; }
-  .figures { grid-template-columns: repeat(3, 1fr); }
-  .figures div:nth-child(3n + 1) { border-left: 0; }
-  .figures div:last-child { grid-column: 1 / -1; }
-  .figures div:nth-child(n + 4) { border-top: 1px solid var(--line); }
-  .figures small, .queues td small { display: block; }
   th, td { padding: 7px 6px; }
-  .part th { padding-left: 14px; }
   .actions span { margin-right: 0; }
   .facts { grid-template-columns: 1fr 1fr; gap: 10px 12px; }
   .facts dd { font-size: 13px; }
   .facts small { display: block; }
-  .activity li { grid-template-columns: 1fr 1fr; gap: 10px 12px; }
-  .activity h3, .activity h3 + figure { grid-column: 1 / -1; }
-  .activity h3 small { display: inline; }
-  figcaption .title { width: 100%; }
-  .activity figure + figure .zone { display: none; }
-  .numbers :is(th, td) { padding: 7px 4px; font-size: 12px; }
-  .stuck li { align-items: start; }
   .filter label { flex: 1 0 40%; flex-direction: column; align-items: stretch; gap: 2px; font-size: 12px; }
   .filter label input[name] { width: 100%; font-size: 16px; }
 }
-${JOB_PAGE_CSS}${LIST_CSS}`;
+${OVERVIEW_CSS}${JOB_PAGE_CSS}${LIST_CSS}`;

@@ -1,0 +1,70 @@
+/** The styles of the overview, the error groups and the charts. */
+export const OVERVIEW_CSS = `
+.workers th:first-child { width: min(16em, 35vw); }
+.figures { display: grid; grid-template-columns: repeat(7, 1fr); margin: 0; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+.figures div { padding: 10px 14px; border-left: 1px solid var(--line); }
+.figures div:first-child { border-left: 0; }
+.figures dd { font-size: 20px; line-height: 1.3; }
+.figures small { display: inline-block; }
+.figures a { color: inherit; }
+.queues :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
+.part { border-top: 0; }
+.part > * { padding-top: 0; color: var(--soft); font-weight: 400; }
+.part th { padding-left: 24px; }
+.limits th:first-child { min-width: 6em; }
+.limits div { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 10px; }
+.limits div + div { margin-top: 8px; }
+.limits .of-queue { font-style: italic; font-weight: 400; }
+.fine::before { content: "\\2713"; color: var(--good); font-weight: 700; margin-right: 8px; }
+.stuck, .activity { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+.stuck li { display: flex; align-items: center; gap: 12px; padding: 9px 12px; }
+.stuck li + li, .activity li + li { border-top: 1px solid var(--line); }
+.stuck li::before { content: "\\2013"; flex: none; width: 20px; height: 20px; border: 1px solid var(--warn); border-radius: 50%; color: var(--warn); font-weight: 700; line-height: 18px; text-align: center; }
+.stuck .bad::before { content: "!"; border-color: var(--bad); background: var(--bad); color: var(--card); }
+.stuck .bad { color: inherit; }
+.stuck div { flex: 1; min-width: 0; overflow-wrap: anywhere; }
+.stuck p { margin: 0; max-width: none; }
+.failures th small:not(.narrow) { display: block; }
+.failures td code { white-space: normal; }
+.failures .error { color: var(--ink); font-family: ui-monospace, "SF Mono", Menlo, Consolas, monospace; }
+.periods { display: flex; gap: 16px; margin-bottom: 8px; }
+.periods a { color: var(--soft); border-bottom: 2px solid transparent; }
+.periods [aria-current] { color: var(--ink); border-color: var(--link); font-weight: 600; }
+.activity li { display: grid; grid-template-columns: 132px 1.3fr 1fr 1fr; gap: 8px 24px; padding: 12px; }
+.activity h3 { font-size: 14px; margin: 0; overflow-wrap: anywhere; }
+.activity h3 small { display: block; }
+figure { display: flex; flex-direction: column; justify-content: space-between; min-width: 0; margin: 0; }
+figcaption { display: flex; flex-wrap: wrap; gap: 0 10px; color: var(--soft); font-size: 12px; }
+figcaption .title { margin-right: auto; color: var(--ink); font-weight: 500; }
+figcaption b { color: var(--ink); font-weight: 600; }
+figure .done { --mark: var(--bar); } figure .failed { --mark: var(--bad); } figure .retried { --mark: var(--amber); } figure .longest { --mark: var(--pale); } figure .median { --mark: var(--bar-ink); }
+figure .mark { color: inherit; white-space: nowrap; }
+figure .mark::before { content: ""; display: inline-block; width: 8px; height: 9px; margin-right: 4px; background: var(--mark); forced-color-adjust: none; }
+figure .mark:is(.retried, .median)::before { width: 4px; }
+.plot { display: grid; grid-template-columns: 38px minmax(0, 1fr); gap: 3px 6px; margin-top: 12px; color: var(--faint); font-size: 10px; line-height: 12px; white-space: nowrap; }
+.plot .scale { display: flex; flex-direction: column; align-items: end; justify-content: space-between; margin: -6px 0; }
+.plot .ends { grid-column: 2; display: flex; justify-content: space-between; }
+.chart { display: block; width: 100%; height: 54px; overflow: visible; }
+.chart path { fill: var(--mark); }
+.chart .rule { stroke: var(--line); vector-effect: non-scaling-stroke; }
+.large { display: grid; gap: 12px; }
+.large figure { background: var(--card); border: 1px solid var(--line); border-radius: 6px; padding: 12px; }
+.large figcaption { font-size: 13px; }
+.large .chart { height: 132px; }
+.numbers :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
+
+@media (max-width: 640px) {
+  .figures { grid-template-columns: repeat(3, 1fr); }
+  .figures div:nth-child(3n + 1) { border-left: 0; }
+  .figures div:last-child { grid-column: 1 / -1; }
+  .figures div:nth-child(n + 4) { border-top: 1px solid var(--line); }
+  .figures small, .queues td small { display: block; }
+  .part th { padding-left: 14px; }
+  .activity li { grid-template-columns: 1fr 1fr; gap: 10px 12px; }
+  .activity h3, .activity h3 + figure { grid-column: 1 / -1; }
+  .activity h3 small { display: inline; }
+  figcaption .title { width: 100%; }
+  .activity figure + figure .zone { display: none; }
+  .numbers :is(th, td) { padding: 7px 4px; font-size: 12px; }
+  .stuck li { align-items: start; }
+}`;
