@@ -248,18 +248,15 @@ async function previewSelection(
   });
 }
 
-/** The scope "all" applies the list's filter, and "alike" the error group in the form. */
+/** The scope "all" applies the list's filter. "alike" narrows it to the form's error group. */
 function getScopeFilter(
   query: URLSearchParams,
   form: URLSearchParams,
   scope: string | undefined,
 ): JobsQuery | undefined {
   if (scope !== "alike") return scope === "all" ? parseJobsQuery(query) : undefined;
-  const fields = ["error", "queue", "name", "since", "until"];
-  const [error = "", queue, name, since, until] = fields.map(
-    (field) => form.get(field) ?? undefined,
-  );
-  return { status: "failed", error, queue, name, since, until };
+  const fields = [...form].filter(([field]) => /^(error|queue|name|since|until)$/.test(field));
+  return { ...parseJobsQuery(query), status: "failed", error: "", ...Object.fromEntries(fields) };
 }
 
 /** Returns the jobs of a confirmed preview, those that match the scope, or those in the form. */
