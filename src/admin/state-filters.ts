@@ -47,6 +47,7 @@ export interface StateFilters extends TimeRange {
    * Only jobs whose stored payload contains this JSON, such as `{ customer: { id: 42 } }`. Types
    * must match, and an array matches any array that has its elements. An undefined field or an
    * empty object or array is rejected, because it would accidentally match every job.
+   * But `payload: undefined` counts as omitting the filter, so check a variable before you pass it.
    * @default any payload
    */
   readonly payload?: unknown;

@@ -11,12 +11,21 @@ import { eventError, tryOrUndefined } from "../base/sanitize-error.js";
 import type { TableNames } from "../db/table-names.js";
 import { UsageError } from "./command.js";
 import { describeDatabase } from "./database/database-url.js";
+import type { Variable } from "./project/environment.js";
 
 /** A process runs one command, so all its actions have the same target. */
 let targetFields: Readonly<Record<string, string | undefined>> = {};
 
 export function setAuditTarget(url: string | undefined, { schema, prefix }: TableNames): void {
   targetFields = { database: url && describeDatabase(url), schema, prefix };
+}
+
+const FILE_VARIABLE = "DRIZZLE_QUEUE_AUDIT_LOG";
+let configuredFile: string | undefined;
+
+/** Most commands read env files without exporting their variables. */
+export function chooseAuditFile(variables: readonly Variable[]): void {
+  configuredFile = variables.find(({ name, file }) => file && name === FILE_VARIABLE)?.value;
 }
 
 /** In a container, the user may have no name. */
@@ -29,7 +38,7 @@ export const getOsUser = (): string | null =>
  * @throws {UsageError} If the file cannot be written, so that no action goes unrecorded.
  */
 export function openAuditLog(): readonly Instrumentation[] {
-  const file = process.env["DRIZZLE_QUEUE_AUDIT_LOG"];
+  const file = process.env[FILE_VARIABLE] ?? configuredFile;
   if (!file) return [];
   try {
     appendFileSync(file, "");

@@ -3,6 +3,7 @@ import { readFileSync } from "node:fs";
 import process from "node:process";
 import { parseArgs } from "node:util";
 import { toSanitizedJson } from "../admin-shared/json-text.js";
+import { chooseAuditFile } from "./audit-log.js";
 import {
   type Command,
   type CommandContext,
@@ -140,6 +141,9 @@ async function executeCommand(
   args: string[],
   target: Target,
 ): Promise<CommandResult> {
+  // A command that changes nothing must not fail because an env file names another machine's log.
+  const mayChange = !target.options.isReadOnly && values["dry-run"] !== true;
+  chooseAuditFile(mayChange ? target.environment.variables : []);
   const opened: QueueConnection[] = [];
   const open = async ({ allowHiddenRows = false } = {}): Promise<QueueConnection> => {
     const { connectToQueue, connectToTarget } = await import("./database/connect.js");

@@ -1,5 +1,5 @@
 import { once as waitForEvent } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
@@ -323,8 +323,9 @@ describe("the command line", () => {
 
   async function runAndReadLog(command: string): Promise<readonly unknown[]> {
     const file = join(folder, crypto.randomUUID());
-    vi.stubEnv("DRIZZLE_QUEUE_AUDIT_LOG", file);
-    await runInProcess(command.split(" "), fixture.url);
+    writeFileSync(`${file}.env`, `DRIZZLE_QUEUE_AUDIT_LOG=${file}`);
+    writeFileSync(file, "");
+    await runInProcess([...command.split(" "), "--env", `${file}.env`], fixture.url);
     return readFileSync(file, "utf8")
       .split("\n")
       .slice(0, -1)
@@ -366,6 +367,15 @@ describe("the command line", () => {
     await rejectWrites("after insert on queue_controls initially deferred for each row");
     const failed = named("pauseQueue", "default", { outcome: "errored", errorCode: "P0001" });
     expect(await runAndReadLog("pause-queue default")).toEqual(only({ ...failed, ...logged }));
+  });
+
+  test("an env file's unwritable audit file stops only the commands that change something", async () => {
+    const env = join(folder, "unwritable.env");
+    writeFileSync(env, `DRIZZLE_QUEUE_AUDIT_LOG=${join(folder, "missing", "audit.log")}`);
+    const codes = [];
+    for (const command of ["cancel 1", "cancel 1 --dry-run", "status"])
+      codes.push((await runInProcess([...command.split(" "), "--env", env], fixture.url)).code);
+    expect(codes).toEqual([2, 0, 0]);
   });
 
   test("nothing changes if the audit file cannot be written", async () => {

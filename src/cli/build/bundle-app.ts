@@ -82,7 +82,7 @@ export async function bundleApp(
     warnings: draft.warnings.map((text) =>
       text.replace(
         /(p)ass --no-bundle/i,
-        "$1ass --include for a package or a JavaScript file that it needs, or import the file statically",
+        "$1ass --include for the packages, files or folders that it needs, or import the file statically",
       ),
     ),
   };

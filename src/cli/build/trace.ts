@@ -107,7 +107,7 @@ export async function traceFiles(
     root,
     files,
     skipped: skipped.filter((path) => contains(project, path)),
-    warnings: [...warnings, ...describeUntracedReads(sources, files)],
+    warnings: [...warnings, ...describeUntracedReads(sources, files), ...describeWrites(sources)],
   };
 }
 
@@ -131,6 +131,19 @@ function describeUntracedReads(
         `${relative(".", path)} reads files that could not be traced. If they are part of your app, make sure that --include names them.`,
     );
 }
+
+/** The worker runs inside its folder, so a relative path would miss a volume beside it. */
+export const describeWrites = (sources: readonly Source[]): readonly string[] =>
+  sources
+    .filter(
+      ({ path, code }) =>
+        !isInstalled(path) &&
+        /\b((write|append|copy|to)File(Sync)?|createWriteStream)\(/.test(code),
+    )
+    .map(
+      ({ path }) =>
+        `${relative(".", path)} writes files. Give those that you keep an absolute path, since process.cwd() is inside the built folder.`,
+    );
 
 const findCommonFolder = (folder: string, paths: readonly string[]): string =>
   dirname(folder) === folder || paths.every((path) => contains(folder, path))

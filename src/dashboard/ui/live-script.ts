@@ -4,6 +4,8 @@
  * whose value changed is replaced, so focus or a selection never moves to another action or job. A
  * hidden tab sets no timer, so an idle database can sleep.
  *
+ * A form that is being edited stays whole, with the hidden fields that detect a colleague's change.
+ *
  * A page that sets its own interval in `data-live` is live by default. Other pages skip
  * refreshes while the user interacts with them. If two consecutive responses take longer than 0.2
  * s, the interval grows in proportion. Output or a log that is scrolled to the bottom follows new
@@ -36,7 +38,10 @@ const updateCheckbox = () => {
 };
 const nodeKey = (node) =>
   node.attributes && node.nodeName + node.getAttribute("value") + (node.id || (node.matches("details") ? "" : node.classList[0]));
+const isBeingEdited = (field) =>
+  /^(text|search|number)/.test(field.type) && (field === document.activeElement || field.value !== field.defaultValue);
 const patch = (old, next) => {
+  if (old.nodeName === "FORM" && [...old.elements].some(isBeingEdited)) return;
   if (old.nodeName === "DETAILS") next.open = old.open || (next.open && old.className !== next.className);
   if (old.isEqualNode(next)) return;
   const follows = old.matches("#output pre, .log") && old.scrollHeight - old.scrollTop - old.clientHeight < 2;

@@ -5,6 +5,7 @@ import { afterEach, beforeEach, expect, test } from "vitest";
 import { listIncluded } from "../../../src/cli/build/includes.js";
 import { writeFolder } from "../../../src/cli/build/output-folder.js";
 import { createSecretTest } from "../../../src/cli/build/secrets.js";
+import { describeWrites } from "../../../src/cli/build/trace.js";
 import { writeAppFiles } from "../../support/app-folder.js";
 
 let root: string;
@@ -88,4 +89,12 @@ test("--include skips the last build and circular links, and rejects an unknown 
   symlinkSync(root, join(root, "loop"), "junction");
   expect(listIncluded(root, join(root, "out"))).toEqual([join(root, "a")]);
   expect(() => listIncluded("templates/*", root)).toThrow("without wildcards");
+});
+
+test.each([
+  ["a.ts", `writeFile("uploads/a", "")`, 1],
+  ["a.ts", `readFile("a")`, 0],
+  ["node_modules/a/a.js", `writeFile("a", "")`, 0],
+])("in %s, %s causes %i warnings about relative paths", (name, code, count) => {
+  expect(describeWrites([{ path: join(root, name), code, bundled: [] }])).toHaveLength(count);
 });

@@ -86,3 +86,15 @@ test("the error for a missing worker file says what to deploy", async () => {
     /File not found[^]*pass the compiled file/,
   );
 });
+
+test.each([
+  ["lacks it", "", "Ada"],
+  ["has its own", `exports.cache = () => () => "own";`, "own"],
+])("a handler can use React's cache if React %s", async (_, source, expected) => {
+  const { exports } = await loadFiles({
+    "node_modules/react/package.json": "{}",
+    "node_modules/react/index.js": `exports.version = "18"; ${source}`,
+    "main.ts": `import { cache } from "react"; export const user = cache(() => "Ada")();`,
+  });
+  expect(exports["user"]).toBe(expected);
+});
