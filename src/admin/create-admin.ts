@@ -171,7 +171,8 @@ export function assembleAdmin(queue: AdminQueueConfig): QueueAdmin<string, TagFi
     },
     async listFailures(db, filter) {
       const request = checkFailuresFilter(filter);
-      return listFailures(toExecutor("listFailures", db), tables, request);
+      const found = await listFailures(toExecutor("listFailures", db), tables, request, false);
+      return { ...found, groups: found.groups.map(({ tenants: _tenants, ...group }) => group) };
     },
     ...features,
     ...controls,

@@ -37,7 +37,7 @@ export interface JobSelection<K extends KeyInput = JobKey> extends StateFilters 
   readonly queue?: string | undefined;
   /**
    * Only failed jobs in this error group. Pass the `error` of a group from `listFailures`.
-   * With `retrying`, and without `tags`, it selects the retrying jobs that have this error.
+   * With `retrying`, it selects the retrying jobs that have this error.
    * @default any error
    */
   readonly error?: string | undefined;

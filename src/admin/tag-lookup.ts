@@ -11,7 +11,7 @@ import {
   pgTextArray,
   readIntegers,
   readJson,
-  statement,
+  statementByShape,
   type Values,
 } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
@@ -33,6 +33,7 @@ import {
 import { JOB_STATES, type JobOutcome, type JobState, type WaitsFor } from "../row/types.js";
 import { type JobSelection, parseErrorHash } from "./job-pages.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./sql/stored-job.js";
+import { retryFingerprintSql } from "./sql/survey-waiting.js";
 import {
   parseStateFilters,
   SEARCH_FILTERS_SQL,
@@ -108,8 +109,6 @@ export function parseTagSelector(
   const states = status === undefined ? defaultStates : parseStates(`${caller}: status`, status);
   if (name !== undefined) checkString(`${caller}: name`, name);
   if (queue !== undefined) checkString(`${caller}: queue`, queue);
-  if (error !== undefined && selector.retrying === true)
-    throw optionError(`${caller}: error`, "omitted when filtering by both tags and retrying");
   return {
     ...parseStateFilters(caller, selector, states),
     tags: serializeTagFilter(caller, config, selector),
@@ -135,7 +134,7 @@ const OUTCOME_BY_STATE: Readonly<Record<StateFilter, JobOutcome | null>> = {
   cancelled: "cancelled",
 };
 
-function toQueryParams(request: TagLookupRequest, beforeId = 0): Values {
+export function toQueryParams(request: TagLookupRequest, beforeId = 0): Values {
   const { tags, states, names, ...filters } = request;
   const outcomes = [...new Set(states.map((state) => OUTCOME_BY_STATE[state]))];
   return {
@@ -154,15 +153,21 @@ const anyOfArraySql = (list: string): string => `any((select ${list}::text::text
 
 const STATES_PARAM_SQL = anyOfArraySql("$states");
 
-const JOB_FILTER_SQL = `(status = ${STATES_PARAM_SQL} or ('blocking' = ${STATES_PARAM_SQL} and ${isFailedAndBlocksKey()}))
+/** Such a filter has its own statements, since only it needs a grant on the steps table. */
+const hasRetryError = ({ retrying, errorHash }: TagLookupRequest): boolean =>
+  retrying === true && errorHash !== null;
+
+export const jobFilterSql = (
+  byRetryError: boolean,
+): string => `(status = ${STATES_PARAM_SQL} or ('blocking' = ${STATES_PARAM_SQL} and ${isFailedAndBlocksKey()}))
   and ($names::text is null or name = ${anyOfArraySql("$names")}) and ($queue::text is null or queue = $queue::text)
-  and ($errorHash::bigint is null or (${hasStatus("failed")} and ${ERROR_FINGERPRINT_SQL} = $errorHash::bigint))
+  and ($errorHash::bigint is null or (${byRetryError ? retryFingerprintSql("job") : `${hasStatus("failed")} and ${ERROR_FINGERPRINT_SQL}`} = $errorHash::bigint))
   and ${STATE_FILTERS_SQL} and ${SEARCH_FILTERS_SQL}`;
 
-const FIND_TAGGED_JOBS_SQL = `
+const findTaggedJobsSql = (filter: string): string => `
   with page as materialized (
     select *, ${displayLimitKeySql()} as display_key from {jobs}
-    where id = any(array(${newestTaggedIdsSql("{jobs}", JOB_FILTER_SQL, "$limit::int")}))
+    where id = any(array(${newestTaggedIdsSql("{jobs}", filter, "$limit::int")}))
   ),
   -- Evaluated once per limit key, since checking a limit counts the running jobs.
   due_wait_reason as materialized (
@@ -178,7 +183,11 @@ const FIND_TAGGED_JOBS_SQL = `
   ) as row
   order by row.id desc`;
 
-const FIND_TAGGED_JOBS = statement("find_tagged_jobs", withoutJit(FIND_TAGGED_JOBS_SQL, "job"));
+const FIND_TAGGED_JOBS = statementByShape<boolean>(
+  (byRetry) => `find_tagged_jobs${byRetry ? "_retry" : ""}`,
+  (byRetry) => withoutJit(findTaggedJobsSql(jobFilterSql(byRetry)), "job"),
+  "find_tagged_jobs",
+);
 
 /**
  * Returns a page of the jobs that match a tag filter, newest first. Only the last page has fewer
@@ -191,20 +200,22 @@ export async function findTaggedJobs(
   { limit, afterId }: { readonly limit: number; readonly afterId: number },
 ): Promise<readonly TaggedJob[]> {
   const values = { ...toQueryParams(request, afterId), limit };
-  const rows = await executor.run(FIND_TAGGED_JOBS(tables, values));
+  const rows = await executor.run(FIND_TAGGED_JOBS(tables, hasRetryError(request), values));
   return (await addChildProgress(executor, tables, rows)).map((row) => ({
     ...readStoredJob(row),
     waitsFor: JSON.parse(String(row["job"])).wait,
   }));
 }
 
-const FIND_TAGGED_IDS = statement(
+const FIND_TAGGED_IDS = statementByShape<boolean>(
+  (byRetry) => `find_tagged_ids${byRetry ? "_retry" : ""}`,
+  (byRetry) =>
+    withoutJit(
+      `select string_agg(id::text, ',' order by id) as ids, ${CALL_MARK_COLUMN} from (${allTaggedJobsSql("{jobs}", jobFilterSql(byRetry))}) as found`,
+      "ids",
+      "mark",
+    ),
   "find_tagged_ids",
-  withoutJit(
-    `select string_agg(id::text, ',' order by id) as ids, ${CALL_MARK_COLUMN} from (${allTaggedJobsSql("{jobs}", JOB_FILTER_SQL)}) as found`,
-    "ids",
-    "mark",
-  ),
 );
 
 /**
@@ -216,17 +227,21 @@ export async function findTaggedIds(
   tables: TableNames,
   request: TagLookupRequest,
 ): Promise<readonly number[]> {
-  const [row] = await executor.run(FIND_TAGGED_IDS(tables, toQueryParams(request)));
+  const [row] = await executor.run(
+    FIND_TAGGED_IDS(tables, hasRetryError(request), toQueryParams(request)),
+  );
   return readIntegers(row?.["ids"]);
 }
 
-const COUNT_TAGGED_JOBS = statement(
+const COUNT_TAGGED_JOBS = statementByShape<boolean>(
+  (byRetry) => `count_tagged_jobs${byRetry ? "_retry" : ""}`,
+  (byRetry) =>
+    withoutJit(
+      `select json_object_agg(status, jobs)::text as counts
+    from (select status, count(*) as jobs from (${allTaggedJobsSql("{jobs}", jobFilterSql(byRetry))}) as found group by status) as counted`,
+      "counts",
+    ),
   "count_tagged_jobs",
-  withoutJit(
-    `select json_object_agg(status, jobs)::text as counts
-    from (select status, count(*) as jobs from (${allTaggedJobsSql("{jobs}", JOB_FILTER_SQL)}) as found group by status) as counted`,
-    "counts",
-  ),
 );
 
 /** Counts the jobs that match a tag filter, by state. Scans every match and takes no locks. */
@@ -235,7 +250,9 @@ export async function countTaggedJobs(
   tables: TableNames,
   request: TagLookupRequest,
 ): Promise<Readonly<Record<JobState, number>>> {
-  const [row] = await executor.run(COUNT_TAGGED_JOBS(tables, toQueryParams(request)));
+  const [row] = await executor.run(
+    COUNT_TAGGED_JOBS(tables, hasRetryError(request), toQueryParams(request)),
+  );
   const counts = readJson<Partial<Record<JobState, number>>>(row?.["counts"]);
   return { queued: 0, running: 0, done: 0, failed: 0, cancelled: 0, ...counts };
 }

@@ -29,8 +29,8 @@ test("the overview charts job counts, wait times and run times, each with a scal
   expect(text).toMatch(
     /Run time 99 ms median 99 ms p99 100 ms 50 ms 0 \w{3} \d\d:00 \w{3} \d\d:00 UTC/,
   );
-  expect(body.match(/<svg class="chart"/g)).toHaveLength(3);
-  expect(body).toContain('<a href="./queue/?period=day#activity" aria-current="true">Day</a>');
+  expect(body.match(/<svg class="chart"/g)).toHaveLength(4);
+  expect(body).toContain('<a href="./queue/?period=day" aria-current="true">Day</a>');
 });
 
 test("each job name has an activity page with an accessible table of the chart data", async () => {
@@ -62,5 +62,5 @@ test("bar heights are proportional to the counts, with completed jobs above the 
   // The scale's maximum of 1,000 jobs is 32 units above the baseline.
   expect([first, second]).toEqual([16, 32]);
   const tops = [...body.matchAll(/<path class="(?:failed|retried)" d="M[\d.]+ ([\d.]+)/g)];
-  expect(tops.map(([, top]) => Number(top) > 32)).toEqual([true, true]);
+  expect(tops.map(([, top]) => Number(top) > 32)).toEqual([true, true, true, true]);
 });

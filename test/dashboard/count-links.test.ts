@@ -48,6 +48,7 @@ const KINDS_BY_LABEL: Readonly<Record<string, readonly string[]>> = {
 /** Returns the label or column heading of what follows `before`. */
 function getLabel(before: string): string {
   const table = before.slice(before.lastIndexOf("<table"));
+  if (before.endsWith('size">') && table.includes(">Last<")) return "Failed";
   const headings = [...table.matchAll(/<th scope="col"[^>]*>([^<]*)/g)];
   const column = table.slice(table.lastIndexOf("<tr")).split("<td").length - 1;
   return (/<dt>(\w+)<\/dt><dd>$/.exec(before) ?? headings[column])?.[1] ?? "";
@@ -72,10 +73,7 @@ test.each([
       match[1],
       match[2],
     ]);
-    const errorGroups = [...body.matchAll(/<a class="error" href="([^"]*)".*>(\d+) failed/g)].map(
-      (match) => ["Failed", match[1], match[2]],
-    );
-    for (const [label = "", href = "", count] of [...counts, ...errorGroups]) {
+    for (const [label = "", href = "", count] of counts) {
       if (label === "Workers") continue;
       const list = pages.get(resolveLink(path, href))?.body ?? "";
       const kinds = [...list.matchAll(/class="preview">&quot;(\w+)/g)].map(([, kind]) => kind);

@@ -84,7 +84,7 @@ describe("five old failed payments behind 100,000 newer failures", () => {
     expect(body).toMatch(/status=failed&amp;queue=mails" title="None among the jobs counted"/);
     expect(text).not.toContain(" 0+");
     const all = await browser.get("?failed=all");
-    expect(all.text).toMatch(/payments 0 0 0 0 5 0 Pause charge 0 0 0 0 5 0/);
+    expect(all.text).toMatch(/payments charge 0 0 0 0 5 0 Pause/);
     expect(all.text).toMatch(/mails 0 0 0 0 0 0/);
   });
 

@@ -27,8 +27,8 @@ describe("the overview", () => {
     expect(text).toContain(
       "Due 1 oldest 6 min Running 0 Scheduled 1 Retrying 0 Blocked 0 Failed 2 Workers 1",
     );
-    expect(text).toContain("default 0 0 0 0 2 1 Pause report 0 0 0 0 2 1");
-    expect(text).toContain("mails no worker 1 6 min 0 1 0 0 none Pause mail 1 6 min 0 1 0 0 none");
+    expect(text).toContain("default report 0 0 0 0 2 1 Pause mails");
+    expect(text).toContain("mails mail no worker 1 6 min 0 1 0 0 none Pause Activity");
     expect(text).toContain("report #");
     expect(text).toContain("Error: no paper");
     expect(text).toContain("host:1:a default report");
@@ -54,8 +54,8 @@ describe("the overview", () => {
     await queue.enqueueNow(fixture.db, "mail", {});
     const { text } = await browse(fixture).get();
     expect(text).toContain("Due 10,001+");
-    expect(text).toContain("default no worker 10,000+");
-    expect(text).toContain("mails no worker 1 ");
+    expect(text).toContain("default report no worker 10,000+");
+    expect(text).toContain("mails mail no worker 1 ");
   });
 
   test("adds a plus sign to each job name's count if its queue has too many jobs to count", async () => {

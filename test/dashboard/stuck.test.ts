@@ -27,7 +27,7 @@ const dueFor = (minutes: number) => ({
 /** Returns the text of the overview's "Stuck" section. */
 async function getStuckSection(): Promise<string> {
   const { text } = await browse(fixture).get();
-  return /Stuck (.*?) Queues Queue/.exec(text)?.[1] ?? text;
+  return /Stuck (.*?) Failed (?:No failed|Error)/.exec(text)?.[1] ?? text;
 }
 
 test("reports nothing stuck for an idle queue", async () => {

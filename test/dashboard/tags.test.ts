@@ -41,8 +41,9 @@ test("a list filtered by tag is paginated, and its bulk actions affect only jobs
   await fail([other, ...acmeIds]);
   const path = "/jobs?status=failed&tag=tenant%3Dacme";
   const { text, body } = await browse(fixture).get(path);
-  expect(shownIds(text)).toEqual(acmeIds.slice(1).toReversed());
-  expect(text).not.toContain("By error");
+  // The error group names the latest job too.
+  expect(shownIds(text)).toEqual([acmeIds.at(-1), ...acmeIds.slice(1).toReversed()]);
+  expect(text).toContain("Requeue 51");
   expect(body).toContain(`after=${acmeIds[1]}"`);
   expect(shownIds((await browse(fixture).get(`${path}&after=${acmeIds[1]}`)).text)).toEqual([
     acmeIds[0],

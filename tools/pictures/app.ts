@@ -5,10 +5,20 @@
 import process from "node:process";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, defineJobs, FailJob, SnoozeJob } from "drizzle-queue";
+import {
+  cancelledJob,
+  createQueue,
+  defineJob,
+  defineJobs,
+  FailJob,
+  SnoozeJob,
+} from "drizzle-queue";
 import { defineHandlers } from "drizzle-queue/worker";
 import { z } from "zod";
 
+export const TENANTS = ["acme", "globex", "initech", "umbrella", "hooli", "stark"] as const;
+
+const accountSchema = z.object({ tenant: z.string(), plan: z.string() });
 const numberSchema = z.object({ n: z.int() });
 
 /** The state that a report is in when the screenshots are taken. */
@@ -21,6 +31,9 @@ export const REPORTS: Readonly<Record<string, TargetState>> = {
   "Prices for next year": "waiting",
   "What customers ask for": "running",
 };
+
+/** False while the jobs run that are later backdated. */
+export const clock = { isPresent: false };
 
 export const queue = createQueue({
   jobs: defineJobs({
@@ -47,10 +60,24 @@ export const queue = createQueue({
       queue: "sync",
       limitKey: (_, { tenant }) => tenant,
     }),
+    "deliver-webhook": defineJob({
+      payload: z.object({ n: z.int(), event: z.string(), url: z.string() }),
+      queue: "webhooks",
+      maxAttempts: 3,
+      // Long enough to be seen, except while the history is written.
+      backoff: () => (clock.isPresent ? 2_400_000 : 1),
+    }),
+    "nightly-billing": defineJob({ payload: z.object({ plans: z.string() }), queue: "billing" }),
+    "bill-tenant": defineJob({
+      payload: accountSchema,
+      queue: "billing",
+      whenCancelled: "void-invoice",
+    }),
+    "void-invoice": defineJob({ payload: cancelledJob(accountSchema), queue: "billing" }),
   }),
   messages: { approved: z.object({ by: z.string() }) },
   limits: { sync: { perKey: { running: 2 } } },
-  context: { schema: z.object({ tenant: z.string() }), tenant: ({ tenant }) => tenant },
+  context: { schema: z.object({ tenant: z.string() }).optional(), tenant: ({ tenant }) => tenant },
 });
 
 /** Replaces the local project path in a stack trace, to keep it out of the screenshots. */
@@ -112,6 +139,21 @@ export const createHandlers = (
         resolveAfter(300, { url: `https://example.com/reports/${job.id}` }),
       );
     },
+    "deliver-webhook": async ({ payload: { n, url }, context }) => {
+      await sleep(20 + ((n * 29) % 90));
+      // A few of the other tenants' webhooks have the same error as globex's outage.
+      if (context?.tenant === "globex" || [41, 85, 87].includes(n))
+        throw anonymizeStack(new Error(`POST ${url} failed with status 503`));
+    },
+    "nightly-billing": async ({ step }) => {
+      const accounts = TENANTS.map((tenant, nth) => ({ tenant, plan: nth % 2 ? "pro" : "team" }));
+      await step.jobs("bill-tenant", accounts, { context: ({ tenant }) => ({ tenant }) });
+    },
+    "bill-tenant": async ({ payload: { tenant }, step }) => {
+      await step("draft the invoice", () => resolveAfter(200, { lines: tenant.length }));
+      if (tenant !== "stark") await step.sleep("allow corrections", { hours: 6 });
+    },
+    "void-invoice": () => sleep(100),
     summarize: async ({ payload: { file } }) => {
       await sleep(file.length * 90);
       if (file.startsWith("scan")) throw anonymizeStack(new FailJob(`${file} has no text`));
@@ -127,7 +169,7 @@ export const createHandlers = (
     "sync-contacts": async ({ payload: { n }, context }) => {
       await sleep(150 + ((n * 53) % 400));
       if (n < 1_000) return;
-      if (context.tenant === "initech")
+      if (context?.tenant === "initech")
         throw new SnoozeJob({ delay: { minutes: 10 }, throttle: "limitKey" });
       await screenshotsDone;
     },

@@ -5,6 +5,7 @@
  * finish time. Queries visit each source with a loose index scan, so that one job's many failures
  * do not hide another's.
  */
+import type { UnknownRecord } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
 import { statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -13,6 +14,7 @@ import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
 import { epochMsToDate } from "../../row/read.js";
 import { hasOutcome, isFinished } from "../../row/states.js";
 import { hasTimeRange, inTimeRangeSql, type ValidTimeRange } from "../state-filters.js";
+import { type MainTenants, mainTenantsSql, TENANT_TAG_SQL } from "./main-tenants.js";
 
 /**
  * CTEs that list the (queue, job name) pairs with failed jobs, filtered by `$queue` and `$name`.
@@ -68,6 +70,10 @@ export interface FailureGroups {
   readonly isAtLeast: boolean;
 }
 
+export interface TenantFailures extends FailureGroups {
+  readonly groups: readonly (FailureGroup & MainTenants)[];
+}
+
 /** The validated options of `listFailures`. */
 export interface FailuresRequest extends ValidTimeRange {
   readonly queue: string | null;
@@ -89,15 +95,14 @@ const latestFailuresSql = (filter: string, limit: string): string => `
 const SAMPLES_PER_JOB_NAME_SQL = "$scan_limit::int / greatest(1, (select count(*) from source))";
 
 /**
- * Samples up to `$scan_limit` failed jobs and groups them by error hash.
+ * CTEs that sample up to `$scan_limit` failed jobs.
  *
  * 1. Give each (queue, job name) pair an equal quota of the sample, and count its failed jobs.
  * 2. If not all jobs fit in the sample, redistribute unused quota to the pairs that exceed theirs.
  * 3. Read each pair's most recent failures, up to its quota.
- * 4. Group them by error hash, and fetch each group's most recent job.
  */
-const listFailuresSql = (filter: string): string => `
-  with recursive ${FAILED_JOB_NAMES_CTES},
+const sampleCtes = (filter: string): string => `
+  ${FAILED_JOB_NAMES_CTES},
   size as materialized (
     select count(*) as jobs from ${latestFailuresSql(filter, `${SAMPLES_PER_JOB_NAME_SQL} + 1`)} group by source.queue, source.name
   ),
@@ -111,15 +116,28 @@ const listFailuresSql = (filter: string): string => `
       from (select from ${latestFailuresSql(filter, "$scan_limit::int + 1")} limit $scan_limit::int + 1) as job
     ) as total
   ),
-  sampled as (
-    select job.queue, job.name, finished_at, ${ERROR_FINGERPRINT_SQL} as error_hash
-    from source cross join lateral (
-      select queue, name, finished_at, last_error from {jobs} where ${filter} ${ORDER_BY_LATEST_SQL} limit (select max_rows::int from share)
+  examined as (
+    select job.* from source cross join lateral (
+      select queue, name, finished_at, last_error, tags from {jobs} where ${filter} ${ORDER_BY_LATEST_SQL} limit (select max_rows::int from share)
     ) as job
+  )`;
+
+const FAILED_JOBS_SQL = `(select * from {jobs} where ${hasOutcome("failed")} and ${isFinished()}
+          and coalesce(queue = $queue::text, true) and coalesce(name = $name::text, true))`;
+
+/** Groups the CTE `examined` by error hash, and finds each group's most recent job in `jobs`. */
+export const groupFailuresSql = (ctes: string, isSampled: string, jobs: string): string =>
+  withoutJit(
+    `
+  with recursive ${ctes},
+  tenant_group as materialized (
+    select ${ERROR_FINGERPRINT_SQL} as error_hash, queue, name, case when $withTenants::boolean then ${TENANT_TAG_SQL} end as tenant,
+      count(*) as jobs, min(finished_at) as first_at, max(finished_at) as last_at
+    from examined group by 1, 2, 3, 4
   ),
   source_group as materialized (
-    select error_hash, queue, name, count(*) as jobs, min(finished_at) as first_at, max(finished_at) as last_at
-    from sampled group by error_hash, queue, name
+    select error_hash, queue, name, sum(jobs) as jobs, min(first_at) as first_at, max(last_at) as last_at
+    from tenant_group group by error_hash, queue, name
   ),
   found as materialized (
     select error_hash, sum(jobs) as jobs, min(first_at) as first_at, max(last_at) as last_at
@@ -128,23 +146,27 @@ const listFailuresSql = (filter: string): string => `
   )
   select json_build_object(
     'count', (select count(distinct error_hash) from source_group where $errorHash::bigint is null or error_hash = $errorHash::bigint),
-    'isAtLeast', (select is_sampled from share),
+    'isAtLeast', ${isSampled},
     'groups', (select coalesce(json_agg(json_build_object(
       'error', to_hex(error_hash), 'jobs', jobs, 'firstMs', date_part('epoch', first_at) * 1000::float8,
       'of', (select json_agg(json_build_object('queue', queue, 'name', name) order by last_at desc, queue, name)
         from source_group where source_group.error_hash = found.error_hash),
+      'tenants', case when $withTenants::boolean then ${mainTenantsSql("tenant_group where error_hash = found.error_hash", "sum(jobs)")} else '[]' end,
       'latest', (select json_build_object('id', id, 'name', name, 'ms', date_part('epoch', finished_at) * 1000::float8,
           'lastError', coalesce(last_error, ''))
-        from {jobs} where ${hasOutcome("failed")} and ${isFinished()} and finished_at = found.last_at and ${ERROR_FINGERPRINT_SQL} = found.error_hash
+        from ${jobs} as job where finished_at = found.last_at and ${ERROR_FINGERPRINT_SQL} = found.error_hash
         order by id desc limit 1)
     ) order by last_at desc, error_hash), '[]') from found)
-  )::text as failures`;
+  )::text as failures`,
+    "failures",
+  );
 
 const LIST_FAILURES = statementByShape<boolean>(
   (hasRange) => (hasRange ? "list_failures_in_range" : "list_failures"),
   (hasRange) => {
     const range = hasRange ? ` and ${inTimeRangeSql("finished_at")}` : "";
-    return withoutJit(listFailuresSql(FAILED_JOB_FILTER + range), "failures");
+    const ctes = sampleCtes(FAILED_JOB_FILTER + range);
+    return groupFailuresSql(ctes, "(select is_sampled from share)", FAILED_JOBS_SQL);
   },
   "list_failures",
 );
@@ -153,7 +175,7 @@ type FailuresJson = Omit<FailureGroups, "groups"> & {
   readonly groups: readonly FailureGroupJson[];
 };
 
-interface FailureGroupJson extends Pick<FailureGroup, "error" | "jobs" | "of"> {
+interface FailureGroupJson extends Pick<FailureGroup, "error" | "jobs" | "of">, MainTenants {
   readonly firstMs: number;
   /** The group's most recently failed job. Null if it was concurrently requeued or deleted. */
   readonly latest: (Omit<FailureGroup["latest"], "finishedAt"> & { readonly ms: number }) | null;
@@ -164,16 +186,19 @@ export async function listFailures(
   executor: Executor,
   tables: TableNames,
   { scanLimit, ...request }: FailuresRequest,
-): Promise<FailureGroups> {
-  const [row] = await executor.run(
-    LIST_FAILURES(tables, hasTimeRange(request), { ...request, scan_limit: scanLimit }),
-  );
+  withTenants: boolean,
+): Promise<TenantFailures> {
+  const values = { ...request, scan_limit: scanLimit, withTenants };
+  return readFailures(await executor.run(LIST_FAILURES(tables, hasTimeRange(request), values)));
+}
+
+export function readFailures([row]: readonly UnknownRecord[]): TenantFailures {
   const { groups, count, isAtLeast }: FailuresJson = JSON.parse(String(row?.["failures"]));
   // Unexamined jobs could belong to any group, so truncation makes every count a lower bound.
   return { groups: groups.flatMap((group) => toFailureGroup(group, isAtLeast)), count, isAtLeast };
 }
 
-function toFailureGroup(json: FailureGroupJson, isAtLeast: boolean): readonly FailureGroup[] {
+function toFailureGroup(json: FailureGroupJson, isAtLeast: boolean): TenantFailures["groups"] {
   const { latest, firstMs, ...group } = json;
   if (latest === null) return [];
   const { id, name, ms, lastError } = latest;

@@ -29,7 +29,7 @@ import {
 } from "../state-filters.js";
 import { FAILED_JOB_FILTER, FAILED_JOB_NAMES_CTES, ORDER_BY_LATEST_SQL } from "./list-failures.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./stored-job.js";
-import { retryErrorSql } from "./survey-waiting.js";
+import { retryFingerprintSql } from "./survey-waiting.js";
 
 /** A keyset pagination cursor: the sort key of the last job scanned. */
 export interface PageCursor {
@@ -54,8 +54,6 @@ export interface ValidatedJobFilter extends ValidStateFilters {
   /** Lists only jobs with this limit key. Null matches all jobs. */
   readonly limitKey: string | null;
 }
-
-const RETRY_FINGERPRINT_SQL = `(select ${ERROR_FINGERPRINT_SQL} from (select ${retryErrorSql("scanned")} as last_error offset 0) as retry)`;
 
 /** The WHERE conditions on `scanned` for all job filters except the state and the queue. */
 const optionalFiltersSql = (
@@ -183,7 +181,7 @@ function narrowScan(scan: IndexScan, filter: ValidatedJobFilter): IndexScan {
   }
   // Only this variant needs a grant on the steps table.
   return filter.retrying === true && filter.errorHash !== null
-    ? { ...scan, name: `${name}_retry`, where, fingerprint: RETRY_FINGERPRINT_SQL }
+    ? { ...scan, name: `${name}_retry`, where, fingerprint: retryFingerprintSql("scanned") }
     : { ...scan, name, where };
 }
 

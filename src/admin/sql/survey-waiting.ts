@@ -4,6 +4,7 @@
  * No index has only these jobs, and `countJobs` reads the oldest due jobs, so a backlog hides them
  * from it. A retry is due soon or became due recently, so this scans outward from the present.
  */
+import type { UnknownRecord } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -18,6 +19,7 @@ import {
   isRetrying,
   READY_PAIRS_CTE,
 } from "../../row/states.js";
+import { type MainTenants, mainTenantsSql, TENANT_TAG_SQL } from "./main-tenants.js";
 
 /** Counts of the examined jobs of one queue and job name. */
 export interface WaitingCounts {
@@ -32,12 +34,14 @@ export interface WaitingCounts {
 }
 
 /** The retrying jobs of one queue and job name that have similar errors. */
-export interface RetryGroup {
+export interface RetryGroup extends MainTenants {
   readonly queue: string;
   readonly name: string;
   /** Selects the group, as the `error` of a filter with `retrying`. */
   readonly error: string;
   readonly jobs: number;
+  /** The earliest known failure. Only the oldest job is searched for earlier attempts. */
+  readonly firstAt: Date | null;
   /** When the first of their retries is or was due. */
   readonly nextDueAt: Date;
   /** The job that most recently started an attempt. */
@@ -65,41 +69,62 @@ const MAX_GROUPS = 8;
 /** `countJobs` counts the due jobs, so they are read here only to find retries. */
 const DUE_LIMIT_SQL = "least($limit::int, 2000)";
 
+export const SURVEYED_COLUMNS = `id, name, attempts, max_attempts, available_at, started_at, last_error,
+          case when ${isRetrying()} then ${TENANT_TAG_SQL} end as tenant, ${isRetrying()} as is_retrying, ${displayStateSql()} as state`;
+
 /** Reads up to `limit` jobs of one queue and priority, on one side of the present. */
 const scanSql = (condition: string, direction: string, limit: string): string => `
       select *, row_number() over () = ${limit} as is_at_limit from (
-        select id, name, attempts, max_attempts, available_at, started_at, last_error, ${isRetrying()} as is_retrying, ${displayStateSql()} as state
+        select ${SURVEYED_COLUMNS}
         from {jobs} where queue = pair.queue and priority = pair.priority and ${isReady()} and ${condition}
         order by available_at ${direction}, id ${direction} limit ${limit}
       ) as nearest`;
 
 /** SQL for the error of a retrying job. A step with its own retries keeps it in the step's row. */
-export const retryErrorSql = (job: string): string => `coalesce((
+const retryErrorSql = (job: string): string => `coalesce((
       select concat(coalesce(value #>> '{error,code}', value #>> '{error,name}'), ': ',
         split_part(left(value #>> '{error,message}', 500), chr(10), 1), '${STEP_NAME_MARKER}', name, '")')
       from {steps} where job_id = ${job}.id and ended_at is null and kind = 'retry' order by due_at, id limit 1
     ), ${job}.last_error, '')`;
 
-/**
- * 1. Scan each queue and priority in both directions from the present.
- * 2. Pick the retrying jobs.
- * 3. Group them by error.
- */
-const SURVEY_SQL = `
-  with recursive ${READY_PAIRS_CTE},
+/** SQL for the fingerprint of a retrying job's error. */
+export const retryFingerprintSql = (job: string): string =>
+  `(select ${ERROR_FINGERPRINT_SQL} from (select ${retryErrorSql(job)} as last_error offset 0) as retry)`;
+
+/** Scans each queue and priority in both directions from the present. */
+const NEAREST_JOBS_CTES = `${READY_PAIRS_CTE},
   examined as materialized (
     select pair.queue, job.*
     from pair cross join lateral ((${scanSql(isDueLater(), "asc", "$limit::int")}) union all (${scanSql(isDue(), "desc", DUE_LIMIT_SQL)})) as job
-  ),
+  )`;
+
+const messageFingerprintSql = (error: string): string =>
+  `(select ${ERROR_FINGERPRINT_SQL} from (select ${error} ->> 'message' as last_error) as stored)`;
+
+/**
+ * When the job `oldest_id` began its retrying step, or first had its current error. The time stays
+ * JSON, because a cast would fail on a manually edited history.
+ */
+const FIRST_FAILURE_SQL = `coalesce(
+        (select to_jsonb(step.started_at) from {steps} as step where job_id = oldest_id and ended_at is null and kind = 'retry' order by due_at, id limit 1),
+        (select entry -> 'at' from {jobs} as job, jsonb_path_query(error_history, 'lax $[*]') as entry
+          where job.id = oldest_id and ${messageFingerprintSql("entry")} = ${messageFingerprintSql("error_history -> -1")} limit 1))`;
+
+/** Counts the jobs of the CTE `examined`, and groups the retrying ones by error. */
+export const surveySql = (ctes: string, isSampled: string): string =>
+  withoutJit(
+    `
+  with recursive ${ctes},
   retry as materialized (
-    select queue, name, id, attempts, max_attempts, available_at, started_at, ${retryErrorSql("examined")} as last_error
-    from examined
-    where is_retrying
+    select *, ${ERROR_FINGERPRINT_SQL} as error_hash from (
+      select queue, name, id, attempts, max_attempts, available_at, started_at, tenant, ${retryErrorSql("examined")} as last_error
+      from examined where is_retrying offset 0
+    ) as job
   ),
   retry_group as materialized (
     select distinct on (queue, name, error_hash) queue, name, error_hash, id, attempts, max_attempts, last_error,
-      count(*) over alike as jobs, min(available_at) over alike as next_due_at
-    from (select *, ${ERROR_FINGERPRINT_SQL} as error_hash from retry) as hashed
+      count(*) over alike as jobs, min(available_at) over alike as next_due_at, min(started_at) over alike as first_at, min(id) over alike as oldest_id
+    from retry
     window alike as (partition by queue, name, error_hash)
     order by queue, name, error_hash, started_at desc nulls last, id desc
   )
@@ -111,16 +136,26 @@ const SURVEY_SQL = `
     ) as counts),
     'groups', (select coalesce(json_agg(json_build_object(
       'queue', queue, 'name', name, 'error', to_hex(error_hash), 'jobs', jobs, 'nextDueMs', date_part('epoch', next_due_at) * 1000::float8,
+      'tenants', ${mainTenantsSql("retry where (error_hash, queue, name) = (largest.error_hash, largest.queue, largest.name)", "count(*)")},
+      'failureTimes', json_build_array(first_at, ${FIRST_FAILURE_SQL}),
       'latest', json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
     ) order by jobs desc, id desc), '[]') from (select * from retry_group order by jobs desc, id desc limit ${MAX_GROUPS}) as largest),
     'groupCount', (select count(*) from retry_group),
-    'isAtLeast', exists (select from examined where is_at_limit)
-  )::text as survey`;
+    'isAtLeast', ${isSampled}
+  )::text as survey`,
+    "survey",
+  );
 
-const SURVEY_WAITING = statement("survey_waiting", withoutJit(SURVEY_SQL, "survey"));
+const SURVEY_WAITING = statement(
+  "survey_waiting",
+  surveySql(NEAREST_JOBS_CTES, "exists (select from examined where is_at_limit)"),
+);
 
 interface SurveyJson extends Omit<WaitingSurvey, "groups"> {
-  readonly groups: readonly (Omit<RetryGroup, "nextDueAt"> & { readonly nextDueMs: number })[];
+  readonly groups: readonly (Omit<RetryGroup, "nextDueAt" | "firstAt"> & {
+    readonly nextDueMs: number;
+    readonly failureTimes: readonly unknown[];
+  })[];
 }
 
 /**
@@ -133,11 +168,15 @@ export async function surveyWaitingJobs(
   tables: TableNames,
   limit: number,
 ): Promise<WaitingSurvey> {
-  const [row] = await executor.run(SURVEY_WAITING(tables, { limit }));
+  return readSurvey(await executor.run(SURVEY_WAITING(tables, { limit })));
+}
+
+export function readSurvey([row]: readonly UnknownRecord[]): WaitingSurvey {
   const survey: SurveyJson = JSON.parse(String(row?.["survey"]));
-  const groups = survey.groups.map(({ nextDueMs, ...group }) => ({
-    ...group,
-    nextDueAt: epochMsToDate(nextDueMs),
-  }));
+  const groups = survey.groups.map(({ nextDueMs, failureTimes, ...group }) => {
+    const times = failureTimes.map((at) => Date.parse(String(at))).filter(Number.isFinite);
+    const firstAt = times.length === 0 ? null : new Date(Math.min(...times));
+    return { ...group, firstAt, nextDueAt: epochMsToDate(nextDueMs) };
+  });
   return { ...survey, groups };
 }

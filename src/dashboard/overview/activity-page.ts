@@ -69,7 +69,7 @@ export function parsePeriod(query: URLSearchParams): ActivityPeriod {
   return period;
 }
 
-const noActivityMessage = (period: ActivityPeriod): Markup =>
+export const noActivityMessage = (period: ActivityPeriod): Markup =>
   html`<p class="none">No jobs ran in the last ${period}. ${REPORT_DELAY_NOTICE}</p>`;
 
 /** Links that switch the current view to another period. */

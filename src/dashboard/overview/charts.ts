@@ -12,13 +12,37 @@ import { formatCount } from "../ui/widgets.js";
 
 /** The three charts for a job name: throughput, wait time and run time. */
 export const activityCharts = (job: JobActivity, period: ActivityPeriod): readonly Markup[] => [
-  throughputChart(job, period),
+  renderChart(job.slices, period, throughputChart(job.slices, period)),
   durationChart(job, period, "Wait time", "waitedMs"),
   durationChart(job, period, "Run time", "tookMs"),
 ];
 
+type Throughput = Pick<ActivitySlice, "at" | "done" | "failed" | "retried">;
+
+const sumOf = (slices: readonly Throughput[], kind: Exclude<keyof Throughput, "at">): number =>
+  slices.reduce((sum, slice) => sum + slice[kind], 0);
+
+/** The throughput of all jobs. Failures get their own scale, or one tenant's would not show. */
+export function totalsChart(activity: readonly JobActivity[], period: ActivityPeriod): Markup {
+  const slices = (activity[0]?.slices ?? []).map(({ at }, index) => {
+    const all = activity.flatMap((job) => job.slices[index] ?? []);
+    const [done, failed] = [sumOf(all, "done"), sumOf(all, "failed")];
+    return { at, done, failed, retried: sumOf(all, "retried") };
+  });
+  const step = Math.floor(slices.length / 6);
+  return renderChart(slices, period, {
+    ...throughputChart(slices, period, false),
+    title: `All jobs per ${BAR_UNIT_BY_PERIOD[period]} (UTC)`,
+    ticks: slices.map((slice, index) =>
+      (slices.length - 1 - index) % step === 0
+        ? timeSliceLabel(slice, period).replace(/ \w+$/, "")
+        : "",
+    ),
+  });
+}
+
 /** Formats the start of a time slice: "14:05", or "Mon 21 Dec" for a day. */
-export function timeSliceLabel({ at }: ActivitySlice, period: ActivityPeriod): string {
+export function timeSliceLabel({ at }: Throughput, period: ActivityPeriod): string {
   const [weekday = "", day, month] = at.toUTCString().split(/,? /);
   return period === "week" ? `${weekday} ${Number(day)} ${month}` : at.toISOString().slice(11, 16);
 }
@@ -27,7 +51,7 @@ export function timeSliceLabel({ at }: ActivitySlice, period: ActivityPeriod): s
  * Formats an x-axis label. A 24-hour axis includes the weekday, because "06:00" (yesterday)
  * followed by "05:00" (today) would look out of order.
  */
-function axisLabel(slice: ActivitySlice, period: ActivityPeriod): string {
+function axisLabel(slice: Throughput, period: ActivityPeriod): string {
   const weekday = slice.at.toUTCString().slice(0, 3);
   const time = timeSliceLabel(slice, "hour");
   return { hour: time, day: `${weekday} ${time}`, week: weekday }[period];
@@ -57,6 +81,8 @@ interface Chart {
   /** Y-axis labels, evenly spaced from top to bottom. Each gets a grid line. */
   readonly scale: readonly string[];
   readonly bars: HtmlValue;
+  /** An x-axis label for each bar. By default, only the two ends have one. */
+  readonly ticks?: readonly string[];
 }
 
 /**
@@ -64,9 +90,9 @@ interface Chart {
  * find the same data in a table on the job name's activity page.
  */
 function renderChart(
-  slices: readonly ActivitySlice[],
+  slices: readonly Throughput[],
   period: ActivityPeriod,
-  { title, unit, totals, scale, bars }: Chart,
+  { title, unit, totals, scale, bars, ticks }: Chart,
 ): Markup {
   const width = slices.length * COLUMN_WIDTH;
   const gaps = scale.length - 1;
@@ -75,7 +101,7 @@ function renderChart(
   return html`<figure><figcaption><span class="title">${title}</span> ${totals}</figcaption>
 <div class="plot" aria-hidden="true"><div class="scale">${scale.map((label) => html`<span>${label}</span>`)}</div>
 <svg class="chart" viewbox="0 0 ${width} ${CHART_HEIGHT}" preserveaspectratio="none"><path class="rule" d="${lines.join("")}"></path>${bars}</svg>
-<div class="ends"><span>${first}</span><span>${unit}</span><span>${last} <span class="zone">UTC</span></span></div></div></figure>`;
+${ticks ? html`<div class="ends each">${ticks.map((tick) => html`<span>${tick}</span>`)}</div>` : html`<div class="ends"><span>${first}</span><span>${unit}</span><span>${last} <span class="zone">UTC</span></span></div>`}</div></figure>`;
 }
 
 const round = (length: number): number => Math.round(length * 10) / 10;
@@ -105,32 +131,41 @@ const compactNumberFormat = new Intl.NumberFormat("en", { notation: "compact" })
 
 /**
  * Draws done jobs above the baseline, and failed jobs and (narrower) retries below it, so the chart
- * is readable without colour. All series share one scale.
+ * is readable without colour.
  */
-function throughputChart({ slices, ...sum }: JobActivity, period: ActivityPeriod): Markup {
-  const extents = slices.flatMap(({ done, failed, retried }) => [done / 2, failed + retried]);
-  const half = roundUpForAxis(Math.max(...extents));
-  const toHeight = (count: number): number => barHeight(count, THROUGHPUT_BASELINE_Y / 2 / half);
+function throughputChart(
+  slices: readonly Throughput[],
+  period: ActivityPeriod,
+  sharesScale = true,
+): Chart {
+  const up = Math.max(...slices.map(({ done }) => done / 2));
+  const down = Math.max(...slices.map(({ failed, retried }) => failed + retried));
+  const half = roundUpForAxis(Math.max(up, down));
+  const depth = sharesScale ? half : roundUpForAxis(down);
+  const toHeight = (count: number, unit = depth): number =>
+    barHeight(count, THROUGHPUT_BASELINE_Y / 2 / unit);
   const toBar = (count: number, top: number): Bar => ({ top, height: toHeight(count) });
   const below = THROUGHPUT_BASELINE_Y + 0.5;
-  const doneBars = slices.map(({ done }) => toBar(done, THROUGHPUT_BASELINE_Y - toHeight(done)));
+  const doneBars = slices
+    .map(({ done }) => toHeight(done, half))
+    .map((height) => ({ top: THROUGHPUT_BASELINE_Y - height, height }));
   const failedBars = slices.map(({ failed }) => toBar(failed, below));
   const retriedBars = slices.map(({ failed, retried }) => toBar(retried, below + toHeight(failed)));
-  return renderChart(slices, period, {
+  return {
     title: "Jobs",
     unit: `per ${BAR_UNIT_BY_PERIOD[period]}`,
     totals: (["done", "failed", "retried"] as const).map(
       (kind) =>
-        (kind === "done" || sum[kind] > 0) &&
-        html`<span class="mark ${kind}"><b>${formatCount(sum[kind])}</b> ${kind}</span> `,
+        (kind === "done" || sumOf(slices, kind) > 0) &&
+        html`<span class="mark ${kind}"><b>${formatCount(sumOf(slices, kind))}</b> ${kind}</span> `,
     ),
-    scale: [2 * half, half, 0, half].map((count) => compactNumberFormat.format(count)),
+    scale: [2 * half, half, 0, depth].map((count) => compactNumberFormat.format(count)),
     bars: [
       renderBars("done", doneBars),
       renderBars("failed", failedBars),
       renderBars("retried", retriedBars, BAR_WIDTH / 2),
     ],
-  });
+  };
 }
 
 /** Units for a duration axis, largest first. */

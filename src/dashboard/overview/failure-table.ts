@@ -1,53 +1,57 @@
 /** The table of failed jobs grouped by error, used on the overview and the failed jobs page. */
 
-import type { FailureGroup, FailureGroups } from "../../admin/index.js";
+import type { FailureGroup } from "../../admin/index.js";
+import type { TenantFailures } from "../../admin/sql/list-failures.js";
 import { formatCommand, shellQuote } from "../../admin-shared/format.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
+import { hasTenants, sinceCell, tenantsCell } from "./group-cells.js";
 
 /** Maximum number of additional job names listed per error group. */
 const MAX_NAMES_PER_ERROR = 3;
 
-type ErrorGroupFilter = Pick<JobsQuery, "queue" | "name" | "error" | "since" | "until">;
+type ErrorGroupFilter = Omit<JobsQuery, "status" | "retrying" | "after">;
 
 /**
  * Renders failed jobs grouped by error, with a button to requeue each group.
  *
  * @param headingId The element id of the table's heading.
- * @param filter The filter that produced the groups. Their requeue buttons apply it too.
+ * @param filter The filter that produced the groups. Their links and buttons apply it too.
  */
 export function failureTable(
   request: PageRequest,
-  { groups, count, isAtLeast }: FailureGroups,
+  { groups, count, isAtLeast }: TenantFailures,
   headingId: string,
   filter: ErrorGroupFilter = {},
 ): Markup {
   const omitted = count - groups.length;
   return html`<table class="failures" aria-labelledby="${headingId}">
-<thead><tr><th scope="col">Error</th><th scope="col" class="wide end">First</th><th scope="col" class="wide end">Last</th><th scope="col" class="wide end">Jobs</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
-<tbody>${groups.map((group) => failureRow(request, group, filter))}</tbody>
+<thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}<th scope="col">Since</th><th scope="col">Last</th><th scope="col" class="end">Jobs</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
+<tbody>${groups.map((group) => failureRow(request, group, filter, hasTenants(groups, filter)))}</tbody>
 </table>
 ${omitted > 0 && html`<p class="none"><a href="${request.paths.jobsUrl({ status: "failed", ...filter })}">And ${formatCount(omitted, isAtLeast)} older ${omitted === 1 ? "error" : "errors"}</a>.</p>`}`;
 }
 
 function failureRow(
   request: PageRequest,
-  group: FailureGroup,
-  { queue, name, since, until }: ErrorGroupFilter,
+  group: TenantFailures["groups"][number],
+  { error: _error, ...filter }: ErrorGroupFilter,
+  showsTenants: boolean,
 ): Markup {
   const { now, paths, mayAct } = request;
   const { error, jobs, isAtLeast, firstAt, latest } = group;
-  const groupFilter = { error, queue, name, since, until };
+  const groupFilter = { error, ...filter };
   // With many failed jobs, filter by queue and name too, so that the query can use an index.
-  const narrowed = isAtLeast && group.of.length === 1 ? group.of[0] : undefined;
+  const narrowed = isAtLeast && !filter.tag && group.of.length === 1 ? group.of[0] : undefined;
   const groupLink = paths.jobsUrl({ status: "failed", ...groupFilter, ...narrowed });
   return html`<tr>
-<th scope="row"><a class="error" href="${groupLink}">${latest.lastError || "No error recorded"}</a><small><a href="${paths.to({ page: "job", id: latest.id })}">${latest.name} #${latest.id}</a>${otherJobNames(group)}</small><small class="narrow">${formatCount(jobs, isAtLeast)} failed, the last ${relativeTime(latest.finishedAt, now)}</small></th>
-<td class="wide end">${relativeTime(firstAt, now)}</td>
-<td class="wide end">${relativeTime(latest.finishedAt, now)}</td>
-<td class="wide end">${formatCount(jobs, isAtLeast)}</td>
-${mayAct && html`<td class="end">${isAtLeast ? renderCountAllOption(request, groupFilter) : requeueGroupForm(jobs, groupFilter)}</td>`}
+<th scope="row"><a class="error" href="${groupLink}">${latest.lastError || "No error recorded"}</a><small><a href="${paths.to({ page: "job", id: latest.id })}">${latest.name} #${latest.id}</a>${otherJobNames(group)}</small></th>
+${showsTenants && tenantsCell(request, group, { status: "failed", ...groupFilter }, isAtLeast)}
+${sinceCell(request, firstAt, isAtLeast)}
+<td class="moment last">${relativeTime(latest.finishedAt, now)}</td>
+<td class="end size"><a href="${groupLink}">${formatCount(jobs, isAtLeast)}</a></td>
+${mayAct && html`<td class="end act">${isAtLeast ? renderCountAllOption(request, groupFilter) : requeueGroupForm(request, jobs, groupFilter)}</td>`}
 </tr>`;
 }
 
@@ -63,12 +67,25 @@ const renderCountAllOption = (
   query.get("count") !== "all"
     ? html`<a href="${paths.jobsUrl({ status: "failed", ...groupFilter, count: "all" })}">Count all</a>`
     : html`<code>${formatCommand("requeue", tables)} ${Object.entries(groupFilter)
-        .flatMap(([flag, value]) => (value === undefined ? [] : `--${flag} ${shellQuote(value)}`))
+        .flatMap(([flag, value]) =>
+          value === undefined
+            ? []
+            : `--${flag.replace(/[A-Z]/g, "-$&").toLowerCase()} ${shellQuote(value)}`,
+        )
         .join(" ")}</code>`;
 
-/** A "Requeue N" button for all jobs that failed with one error. `jobs` must be an exact count. */
-const requeueGroupForm = (jobs: number, groupFilter: ErrorGroupFilter): Markup =>
-  html`<form method="post">${Object.entries(groupFilter).map(([field, value]) => value !== undefined && hiddenInput(field, value))}${button("requeue:alike", `Requeue ${formatCount(jobs)}`, `Requeue ${formatCount(jobs)} jobs that failed with this error`)}</form>`;
+/**
+ * A "Requeue N" button for all jobs that failed with one error. `jobs` must be an exact count.
+ *
+ * A 0.7.0 process ignores the tag of "requeue:alike". So a tagged group posts "requeue:all" to its
+ * own list, and the fields only tell its submission from another group's.
+ */
+const requeueGroupForm = (
+  { paths }: PageRequest,
+  jobs: number,
+  groupFilter: ErrorGroupFilter,
+): Markup =>
+  html`<form method="post"${groupFilter.tag && html` action="${paths.jobsUrl({ status: "failed", ...groupFilter })}"`}>${Object.entries(groupFilter).map(([field, value]) => value !== undefined && hiddenInput(field, value))}${button(groupFilter.tag ? "requeue:all" : "requeue:alike", `Requeue ${formatCount(jobs)}`, `Requeue ${formatCount(jobs)} jobs that failed with this error`)}</form>`;
 
 /**
  * Renders the job names in an error group, except the name of its latest job, which the table row

@@ -1,17 +1,26 @@
-import type { StoredWorker } from "../../admin/index.js";
+import type { FailureGroups, StoredWorker } from "../../admin/index.js";
+import { checkFailuresFilter } from "../../admin/job-pages.js";
 import { findStuckWork, type StuckWorkIssue } from "../../admin/report/stuck-work.js";
 import {
   describeUnregisteredWorkers,
   findJobsWithoutWorker,
   readUnregisteredRuns,
 } from "../../admin/report/worker-coverage.js";
-import { surveyWaitingJobs } from "../../admin/sql/survey-waiting.js";
+import { listFailures } from "../../admin/sql/list-failures.js";
+import { surveyWaitingJobs, type WaitingSurvey } from "../../admin/sql/survey-waiting.js";
 import { formatCommand, formatDuration } from "../../admin-shared/format.js";
 import { drizzleExecutor } from "../../db/executor.js";
 import { COUNTED_JOBS, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { button, capitalize, formatCount, relativeTime, renderTextSegment } from "../ui/widgets.js";
-import { activityList, loadActivity, parsePeriod, periodLinks } from "./activity-page.js";
+import {
+  activityList,
+  loadActivity,
+  noActivityMessage,
+  parsePeriod,
+  periodLinks,
+} from "./activity-page.js";
+import { totalsChart } from "./charts.js";
 import { failureTable } from "./failure-table.js";
 import { limitTable } from "./limit-table.js";
 import { type JobTotals, queueTable, summarizeQueues } from "./queue-table.js";
@@ -28,8 +37,9 @@ const MAX_BLOCKED_KEYS = 5;
 const MAX_ISSUES_SHOWN = 12;
 const MAX_CHARTED_JOB_NAMES = 8;
 const MAX_WORKERS_SHOWN = 50;
+const HOUR_MS = 3_600_000;
 
-/** The dashboard's home page: stuck work, queues, retries, failures, activity and workers. */
+/** The dashboard's home page: totals, stuck work, errors, queues, activity and workers. */
 export async function overviewPage(request: PageRequest): Promise<Page> {
   const { admin, db, tables, defined, query, now } = request;
   const failedLimit = query.get("failed") === "all" ? MAX_FAILURES_COUNTED : JOB_COUNT_CAP;
@@ -57,8 +67,9 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
   });
   const limits = await limitTable(request, counts);
   const failureLimits = { limit: MAX_ERROR_GROUPS, scanLimit: MAX_FAILURES_TO_GROUP };
-  const failures = await admin.listFailures(db, failureLimits);
-  const period = parsePeriod(query);
+  const failures = await listFailures(executor, tables, checkFailuresFilter(failureLimits), true);
+  const largestFirst = failures.groups.toSorted((a, b) => b.jobs - a.jobs);
+  const period = query.has("period") ? parsePeriod(query) : choosePeriod(now, failures, survey);
   const activity = await loadActivity(request, period);
   const overview = request.paths.to({ page: "overview" });
   return {
@@ -66,21 +77,28 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
     title: "Overview",
     content: html`<h1 class="unseen">Overview</h1>
 ${renderTotals(request, total, { mayRetryMore: survey.isAtLeast, hasUnregistered: workerNote !== undefined })}
+<div class="large trend">${periodLinks(period, (each) => `${overview}?period=${each}`)}
+${activity.length === 0 ? noActivityMessage(period) : totalsChart(activity, period)}</div>
 ${stuckWorkList(request, findStuckWork({ ...evidence, schedules, pausedQueues: paused, blockedKeys }))}
+<h2 id="failed">Failed</h2>
+${failures.groups.length === 0 ? html`<p class="none">No failed jobs.</p>` : failureTable(request, { ...failures, groups: largestFirst }, "failed")}
+<h2 id="retrying">Retrying</h2>
+${retryTable(request, survey)}
 <h2 id="queues">Queues</h2>
 ${queueTable(request, queues)}
 ${total.isCapped.failed && partialCountNotice(request, failedLimit)}
 ${limits}
-<h2 id="retrying">Retrying</h2>
-${retryTable(request, survey)}
-<h2 id="failed">Failed</h2>
-${failures.groups.length === 0 ? html`<p class="none">No failed jobs.</p>` : failureTable(request, failures, "failed")}
-<h2 id="activity">Activity</h2>
-${periodLinks(period, (each) => `${overview}?period=${each}#activity`)}
-${activityList(request, activity, period, MAX_CHARTED_JOB_NAMES)}
+${activity.length > 0 && html`<h2 id="activity">Activity <small>in the last ${period}</small></h2>${activityList(request, activity, period, MAX_CHARTED_JOB_NAMES)}`}
 <h2 id="workers">Workers</h2>
 ${workerNote === undefined ? workerTable(request, workers) : html`<p class="none">${workerNote}</p>`}`,
   };
+}
+
+/** Shows the day if the hour would hide when a current error began. */
+function choosePeriod(now: Date, failures: FailureGroups, survey: WaitingSurvey): "hour" | "day" {
+  const isOld = (at: Date | null): boolean => at !== null && Number(now) - Number(at) > HOUR_MS;
+  const current = failures.groups.filter(({ latest }) => !isOld(latest.finishedAt));
+  return [...current, ...survey.groups].some(({ firstAt }) => isOld(firstAt)) ? "day" : "hour";
 }
 
 /** Tells the user that only the latest failed jobs were counted, with a link to count more. */
@@ -142,7 +160,7 @@ ${omitted > 0 && html`<p class="none">And ${omitted} more.</p>`}`;
 /** Lists stuck work, each item with its cause and remedy. */
 function stuckWorkList(request: PageRequest, all: readonly StuckWorkIssue[]): Markup {
   const omitted = all.length - MAX_ISSUES_SHOWN;
-  return html`<h2 id="stuck">Stuck</h2>
+  return html`<h2 id="stuck"${all.length === 0 && html` class="unseen"`}>Stuck</h2>
 ${all.length === 0 ? html`<p class="fine">Nothing is stuck.</p>` : html`<ul class="stuck" aria-labelledby="stuck">${all.slice(0, MAX_ISSUES_SHOWN).map((each) => stuckWorkItem(request, each))}</ul>`}
 ${omitted > 0 && html`<p class="none">And ${omitted} more: <code>${formatCommand("doctor", request.tables)}</code> lists them.</p>`}`;
 }

@@ -17,20 +17,25 @@ ${queues.map((summary) => queueRows(request, summary))}
 function queueRows(request: PageRequest, summary: QueueSummary): Markup {
   const { queue, pausedAt, names } = summary;
   const isPaused = pausedAt !== null;
+  // The job name's own totals also show if none of the queue's workers has its handler.
+  const only = names.length === 1 ? names[0] : undefined;
   const [action, label] = isPaused ? ["resume-queue", "Resume"] : ["pause-queue", "Pause"];
   return html`<tbody>
 <tr>
-<th scope="row">${queue}${isPaused && html` <span class="badge paused">paused</span> <small>${relativeTime(pausedAt, request.now)}</small>`}${summary.hasNoWorker && html`<small class="bad narrow">no worker</small>`}</th>
-${jobCountCells(request, summary, { queue, isPaused })}
+<th scope="row">${queue}${only && html` <small class="only">${only.name}</small>`}${isPaused && html` <span class="badge paused">paused</span> <small>${relativeTime(pausedAt, request.now)}</small>`}${(only ?? summary).hasNoWorker && html`<small class="bad narrow">no worker</small>`}</th>
+${jobCountCells(request, only ?? summary, { queue, isPaused })}
 ${request.mayAct && html`<td><form method="post"><input type="hidden" name="name" value="${queue}">${button(action, label, `${label} ${queue}`)}</form></td>`}
 </tr>
-${names.map(
-  (tally) => html`<tr class="part">
+${
+  !only &&
+  names.map(
+    (tally) => html`<tr class="part">
 <th scope="row">${tally.name}</th>
 ${jobCountCells(request, tally, { queue, name: tally.name, isPaused })}
 ${request.mayAct && html`<td></td>`}
 </tr>`,
-)}
+  )
+}
 </tbody>`;
 }
 

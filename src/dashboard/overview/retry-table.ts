@@ -1,29 +1,43 @@
-/** The overview's table of retrying jobs, grouped by error. */
+/** The table of retrying jobs, grouped by error. */
 import type { RetryGroup, WaitingSurvey } from "../../admin/sql/survey-waiting.js";
-import { COUNTED_JOBS, type PageRequest } from "../request.js";
+import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount, relativeTime } from "../ui/widgets.js";
+import { hasTenants, sinceCell, tenantsCell } from "./group-cells.js";
 
-export function retryTable(request: PageRequest, survey: WaitingSurvey): Markup {
+export function retryTable(
+  request: PageRequest,
+  survey: WaitingSurvey,
+  filter: JobsQuery = COUNTED_JOBS.retrying,
+): Markup {
   const { groups, groupCount, isAtLeast } = survey;
   if (groups.length === 0)
     return html`<p class="none">No retrying jobs${isAtLeast && " among those examined"}.</p>`;
   const omitted = groupCount - groups.length;
   return html`<table class="failures" aria-labelledby="retrying">
-<thead><tr><th scope="col">Error</th><th scope="col" class="wide end">Next attempt</th><th scope="col" class="end">Jobs</th></tr></thead>
-<tbody>${groups.map((group) => retryRow(request, group, isAtLeast))}</tbody>
+<thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}<th scope="col">Since</th><th scope="col">Next attempt</th><th scope="col" class="end">Jobs</th></tr></thead>
+<tbody>${groups.map((group) => retryRow(request, group, survey, filter))}</tbody>
 </table>
 ${omitted > 0 && html`<p class="none">And ${formatCount(omitted, isAtLeast)} less common ${omitted === 1 ? "error" : "errors"}.</p>`}`;
 }
 
-function retryRow({ paths, now }: PageRequest, group: RetryGroup, isAtLeast: boolean): Markup {
+function retryRow(
+  request: PageRequest,
+  group: RetryGroup,
+  { groups, isAtLeast }: WaitingSurvey,
+  filter: JobsQuery,
+): Markup {
+  const { paths, now } = request;
   const { queue, name, error, jobs, nextDueAt, latest } = group;
   const { id, attempts, maxAttempts, lastError } = latest;
+  const groupFilter = { ...filter, queue, name, error };
   const href = paths.to({ page: "job", id });
   const next: HtmlValue = nextDueAt > now ? relativeTime(nextDueAt, now) : "due";
   return html`<tr>
 <th scope="row"><a class="error" href="${href}">${lastError || "No error recorded"}</a><small><a href="${href}">${name} #${id}</a> in <bdi>${queue}</bdi>${attempts > 0 && `, after attempt ${attempts} of ${maxAttempts}`}</small></th>
-<td class="wide end">${next}</td>
-<td class="end"><a href="${paths.jobsUrl({ ...COUNTED_JOBS.retrying, queue, name, error })}">${formatCount(jobs, isAtLeast)}</a></td>
+${hasTenants(groups, filter) && tenantsCell(request, group, groupFilter, isAtLeast)}
+${sinceCell(request, group.firstAt, isAtLeast)}
+<td class="moment next">${next}</td>
+<td class="end size"><a href="${paths.jobsUrl(groupFilter)}">${formatCount(jobs, isAtLeast)}</a></td>
 </tr>`;
 }

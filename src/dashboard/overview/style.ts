@@ -15,6 +15,7 @@ export const OVERVIEW_CSS = `
 .limits div { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 10px; }
 .limits div + div { margin-top: 8px; }
 .limits .of-queue { font-style: italic; font-weight: 400; }
+.fine { margin: 16px 0 0; }
 .fine::before { content: "\\2713"; color: var(--good); font-weight: 700; margin-right: 8px; }
 .stuck, .activity { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
 .stuck li { display: flex; align-items: center; gap: 12px; padding: 9px 12px; }
@@ -24,13 +25,21 @@ export const OVERVIEW_CSS = `
 .stuck .bad { color: inherit; }
 .stuck div { flex: 1; min-width: 0; overflow-wrap: anywhere; }
 .stuck p { margin: 0; max-width: none; }
-.failures th small:not(.narrow) { display: block; }
+.failures :is(th, .since) small { display: block; }
+.failures .whose { width: 24%; }
+.failures .who { margin-bottom: 3px; padding: 3px 8px; background: var(--tint); }
+.failures a.who { color: var(--link); }
+.failures .moment { width: 128px; white-space: nowrap; }
+.failures .size { width: 64px; font-weight: 600; }
+.failures .act { width: 132px; }
+.failures .size:last-child { width: 196px; }
+.queues .only { margin-left: 6px; font-size: 13px; }
 .failures td code { white-space: normal; }
 .failures .error { color: var(--ink); font-family: ui-monospace, "SF Mono", Menlo, Consolas, monospace; }
 .periods { display: flex; gap: 16px; margin-bottom: 8px; }
 .periods a { color: var(--soft); border-bottom: 2px solid transparent; }
 .periods [aria-current] { color: var(--ink); border-color: var(--link); font-weight: 600; }
-.activity li { display: grid; grid-template-columns: 132px 1.3fr 1fr 1fr; gap: 8px 24px; padding: 12px; }
+.activity li { display: grid; grid-template-columns: 132px 1.2fr 1fr 1fr; gap: 8px 20px; padding: 12px; }
 .activity h3 { font-size: 14px; margin: 0; overflow-wrap: anywhere; }
 .activity h3 small { display: block; }
 figure { display: flex; flex-direction: column; justify-content: space-between; min-width: 0; margin: 0; }
@@ -51,13 +60,22 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .large figure { background: var(--card); border: 1px solid var(--line); border-radius: 6px; padding: 12px; }
 .large figcaption { font-size: 13px; }
 .large .chart { height: 132px; }
+.trend { position: relative; margin-top: 12px; gap: 0; }
+.trend .periods:has(+ figure) { position: absolute; top: 10px; right: 14px; font-size: 13px; }
+.trend figcaption { padding-right: 150px; gap: 0 14px; }
+.trend figcaption .title { margin-right: 4px; }
+.trend .chart { height: 108px; }
+.trend ~ h2 { margin-top: 20px; }
+.plot .each span { display: flex; flex: 1; justify-content: center; min-width: 0; }
 .numbers :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
 
 @media (max-width: 640px) {
-  .figures { grid-template-columns: repeat(3, 1fr); }
-  .figures div:nth-child(3n + 1) { border-left: 0; }
-  .figures div:last-child { grid-column: 1 / -1; }
-  .figures div:nth-child(n + 4) { border-top: 1px solid var(--line); }
+  .figures { grid-template-columns: repeat(4, auto); }
+  .figures div { padding: 8px; }
+  .figures dd { font-size: 17px; }
+  .figures div:nth-child(4n + 1) { border-left: 0; }
+  .figures div:last-child { grid-column: span 2; }
+  .figures div:nth-child(n + 5) { border-top: 1px solid var(--line); }
   .figures small, .queues td small { display: block; }
   .part th { padding-left: 14px; }
   .activity li { grid-template-columns: 1fr 1fr; gap: 10px 12px; }
@@ -67,4 +85,14 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
   .activity figure + figure .zone { display: none; }
   .numbers :is(th, td) { padding: 7px 4px; font-size: 12px; }
   .stuck li { align-items: start; }
+  .queues .only { display: block; margin: 0; }
+  .trend figcaption { padding: 0; gap: 6px 10px; }
+  .failures :is(thead, td:empty) { display: none; }
+  .failures tr { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 12px; padding: 10px; }
+  .failures tr > :is(th, td, .size):nth-child(n) { width: auto; padding: 0; }
+  .failures :is(th, .whose, .since) { flex-basis: 100%; }
+  .failures .since small { display: inline; }
+  .failures td::before { color: var(--soft); font-weight: 400; }
+  .failures .since::before { content: "Since "; } .failures .last::before { content: "Last "; } .failures .next::before { content: "Next attempt "; } .failures .size::before { content: "Jobs "; }
+  .failures .act { margin-left: auto; }
 }`;

@@ -1,0 +1,231 @@
+import { createQueue, defineJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { createDashboard } from "drizzle-queue/dashboard";
+import * as released from "drizzle-queue-0.7.0";
+import { createDashboard as createReleasedDashboard } from "drizzle-queue-0.7.0/dashboard";
+import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
+import { z } from "zod";
+import { failureTable } from "../../src/dashboard/overview/failure-table.js";
+import { createPaths, type PageRequest, parseJobsQuery } from "../../src/dashboard/request.js";
+import { markupToString } from "../../src/dashboard/ui/html.js";
+import { tagColumns } from "../../src/row/insert.js";
+import { runInProcess } from "../cli/in-process.js";
+import { type Fixture, openFixture } from "../support/fixture.js";
+import {
+  BASE_PATH,
+  browse,
+  formRequest,
+  hiddenFields,
+  queue,
+  readResponse,
+  resolveLink,
+} from "./fixture.js";
+
+let fixture: Fixture;
+beforeAll(async () => {
+  fixture = await openFixture();
+});
+afterEach(() => fixture.clear());
+afterAll(() => fixture.close());
+
+type Columns = Readonly<Record<string, string>>;
+
+const FAILED = { status: "'failed'", outcome: "'failed'", finished_at: "'2020-01-05Z'" };
+const RETRYING = {
+  waits_for: "'retry'",
+  available_at: "now() + interval '1 day'",
+  started_at: "'2020-01-05Z'",
+};
+
+async function insert(tenant: string, count: number, state: Columns): Promise<number[]> {
+  const columns = {
+    queue: "'default'",
+    name: "'report'",
+    payload: `'{"plan":"pro"}'`,
+    attempts: "1",
+    created_at: "'2020-01-02Z'",
+    last_error: "'Error: no paper'",
+    ...tagColumns("jsonb_build_object('tenant', $1::text, 'region', 'eu')"),
+    ...state,
+  };
+  const rows = await fixture.rows<{ id: number }>(
+    `insert into queue_jobs (${Object.keys(columns).join()}) select ${Object.values(columns).join()} from generate_series(1, ${count}) returning id::int`,
+    [tenant],
+  );
+  return rows.map(({ id }) => id);
+}
+
+const get = (path: string) => browse(fixture, { showPayloads: true }).get(path);
+const groupsOf = ({ body }: { body: string }) =>
+  /<table class="failures".*?<\/table>/s.exec(body)?.[0] ?? "";
+const listLinks = (path: string, markup: string) =>
+  [...markup.matchAll(/href="([^"]*jobs\?[^"]*)"/g)].map(([, href = ""]) =>
+    resolveLink(path, href),
+  );
+const shownIds = async (path: string) =>
+  new Set((await get(path)).text.match(/(?<=#)\d+/g)?.map(Number));
+
+describe.each([
+  ["failed", FAILED, "status=failed"],
+  ["retrying", RETRYING, "retrying=true"],
+])("a group of %s jobs", (_, state, query) => {
+  test("names its main tenants, and links to each one's jobs", async () => {
+    const ids = await insert("<a&b> ", 3, state);
+    await insert("<a&b> ", 1, { ...state, last_error: "'Error: no ink'" });
+    for (const tenant of ["b", "c", "d"]) await insert(tenant, 1, state);
+    const page = await get("/");
+    expect(page.text).toContain("&lt;a&amp;b&gt; 3 b 1 c 1 and 1 other job");
+    expect(page.text).toContain("5 Jan 00:00 UTC");
+    expect(page.text).not.toContain("sample");
+    const row =
+      groupsOf(page)
+        .split("<tr>")
+        .find((each) => each.includes("no paper")) ?? "";
+    const link = listLinks("/", row).find((each) => each.includes("tag=")) ?? "";
+    expect(await shownIds(link)).toEqual(new Set(ids));
+    expect(groupsOf(await get(link))).toContain(">3</a>");
+  });
+
+  test("keeps another tag in every link", async () => {
+    await insert("acme", 1, state);
+    const links = listLinks("/jobs", groupsOf(await get(`/jobs?${query}&tag=region=eu`)));
+    expect(new Set(links.map((link) => new URLSearchParams(link).get("tag")))).toEqual(
+      new Set(["region=eu"]),
+    );
+  });
+
+  test("is marked as a sample until all jobs are counted", async () => {
+    await insert("acme", 1, { ...state, name: "'mail'" });
+    await insert("acme", 2_000, state);
+    const path = `/jobs?${query}&tag=region=eu`;
+    expect((await get(path)).text).toMatch(/acme 2,000\+ in a sample .* or earlier/);
+    expect((await get(`${path}&name=mail`)).text).toContain("Group by error");
+    expect((await get(`${path}&name=mail&count=all`)).text).toMatch(/acme 1 \d/);
+  });
+});
+
+test("a tenant from the context is named too", async () => {
+  const app = createQueue({
+    jobs: { report: defineJob({ payload: z.null() }) },
+    context: { schema: z.object({ org: z.string() }), tenant: ({ org }) => org },
+  });
+  await app.enqueueNow(fixture.db, "report", null, { context: { org: "acme" } });
+  await fixture.rows(
+    "update queue_jobs set status = 'failed', outcome = 'failed', finished_at = now()",
+  );
+  expect((await browse(fixture, { queue: app }).get()).text).toContain("acme 1");
+});
+
+test.each([
+  [
+    ["no ink", "no paper 1", "no paper 2"].map((message, n) => ({
+      message,
+      at: `2020-01-0${n + 1}T00:00:00Z`,
+    })),
+    "2 Jan",
+  ],
+  [[{ at: "never" }], "5 Jan"],
+  ["edited", "5 Jan"],
+])("retries with the history %j have failed since %s", async (history, day) => {
+  await insert("acme", 1, { ...RETRYING, error_history: `'${JSON.stringify(history)}'` });
+  expect((await get("/")).text).toContain(`${day} 00:00 UTC`);
+});
+
+describe("a filtered group", () => {
+  const filter =
+    "tag=tenant=acme&queue=default&name=report&where=plan=pro&since=2020-01-04&until=2020-01-06&enqueuedSince=2020-01-01&enqueuedUntil=2020-01-03";
+  const path = `/jobs?status=failed&${filter}`;
+  const listQueued = () => createAdmin({ queue }).listJobIds(fixture.db, { status: "queued" });
+
+  /** Inserts two matches, and one neighbour for each filter. */
+  async function insertMatches(): Promise<number[]> {
+    const ids = await insert("acme", 2, FAILED);
+    await insert("globex", 1, FAILED);
+    const neighbours: Columns[] = [
+      { queue: "'mails'" },
+      { name: "'mail'" },
+      { payload: "'{}'" },
+      { finished_at: "'2020-01-03Z'" },
+      { finished_at: "'2020-01-07Z'" },
+      { created_at: "'2019-01-01Z'" },
+      { created_at: "'2020-01-04Z'" },
+      { last_error: "'Error: no ink'", finished_at: "'2020-01-04 12:00Z'" },
+    ];
+    for (const columns of neighbours) await insert("acme", 1, { ...FAILED, ...columns });
+    return ids;
+  }
+
+  test.each(["this release", "0.7.0"])(
+    "keeps every filter when %s receives its form",
+    async (release) => {
+      const ids = await insertMatches();
+      const page = await get(path);
+      const groups = groupsOf(page);
+      expect(await shownIds(listLinks(path, groups)[0] ?? "")).toEqual(new Set(ids));
+      const [, target = "", action = ""] =
+        /action="([^"]*)".*?name="action" value="([^"]*)"/s.exec(groups) ?? [];
+      const options = {
+        db: fixture.db,
+        basePath: BASE_PATH,
+        authorize: () => true,
+        showPayloads: true,
+      };
+      const jobs = { report: released.defineJob({ payload: z.unknown() }) };
+      const dashboard =
+        release === "0.7.0"
+          ? createReleasedDashboard({ ...options, queue: released.createQueue({ jobs }) })
+          : createDashboard({ ...options, queue });
+      const post = async (fields: Columns) =>
+        readResponse(
+          await dashboard(
+            formRequest(resolveLink(path, target), fields, { "sec-fetch-site": "same-origin" }),
+          ),
+        );
+      const preview = await post({ ...hiddenFields(page, ">Requeue 2<"), action });
+      await post({ ...hiddenFields(preview, "confirmed"), confirmed: "yes" });
+      expect(new Set(await listQueued())).toEqual(new Set(ids));
+    },
+  );
+
+  // The page prints the command only beyond 100,000 failed jobs, so this renders the table alone.
+  test("keeps every filter in its printed command", async () => {
+    const ids = await insertMatches();
+    const url = new URL(`https://app.example${path}&count=all`);
+    const request = {
+      paths: createPaths("/")(url),
+      query: url.searchParams,
+      tables: queue.tables,
+      mayAct: true,
+      now: new Date(),
+    } as PageRequest;
+    const found = await createAdmin({ queue }).listFailures(fixture.db, { limit: 1 });
+    const groups = found.groups.map((group) => ({ ...group, isAtLeast: true, tenants: [] }));
+    const table = failureTable(
+      request,
+      { ...found, groups },
+      "errors",
+      parseJobsQuery(url.searchParams),
+    );
+    const [, command = ""] = /<code>.*? (requeue .*?)<\/code>/.exec(markupToString(table)) ?? [];
+    await runInProcess([...command.replaceAll(/&#?\w+;/g, "").split(" "), "--yes"], fixture.url);
+    expect(new Set(await listQueued())).toEqual(new Set(ids));
+  });
+});
+
+test("the overview's chart adds up all jobs, and shows the day if an error has lasted over an hour", async () => {
+  const failed = { ...FAILED, finished_at: "now()" };
+  await insert("acme", 2, failed);
+  await insert("globex", 1, { ...failed, name: "'mail'" });
+  await insert("globex", 4, { ...failed, status: "'done'", outcome: "'done'" });
+  expect((await get("/")).text).toContain("All jobs per minute (UTC) 4 done 3 failed");
+  await insert("acme", 1, FAILED);
+  expect((await get("/")).text).toContain("All jobs per hour");
+  expect((await get("/?period=hour")).text).toContain("All jobs per minute");
+});
+
+test("a queue with one kind of job takes one row", async () => {
+  await insert("acme", 1, FAILED);
+  expect((await get("/")).text).toContain("default report 0");
+  await insert("acme", 1, { ...FAILED, name: "'mail'" });
+  expect((await get("/")).body.match(/<tr class="part">/g)).toHaveLength(2);
+});
