@@ -67,3 +67,41 @@ export function parsePayloadConditions(option: string, text: string): string {
   });
   return conditions.join(" && ");
 }
+
+/** Splits a valid filter into its conditions. */
+export const splitPayloadConditions = (text: string): readonly string[] =>
+  Array.from(text.matchAll(CONDITIONS), ([condition]) => condition.trim());
+
+/** Habits from other query languages that are valid here, but mean something else. */
+const LIKELY_MISTAKES: readonly (readonly [pattern: RegExp, replacement: string, rule: string])[] =
+  [
+    [
+      /(?<=[^=,;&])[,;&]+(?:\s+|$|(?=[\w$]+(?:\.\w+)*=\w))/,
+      " ",
+      "Only spaces separate conditions.",
+    ],
+    [/(?<=^|\s)(?:payload|\$)\./, "", "A path starts inside the payload."],
+    [
+      /(?<=(?:^|\s)[^\s=]+)\.\d+(?=[.=])/,
+      "",
+      "A path takes no array index, and searches every element.",
+    ],
+  ];
+
+/**
+ * Suggests what a valid filter was probably meant to be. It is only a hint, since a payload can have
+ * a field named `payload` or `0`, and a value can end with a comma. Quoted text is left alone.
+ */
+export function suggestPayloadConditions(
+  text: string,
+): { readonly where: string; readonly reason: string } | undefined {
+  const rules = new Set<string>();
+  let where = text;
+  for (const [{ source }, replacement, rule] of LIKELY_MISTAKES)
+    where = where.replaceAll(new RegExp(`${QUOTED}|${source}`, "g"), (match) => {
+      if (match.startsWith('"')) return match;
+      rules.add(rule);
+      return replacement;
+    });
+  return rules.size === 0 ? undefined : { where: where.trim(), reason: [...rules].join(" ") };
+}

@@ -12,9 +12,10 @@ import { editPayloadForm } from "./forms/edit-payload-form.js";
 import { enqueueForm } from "./forms/enqueue-form.js";
 import { type JsonForm, maxJsonFormBytes, showForm, submitForm } from "./forms/json-form.js";
 import { sendForm } from "./forms/send-form.js";
-import { pinRelativeTimes, withFilterForm } from "./jobs/filter-form.js";
+import { isJobList, pinRelativeTimes, withFilterForm } from "./jobs/filter-form.js";
 import { jobsPage, recentJobsPage } from "./jobs/jobs-page.js";
 import { searchPage } from "./jobs/search-page.js";
+import { findListUrl, lookupUrl } from "./jobs/search-text.js";
 import { activityPage } from "./overview/activity-page.js";
 import { overviewPage } from "./overview/overview-page.js";
 import {
@@ -23,9 +24,7 @@ import {
   getQueryParam,
   type Page,
   type PageRequest,
-  type Paths,
   parseJobId,
-  parseStatus,
   type Route,
 } from "./request.js";
 import { jobPage } from "./run/job-page.js";
@@ -51,7 +50,7 @@ export async function handleRequest(
   const query = url.searchParams;
   const paths = deps.getPaths(url);
   const { route } = paths;
-  const currentLink = route && getActiveNavLink(paths, route, query);
+  const currentLink = route && paths.to(route.page === "jobs" ? { page: "recent" } : route);
   const navigation = {
     paths,
     currentLink,
@@ -72,7 +71,7 @@ export async function handleRequest(
   }
 
   if (route.page === "job" && route.id === 0) return send(INVALID_JOB_ID_PAGE);
-  const page = { ...deps, paths, query, mayAct, now: new Date() };
+  const page = { ...deps, paths, query, mayAct, isRefresh: isRefresh(request), now: new Date() };
   let form = new URLSearchParams();
   try {
     const denied = checkAccess(request, page, route);
@@ -175,17 +174,19 @@ const PAGES = {
   schedules: schedulesPage,
 } as const;
 
-function renderRoute(request: PageRequest, route: Route): Page | Response | Promise<Page> {
+async function renderRoute(request: PageRequest, route: Route): Promise<Page | Response> {
+  const text = isJobList(request) ? request.query.get("q") : null;
+  if (text !== null) return redirect((await findListUrl(request)) ?? lookupUrl(request, text));
   if (pinRelativeTimes(request)) return redirect(`?${request.query.toString()}`);
   if (route.page === "job") return jobPage(request, parseJobId(route.id));
-  return isFormName(route.page) ? showForm(FORMS[route.page](request)) : PAGES[route.page](request);
+  if (isFormName(route.page)) return showForm(FORMS[route.page](request));
+  const page = await PAGES[route.page](request);
+  return typeof page === "string" ? redirect(page) : page;
 }
 
-/** Returns the navigation link to highlight as the current page. */
-function getActiveNavLink(paths: Paths, route: Route, query: URLSearchParams): string {
-  const status = route.page === "jobs" ? parseStatus(query) : undefined;
-  return status === undefined ? paths.to(route) : paths.jobsUrl({ status });
-}
+/** A page's script sends a referrer and accepts any type, whereas a navigation asks for HTML. */
+const isRefresh = ({ headers }: Request): boolean =>
+  headers.get("accept") === "*/*" && headers.has("referer");
 
 /** Maximum size of the body of an action's form, which contains up to 100,000 encoded job ids. */
 const MAX_FORM_BYTES = 1_000_000;

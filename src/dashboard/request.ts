@@ -79,6 +79,8 @@ export interface PageRequest extends DashboardDeps {
   readonly paths: Paths;
   readonly query: URLSearchParams;
   readonly mayAct: boolean;
+  /** Whether a live page is refreshing itself. */
+  readonly isRefresh: boolean;
   /**
    * The process's current time, for displaying ages. The database clock decides which jobs are due.
    */
@@ -90,6 +92,8 @@ export interface Page {
   readonly status: number;
   readonly title: string;
   readonly content: Markup;
+  /** The navigation beside a list. A live refresh leaves it as it is. */
+  readonly sidebar?: Markup;
 }
 
 export type FormName = "enqueue" | "send" | "edit-payload";
@@ -119,7 +123,7 @@ export interface JobsQuery {
   readonly where?: string | undefined;
   /** Selects the failed or retrying jobs in one error group. */
   readonly error?: string | undefined;
-  /** Whether to count every job that failed with `error`, which may take a second. */
+  /** Whether to count every matching job, which may take a second. */
   readonly count?: "all" | undefined;
   readonly after?: string | undefined;
 }
@@ -139,6 +143,8 @@ export interface Paths {
   readonly basePath: string;
   readonly to: (route: Route) => string;
   readonly jobsUrl: (jobs: JobsQuery) => string;
+  /** Like `jobsUrl`, but without a state it leads to the recent jobs of all states. */
+  readonly listUrl: (jobs: JobsQuery) => string;
   readonly activityUrl: (activity: ActivityQuery) => string;
   readonly formUrl: (page: FormName, query: Readonly<Record<string, string>>) => string;
 }
@@ -174,7 +180,10 @@ export function createPaths(basePath: string): (url: URL) => Paths {
       if (route.page === "overview") return folder;
       return route.page === "job" ? `${folder}jobs/${route.id}` : `${folder}${route.page}`;
     };
-    const withQuery = (page: "jobs" | "activity", link: JobsQuery | ActivityQuery): string => {
+    const withQuery = (
+      page: "jobs" | "recent" | "activity",
+      link: JobsQuery | ActivityQuery,
+    ): string => {
       const params = Object.entries(link).filter((entry) => entry[1] !== undefined);
       if (params.some(([, value]) => value !== value.trim())) params.push(["exact", "1"]);
       return `${to({ page })}?${new URLSearchParams(params).toString()}`;
@@ -184,6 +193,7 @@ export function createPaths(basePath: string): (url: URL) => Paths {
       basePath: base || "/",
       to,
       jobsUrl: (jobs) => withQuery("jobs", jobs),
+      listUrl: (jobs) => withQuery(jobs.status === undefined ? "recent" : "jobs", jobs),
       activityUrl: (activity) => withQuery("activity", activity),
       formUrl: (page, query) => `${to({ page })}?${new URLSearchParams(query).toString()}`,
     };
@@ -329,6 +339,8 @@ export function describeFilter(query: JobsQuery): string {
  */
 export function toJobSelection(query: JobsQuery): JobSelection | ByTags {
   const { status, tag, queue, name, error, limitKey } = query;
+  if (tag !== undefined && limitKey !== undefined)
+    throw usageError("A list cannot filter by both a tag and a limit key. Remove one of them.");
   const rest = {
     queue,
     name,

@@ -381,17 +381,31 @@ export async function listRecentJobs(
 }
 
 /** A search has its own variant, so that only it needs a grant on the payload. */
-const LIST_JOB_IDS = statementByShape<{ scans: readonly IndexScan[]; isSearch: boolean }>(
-  ({ scans: [first], isSearch }) => `${isSearch ? "search" : "list"}_${first?.name}_job_ids`,
-  ({ scans, isSearch }) => {
-    const branches = scans.map(
+interface MatchShape {
+  readonly scans: readonly IndexScan[];
+  readonly isSearch: boolean;
+}
+
+const allMatchesSql = ({ scans, isSearch }: MatchShape): string =>
+  scans
+    .map(
       ({ where, fingerprint }) => `
       select id from {jobs} as scanned
       where ${where} and status = $status::text and ${optionalFiltersSql(fingerprint, isSearch)}`,
-    );
-    return `select string_agg(id::text, ',' order by id) as ids from (${branches.join(" union all ")}) as job`;
-  },
+    )
+    .join(" union all ");
+
+const LIST_JOB_IDS = statementByShape<MatchShape>(
+  ({ scans: [first], isSearch }) => `${isSearch ? "search" : "list"}_${first?.name}_job_ids`,
+  (shape) =>
+    `select string_agg(id::text, ',' order by id) as ids from (${allMatchesSql(shape)}) as job`,
   "list_job_ids",
+);
+
+const COUNT_MATCHING_JOBS = statementByShape<MatchShape>(
+  ({ scans: [first], isSearch }) => `count_${isSearch ? "searched" : "listed"}_${first?.name}_jobs`,
+  (shape) => `select count(*)::text as jobs from (${allMatchesSql(shape)}) as job`,
+  "count_matching_jobs",
 );
 
 /**
@@ -404,6 +418,21 @@ export async function listJobIds(
   tables: TableNames,
   filter: ValidatedJobFilter,
 ): Promise<readonly number[]> {
+  const [row] = await executor.run(LIST_JOB_IDS(tables, ...toMatchQuery(filter)));
+  return readIntegers(row?.["ids"]);
+}
+
+/** Counts the jobs that {@link listJobIds} would return. */
+export async function countMatchingJobs(
+  executor: Executor,
+  tables: TableNames,
+  filter: ValidatedJobFilter,
+): Promise<number> {
+  const [row] = await executor.run(COUNT_MATCHING_JOBS(tables, ...toMatchQuery(filter)));
+  return Number(row?.["jobs"]);
+}
+
+function toMatchQuery(filter: ValidatedJobFilter): readonly [MatchShape, Values] {
   const { limitKey, ...selection } = filter;
   const { status, queue } = selection;
   const isOpen = status === "queued" || status === "running";
@@ -412,7 +441,5 @@ export async function listJobIds(
     narrowScan(queue === null ? scan : restrictToQueue(scan), filter),
   );
   const shape = { scans: narrowed, isSearch: hasSearchFilter(filter) };
-  const values = { ...selection, limit_key: limitKey };
-  const [row] = await executor.run(LIST_JOB_IDS(tables, shape, values));
-  return readIntegers(row?.["ids"]);
+  return [shape, { ...selection, limit_key: limitKey }];
 }

@@ -1,11 +1,7 @@
 /** The form that filters a list of jobs, above the list and again below an error. */
 import { parseStateFilters } from "../../admin/state-filters.js";
 import { formatUtc } from "../../admin-shared/format.js";
-import {
-  parseRelativeTime,
-  TIME_FILTER_KEYS,
-  type TimeFilterKey,
-} from "../../admin-shared/time-filters.js";
+import { parseRelativeTime, TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
 import { isQueryCanceled } from "../../db/errors/sql-errors.js";
 import { isQueueError } from "../../errors.js";
 import { JOB_STATES } from "../../row/types.js";
@@ -20,39 +16,47 @@ import {
 } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { hiddenInput } from "../ui/widgets.js";
-import { timeHeading } from "./job-table.js";
+import { type FilterName, filterLabels } from "./filter-chips.js";
 
 export const NARROWING_ADVICE =
   "To search fewer jobs, list one state, and filter by tag or by when they are due or finished.";
 
-export function filterForm({ defined, showPayloads }: PageRequest, selection: JobsQuery): Markup {
-  const { status, tag, queue, name, error, limitKey, phase, where } = selection;
+/** One search field. The fields of the single filters are folded away, except below an error. */
+export function filterForm(
+  { defined, showPayloads, paths, query }: PageRequest,
+  selection: JobsQuery,
+  isOpen = false,
+): Markup {
+  const { status, error, limitKey, phase } = selection;
+  const labels = filterLabels(selection);
+  const field = (name: FilterName, attributes?: Markup, unit = ""): Markup =>
+    html`<label>${labels[name]}${unit} <input name="${name}" value="${selection[name]}" ${attributes}></label>`;
   const options = (id: string, values: readonly string[]): Markup =>
     html`<datalist id="${id}">${values.map((value) => html`<option value="${value}">`)}</datalist>`;
-  return html`<form class="filter">
-<input type="hidden" name="status" value="${status}">${error !== undefined && html`<input type="hidden" name="error" value="${error}">`}${phase && hiddenInput("phase", phase)}
-<label>Name <input name="name" value="${name}" list="names" maxlength="128" autocomplete="off"></label>${options("names", defined.names)}
-<label>Queue <input name="queue" value="${queue}" list="queues" maxlength="128" autocomplete="off"></label>${options("queues", defined.queues)}
-${limitKey === undefined ? html`<label>Tag <input name="tag" value="${tag}" placeholder="name=value" pattern=".+=.+" autocomplete="off"></label>` : html`<label>Limit key <input name="limitKey" value="${limitKey}" autocomplete="off"></label>`}
-${showPayloads && html`<label>Payload <input name="where" value="${where}" placeholder="customer.id=42" autocomplete="off"></label>`}
-${timeField(selection, "since", `${timeHeading(status)} since`)}${timeField(selection, "until", `${timeHeading(status)} until`)}
-${timeField(selection, "enqueuedSince", "Enqueued since")}${timeField(selection, "enqueuedUntil", "Enqueued until")}${retryingField(selection)}
-<button>Filter</button>
+  // Text fields, because users would read a `datetime-local` picker as their local time.
+  const times = TIME_FILTER_KEYS.map((key) =>
+    field(key, html`placeholder="40m, 02:00 or YYYY-MM-DD"`, " (UTC)"),
+  );
+  return html`<form class="finder" role="search" aria-label="This list" action="${paths.to({ page: status === undefined ? "recent" : "jobs" })}" autocomplete="off">
+${Object.entries({ status, error, phase, exact: query.get("exact") }).map(([name, value]) => value && hiddenInput(name, value))}
+<div><input type="search" name="q" value="${query.get("q")}" aria-label="Search jobs" placeholder="Id, key, job name, queue, tenant, tag=value, ${showPayloads && "payload.field=value, "}since:2h"><button>Search</button></div>
+<details${isOpen && html` open`}><summary class="button">Filters</summary><div class="filter">
+${field("name", html`list="names"`)}${options("names", defined.names)}${field("queue", html`list="queues"`)}${options("queues", defined.queues)}
+${field("tag", html`placeholder="name=value"`)}${showPayloads && field("where", html`placeholder="customer.id=42"`)}
+${times}${limitKey !== undefined && field("limitKey")}${retryingField(selection)}
+<p><button>Filter</button> <small>Or search for several at once: <code>failed name:invoice queue:mails tenant:acme since:2h</code></small></p>
+</div></details>
 </form>`;
 }
-
-/** A text field, because users would read a `datetime-local` picker as their local time. */
-const timeField = (selection: JobsQuery, key: TimeFilterKey, label: string): Markup =>
-  html`<label>${label} (UTC) <input name="${key}" value="${selection[key]}" class="time" placeholder="40m, 02:00 or YYYY-MM-DD" autocomplete="off"></label>`;
 
 function retryingField({ status = "queued", retrying, error }: JobsQuery): Markup | false {
   if (status !== "queued") return false;
   // Of the queued jobs, only retrying ones can be filtered by error.
   if (error !== undefined) return hiddenInput("retrying", "true");
-  return html`<label><input type="checkbox" name="retrying" value="${retrying ?? "true"}"${retrying && html` checked`}> ${retrying === "false" ? "Not retrying" : "Only retrying"}</label>`;
+  return html`<label class="tick"><input type="checkbox" name="retrying" value="${retrying ?? "true"}"${retrying && html` checked`}> ${retrying === "false" ? "Not retrying" : "Only retrying"}</label>`;
 }
 
-const isJobList = ({ paths: { route } }: PageRequest): boolean =>
+export const isJobList = ({ paths: { route } }: PageRequest): boolean =>
   route?.page === "jobs" || route?.page === "recent";
 
 /**
@@ -81,8 +85,9 @@ export function withFilterForm(page: Page, request: PageRequest, error: unknown)
   const typed = Object.fromEntries(
     [...query.keys()].map((key) => [key, getQueryParam(query, key)]),
   );
-  const status = typed["status"] === undefined ? undefined : parseStatus(query);
+  const isAnyState = typed["status"] === undefined && request.paths.route?.page === "recent";
+  const status = isAnyState ? undefined : parseStatus(query);
   const content = html`<div role="alert" data-live="0">${page.content}${isTimeout && html`<p>${NARROWING_ADVICE}</p>`}</div>
-${filterForm(request, { ...typed, status })}`;
+${filterForm(request, { ...typed, status }, true)}`;
   return { ...page, content };
 }

@@ -7,7 +7,7 @@ import { toExecutor } from "../../admin-shared/arguments.js";
 import { isNeverDue } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import type { JobState } from "../../row/types.js";
-import type { PageRequest, Paths } from "../request.js";
+import type { JobsQuery, PageRequest, Paths } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { jobSummary, relativeTime, renderKey } from "../ui/widgets.js";
 
@@ -60,33 +60,44 @@ function renderJobTime({ waitsFor }: TaggedJob, at: Date, now: Date): Markup {
 
 /**
  * Renders the job and tenant cells of a row. If the job has a `tenant` tag equal to its tenant, the
- * tag is shown only once, in the tenant cell.
+ * tag is shown only once, in the tenant cell, where it narrows the list.
  */
-function jobCells(paths: Paths, job: ListedJob, hasTenants: boolean): Markup {
+function jobCells(paths: Paths, selection: JobsQuery, job: ListedJob, hasTenants: boolean): Markup {
   const { tenant: tagged, ...tags } = job.tags;
-  const details = html`${keyLine(job.idempotencyKey, job.tenant)}${job.payloadPreview !== undefined && html`<code class="preview">${job.payloadPreview}</code>`}${job.waitReason && html`<small class="reason">${job.waitReason}</small>`}`;
-  if (tagged === undefined || tagged !== job.tenant)
-    return html`<td>${jobSummary(paths, job)}${details}</td>${hasTenants && html`<td>${job.tenant}</td>`}`;
-  return html`<td>${jobSummary(paths, { ...job, tags })}${details}</td><td><a href="${paths.jobsUrl({ tag: `tenant=${tagged}` })}">${tagged}</a></td>`;
+  const isTagged = tagged !== undefined && tagged === job.tenant;
+  const tenant = isTagged
+    ? html`<a href="${paths.jobsUrl({ ...selection, limitKey: undefined, tag: `tenant=${tagged}` })}">${tagged}</a>`
+    : job.tenant;
+  return html`<td class="about"><div>${jobSummary(paths, isTagged ? { ...job, tags } : job)} ${keyLine(job.idempotencyKey, job.tenant)}</div>${secondLine(job)}</td>${hasTenants && html`<td class="short">${tenant}</td>`}`;
 }
+
+/** What does not fit on the line is cut off. The job's page has all of it. */
+const secondLine = ({ status, lastError, waitReason, payloadPreview }: ListedJob): Markup =>
+  html`<div class="gist">${[
+    lastError !== null &&
+      html`<span class="error${status !== "done" && " bad"}">${status === "done" && "Earlier error: "}${lastError}</span>`,
+    waitReason && html`<small class="reason">${waitReason}</small>`,
+    payloadPreview !== undefined && html`<code class="preview">${payloadPreview}</code>`,
+  ]}</div>`;
 
 export function jobsTable(
   { paths, now }: PageRequest,
-  status: JobState | undefined,
+  selection: JobsQuery,
   jobs: readonly ListedJob[],
   isSelectable: boolean,
 ): Markup {
+  const { status } = selection;
   const heading = timeHeading(status);
   const hasTenants = jobs.some(({ tenant }) => tenant !== undefined);
-  return html`<table class="jobs" aria-labelledby="title">
-<thead><tr>${isSelectable && html`<th scope="col" class="choice"><span class="unseen">Select</span></th>`}<th scope="col">Job</th>${hasTenants && html`<th scope="col" class="tenant">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}<th scope="col" class="wide queue">Queue</th><th scope="col" class="wide end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
+  return html`<table class="job-rows" aria-labelledby="title">
+<thead><tr>${isSelectable && html`<th scope="col" class="choice"><span class="unseen">Select</span></th>`}<th scope="col">Job</th>${hasTenants && html`<th scope="col">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}<th scope="col">Queue</th><th scope="col" class="end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
 <tbody>${jobs.map((job) => {
     const at = job[TIME_COLUMN_BY_STATUS[job.status][1]];
     return html`<tr id="job-${job.id}">
 ${isSelectable && html`<td class="choice"><input type="checkbox" name="job" value="${job.id}" aria-label="Select job ${job.id}"></td>`}
-${jobCells(paths, job, hasTenants)}${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
-<td class="wide">${job.queue}</td>
-<td class="wide end">${job.attempts} of ${job.maxAttempts}</td>
+${jobCells(paths, selection, job, hasTenants)}${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
+<td class="short">${job.queue}</td>
+<td class="end">${job.attempts} of ${job.maxAttempts}</td>
 <td class="end">${job.isBlocked ? html`<span class="badge">blocked</span>` : at && renderJobTime(job, at, now)}</td>
 </tr>`;
   })}</tbody>

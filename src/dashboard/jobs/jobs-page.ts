@@ -1,13 +1,14 @@
 /** The pages that list jobs. */
 
 import { parseRecentFilter } from "../../admin/job-pages.js";
+import { suggestPayloadConditions } from "../../admin/payload-filters.js";
 import type { ScannedJobPage } from "../../admin/report/fill-page.js";
 import { listFullJobPage } from "../../admin/report/fill-page.js";
+import type { Count } from "../../admin/sql/count-states.js";
 import { listRecentJobs, MAX_SCANNED_ROWS } from "../../admin/sql/list-jobs.js";
 import { hasSearchFilter } from "../../admin/state-filters.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
 import { checkInteger } from "../../base/options.js";
-import { JOB_STATES } from "../../row/types.js";
 import { errorGroupsSection } from "../overview/error-groups.js";
 import {
   describeFilter,
@@ -21,8 +22,10 @@ import {
 } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "../ui/widgets.js";
+import { filterChips } from "./filter-chips.js";
 import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
 import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
+import { loadListCounts, stateLinks, totalLabel } from "./list-counts.js";
 
 const PAGE_SIZE = 50;
 
@@ -55,17 +58,19 @@ export async function recentJobsPage(request: PageRequest): Promise<Page> {
   const listed = await loadListDetails(request, jobs);
   const pageUrl = (before: string | null): string => {
     const params = new URLSearchParams(query);
-    for (const name of ["before", "told"]) params.delete(name);
+    for (const name of ["before", "told", "count"]) params.delete(name);
     if (before !== null) params.set("before", before);
     return `?${params.toString()}`;
   };
-  const title = `Recent ${describeFilter(selection)}`;
+  const counts = await loadListCounts(request, selection, { jobs, next, searched });
   return {
     status: 200,
-    title,
-    content: html`<h1 id="title"${!query.has("before") && html` data-live="2"`}>${title}</h1>
-${filterForm(request, selection)}
-${listed.length > 0 && jobsTable(request, undefined, listed, false)}
+    title: `Recent ${describeFilter(selection)}`,
+    // This page is live from the start, so its total goes where a refresh leaves it.
+    sidebar: stateLinks(request, selection, counts, totalLabel(request, selection, counts.total)),
+    content: html`<div class="list-head"><h1 id="title"${!query.has("before") && html` data-live="2"`}>Recent ${describeFilter({ status: selection.status })}</h1></div>
+${filterForm(request, selection)}${filterChips(request, selection)}
+${listed.length > 0 && jobsTable(request, selection, listed, false)}
 ${scanNote(request, selection, { jobs, next, searched })}
 <nav class="pager" aria-label="Pagination">
 ${query.has("before") && html`<a href="${paths.to({ page: "recent" })}${pageUrl(null)}">First page</a>`}
@@ -101,9 +106,12 @@ function scanNote(
   selection: JobsQuery,
   { jobs, next, searched }: ScannedJobPage,
 ): Markup | false {
+  const hint = jobs.length === 0 && payloadHint(request, selection);
   if (searched > 0)
-    return html`<p class="none">${jobs.length === 0 ? "No" : "Showing"} matches among the ${formatScannedJobCount(searched, next)}.${hasSearchFilter(selection) && ` ${NARROWING_ADVICE}`}</p>`;
-  return jobs.length === 0 && html`<p class="none">${noJobsMessage(request, selection)}</p>`;
+    return html`<p class="empty">${jobs.length === 0 ? "No" : "Showing"} matches among the ${formatScannedJobCount(searched, next)}.${hint}${hasSearchFilter(selection) && ` ${NARROWING_ADVICE}`}</p>`;
+  return (
+    jobs.length === 0 && html`<p class="empty">${noJobsMessage(request, selection)}${hint}</p>`
+  );
 }
 
 /** A paginated list of jobs, filtered by state or tag. */
@@ -116,18 +124,16 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
   const { jobs, next, searched } = await listFullJobPage(admin, db, filter);
   const failures = after === undefined ? await errorGroupsSection(request, selection) : undefined;
   const listed = await loadListDetails(request, jobs);
-  const { status, phase, retrying, tag, limitKey } = selection;
-  const title = capitalize(describeFilter({ status, phase, retrying, tag, limitKey }));
+  const counts = await loadListCounts(request, selection, { jobs, next, searched });
+  const { status, phase, retrying } = selection;
   return {
     status: 200,
-    title,
-    content: html`<h1 id="title">${title}</h1>
-${filterForm(request, selection)}
-${(hasSearchFilter(selection) || (selection.since ?? selection.until) !== undefined) && html`<p class="none">Showing ${describeFilter(selection)}.</p>`}
-${((tag ?? limitKey) !== undefined || hasSearchFilter(selection)) && stateFilterLinks(request, selection)}
-${failures !== undefined && html`${failures}
-<h2>Individual jobs</h2>`}
-${jobs.length > 0 && bulkActionsForm(request, selection, listed)}
+    title: capitalize(describeFilter(selection)),
+    sidebar: stateLinks(request, selection, counts),
+    content: html`<div class="list-head"><h1 id="title">${capitalize(describeFilter({ status, phase, retrying }))}</h1>${totalLabel(request, selection, counts.total)}</div>
+${filterForm(request, selection)}${filterChips(request, selection)}
+${failures && html`<details class="groups"${query.has("count") && query.has("error") && html` open`}><summary><b>Error groups</b> <small>What fails, since when, and for whom</small></summary>${failures}</details>`}
+${jobs.length > 0 && bulkActionsForm(request, selection, listed, counts.total)}
 ${scanNote(request, selection, { jobs, next, searched })}
 ${paginationLinks(request, { ...selection, after }, next, searched)}`,
   };
@@ -146,14 +152,12 @@ ${next !== null && html`<a rel="next" href="${paths.jobsUrl({ ...selection, afte
 </nav>`;
 }
 
-/** Renders one link per job state. Each keeps the list's other filters. */
-const stateFilterLinks = ({ paths }: PageRequest, selection: JobsQuery): Markup =>
-  html`<nav class="states" aria-label="States">${(
-    selection.tag === undefined ? JOB_STATES : [undefined, ...JOB_STATES]
-  ).map(
-    (status) =>
-      html`<a href="${paths.jobsUrl({ ...selection, status, error: undefined, phase: undefined, retrying: undefined })}"${status === selection.status && html` aria-current="true"`}>${capitalize(status ?? "any state")}</a>`,
-  )}</nav>`;
+function payloadHint({ paths }: PageRequest, selection: JobsQuery): Markup | false {
+  if (selection.where === undefined) return false;
+  const hint = suggestPayloadConditions(selection.where);
+  if (hint === undefined) return html` A payload filter compares whole values, and case matters.`;
+  return html` ${hint.reason} Did you mean <a href="${paths.listUrl({ ...selection, where: hint.where })}">${hint.where}</a>?`;
+}
 
 /**
  * Returns the message for an empty job list. Filters are case-sensitive, so it suggests any job or
@@ -177,10 +181,11 @@ function bulkActionsForm(
   request: PageRequest,
   selection: JobsQuery,
   jobs: readonly ListedJob[],
+  total: Count,
 ): Markup {
   const { status } = selection;
   const actions = request.mayAct && status !== undefined ? ACTIONS_BY_STATUS[status] : [];
-  const table = jobsTable(request, status, jobs, actions.length > 0);
+  const table = jobsTable(request, selection, jobs, actions.length > 0);
   if (actions.length === 0) return table;
   const shown = jobs.map(({ id }) => id).join(",");
   return html`<form method="post">
@@ -189,10 +194,8 @@ ${table}
 <p class="actions">
 <span>Selected: ${actions.map(([action, text]) => button(action, text, `${text}: selected jobs`))}</span>
 <span>All ${jobs.length} shown: ${actions.map(([action, text]) => button(`${action}:shown`, text, `${text}: all jobs shown`))}</span>
+<span>All matching (${formatCount(total.jobs, total.isAtLeast)}): ${actions.map(([action, text]) => button(`${action}:all`, text, `${text}: all ${describeFilter(selection)}`))}</span>
 </p>
 ${jobs.some(({ isBlocked }) => isBlocked) && html`<p class="none">Cancelling a job lets the next job with the same ordering key start.</p>`}
-<details class="all"><summary>All ${describeFilter(selection)}, on every page</summary>
-${actions.map(([action, text]) => button(`${action}:all`, text, `${text}: all ${describeFilter(selection)}`))}
-</details>
 </form>`;
 }

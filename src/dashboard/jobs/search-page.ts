@@ -6,11 +6,13 @@ import { html, type Markup } from "../ui/html.js";
 import { hiddenInput, messagePage } from "../ui/widgets.js";
 import { jobsTable, loadListDetails } from "./job-table.js";
 import { prunedTable } from "./removed-jobs.js";
+import { findListUrl } from "./search-text.js";
 
 const SEARCH_HINT =
-  'Enter a job id, a whole key such as INV-7 or ["INV",7], a tenant, or a tag as name=value.';
+  'Enter a job id, a whole key such as INV-7 or ["INV",7], a tenant, a tag as name=value, or filters such as name:invoice since:2h.';
 
-export async function searchPage(request: PageRequest): Promise<Page> {
+/** If the lookup finds nothing and the text is a filter, returns the URL of that list instead. */
+export async function searchPage(request: PageRequest): Promise<Page | string> {
   const { db, tables, query, paths, appQueue } = request;
   const text = query.get("q") ?? "";
   if (text.trim() === "") return messagePage(200, "Search", SEARCH_HINT);
@@ -18,14 +20,19 @@ export async function searchPage(request: PageRequest): Promise<Page> {
   const executor = toExecutor("dashboard", db);
   const found = await searchJobs(executor, { tables, jobs: appQueue.jobs }, text, tenant);
   const { jobs, pruned, hasMore, tag } = found;
+  if (jobs.length + pruned.length === 0 && !query.has("tenant")) {
+    const url = await findListUrl(request);
+    if (url !== undefined) return url;
+  }
   const listed = await loadListDetails(request, jobs);
   const title = `Search for ${text.trim()}`;
   return {
     status: 200,
     title,
     content: html`<h1 id="title">${title}</h1>
+<p class="none">Looked up as an id, a key, a tenant and a tag, in all states.</p>
 ${jobs.length + pruned.length === 0 && html`<p class="none">No jobs found. ${SEARCH_HINT} Case matters.</p>`}
-${jobs.length > 0 && jobsTable(request, undefined, listed, false)}
+${jobs.length > 0 && jobsTable(request, {}, listed, false)}
 ${hasMore && html`<p class="none">More jobs match than are shown.</p>`}
 ${tag && html`<nav class="pager" aria-label="Pagination"><a href="${paths.jobsUrl({ tag })}">All jobs with this tag</a></nav>`}
 ${pruned.length > 0 && prunedTable(request, pruned)}

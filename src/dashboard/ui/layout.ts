@@ -1,7 +1,6 @@
 /** The layout shared by all pages: navigation, the last action's result, and the refresh script. */
 
 import { ALL_RESULT_MESSAGES } from "../../admin/report/result-messages.js";
-import type { JobState } from "../../row/types.js";
 import { forceRequeueForm } from "../actions/requeue-forms.js";
 import type { AppLabels, Page, Paths } from "../request.js";
 import { html, type Markup, rawHtml } from "./html.js";
@@ -24,11 +23,8 @@ interface LayoutContext {
 const FAVICON_URL =
   "data:image/svg+xml,%3Csvg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16'%3E%3Cg fill='%233f6fd8'%3E%3Crect y='1' width='16' height='4' rx='1.5'/%3E%3Crect y='6' width='11' height='4' rx='1.5'/%3E%3Crect y='11' width='6' height='4' rx='1.5'/%3E%3C/g%3E%3C/svg%3E";
 
-/** The states in the navigation, the most interesting ones first. */
-const NAV_JOB_STATES: readonly JobState[] = ["queued", "running", "failed", "done", "cancelled"];
-
 /** Wraps a page in the layout. Omit `navigation` for unauthorized visitors. */
-export function layout({ title, content }: Page, navigation?: LayoutContext): Markup {
+export function layout({ title, content, sidebar }: Page, navigation?: LayoutContext): Markup {
   return html`<!doctype html>
 <html lang="en">
 <head>
@@ -41,27 +37,26 @@ export function layout({ title, content }: Page, navigation?: LayoutContext): Ma
 <style>${rawHtml(STYLE)}</style>
 </head>
 <body>
-${navigation && header(navigation)}
+${navigation && header(navigation, sidebar === undefined)}
+<div${sidebar && html` class="with-states"`}>${sidebar}
 <main id="main">
 ${navigation && renderActionResult(navigation)}${navigation?.mayAct && forceRequeueForm(navigation.paths, navigation.encodedResults)}
 ${content}
 </main>
+</div>
 ${navigation && html`<script>${rawHtml(REFRESH_SCRIPT)}</script>`}
 </body>
 </html>
 `;
 }
 
-function header({
-  paths,
-  currentLink,
-  hasDefinitions,
-  app: { name, environment },
-}: LayoutContext): Markup {
+function header(
+  { paths, currentLink, hasDefinitions, app: { name, environment } }: LayoutContext,
+  hasSearch: boolean,
+): Markup {
   const links: readonly (readonly [string, string])[] = [
     ["Overview", paths.to({ page: "overview" })],
-    ["Recent", paths.to({ page: "recent" })],
-    ...NAV_JOB_STATES.map((status) => [capitalize(status), paths.jobsUrl({ status })] as const),
+    ["Jobs", paths.to({ page: "recent" })],
     ["Schedules", paths.to({ page: "schedules" })],
     ...(hasDefinitions ? [["Definitions", paths.to({ page: "definitions" })] as const] : []),
   ];
@@ -72,7 +67,7 @@ function header({
     ([text, href]) =>
       html`<a href="${href}"${href === currentLink && html` aria-current="page"`}>${text}</a>`,
   )}</nav>
-<form class="search" role="search" action="${paths.to({ page: "search" })}"><input type="search" name="q" placeholder="Id, key or tag" aria-label="Job id, key or tag" required autocomplete="off"><button class="unseen" tabindex="-1">Search</button></form>
+${hasSearch && html`<form class="search" role="search" action="${paths.to({ page: "search" })}"><input type="search" name="q" placeholder="Search by id, key, name, tenant or field=value" aria-label="Search all jobs" required autocomplete="off"><button class="unseen" tabindex="-1">Search</button></form>`}
 <label id="live" hidden><input type="checkbox"> Live</label>
 </header>`;
 }

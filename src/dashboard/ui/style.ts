@@ -6,12 +6,12 @@ import { JOB_PAGE_CSS } from "../run/style.js";
 export const STYLE = `
 :root {
   color-scheme: light dark;
-  --paper: #fafaf9; --card: #fff; --ink: #1b1d20; --soft: #5f646c; --faint: #6f747c; --line: #e3e4e6; --tint: #f1f2f4;
+  --paper: #fafaf9; --card: #fff; --ink: #1b1d20; --soft: #5f646c; --faint: #6f747c; --line: #e3e4e6; --tint: #f1f2f4; --chosen: #e9effc;
   --bar: #7d9ce0; --pale: #c9d5f2; --bar-ink: #3c5fb0; --link: #1f54c4; --good: #17723f; --warn: #8a5200; --bad: #b3261e; --amber: #d9952b;
 }
 @media (prefers-color-scheme: dark) {
   :root {
-    --paper: #121315; --card: #191b1e; --ink: #e5e6e8; --soft: #9da2aa; --faint: #858a92; --line: #2c2f34; --tint: #22252a;
+    --paper: #121315; --card: #191b1e; --ink: #e5e6e8; --soft: #9da2aa; --faint: #858a92; --line: #2c2f34; --tint: #22252a; --chosen: #1e2940;
     --bar: #5577c4; --pale: #33446b; --bar-ink: #93b0f2; --link: #8db1ff; --good: #63cf90; --warn: #e7b15a; --bad: #ff8f88; --amber: #e7b15a;
   }
 }
@@ -70,8 +70,6 @@ tbody th { font-weight: 600; }
 .zero { color: var(--faint); }
 .error { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 2; overflow: hidden; color: var(--soft); font-size: 12.5px; font-weight: 400; }
 .reason { display: block; }
-.queue { min-width: 120px; }
-.tenant { width: 22%; min-width: 6em; }
 .choice { width: 34px; padding-right: 0; }
 .choice input { margin: 2px 0 0; width: 16px; height: 16px; }
 
@@ -81,17 +79,13 @@ td button { margin: -3px 0; padding: 2px 8px; }
 .actions { display: flex; flex-wrap: wrap; gap: 8px; margin: 12px 0; }
 .actions span { margin-right: 16px; color: var(--soft); }
 .actions span button { margin-left: 4px; }
-.all summary { color: var(--soft); }
-.all button { margin: 8px 8px 0 0; }
 table + .actions { position: sticky; bottom: 0; margin: 0; padding: 10px 0; max-width: none; background: var(--paper); }
 .tag { display: inline-block; border-radius: 4px; padding: 0 6px; background: var(--line); color: var(--ink); font-size: 12px; font-weight: 400; }
-.states { display: flex; flex-wrap: wrap; gap: 4px 16px; margin-bottom: 12px; }
-.states [aria-current] { color: var(--ink); font-weight: 600; }
 .filter { display: flex; flex-wrap: wrap; align-items: center; gap: 8px 14px; margin-bottom: 12px; color: var(--soft); }
 .filter label { display: flex; align-items: center; gap: 6px; }
 .filter input { font: inherit; color: var(--ink); background: var(--card); border: 1px solid var(--line); border-radius: 5px; padding: 4px 8px; width: 160px; }
 .filter label input[name][type="checkbox"] { width: auto; align-self: center; }
-.filter .time, .filter [name="runAt"] { width: 230px; }
+.filter [name="runAt"] { width: 230px; }
 .pager { display: flex; gap: 20px; margin-top: 12px; }
 
 ul, ol { list-style: none; margin: 0; padding: 0; }

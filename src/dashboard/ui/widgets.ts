@@ -78,14 +78,9 @@ export const jobAnchor = (paths: Paths, { id, name }: Pick<StoredJob, "id" | "na
 const tagLinks = (paths: Paths, tags: StoredJob["tags"]): readonly Markup[] =>
   formatTags(tags).map((tag) => html` <a class="tag" href="${paths.jobsUrl({ tag })}">${tag}</a>`);
 
-/** A link to a job, followed by its tags, progress and latest error. */
-export const jobSummary = (
-  paths: Paths,
-  { id, name, status, tags, lastError, progress }: TaggedJob,
-): Markup =>
-  html`${jobAnchor(paths, { id, name })}${tagLinks(paths, tags)}
-${(status === "running" || (status === "queued" && progress !== null)) && html`<small>${progressBar(progress)}</small>`}
-${lastError !== null && html`<span class="error">${status === "done" && "Earlier error: "}${lastError}</span>`}`;
+/** A link to a job, followed by its progress and tags. */
+export const jobSummary = (paths: Paths, { id, name, status, tags, progress }: TaggedJob): Markup =>
+  html`${jobAnchor(paths, { id, name })}${(status === "running" || status === "queued") && progress && html` <small>${progressBar(progress)}</small>`}${tagLinks(paths, tags)}`;
 
 type ActionButton = readonly [action: string, text: string];
 

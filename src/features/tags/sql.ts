@@ -47,7 +47,7 @@ const RLS_CHECK_TARGET = {
  * Whether the current role can use the tag index. It cannot if row-level security filters rows,
  * because the index operators are not leakproof.
  */
-const canUseTagIndexSql = (table: TaggedTable): string => `exists (
+export const canUseTagIndexSql = (table: TaggedTable): string => `exists (
   select from pg_class as tagged join pg_index on indrelid = tagged.oid
   where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::${table})::oid) and indisvalid
     and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'

@@ -1,0 +1,108 @@
+/** The total of a list, and the links to the other states with their counts. */
+import { parseJobIdsFilter, parseRecentFilter } from "../../admin/job-pages.js";
+import type { ScannedJobPage } from "../../admin/report/fill-page.js";
+import { type Count, countStates, type StateCounts } from "../../admin/sql/count-states.js";
+import { countMatchingJobs } from "../../admin/sql/list-jobs.js";
+import { getImpliedStatus, hasSearchFilter } from "../../admin/state-filters.js";
+import { isTagSelector, parseTagSelector } from "../../admin/tag-lookup.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import type { JobState } from "../../row/types.js";
+import { type JobsQuery, type PageRequest, toJobSelection } from "../request.js";
+import { html, type Markup } from "../ui/html.js";
+import { capitalize, formatCount } from "../ui/widgets.js";
+
+const STATES: readonly JobState[] = ["queued", "running", "failed", "done", "cancelled"];
+
+/** Removes the filters that apply to only one state. */
+const WHOLE_STATE = { error: undefined, phase: undefined, retrying: undefined } as const;
+
+export interface ListCounts {
+  readonly total: Count;
+  readonly states: StateCounts;
+}
+
+/** Adds up one state or all of them. A state that was not counted makes the sum a lower bound. */
+function sumCounts(counts: StateCounts, status: JobState | undefined): Count {
+  const parts = (status === undefined ? STATES : [status]).map((state) => counts[state]);
+  return {
+    jobs: parts.reduce((sum, part) => sum + (part?.jobs ?? 0), 0),
+    isAtLeast: parts.some((part) => part?.isAtLeast ?? true),
+  };
+}
+
+/** Counts what is cheap to count, or the whole list after "Count all". A refresh counts nothing. */
+export async function loadListCounts(
+  request: PageRequest,
+  selection: JobsQuery,
+  { jobs, next, searched }: ScannedJobPage,
+): Promise<ListCounts> {
+  const { query, isRefresh } = request;
+  const { status, error, phase, retrying } = selection;
+  const capped =
+    isRefresh || hasSearchFilter(selection) ? {} : await countCapped(request, selection);
+  const exact =
+    !isRefresh && query.get("count") === "all" ? await countExactly(request, selection) : {};
+  const isWholeState = (error ?? phase ?? retrying) === undefined;
+  const states = { ...capped, ...(isWholeState && exact) };
+  const counted = sumCounts(isWholeState ? states : exact, status);
+  const hasMore = next !== null || searched > 0 || query.has("after") || query.has("before");
+  const total =
+    hasMore && counted.jobs >= jobs.length ? counted : { jobs: jobs.length, isAtLeast: hasMore };
+  return { total, states: { ...states, ...(isWholeState && status && { [status]: total }) } };
+}
+
+function countCapped(
+  { db, tables, appQueue }: PageRequest,
+  selection: JobsQuery,
+): Promise<StateCounts> {
+  const executor = toExecutor("dashboard", db);
+  const filter = toJobSelection({ ...selection, ...WHOLE_STATE });
+  if (isTagSelector(filter)) {
+    const tagged = parseTagSelector("findJobs()", filter, { jobs: appQueue.jobs });
+    return countStates(executor, tables, { ...tagged, limitKey: null });
+  }
+  const { name, ...rest } = parseRecentFilter(filter);
+  return countStates(executor, tables, {
+    ...rest,
+    tags: null,
+    names: name === null ? null : [name],
+  });
+}
+
+async function countExactly(
+  { admin, db, tables }: PageRequest,
+  selection: JobsQuery,
+): Promise<StateCounts> {
+  const only = getImpliedStatus(selection.retrying === "true", selection.phase);
+  const count = async (status: JobState): Promise<number> => {
+    if (status !== (only ?? status)) return 0;
+    const filter = toJobSelection({ ...selection, status });
+    if (isTagSelector(filter)) return (await admin.countTaggedJobs(db, filter))[status];
+    return countMatchingJobs(toExecutor("dashboard", db), tables, parseJobIdsFilter(filter));
+  };
+  const counts: StateCounts = {};
+  for (const status of selection.status === undefined ? STATES : [selection.status])
+    counts[status] = { jobs: await count(status), isAtLeast: false };
+  return counts;
+}
+
+/** "At least 0" says nothing, so it is left out. */
+const countText = ({ jobs, isAtLeast }: Count): string =>
+  isAtLeast && jobs === 0 ? "" : formatCount(jobs, isAtLeast);
+
+export const totalLabel = ({ paths }: PageRequest, selection: JobsQuery, total: Count): Markup =>
+  html`<p class="total">${countText(total) && `${countText(total)} in total`} ${total.isAtLeast && html`<a href="${paths.listUrl({ ...selection, count: "all" })}">Count them</a>`}</p>`;
+
+/** Each link keeps the list's other filters. A refresh leaves the counts, so they carry their time. */
+export function stateLinks(
+  { paths, now }: PageRequest,
+  selection: JobsQuery,
+  { states }: ListCounts,
+  footer?: Markup,
+): Markup {
+  const links = [undefined, ...STATES].map((status) => {
+    const isCounted = status !== undefined || STATES.every((state) => state in states);
+    return html`<a href="${paths.listUrl({ ...selection, ...WHOLE_STATE, status })}"${status === selection.status && html` aria-current="true"`}><i class="${status}"></i>${capitalize(status ?? "all")} <span>${isCounted && countText(sumCounts(states, status))}</span></a>`;
+  });
+  return html`<nav class="states" aria-label="States">${links}<div>${footer}<small>Counted at ${now.toISOString().slice(11, 19)} UTC</small></div></nav>`;
+}

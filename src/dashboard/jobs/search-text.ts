@@ -1,0 +1,119 @@
+/** Turns the text of a search field into the filters of a list. */
+import { parseTagPairs } from "../../admin-shared/format.js";
+import { TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
+import { isQueueError, usageError } from "../../errors.js";
+import { JOB_STATES } from "../../row/types.js";
+import { getQueryParam, type JobsQuery, type PageRequest } from "../request.js";
+
+/** Each term may cost a statement. */
+const MAX_TERMS = 12;
+const TERMS = /(?:"(?:[^"\\]|\\.)*"|\S)+/g;
+const FIELDS = [
+  "status",
+  "name",
+  "queue",
+  "tag",
+  "limitKey",
+  "phase",
+  "retrying",
+  ...TIME_FILTER_KEYS,
+] as const;
+
+type Term = readonly [field: keyof JobsQuery, value: string];
+
+export interface Vocabulary extends Pick<PageRequest, "defined" | "showPayloads"> {
+  /** Whether any job has this tag, written as name=value. */
+  readonly hasTag: (tag: string) => Promise<boolean>;
+}
+
+const unquote = (text: string): string =>
+  text.replaceAll(/"((?:[^"\\]|\\.)*)"/g, (_, inner: string) => inner.replaceAll(/\\(.)/g, "$1"));
+
+/** Returns the filter that each word means. Undefined if any means none, as in an id or a key. */
+export async function parseSearchText(
+  text: string,
+  vocabulary: Vocabulary,
+): Promise<readonly Term[] | undefined> {
+  const words = text.match(TERMS) ?? [];
+  if (words.length > MAX_TERMS) return undefined;
+  const terms: Term[] = [];
+  for (const word of words.map((each) => each.replace(/,$/, ""))) {
+    const term = parseNamedTerm(word) ?? (await inferTerm(word, vocabulary));
+    if (term === undefined) return undefined;
+    terms.push(term);
+  }
+  return terms;
+}
+
+function parseNamedTerm(word: string): Term | undefined {
+  if (/^payload[.:].+=/s.test(word)) return ["where", word.slice("payload.".length)];
+  const [, prefix = "", quoted = ""] = /^(\w+):(.+)$/s.exec(word) ?? [];
+  const name = prefix.toLowerCase().replace(/^state$/, "status");
+  if (name === "tenant") return ["tag", `tenant=${unquote(quoted)}`];
+  const field = FIELDS.find((each) => each.toLowerCase() === name);
+  return field && [field, unquote(quoted)];
+}
+
+async function inferTerm(
+  word: string,
+  { defined, showPayloads, hasTag }: Vocabulary,
+): Promise<Term | undefined> {
+  const value = unquote(word);
+  if (/^[^=]+=[^=]/.test(word)) {
+    const isTag = !showPayloads || word.startsWith("tenant=") || (await hasTag(value));
+    return isTag ? ["tag", value] : ["where", word];
+  }
+  if (defined.names.includes(value)) return ["name", value];
+  if (defined.queues.includes(value)) return ["queue", value];
+  if (JOB_STATES.some((state) => state === value)) return ["status", value];
+  // A number is a job's id, even if it is also a tenant's.
+  const isTenant = !/^\d+$/.test(word) && (await hasTag(`tenant=${value}`));
+  return isTenant ? ["tag", `tenant=${value}`] : undefined;
+}
+
+/**
+ * Returns the URL of the list with the filters in `q` added. Undefined if `q` is not a filter.
+ *
+ * @throws {QueueError} `INVALID_OPTION` if a list cannot apply all the filters.
+ */
+export async function findListUrl(request: PageRequest): Promise<string | undefined> {
+  const text = request.query.get("q")?.trim() ?? "";
+  const terms = await parseSearchText(text, {
+    ...request,
+    hasTag: (tag) => isTagInUse(request, tag),
+  });
+  if (terms === undefined) return undefined;
+  const query = new URLSearchParams(
+    [...request.query].filter(([name, value]) => name !== "q" && value !== ""),
+  );
+  if (terms.some(([field, value]) => field === "status" && value !== query.get(field)))
+    for (const field of ["error", "phase", "retrying"]) query.delete(field);
+  for (const [index, [field, value]] of terms.entries()) {
+    const old = getQueryParam(query, field);
+    if (field === "where") {
+      query.set(field, `${old ?? ""} ${value}`.trim());
+      continue;
+    }
+    const isRepeated = terms.findIndex(([other]) => other === field) < index;
+    const isOtherTag = field === "tag" && (old ?? value).split("=")[0] !== value.split("=")[0];
+    if (isRepeated || isOtherTag)
+      throw usageError(`A list can filter by only one ${field}. Remove ${old} or ${value}.`);
+    query.set(field, value);
+  }
+  if (text !== "") query.set("typed", text);
+  return `${request.paths.to({ page: query.has("status") ? "jobs" : "recent" })}?${query.toString()}`;
+}
+
+/** The search for an id or a key. With `tenant`, even an empty one, it tries no filters. */
+export const lookupUrl = ({ paths }: PageRequest, q: string): string =>
+  `${paths.to({ page: "search" })}?${new URLSearchParams({ q, tenant: "" }).toString()}`;
+
+async function isTagInUse({ admin, db }: PageRequest, tag: string): Promise<boolean> {
+  try {
+    return (await admin.findJobs(db, { tags: parseTagPairs([tag]) }, { limit: 1 })).length > 0;
+  } catch (error) {
+    // No job has a tag that is invalid.
+    if (isQueueError(error, "INVALID_OPTION")) return false;
+    throw error;
+  }
+}
