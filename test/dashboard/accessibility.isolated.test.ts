@@ -49,6 +49,7 @@ const PATHS = [
   "/recent",
   "/jobs?status=failed",
   "/jobs?status=queued",
+  "/jobs?status=failed&q=report+customer%3Dacme+items.0.sku%3DA7",
   "/search?q=invoice-1",
   "/jobs/1",
   "/jobs/6",

@@ -4,6 +4,7 @@ import type { AddressInfo } from "node:net";
 import { createDashboard, nodeListener } from "drizzle-queue/dashboard";
 import type { Browser, Page } from "playwright-core";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { tagColumns } from "../../src/row/insert.js";
 import { insertFinished, queue } from "../dashboard/fixture.js";
 import { chromiumPath, openBrowser } from "../support/browser.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
@@ -30,6 +31,7 @@ beforeAll(async () => {
     db,
     basePath: "/",
     authorize: () => true,
+    showPayloads: true,
     allow: ["enqueue"],
     name: "Acme billing service",
     environment: "production",
@@ -282,6 +284,69 @@ test.skipIf(chromiumPath === undefined)(
     const links = page.getByRole("navigation", { name: "Pages" }).getByRole("link");
     const [first, last] = [await links.first().boundingBox(), await links.last().boundingBox()];
     expect(Number(last?.y) - Number(first?.y)).toBe(0);
+    await page.close();
+  },
+);
+
+/** Inserts failed jobs and waiting workflows, in which every text is too long for its place. */
+async function insertWordyJobs(): Promise<void> {
+  const { tags, tag_hashes } = tagColumns(`'{"tenant":"acme","order":"${"7".repeat(90)}"}'`);
+  await fixture.rows(
+    `insert into queue_jobs (queue, name, payload, idempotency_key, last_error, tags, tag_hashes, status, outcome, finished_at, available_at, waits_for)
+     select repeat('q', 90), repeat('n', 90), jsonb_build_object('text', repeat('p', 200)), repeat('k', 90) || status || n,
+       repeat(chr(103 + n), 300), ${tags}, ${tag_hashes}, status, outcome, at, now() + interval '3 days', waits_for
+     from generate_series(1, 15) as n,
+       (values ('failed', 'failed', now(), null), ('queued', null, null, 'children')) as job (status, outcome, at, waits_for)`,
+  );
+}
+
+test.skipIf(chromiumPath === undefined)(
+  "in Chromium, a list shows eight jobs on a laptop, and never scrolls sideways",
+  async () => {
+    await insertWordyJobs();
+    const page = await openPage("/schedules");
+    for (const path of ["/jobs?status=failed&q=acme+since:2h", "/jobs?status=queued", "/recent"]) {
+      await page.setViewportSize({ width: 1366, height: 768 });
+      await page.goto(origin + path);
+      const spare = await page.evaluate(`
+        (document.querySelector(".job-rows + .actions")?.getBoundingClientRect().top ?? innerHeight) -
+          document.querySelectorAll("tr[id^=job]")[7].getBoundingClientRect().bottom`);
+      expect(spare, path).toBeGreaterThanOrEqual(0);
+      await page.evaluate('document.querySelectorAll("details").forEach((each) => (each.open = true))');
+      for (const width of [1366, 768, 320]) {
+        await page.setViewportSize({ width, height: 768 });
+        expect(await page.evaluate("document.documentElement.scrollWidth"), path).toBe(width);
+      }
+    }
+    await page.close();
+  },
+);
+
+test.skipIf(chromiumPath === undefined)(
+  "in Chromium, the search and its chips work without JavaScript",
+  async () => {
+    await insertWordyJobs();
+    await insertFinished(fixture, "failed", 2);
+    const page = await openPage("/jobs", { javaScriptEnabled: false });
+    await page.getByRole("searchbox").fill("acme");
+    await page.keyboard.press("Enter");
+    await page.getByText("All matching (15)").waitFor();
+    await page.getByRole("link", { name: "Remove filter: Tag tenant=acme" }).click();
+    expect(await page.locator(".total").textContent()).toContain("17 in total");
+    await page.close();
+  },
+);
+
+test.skipIf(chromiumPath === undefined)(
+  "in Chromium, a live refresh keeps the counts, and does not repeat them",
+  async () => {
+    await insertFinished(fixture, "failed", 2);
+    const page = await openPage("/recent");
+    const refresh = page.waitForResponse(/recent/);
+    const [id] = await insertFinished(fixture, "failed", 1);
+    expect(await (await refresh).text()).toContain("Failed <span></span>");
+    await page.locator(`#job-${id}`).waitFor();
+    expect(await page.getByLabel("States").textContent()).toContain("Failed 2");
     await page.close();
   },
 );

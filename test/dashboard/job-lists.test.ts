@@ -23,7 +23,7 @@ test("the recent jobs page lists every state and queue, newest first, and its fi
     ids.push(...(await insertFinished(fixture, outcome, 17)));
   ids.push((await queue.enqueueNow(fixture.db, "mail", {})).id);
   const first = await browse(fixture).get("/recent");
-  expect(first.body).toContain('<a href="./recent" aria-current="page">Recent</a>');
+  expect(first.body).toContain('<a href="./recent" aria-current="page">Jobs</a>');
   expect(first.body).toContain('data-live="2"');
   expect(first.text).toMatch(/queued mails .* cancelled default .* failed default .* done default/);
   const next = /rel="next" href="([^"]*)"/.exec(first.body)?.[1];

@@ -1,9 +1,11 @@
-/** Fixes a command's time filters to instants when it starts, and tells the operator which. */
+/** Fixes a command's time filters to instants, and tells the operator how filters were read. */
 import process from "node:process";
-import { formatUtc } from "../../admin-shared/format.js";
+import { suggestPayloadConditions } from "../../admin/payload-filters.js";
+import { formatUtc, shellQuote } from "../../admin-shared/format.js";
 import { parseRelativeTime, parseTimeFilter } from "../../admin-shared/time-filters.js";
 import type { UnknownRecord } from "../../base/options.js";
 import { defineCommand } from "../command.js";
+import { toPrintable } from "../terminal/output.js";
 
 const MEANING_BY_FLAG: Readonly<Record<string, string>> = {
   since: "due (if queued), started (if running) or finished since",
@@ -16,6 +18,12 @@ const MEANING_BY_FLAG: Readonly<Record<string, string>> = {
 const getTimeOptions = (options: UnknownRecord): readonly (readonly [string, string])[] =>
   Object.entries(options).filter((entry): entry is [string, string] => entry[0] in MEANING_BY_FLAG);
 
+function describeLikelyMistake(where: string): string[] {
+  const hint = suggestPayloadConditions(where);
+  if (hint === undefined) return [];
+  return [`--where: ${hint.reason} If nothing matches, try ${toPrintable(shellQuote(hint.where))}.\n`];
+}
+
 /** Like `defineCommand`, but `run` receives each time filter as an ISO 8601 timestamp. */
 export const defineFilterCommand: typeof defineCommand = (command) =>
   defineCommand({
@@ -24,7 +32,7 @@ export const defineFilterCommand: typeof defineCommand = (command) =>
       const now = new Date();
       const given: UnknownRecord = context.options;
       const instants: Record<string, string> = {};
-      const notes: string[] = [];
+      const notes = ((given["where"] ?? []) as readonly string[]).flatMap(describeLikelyMistake);
       for (const [flag, text] of getTimeOptions(given)) {
         const time = parseTimeFilter(`--${flag}`, text, now);
         instants[flag] = time.toISOString();

@@ -1,5 +1,5 @@
 /** The form that filters a list of jobs, above the list and again below an error. */
-import { parseStateFilters } from "../../admin/state-filters.js";
+import { parseStateFilters, STATUS_BY_PHASE } from "../../admin/state-filters.js";
 import { formatUtc } from "../../admin-shared/format.js";
 import { parseRelativeTime, TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
 import { isQueryCanceled } from "../../db/errors/sql-errors.js";
@@ -87,6 +87,8 @@ export function withFilterForm(page: Page, request: PageRequest, error: unknown)
   );
   const isAnyState = typed["status"] === undefined && request.paths.route?.page === "recent";
   const status = isAnyState ? undefined : parseStatus(query);
+  // The phase has no field in which to correct it.
+  if (!STATUS_BY_PHASE.has(String(typed["phase"]))) delete typed["phase"];
   const content = html`<div role="alert" data-live="0">${page.content}${isTimeout && html`<p>${NARROWING_ADVICE}</p>`}</div>
 ${filterForm(request, { ...typed, status }, true)}`;
   return { ...page, content };

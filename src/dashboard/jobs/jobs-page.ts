@@ -132,7 +132,7 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
     sidebar: stateLinks(request, selection, counts),
     content: html`<div class="list-head"><h1 id="title">${capitalize(describeFilter({ status, phase, retrying }))}</h1>${totalLabel(request, selection, counts.total)}</div>
 ${filterForm(request, selection)}${filterChips(request, selection)}
-${failures && html`<details class="groups"${query.has("count") && query.has("error") && html` open`}><summary><b>Error groups</b> <small>What fails, since when, and for whom</small></summary>${failures}</details>`}
+${failures && html`<details class="groups"${query.has("count") && query.has("error") && html` open`}><summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${failures}</details>`}
 ${jobs.length > 0 && bulkActionsForm(request, selection, listed, counts.total)}
 ${scanNote(request, selection, { jobs, next, searched })}
 ${paginationLinks(request, { ...selection, after }, next, searched)}`,

@@ -30,31 +30,30 @@ function sumCounts(counts: StateCounts, status: JobState | undefined): Count {
   };
 }
 
-/** Counts what is cheap to count, or the whole list after "Count all". A refresh counts nothing. */
+/** Counts what is cheap to count, or on request the whole list. A refresh counts nothing. */
 export async function loadListCounts(
   request: PageRequest,
   selection: JobsQuery,
-  { jobs, next, searched }: ScannedJobPage,
+  page: ScannedJobPage,
 ): Promise<ListCounts> {
-  const { query, isRefresh } = request;
+  if (request.isRefresh) return { total: chooseTotal(request, page), states: {} };
   const { status, error, phase, retrying } = selection;
-  const capped =
-    isRefresh || hasSearchFilter(selection) ? {} : await countCapped(request, selection);
-  const exact =
-    !isRefresh && query.get("count") === "all" ? await countExactly(request, selection) : {};
-  const isWholeState = (error ?? phase ?? retrying) === undefined;
-  const states = { ...capped, ...(isWholeState && exact) };
-  const counted = sumCounts(isWholeState ? states : exact, status);
-  const hasMore = next !== null || searched > 0 || query.has("after") || query.has("before");
-  const total =
-    hasMore && counted.jobs >= jobs.length ? counted : { jobs: jobs.length, isAtLeast: hasMore };
-  return { total, states: { ...states, ...(isWholeState && status && { [status]: total }) } };
+  const capped = hasSearchFilter(selection) ? {} : await countCapped(request, selection);
+  const exact = request.query.get("count") === "all" ? await countExactly(request, selection) : {};
+  if ((error ?? phase ?? retrying) !== undefined)
+    return { total: chooseTotal(request, page, sumCounts(exact, status)), states: capped };
+  const states = { ...capped, ...exact };
+  const total = chooseTotal(request, page, sumCounts(states, status));
+  return { total, states: { ...states, ...(status && { [status]: total }) } };
 }
 
-function countCapped(
-  { db, tables, appQueue }: PageRequest,
-  selection: JobsQuery,
-): Promise<StateCounts> {
+/** The page gives the total if it is the whole list, or if it has more jobs than were counted. */
+function chooseTotal({ query }: PageRequest, { jobs, next, searched }: ScannedJobPage, counted?: Count): Count {
+  const hasMore = next !== null || searched > 0 || query.has("after") || query.has("before");
+  return hasMore && counted !== undefined && counted.jobs >= jobs.length ? counted : { jobs: jobs.length, isAtLeast: hasMore };
+}
+
+function countCapped({ db, tables, appQueue }: PageRequest, selection: JobsQuery): Promise<StateCounts> {
   const executor = toExecutor("dashboard", db);
   const filter = toJobSelection({ ...selection, ...WHOLE_STATE });
   if (isTagSelector(filter)) {

@@ -1,7 +1,7 @@
 /** The styles of the search fields and the job lists. */
 export const LIST_CSS = `
 .search { display: flex; flex: 0 1 420px; min-width: 0; }
-[type="search"] { flex: 1; min-width: 0; font: inherit; color: var(--ink); background: var(--card); border: 1px solid var(--faint); border-radius: 6px; padding: 4px 10px; }
+[type="search"] { flex: 1; min-width: 0; font: inherit; color: var(--ink); background: var(--card); border: 1px solid var(--faint); border-radius: 6px; padding: 4px 10px; text-overflow: ellipsis; }
 .with-states { display: grid; grid-template-columns: 176px minmax(0, 1fr); align-items: start; gap: 0 20px; max-width: 1392px; margin: 0 auto; padding: 16px 16px 32px; }
 .with-states main { max-width: none; margin: 0; padding: 0; }
 .states { position: sticky; top: 16px; display: grid; gap: 2px; }
@@ -24,6 +24,7 @@ export const LIST_CSS = `
 .finder .filter input { width: 100%; font-size: 14px; }
 .finder p { grid-column: 1 / -1; max-width: none; margin: 0; }
 .chips { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 8px; margin-bottom: 10px; font-size: 13px; overflow-wrap: anywhere; }
+.chips small { margin-left: auto; }
 .chip { padding: 3px 10px; border-radius: 13px; background: var(--chosen); color: var(--soft); }
 .chip bdi { color: var(--ink); font-weight: 600; }
 .chip::after { content: "\\d7"; margin-left: 8px; color: var(--ink); }
@@ -36,6 +37,7 @@ export const LIST_CSS = `
 .job-rows tbody tr:hover { background: var(--paper); }
 .job-rows tbody tr:has(:checked) { background: var(--chosen); }
 .job-rows td:not(.about) { color: var(--soft); font-size: 13px; }
+.job-rows .badge { vertical-align: 0; }
 .job-rows .about { width: 100%; max-width: 0; }
 .job-rows .short { max-width: 11vw; }
 .job-rows :is(a, input) { scroll-margin-bottom: 96px; }
@@ -63,6 +65,7 @@ export const LIST_CSS = `
   [type="search"] { font-size: 16px; }
   .finder .filter { grid-template-columns: repeat(2, minmax(0, 1fr)); }
   .job-rows, .job-rows tbody { display: block; background: none; outline: 0; }
+  .chips small { margin: 0; }
   .job-rows thead { display: none; }
   .job-rows tbody tr { position: relative; display: flex; flex-wrap: wrap; align-items: baseline; gap: 4px 12px; margin-bottom: 8px; padding: 10px 12px; background: var(--card); border: 1px solid var(--line); border-radius: 8px; }
   .job-rows tr td[class] { max-width: 100%; padding: 0; white-space: normal; }

@@ -13,17 +13,18 @@ const SEARCH_HINT =
 
 /** If the lookup finds nothing and the text is a filter, returns the URL of that list instead. */
 export async function searchPage(request: PageRequest): Promise<Page | string> {
-  const { db, tables, query, paths, appQueue } = request;
+  const { db, tables, query, appQueue } = request;
   const text = query.get("q") ?? "";
   if (text.trim() === "") return messagePage(200, "Search", SEARCH_HINT);
   const tenant = getQueryParam(query, "tenant");
   const executor = toExecutor("dashboard", db);
   const found = await searchJobs(executor, { tables, jobs: appQueue.jobs }, text, tenant);
+  const isMiss = found.jobs.length + found.pruned.length === 0 && !query.has("tenant");
+  return (isMiss && (await findListUrl(request))) || resultsPage(request, found, text, tenant);
+}
+
+async function resultsPage(request: PageRequest, found: SearchResult, text: string, tenant: string | undefined): Promise<Page> {
   const { jobs, pruned, hasMore, tag } = found;
-  if (jobs.length + pruned.length === 0 && !query.has("tenant")) {
-    const url = await findListUrl(request);
-    if (url !== undefined) return url;
-  }
   const listed = await loadListDetails(request, jobs);
   const title = `Search for ${text.trim()}`;
   return {
@@ -34,7 +35,7 @@ export async function searchPage(request: PageRequest): Promise<Page | string> {
 ${jobs.length + pruned.length === 0 && html`<p class="none">No jobs found. ${SEARCH_HINT} Case matters.</p>`}
 ${jobs.length > 0 && jobsTable(request, {}, listed, false)}
 ${hasMore && html`<p class="none">More jobs match than are shown.</p>`}
-${tag && html`<nav class="pager" aria-label="Pagination"><a href="${paths.jobsUrl({ tag })}">All jobs with this tag</a></nav>`}
+${tag && html`<nav class="pager" aria-label="Pagination"><a href="${request.paths.jobsUrl({ tag })}">All jobs with this tag</a></nav>`}
 ${pruned.length > 0 && prunedTable(request, pruned)}
 ${!found.hasSearchedPruned && html`<p class="none">Pruned jobs were not searched, because this database role may not read the processed keys.</p>`}
 ${tenantForm(found, text, tenant)}`,

@@ -88,6 +88,13 @@ export async function findListUrl(request: PageRequest): Promise<string | undefi
   );
   if (terms.some(([field, value]) => field === "status" && value !== query.get(field)))
     for (const field of ["error", "phase", "retrying"]) query.delete(field);
+  addTerms(query, terms);
+  if (text !== "") query.set("typed", text);
+  return `${request.paths.to({ page: query.has("status") ? "jobs" : "recent" })}?${query.toString()}`;
+}
+
+/** Payload conditions add up. Another filter replaces its old value, but never a different tag. */
+function addTerms(query: URLSearchParams, terms: readonly Term[]): void {
   for (const [index, [field, value]] of terms.entries()) {
     const old = getQueryParam(query, field);
     if (field === "where") {
@@ -100,8 +107,6 @@ export async function findListUrl(request: PageRequest): Promise<string | undefi
       throw usageError(`A list can filter by only one ${field}. Remove ${old} or ${value}.`);
     query.set(field, value);
   }
-  if (text !== "") query.set("typed", text);
-  return `${request.paths.to({ page: query.has("status") ? "jobs" : "recent" })}?${query.toString()}`;
 }
 
 /** The search for an id or a key. With `tenant`, even an empty one, it tries no filters. */

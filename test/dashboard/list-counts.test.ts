@@ -1,0 +1,98 @@
+/** The counts, search field and chips of the lists. */
+import { afterAll, beforeAll, expect, test } from "vitest";
+import { tagColumns } from "../../src/row/insert.js";
+import { openFixture } from "../support/fixture.js";
+import { browse, type PageResponse, resolveLink } from "./fixture.js";
+
+const fixture = await openFixture();
+afterAll(() => fixture.close());
+
+beforeAll(async () => {
+  const { tags, tag_hashes } = tagColumns("jsonb_build_object('tenant', tenant)");
+  await fixture.rows(
+    `insert into queue_jobs (queue, name, payload, tags, tag_hashes, status, outcome, finished_at, lease_until)
+     select queue, name, jsonb_build_object('a', n % 2, 'b', 2), ${tags}, ${tag_hashes}, status, outcome, at::timestamptz,
+       case when status = 'running' then now() + interval '1 hour' end
+     from (values
+       (10002, 'default', 'report', 'beta', 'done', 'done', '2020-03-01'),
+       (60, 'mails', 'mail', 'acme', 'done', 'done', '2020-01-01'),
+       (120, 'mails', 'mail', 'acme', 'failed', 'failed', '2020-01-01'),
+       (3, 'default', 'report', 'beta', 'failed', 'failed', '2020-03-01'),
+       (70, 'mails', 'mail', 'beta', 'queued', null, null),
+       (2, 'default', 'report', 'acme', 'running', null, null)
+     ) as kind (jobs, queue, name, tenant, status, outcome, at), generate_series(1, jobs) as n`,
+  );
+});
+
+async function open(path: string, showPayloads = true): Promise<PageResponse> {
+  const page = await browse(fixture, { showPayloads }).get(path);
+  const location = page.headers.get("location");
+  return location === null ? page : open(resolveLink(path, location), showPayloads);
+}
+
+const readTotal = ({ body }: PageResponse) => /([\d,+]+) in total/.exec(body)?.[1];
+const readChips = ({ body }: PageResponse) =>
+  Array.from(body.matchAll(/class="chip" href="([^"]*)".*?<\/span>(.*?)<bdi>(.*?)<\/bdi>/g), ([, href = "", label, value]) => ({ href, text: `${label}${value}` }));
+const chipTexts = (page: PageResponse): string[] => readChips(page).map(({ text }) => text);
+
+test.each([
+  ["/recent?", "10,195+ 70 2 123 10,000+ 0", "10,195+", "10,257"],
+  ["/jobs?status=done&name=mail", "250 70 0 120 60 0", "60", "60"],
+  ["/jobs?status=done&queue=mails", "240+ 70 0 120 50+ 0", "50+", "60"],
+  ["/jobs?status=failed&queue=mails", "190+ 70 0 120 - 0", "120", "120"],
+  ["/jobs?status=done&until=2020-02-01", "180 0 0 120 60 0", "60", "60"],
+  ["/jobs?tag=tenant=acme&name=mail", "180 0 0 120 60 0", "180", "180"],
+  ["/jobs?status=done&tag=tenant=beta", "10,073+ 70 0 3 10,000+ 0", "10,000+", "10,002"],
+  ["/jobs?status=failed&where=a=1", "- - - 50+ - -", "50+", "62"],
+  ["/recent?name=mail&phase=due", "250 70 0 120 60 0", "50+", "70"],
+])("%s counts %s, and never shows a part as the whole", async (path, states, total, exact) => {
+  const page = await open(path);
+  const counts = page.body.match(/(?<=<\/i>\w+ <span>)[^<]*/g) ?? [];
+  expect(counts.map((count) => count || "-").join(" ")).toBe(states);
+  expect(readTotal(page)).toBe(total);
+  const link = /href="([^"]*)">Count them/.exec(page.body)?.[1];
+  expect(readTotal(link === undefined ? page : await open(resolveLink(path, link)))).toBe(exact);
+});
+
+test("the last page is not taken for the total", async () => {
+  const next = /rel="next" href="([^"]*)"/.exec((await open("/jobs?where=a=1")).body)?.[1] ?? "";
+  expect(readTotal(await open(resolveLink("/jobs", next)))).toBe("12+");
+});
+
+test.each([
+  ["/search?q=a=1", ["Payload a=1"]],
+  ["/search?q=a=1, b=2", ["Payload a=1", "Payload b=2"]],
+  ["/search?q=payload.a=1", ["Payload a=1"]],
+  ["/search?q=failed mail acme", ["Name mail", "Tag tenant=acme"]],
+  ["/jobs?status=failed&where=a=1&tag=tenant=beta&q=acme b=2", ["Tag tenant=acme", "Payload a=1", "Payload b=2"]],
+  ["/jobs?status=queued&phase=due&q=failed mails", ["Queue mails"]],
+  ["/jobs?status=failed&name=mail&q=1", []],
+])("%s finds jobs, with the chips %j", async (path, chips) => {
+  const page = await open(path);
+  expect(chipTexts(page)).toEqual(chips);
+  expect(page.body).toContain('<tr id="job-');
+});
+
+test.each(["q=acme beta", "q=mail report", "tag=tenant=acme&q=tag:a=1", "limitKey=a&q=acme"])(
+  "refuses %s instead of dropping a filter", async (query) => {
+  expect(await open(`/recent?${query}`)).toMatchObject({ status: 400, text: expect.stringContaining("Remove") });
+});
+
+test.each([
+  ["status=failed&name=<i>&queue=b&tag=c=d&where=e=1 f=2&error=ab&since=2020-01-01&until=2020-01-02", 8],
+  ["status=queued&limitKey=a&phase=due&retrying=false&enqueuedSince=2020-01-01&enqueuedUntil=2020-01-02", 5],
+])("each chip of %s removes only its own filter", async (query, count) => {
+  const page = await open(`/jobs?${query}`);
+  expect(page.body).not.toContain("<i>");
+  expect(chipTexts(page)).toHaveLength(count);
+  for (const [index, { href }] of readChips(page).entries())
+    expect(chipTexts(await open(resolveLink("/jobs", href)))).toEqual(chipTexts(page).toSpliced(index, 1));
+});
+
+test.each(["/search?", "/recent?count=all&"])("%s reveals nothing of hidden payloads", async (path) => {
+  const guess = await open(`${path}q=b=2`, false);
+  expect(guess.text).toContain("Payloads are hidden");
+  expect(readTotal(guess)).toBe("0");
+  for (const query of ["q=payload.b=2", "q=mail&where=b=2"])
+    expect((await open(path + query, false)).status).toBe(403);
+});
