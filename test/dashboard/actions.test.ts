@@ -40,9 +40,7 @@ describe("job actions", () => {
     const mail = await queue.enqueueNow(fixture.db, "mail", {});
     const browser = browse(fixture);
     const { text } = await browser.get("/jobs?status=queued&queue=payouts");
-    expect(text).toContain(
-      "All queued jobs in queue &quot;payouts&quot;, on every page Run now Cancel",
-    );
+    expect(text).toContain("All matching (200): Run now Cancel");
     expect(text.match(/payouts 0 of 10 blocked/g)).toHaveLength(47);
     const path = "/jobs?status=queued&queue=payouts&after=7";
     const cancelled = await browser.post(path, { action: "cancel:all", shown: "" });

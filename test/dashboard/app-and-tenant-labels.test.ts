@@ -48,7 +48,7 @@ test("the job list shows each job's tenant, but no other context fields", async 
   // The tenant follows the reason why the job is waiting.
   const tenants = [...text.matchAll(/not visible\.\) (.*?) ?default/g)].map(([, tenant]) => tenant);
   expect(tenants).toEqual(["&lt;b&gt;ada", "ben", "", ""]);
-  expect(body).toContain('?tag=tenant%3Dben">ben</a>');
+  expect(body).toContain('?status=queued&amp;tag=tenant%3Dben">ben</a>');
   expect(body).not.toContain("secret");
   expect((await browse(fixture).get("/jobs?status=queued")).text).not.toContain("Tenant");
 });

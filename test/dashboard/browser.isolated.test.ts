@@ -312,7 +312,9 @@ test.skipIf(chromiumPath === undefined)(
         (document.querySelector(".job-rows + .actions")?.getBoundingClientRect().top ?? innerHeight) -
           document.querySelectorAll("tr[id^=job]")[7].getBoundingClientRect().bottom`);
       expect(spare, path).toBeGreaterThanOrEqual(0);
-      await page.evaluate('document.querySelectorAll("details").forEach((each) => (each.open = true))');
+      await page.evaluate(
+        'document.querySelectorAll("details").forEach((each) => (each.open = true))',
+      );
       for (const width of [1366, 768, 320]) {
         await page.setViewportSize({ width, height: 768 });
         expect(await page.evaluate("document.documentElement.scrollWidth"), path).toBe(width);

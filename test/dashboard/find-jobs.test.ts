@@ -48,7 +48,9 @@ test("the dashboard shows the instants, and keeps them until the confirmation", 
   vi.setSystemTime("2020-01-01T03:30Z");
   for (const list of ["/jobs", "/recent"]) {
     const { text } = await browser.get(`${list}${query}`);
-    expect(text).toMatch(/Payload plan=pro .* since 2020-01-01 02:00:00 UTC .* until 2020-01-01 02:40:00 UTC/);
+    expect(text).toMatch(
+      /Payload plan=pro .* since 2020-01-01 02:00:00 UTC .* until 2020-01-01 02:40:00 UTC/,
+    );
     expect(new Set(text.match(/older|first|free|last|newer/g))).toEqual(new Set(["first", "last"]));
   }
   const page = await preview(`/jobs${query}`);
@@ -148,15 +150,22 @@ test.each([
   ["items.0.sku=A7", "items.sku=A7"],
   ["payload.list.1=1.5", "list=1.5"],
 ])("%s still matches nothing, and both suggest %s", async (where, meant) => {
-  await fixture.rows(`update queue_jobs set payload = '{"a":1,"b":2,"items":[{"sku":"A7"}],"list":[0,1.5]}'`);
-  const list = async (text: string) => (await browser.get(`/jobs?status=queued&where=${encodeURIComponent(text)}`)).text;
+  await fixture.rows(
+    `update queue_jobs set payload = '{"a":1,"b":2,"items":[{"sku":"A7"}],"list":[0,1.5]}'`,
+  );
+  const list = async (text: string) =>
+    (await browser.get(`/jobs?status=queued&where=${encodeURIComponent(text)}`)).text;
   expect(await list(where)).toContain(`Did you mean ${meant} ?`);
   expect(await list(meant)).toContain("5 in total");
-  expect((await runInProcess(["cancel", "--where", where], fixture.url)).errors).toContain(`try '${meant}'`);
+  expect((await runInProcess(["cancel", "--where", where], fixture.url)).errors).toContain(
+    `try '${meant}'`,
+  );
   expect(await listCancelled()).toEqual([]);
 });
 
 test.each(['a="1, b=2"', '"payload".a=1', 'items."0"=1', "ip=10.0.0.1", "ids=1,2", "a=payload.b"])(
-  "suggests nothing for %s", (where) => {
-  expect(suggestPayloadConditions(where)).toBeUndefined();
-});
+  "suggests nothing for %s",
+  (where) => {
+    expect(suggestPayloadConditions(where)).toBeUndefined();
+  },
+);

@@ -23,13 +23,16 @@ export interface PageResponse {
 
 /** A minimal client that calls the dashboard's request handler in process. */
 export interface Browser {
-  get(path?: string): Promise<PageResponse>;
+  get(path?: string, headers?: Record<string, string>): Promise<PageResponse>;
   /** Submits a form to `path`, and follows the redirect. */
   post(path: string, fields: Readonly<Record<string, string>>): Promise<PageResponse>;
 }
 
 const ORIGIN = "https://app.example";
 export const BASE_PATH = "/admin/queue";
+
+/** The headers with which a live page refreshes itself. */
+export const REFRESH_HEADERS = { accept: "*/*", referer: ORIGIN };
 
 /** Creates a dashboard on the fixture's database, and returns a client for it. */
 export function browse(fixture: Fixture, options: Partial<DashboardOptions> = {}): Browser {
@@ -40,8 +43,8 @@ export function browse(fixture: Fixture, options: Partial<DashboardOptions> = {}
     authorize: () => true,
     ...options,
   });
-  const get = async (path = ""): Promise<PageResponse> =>
-    readResponse(await dashboard(new Request(`${ORIGIN}${BASE_PATH}${path}`)));
+  const get = async (path = "", headers = {}): Promise<PageResponse> =>
+    readResponse(await dashboard(new Request(`${ORIGIN}${BASE_PATH}${path}`, { headers })));
   return {
     get,
     async post(path, fields) {

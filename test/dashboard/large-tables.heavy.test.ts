@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { browse } from "../dashboard/fixture.js";
+import { browse, REFRESH_HEADERS } from "../dashboard/fixture.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { openPageCountingSession, type PageCountingSession } from "../support/pages-read.js";
 
@@ -45,7 +45,11 @@ test.each<[path: string, most: number]>([
     const pagesRead = await session.countPagesRead(async () => {
       page = await browser.get(path);
     });
-    expect(pagesRead).toBeLessThan(maxPages);
+    expect(await session.countPagesRead(() => browser.get(path, REFRESH_HEADERS))).toBeLessThan(
+      maxPages,
+    );
+    // Opening a list also counts 10,000 jobs of each state.
+    expect(pagesRead).toBeLessThan(maxPages + (/^\/(jobs\?|recent)/.test(path) ? 1_400 : 0));
     expect(page.status).toBe(200);
     expect(page.body.length).toBeLessThan(60_000);
   },

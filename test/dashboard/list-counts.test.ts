@@ -32,7 +32,10 @@ async function open(path: string, showPayloads = true): Promise<PageResponse> {
 
 const readTotal = ({ body }: PageResponse) => /([\d,+]+) in total/.exec(body)?.[1];
 const readChips = ({ body }: PageResponse) =>
-  Array.from(body.matchAll(/class="chip" href="([^"]*)".*?<\/span>(.*?)<bdi>(.*?)<\/bdi>/g), ([, href = "", label, value]) => ({ href, text: `${label}${value}` }));
+  Array.from(
+    body.matchAll(/class="chip" href="([^"]*)".*?<\/span>(.*?)<bdi>(.*?)<\/bdi>/g),
+    ([, href = "", label, value]) => ({ href, text: `${label}${value}` }),
+  );
 const chipTexts = (page: PageResponse): string[] => readChips(page).map(({ text }) => text);
 
 test.each([
@@ -64,7 +67,10 @@ test.each([
   ["/search?q=a=1, b=2", ["Payload a=1", "Payload b=2"]],
   ["/search?q=payload.a=1", ["Payload a=1"]],
   ["/search?q=failed mail acme", ["Name mail", "Tag tenant=acme"]],
-  ["/jobs?status=failed&where=a=1&tag=tenant=beta&q=acme b=2", ["Tag tenant=acme", "Payload a=1", "Payload b=2"]],
+  [
+    "/jobs?status=failed&where=a=1&tag=tenant=beta&q=acme b=2",
+    ["Tag tenant=acme", "Payload a=1", "Payload b=2"],
+  ],
   ["/jobs?status=queued&phase=due&q=failed mails", ["Queue mails"]],
   ["/jobs?status=failed&name=mail&q=1", []],
 ])("%s finds jobs, with the chips %j", async (path, chips) => {
@@ -74,25 +80,41 @@ test.each([
 });
 
 test.each(["q=acme beta", "q=mail report", "tag=tenant=acme&q=tag:a=1", "limitKey=a&q=acme"])(
-  "refuses %s instead of dropping a filter", async (query) => {
-  expect(await open(`/recent?${query}`)).toMatchObject({ status: 400, text: expect.stringContaining("Remove") });
-});
+  "refuses %s instead of dropping a filter",
+  async (query) => {
+    expect(await open(`/recent?${query}`)).toMatchObject({
+      status: 400,
+      text: expect.stringContaining("Remove"),
+    });
+  },
+);
 
 test.each([
-  ["status=failed&name=<i>&queue=b&tag=c=d&where=e=1 f=2&error=ab&since=2020-01-01&until=2020-01-02", 8],
-  ["status=queued&limitKey=a&phase=due&retrying=false&enqueuedSince=2020-01-01&enqueuedUntil=2020-01-02", 5],
+  [
+    "status=failed&name=<i>&queue=b&tag=c=d&where=e=1 f=2&error=ab&since=2020-01-01&until=2020-01-02",
+    8,
+  ],
+  [
+    "status=queued&limitKey=a&phase=due&retrying=false&enqueuedSince=2020-01-01&enqueuedUntil=2020-01-02",
+    5,
+  ],
 ])("each chip of %s removes only its own filter", async (query, count) => {
   const page = await open(`/jobs?${query}`);
   expect(page.body).not.toContain("<i>");
   expect(chipTexts(page)).toHaveLength(count);
   for (const [index, { href }] of readChips(page).entries())
-    expect(chipTexts(await open(resolveLink("/jobs", href)))).toEqual(chipTexts(page).toSpliced(index, 1));
+    expect(chipTexts(await open(resolveLink("/jobs", href)))).toEqual(
+      chipTexts(page).toSpliced(index, 1),
+    );
 });
 
-test.each(["/search?", "/recent?count=all&"])("%s reveals nothing of hidden payloads", async (path) => {
-  const guess = await open(`${path}q=b=2`, false);
-  expect(guess.text).toContain("Payloads are hidden");
-  expect(readTotal(guess)).toBe("0");
-  for (const query of ["q=payload.b=2", "q=mail&where=b=2"])
-    expect((await open(path + query, false)).status).toBe(403);
-});
+test.each(["/search?", "/recent?count=all&"])(
+  "%s reveals nothing of hidden payloads",
+  async (path) => {
+    const guess = await open(`${path}q=b=2`, false);
+    expect(guess.text).toContain("Payloads are hidden");
+    expect(readTotal(guess)).toBe("0");
+    for (const query of ["q=payload.b=2", "q=mail&where=b=2"])
+      expect((await open(path + query, false)).status).toBe(403);
+  },
+);

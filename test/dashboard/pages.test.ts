@@ -253,7 +253,7 @@ test("responds with 404 for a job that does not exist", async () => {
 
 test.each<[path: string, statements: number]>([
   ["", 12],
-  ["/jobs?status=failed", 2],
+  ["/jobs?status=failed", 3],
   ["/jobs/1", 2],
   ["/schedules", 3],
   ["/nothing", 0],

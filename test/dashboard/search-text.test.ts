@@ -25,7 +25,8 @@ const term = fc.oneof(
     ["payload.order=1", "where", "order=1"],
     ["until:02:00", "until", "02:00"],
   ),
-  fc.tuple(fc.constantFrom("name", "queue", "tag", "limitKey", "enqueuedSince"), awkward)
+  fc
+    .tuple(fc.constantFrom("name", "queue", "tag", "limitKey", "enqueuedSince"), awkward)
     .map(([field, value]) => [`${field}:${quote(value)}`, field, value]),
   awkward.map((value) => [`a.b=${quote(value)}`, "where", `a.b=${quote(value)}`]),
 );
@@ -34,15 +35,29 @@ const terms = fc.array(term, { maxLength: 8 });
 test("each word keeps its meaning, whatever surrounds it", () =>
   fc.assert(
     fc.asyncProperty(terms, fc.constantFrom(" ", ", ", "\t "), async (all, gap) => {
-      expect(await parse(all.map(([word]) => word).join(gap))).toEqual(all.map((each) => each.slice(1)));
+      expect(await parse(all.map(([word]) => word).join(gap))).toEqual(
+        all.map((each) => each.slice(1)),
+      );
     }),
   ));
 
 test("a word that is no filter is never dropped, which would widen the list", () =>
   fc.assert(
-    fc.asyncProperty(terms, fc.nat(8), fc.constantFrom("7", "INV-7", "user:7", "YQ==", "name:"), async (all, at, key) => {
-      expect(await parse(all.map(([word]) => word).toSpliced(at, 0, key).join(" "))).toBeUndefined();
-    }),
+    fc.asyncProperty(
+      terms,
+      fc.nat(8),
+      fc.constantFrom("7", "INV-7", "user:7", "YQ==", "name:"),
+      async (all, at, key) => {
+        expect(
+          await parse(
+            all
+              .map(([word]) => word)
+              .toSpliced(at, 0, key)
+              .join(" "),
+          ),
+        ).toBeUndefined();
+      },
+    ),
   ));
 
 test("with hidden payloads, no text is guessed to be a payload filter", () =>

@@ -4,7 +4,7 @@ import { pgTextArray, statementByShape } from "../../db/statements/statement.js"
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { jobKindSql } from "../../engine/prune/stored-retention.js";
-import { allTaggedJobsSql, canUseTagIndexSql, tagQueryParams } from "../../features/tags/sql.js";
+import { allTaggedJobsSql, canUseTagIndexSql } from "../../features/tags/sql.js";
 import { displayLimitKeySql, hasOutcome, isFinished, listedAtSql } from "../../row/states.js";
 import type { JobOutcome, JobState } from "../../row/types.js";
 import { hasTimeRange, inTimeRangeSql, type ValidTimeRange } from "../state-filters.js";
@@ -39,7 +39,7 @@ const MATCHES_SQL = `($names::text is null or name = any((select $names::text::t
   and ($queue::text is null or queue = $queue::text) and ($limitKey::text is null or ${displayLimitKeySql()} = $limitKey::text)
   and (not $hasRange::boolean or ${inTimeRangeSql(listedAtSql())})`;
 
-/** The subquery hides the limit from the planner, which then prefers an index to a sort. */
+/** The planner assumes that a limit in a subquery keeps a tenth of the rows, so it avoids a sort. */
 const LIMIT_SQL = `limit (select ${MAX_COUNTED_ROWS} + 1)`;
 const scanSql = (where: string, orderBy: string): string =>
   `(select status, ${MATCHES_SQL} as matches from {jobs} where ${where} order by ${orderBy} ${LIMIT_SQL})`;
@@ -49,45 +49,50 @@ const finishedJobsSql = (where: string): string =>
     "finished_at desc, id desc",
   );
 
-/** The rows to count, by the index that serves the most of the filter. */
-const SOURCES = {
-  open: openJobsSql(false),
-  open_queue: openJobsSql(true),
-  finished: finishedJobsSql("outcome = (select $outcome::text)"),
-  finished_name: finishedJobsSql(
-    `${jobKindSql()} = (select $outcome::text || ' ' || ($names::text::text[])[1])`,
-  ),
-  failed_queue: scanSql(
-    `${hasOutcome("failed")} and queue = $queue::text`,
-    "name, finished_at, id",
-  ),
-  tagged: `select status, ${MATCHES_SQL} as matches from (${allTaggedJobsSql("{jobs}", "is_indexed")}) as job`,
-} as const;
+type CountShape = "all" | "name" | "queue" | "queue_name" | "tags";
 
-function chooseSource(
-  { tags, names, queue }: CountFilter,
-  outcome: JobOutcome | null,
-): keyof typeof SOURCES {
-  if (tags !== null) return "tagged";
-  if (outcome === null) return queue === null ? "open" : "open_queue";
-  if (names !== null) return "finished_name";
-  return outcome === "failed" && queue !== null ? "failed_queue" : "finished";
+/** The rows with one outcome, from the index that serves the most of the filter. */
+function sourceSql(shape: CountShape, outcome: JobOutcome | null): string {
+  const literal = outcome === null ? "null::text" : `'${outcome}'::text`;
+  if (shape === "tags") {
+    const tagged = allTaggedJobsSql("{jobs}", "is_indexed").replaceAll(
+      "$outcomes",
+      `(array[${literal}])`,
+    );
+    return `select status, ${MATCHES_SQL} as matches from (${tagged}) as job`;
+  }
+  if (outcome === null) return openJobsSql(shape.includes("queue"));
+  if (shape.includes("name"))
+    return finishedJobsSql(
+      `${jobKindSql()} = (select ${literal} || ' ' || ($names::text::text[])[1])`,
+    );
+  return outcome === "failed" && shape === "queue"
+    ? scanSql(`${hasOutcome("failed")} and queue = $queue::text`, "name, finished_at, id")
+    : finishedJobsSql(`outcome = (select ${literal})`);
 }
 
-const COUNT_STATE = statementByShape<keyof typeof SOURCES>(
-  (source) => `count_state_${source}`,
-  (source) =>
-    withoutJit(
-      `select (count(*) filter (where matches and status <> 'running'))::text as jobs,
-        (count(*) filter (where matches and status = 'running'))::text as running,
-        (count(*) > ${MAX_COUNTED_ROWS} ${source === "tagged" ? `or not ${canUseTagIndexSql("{jobs}")}` : ""})::text as is_at_least
-      from (select * from (${SOURCES[source]}) as source ${LIMIT_SQL}) as scanned`,
-      "jobs",
-      "running",
-      "is_at_least",
-    ),
-  "count_state",
+/** Without the tag index nothing is read, since each outcome would scan the table. */
+const countOutcomeSql = (shape: CountShape, outcome: JobOutcome | null): string => `
+  select '${outcome ?? "queued"}'::text as state, (count(*) filter (where matches and status <> 'running'))::text as jobs,
+    (count(*) filter (where matches and status = 'running'))::text as running,
+    (count(*) > ${MAX_COUNTED_ROWS} ${shape === "tags" ? `or not ${canUseTagIndexSql("{jobs}")}` : ""})::text as is_at_least
+  from (select * from (${sourceSql(shape, outcome)}) as source ${LIMIT_SQL}) as scanned`;
+
+const COUNT_STATES = statementByShape<CountShape>(
+  (shape) => `count_states_${shape}`,
+  (shape) => {
+    const outcomes = [null, "failed", "done", "cancelled"] as const;
+    const text = outcomes.map((outcome) => countOutcomeSql(shape, outcome)).join(" union all ");
+    return withoutJit(text, "state", "jobs", "running", "is_at_least");
+  },
+  "count_states",
 );
+
+function chooseShape({ tags, names, queue }: CountFilter): CountShape {
+  if (tags !== null) return "tags";
+  if (names === null) return queue === null ? "all" : "queue";
+  return queue === null ? "name" : "queue_name";
+}
 
 /** Takes no locks and reads no payloads. Queued and running jobs share an index, and so a limit. */
 export async function countStates(
@@ -95,23 +100,20 @@ export async function countStates(
   tables: TableNames,
   filter: CountFilter,
 ): Promise<StateCounts> {
+  const values = {
+    ...filter,
+    beforeId: Number.MAX_SAFE_INTEGER,
+    names: filter.names && pgTextArray(filter.names),
+    hasRange: hasTimeRange(filter),
+  };
   const counts: StateCounts = {};
-  for (const outcome of [null, "failed", "done", "cancelled"] as const) {
-    const [row] = await executor.run(
-      COUNT_STATE(tables, chooseSource(filter, outcome), {
-        ...filter,
-        ...(filter.tags !== null && tagQueryParams(filter.tags, [outcome], 0)),
-        names: filter.names && pgTextArray(filter.names),
-        hasRange: hasTimeRange(filter),
-        outcome,
-      }),
-    );
+  for (const row of await executor.run(COUNT_STATES(tables, chooseShape(filter), values))) {
     const read = (column: string): Count => ({
-      jobs: Math.min(Number(row?.[column]), MAX_COUNTED_ROWS),
-      isAtLeast: row?.["is_at_least"] === "true",
+      jobs: Math.min(Number(row[column]), MAX_COUNTED_ROWS),
+      isAtLeast: row["is_at_least"] === "true",
     });
-    counts[outcome ?? "queued"] = read("jobs");
-    counts.running ??= read("running");
+    counts[row["state"] as JobState] = read("jobs");
+    if (row["state"] === "queued") counts.running = read("running");
   }
   return counts;
 }

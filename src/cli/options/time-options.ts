@@ -21,7 +21,9 @@ const getTimeOptions = (options: UnknownRecord): readonly (readonly [string, str
 function describeLikelyMistake(where: string): string[] {
   const hint = suggestPayloadConditions(where);
   if (hint === undefined) return [];
-  return [`--where: ${hint.reason} If nothing matches, try ${toPrintable(shellQuote(hint.where))}.\n`];
+  return [
+    `--where: ${hint.reason} If nothing matches, try ${toPrintable(shellQuote(hint.where))}.\n`,
+  ];
 }
 
 /** Like `defineCommand`, but `run` receives each time filter as an ISO 8601 timestamp. */

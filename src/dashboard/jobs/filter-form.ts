@@ -44,7 +44,7 @@ ${Object.entries({ status, error, phase, exact: query.get("exact") }).map(([name
 ${field("name", html`list="names"`)}${options("names", defined.names)}${field("queue", html`list="queues"`)}${options("queues", defined.queues)}
 ${field("tag", html`placeholder="name=value"`)}${showPayloads && field("where", html`placeholder="customer.id=42"`)}
 ${times}${limitKey !== undefined && field("limitKey")}${retryingField(selection)}
-<p><button>Filter</button> <small>Or search for several at once: <code>failed name:invoice queue:mails tenant:acme since:2h</code></small></p>
+<p><button>Filter</button> <small>Or search for several at once: <code>failed name:invoice queue:mails tenant=acme since:2h</code></small></p>
 </div></details>
 </form>`;
 }

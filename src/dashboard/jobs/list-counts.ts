@@ -48,12 +48,21 @@ export async function loadListCounts(
 }
 
 /** The page gives the total if it is the whole list, or if it has more jobs than were counted. */
-function chooseTotal({ query }: PageRequest, { jobs, next, searched }: ScannedJobPage, counted?: Count): Count {
+function chooseTotal(
+  { query }: PageRequest,
+  { jobs, next, searched }: ScannedJobPage,
+  counted?: Count,
+): Count {
   const hasMore = next !== null || searched > 0 || query.has("after") || query.has("before");
-  return hasMore && counted !== undefined && counted.jobs >= jobs.length ? counted : { jobs: jobs.length, isAtLeast: hasMore };
+  return hasMore && counted !== undefined && counted.jobs >= jobs.length
+    ? counted
+    : { jobs: jobs.length, isAtLeast: hasMore };
 }
 
-function countCapped({ db, tables, appQueue }: PageRequest, selection: JobsQuery): Promise<StateCounts> {
+function countCapped(
+  { db, tables, appQueue }: PageRequest,
+  selection: JobsQuery,
+): Promise<StateCounts> {
   const executor = toExecutor("dashboard", db);
   const filter = toJobSelection({ ...selection, ...WHOLE_STATE });
   if (isTagSelector(filter)) {

@@ -23,7 +23,12 @@ export async function searchPage(request: PageRequest): Promise<Page | string> {
   return (isMiss && (await findListUrl(request))) || resultsPage(request, found, text, tenant);
 }
 
-async function resultsPage(request: PageRequest, found: SearchResult, text: string, tenant: string | undefined): Promise<Page> {
+async function resultsPage(
+  request: PageRequest,
+  found: SearchResult,
+  text: string,
+  tenant: string | undefined,
+): Promise<Page> {
   const { jobs, pruned, hasMore, tag } = found;
   const listed = await loadListDetails(request, jobs);
   const title = `Search for ${text.trim()}`;

@@ -47,7 +47,7 @@ export async function parseSearchText(
 
 function parseNamedTerm(word: string): Term | undefined {
   if (/^payload[.:].+=/s.test(word)) return ["where", word.slice("payload.".length)];
-  const [, prefix = "", quoted = ""] = /^(\w+):(.+)$/s.exec(word) ?? [];
+  const [, prefix = "", quoted = ""] = /^(\w+):([^"].*|".+")$/s.exec(word) ?? [];
   const name = prefix.toLowerCase().replace(/^state$/, "status");
   if (name === "tenant") return ["tag", `tenant=${unquote(quoted)}`];
   const field = FIELDS.find((each) => each.toLowerCase() === name);
