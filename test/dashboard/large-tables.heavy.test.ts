@@ -106,7 +106,8 @@ describe("five old failed payments behind 100,000 newer failures", () => {
     async (filter) => {
       let text = "";
       const pagesRead = await session.countPagesRead(async () => {
-        ({ text } = await browse(fixture, { db: session.db }).get(`/jobs?status=failed&${filter}`));
+        const browser = browse(fixture, { db: session.db });
+        ({ text } = await browser.get(`/jobs?status=failed&${filter}`, REFRESH_HEADERS));
       });
       expect(pagesRead).toBeLessThan(200);
       expect(text).toContain("All 5 shown: Requeue");

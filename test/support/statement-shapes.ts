@@ -55,6 +55,8 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
     BOOLEANS.map((hasResultOrProgress) => ({ recordsKey, hasResultOrProgress })),
   ),
   READ_EVIDENCE: BOOLEANS.map((hasSteps) => ({ hasSteps })),
+  COUNT_MATCHING_JOBS: [{ scans: [UNBLOCKED_JOBS_SCAN], isSearch: true }],
+  COUNT_STATES: ["name", "queue", "tags"],
   LIST_FAILED_JOBS: BOOLEANS,
   LIST_JOB_IDS: BOOLEANS.map((isSearch) => ({
     scans: [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN].map(restrictToQueue),
