@@ -71,7 +71,7 @@ test.skipIf(chromiumPath === undefined)(
     await insertFinished(fixture, "failed", 7);
     const page = await openPage("/");
     await page.getByRole("button", { name: "Requeue 7 jobs that failed with this error" }).click();
-    await page.getByRole("button", { name: "Requeue", exact: true }).click();
+    await page.getByRole("button", { name: "Requeue 7 jobs", exact: true }).click();
     expect(await page.getByRole("status").textContent()).toBe("7 requeued.");
     const [remaining] = await fixture.rows(
       "select count(*)::int as failed from queue_jobs where status = 'failed'",

@@ -49,27 +49,21 @@ const OUTAGE = "since=2020-01-01+02:00&until=2020-01-01+02:40";
 const INCLUDE = { includeScheduled: "on" };
 
 test.for<[string, string, object, string, string]>([
-  ["run-now:all", "status=queued", {}, "8 jobs selected, of which 3 are", HURRIED],
-  [
-    "run-now:all",
-    "status=queued",
-    INCLUDE,
-    "affects 6 jobs if you leave the box empty, and 8 jobs if",
-    QUEUED,
-  ],
+  ["run-now:all", "status=queued", {}, "Run 6 jobs now", HURRIED],
+  ["run-now:all", "status=queued", INCLUDE, "Run 8 jobs now", QUEUED],
   [
     "run-now:all",
     "retrying=true",
     {},
-    "4 jobs selected, of which 1 is",
+    "In 1 job with a sleeping step",
     "dueRetry retry stepRetry retryAndSleep",
   ],
-  ["cancel:all", "status=queued", {}, "due later: report Other jobs: report", READY],
-  ["cancel:shown", "status=queued", {}, "of which 3 are", READY],
-  ["requeue:all", "status=cancelled", {}, "of which 1 is", "cancelled"],
+  ["cancel:all", "status=queued", {}, "Selected 5 report 0 Left alone: sleeping", READY],
+  ["cancel:shown", "status=queued", {}, "Cancel 5 jobs", READY],
+  ["requeue:all", "status=cancelled", {}, "Requeue 1 job", "cancelled"],
   ["requeue:all", "status=cancelled", INCLUDE, "keep their time", "cancelled cancelledDelayed"],
   ["requeue:all", OUTAGE, {}, "until 2020-01-01 02:40:00 UTC", "failedFirst failedLast"],
-  ["requeue:alike", OUTAGE, {}, "2 jobs selected", "failedFirst failedLast"],
+  ["requeue:alike", OUTAGE, {}, "Requeue 2 jobs", "failedFirst failedLast"],
 ])(
   "%s on %s with %j changes only what it has shown",
   async ([action, query, more, shown, changed]) => {

@@ -82,10 +82,10 @@ const submit = (page: PageResponse, fields: Record<string, string> = { confirmed
 const cancel = (line: string) => runInProcess(`cancel ${line}`.split(" "), fixture.url);
 
 test.for<[string, string, string[]]>([
-  ["", "Cancelling includes 2 jobs of those", []],
-  ["name=charge", "error handling: 2 jobs", ["parents:absent"]],
-  ["name=account", "Child jobs that will go on: 3 jobs", ["children:ticked"]],
-  ["name=renew", "go on: 2 jobs", ["parents:ticked", "children:absent"]],
+  ["", "Selected 4 charge (2), account (1), renew (1)", []],
+  ["name=charge", "Include the parents 2", ["parents:absent"]],
+  ["name=account", "Include the children 3", ["children:ticked"]],
+  ["name=renew", "Include the children 2", ["parents:ticked", "children:absent"]],
 ])("Cancel all with the filter %j says %j", async ([filter, text, offers]) => {
   let page = await preview(filter);
   expect(page.text).toContain(text);
@@ -104,7 +104,7 @@ test("included children bring up another parent that shares them", async () => {
     .poll(() => list("status = 'queued' and available_at = 'infinity'"))
     .toContain("second");
   const page = await submit(await preview("name=account"), { include: "children:ticked" });
-  expect(page.text).toContain("error handling: 1 job");
+  expect(page.text).toContain("Include the parents 1 renew");
   await cancel("--name account --with-children --with-parents");
   expect(await listCancelled()).toBe(`${FAMILY} second`);
 });
@@ -139,10 +139,12 @@ test.each([
 
 test.each([
   ["--status queued", "n y", FAMILY],
-  ["--name charge", "y", FAMILY],
-  ["--name charge", "n n", ""],
-  ["--name account", "y n y", "account"],
-  ["--name account", "y y", FAMILY],
+  ["--name charge", "", "old new"],
+  ["--name charge --json", "", "old new"],
+  ["--name charge --with-children", "", "old new"],
+  ["--name account", "y", "account"],
+  ["--name account --with-parents", "y n y", "account"],
+  ["--name account --with-parents", "y y", FAMILY],
   ["--name account --yes", "", "account"],
   ["--name charge --key new", "", "new"],
   ["--name charge --since 2020-01-01", "", "old new"],

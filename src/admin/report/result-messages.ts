@@ -147,7 +147,8 @@ export const UPDATE_MESSAGES: ResultMessages<UpdateResult> = {
   started: {
     text: "not changed: already started",
     summary: "not changed: already started",
-    advice: 'to correct its payload, cancel the job and use "drizzle-queue requeue --payload".',
+    advice:
+      'to correct its payload, cancel the job and use "drizzle-queue requeue --payload". Check "cancel --dry-run" first: a whenCancelled follow-up may undo its work.',
     isFailure: true,
   },
   ended: CANCEL_MESSAGES.ended,

@@ -1,6 +1,6 @@
 /** Finds the parents and children that cancelling some jobs affects. Takes no locks. */
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement } from "../../db/statements/statement.js";
+import { pgIntArray, readIntegers, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { findOpenChildren } from "../../features/steps/admin.js";
@@ -73,12 +73,59 @@ export async function findParents(
 export const sortIds = (ids: readonly number[]): readonly number[] =>
   [...new Set(ids)].sort((a, b) => a - b);
 
-/** The jobs outside a selection that the operator must hear of before cancelling it. */
-export const RELATIVES = [
-  {
-    kind: "parents",
-    find: findParents,
-    effect: "Waiting parents that will wake, and may run their error handling",
-  },
-  { kind: "children", find: findOpenChildren, effect: "Child jobs that will go on" },
-] as const;
+const FIND_WOKEN_PARENTS = statement(
+  "find_woken_parents",
+  withoutJit(
+    `
+    with cancelled as materialized (select unnest($ids::text::bigint[]) as id)
+    select string_agg(job_id::text, ',') as ids from (
+      select job_id from {steps} as step cross join lateral (${unfinishedAwaitedJobsSql("step")}) as awaited
+      where job_id = any($parents::text::bigint[]) and ${IS_OPEN_WAIT_SQL}
+      group by job_id, step.id having bool_and(awaited.id in (select id from cancelled))
+    ) as ended`,
+    "ids",
+  ),
+);
+
+/** Splits the other jobs that wait for `ids` by whether cancelling those ends one of their waits. */
+export async function findWaitingParents(
+  executor: Executor,
+  tables: TableNames,
+  ids: readonly number[],
+): Promise<Readonly<Record<"woken" | "waiting", readonly number[]>>> {
+  const parents = new Set((await findWaits(executor, tables, ids)).map(({ parent }) => parent));
+  for (const id of ids) parents.delete(id);
+  const values = { ids: pgIntArray(ids), parents: pgIntArray([...parents]) };
+  const [row] = parents.size === 0 ? [] : await executor.run(FIND_WOKEN_PARENTS(tables, values));
+  const woken = sortIds(readIntegers(row?.["ids"]));
+  for (const id of woken) parents.delete(id);
+  return { woken, waiting: sortIds([...parents]) };
+}
+
+export const KINSHIPS = ["parents", "children"] as const;
+export type Kinship = (typeof KINSHIPS)[number];
+
+/**
+ * Returns the relatives of each kind that join a selection. An added parent may have more children,
+ * and an added child more parents.
+ */
+export async function addRelatives(
+  executor: Executor,
+  tables: TableNames,
+  selected: readonly number[],
+  kinds: readonly Kinship[],
+): Promise<ReadonlyMap<Kinship, readonly number[]>> {
+  const added = new Map<Kinship, readonly number[]>(kinds.map((kind) => [kind, []]));
+  let ids = selected;
+  for (let searched = 0; searched < ids.length; ) {
+    searched = ids.length;
+    for (const [kind, earlier] of added) {
+      const found = await FIND_RELATIVES[kind](executor, tables, ids);
+      added.set(kind, [...earlier, ...found]);
+      ids = [...ids, ...found];
+    }
+  }
+  return added;
+}
+
+export const FIND_RELATIVES = { parents: findParents, children: findOpenChildren } as const;

@@ -30,13 +30,11 @@ const PREVIEW_CHANGE = statement(
       'ready', ${idsSql("is_scheduled is not true")},
       'scheduled', ${idsSql("is_scheduled")},
       'included', ${idsSql("is_scheduled and not is_delayed")},
-      'cancelledDelays', ${idsSql("is_delayed and is_cancelled and coalesce(waits_for = 'snooze', true)")},
-      'readyNames', coalesce(json_agg(distinct name) filter (where is_scheduled is not true and name is not null), '[]'),
-      'scheduledNames', coalesce(json_agg(distinct name) filter (where is_scheduled), '[]')
+      'cancelledDelays', ${idsSql("is_delayed and is_cancelled and coalesce(waits_for = 'snooze', true)")}
     )::text as preview
     from unnest($ids::text::bigint[]) as requested(id)
     left join lateral (
-      select name, waits_for, ${isDelayedOnPurpose()} as is_delayed, ${hasStatus("cancelled")} as is_cancelled,
+      select waits_for, ${isDelayedOnPurpose()} as is_delayed, ${hasStatus("cancelled")} as is_cancelled,
         ${isScheduledSql("requested.id")} as is_scheduled, started_at > ${SEEN_AT_SQL} as has_run, ${hasFinishedAfter(SEEN_AT_SQL)} as has_finished
       from {jobs} where id = requested.id limit 1
     ) as job on true
@@ -59,8 +57,6 @@ export interface ChangePreview {
 export interface DetailedPreview extends ChangePreview {
   /** Those of `scheduled` that were cancelled during a delay or snooze. */
   readonly cancelledDelays: readonly number[];
-  readonly readyNames: readonly string[];
-  readonly scheduledNames: readonly string[];
 }
 
 /**
@@ -80,12 +76,12 @@ export async function previewChange(
 }
 
 /**
- * Previews an action. "run-now" includes a sleeping job's retry, which leaves its sleep alone.
+ * Splits a selection. "run-now" includes a sleeping job's retry, which leaves its sleep alone.
  * "cancel" includes the selected parents of the jobs that it cancels, which would otherwise wake.
  *
  * @param chosen Jobs that the operator has already decided to cancel.
  */
-export async function previewAction(
+export async function findScheduledJobs(
   executor: Executor,
   tables: TableNames,
   { action, ids }: { readonly action: string; readonly ids: readonly number[] },
@@ -124,8 +120,8 @@ export const describePreview = ({ ready, scheduled: { length } }: ChangePreview)
 export function describeIncluded(action: string, { included: { length } }: ChangePreview): string {
   if (length === 0) return "";
   return action === "cancel"
-    ? ` Cancelling includes ${formatJobs(length)} of those, which wait for a selected child or were added by you.`
-    : ` In ${formatJobs(length)} of those, a retry runs now even if the sleep continues.`;
+    ? ` Cancelling includes ${formatJobs(length)} of those, which wait for a selected child.`
+    : ` In ${formatJobs(length)} with a sleeping step, a retry runs now even if the sleep continues.`;
 }
 
 /** The number of jobs for which it matters whether the operator includes the scheduled ones. */

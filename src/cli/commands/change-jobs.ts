@@ -44,15 +44,16 @@ import {
 
 const WITH_CHILDREN_FLAG = "with-children";
 
-/** If a filter matched nothing, names the states in which it would match. */
+/** Names the other states in which a filter matches, unless the operator has ruled them out. */
 const suggestStates =
   (...states: readonly JobState[]): NonNullable<JobChangeCommand<never>["describeUnmatched"]> =>
-  async (status, countRemaining, matched) => {
+  async (status, countRemaining, isStateSettled) => {
     const notes: string[] = [];
-    for (const other of states.filter((state) => matched === 0 && state !== status)) {
+    for (const other of states.filter((state) => !isStateSettled && state !== status)) {
       const count = await countRemaining(other);
-      if (count > 0)
-        notes.push(`Matching ${other} jobs: ${count}. Select them with --status ${other}.`);
+      const isOpen = other === "queued" || other === "running";
+      const advice = isOpen ? "Cancel them first." : `Select them with --status ${other}.`;
+      if (count > 0) notes.push(`Matching ${other} jobs: ${count}. ${advice}`);
     }
     return notes;
   };
@@ -127,6 +128,13 @@ const toRequeueOptions = ({ flags, isExplicitSelection }: JobCommandRequest): Re
   reuseResults: flags.has("reuse-results"),
 });
 
+async function warnOfFollowUps(request: JobCommandRequest): Promise<string | undefined> {
+  const { db, tables, ids } = request;
+  const options = toRequeueOptions(request);
+  const warning = await getFailureHookWarning(toExecutor("requeue", db), tables, ids, options);
+  return warning && toPrintable(warning);
+}
+
 export const requeue = defineJobChangeCommand({
   name: "requeue",
   about: `Requeue failed or cancelled jobs. They become due immediately, with their attempts reset.
@@ -179,12 +187,12 @@ steps, add --keep-steps, --from-start or --from.`,
     return requeueCorrected(correction.queue, correction.payload, { ...options, keepSteps });
   },
   async change(request, operation) {
-    const { admin, db, tables, ids, flags, correction } = request;
+    const { admin, db, ids, flags, correction } = request;
     const time = await chooseRequeueTime(request, flags);
     const options = { ...toRequeueOptions(request), keepTime: time.keepTime };
     if (isInteractive() && !flags.has("yes")) {
-      const warning = await getFailureHookWarning(toExecutor("requeue", db), tables, ids, options);
-      if (warning !== undefined && !(await confirm(`${toPrintable(warning)}\nRequeue?`)))
+      const warning = await warnOfFollowUps(request);
+      if (warning !== undefined && !(await confirm(`${warning}\nRequeue?`)))
         throw new UsageError("No jobs were requeued.");
     }
     if (correction === undefined)
@@ -196,11 +204,12 @@ steps, add --keep-steps, --from-start or --from.`,
     const queue = withAuditLog(correction.queue);
     const results = await createOneAndManyMethods(queue, "requeue", operation).many(db, ids);
     const note =
-      'The payload was not saved. To correct it, cancel the job first. If it has not started, use "drizzle-queue update".';
+      'The payload was not saved. To correct it, cancel the job first, unless a whenCancelled follow-up would undo its work. If it has not started, use "drizzle-queue update".';
     return results.map((job) => (job.answer === "open" ? { ...job, note } : job));
   },
   changesSchedule: true,
   describeUnmatched: suggestStates("failed", "cancelled"),
+  warn: warnOfFollowUps,
   messages: REQUEUE_MESSAGES,
   isFailure: (answer, { isExplicitSelection, correction }) =>
     correction ? answer !== "requeued" : answer === "replaced" ? isExplicitSelection : undefined,
@@ -316,7 +325,7 @@ Without --status, --ordering-key and --tag select done, failed and cancelled job
       deleteJobs(call, ids, { freeKey }),
     );
   },
-  describeUnmatched: suggestStates("done", "failed", "cancelled"),
+  describeUnmatched: suggestStates("done", "failed", "cancelled", "queued", "running"),
   messages: DELETE_MESSAGES,
   async describeRelatedJobs({ db, tables, flags }, results) {
     const ids = results.flatMap(({ id, answer }) => (answer === "deleted" ? id : []));

@@ -1,11 +1,19 @@
 /** Builds a command that changes jobs: selects them by id or filter, and reports each result. */
 
-import { changeJobs } from "../../admin/change-jobs.js";
 import { assembleAdmin } from "../../admin/create-admin.js";
-import { type JobResult, type JobSelection, type QueueAdmin } from "../../admin/index.js";
+import {
+  type ByTags,
+  type JobResult,
+  type JobSelection,
+  type QueueAdmin,
+} from "../../admin/index.js";
+import {
+  type ActionPreview,
+  getPreviewColumns,
+  previewAction,
+} from "../../admin/report/action-preview.js";
 import { type ResultMessages } from "../../admin/report/result-messages.js";
 import type { JobOperation } from "../../admin/sql/change-jobs.js";
-import { sortIds } from "../../admin/sql/job-relatives.js";
 import { formatJobs, previewChange } from "../../admin/sql/preview-change.js";
 import { type ByIdempotencyKey, type StateFilter } from "../../admin-shared/arguments.js";
 import type { UnknownRecord } from "../../base/options.js";
@@ -36,14 +44,20 @@ import {
   unfinishedJobOptions,
   withTenantKeyHint,
 } from "../options/job-options.js";
-import { chooseRelatives } from "../options/job-relatives.js";
+import { chooseRelatives, type RelativesChoice } from "../options/job-relatives.js";
 import {
   chooseScheduledJobs,
   SCHEDULED_JOB_OPTIONS,
   type ScheduledJobsChoice,
 } from "../options/scheduled-jobs.js";
 import { defineFilterCommand } from "../options/time-options.js";
-import { formatTable, joinParagraphs, type Terminal, toPrintable } from "../terminal/output.js";
+import {
+  formatTable,
+  joinParagraphs,
+  type Terminal,
+  toPrintable,
+  widen,
+} from "../terminal/output.js";
 
 export interface JobCommandRequest {
   readonly admin: QueueAdmin;
@@ -105,6 +119,8 @@ export interface JobChangeCommand<A extends string> extends Pick<Command, "about
    * failure if the user is also cancelling its children.
    */
   readonly isFailure?: (answer: A, request: JobCommandRequest) => boolean | undefined;
+  /** Returns a warning for the dry run. */
+  readonly warn?: (request: JobCommandRequest) => Promise<string | undefined>;
   /** Returns notes about what the command did not affect, such as keys. */
   readonly describeRelatedJobs?: (
     request: JobCommandRequest,
@@ -113,13 +129,14 @@ export interface JobChangeCommand<A extends string> extends Pick<Command, "about
   /**
    * Returns notes about jobs that the filter missed, and how to include them.
    *
-   * @param status The state that the filter selected.
+   * @param status The state that the filter selected, unless it has only tags.
    * @param countRemaining Counts the unprocessed jobs in a state that match the other filters.
+   * @param isStateSettled Whether the operator passed `--status`, and it matched some jobs.
    */
   readonly describeUnmatched?: (
-    status: JobState,
+    status: ByTags["status"],
     countRemaining: (status: JobState) => Promise<number>,
-    matched: number,
+    isStateSettled: boolean,
   ) => Promise<readonly string[]>;
 }
 
@@ -162,11 +179,15 @@ same options when the command starts. --status defaults to ${command.states[0]}.
       checkFlags(passedFlags, isExplicitSelection);
       const connection = await connect(context as CommandContext);
       const request = { ...connection, isExplicitSelection, flags };
-      const change = (jobIds: readonly number[], filter?: JobSelection): Promise<CommandResult> =>
+      const change = (
+        jobIds: readonly number[],
+        filter?: JobSelection | ByTags,
+      ): Promise<CommandResult> =>
         executeJobChange(command, { ...request, ids: jobIds }, filter, options);
       if (!isFiltered) return change(ids);
       if (key !== undefined) {
         const found = await findSelectedIds(command, request, key);
+        if ("tags" in key) return change(found, key);
         if (found.length > 0) return change(found);
         return withTenantKeyHint(isSingleJob ? NOT_FOUND_RESULT : await change(found), options);
       }
@@ -207,7 +228,7 @@ const getPassedFlags = (
 async function executeJobChange<A extends string>(
   command: JobChangeCommand<A>,
   selected: JobCommandRequest,
-  filter: JobSelection | undefined,
+  filter: JobSelection | ByTags | undefined,
   options: UnknownRecord,
 ): Promise<CommandResult> {
   const operation = command.prepare(selected);
@@ -215,54 +236,74 @@ async function executeJobChange<A extends string>(
     ? await chooseScheduledJobs(command.name, selected, options)
     : {};
   const chosen = { ...selected, ...choice };
-  const { ids, notes } = command.affectsRelatives
+  const { ids, added, notes }: RelativesChoice = command.affectsRelatives
     ? await chooseRelatives(chosen, options)
     : { ids: chosen.ids, notes: [] };
   const request = { ...chosen, ids };
-  if (options["dry-run"])
-    return executeDryRun(command, request, operation, note ? [note, ...notes] : notes);
+  const preview = await previewAction(
+    { executor: drizzleExecutor(request.db), tables: request.tables, app: { jobs: {} } },
+    { action: command.name, operation, matched: selected.ids, ids, added },
+  );
+  const seenIds = new Set([...selected.ids, ...ids, ...preview.changed]);
+  const describeMissed = async (): Promise<readonly string[]> =>
+    filter ? describeUnmatched(command, request, { filter, options }, seenIds) : [];
+  if (options["dry-run"]) {
+    const remarks = [note ?? [], notes, preview.warnings, await describeMissed()].flat();
+    return reportDryRun(command, request, preview, remarks);
+  }
   const results = await command.change(request, operation);
   const jobNotes = (await command.describeRelatedJobs?.(request, results)) ?? [];
-  const seenIds = new Set([...selected.ids, ...results.map(({ id }) => id)]);
-  const filterNotes = filter ? await describeUnmatched(command, request, filter, seenIds) : [];
-  const remarks = [...notes, ...jobNotes, ...filterNotes];
+  const filterNotes = await describeMissed();
+  const remarks = [...notes, ...preview.warnings, ...jobNotes, ...filterNotes];
   const result = buildCommandResult(results, command, remarks, request);
   if (note !== undefined && results.length === 0)
     return {
       ...result,
       text: () => joinParagraphs([`Nothing was changed. ${note}`, ...filterNotes]),
     };
-  return { ...result, text: (output) => joinParagraphs([result.text(output), note ?? false]) };
+  const isBulk = preview.changed.length > (request.isExplicitSelection ? 1 : 0);
+  const text = (output: Terminal): string =>
+    joinParagraphs([
+      result.text(output),
+      note ?? false,
+      isBulk && formatPreview(output, preview, "counted before the change"),
+    ]);
+  return { ...result, text };
 }
 
+const formatPreview = (output: Terminal, { rows }: ActionPreview, header: string): string =>
+  formatTable(widen(output, 300), rows, [
+    { header, value: ({ label }) => label },
+    ...getPreviewColumns(rows),
+  ]);
+
 /** Counts the jobs that would change, and lists the others, which do not make a dry run fail. */
-async function executeDryRun<A extends string>(
+async function reportDryRun<A extends string>(
   command: JobChangeCommand<A>,
   request: JobCommandRequest,
-  operation: JobOperation<A>,
+  preview: ActionPreview<A>,
   notes: readonly string[],
 ): Promise<CommandResult> {
-  const { db, tables, ids } = request;
-  const executor = drizzleExecutor(db);
-  const changedIds = new Set<number>();
-  const call = { executor, tables, isInTransaction: false, isDryRun: true, changedIds };
-  const results = (await changeJobs(operation, call, ids)) as readonly JobResult<A>[];
-  const unchanged = results.filter(({ id }) => !changedIds.has(id));
-  const report = buildCommandResult(unchanged, command, [], request);
-  const selected = sortIds([...changedIds]);
-  const { scheduled } = await previewChange(executor, tables, selected);
-  const summary = `The command would change ${formatJobs(selected.length)}. Nothing was changed.`;
+  const { changed: selected, unchanged, rows } = preview;
+  const remarks = notes.concat((await command.warn?.(request)) ?? []);
+  const report = buildCommandResult(unchanged as readonly JobResult<A>[], command, [], request);
+  const { scheduled } = await previewChange(drizzleExecutor(request.db), request.tables, selected);
   return {
-    data: { selected, scheduled, unchanged, remarks: notes },
+    data: { selected, scheduled, unchanged, remarks, preview: rows },
     text: (output) =>
-      joinParagraphs([unchanged.length > 0 && report.text(output), ...notes, summary]),
+      joinParagraphs([
+        rows.length > 0 && formatPreview(output, preview, "dry run"),
+        unchanged.length > 0 && report.text(output),
+        ...remarks,
+        `The command would change ${formatJobs(selected.length)}. Nothing was changed.`,
+      ]),
   };
 }
 
 async function describeUnmatched<A extends string>(
   command: JobChangeCommand<A>,
   { admin, db }: JobCommandRequest,
-  filter: JobSelection,
+  { filter, options }: { readonly filter: JobSelection | ByTags; readonly options: UnknownRecord },
   seenIds: ReadonlySet<number>,
 ): Promise<readonly string[]> {
   const isForOneState = (filter.error ?? filter.retrying ?? filter.phase) !== undefined;
@@ -271,7 +312,8 @@ async function describeUnmatched<A extends string>(
     const ids = await admin.listJobIds(db, { ...filter, status });
     return ids.filter((id) => !seenIds.has(id)).length;
   };
-  return (await command.describeUnmatched?.(filter.status, countRemaining, seenIds.size)) ?? [];
+  const isStateSettled = options["status"] !== undefined && seenIds.size > 0;
+  return (await command.describeUnmatched?.(filter.status, countRemaining, isStateSettled)) ?? [];
 }
 
 const NOT_FOUND_RESULT: CommandResult = {

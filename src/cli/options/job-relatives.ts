@@ -1,5 +1,5 @@
 /** Decides whether `cancel` includes the parents and children of the selected jobs. */
-import { RELATIVES } from "../../admin/sql/job-relatives.js";
+import { FIND_RELATIVES, KINSHIPS, type Kinship } from "../../admin/sql/job-relatives.js";
 import { formatJobs } from "../../admin/sql/preview-change.js";
 import { formatList } from "../../admin-shared/finding.js";
 import type { UnknownRecord } from "../../base/options.js";
@@ -11,6 +11,17 @@ import { getPolicy, mayAsk, type Selection } from "./scheduled-jobs.js";
 
 const MAX_LISTED_RELATIVES = 10;
 
+const EFFECTS = {
+  parents: "Waiting parents, which may run their error handling",
+  children: "Child jobs that will go on",
+};
+
+export interface RelativesChoice {
+  readonly ids: readonly number[];
+  readonly added?: ReadonlyMap<Kinship, readonly number[]>;
+  readonly notes: readonly string[];
+}
+
 const RESULT_NOTES = {
   parents: (list: string): string =>
     `Waiting parents were not cancelled, and may run their error handling: ${list}. To cancel them too, pass their ids.`,
@@ -19,40 +30,43 @@ const RESULT_NOTES = {
 };
 
 /**
- * Returns the jobs to cancel, and notes about the relatives that are left out. It asks only in a
- * search, or where it may also ask about sleeping jobs. Released scripts expect no other prompt.
+ * Returns the jobs to cancel, and notes about the relatives that are left out. It asks only with
+ * a search or `--with-parents`. Scripts that are older than those flags expect no prompt.
  *
  * @throws {UsageError} If the operator declines.
  */
 export async function chooseRelatives(
   { db, tables, ids: selected, isExplicitSelection }: Selection,
   options: UnknownRecord,
-): Promise<{ readonly ids: readonly number[]; readonly notes: readonly string[] }> {
+): Promise<RelativesChoice> {
   const asks = hasSearchOption(options)
     ? mayAsk(options)
-    : getPolicy(options, isExplicitSelection) === "ask";
+    : options["with-parents"] === true && getPolicy(options, isExplicitSelection) === "ask";
   const ids = new Set(selected);
+  const flagged = KINSHIPS.filter((kind) => options[`with-${kind}`]);
+  const added = new Map<Kinship, readonly number[]>(flagged.map((kind) => [kind, []]));
   const notes = new Map<string, string>();
-  const offer = async ({ kind, find, effect }: (typeof RELATIVES)[number]): Promise<void> => {
-    const found = await find(drizzleExecutor(db), tables, [...ids]);
+  const offer = async (kind: Kinship): Promise<void> => {
+    const found = await FIND_RELATIVES[kind](drizzleExecutor(db), tables, [...ids]);
     const list = formatList(found.map(String), MAX_LISTED_RELATIVES);
-    const count = `${effect}: ${formatJobs(found.length)} (${list}).`;
+    const count = `${EFFECTS[kind]}: ${formatJobs(found.length)} (${list}).`;
     const note = options["dry-run"]
       ? `${count} Use --with-${kind} to cancel them too.`
       : RESULT_NOTES[kind](list);
     if (notes.get(kind) === note) return;
     notes.delete(kind);
     if (found.length === 0) return;
-    if (options[`with-${kind}`] || (asks && (await confirm(`${count} Cancel them too?`))))
+    if (flagged.includes(kind) || (asks && (await confirm(`${count} Cancel them too?`)))) {
       for (const id of found) ids.add(id);
-    else notes.set(kind, note);
+      added.set(kind, [...(added.get(kind) ?? []), ...found]);
+    } else notes.set(kind, note);
   };
   // An included parent may have more children, and an included child more parents.
   for (let searched = 0; searched < ids.size; ) {
     searched = ids.size;
-    for (const relatives of RELATIVES) await offer(relatives);
+    for (const kind of KINSHIPS) await offer(kind);
   }
   if (asks && notes.size > 0 && !(await confirm(`Cancel ${formatJobs(ids.size)} without them?`)))
     throw new UsageError("Nothing was changed.");
-  return { ids: [...ids], notes: [...notes.values()] };
+  return { ids: [...ids], added, notes: [...notes.values()] };
 }

@@ -5,8 +5,8 @@ import {
   countOptional,
   describeIncluded,
   describePreview,
+  findScheduledJobs,
   formatJobs,
-  previewAction,
   previewChange,
   recheckPreview,
 } from "../../admin/sql/preview-change.js";
@@ -63,7 +63,7 @@ export async function chooseScheduledJobs(
   const policy = getPolicy(options, isExplicitSelection);
   if (policy === "include") return { ids, skipScheduled: false };
   const executor = drizzleExecutor(db);
-  const found = await previewAction(executor, tables, { action, ids });
+  const found = await findScheduledJobs(executor, tables, { action, ids });
   // The flag promises to leave every sleeping job alone, including a waiting parent.
   const preview =
     action === "cancel" && options["skip-scheduled"] ? { ...found, included: [] } : found;

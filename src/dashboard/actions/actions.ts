@@ -19,7 +19,13 @@ import {
 import { html } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";
 import { confirmationPage, messagePage, renderKey } from "../ui/widgets.js";
-import { acceptOffer, BULK_ACTIONS, previewPage, readConfirmedJobs } from "./bulk-preview.js";
+import {
+  acceptOffer,
+  BULK_ACTIONS,
+  previewPage,
+  readConfirmedJobs,
+  startsOtherWork,
+} from "./bulk-preview.js";
 import { encodeSkippedIds } from "./requeue-forms.js";
 import { reschedule } from "./reschedule-form.js";
 import { runSchedule } from "./run-schedule.js";
@@ -217,7 +223,8 @@ export async function previewBulkAction(
   form: URLSearchParams,
   route: Route,
 ): Promise<Page | undefined> {
-  if (!form.has("include")) return previewSelection(request, form, route);
+  const isConfirmed = form.has("preview") || form.has("confirmed");
+  if (!form.has("include")) return isConfirmed ? undefined : previewSelection(request, form, route);
   const extended = await acceptOffer(request, form);
   rejectIfTooManyJobs(extended.ids);
   return previewPage(request, form, extended);
@@ -231,7 +238,7 @@ async function previewSelection(
   const { db, tables, query } = request;
   const [action = "", scope] = String(form.get("action")).split(":");
   const isBulk = BULK_ACTIONS.has(action) && (scope !== undefined || route.page === "jobs");
-  if (!isBulk || ["preview", "confirmed"].some((field) => form.has(field))) return undefined;
+  if (!isBulk) return previewSingleCancel(request, form);
   const { ids } = await selectJobs(request, form, scope);
   const filter = getScopeFilter(query, form, scope);
   if (ids.length === 0 && filter === undefined) return undefined;
@@ -245,7 +252,24 @@ async function previewSelection(
     ids,
     warning,
     filter: filter && describeFilter(filter),
+    chosen: new Set(scope === undefined ? ids : []),
   });
+}
+
+/** A job's own Cancel buttons ask only if they would set other work going. */
+async function previewSingleCancel(
+  request: PageRequest,
+  form: URLSearchParams,
+): Promise<Page | undefined> {
+  const withChildren = form.get("action") === "cancel-with-children";
+  if (!withChildren && form.get("action") !== "cancel") return undefined;
+  const own = parseJobIds(form, undefined);
+  checkJobRefs("cancelMany(): ids", own);
+  const ids = own.concat(withChildren ? await request.admin.listOpenChildren(request.db, own) : []);
+  if (!(await startsOtherWork(request, ids))) return undefined;
+  // Confirming must not add children that were not counted.
+  form.set("action", "cancel");
+  return previewPage(request, form, { action: "cancel", ids, chosen: new Set(ids) });
 }
 
 /** The scope "all" applies the list's filter. "alike" narrows it to the form's error group. */

@@ -1,25 +1,31 @@
 /** The page that confirms a bulk action. Its form names the jobs, so later matches are left out. */
-import { RELATIVES } from "../../admin/sql/job-relatives.js";
+import {
+  type ActionPreview,
+  getPreviewColumns,
+  type PreviewRow,
+  previewAction,
+} from "../../admin/report/action-preview.js";
+import { requeueJobs } from "../../admin/requeue/requeue.js";
+import { cancelJobs, type JobOperation, runJobsNow } from "../../admin/sql/change-jobs.js";
+import { FIND_RELATIVES, KINSHIPS } from "../../admin/sql/job-relatives.js";
 import {
   type ChangePreview,
   countOptional,
   describeIncluded,
-  describePreview,
+  findScheduledJobs,
   formatJobs,
-  previewAction,
   recheckPreview,
 } from "../../admin/sql/preview-change.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
-import { formatList } from "../../admin-shared/finding.js";
 import { usageError } from "../../errors.js";
 import type { Page, PageRequest } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";
-import { hiddenInput } from "../ui/widgets.js";
+import { capitalize, hiddenInput } from "../ui/widgets.js";
 
 /** The label of each bulk action, and what it does to jobs that are sleeping or due later. */
 export const BULK_ACTIONS: ReadonlyMap<string, readonly [label: string, effect: string]> = new Map([
   ["run-now", ["Run now", "Their sleeps and delays end, so they run early."]],
-  ["cancel", ["Cancel jobs", "They will not run."]],
+  ["cancel", ["Cancel", ""]],
   ["requeue", ["Requeue", "They keep their time."]],
 ]);
 
@@ -27,16 +33,38 @@ interface BulkAction {
   readonly action: string;
   readonly ids: readonly number[];
   /** Describes the filter, if one selected the jobs. */
-  readonly filter: string | undefined;
-  readonly warning: string | undefined;
+  readonly filter?: string | undefined;
+  readonly warning?: string | undefined;
   /** Those of `ids` that the operator has chosen to cancel, even if they are sleeping. */
   readonly chosen?: ReadonlySet<number>;
 }
 
-const MAX_LISTED_NAMES = 10;
+function previewJobs(
+  { db, tables, appQueue: app }: PageRequest,
+  action: string,
+  ids: readonly number[],
+  matched: readonly number[] = ids,
+): Promise<ActionPreview> {
+  const other = action === "cancel" ? cancelJobs : runJobsNow;
+  const operation: JobOperation<string> =
+    action === "requeue" ? requeueJobs(app, "requeueMany") : other;
+  const executor = toExecutor("dashboard", db);
+  return previewAction({ executor, tables, app }, { action, operation, matched, ids });
+}
 
-const nameList = (title: string, names: readonly string[]): HtmlValue =>
-  names.length > 0 && html`<p>${title}: ${formatList(names, MAX_LISTED_NAMES)}</p>`;
+const isWaitingParent = ({ kind }: PreviewRow): boolean => kind === "woken" || kind === "waiting";
+
+/** Whether cancelling these jobs may start a follow-up or a parent's error handling. */
+export async function startsOtherWork(
+  request: PageRequest,
+  ids: readonly number[],
+): Promise<boolean> {
+  const { rows, warnings } = await previewJobs(request, "cancel", ids);
+  return warnings.length > 0 || rows.some(isWaitingParent);
+}
+
+/** The state of the box for scheduled jobs in which a part of the page is visible. */
+type Box = "absent" | "empty" | "ticked";
 
 export async function previewPage(
   request: PageRequest,
@@ -44,40 +72,47 @@ export async function previewPage(
   { action, ids, filter, warning, chosen }: BulkAction,
 ): Promise<Page> {
   const { db, tables, query } = request;
-  const preview = await previewAction(toExecutor("dashboard", db), tables, { action, ids }, chosen);
-  const { ready, scheduled, included, readyNames, scheduledNames } = preview;
-  const optional = countOptional(action, preview);
-  const offers = action === "cancel" && [
-    await offerRelatives(request, [...ready, ...included], optional > 0 ? "empty" : "absent"),
-    optional > 0 && (await offerRelatives(request, ids, "ticked")),
-  ];
+  const split = await findScheduledJobs(
+    toExecutor("dashboard", db),
+    tables,
+    { action, ids },
+    chosen,
+  );
+  const optional = countOptional(action, split);
   const [label = "", effect] = BULK_ACTIONS.get(action) ?? [];
+  const renderOutcome = async (box: Box, selected: readonly number[]): Promise<HtmlValue> => {
+    const { changed, rows, warnings } = await previewJobs(request, action, selected, ids);
+    const remarks = [
+      ...warnings,
+      warning,
+      rows.some(isWaitingParent) &&
+        "A parent that wakes sees that its child was cancelled, and may run its error handling.",
+      rows.some(({ kind }) => kind === "with_children") &&
+        "Child jobs go on unless you include them.",
+      action === "run-now" && box === "empty" && describeIncluded(action, split),
+    ];
+    return html`<div class="if-${box}">${previewTable(request, rows, box)}${remarks.map((text) => text && html`<p class="remark">${text}</p>`)}
+<p class="decision"><button name="confirmed" value="yes">${label.replace(/^\w+/, `$& ${formatJobs(changed.length)}`)}</button> <a href="?${query.toString()}">Back</a></p></div>`;
+  };
   const title = `Confirm ${label.toLowerCase()}`;
-  const content = html`<h1 data-live="0">${title}</h1>
-${filter && html`<p>All ${filter}.</p>`}<p>${describePreview(preview)}${describeIncluded(action, preview)}</p>
-${nameList("Sleeping or due later", scheduledNames)}${nameList(scheduled.length > 0 ? "Other jobs" : "Jobs", readyNames)}${warning && html`<p>${warning}</p>`}
-<form method="post">${[...form].map(([name, value]) => hiddenInput(name, value))}${hiddenInput("preview", encodePreview(preview))}
-${optional > 0 && html`<p>This affects <b>${formatJobs(ready.length + included.length)}</b> if you leave the box empty, and <b>${formatJobs(ready.length + scheduled.length)}</b> if you tick it.</p><p><label><input type="checkbox" name="includeScheduled"> Include the ${formatJobs(optional)} sleeping or due later. ${effect}</label></p>`}
-${offers}<button name="confirmed" value="yes">${label}</button> <a href="?${query.toString()}">Back</a></form>`;
+  const content = html`<h1 data-live="0">${title}</h1>${filter && html`<p>All ${filter}.</p>`}
+<form method="post" class="confirm">${[...form].map(([name, value]) => hiddenInput(name, value))}${hiddenInput("preview", encodePreview(split))}
+${optional > 0 && html`<p><label><input type="checkbox" name="includeScheduled"> Include the ${formatJobs(optional)} sleeping or due later. ${effect}</label></p>`}
+${await renderOutcome(optional > 0 ? "empty" : "absent", [...split.ready, ...split.included])}${optional > 0 && (await renderOutcome("ticked", ids))}</form>`;
   return { status: 200, title, content };
 }
 
-/** @param box The state of the box for scheduled jobs in which the offers are visible. */
-async function offerRelatives(
-  { db, tables }: PageRequest,
-  ids: readonly number[],
-  box: "absent" | "empty" | "ticked",
-): Promise<HtmlValue> {
-  const offers: HtmlValue[] = [];
-  for (const { kind, find, effect } of RELATIVES) {
-    const found = await find(toExecutor("dashboard", db), tables, ids);
-    const list = formatList(found.map(String), MAX_LISTED_NAMES);
-    if (found.length > 0)
-      offers.push(
-        html`<p class="remark if-${box}">${effect}: <b>${formatJobs(found.length)}</b> (${list}). <button name="include" value="${kind}:${box}">Include the ${kind}</button></p>`,
-      );
-  }
-  return offers;
+const MAX_LINKED_JOBS = 3;
+
+function previewTable({ paths }: PageRequest, rows: readonly PreviewRow[], box: Box): HtmlValue {
+  if (rows.length === 0) return html`<p>No jobs match.</p>`;
+  const columns = getPreviewColumns(rows);
+  const renderRow = (row: PreviewRow): HtmlValue => {
+    const offer = KINSHIPS.find((kind) => row.kind === `with_${kind}`);
+    const links = row.ids.length > MAX_LINKED_JOBS ? [] : row.ids;
+    return html`<tr data-kind="${row.kind}"><th scope="row">${row.label}${links.map((id) => html` <small><a href="${paths.to({ page: "job", id })}">#${id}</a></small>`)}${offer && html` <button name="include" value="${offer}:${box}">Include the ${offer}</button>`}</th>${columns.map(({ header, value }) => html`<td data-label="${capitalize(header)}">${value(row).toLocaleString("en")}</td>`)}</tr>`;
+  };
+  return html`<table aria-label="Affected jobs"><thead><tr><th scope="col">What happens</th>${columns.map(({ header }) => html`<th scope="col">${capitalize(header)}</th>`)}</tr></thead><tbody>${rows.map(renderRow)}</tbody></table>`;
 }
 
 /**
@@ -92,14 +127,12 @@ export async function acceptOffer(
   const [wanted, box] = String(form.get("include")).split(":");
   const { ready, scheduled, included } = decodePreview(form.get("preview") ?? "");
   const selected = [...ready, ...(box === "ticked" ? scheduled : included)];
-  const relatives = RELATIVES.find(({ kind }) => kind === wanted);
-  const chosen = new Set([
-    ...selected,
-    ...((await relatives?.find(executor, tables, selected)) ?? []),
-  ]);
+  const kind = KINSHIPS.find((each) => each === wanted);
+  const relatives = kind ? await FIND_RELATIVES[kind](executor, tables, selected) : [];
+  const chosen = new Set([...selected, ...relatives]);
   for (const field of ["include", "includeScheduled", "preview"]) form.delete(field);
   const ids = [...new Set([...chosen, ...scheduled])];
-  return { action: "cancel", ids, chosen, filter: undefined, warning: undefined };
+  return { action: "cancel", ids, chosen };
 }
 
 /** Returns the jobs that a submitted preview applies to, and a result code for each of the others. */
@@ -110,7 +143,11 @@ export async function readConfirmedJobs(
   const [action = ""] = String(form.get("action")).split(":");
   const preview = { ...decodePreview(form.get("preview") ?? ""), action };
   const includes = form.has("includeScheduled");
-  const ids = await recheckPreview(toExecutor("dashboard", db), tables, preview, includes);
+  // A job that was picked for cancelling stays picked, even if it has begun to sleep since.
+  const ids =
+    form.get("action") === "cancel"
+      ? [...preview.ready, ...(includes ? preview.scheduled : preview.included)]
+      : await recheckPreview(toExecutor("dashboard", db), tables, preview, includes);
   const kept = new Set(ids);
   const toCodes = (seen: readonly number[], code: string): readonly string[] =>
     seen.filter((id) => !kept.has(id)).map(() => code);

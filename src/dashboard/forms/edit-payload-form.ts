@@ -105,13 +105,13 @@ async function requeue(
 
 async function update(
   { appQueue, db, paths }: PageRequest,
-  { id, payloadText }: JobToCorrect,
+  { id, name, payloadText }: JobToCorrect,
   payload: unknown,
 ): Promise<string | Rejection> {
   const change = updateJobs(appQueue, { payload: payload ?? null }, true, payloadText);
   const answer = await createOneAndManyMethods(appQueue, "updateJob", change).one(db, id);
   if (answer === "updated") return resultUrl(paths, id, answer);
-  const message = `The payload was not saved (${UPDATE_MESSAGES[answer].summary}). ${answer === "started" ? CANCEL_FIRST : ""}`;
+  const message = `The payload was not saved (${UPDATE_MESSAGES[answer].summary}). ${answer === "started" ? describeCorrection(appQueue, name) : ""}`;
   return { status: 409, message };
 }
 
@@ -151,7 +151,12 @@ const mayEdit = (request: PageRequest, { name }: StoredJob): boolean =>
   mayUse(request, "edit-payload") &&
   findSchema(request, currentJobName(request.appQueue.jobs, name)) !== undefined;
 
-const CANCEL_FIRST = "To correct its payload, cancel the job first, then edit and requeue it.";
+function describeCorrection({ jobs }: PageRequest["appQueue"], name: string): string {
+  const followUp = jobs[currentJobName(jobs, name)]?.whenCancelled;
+  return followUp === undefined
+    ? "To correct its payload, cancel the job first, then edit and requeue it."
+    : `Its payload can be corrected once it has failed. Cancelling it would start the follow-up "${followUp}", which may undo its work.`;
+}
 
 /** Tells how to reach the form from a job that has started and is waiting, as for a retry. */
 export const editPayloadHint = (
@@ -163,7 +168,7 @@ export const editPayloadHint = (
   job.status === "queued" &&
   hasStarted &&
   mayEdit(request, job) &&
-  html`<p class="remark">${parentId === undefined ? CANCEL_FIRST : `If this job got a wrong value from its parent, cancel job ${parentId} with its children, then edit and requeue that job.`}</p>`;
+  html`<p class="remark">${parentId === undefined ? describeCorrection(request.appQueue, job.name) : `If this job got a wrong value from its parent, cancel job ${parentId} with its children, then edit and requeue that job. If the cancel warns of a follow-up, that may undo their work.`}</p>`;
 
 /** The link to the form from a job that has failed, was cancelled or has not started. */
 export function editPayloadLink(

@@ -1,4 +1,4 @@
-/** The styles of a job's page. */
+/** The styles of a job's page, and of the page that confirms an action. */
 
 /** Defines an icon as a CSS mask, so that it takes the colour of its row. */
 const iconMask = (shapes: string): string =>
@@ -96,7 +96,22 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
 .part-of-job h2 { display: inline; }
 .part-of-job .log { margin-top: 8px; }
 
+.confirm table { margin-bottom: 14px; }
+.confirm thead th, .confirm [data-label="Jobs"] { white-space: nowrap; }
+.confirm tbody th { width: 38%; font-weight: 400; }
+.confirm :is([data-kind="selected"], [data-kind="relatives"]) > * { font-weight: 600; }
+.confirm [data-kind^="with_"] { background: var(--tint); }
+.confirm th button { margin: -3px 0 -3px 8px; padding: 2px 8px; }
+.confirm .decision { display: flex; align-items: center; gap: 16px; margin-top: 18px; }
+.confirm .decision button { padding: 7px 18px; font-weight: 600; color: var(--card); background: var(--link); border-color: var(--link); }
+
 @media (max-width: 640px) {
+  .confirm thead, .confirm td:empty { display: none; }
+  .confirm tr { display: flex; flex-wrap: wrap; gap: 4px 16px; padding: 10px 12px; }
+  .confirm tbody th { width: 100%; padding: 0; font-weight: 600; }
+  .confirm th button { display: block; margin: 4px 0; padding: 4px 10px; font-weight: 400; }
+  .confirm td { padding: 0; }
+  .confirm td::before { content: attr(data-label) " "; color: var(--soft); font-size: 12px; font-weight: 400; }
   .job-head h1 { flex-basis: 100%; }
   .facts.chief { gap: 8px 20px; }
   .line { grid-template-columns: minmax(0, 1fr) auto; column-gap: 8px; padding: 5px 12px 0 8px; }

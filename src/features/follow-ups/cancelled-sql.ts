@@ -75,6 +75,23 @@ export async function findAwaitingFollowUp(
 
 const JOB_NAMES_SQL = "unnest($cancel_names::text::text[]) as requested (name)";
 
+const FIND_CANCEL_HOOKS = statement(
+  "find_cancel_hooks",
+  `select name from ${JOB_NAMES_SQL} where ${cancelHookColumnSql("processed_at", "requested.name")} is not null`,
+);
+
+/** Returns those of `names` that workers have registered, or undefined if the role cannot tell. */
+export async function findNamesWithCancelHook(
+  executor: Executor,
+  tables: TableNames,
+  names: readonly string[],
+): Promise<readonly string[] | undefined> {
+  if (names.length === 0) return [];
+  if (!(await canReadTable(executor, tables, "processedKeys"))) return undefined;
+  const rows = await executor.run(FIND_CANCEL_HOOKS(tables, { cancel_names: pgTextArray(names) }));
+  return rows.map(({ name }) => String(name));
+}
+
 /**
  * Selects the cancelled jobs whose `whenCancelled` job has yet to be enqueued, oldest first.
  *

@@ -88,7 +88,7 @@ describe("changing jobs by filter", () => {
     expect({ code, output }).toEqual({
       code: 0,
       output:
-        "198 cancelled\n\nRunning jobs not cancelled: 2. Repeat with --status running to cancel them.\n",
+        "198 cancelled\n\nRunning jobs not cancelled: 2. Repeat with --status running to cancel them.\n\ncounted before the change  jobs  names   follow-ups\nSelected                    198  payout           0\n",
     });
     const running = await run("cancel", "--queue", "payouts", "--status", "running", "--json");
     expect(JSON.parse(running.output)).toEqual({
@@ -103,7 +103,11 @@ describe("changing jobs by filter", () => {
     await insert("failed", 1_001);
     await insert("failed", 1, "letter");
     const { code, output } = await run("requeue", "--name", "report");
-    expect({ code, output }).toEqual({ code: 0, output: "1,001 requeued\n" });
+    expect({ code, output }).toEqual({
+      code: 0,
+      output:
+        "1,001 requeued\n\ncounted before the change   jobs  names\nSelected                   1,001  report\n",
+    });
     expect(await fixture.rows("select name from queue_jobs where status = 'failed'")).toEqual([
       { name: "letter" },
     ]);

@@ -1,0 +1,155 @@
+/** The table that says what a bulk action will do, in the dashboard and the CLI. It only reads. */
+import { formatList } from "../../admin-shared/finding.js";
+import { changeJobs, type JobResult } from "../change-jobs.js";
+import type { JobOperation } from "../sql/change-jobs.js";
+import { addRelatives, findWaitingParents, type Kinship, sortIds } from "../sql/job-relatives.js";
+import { type JobTally, type PreviewCall, tallyJobs } from "../sql/job-tally.js";
+import { formatJobs } from "../sql/preview-change.js";
+import { ALL_RESULT_MESSAGES } from "./result-messages.js";
+
+const LABELS = {
+  selected: "Selected",
+  parents: "Added: parents",
+  children: "Added: children",
+  relatives: "Added: parents and children",
+  scheduled: "Left alone: sleeping or due later",
+  unchanged: "Left alone",
+  woken: "Parents that wake",
+  waiting: "Parents that wake after their other children",
+  with_parents: "Including parents would add",
+  with_children: "Including children would add",
+  with_both: "Including parents and children would add",
+} as const;
+
+type RowKind = keyof typeof LABELS;
+type Group = readonly [kind: RowKind, ids: readonly number[], label?: string];
+
+const CHANGED_KINDS: readonly RowKind[] = ["selected", "parents", "children", "relatives"];
+
+export interface PreviewRow extends JobTally {
+  readonly kind: RowKind;
+  readonly label: string;
+  readonly ids: readonly number[];
+}
+
+export interface PlannedAction<A> {
+  readonly action: string;
+  readonly operation: JobOperation<A>;
+  /** The jobs that match. Those missing from `ids` are left out as sleeping or due later. */
+  readonly matched: readonly number[];
+  /** The jobs to pass to the operation. */
+  readonly ids: readonly number[];
+  /** Those of `ids` that each option for relatives has added, if that option is on. */
+  readonly added?: ReadonlyMap<Kinship, readonly number[]> | undefined;
+}
+
+export interface ActionPreview<A = string> {
+  readonly changed: readonly number[];
+  readonly unchanged: readonly JobResult<A | "busy">[];
+  readonly rows: readonly PreviewRow[];
+  /** The consequences that are easy to overlook in the rows. */
+  readonly warnings: readonly string[];
+}
+
+export async function previewAction<A extends string>(
+  call: PreviewCall,
+  { action, operation, matched, ids, added = new Map() }: PlannedAction<A>,
+): Promise<ActionPreview<A>> {
+  const changedIds = new Set<number>();
+  const dryRun = { ...call, isInTransaction: false, isDryRun: true, changedIds };
+  const results = await changeJobs(operation, dryRun, ids);
+  const unchanged = results.filter(({ id }) => !changedIds.has(id));
+  const changed = sortIds([...changedIds]);
+  const relatives = without(changed, ids);
+  const groups: readonly Group[] = [
+    ["selected", without(changed, [relatives, ...added.values()].flat())],
+    ...added,
+    ["relatives", relatives],
+    ["scheduled", without(matched, [...ids, ...relatives])],
+    ...groupByAnswer(unchanged),
+    ...(action === "cancel" ? await groupRelatives(call, ids, [...added.keys()]) : []),
+  ];
+  const rows: PreviewRow[] = [];
+  for (const [kind, members, label = LABELS[kind]] of groups) {
+    if (members.length === 0) continue;
+    const cancels = action === "cancel" && (CHANGED_KINDS.includes(kind) || isOption(kind));
+    rows.push({ kind, label, ids: members, ...(await tallyJobs(call, members, cancels)) });
+  }
+  return { changed, unchanged, rows, warnings: describeConsequences(rows) };
+}
+
+const isOption = (kind: RowKind): boolean => kind.startsWith("with_");
+
+function without(ids: readonly number[], others: readonly number[]): readonly number[] {
+  const excluded = new Set(others);
+  return ids.filter((id) => !excluded.has(id));
+}
+
+const groupByAnswer = (jobs: readonly JobResult<string>[]): readonly Group[] =>
+  [...new Set(jobs.map(({ answer }) => answer))].map((answer) => [
+    "unchanged",
+    sortIds(jobs.flatMap((job) => (job.answer === answer ? job.id : []))),
+    // Each message starts with a verdict such as "not changed:", and advice follows a semicolon.
+    `${LABELS.unchanged}: ${ALL_RESULT_MESSAGES[answer]?.text.replaceAll(/^[^:]*: |; (?!or ).*/g, "")}`,
+  ]);
+
+/** The parents that notice the cancellation, and what the options that are off would add. */
+async function groupRelatives(
+  { executor, tables }: PreviewCall,
+  ids: readonly number[],
+  enabled: readonly Kinship[],
+): Promise<readonly Group[]> {
+  const find = async (...kinds: readonly Kinship[]): Promise<readonly number[]> =>
+    [...(await addRelatives(executor, tables, ids, [...enabled, ...kinds])).values()].flat();
+  const { woken, waiting } = await findWaitingParents(executor, tables, ids);
+  const [parents, children] = [await find("parents"), await find("children")];
+  const separately = new Set([...parents, ...children]).size;
+  const both = separately > 0 ? await find("parents", "children") : [];
+  return [
+    ["woken", woken],
+    ["waiting", waiting],
+    ["with_parents", parents],
+    ["with_children", children],
+    ["with_both", both.length > separately ? both : []],
+  ];
+}
+
+function describeConsequences(rows: readonly PreviewRow[]): readonly string[] {
+  const changed = rows.filter(({ kind }) => CHANGED_KINDS.includes(kind));
+  const followUps = changed.reduce((sum, row) => sum + Number(row.followUps ?? 0), 0);
+  const own = new Map(changed[0]?.tenants);
+  const foreign = changed
+    .flatMap(({ tenants }) => tenants)
+    .reduce((sum, [tenant, jobs]) => sum + (own.has(tenant) ? 0 : jobs), 0);
+  return [
+    own.size > 0 && foreign > 0 && `The relatives include ${formatJobs(foreign)} of other tenants.`,
+    followUps > 0 &&
+      `Cancelling starts a whenCancelled follow-up for ${formatJobs(followUps)}, which may undo or refund the work.`,
+    changed.some((row) => row.followUps === "unknown") &&
+      "This database role cannot tell whether cancelling starts whenCancelled follow-ups.",
+  ].filter((warning) => warning !== false);
+}
+
+export interface PreviewColumn {
+  readonly header: string;
+  readonly value: (row: PreviewRow) => string | number;
+}
+
+const formatCounts = (counts: JobTally["names"], total: number): string =>
+  formatList(
+    counts.map(([text, jobs]) =>
+      jobs === total ? text : `${text} (${jobs.toLocaleString("en")})`,
+    ),
+    3,
+  );
+
+const COLUMNS: readonly PreviewColumn[] = [
+  { header: "jobs", value: ({ ids }) => ids.length },
+  { header: "names", value: ({ names, ids }) => formatCounts(names, ids.length) },
+  { header: "tenants", value: ({ tenants, ids }) => formatCounts(tenants, ids.length) },
+  { header: "follow-ups", value: ({ followUps }) => followUps ?? "" },
+];
+
+/** The columns that follow the label, without those that would be empty. */
+export const getPreviewColumns = (rows: readonly PreviewRow[]): readonly PreviewColumn[] =>
+  COLUMNS.filter(({ value }) => rows.some((row) => value(row) !== ""));
