@@ -43,9 +43,11 @@ test.each([
   ["/jobs?status=done&name=mail", "250 70 0 120 60 0", "60", "60"],
   ["/jobs?status=done&queue=mails", "240+ 70 0 120 50+ 0", "50+", "60"],
   ["/jobs?status=failed&queue=mails", "190+ 70 0 120 - 0", "120", "120"],
+  ["/jobs?queue=mails&name=report", "- 0 0 0 - 0", "0", "0"],
+  ["/jobs?limitKey=none", "- 0 0 0 - 0", "0", "0"],
   ["/jobs?status=done&until=2020-02-01", "180 0 0 120 60 0", "60", "60"],
   ["/jobs?tag=tenant=acme&name=mail", "180 0 0 120 60 0", "180", "180"],
-  ["/jobs?status=done&tag=tenant=beta", "10,073+ 70 0 3 10,000+ 0", "10,000+", "10,002"],
+  ["/jobs?status=done&tag=tenant=beta", "2,073+ 70 0 3 2,000+ 0", "2,000+", "10,002"],
   ["/jobs?status=failed&where=a=1", "- - - 50+ - -", "50+", "62"],
   ["/recent?name=mail&phase=due", "250 70 0 120 60 0", "50+", "70"],
 ])("%s counts %s, and never shows a part as the whole", async (path, states, total, exact) => {

@@ -1,17 +1,19 @@
 /** Counts the jobs in each state for a list's filter, reading a bounded number of rows. */
 import type { Executor } from "../../db/executor.js";
-import { pgTextArray, statementByShape } from "../../db/statements/statement.js";
+import { pgTextArray, readJson, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { jobKindSql } from "../../engine/prune/stored-retention.js";
 import { allTaggedJobsSql, canUseTagIndexSql } from "../../features/tags/sql.js";
 import { displayLimitKeySql, hasOutcome, isFinished, listedAtSql } from "../../row/states.js";
 import type { JobOutcome, JobState } from "../../row/types.js";
-import { hasTimeRange, inTimeRangeSql, type ValidTimeRange } from "../state-filters.js";
+import { inTimeRangeSql, type ValidTimeRange } from "../state-filters.js";
 import { BLOCKED_JOBS_SCAN, restrictToQueue, UNBLOCKED_JOBS_SCAN } from "./list-jobs.js";
 
-/** The most rows that are counted for each outcome, and for the unfinished jobs. */
-const MAX_COUNTED_ROWS = 10_000;
+/** The most rows that one scan reads. */
+const MAX_ROWS = 10_000;
+/** The same for rows that are scattered over the table, which cost ten times as much. */
+const MAX_SCATTERED_ROWS = 2_000;
 
 export interface Count {
   readonly jobs: number;
@@ -29,70 +31,91 @@ interface CountFilter extends ValidTimeRange {
   readonly limitKey: string | null;
 }
 
-const openJobsSql = (isOneQueue: boolean): string =>
-  [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN]
-    .map((scan) => (isOneQueue ? restrictToQueue(scan) : scan))
-    .map(({ where, orderBy }) => scanSql(where, orderBy))
-    .join(" union all ");
+/** Which filters are set. */
+type CountShape = Readonly<Record<"tags" | "names" | "queue" | "limitKey", boolean>>;
 
-const MATCHES_SQL = `($names::text is null or name = any((select $names::text::text[])::text[]))
-  and ($queue::text is null or queue = $queue::text) and ($limitKey::text is null or ${displayLimitKeySql()} = $limitKey::text)
-  and (not $hasRange::boolean or ${inTimeRangeSql(listedAtSql())})`;
+const IN_QUEUE_SQL = "queue = $queue::text";
+const HAS_LIMIT_KEY_SQL = `${displayLimitKeySql()} = $limitKey::text`;
+/** Subqueries parse each parameter only once. */
+const MATCHES_SQL = `($since::text is null or ${listedAtSql()} >= (select $since::text::timestamptz))
+  and ($until::text is null or ${listedAtSql()} < (select $until::text::timestamptz))
+  and ($names::text is null or name = any((select $names::text::text[])::text[]))
+  and ($queue::text is null or ${IN_QUEUE_SQL}) and ($limitKey::text is null or ${HAS_LIMIT_KEY_SQL})`;
 
-/** The planner assumes that a limit in a subquery keeps a tenth of the rows, so it avoids a sort. */
-const LIMIT_SQL = `limit (select ${MAX_COUNTED_ROWS} + 1)`;
-const scanSql = (where: string, orderBy: string): string =>
-  `(select status, ${MATCHES_SQL} as matches from {jobs} where ${where} order by ${orderBy} ${LIMIT_SQL})`;
-const finishedJobsSql = (where: string): string =>
-  scanSql(
-    `${isFinished()} and ${where} and ${inTimeRangeSql("finished_at")}`,
-    "finished_at desc, id desc",
+/** Counts the first `limit` of `rows`, which have the columns `status` and `matches`. */
+function countSql(
+  states: readonly JobState[],
+  rows: string,
+  limit: number,
+  condition = "true",
+): string {
+  const counts = states.map(
+    (state) =>
+      `'${state}', json_build_object('jobs', least(count(*) filter (where matches and status = '${state}'), ${limit}), 'isAtLeast', count(*) > ${limit})`,
   );
-
-type CountShape = "all" | "name" | "queue" | "queue_name" | "tags";
-
-/** The rows with one outcome, from the index that serves the most of the filter. */
-function sourceSql(shape: CountShape, outcome: JobOutcome | null): string {
-  const literal = outcome === null ? "null::text" : `'${outcome}'::text`;
-  if (shape === "tags") {
-    const tagged = allTaggedJobsSql("{jobs}", "is_indexed").replaceAll(
-      "$outcomes",
-      `(array[${literal}])`,
-    );
-    return `select status, ${MATCHES_SQL} as matches from (${tagged}) as job`;
-  }
-  if (outcome === null) return openJobsSql(shape.includes("queue"));
-  if (shape.includes("name"))
-    return finishedJobsSql(
-      `${jobKindSql()} = (select ${literal} || ' ' || ($names::text::text[])[1])`,
-    );
-  return outcome === "failed" && shape === "queue"
-    ? scanSql(`${hasOutcome("failed")} and queue = $queue::text`, "name, finished_at, id")
-    : finishedJobsSql(`outcome = (select ${literal})`);
+  // With a constant limit, a planner that expects few rows may read and sort all of them.
+  return `select json_build_object(${counts.join(", ")})::text as counts
+    from (${rows} limit (select ${limit} + 1)) as scanned having ${condition}`;
 }
 
-/** Without the tag index nothing is read, since each outcome would scan the table. */
-const countOutcomeSql = (shape: CountShape, outcome: JobOutcome | null): string => `
-  select '${outcome ?? "queued"}'::text as state, (count(*) filter (where matches and status <> 'running'))::text as jobs,
-    (count(*) filter (where matches and status = 'running'))::text as running,
-    (count(*) > ${MAX_COUNTED_ROWS} ${shape === "tags" ? `or not ${canUseTagIndexSql("{jobs}")}` : ""})::text as is_at_least
-  from (select * from (${sourceSql(shape, outcome)}) as source ${LIMIT_SQL}) as scanned`;
+function countOpenSql({ queue }: CountShape): string {
+  const scans = [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN]
+    .map((scan) => (queue ? restrictToQueue(scan) : scan))
+    .map(
+      ({ where, orderBy }) =>
+        `(select status, ${MATCHES_SQL} as matches from {jobs} where ${where} order by ${orderBy} limit (select ${MAX_ROWS} + 1))`,
+    );
+  return countSql(["queued", "running"], scans.join(" union all "), MAX_ROWS);
+}
+
+/** Picks the index that serves the most of the filter. If it serves all, the table is not read. */
+function countFinishedSql({ names, queue, limitKey }: CountShape, outcome: JobOutcome): string {
+  const name = "(select ($names::text::text[])[1])";
+  const hasQueueIndex = outcome === "failed" && queue;
+  const kind = names
+    ? `${jobKindSql()} = '${outcome} ' || ${name}`
+    : `outcome = (select '${outcome}'::text)`;
+  const scan = hasQueueIndex
+    ? `${hasOutcome("failed")} and ${IN_QUEUE_SQL} ${names ? `and name = ${name}` : ""} order by name, finished_at, id`
+    : `${kind} order by finished_at desc, id desc`;
+  const isServed = !limitKey && (hasQueueIndex || !queue);
+  const rows = `select '${outcome}'::text as status, ${isServed ? "true" : MATCHES_SQL} as matches
+    from {jobs} where ${isFinished()} and ${inTimeRangeSql("finished_at")} and ${scan}`;
+  return countSql([outcome], rows, isServed ? MAX_ROWS : MAX_SCATTERED_ROWS);
+}
+
+/** Counts nothing if the role cannot use the tag index, since that would scan the table. */
+function countTaggedSql(states: readonly JobState[], outcomes: string): string {
+  const tagged = allTaggedJobsSql("{jobs}", "is_indexed").replaceAll(
+    "$outcomes",
+    `(array[${outcomes}])`,
+  );
+  const rows = `select status, ${MATCHES_SQL} as matches from (${tagged}) as job`;
+  return countSql(states, rows, MAX_SCATTERED_ROWS, canUseTagIndexSql("{jobs}"));
+}
 
 const COUNT_STATES = statementByShape<CountShape>(
-  (shape) => `count_states_${shape}`,
+  (shape) => `count_states_${Object.values(shape).map(Number).join("")}`,
   (shape) => {
-    const outcomes = [null, "failed", "done", "cancelled"] as const;
-    const text = outcomes.map((outcome) => countOutcomeSql(shape, outcome)).join(" union all ");
-    return withoutJit(text, "state", "jobs", "running", "is_at_least");
+    // A walk through the tag index is slow, so only the many done jobs get one of their own.
+    const parts = shape.tags
+      ? [
+          countTaggedSql(["done"], "'done'"),
+          countTaggedSql(
+            ["queued", "running", "failed", "cancelled"],
+            "null, 'failed', 'cancelled'",
+          ),
+        ]
+      : [
+          countOpenSql(shape),
+          ...(["failed", "done", "cancelled"] as const).map((each) =>
+            countFinishedSql(shape, each),
+          ),
+        ];
+    return withoutJit(parts.join(" union all "), "counts");
   },
   "count_states",
 );
-
-function chooseShape({ tags, names, queue }: CountFilter): CountShape {
-  if (tags !== null) return "tags";
-  if (names === null) return queue === null ? "all" : "queue";
-  return queue === null ? "name" : "queue_name";
-}
 
 /** Takes no locks and reads no payloads. Queued and running jobs share an index, and so a limit. */
 export async function countStates(
@@ -104,16 +127,13 @@ export async function countStates(
     ...filter,
     beforeId: Number.MAX_SAFE_INTEGER,
     names: filter.names && pgTextArray(filter.names),
-    hasRange: hasTimeRange(filter),
   };
-  const counts: StateCounts = {};
-  for (const row of await executor.run(COUNT_STATES(tables, chooseShape(filter), values))) {
-    const read = (column: string): Count => ({
-      jobs: Math.min(Number(row[column]), MAX_COUNTED_ROWS),
-      isAtLeast: row["is_at_least"] === "true",
-    });
-    counts[row["state"] as JobState] = read("jobs");
-    if (row["state"] === "queued") counts.running = read("running");
-  }
-  return counts;
+  const shape = {
+    tags: filter.tags !== null,
+    names: filter.names !== null,
+    queue: filter.queue !== null,
+    limitKey: filter.limitKey !== null,
+  };
+  const rows = await executor.run(COUNT_STATES(tables, shape, values));
+  return Object.assign({}, ...rows.map((row) => readJson<StateCounts>(row["counts"])));
 }
