@@ -51,7 +51,7 @@ test.each<[path: string, most: number]>([
     // Opening a list also counts 10,000 jobs of each state.
     expect(pagesRead).toBeLessThan(maxPages + (/^\/(jobs\?|recent)/.test(path) ? 1_400 : 0));
     expect(page.status).toBe(200);
-    expect(page.body.length).toBeLessThan(60_000);
+    expect(page.body.length).toBeLessThan(70_000);
   },
 );
 

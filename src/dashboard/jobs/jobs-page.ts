@@ -20,7 +20,7 @@ import {
   toJobSelection,
   toStateFilters,
 } from "../request.js";
-import { html, type Markup } from "../ui/html.js";
+import { html, type Markup, markupToString } from "../ui/html.js";
 import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "../ui/widgets.js";
 import { filterChips } from "./filter-chips.js";
 import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
@@ -132,12 +132,17 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
     sidebar: stateLinks(request, selection, counts),
     content: html`<div class="list-head"><h1 id="title">${capitalize(describeFilter({ status, phase, retrying }))}</h1>${totalLabel(request, selection, counts.total)}</div>
 ${filterForm(request, selection)}${filterChips(request, selection)}
-${failures && html`<details class="groups"${query.has("count") && query.has("error") && html` open`}><summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${failures}</details>`}
+${failures && foldGroups(failures, query.has("count"))}
 ${jobs.length > 0 && bulkActionsForm(request, selection, listed, counts.total)}
 ${scanNote(request, selection, { jobs, next, searched })}
 ${paginationLinks(request, { ...selection, after }, next, searched)}`,
   };
 }
+
+/** Twenty groups would push the jobs off the screen. */
+const foldGroups = (groups: Markup, isOpen: boolean): Markup | false =>
+  markupToString(groups) !== "" &&
+  html`<details class="groups"${isOpen && html` open`}><summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details>`;
 
 function paginationLinks(
   { paths }: PageRequest,
