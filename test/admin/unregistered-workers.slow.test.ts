@@ -80,7 +80,7 @@ test.each<[situation: string, statements: readonly string[], alarm: string | und
   await fixture.rows(statements.join(";"));
   const { text } = await browse(fixture).get();
   expect(/No workers are running|No worker serves \w+/.exec(text)?.[0]).toBe(alarm);
-  expect(text.includes("default no worker")).toBe(alarm !== undefined);
+  expect(/default (\w+ )?no worker/.test(text)).toBe(alarm !== undefined);
 });
 
 test.skipIf(!hasPgBouncer())(

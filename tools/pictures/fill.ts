@@ -63,6 +63,7 @@ export async function runDemoApp(db: Database): Promise<Scene> {
   await db.execute(SYNTHETIC_HISTORY_SQL);
   await db.execute(SPREAD_JOBS_SQL);
   await db.execute(CHART_FAILURES_SQL);
+  await db.execute(SUM_DAYS_SQL);
   clock.isPresent = true;
 
   const scheduler = createScheduler({
@@ -163,6 +164,11 @@ const SPREAD_JOBS_SQL = sql`
     from queue_jobs where queue in ('mail', 'webhooks') and finished_at is not null
   ) as ago where job.id = ago.id`;
 
+const SUM_DAYS_SQL = sql`
+  insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
+  select 1440, date_bin('1 day', begins_at, 'epoch'), queue, name, sum(done), sum(failed), sum(retried), max(waited), max(took)
+  from queue_activity where minutes = 60 group by 2, queue, name`;
+
 /** Makes the charts agree with the failed jobs. */
 const CHART_FAILURES_SQL = sql`
   update queue_activity as slice set (failed, retried) = (
@@ -171,7 +177,8 @@ const CHART_FAILURES_SQL = sql`
   ) where queue in ('mail', 'webhooks')`;
 
 /**
- * Generates an hour and a day of chart history from the real counts, with a sine wave and noise.
+ * Generates a week of chart history from the real counts, with a sine wave and noise. Charts add
+ * the minutes to the hours, so the two must not overlap.
  */
 const SYNTHETIC_HISTORY_SQL = sql`
   with ran as (delete from queue_activity where minutes = 1 returning *),
@@ -182,7 +189,7 @@ const SYNTHETIC_HISTORY_SQL = sql`
   )
   insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
   select minutes, date_bin(minutes * interval '1 minute', now(), 'epoch') - ago * minutes * interval '1 minute', queue, name,
-    ceil(done / 20.0 * minutes * load * (0.85 + noise * 0.3)), 0, floor(least(retried, 3) / 60.0 * minutes * load * noise),
+    floor(done / 20.0 * minutes * load * (0.85 + noise * 0.3) + noise), 0, floor(least(retried, 3) / 60.0 * minutes * load * noise),
     array_fill(0, array[(load * 3 + noise)::int]) || waited, array_fill(0, array[(noise * 2)::int]) || took
-  from total, (values (1, 62), (60, 24)) as period(minutes, slices), generate_series(1, slices) as ago,
-    lateral (select 1 + 0.4 * sin(ago * 9.0 / slices + length(name)) as load, abs(hashtext(name || ago) % 100) / 100.0 as noise) as made_up`;
+  from total, (values (1, 1, 60 + date_part('minute', now() at time zone 'UTC')::int), (60, 2, 168)) as period(minutes, latest, slices), generate_series(latest, slices) as ago,
+    lateral (select 1 + 0.4 * sin(ago * 0.26 + length(name)) as load, abs(hashtext(name || ago) % 100) / 100.0 as noise) as made_up`;

@@ -31,7 +31,7 @@ export async function activityPage(request: PageRequest): Promise<Page> {
     title,
     content: html`<h1 id="activity">${isSingleName ? html`${name} <small>${queue}</small>` : title}</h1>
 ${periodLinks(period, (each) => paths.activityUrl({ period: each, queue, name }))}
-${isSingleName ? statistics : activityList(request, all, period, MAX_JOB_NAMES_SHOWN)}`,
+${isSingleName ? statistics : html`<h2 class="unseen">By job name</h2>${activityList(request, all, period, MAX_JOB_NAMES_SHOWN)}`}`,
   };
 }
 

@@ -35,7 +35,7 @@ export function totalsChart(activity: readonly JobActivity[], period: ActivityPe
     title: `All jobs per ${BAR_UNIT_BY_PERIOD[period]} (UTC)`,
     ticks: slices.map((slice, index) =>
       (slices.length - 1 - index) % step === 0
-        ? timeSliceLabel(slice, period).replace(/ \w+$/, "")
+        ? timeSliceLabel(slice, period).replace(/ .*/, "")
         : "",
     ),
   });
