@@ -86,6 +86,10 @@ describe.each([
     expect(groupsOf(await get(link))).toContain(">3</a>");
   });
 
+  test("takes no room on an empty list", async () => {
+    expect((await get(`/jobs?${query}&tag=region=eu`)).text).not.toContain("Error groups");
+  });
+
   test("keeps another tag in every link", async () => {
     await insert("acme", 1, state);
     const links = listLinks("/jobs", groupsOf(await get(`/jobs?${query}&tag=region=eu`)));

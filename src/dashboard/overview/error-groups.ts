@@ -40,14 +40,22 @@ export async function errorGroupsSection(
     countsAll ? MAX_JOBS_PER_ACTION : sampleSize,
   );
   if (found === undefined) return undefined;
-  if (found.groups.length === 0)
-    return html`${found.isAtLeast && !countsAll && html`<p><a href="${request.paths.jobsUrl({ ...query, count: "all" })}">Group by error</a></p>`}`;
+  if (found.groups.length === 0) return offerToCount(request, query, found.isAtLeast && !countsAll);
   const title = query.error === undefined ? "By error" : "This error";
   const { status: _status, retrying: _retrying, ...filter } = query;
   return "counts" in found
     ? html`<h2 id="retrying">${title}</h2>${retryTable(request, found, query)}`
     : html`<h2 id="errors">${title}</h2>${failureTable(request, found, "errors", filter)}`;
 }
+
+const offerToCount = (
+  { paths }: PageRequest,
+  query: JobsQuery,
+  mayFindMore: boolean,
+): Markup | undefined =>
+  mayFindMore
+    ? html`<p>The newest jobs have no match. <a href="${paths.jobsUrl({ ...query, count: "all" })}">Group by error among more jobs</a></p>`
+    : undefined;
 
 async function loadGroups(
   { db, tables }: PageRequest,
