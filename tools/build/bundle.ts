@@ -109,7 +109,10 @@ function chunkGroups(): CodeSplittingGroup[] {
 function chunkFileName({ name, facadeModuleId, moduleIds }: PreRenderedChunk): string {
   const main = facadeModuleId ?? (name in CHUNKS ? undefined : moduleIds.at(-1));
   if (!main?.endsWith(".ts")) return "chunks/[name].js";
-  return relative(sourceFolder, main).replaceAll(sep, "/").replace(/\.ts$/, ".js");
+  // A CLI module that is also imported lazily gets a second file, which only re-exports it.
+  const ending =
+    moduleIds.length === 0 && main.startsWith(join(sourceFolder, "cli")) ? "-lazy.js" : ".js";
+  return relative(sourceFolder, main).replaceAll(sep, "/").replace(/\.ts$/, ending);
 }
 
 /** Replaces the contents of `dir` with the package's JavaScript. */

@@ -107,7 +107,8 @@ const ARGUMENTS: Readonly<Record<string, readonly string[]>> = {
   delete: ["3"],
   "erase-tenant": ["acme --yes"],
 };
-const LINES = COMMANDS.flatMap(({ name }) =>
+/** `build` uses no database. */
+const LINES = COMMANDS.filter(({ name }) => name !== "build").flatMap(({ name }) =>
   (ARGUMENTS[name] ?? [""]).map((args) => `${name} ${args}`.trim()),
 );
 const importsApp = (line: string): boolean => line.includes(".ts");

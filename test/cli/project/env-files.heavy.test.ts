@@ -65,7 +65,9 @@ test("only commands that change nothing are exempt", () => {
     COMMANDS.filter(({ isReadOnly }) => isReadOnly)
       .map(({ name }) => name)
       .join(" "),
-  ).toBe("init status doctor check jobs failures job journal limits schedules user-schedules sql");
+  ).toBe(
+    "init build status doctor check jobs failures job journal limits schedules user-schedules sql",
+  );
 });
 
 test("a command that only reads uses the file that Next.js would, and says so", async () => {
