@@ -40,7 +40,7 @@ describe.each(["", "/jobs?status=failed"])("failure groups at %j", (path) => {
     expect(text).toMatch(/Error: no paper for order 1 report #\d+ .* 12 Requeue 12/);
     expect(text).toMatch(/Error: no ink for order 1 letter #\d+ .* 3 Requeue 3/);
     const preview = await browser.post(path, getFormFields(body, "Requeue 12"));
-    const response = await browser.post(path, getFormFields(preview.body, "Requeue"));
+    const response = await browser.post(path, getFormFields(preview.body, "Requeue 12 jobs"));
     expect(response.text).toMatch(/^12 requeued\./);
     expect(response.text).toContain("Requeue 3");
     expect(await listFailedNames()).toEqual(["letter"]);
@@ -59,7 +59,7 @@ test("a failure group links to its jobs, and its requeue button respects the nam
   expect(page.text).toContain("Requeue 6");
   expect(page.text).toContain("All 6 shown: Requeue");
   const preview = await browser.post("/jobs", getFormFields(filtered.body, "Requeue 2"));
-  await browser.post("/jobs", getFormFields(preview.body, "Requeue"));
+  await browser.post("/jobs", getFormFields(preview.body, "Requeue 2 jobs"));
   expect(await listFailedNames()).toEqual(["report"]);
 });
 
