@@ -71,7 +71,8 @@ export async function handleRequest(
   }
 
   if (route.page === "job" && route.id === 0) return send(INVALID_JOB_ID_PAGE);
-  const page = { ...deps, paths, query, mayAct, isRefresh: isRefresh(request), now: new Date() };
+  const isRefresh = request.headers.has("x-live-refresh");
+  const page = { ...deps, paths, query, mayAct, isRefresh, now: new Date() };
   let form = new URLSearchParams();
   try {
     const denied = checkAccess(request, page, route);
@@ -183,10 +184,6 @@ async function renderRoute(request: PageRequest, route: Route): Promise<Page | R
   const page = await PAGES[route.page](request);
   return typeof page === "string" ? redirect(page) : page;
 }
-
-/** A page's script sends a referrer and accepts any type, whereas a navigation asks for HTML. */
-const isRefresh = ({ headers }: Request): boolean =>
-  headers.get("accept") === "*/*" && headers.has("referer");
 
 /** Maximum size of the body of an action's form, which contains up to 100,000 encoded job ids. */
 const MAX_FORM_BYTES = 1_000_000;

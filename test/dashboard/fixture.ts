@@ -32,7 +32,7 @@ const ORIGIN = "https://app.example";
 export const BASE_PATH = "/admin/queue";
 
 /** The headers with which a live page refreshes itself. */
-export const REFRESH_HEADERS = { accept: "*/*", referer: ORIGIN };
+export const REFRESH_HEADERS = { "x-live-refresh": "1" };
 
 /** Creates a dashboard on the fixture's database, and returns a client for it. */
 export function browse(fixture: Fixture, options: Partial<DashboardOptions> = {}): Browser {

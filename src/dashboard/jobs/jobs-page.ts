@@ -20,7 +20,7 @@ import {
   toJobSelection,
   toStateFilters,
 } from "../request.js";
-import { html, type Markup, markupToString } from "../ui/html.js";
+import { html, type Markup } from "../ui/html.js";
 import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "../ui/widgets.js";
 import { filterChips } from "./filter-chips.js";
 import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
@@ -122,7 +122,7 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
   const fillMs = getSearchBudgetMs(selection, after);
   const filter = { ...toJobSelection(selection), after, limit: PAGE_SIZE, fillMs };
   const { jobs, next, searched } = await listFullJobPage(admin, db, filter);
-  const failures = after === undefined ? await errorGroupsSection(request, selection) : undefined;
+  const failures = after === undefined && (await foldedGroups(request, selection));
   const listed = await loadListDetails(request, jobs);
   const counts = await loadListCounts(request, selection, { jobs, next, searched });
   const { status, phase, retrying } = selection;
@@ -132,7 +132,7 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
     sidebar: stateLinks(request, selection, counts),
     content: html`<div class="list-head"><h1 id="title">${capitalize(describeFilter({ status, phase, retrying }))}</h1>${totalLabel(request, selection, counts.total)}</div>
 ${filterForm(request, selection)}${filterChips(request, selection)}
-${failures && foldGroups(failures, query.has("count"))}
+${failures}
 ${jobs.length > 0 && bulkActionsForm(request, selection, listed, counts.total)}
 ${scanNote(request, selection, { jobs, next, searched })}
 ${paginationLinks(request, { ...selection, after }, next, searched)}`,
@@ -140,9 +140,20 @@ ${paginationLinks(request, { ...selection, after }, next, searched)}`,
 }
 
 /** Twenty groups would push the jobs off the screen. */
-const foldGroups = (groups: Markup, isOpen: boolean): Markup | false =>
-  markupToString(groups) !== "" &&
-  html`<details class="groups"${isOpen && html` open`}><summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details>`;
+async function foldedGroups(
+  request: PageRequest,
+  selection: JobsQuery,
+): Promise<Markup | undefined> {
+  // Grouping a tag's jobs is too costly to repeat with each refresh.
+  if (request.isRefresh && selection.tag !== undefined)
+    return html`<details id="groups" data-keep hidden></details>`;
+  const groups = await errorGroupsSection(request, selection);
+  const isOpen = request.query.has("count") || selection.error !== undefined;
+  return (
+    groups &&
+    html`<details class="groups" id="groups"${isOpen && html` open`}><summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details>`
+  );
+}
 
 function paginationLinks(
   { paths }: PageRequest,

@@ -30,7 +30,8 @@ export async function errorGroupsSection(
 ): Promise<Markup | undefined> {
   const selection = toJobSelection(query);
   const tagged =
-    isTagSelector(selection) && parseTagSelector("findJobs()", selection, request.appQueue);
+    isTagSelector(selection) &&
+    parseTagSelector("findJobs()", selection, { jobs: request.appQueue.jobs });
   const countsAll = request.query.get("count") === "all";
   const sampleSize = tagged ? MAX_TAGGED_TO_GROUP : MAX_FAILURES_TO_GROUP;
   const found = await loadGroups(

@@ -5,6 +5,7 @@
  * hidden tab sets no timer, so an idle database can sleep.
  *
  * A form that is being edited stays whole, with the hidden fields that detect a colleague's change.
+ * So does an element for which the server sends only a placeholder with `data-keep`.
  *
  * A page that sets its own interval in `data-live` is live by default. Other pages skip
  * refreshes while the user interacts with them. If two consecutive responses take longer than 0.2
@@ -41,7 +42,7 @@ const nodeKey = (node) =>
 const isBeingEdited = (field) =>
   /^(text|search|number)/.test(field.type) && (field === document.activeElement || field.value !== field.defaultValue);
 const patch = (old, next) => {
-  if (old.nodeName === "FORM" && [...old.elements].some(isBeingEdited)) return;
+  if (next.hasAttribute("data-keep") || (old.nodeName === "FORM" && [...old.elements].some(isBeingEdited))) return;
   if (old.nodeName === "DETAILS") next.open = old.open || (next.open && old.className !== next.className);
   if (old.isEqualNode(next)) return;
   const follows = old.matches("#output pre, .log") && old.scrollHeight - old.scrollTop - old.clientHeight < 2;
@@ -72,7 +73,7 @@ const refresh = async () => {
   const rows = [...main.querySelectorAll("li[id^=row]")];
   const kept = new Set([...rows.filter(isInViewport), ...rows.filter((row) => row.firstChild.open)]);
   if (kept.size > 0) url.searchParams.set("keep", [...kept].slice(0, 100).map(({ id }) => id));
-  const response = await fetch(url, { redirect: "manual" });
+  const response = await fetch(url, { redirect: "manual", headers: { "x-live-refresh": "1" } });
   if (response.status >= 500) throw new Error();
   const next = new DOMParser().parseFromString(await response.text(), "text/html");
   if (!next.querySelector("#live")) return location.reload();
