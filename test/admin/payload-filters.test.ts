@@ -136,6 +136,16 @@ test("arbitrary text is refused or matches nothing, and never causes a database 
   await fc.assert(property, { numRuns: 300 });
 });
 
+test("a role that may read neither payloads nor tags can group failures", async () => {
+  const ids = await insertJobs("acme");
+  await db.transaction(async (tx) => {
+    await tx.execute(
+      "grant select (id, queue, name, outcome, finished_at, last_error) on queue_jobs to pg_monitor; set local role pg_monitor",
+    );
+    expect((await admin.listFailures(tx)).groups).toMatchObject([{ jobs: ids.length }]);
+  });
+});
+
 test("a role that may not read payloads can list ids by other filters", async () => {
   const ids = await insertJobs("acme");
   const role = `no_payloads_${crypto.randomUUID().slice(0, 8)}`;

@@ -1,8 +1,9 @@
 /** The counts, search field and chips of the lists. */
+import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { tagColumns } from "../../src/row/insert.js";
 import { openFixture } from "../support/fixture.js";
-import { browse, type PageResponse, resolveLink } from "./fixture.js";
+import { browse, type PageResponse, REFRESH_HEADERS, resolveLink } from "./fixture.js";
 
 const fixture = await openFixture();
 afterAll(() => fixture.close());
@@ -57,6 +58,18 @@ test.each([
   expect(readTotal(page)).toBe(total);
   const link = /href="([^"]*)">Count them/.exec(page.body)?.[1];
   expect(readTotal(link === undefined ? page : await open(resolveLink(path, link)))).toBe(exact);
+});
+
+test("a live refresh of a tag's failed list neither groups nor counts", async () => {
+  const findCostlyStatements = async (headers = {}): Promise<readonly string[]> => {
+    const sent: string[] = [];
+    const db = drizzle(fixture.pool, { logger: { logQuery: (text) => void sent.push(text) } });
+    const path = "/jobs?status=failed&tag=tenant=acme&count=all";
+    expect((await browse(fixture, { db }).get(path, headers)).body).toContain('<tr id="job-');
+    return sent.flatMap((text) => /(?<=::text as )(?:failures|counts)\b/.exec(text) ?? []);
+  };
+  expect(await findCostlyStatements()).toEqual(["failures", "counts", "counts"]);
+  expect(await findCostlyStatements(REFRESH_HEADERS)).toEqual([]);
 });
 
 test("the last page is not taken for the total", async () => {

@@ -62,7 +62,7 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
     scans: [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN].map(restrictToQueue),
     isSearch,
   })),
-  LIST_FAILURES: BOOLEANS,
+  LIST_FAILURES: BOOLEANS.map((isOn) => ({ hasRange: isOn, withTenants: isOn })),
   FIND_TAGGED_JOBS: BOOLEANS,
   FIND_TAGGED_IDS: BOOLEANS,
   COUNT_TAGGED_JOBS: BOOLEANS,

@@ -101,7 +101,7 @@ const SAMPLES_PER_JOB_NAME_SQL = "$scan_limit::int / greatest(1, (select count(*
  * 2. If not all jobs fit in the sample, redistribute unused quota to the pairs that exceed theirs.
  * 3. Read each pair's most recent failures, up to its quota.
  */
-const sampleCtes = (filter: string): string => `
+const sampleCtes = (filter: string, tenant: string): string => `
   ${FAILED_JOB_NAMES_CTES},
   size as materialized (
     select count(*) as jobs from ${latestFailuresSql(filter, `${SAMPLES_PER_JOB_NAME_SQL} + 1`)} group by source.queue, source.name
@@ -118,11 +118,12 @@ const sampleCtes = (filter: string): string => `
   ),
   examined as (
     select job.* from source cross join lateral (
-      select queue, name, finished_at, last_error, tags from {jobs} where ${filter} ${ORDER_BY_LATEST_SQL} limit (select max_rows::int from share)
+      select queue, name, finished_at, last_error, ${tenant} as tenant from {jobs} where ${filter} ${ORDER_BY_LATEST_SQL} limit (select max_rows::int from share)
     ) as job
   )`;
 
-const FAILED_JOBS_SQL = `(select * from {jobs} where ${hasOutcome("failed")} and ${isFinished()}
+/** Names its columns, because `*` would need a grant on the payload. */
+const FAILED_JOBS_SQL = `(select id, name, finished_at, last_error from {jobs} where ${hasOutcome("failed")} and ${isFinished()}
           and coalesce(queue = $queue::text, true) and coalesce(name = $name::text, true))`;
 
 /** Groups the CTE `examined` by error hash, and finds each group's most recent job in `jobs`. */
@@ -131,7 +132,7 @@ export const groupFailuresSql = (ctes: string, isSampled: string, jobs: string):
     `
   with recursive ${ctes},
   tenant_group as materialized (
-    select ${ERROR_FINGERPRINT_SQL} as error_hash, queue, name, case when $withTenants::boolean then ${TENANT_TAG_SQL} end as tenant,
+    select ${ERROR_FINGERPRINT_SQL} as error_hash, queue, name, tenant,
       count(*) as jobs, min(finished_at) as first_at, max(finished_at) as last_at
     from examined group by 1, 2, 3, 4
   ),
@@ -151,7 +152,7 @@ export const groupFailuresSql = (ctes: string, isSampled: string, jobs: string):
       'error', to_hex(error_hash), 'jobs', jobs, 'firstMs', date_part('epoch', first_at) * 1000::float8,
       'of', (select json_agg(json_build_object('queue', queue, 'name', name) order by last_at desc, queue, name)
         from source_group where source_group.error_hash = found.error_hash),
-      'tenants', case when $withTenants::boolean then ${mainTenantsSql("tenant_group where error_hash = found.error_hash", "sum(jobs)")} else '[]' end,
+      'tenants', ${mainTenantsSql("tenant_group where error_hash = found.error_hash", "sum(jobs)")},
       'latest', (select json_build_object('id', id, 'name', name, 'ms', date_part('epoch', finished_at) * 1000::float8,
           'lastError', coalesce(last_error, ''))
         from ${jobs} as job where finished_at = found.last_at and ${ERROR_FINGERPRINT_SQL} = found.error_hash
@@ -161,11 +162,13 @@ export const groupFailuresSql = (ctes: string, isSampled: string, jobs: string):
     "failures",
   );
 
-const LIST_FAILURES = statementByShape<boolean>(
-  (hasRange) => (hasRange ? "list_failures_in_range" : "list_failures"),
-  (hasRange) => {
+/** Only the variants with tenants need a grant on the tags. */
+const LIST_FAILURES = statementByShape<Readonly<Record<"hasRange" | "withTenants", boolean>>>(
+  ({ hasRange, withTenants }) =>
+    `list_${withTenants ? "tenant_" : ""}failures${hasRange ? "_in_range" : ""}`,
+  ({ hasRange, withTenants }) => {
     const range = hasRange ? ` and ${inTimeRangeSql("finished_at")}` : "";
-    const ctes = sampleCtes(FAILED_JOB_FILTER + range);
+    const ctes = sampleCtes(FAILED_JOB_FILTER + range, withTenants ? TENANT_TAG_SQL : "null::text");
     return groupFailuresSql(ctes, "(select is_sampled from share)", FAILED_JOBS_SQL);
   },
   "list_failures",
@@ -188,8 +191,9 @@ export async function listFailures(
   { scanLimit, ...request }: FailuresRequest,
   withTenants: boolean,
 ): Promise<TenantFailures> {
-  const values = { ...request, scan_limit: scanLimit, withTenants };
-  return readFailures(await executor.run(LIST_FAILURES(tables, hasTimeRange(request), values)));
+  const values = { ...request, scan_limit: scanLimit };
+  const shape = { hasRange: hasTimeRange(request), withTenants };
+  return readFailures(await executor.run(LIST_FAILURES(tables, shape, values)));
 }
 
 export function readFailures([row]: readonly UnknownRecord[]): TenantFailures {

@@ -6,6 +6,7 @@ import { newestTaggedIdsSql } from "../../features/tags/sql.js";
 import { hasStatus, isRetrying } from "../../row/states.js";
 import { jobFilterSql, type TagLookupRequest, toQueryParams } from "../tag-lookup.js";
 import { groupFailuresSql, readFailures, type TenantFailures } from "./list-failures.js";
+import { TENANT_TAG_SQL } from "./main-tenants.js";
 import { readSurvey, SURVEYED_COLUMNS, surveySql, type WaitingSurvey } from "./survey-waiting.js";
 
 /** The other filters apply after the limit, so that a rare match does not prolong the scan. */
@@ -22,7 +23,7 @@ const GROUP_TAGGED_FAILURES = statement(
   "group_tagged_failures",
   groupFailuresSql(
     `${matchingCtes(hasStatus("failed"), jobFilterSql(false))},
-  examined as materialized (select id, queue, name, finished_at, last_error, tags from matching)`,
+  examined as materialized (select id, queue, name, finished_at, last_error, ${TENANT_TAG_SQL} as tenant from matching)`,
     IS_SAMPLED_SQL,
     "examined",
   ),
@@ -43,7 +44,7 @@ export async function groupTaggedFailures(
   request: TagLookupRequest,
   limits: Readonly<Record<"limit" | "scanLimit", number>>,
 ): Promise<TenantFailures> {
-  const values = { ...toQueryParams(request), ...limits, withTenants: true };
+  const values = { ...toQueryParams(request), ...limits };
   return readFailures(await executor.run(GROUP_TAGGED_FAILURES(tables, values)));
 }
 
