@@ -4,7 +4,7 @@ import { parseSearchText } from "../../src/dashboard/jobs/search-text.js";
 
 const parse = (text: string, showPayloads = true) =>
   parseSearchText(text, {
-    defined: { names: ["report"], queues: ["mails"] },
+    defined: { names: ["report", "send-webhook", "sendInvoice"], queues: ["mails"] },
     showPayloads,
     hasTag: (tag) => Promise.resolve(["tenant=acme", "tenant=7", "order=1"].includes(tag)),
   });
@@ -16,6 +16,9 @@ const awkward = fc.string({ unit: fc.constantFrom(...Array.from('a1 ,.:="\\<Ã©ðŸ
 const term = fc.oneof(
   fc.constantFrom(
     ["report", "name", "report"],
+    ["webhook", "name", "send-webhook"],
+    ["invoice", "name", "sendInvoice"],
+    ["retrying", "retrying", "true"],
     ["mails", "queue", "mails"],
     ["failed", "status", "failed"],
     ["State:done", "status", "done"],
@@ -46,7 +49,7 @@ test("a word that is no filter is never dropped, which would widen the list", ()
     fc.asyncProperty(
       terms,
       fc.nat(8),
-      fc.constantFrom("7", "INV-7", "user:7", "YQ==", "name:"),
+      fc.constantFrom("7", "INV-7", "user:7", "YQ==", "send", "name:"),
       async (all, at, key) => {
         expect(
           await parse(

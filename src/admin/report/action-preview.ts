@@ -75,7 +75,7 @@ export async function previewAction<A extends string>(
     const cancels = action === "cancel" && (CHANGED_KINDS.includes(kind) || isOption(kind));
     rows.push({ kind, label, ids: members, ...(await tallyJobs(call, members, cancels)) });
   }
-  return { changed, unchanged, rows, warnings: describeConsequences(rows) };
+  return { changed, unchanged, rows, warnings: describeConsequences(rows, call) };
 }
 
 const isOption = (kind: RowKind): boolean => kind.startsWith("with_");
@@ -114,9 +114,16 @@ async function groupRelatives(
   ];
 }
 
-function describeConsequences(rows: readonly PreviewRow[]): readonly string[] {
+function describeConsequences(
+  rows: readonly PreviewRow[],
+  { app }: PreviewCall,
+): readonly string[] {
   const changed = rows.filter(({ kind }) => CHANGED_KINDS.includes(kind));
   const followUps = changed.reduce((sum, row) => sum + Number(row.followUps ?? 0), 0);
+  const started = changed.flatMap(({ names }) =>
+    names.flatMap(([name]) => app.jobs[name]?.whenCancelled ?? []),
+  );
+  const named = started.length > 0 ? `: ${formatList([...new Set(started)], 3)}` : "";
   const own = new Map(changed[0]?.tenants);
   const foreign = changed
     .flatMap(({ tenants }) => tenants)
@@ -124,7 +131,7 @@ function describeConsequences(rows: readonly PreviewRow[]): readonly string[] {
   return [
     own.size > 0 && foreign > 0 && `The relatives include ${formatJobs(foreign)} of other tenants.`,
     followUps > 0 &&
-      `Cancelling starts a whenCancelled follow-up for ${formatJobs(followUps)}, which may undo or refund the work.`,
+      `Cancelling starts a whenCancelled follow-up for ${formatJobs(followUps)}, which may undo or refund the work${named}.`,
     changed.some((row) => row.followUps === "unknown") &&
       "This database role cannot tell whether cancelling starts whenCancelled follow-ups.",
   ].filter((warning) => warning !== false);

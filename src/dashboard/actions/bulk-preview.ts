@@ -86,7 +86,7 @@ export async function previewPage(
       ...warnings,
       warning,
       rows.some(isWaitingParent) &&
-        "A parent that wakes sees that its child was cancelled, and may run its error handling.",
+        "A parent that wakes gets an error for its cancelled child. It fails unless its code handles that.",
       rows.some(({ kind }) => kind === "with_children") &&
         "Child jobs go on unless you include them.",
       action === "run-now" && box === "empty" && describeIncluded(action, split),
@@ -112,7 +112,7 @@ function previewTable({ paths }: PageRequest, rows: readonly PreviewRow[], box: 
     const links = row.ids.length > MAX_LINKED_JOBS ? [] : row.ids;
     return html`<tr data-kind="${row.kind}"><th scope="row">${row.label}${links.map((id) => html` <small><a href="${paths.to({ page: "job", id })}">#${id}</a></small>`)}${offer && html` <button name="include" value="${offer}:${box}">Include the ${offer}</button>`}</th>${columns.map(({ header, value }) => html`<td data-label="${capitalize(header)}">${value(row).toLocaleString("en")}</td>`)}</tr>`;
   };
-  return html`<table aria-label="Affected jobs"><thead><tr><th scope="col">What happens</th>${columns.map(({ header }) => html`<th scope="col">${capitalize(header)}</th>`)}</tr></thead><tbody>${rows.map(renderRow)}</tbody></table>`;
+  return html`<table aria-label="Affected jobs"><thead><tr><th scope="col">Which jobs</th>${columns.map(({ header }) => html`<th scope="col">${capitalize(header)}</th>`)}</tr></thead><tbody>${rows.map(renderRow)}</tbody></table>`;
 }
 
 /**

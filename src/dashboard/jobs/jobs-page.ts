@@ -146,13 +146,11 @@ async function foldedGroups(
 ): Promise<Markup | undefined> {
   // Grouping a tag's jobs is too costly to repeat with each refresh.
   if (request.isRefresh && selection.tag !== undefined)
-    return html`<details id="groups" data-keep hidden></details>`;
+    return html`<div id="groups" data-keep></div>`;
   const groups = await errorGroupsSection(request, selection);
-  const isOpen = request.query.has("count") || selection.error !== undefined;
-  return (
-    groups &&
-    html`<details class="groups" id="groups"${isOpen && html` open`}><summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details>`
-  );
+  if (groups === undefined) return undefined;
+  if (selection.error !== undefined) return html`<div id="groups">${groups}</div>`;
+  return html`<div id="groups"><details class="groups"${request.query.has("count") && html` open`}><summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details></div>`;
 }
 
 function paginationLinks(

@@ -112,5 +112,5 @@ export function stateLinks(
     const isCounted = status !== undefined || STATES.every((state) => state in states);
     return html`<a href="${paths.listUrl({ ...selection, ...WHOLE_STATE, status })}"${status === selection.status && html` aria-current="true"`}><i class="${status}"></i>${capitalize(status ?? "all")} <span>${isCounted && countText(sumCounts(states, status))}</span></a>`;
   });
-  return html`<nav class="states" aria-label="States">${links}<div>${footer}<small>Counted at ${now.toISOString().slice(11, 19)} UTC</small></div></nav>`;
+  return html`<nav class="states" aria-label="States">${links}<div>${footer}<small>Counted at ${now.toISOString().slice(11, 19)} UTC${selection.error !== undefined && ", with any error"}</small></div></nav>`;
 }

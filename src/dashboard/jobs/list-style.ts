@@ -28,7 +28,8 @@ export const LIST_CSS = `
 .chip { padding: 3px 10px; border-radius: 13px; background: var(--chosen); color: var(--soft); }
 .chip bdi { color: var(--ink); font-weight: 600; }
 .chip::after { content: "\\d7"; margin-left: 8px; color: var(--ink); }
-.groups { margin-bottom: 10px; }
+#groups:not(:empty) { margin-bottom: 10px; }
+#groups > h2 { display: none; }
 .groups > summary { padding: 6px 10px; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
 .groups h2 { margin-top: 12px; }
 .empty { max-width: none; margin-top: 10px; padding: 24px 16px; border: 1px dashed var(--line); border-radius: 6px; color: var(--soft); text-align: center; overflow-wrap: anywhere; }

@@ -47,6 +47,7 @@ export async function parseSearchText(
 
 function parseNamedTerm(word: string): Term | undefined {
   if (/^payload[.:].+=/s.test(word)) return ["where", word.slice("payload.".length)];
+  if (word === "retrying") return ["retrying", "true"];
   const [, prefix = "", quoted = ""] = /^(\w+):([^"].*|".+")$/s.exec(word) ?? [];
   const name = prefix.toLowerCase().replace(/^state$/, "status");
   if (name === "tenant") return ["tag", `tenant=${unquote(quoted)}`];
@@ -68,7 +69,15 @@ async function inferTerm(
   if (JOB_STATES.some((state) => state === value)) return ["status", value];
   // A number is a job's id, even if it is also a tenant's.
   const isTenant = !/^\d+$/.test(word) && (await hasTag(`tenant=${value}`));
-  return isTenant ? ["tag", `tenant=${value}`] : undefined;
+  return isTenant ? ["tag", `tenant=${value}`] : completeName(value, defined.names);
+}
+
+/** Reads "webhook" as "deliver-webhook", if no other job name has that word. */
+function completeName(word: string, names: readonly string[]): Term | undefined {
+  const [name, ...others] = names.filter((each) =>
+    each.match(/[A-Z]?[a-z]{3,}/g)?.some((part) => part.toLowerCase() === word),
+  );
+  return name === undefined || others.length > 0 ? undefined : ["name", name];
 }
 
 /**
