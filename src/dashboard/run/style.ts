@@ -99,7 +99,7 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
 .confirm table { margin-bottom: 14px; }
 .confirm thead th, .confirm [data-label="Jobs"] { white-space: nowrap; }
 .confirm tbody th { width: 38%; font-weight: 400; }
-.confirm :is([data-kind="selected"], [data-kind="relatives"]) > * { font-weight: 600; }
+.confirm tbody :is(tr:first-child, [data-kind="relatives"]) > * { font-weight: 600; }
 .confirm [data-kind^="with_"] { background: var(--tint); }
 .confirm th button { margin: -3px 0 -3px 8px; padding: 2px 8px; }
 .confirm .decision { display: flex; align-items: center; gap: 16px; margin-top: 18px; }
