@@ -1,4 +1,5 @@
 /** Counts some jobs by name and by tenant, and those that have a `whenCancelled` follow-up. */
+import { isPermissionDenied } from "../../db/errors/sql-errors.js";
 import type { Executor } from "../../db/executor.js";
 import { pgIntArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -31,6 +32,12 @@ const READ_NAMES_AND_OWNERS = statement(
   `select name, json_build_object(${OWNER_FIELDS_SQL.jobs})::text as evidence from {jobs} where id = any($ids::text::bigint[])`,
 );
 
+/** For a role that may change jobs, but not read their tags or contexts. */
+const READ_NAMES = statement(
+  "read_names",
+  "select name, '{}'::text as evidence from {jobs} where id = any($ids::text::bigint[])",
+);
+
 export async function tallyJobs(
   call: PreviewCall,
   ids: readonly number[],
@@ -39,7 +46,13 @@ export async function tallyJobs(
   const [names, tenants] = [new Map<string, number>(), new Map<string, number>()];
   for (let start = 0; start < ids.length; start += JOBS_PER_READ) {
     const values = { ids: pgIntArray(ids.slice(start, start + JOBS_PER_READ)) };
-    for (const row of await call.executor.run(READ_NAMES_AND_OWNERS(call.tables, values))) {
+    const rows = await call.executor
+      .run(READ_NAMES_AND_OWNERS(call.tables, values))
+      .catch((error: unknown) => {
+        if (!isPermissionDenied(error)) throw error;
+        return call.executor.run(READ_NAMES(call.tables, values));
+      });
+    for (const row of rows) {
       const name = String(row["name"]);
       const tenant = resolveJobOwner(call.app, JSON.parse(String(row["evidence"])));
       names.set(name, (names.get(name) ?? 0) + 1);
