@@ -100,9 +100,9 @@ describe.each([
 
   test("is marked as a sample until all jobs are counted", async () => {
     await insert("acme", 1, { ...state, name: "'mail'" });
-    await insert("acme", 2_000, state);
+    await insert("acme", 500, state);
     const path = `/jobs?${query}&tag=region=eu`;
-    expect((await get(path)).text).toMatch(/acme 2,000\+ in a sample .* or earlier/);
+    expect((await get(path)).text).toMatch(/acme 500\+ in a sample .* or earlier/);
     expect((await get(`${path}&name=mail`)).text).toContain("Group by error");
     expect((await get(`${path}&name=mail&count=all`)).text).toMatch(/acme 1 \d/);
   });

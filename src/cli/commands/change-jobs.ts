@@ -50,10 +50,11 @@ const suggestStates =
   async (status, countRemaining, isStateSettled) => {
     const notes: string[] = [];
     for (const other of states.filter((state) => !isStateSettled && state !== status)) {
-      const count = await countRemaining(other);
+      // The change has been made, so a timeout here must not hide its result.
+      const count = await countRemaining(other).catch(() => "could not be counted");
       const isOpen = other === "queued" || other === "running";
       const advice = isOpen ? "Cancel them first." : `Select them with --status ${other}.`;
-      if (count > 0) notes.push(`Matching ${other} jobs: ${count}. ${advice}`);
+      if (count !== 0) notes.push(`Matching ${other} jobs: ${count}. ${advice}`);
     }
     return notes;
   };

@@ -16,7 +16,7 @@ import { retryTable } from "./retry-table.js";
 /** Maximum number of failed jobs read for grouping by error. */
 const MAX_FAILURES_TO_GROUP = 10_000;
 /** The same under a tag, whose index is slower to read. */
-const MAX_TAGGED_TO_GROUP = 2_000;
+const MAX_TAGGED_TO_GROUP = 500;
 /** Maximum number of error groups shown above the list of failed jobs. */
 const MAX_ERROR_GROUPS = 20;
 
