@@ -189,7 +189,7 @@ export function createPoller(
 
   const busyDelayMs = (): number =>
     strategies.some((polled) => polled instanceof PollDrivenStrategy)
-      ? rapidPollDelayMs(Infinity, 0)
+      ? Math.max(rapidPollDelayMs(Infinity, 0), options.minPollDelayMs?.() ?? 0)
       : withJitter(BUSY_WORKER_POLL_MS);
 
   return {

@@ -70,6 +70,8 @@ export interface ClaimStrategyOptions
    * notifications.
    */
   readonly needsFastPolling: () => boolean;
+  /** A lower bound for those intervals. */
+  readonly minPollDelayMs?: () => number;
   /** The mean interval between job arrivals at this worker. */
   readonly meanJobIntervalMs?: () => number;
   /** The ids of the jobs that this worker has leased. Its search for expired leases skips them. */
@@ -125,10 +127,14 @@ export function createClaimStrategy(options: ClaimStrategyOptions): ClaimStrateg
    * The delay until the next periodic claim. It is short while a slow scan runs, because the scan
    * occupies the LISTEN connection and so delays notifications.
    */
-  const nextPollDelayMs = ({ tookMs }: ClaimResult): number =>
-    options.needsFastPolling() || scans.hasSlowScanInFlight()
-      ? rapidPollDelayMs(options.meanJobIntervalMs?.() ?? Infinity, tookMs)
-      : withJitter(options.pollIntervalMs);
+  const nextPollDelayMs = ({ tookMs }: ClaimResult): number => {
+    const isScanning = scans.hasSlowScanInFlight();
+    if (!isScanning && !options.needsFastPolling()) return withJitter(options.pollIntervalMs);
+    const minMs = isScanning
+      ? 0
+      : Math.min(options.minPollDelayMs?.() ?? 0, options.pollIntervalMs);
+    return Math.max(minMs, rapidPollDelayMs(options.meanJobIntervalMs?.() ?? Infinity, tookMs));
+  };
 
   const wake = (jobs: number): void => {
     isWoken = true;

@@ -15,6 +15,7 @@ export type ArrivalRate = ReturnType<typeof createArrivalRate>;
 const POLL_ABOVE_JOBS_PER_SEC = 20;
 /** Below this rate, the worker switches back to notifications. The gap provides hysteresis. */
 const LISTEN_BELOW_JOBS_PER_SEC = 10;
+const MAX_LATE_COMMIT_POLL_MS = 250;
 const SECOND_MS = 1_000;
 /** After this many seconds without a job, the moving average has effectively decayed to zero. */
 const RATE_DECAY_SECONDS = 10;
@@ -25,6 +26,7 @@ export function createArrivalRate(now: () => number = monotonicMs) {
   let perSecond = 0;
   let isFrequent = false;
   let unnotifiedUntilMs = -Infinity;
+  let notifiedSinceMs = -Infinity;
 
   /** Folds each elapsed second into the moving average. */
   const updateAverage = (): void => {
@@ -58,7 +60,16 @@ export function createArrivalRate(now: () => number = monotonicMs) {
      */
     mayMissNotifyUntil(untilMs: number): void {
       unnotifiedUntilMs = untilMs;
+      notifiedSinceMs = now();
     },
+    /**
+     * The least delay between polls that only look for such jobs. It doubles with each poll, since
+     * most transactions commit soon after their enqueue.
+     */
+    minPollDelayMs: (): number =>
+      isFrequent || now() >= unnotifiedUntilMs
+        ? 0
+        : Math.min(now() - notifiedSinceMs, MAX_LATE_COMMIT_POLL_MS),
     /** Whether to use a short poll interval, because jobs may arrive without a notification. */
     needsFastPolling(): boolean {
       updateAverage();

@@ -26,12 +26,28 @@ function pollsPerSecond(jobsPerSecond: number, tookMs: number): number {
   const strategy = createStrategy(["default"], true, {
     needsFastPolling: arrivals.isFrequent,
     meanJobIntervalMs: arrivals.meanIntervalMs,
+    minPollDelayMs: arrivals.minPollDelayMs,
   });
   let polls = 0;
   for (let atMs = 0; atMs < 1_000; atMs = strategy.nextMs(capacity), polls += 1)
     claim(strategy, atMs, claimResult({ tookMs }));
   return polls;
 }
+
+test("a worker that has just asked for notifications polls soon, and then less often", () => {
+  let nowMs = 0;
+  const { mayMissNotifyUntil, needsFastPolling, minPollDelayMs } = createArrivalRate(() => nowMs);
+  const strategy = createStrategy(["default"], true, { needsFastPolling, minPollDelayMs });
+  mayMissNotifyUntil(1_200);
+  const gaps: number[] = [];
+  for (; nowMs < 1_200; nowMs = strategy.nextMs(capacity)) {
+    claim(strategy, nowMs);
+    gaps.push(strategy.nextMs(capacity) - nowMs);
+  }
+  expect(gaps.length).toBeLessThan(13);
+  expect(gaps[0]).toBeLessThan(30);
+  expect(Math.max(...gaps)).toBeLessThan(260);
+});
 
 test("a worker that gets 400 jobs a second polls every few milliseconds", () => {
   expect(pollsPerSecond(400, 0.3)).toBeGreaterThan(240);
