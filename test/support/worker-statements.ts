@@ -318,7 +318,7 @@ export const WORKER_STATEMENTS: readonly (readonly [
           getPeriods: () => new Map(),
           inherit: (_, ms) => ms,
         },
-        () => false,
+        () => () => false,
       )(),
   ],
   [

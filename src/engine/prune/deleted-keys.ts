@@ -11,7 +11,7 @@ import type { TableNames } from "../../db/table-names.js";
 import { FOREVER_MS } from "../../define/retention.js";
 import { deletedOutcomeSql } from "../../row/deleted-key.js";
 import { msIntervalSql } from "../../row/insert.js";
-import type { PrunePass } from "./prune-pass.js";
+import type { PrunePass, StartTurn } from "./prune-pass.js";
 import type { CheckedRetention } from "./retention.js";
 import type { RetentionPolicy } from "./retention-policy.js";
 import { jobKindSql } from "./stored-retention.js";
@@ -62,7 +62,7 @@ export function createDeletedKeysPass(
     inherit,
     ...defaults
   }: CheckedRetention["keepJobsMs"] & Pick<RetentionPolicy, "isKnown" | "getPeriods" | "inherit">,
-  isStopped: () => boolean,
+  startTurn: StartTurn,
 ): PrunePass {
   let after: number | null = null;
   return async () => {
@@ -71,9 +71,10 @@ export function createDeletedKeysPass(
     const cancelled = inherit("cancelled", defaults.cancelled);
     const ownPeriods = [...getPeriods("failed"), ...getPeriods("cancelled")];
     const periods = JSON.stringify(Object.fromEntries(ownPeriods));
+    const isTurnOver = startTurn();
     for (
       let hasMore = (failed ?? cancelled) !== null || ownPeriods.length > 0;
-      hasMore && !isStopped();
+      hasMore && !isTurnOver();
     ) {
       const values = {
         after,

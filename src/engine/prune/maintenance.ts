@@ -11,7 +11,14 @@ import type { FeatureSql } from "../settle/sql.js";
 import { watchUnservedQueues } from "../unserved-queues.js";
 import { createDeletedKeysPass } from "./deleted-keys.js";
 import { createJobsPass } from "./jobs-pass.js";
-import { createPrunePass, type PrunePass, type Pruner, RESCAN_INTERVAL_MS } from "./prune-pass.js";
+import {
+  createPrunePass,
+  type PrunePass,
+  type Pruner,
+  RESCAN_INTERVAL_MS,
+  type StartTurn,
+} from "./prune-pass.js";
+import { withServerTime } from "./server-time.js";
 import {
   type ExpiredRowQueries,
   expiredJobs,
@@ -20,6 +27,8 @@ import {
 } from "./sql.js";
 
 const PRUNE_INTERVAL_MS = 60_000;
+/** How long one kind of row is pruned before the others get their turn. */
+const TURN_MS = 5_000;
 /** The first run is delayed by a random 0.1 to 1 s, so that workers do not all prune at once. */
 const FIRST_PRUNE_DELAY_MS = 100;
 
@@ -34,12 +43,25 @@ export function createMaintenanceTask(
 ): BackgroundTask {
   const { tables, connections, retentionPolicy, reportError, emit } = context;
   const { keepJobsMs, keepsJournal } = context.settings.retention;
-  const connection = connections.hasSecondConnection ? connections.listen : connections.main;
+  const connection = withServerTime(
+    connections.hasSecondConnection ? connections.listen : connections.main,
+    monotonicMs,
+  );
   /** With `letDatabaseSleep`, all tables are pruned in one burst, not spread over a minute. */
   const runsAllPasses = context.settings.idleModePollMs !== undefined;
   /** Used to pause between batches of deletes. A shutdown can interrupt the pause. */
   const timer = createWakeableTimer();
   const { isStopping } = context.tasks;
+
+  let hasBacklog = false;
+  const startTurn: StartTurn = () => {
+    const endMs = monotonicMs() + TURN_MS;
+    return () => {
+      const isOver = monotonicMs() >= endMs;
+      hasBacklog ||= isOver;
+      return isOver || isStopping();
+    };
+  };
 
   const filterUnreferenced = (ids: readonly number[]): Promise<readonly number[]> =>
     findUnreferencedJobs(connection, tables, ids).catch((error: unknown) => {
@@ -62,6 +84,8 @@ export function createMaintenanceTask(
       onUndeletableRows: (error) => reportError("prune", error, RESCAN_INTERVAL_MS),
       onPruned: (count) => emit?.(event(count)),
       isStopped: isStopping,
+      startTurn,
+      serverMs: connection.serverMs,
       sleep: timer.sleep,
       nowMs: monotonicMs,
     });
@@ -84,7 +108,7 @@ export function createMaintenanceTask(
 
   const pruner: Pruner = {
     connection,
-    isStopped: isStopping,
+    startTurn,
     rows: createPass,
     jobs: (ageMs, filter) =>
       JOB_OUTCOMES.map((outcome) =>
@@ -105,7 +129,7 @@ export function createMaintenanceTask(
   const prunePasses = [
     () => retentionPolicy.refresh(connection),
     ...pruner.jobs(keepJobsMs),
-    createDeletedKeysPass(connection, tables, { ...keepJobsMs, ...retentionPolicy }, isStopping),
+    createDeletedKeysPass(connection, tables, { ...keepJobsMs, ...retentionPolicy }, startTurn),
     // Runs regardless of the retention setting, since the app may have set expiry times itself.
     pruner.rows(expiredKeys, (count) => ({ type: "processed_keys.pruned", count })),
     ...features.flatMap((feature) => feature.createPrunePasses?.(pruner) ?? []),
@@ -138,11 +162,13 @@ export function createMaintenanceTask(
     ...prunePasses.map((pass) => ({ statement: "prune", pass })),
   ];
   let passCount = 0;
+  const mustContinue = (): boolean => hasBacklog && !isStopping();
   let hasWaited = false;
 
   const runPasses = async (count: number): Promise<void> => {
     const first = passCount % passes.length;
     passCount += count;
+    hasBacklog = false;
     for (const { statement, pass } of [...passes, ...passes].slice(first, first + count))
       if (!isStopping())
         await pass().catch((error: unknown) => reportError(statement, error, PRUNE_INTERVAL_MS));
@@ -160,6 +186,7 @@ export function createMaintenanceTask(
       // Spread the pruning work over the interval, so that an idle worker sends no bursts of
       // queries.
       else await runPasses(1);
+      while (mustContinue()) await runPasses(passes.length);
       return withJitter(runsAllPasses ? PRUNE_INTERVAL_MS : PRUNE_INTERVAL_MS / passes.length);
     },
     stop: timer.wake,

@@ -5,7 +5,7 @@
  * worker (a drain) runs only one pass, and would never get beyond the start of the table. So the
  * first pass also checks a random position and the last page (ADR 0017).
  */
-import type { PrunePass } from "./prune-pass.js";
+import type { PrunePass, StartTurn } from "./prune-pass.js";
 
 export interface OrphanSweepPage {
   /** The cursor for the next page. Null at the end of the table. */
@@ -29,17 +29,18 @@ const MAX_ORPHAN_FREE_PAGES = 5;
 export function createOrphanSweep(
   sweepPage: (after: number) => Promise<OrphanSweepPage>,
   pageSize: number,
-  isStopped: () => boolean,
+  startTurn: StartTurn,
 ): PrunePass {
   let cursor = 0;
   let isFirst = true;
 
   /**
    * Deletes orphaned rows page by page, until `maxCleanPages` pages have had none. Returns the size
-   * of the id range still unchecked, or 0 at the end of the table or on shutdown.
+   * of the id range still unchecked, or 0 at the end of the table or of the turn.
    */
   const sweep = async (maxCleanPages: number): Promise<number> => {
-    for (let cleanPages = 0; !isStopped(); ) {
+    const isTurnOver = startTurn();
+    for (let cleanPages = 0; !isTurnOver(); ) {
       const { next, max, deleted } = await sweepPage(cursor);
       cursor = next ?? 0;
       if (next === null) break;

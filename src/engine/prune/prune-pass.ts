@@ -5,15 +5,21 @@ import type { CheckedRetention } from "./retention.js";
 import type { ExpiredRow, ExpiredRowQueries, JobsToPrune } from "./sql.js";
 
 /**
- * Deletes expired rows of one kind, page by page, until no deletable row remains. After an error,
- * the next call resumes at the same position.
+ * Deletes expired rows of one kind, page by page, until no deletable row remains or its turn is
+ * over. The next call resumes at the same position, also after an error.
  */
 export type PrunePass = () => Promise<void>;
+
+/**
+ * Starts a loop's turn. Before each page, the loop calls the returned function, and ends if that
+ * returns true. Unless the worker is stopping, it runs again as soon as the others have had a turn.
+ */
+export type StartTurn = () => () => boolean;
 
 /** Creates the functions that delete a worker's expired rows, one per kind of row. */
 export interface Pruner {
   readonly connection: Executor;
-  isStopped(): boolean;
+  readonly startTurn: StartTurn;
   /** @param event Builds the event that reports the number of deleted rows. */
   rows(rows: ExpiredRowQueries, event: (count: number) => QueueEvent): PrunePass;
   /**
@@ -38,6 +44,9 @@ export interface PrunePassOptions {
    */
   readonly onUndeletableRows: (error: unknown) => void;
   readonly isStopped: () => boolean;
+  readonly startTurn: StartTurn;
+  /** A clock that advances only while the server works on pruning. */
+  readonly serverMs: () => number;
   readonly sleep: (delayMs: number) => Promise<void>;
   readonly nowMs: () => number;
 }
@@ -48,10 +57,10 @@ export interface PrunePassOptions {
 const MIN_PAGE_SIZE = 20;
 const MAX_PAGE_SIZE = 1_000;
 /**
- * The page size is halved after a page that takes longer than this, since the connection is shared.
+ * The page size is halved if a page takes the server longer than this, since the connection is shared.
  */
 const SLOW_PAGE_MS = 100;
-/** After each page, pruning sleeps for this multiple of the page's duration. */
+/** After each page, pruning sleeps for this multiple of the server's time. */
 const SLEEP_TO_WORK_RATIO = 4;
 /** A few undeletable rows are harmless and not worth reporting. */
 const MIN_UNDELETABLE_TO_REPORT = 10;
@@ -72,7 +81,7 @@ type IdBatches = readonly (readonly number[])[];
  * the table between calls.
  */
 export function createPrunePass(options: PrunePassOptions): PrunePass {
-  const { nowMs } = options;
+  const { nowMs, serverMs } = options;
   let pageSize = MIN_PAGE_SIZE;
   // The last row visited. Rows are read in order of expiry, so the next page starts after it.
   let after: ExpiredRow | null = null;
@@ -142,7 +151,7 @@ export function createPrunePass(options: PrunePassOptions): PrunePass {
   };
 
   const prunePage = async (): Promise<{ readonly isLast: boolean; readonly tookMs: number }> => {
-    const startedMs = nowMs();
+    const startedMs = serverMs();
     const limit = pageSize;
     try {
       const rows = await options.find(after, limit);
@@ -150,9 +159,9 @@ export function createPrunePass(options: PrunePassOptions): PrunePass {
       after = rows.at(-1) ?? after;
       const isEnd = rows.length < limit;
       if (isEnd) scheduleRescan();
-      return { isLast: isEnd || gaveUp, tookMs: nowMs() - startedMs };
+      return { isLast: isEnd || gaveUp, tookMs: serverMs() - startedMs };
     } finally {
-      const isSlow = nowMs() - startedMs > SLOW_PAGE_MS;
+      const isSlow = serverMs() - startedMs > SLOW_PAGE_MS;
       const halved = Math.max(MIN_PAGE_SIZE, Math.floor(limit / 2));
       pageSize = isSlow ? halved : Math.min(MAX_PAGE_SIZE, limit * 2);
     }
@@ -168,7 +177,9 @@ export function createPrunePass(options: PrunePassOptions): PrunePass {
   };
 
   return async () => {
-    while (!options.isStopped()) {
+    const isTurnOver = options.startTurn();
+    for (;;) {
+      if (isTurnOver()) return;
       const { isLast, tookMs } = await prunePage();
       if (isLast) break;
       await options.sleep(tookMs * SLEEP_TO_WORK_RATIO);

@@ -11,6 +11,7 @@ import { fingerprint, JOBS_TABLE_NAME_SQL, type TableNames } from "../../db/tabl
 import { isFailedAndBlocksKey } from "../../row/states.js";
 import type { JobOutcome } from "../../row/types.js";
 import type { FeatureSql, JournalSql } from "../settle/sql.js";
+import { TOOK_MS_SQL } from "./server-time.js";
 import { jobKindSql, STORED_PERIOD_MS_SQL } from "./stored-retention.js";
 
 export interface ExpiredRow {
@@ -51,7 +52,8 @@ export interface PruneTarget {
 const FIND_EXPIRED = statementByShape<PruneTarget>(
   ({ name }) => `find_old_${name}`,
   ({ table, at, isExpired }) => `
-  select id, round(date_part('epoch', greatest(${at}, 'epoch')) * 1000000::float8)::bigint as at_us
+  select id, round(date_part('epoch', greatest(${at}, 'epoch')) * 1000000::float8)::bigint as at_us,
+    ${TOOK_MS_SQL}
   from ${table}
   where ${isExpired}
     and (${at}, id) > (coalesce('epoch'::timestamptz + $after_us::float8 * interval '1 microsecond', '-infinity'), $after_id::bigint)
@@ -170,7 +172,7 @@ const PRUNE_DEPENDENT_ROWS = statementByShape<DependentTable>(
     ))
     returning id
   )
-  select count(*)::int as deleted from deleted`,
+  select count(*)::int as deleted, ${TOOK_MS_SQL} from deleted`,
 );
 
 /** Deletes the steps or output of the given jobs, skipping any job that still exists. */

@@ -237,7 +237,7 @@ export function limitsWorker(
         // A version that adds `perKey` may be deployed and rolled back while this worker runs.
         inherit(stored);
         // The role needs the DELETE privilege only if there is something to delete.
-        if (stored.hasExpiredRows) await pruneLimits(pruner.connection, tables, pruner.isStopped);
+        if (stored.hasExpiredRows) await pruneLimits(pruner.connection, tables, pruner.startTurn());
       },
     ],
   };

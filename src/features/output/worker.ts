@@ -105,7 +105,7 @@ export function createOutputFeature(
         mayHaveRows = page.max > 0;
         return page;
       };
-      const sweep = createOrphanSweep(prunePage, JOBS_PER_PRUNE, pruner.isStopped);
+      const sweep = createOrphanSweep(prunePage, JOBS_PER_PRUNE, pruner.startTurn);
       const prunePass = async (): Promise<void> => {
         mayHaveRows &&= await mayPrune(pruner);
         if (mayHaveRows) await sweep();

@@ -110,12 +110,13 @@ function createPrunePass({ tables, settings }: WorkerContext, pruner: Pruner): P
   const sweep = createOrphanSweep(
     (after) => pruneSteps(pruner.connection, tables, after),
     STEPS_PER_PAGE,
-    pruner.isStopped,
+    pruner.startTurn,
   );
   return async () => {
     for (const pass of children) await pass();
     await sweep();
-    for (let hasMore = true; hasMore && !pruner.isStopped(); )
+    const isTurnOver = pruner.startTurn();
+    for (let hasMore = true; hasMore && !isTurnOver(); )
       hasMore = (await pruneMessages(pruner.connection, tables, MESSAGE_RETENTION_DAYS)) > 0;
   };
 }

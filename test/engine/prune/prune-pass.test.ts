@@ -52,6 +52,8 @@ function simulateTable(options: {
     isRowError: (error) => error === FOREIGN_KEY_ERROR,
     onPruned: (count) => pruned.push(count),
     isStopped: () => state.isStopped,
+    startTurn: () => () => state.isStopped,
+    serverMs: () => state.nowMs,
     async sleep(delayMs) {
       sleeps.push(delayMs);
     },
