@@ -29,6 +29,7 @@ export type DoctorCheckName =
   | "held_keys"
   | "backlog"
   | "old_rows"
+  | "pruning"
   | "paused_queues"
   | "holds"
   | "schedules"

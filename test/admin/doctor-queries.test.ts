@@ -3,7 +3,9 @@ import { createQueue } from "drizzle-queue";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { checkAccess } from "../../src/admin/doctor/check-access.js";
 import { checkFailures } from "../../src/admin/doctor/check-failures.js";
+import { checkPruning } from "../../src/admin/doctor/check-pruning.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
+import { FOREVER_MS } from "../../src/define/retention.js";
 import { runInProcess } from "../cli/in-process.js";
 import { openFixture } from "../support/fixture.js";
 import { dropRoles, uniqueRole } from "../support/roles.js";
@@ -44,6 +46,49 @@ test("shows the latest error if every job failed differently, and quotes the nam
       remedy: expect.stringMatching(/requeue --status failed --name ['"]send mail['"] --queue/),
     },
   ]);
+});
+
+const DAY_MS = 86_400_000;
+
+interface PruningCase {
+  readonly outcome?: string;
+  readonly count?: number;
+  readonly defaultDays?: number;
+  readonly own?: { readonly ms: number; readonly isMinimum?: true };
+  readonly idleDays?: number;
+  readonly set?: string;
+}
+
+test.each<[string, boolean, PruningCase]>([
+  ["expired done jobs", true, {}],
+  ["expired failed jobs", true, { outcome: "failed" }],
+  ["a shorter period of their own", true, { defaultDays: 30, own: { ms: 0 } }],
+  ["only a few jobs", false, { count: 99 }],
+  ["jobs that expired today", false, { defaultDays: 4.5 }],
+  ["a longer period of their own", false, { own: { ms: 30 * DAY_MS } }],
+  ["a removed period", false, { defaultDays: 30, own: { ms: 0, isMinimum: true } }],
+  ["jobs that are kept forever", false, { defaultDays: FOREVER_MS / DAY_MS }],
+  ["jobs from before done: 0", false, { defaultDays: 0 }],
+  ["jobs that expired since the last drain", false, { idleDays: 4 }],
+  ["held keys", false, { outcome: "failed", set: "holds_key = true, ordering_key = id" }],
+  ["children", false, { set: "parent_id = 1" }],
+  ["jobs that may await whenCancelled", false, { outcome: "cancelled" }],
+])("with %s, the hint about pruning is shown: %s", async (_, isShown, options) => {
+  const { outcome = "done", count = 100, defaultDays = 1, own, idleDays = 0, set } = options;
+  await insertJobs("kept", outcome, 200);
+  await insertJobs("send mail", outcome, count);
+  await fixture.rows("update queue_jobs set finished_at = now() - interval '5 days'");
+  if (set !== undefined) await fixture.rows(`update queue_jobs set ${set}`);
+  expect(await checkPruning(context)).toEqual([]);
+  const retention = {
+    jobs: { [`${outcome} kept`]: { ms: FOREVER_MS }, [`${outcome} send mail`]: own },
+    defaults: { [outcome]: { ms: defaultDays * DAY_MS, seenAtMs: Date.now() - idleDays * DAY_MS } },
+  };
+  await fixture.rows("insert into queue_limits (queue, retention) values ('', $1::text::jsonb)", [
+    JSON.stringify(retention),
+  ]);
+  const fact = 'At least 100 finished jobs are more than a day past their retention: "send mail".';
+  expect(await checkPruning(context)).toMatchObject(isShown ? [{ level: "hint", fact }] : []);
 });
 
 test("warns about a grant to PUBLIC, and suggests SQL that revokes it", async () => {

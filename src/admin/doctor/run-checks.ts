@@ -12,6 +12,7 @@ import { readUnregisteredRuns } from "../report/worker-coverage.js";
 import { checkAccess, checkGrants, reportMissingGrants } from "./check-access.js";
 import { checkSqlFunctions, checkStandbyWait } from "./check-enqueues.js";
 import { checkFailures } from "./check-failures.js";
+import { checkPruning } from "./check-pruning.js";
 import { checkSequences } from "./check-sequences.js";
 import { checkServer, readServerInfo, type ServerInfo } from "./check-server.js";
 import { checkSnapshots } from "./check-snapshots.js";
@@ -34,6 +35,7 @@ interface DoctorReport {
 const DOCTOR_CHECKS: readonly DoctorCheck[] = [
   checkFailures,
   ...FEATURE_DOCTOR_CHECKS,
+  checkPruning,
   checkSequences,
   checkAccess,
   checkStandbyWait,

@@ -12,14 +12,16 @@ const oldestJobSql = (afterKind: string): string => `
   order by ${jobKindSql()}, finished_at limit 1`;
 
 /** Skips through `retention_idx`, and reads only the oldest job of each outcome and name. */
-const FIND_OLDEST_JOBS = statement(
-  "find_old_job_names",
-  `
-  with recursive oldest as (
+export const OLDEST_JOBS_CTE = `oldest as (
     (${oldestJobSql("''")})
     union all
     select next.* from oldest cross join lateral (${oldestJobSql("oldest.kind")}) as next
-  )
+  )`;
+
+const FIND_OLDEST_JOBS = statement(
+  "find_old_job_names",
+  `
+  with recursive ${OLDEST_JOBS_CTE}
   select kind, (date_part('epoch', statement_timestamp()) - date_part('epoch', finished_at)) * 1000::float8 as age_ms
   from oldest`,
 );

@@ -39,7 +39,7 @@ const REFRESH_AFTER_MS = 3_600_000;
 const OUTDATED_AFTER_MS = 86_400_000 + REFRESH_AFTER_MS;
 
 /** No queue has an empty name. */
-const RETENTION_ROW = "{limits} where queue = ''";
+export const RETENTION_ROW = "{limits} where queue = ''";
 
 /** SQL for the stored period of the job in scope, or null. */
 export const STORED_PERIOD_MS_SQL = `((select retention -> 'jobs' from ${RETENTION_ROW}) -> ${jobKindSql()} ->> 'ms')::float8`;
