@@ -35,8 +35,9 @@ export interface UserScheduleQueue extends UserScheduleDeps {
   readonly enqueueMany: (tx: never, jobs: never) => Promise<readonly ScheduledJob[]>;
 }
 
-/** Maximum number of schedules per transaction. */
-const MAX_SCHEDULES_PER_TX = 100;
+const INITIAL_SCHEDULES_PER_TX = 100;
+/** Pages grow during a burst, because each costs about ten round trips whatever its size. */
+const MAX_SCHEDULES_PER_TX = 1_000;
 /**
  * Retry delay when all due schedules are locked by other transactions, or the limit on waiting jobs
  * is reached.
@@ -69,7 +70,7 @@ export function createUserScheduleRunner(
 
   const runPage = async (name: string): Promise<readonly ScheduleOutcome[]> => {
     if (monotonicMs() < (backlogFullUntilMs.get(name) ?? 0)) return [];
-    const size = pageSizes.get(name) ?? MAX_SCHEDULES_PER_TX;
+    const size = pageSizes.get(name) ?? INITIAL_SCHEDULES_PER_TX;
     let lockedRows: readonly DueUserSchedule[] = [];
     const work = async (
       executor: Executor,
@@ -80,7 +81,9 @@ export function createUserScheduleRunner(
       // Errors after this point are not caused by a particular schedule.
       lockedRows = [];
       await advanceUserSchedules(executor, tables, outcomes);
-      pageSizes.set(name, Math.min(2 * size, MAX_SCHEDULES_PER_TX));
+      // Avoids locking many more schedules than there is time to build jobs for.
+      const usefulSize = Math.max(INITIAL_SCHEDULES_PER_TX, 2 * outcomes.length);
+      pageSizes.set(name, Math.min(2 * size, usefulSize, MAX_SCHEDULES_PER_TX));
       return outcomes;
     };
     try {
