@@ -44,3 +44,24 @@ test.each([
   expect(summary()).toContain(`${row}\n`);
   expect(summary(LAST_RELEASE)).toContain(`${row} 2 (0.250–2) |\n`);
 });
+
+test("the summary shows a warm drain with one job", () => {
+  const table = measure("round trips");
+  const rows = table.rows.map((row) => ({ ...row, label: `warm, 1 due: ${row.label}` }));
+  expect(renderSummary([{ name: "serverless-2ms", result: { ...table, rows } }])).toContain(
+    "| round trips | graphile-worker | 8 (4–16) | 8 (4–16) |",
+  );
+});
+
+test("the summary gives the idle cost as a share of a core", () => {
+  const result = {
+    columns: ["server CPU, % of a core", "node CPU, % of a core"],
+    rows: [{ label: "drizzle-queue, idle", cells: [summarize([2]), summarize([3])] }],
+    notes: [],
+  };
+  const records = [
+    { name: "commit-10ms", result: measure("jobs/s") },
+    { name: "fleet", result },
+  ];
+  expect(renderSummary(records)).toContain("2% of a core on the server, and 3% in Node");
+});

@@ -16,6 +16,8 @@ export interface AppSettings {
   readonly prepare?: boolean;
   readonly pollIntervalMs?: number;
   readonly poolSize?: number;
+  /** The size of a peer's node-postgres pool beside postgres.js. Defaults to 3. */
+  readonly peerPoolSize?: number;
   /** The pool's idle timeout. The default, 0, keeps idle connections open. */
   readonly idleTimeoutMillis?: number;
   /** Overrides `--concurrency`. */

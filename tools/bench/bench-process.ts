@@ -5,6 +5,7 @@
 import process from "node:process";
 import { clockMs } from "./clock.js";
 import type { Contender, ContenderOptions } from "./contender.js";
+import { serve } from "./serve.js";
 
 /** The RPC methods that the benchmark calls on the child process. */
 export interface ChildRpc {
@@ -22,8 +23,20 @@ export interface ChildRpc {
   produce(task: ProduceTask): Promise<readonly EnqueueTimes[]>;
   /** Enqueues for `forMs` from `clients` concurrent loops, each with one call in flight. */
   enqueueFor(task: { readonly clients: number; readonly forMs: number }): Promise<TimedCount>;
+  /** Runs the due jobs as a serverless function does. `isNew` opens the app and its pool again. */
+  invoke(task: { readonly isNew: boolean; readonly jobs: number }): Promise<Invocation>;
+  /** Closes the app that `invoke` has opened, if any. */
+  closeNew(): Promise<void>;
   usage(): Promise<ResourceUsage>;
   stop(): Promise<void>;
+}
+
+/** Timestamps of one serverless call, in milliseconds on the machine-wide monotonic clock. */
+export interface Invocation {
+  readonly calledAt: number;
+  /** One for each handler, in order. */
+  readonly startedAt: readonly number[];
+  readonly returnedAt: number;
 }
 
 export interface DrainTask {
@@ -158,6 +171,16 @@ async function produce(task: ProduceTask): Promise<EnqueueTimes[]> {
   return Promise.all(enqueues);
 }
 
+let newContender: Contender | undefined;
+
+async function invoke({ isNew, jobs }: Parameters<ChildRpc["invoke"]>[0]): Promise<Invocation> {
+  const calledAt = clockMs();
+  newContender = isNew ? open(JSON.parse(options)) : undefined;
+  const starts = await (newContender ?? contender).runDue?.(jobs);
+  if (starts === undefined) throw new Error("This contender cannot run without a worker.");
+  return { calledAt, startedAt: starts, returnedAt: clockMs() };
+}
+
 const startedAt: number[] = [];
 let handledCount = 0;
 
@@ -189,18 +212,10 @@ const calls: ChildRpc = {
       await Promise.all(Array.from({ length: clients }, client));
       return count;
     }),
+  invoke,
+  closeNew: async () => newContender?.stop(),
   usage: async () => ({ cpuMs: cpuMs() }),
   stop: () => contender.stop(),
 };
 
-process.on(
-  "message",
-  ({ id, name, argument }: { id: number; name: keyof ChildRpc; argument: never }) => {
-    calls[name](argument).then(
-      (value) => process.send?.({ id, value }),
-      (error: unknown) => process.send?.({ id, error: String((error as Error).stack ?? error) }),
-    );
-  },
-);
-process.once("disconnect", () => process.exit());
-process.send?.({ event: "ready" });
+serve(calls);

@@ -13,6 +13,7 @@ import {
 } from "./main-path-benchmarks.js";
 import { overview } from "./overview-benchmark.js";
 import { idleBehindPooler } from "./pooler-benchmark.js";
+import { serverlessAt2Ms, serverlessAt30Ms } from "./serverless-benchmarks.js";
 import { snapshotBenchmark } from "./snapshot-benchmark.js";
 import { wholePath } from "./whole-path-benchmark.js";
 
@@ -24,6 +25,8 @@ export const HEADLINE_BENCHMARKS: readonly Benchmark[] = [
   batchCommits,
   overview,
   wholePath,
+  serverlessAt2Ms,
+  serverlessAt30Ms,
   latencyIdle,
   quietFleet,
 ];

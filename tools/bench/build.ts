@@ -67,7 +67,7 @@ export async function buildContenders(): Promise<string> {
   } as const;
   await build({
     ...options,
-    entryPoints: ["bench-process.ts", ...contenders],
+    entryPoints: ["bench-process.ts", "soak/app.ts", ...contenders],
     splitting: true,
   });
   // Build the same programs against the last release.

@@ -1,18 +1,16 @@
-import { type ChildProcess, fork } from "node:child_process";
+import { type ChildProcess, type ForkOptions, fork } from "node:child_process";
 import { once } from "node:events";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import type { ChildRpc } from "./bench-process.js";
 import { buildContenders } from "./build.js";
 import type { BenchEntry, ContenderOptions } from "./contender.js";
+import type { Methods } from "./serve.js";
 
 /** A handle to the child process that runs one queue library. */
-export interface Child {
+export interface Child<Rpc extends Methods<Rpc> = ChildRpc> {
   readonly pid: number;
-  call<N extends keyof ChildRpc>(
-    name: N,
-    ...argument: Parameters<ChildRpc[N]>
-  ): ReturnType<ChildRpc[N]>;
+  call<N extends keyof Rpc>(name: N, ...argument: Parameters<Rpc[N]>): ReturnType<Rpc[N]>;
   /** Resolves when the warm-up of a drain is over. */
   readonly warm: Promise<void>;
   /** Kills the process. No graceful stop is needed, because its database is about to be dropped. */
@@ -62,10 +60,22 @@ export async function startChild(
   const path = module.endsWith(".ts")
     ? join(folder, module.replace(/ts$/, "js"))
     : join(benchFolder, module);
-  const child = fork(join(folder, "bench-process.js"), [path, JSON.stringify(options)], {
-    cwd: join(benchFolder, "../.."),
+  return startProgram(name, "bench-process.js", [path, JSON.stringify(options)], {
     execPath: NODE_BINARY,
     execArgv: [],
+  });
+}
+
+/** Starts a compiled program, and waits until it serves calls. */
+export async function startProgram<Rpc extends Methods<Rpc>>(
+  name: string,
+  program: string,
+  args: readonly string[],
+  node: Pick<ForkOptions, "execPath" | "execArgv">,
+): Promise<Child<Rpc>> {
+  const child = fork(join(await compiledFolder(), program), args, {
+    cwd: join(benchFolder, "../.."),
+    ...node,
     stdio: ["ignore", "inherit", "inherit", "ipc"],
   });
   track(child);
@@ -83,7 +93,7 @@ export async function startChild(
     if (message.id !== undefined) pendingCalls.get(message.id)?.(message);
   });
   await ready.promise;
-  const call = createRpcClient(child, pendingCalls, name);
+  const call = createRpcClient<Rpc>(child, pendingCalls, name);
   return { pid: child.pid ?? 0, warm: warm.promise, call, kill };
 
   async function kill(): Promise<void> {
@@ -102,22 +112,22 @@ function createDeferred() {
   return { promise, resolve, reject };
 }
 
-function createRpcClient(
+function createRpcClient<Rpc extends Methods<Rpc>>(
   child: ChildProcess,
   pendingCalls: Map<number, (message: Message) => void>,
   entryName: string,
-): Child["call"] {
+): Child<Rpc>["call"] {
   let lastId = 0;
-  return ((name: keyof ChildRpc, argument: unknown) => {
+  return ((name: keyof Rpc, argument: unknown) => {
     lastId += 1;
     const id = lastId;
     return new Promise<unknown>((resolve, reject) => {
       pendingCalls.set(id, ({ value, error }) => {
         pendingCalls.delete(id);
         if (error === undefined) resolve(value);
-        else reject(new Error(`${entryName}: ${name}: ${error}`));
+        else reject(new Error(`${entryName}: ${String(name)}: ${error}`));
       });
       child.send({ id, name, argument });
     });
-  }) as Child["call"];
+  }) as unknown as Child<Rpc>["call"];
 }

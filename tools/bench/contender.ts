@@ -10,6 +10,8 @@ export interface Contender {
   enqueueLate?(number: number, openMs: number): Promise<void>;
   /** Starts the worker. */
   start(handler: (number: number) => Promise<void> | void): Promise<void>;
+  /** Runs the due jobs without a resident worker, and returns when each handler started. */
+  runDue?(jobs: number): Promise<readonly number[]>;
   /** Whether any job is still queued or running. */
   isUnfinished(): Promise<boolean>;
   stop(): Promise<void>;

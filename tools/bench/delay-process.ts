@@ -5,12 +5,15 @@
 import process from "node:process";
 import { DelayQueue } from "../proxy/delay-queue.js";
 import { type SocketPair, startProxyServer } from "../proxy/server.js";
+import { clockMs } from "./clock.js";
 
 const [port = 0, delayMs = 0] = process.argv.slice(2).map(Number);
 
 /** Shared by all connections and checked on all traffic, which keeps the delay accurate under load. */
 const responses = new DelayQueue();
 let poolRoundTrips = 0;
+/** When each round trip began. Only kept on request, because a long run makes millions. */
+let recording: number[] | undefined;
 
 const BACKEND_KEY_DATA = "K".charCodeAt(0);
 
@@ -29,6 +32,7 @@ function forward({ client, server }: SocketPair, hidesPid: boolean): void {
   let isDedicated: boolean | undefined;
   let isAnswered = false;
   client.on("data", (bytes) => {
+    if (isAnswered || isDedicated === undefined) recording?.push(clockMs());
     // The startup message contains `application_name`, which identifies a worker's own connections.
     isDedicated ??= bytes.includes("drizzle-queue ");
     if (isAnswered && !isDedicated) poolRoundTrips += 1;
@@ -53,5 +57,8 @@ async function listen(hidesPid: boolean): Promise<number> {
 }
 
 process.send?.([await listen(false), await listen(true)]);
-process.on("message", () => process.send?.(poolRoundTrips));
+process.on("message", (request: "count" | "record" | "stop") => {
+  process.send?.(request === "count" ? poolRoundTrips : (recording ?? []));
+  if (request !== "count") recording = request === "record" ? [] : undefined;
+});
 process.once("disconnect", () => process.exit());

@@ -21,6 +21,14 @@ export async function startDelayProxy(store: Store, delayMs: number): Promise<De
       proxy.send("count");
       return nextMessage<number>();
     },
+    async recordRoundTrips() {
+      proxy.send("record");
+      await nextMessage();
+      return () => {
+        proxy.send("stop");
+        return nextMessage<readonly number[]>();
+      };
+    },
     async dispose() {
       proxy.disconnect();
       await exited;

@@ -27,10 +27,12 @@ const WARM_UP_JOBS = 2 * JOBS_PER_SECOND;
 
 const FINISH_TIMEOUT_MS = 70_000;
 
-const IDLE = "idle";
+export const IDLE = "idle";
 const IDLE_AFTER_LOAD = "idle after the jobs";
 const LOADED = `${JOBS_PER_SECOND} jobs/s`;
 const SERVER_CPU_COLUMN = "server CPU, ms/s";
+export const SERVER_SHARE = "server CPU, % of a core";
+export const NODE_SHARE = "node CPU, % of a core";
 const MEMORY_COLUMN = "server memory, MiB/connection";
 
 /** Measures the cost of many workers on many queues, idle and under light load. */
@@ -129,9 +131,11 @@ function costBetween(before: FleetUsage, after: FleetUsage): Sample {
   const connections = after.backendsMiB.length;
   return {
     [SERVER_CPU_COLUMN]: perSecond("serverCpuMs"),
+    [SERVER_SHARE]: perSecond("serverCpuMs") / 10,
     "statements/s": perSecond("statements"),
     "pages/s": perSecond("pages"),
     "node CPU, ms/s": perSecond("nodeCpuMs"),
+    [NODE_SHARE]: perSecond("nodeCpuMs") / 10,
     connections,
     [MEMORY_COLUMN]: after.backendsMiB.reduce((sum, each) => sum + each, 0) / connections,
   };

@@ -63,8 +63,11 @@ function debianBinFolders(): readonly string[] {
 }
 
 /** Starts PostgreSQL. If `isDurable` is false, fsync is off for all libraries. */
-export async function startBenchServer(isDurable: boolean): Promise<BenchServer> {
-  const settings = { ...DURABLE_SETTINGS, ...(isDurable ? {} : { fsync: "off" }) };
+export async function startBenchServer(
+  isDurable: boolean,
+  overrides: Readonly<Record<string, string>> = {},
+): Promise<BenchServer> {
+  const settings = { ...DURABLE_SETTINGS, ...(isDurable ? {} : { fsync: "off" }), ...overrides };
   const programs = findSystemBinaries();
   const server = await startPostgresServer({ settings, programs });
   const urlOf = (database: string): string => server.url.replace(/\/postgres$/, `/${database}`);

@@ -24,5 +24,10 @@ export interface DelayProxy {
    * Counts how often a client wrote after a response, except on a worker's dedicated connections.
    */
   poolRoundTrips(): Promise<number>;
+  /**
+   * Starts recording the round trips of all connections, including logins. The returned function
+   * stops, and returns when each of them began.
+   */
+  recordRoundTrips(): Promise<() => Promise<readonly number[]>>;
   dispose(): Promise<void>;
 }

@@ -2,6 +2,8 @@
 import { GRAPHILE, OURS, PG_BOSS } from "./app-entries.js";
 import { type Benchmark, type Cell, ratio } from "./benchmark.js";
 import { FASTEST_DBOS, GRAPHILE_TUNED, LAST_RELEASE, onRelease } from "./entries.js";
+import { WORKERS } from "./fleet.js";
+import { IDLE, NODE_SHARE, quietFleet, SERVER_SHARE } from "./fleet-benchmark.js";
 import {
   batchCommits,
   commitsAt2Ms,
@@ -11,6 +13,13 @@ import {
 import { formatCell, markdownTable } from "./markdown.js";
 import { FUNCTIONS, NO_OP_JOBS, overview } from "./overview-benchmark.js";
 import { findCell, type NamedResult } from "./records.js";
+import {
+  CALL_CPU,
+  casePrefix,
+  ROUND_TRIPS,
+  serverlessAt2Ms,
+  TIME_TO_START,
+} from "./serverless-benchmarks.js";
 import { type AppSetup, DIRECT_SETUPS, NODE_POSTGRES, onSetup } from "./setups.js";
 import {
   JOBS_PER_SECOND,
@@ -62,9 +71,16 @@ const METRICS: readonly Metric[] = [
     column,
     peer: GRAPHILE.name,
   })),
+  ...[ROUND_TRIPS, TIME_TO_START, CALL_CPU].map((column) => ({
+    what: "a warm serverless drain with one job",
+    benchmark: serverlessAt2Ms,
+    column,
+    peer: GRAPHILE.name,
+    prefix: casePrefix({ isNew: false, jobs: 1 }),
+  })),
 ];
 
-const EXPLANATION: string = `Each figure is the median of the rounds, with their range. More jobs per second are better, and fewer milliseconds. The database is 2 ms away, except for empty handlers and the row at 10 ms. With batches, empty handlers and steps, the peer always runs on ${NODE_POSTGRES.name}.
+const EXPLANATION: string = `Each figure is the median of the rounds, with their range. More jobs per second are better, and fewer milliseconds or round trips. The database is 2 ms away, except for empty handlers and the row at 10 ms. With batches, empty handlers and steps, the peer always runs on ${NODE_POSTGRES.name}.
 
 The tables below also have CPU time, latency, the cost of idle workers, and rates behind a proxy.`;
 
@@ -85,7 +101,18 @@ export function renderSummary(records: readonly NamedResult[]): string {
       3,
     );
   });
-  return ["## Summary", ...tables, EXPLANATION].join("\n\n");
+  return ["## Summary", ...tables, ...describeIdleCost(records), EXPLANATION].join("\n\n");
+}
+
+function describeIdleCost(records: readonly NamedResult[]): readonly string[] {
+  const sentences = [OURS, GRAPHILE].flatMap(({ name }) => {
+    const [server, node] = [SERVER_SHARE, NODE_SHARE].map((column) =>
+      findCell(records, quietFleet.name, `${name}, ${IDLE}`, column),
+    );
+    if (server === undefined) return [];
+    return `With ${name}, ${WORKERS} idle workers together use ${formatCell(server)}% of a core on the server, and ${formatCell(node)}% in Node.`;
+  });
+  return sentences.length === 0 ? [] : [sentences.join(" ")];
 }
 
 /** The last cell is the ratio to the last release, if that was measured. */

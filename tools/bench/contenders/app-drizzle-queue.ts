@@ -1,10 +1,19 @@
 import { sql } from "drizzle-orm";
 import { createQueue, defineJob, type QueueLimit } from "drizzle-queue";
+import { createDrain } from "drizzle-queue/drain";
 import { type BatchHandlerFor, createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { z } from "zod";
 import { BATCH_SIZE, FLEET_DELAYED_JOBS } from "../app-entries.js";
 import type { Contender, ContenderOptions } from "../contender.js";
-import { type App, type Job, type Library, openApp, type Transaction, writeEffect } from "./app.js";
+import {
+  type App,
+  type Job,
+  type Library,
+  openApp,
+  type RunJobs,
+  type Transaction,
+  writeEffect,
+} from "./app.js";
 import type { Database } from "./database.js";
 import { open as openPlain } from "./drizzle-queue.js";
 
@@ -65,6 +74,10 @@ function createAdapter(app: App, migrate: Library["install"]): Library {
   const writeBatch = async (tx: Transaction, numbers: readonly number[]): Promise<void> => {
     await tx.execute(sql`insert into effects select unnest(${sql.param(numbers)}::int[])`);
   };
+  const single =
+    (run: RunJobs): HandlerFor<typeof queue, string, Database> =>
+    ({ payload: { n }, commit }) =>
+      run([n], () => commit((tx) => writeEffect(tx, n)));
   return {
     async install() {
       await migrate();
@@ -82,15 +95,18 @@ function createAdapter(app: App, migrate: Library["install"]): Library {
       return queue.enqueue(tx, item.name, item.payload, item.options);
     },
     enqueueMany: (jobs) => db.transaction((tx) => queue.enqueueMany(tx, jobs.map(toEnqueueItem))),
+    createDrain(run) {
+      const handlers = Object.fromEntries(names.map((name) => [name, single(run)]));
+      const drain = createDrain({ queue, db, concurrency, handlers, maxDuration: { seconds: 55 } });
+      return () => drain.now();
+    },
     start(run) {
-      const single: HandlerFor<typeof queue, string, Database> = ({ payload: { n }, commit }) =>
-        run([n], () => commit((tx) => writeEffect(tx, n)));
       const batch: BatchHandlerFor<typeof queue, string, Database> = {
         batch: { max: BATCH_SIZE },
         run: ({ jobs, commit }) =>
           run(jobNumbers(jobs), () => commit((tx, leased) => writeBatch(tx, jobNumbers(leased)))),
       };
-      const handler = settings.batch === undefined ? single : batch;
+      const handler = settings.batch === undefined ? single(run) : batch;
       const handlers = Object.fromEntries(names.map((name) => [name, handler]));
       if (settings.isUntuned) return createWorker({ queue, db, handlers }).start();
       const { pollIntervalMs: milliseconds } = settings;

@@ -7,6 +7,7 @@ import { integer, pgTable, text } from "drizzle-orm/pg-core";
 import type { TxOf } from "drizzle-queue";
 import type pg from "pg";
 import { type AppSettings, FLEET_JOB_NAMES, POOL_SIZE } from "../app-entries.js";
+import { clockMs } from "../clock.js";
 import type { Contender, ContenderOptions } from "../contender.js";
 import { type Database, openDatabase } from "./database.js";
 
@@ -36,6 +37,10 @@ export interface Library {
   enqueue(tx: Transaction, job: Job): Promise<unknown>;
   enqueueMany(jobs: readonly Job[]): Promise<unknown>;
   start(run: RunJobs): Promise<unknown>;
+  /** Returns a function that runs the due jobs, given how many to expect. */
+  createDrain(run: RunJobs): (jobs: number) => Promise<unknown>;
+  /** Stops the timers that a drain has left. */
+  stop?(): Promise<void>;
 }
 
 const orders = pgTable("orders", { n: integer().notNull() });
@@ -75,6 +80,8 @@ export function openApp(options: ContenderOptions, create: (app: App) => Library
     nameIndex: (n * 37) % names.length,
   });
   let started = 0;
+  let drain: ((jobs: number) => Promise<unknown>) | undefined;
+  const startedAt: number[] = [];
   return {
     async install() {
       await library.install();
@@ -99,7 +106,18 @@ export function openApp(options: ContenderOptions, create: (app: App) => Library
         if (reportsStart) await write();
       });
     },
+    async runDue(jobs) {
+      drain ??= library.createDrain(async (_, write) => {
+        startedAt.push(clockMs());
+        await write();
+      });
+      await drain(jobs);
+      return startedAt.splice(0);
+    },
     isUnfinished: async () => (await db.$count(effects)) < started,
-    stop: () => app.end(),
+    async stop() {
+      await library.stop?.();
+      await app.end();
+    },
   };
 }

@@ -16,11 +16,11 @@ interface Connection {
 
 /** Opens a Drizzle database on the entry's driver, with a pool of `max` connections. */
 export function openDatabase(url: string, max: number, settings: AppSettings): Connection {
-  const { driver, prepare = true, idleTimeoutMillis = 0 } = settings;
+  const { driver, prepare = true, idleTimeoutMillis = 0, peerPoolSize = 3 } = settings;
   const isPostgresJs = driver === "postgres.js";
   const pool = new pg.Pool({
     connectionString: url,
-    max: isPostgresJs ? 3 : max,
+    max: isPostgresJs ? peerPoolSize : max,
     idleTimeoutMillis,
   });
   if (!isPostgresJs) return { db: drizzle(pool), pool, end: () => pool.end() };

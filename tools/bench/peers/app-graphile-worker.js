@@ -1,5 +1,5 @@
 import { sql } from "drizzle-orm";
-import { Logger, makeWorkerUtils, runMigrations, run as runWorker } from "graphile-worker";
+import { Logger, makeWorkerUtils, runMigrations, runOnce, run as runWorker } from "graphile-worker";
 import { openApp, seen, writeEffect } from "../dist/contenders/app.js";
 
 const logger = new Logger(() => () => {});
@@ -41,6 +41,12 @@ function library({ db, pool: pgPool, names, concurrency, settings }) {
         jobs.map(({ n, key }) => ({ identifier: names[0], payload: { n, key }, jobKey: key })),
       );
       await utils.release();
+    },
+    createDrain(run) {
+      const taskList = { [names[0]]: (payload) => run([payload.n], () => write(payload)) };
+      const options = { pgPool, logger, noHandleSignals: true, taskList };
+      // Each of its workers sends a claim, so more workers than jobs would inflate its cost.
+      return (jobs) => runOnce({ ...options, concurrency: jobs > 1 ? concurrency : 1 });
     },
     start(run) {
       const task = (payload) => run([payload.n], () => write(payload));

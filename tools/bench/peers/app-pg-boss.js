@@ -14,12 +14,12 @@ const DRAIN = {
 export const open = (options) => openApp(options, library);
 
 /**
- * The key is the job's id. pg-boss fetches over a pool of its own.
+ * The key is the job's id. A pg-boss worker fetches over a pool of its own.
  *
  * @param {import("../contenders/app.js").App} app
  * @returns {import("../contenders/app.js").Library}
  */
-function library({ db, url, settings }) {
+function library({ db, pool, url, settings }) {
   // With its default of one job every two seconds, pg-boss would fall behind.
   const notify = settings.isUntuned === true;
   let boss;
@@ -48,6 +48,24 @@ function library({ db, url, settings }) {
         QUEUE,
         jobs.map(({ n, key }) => ({ id: key, data: { n } })),
       ),
+    stop: () => boss?.stop({ graceful: false }),
+    createDrain(run) {
+      const shared = { executeSql: (text, values) => pool.query(text, values) };
+      let isStarted = false;
+      return async () => {
+        if (!isStarted) {
+          // The instance that installed the tables has timers, whose queries would be counted.
+          await boss?.stop({ graceful: false });
+          await startBoss({ db: shared, supervise: false, migrate: false });
+          isStarted = true;
+        }
+        for (;;) {
+          const jobs = await boss.fetch(QUEUE, { batchSize: DRAIN.batchSize });
+          if (jobs.length === 0) return;
+          await Promise.all(jobs.map((job) => run([job.data.n], () => complete(job))));
+        }
+      };
+    },
     async start(run) {
       await startBoss({ useListenNotify: notify });
       const together = (jobs, tx) => {
