@@ -34,7 +34,9 @@ const ignore = (): void => undefined;
 
 function print(...parts: readonly unknown[]): void {
   const line = format(...parts);
-  if (!line.includes(PLANNED_FAILURE)) process.stderr.write(`${line}\n`);
+  // Only one worker writes the journal, so that both jobs and journal entries need pruning.
+  if (line.includes(PLANNED_FAILURE) || line.startsWith("retention.differs")) return;
+  process.stderr.write(`${line}\n`);
 }
 
 serve<SoakRpc>({
