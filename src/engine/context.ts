@@ -68,6 +68,11 @@ export interface WorkerSetup extends CheckedHooks {
   readonly isSingleVersion: boolean;
   /** Undefined if the worker is not part of a drain. */
   readonly drain?: DrainDeadline | undefined;
+  /**
+   * True if a drain starts its worker again soon after a full start. The worker then skips the
+   * warnings and housekeeping of a start, and searches that the drain's own query makes anyway.
+   */
+  readonly isRestart?: boolean;
   readonly emit: Emit;
   readonly emitLog: EmitLog;
   readonly emitClaimTiming?: EmitClaimTiming;

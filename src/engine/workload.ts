@@ -30,7 +30,9 @@ export function createWorkMonitor(
      * worker became busy during the query.
      */
     async checkRemaining(query: () => Promise<NextDue>): Promise<NextDue | undefined> {
-      const result = await queryWhileIdle(query);
+      // The query is costly, and its result is useless if a claim in flight returns a job.
+      await loops.awaitInFlightClaims();
+      const result = hasWork() ? undefined : await queryWhileIdle(query);
       if (result === undefined) return undefined;
       if (result.tasks.length > 0) tasks.runNow(result.tasks);
       else if (hasDueWork(result)) context.loops.poll();

@@ -169,6 +169,11 @@ export function createInternalWorker<
   let inContext = inCreatorsContext;
   let id = newWorkerId();
   let hasRun = false;
+  /** On the wall clock, because a platform may freeze the monotonic one between calls. */
+  let fullStartAtMs = -Infinity;
+  const isDrain = purpose === "drain";
+  const mayRestart = (): boolean =>
+    isDrain && Math.abs(Date.now() - fullStartAtMs) < FULL_START_INTERVAL_MS;
   let run: RunningWorker | undefined;
   let stopping: Promise<StopReport> | undefined;
   const totalSlots = settings.concurrency.all.reduce((sum, slots) => sum + slots);
@@ -192,6 +197,7 @@ export function createInternalWorker<
       throw new QueueError("WORKER_STATE", "This worker is already started. Stop it first.");
     if (hasRun) id = newWorkerId();
     hasRun = true;
+    const isRestart = mayRestart();
     const assembled = assembleWorker({
       workerId: id,
       tables: queue.tables,
@@ -208,9 +214,10 @@ export function createInternalWorker<
       errorClasses: queue.errorClasses,
       handlers,
       db,
-      driver: { ...driver, prepareMode: getPrepareMode(queue) },
+      driver: { ...driver, prepareMode: getPrepareMode(queue), combinesStatements: isDrain },
       isSingleVersion: purpose === "test",
       drain,
+      isRestart,
       emit,
       emitLog: createLogEmitter(instrumentation),
       emitClaimTiming: createClaimTimingEmitter(instrumentation),
@@ -236,6 +243,7 @@ export function createInternalWorker<
       if (run === newRun) await stop({ gracePeriod: { seconds: 0 } });
       throw error;
     }
+    if (!isRestart) fullStartAtMs = Date.now();
     if (earlierWorkerId !== undefined)
       emit?.({
         type: "worker.repeated",
@@ -261,6 +269,9 @@ export function createInternalWorker<
   jobCounters.set(worker, () => run?.countRunningJobs());
   return { worker, workload: () => run?.workload };
 }
+
+/** Less than a minute, so that each call by a cron service gets a full start. */
+const FULL_START_INTERVAL_MS = 50_000;
 
 const jobCounters = new WeakMap<Worker, () => number | undefined>();
 

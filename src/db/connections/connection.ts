@@ -143,7 +143,12 @@ export function createConnection(options: ConnectionOptions): Connection {
     }
     current = session;
     pooled = session.isBehindPooler
-      ? createPooledExecutor(session.connection, deadlineMs, maxPooledStatements)
+      ? createPooledExecutor(
+          session.connection,
+          deadlineMs,
+          maxPooledStatements,
+          driver.combinesStatements,
+        )
       : undefined;
     prepared = new Set();
     if (lostAtMs !== undefined)

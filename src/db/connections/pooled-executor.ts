@@ -2,7 +2,8 @@
  * Runs a worker's statements through a transaction pooler (ADR 0064).
  *
  * Invariant: each statement has a transaction of its own, which carries our settings, because the
- * next one may get a different backend.
+ * next one may get a different backend. A write's COMMIT is sent only after its response, so a
+ * write that a busy pooler delivers after we have given up on it is rolled back.
  */
 import { createMutex } from "../../base/mutex.js";
 import type { DriverConnection } from "../drivers/driver.js";
@@ -21,6 +22,7 @@ export function createPooledExecutor(
   connection: DriverConnection,
   deadlineMs: number,
   maxPrepared: number,
+  combinesStatements = false,
 ): Executor {
   const mutex = createMutex();
   const trust = maxPrepared > 0 ? connection.getProxyTrust?.() : undefined;
@@ -47,11 +49,27 @@ export function createPooledExecutor(
     }
   };
 
+  const transactUnprepared = async (statement: Statement): Promise<readonly Row[]> => {
+    if (!combinesStatements || connection.queryBetween === undefined) return transact(statement);
+    const begin = beginWithSettingsSql(deadlineMs).split("; ");
+    const isRead = statement.isProbe ?? isPlainRead(statement.text);
+    try {
+      const rows = await connection.queryBetween(begin, statement, isRead ? ["commit"] : []);
+      if (!isRead) await connection.runScript("commit");
+      return rows;
+    } catch (error) {
+      await connection.runScript("rollback");
+      // Only a separate BEGIN tells a standby from a statement that fails with the same code.
+      if (sqlState(error) === STANDBY_ERROR_SQLSTATE) return transact(statement);
+      throw error;
+    }
+  };
+
   const run = async (statement: Statement): Promise<readonly Row[]> => {
-    if (trust === undefined || trust.hasLostStatement) return transact(statement);
+    if (trust === undefined || trust.hasLostStatement) return transactUnprepared(statement);
     const entry = entries.get(statement.text);
     if (entry === undefined) {
-      const rows = await transact(statement);
+      const rows = await transactUnprepared(statement);
       if (entries.size + abandonedNames < maxPrepared)
         entries.set(
           statement.text,
@@ -78,6 +96,14 @@ export function createPooledExecutor(
 
   return { run: (statement) => mutex(() => run(statement)) };
 }
+
+/**
+ * Whether one of our statements has nothing to commit. Words that start a string are ignored, since
+ * they name privileges. Any other mention of a write counts, which only costs a round trip.
+ */
+const isPlainRead = (text: string): boolean =>
+  /^(\/\*[^*]*\*\/)?\s*(select|with)\b/i.test(text) &&
+  !/(?<!')\b(into|update|delete|pg_notify|pg_logical_emit_message)\b/i.test(text);
 
 interface PreparedEntry {
   readonly name: string;

@@ -14,6 +14,8 @@ export interface Driver {
   readonly hasDedicatedConnections: boolean;
   /** When we may prepare statements on the app's pool and behind a pooler. @default "direct" */
   readonly prepareMode?: PrepareMode | undefined;
+  /** Whether to use {@link DriverConnection.queryBetween} behind a pooler. @default false */
+  readonly combinesStatements?: boolean;
   connect(options: ConnectOptions): Promise<DriverConnection>;
 }
 
@@ -31,6 +33,15 @@ export interface DriverConnection {
   query(statement: Statement, isNamed: boolean): Promise<readonly Row[]>;
   /** Runs SQL without parameters, which may be several statements. */
   runScript(sql: string): Promise<unknown>;
+  /**
+   * Runs an unprepared statement between commands without parameters, in as few round trips as the
+   * driver allows. The statement must not run unless all of `before` have succeeded.
+   */
+  readonly queryBetween?: (
+    before: readonly string[],
+    statement: Statement,
+    after: readonly string[],
+  ) => Promise<readonly Row[]>;
   listen(channel: string, onNotification: (payload: string) => void): Promise<void>;
   /** Runs the app pool's connect hooks on this connection. They may set a role, for example. */
   readonly runConnectHooks?: () => Promise<void>;

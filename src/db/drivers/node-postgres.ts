@@ -3,7 +3,9 @@ import { createMutex } from "../../base/mutex.js";
 import type { Statement } from "../executor.js";
 import { labelSql, preparedName } from "../statements/statement.js";
 import type { ConnectOptions, Driver, DriverConnection } from "./driver.js";
+import { type Client, supportsPipelining } from "./pipeline.js";
 import { getTrustOfClient } from "./proxy-trust.js";
+import { type QueryClass, queryTogether } from "./query-together.js";
 
 /** A connection's socket. The byte counters are missing if it is a WebSocket. */
 export interface Stream {
@@ -108,7 +110,15 @@ function toDriverConnection(client: PgClient, onLost: ConnectOptions["onLost"]):
   client.on("notification", ({ payload }: { readonly payload?: string }) =>
     onNotification(payload ?? ""),
   );
+  const { Query } = client.constructor as { readonly Query?: QueryClass };
   return {
+    ...(Query &&
+      supportsPipelining(client as Client) && {
+        async queryBetween(before, statement, after) {
+          const all = [...before, statement, ...after];
+          return (await mutex(() => queryTogether(client, Query, all)))[before.length]?.rows ?? [];
+        },
+      }),
     async query({ name, text, values }: Statement, isNamed) {
       const query = isNamed ? { name: preparedName(name), text, values } : { text, values };
       return (await mutex(() => client.query(query))).rows;

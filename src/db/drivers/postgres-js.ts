@@ -1,7 +1,7 @@
 /** The driver for postgres.js. */
 import { withDeadline } from "../../base/time.js";
 import { QueueError } from "../../errors.js";
-import type { Row } from "../executor.js";
+import type { Row, Statement } from "../executor.js";
 import { labelSql } from "../statements/statement.js";
 import type { Driver } from "./driver.js";
 import { ProxyTrust } from "./proxy-trust.js";
@@ -52,6 +52,29 @@ async function loadPostgresJs(): Promise<(options: object) => PostgresJs> {
       { cause },
     );
   }
+}
+
+/**
+ * Combines only a statement without parameters, as one script. The driver's pipelining sends a Sync
+ * after each query, so a failed BEGIN would skip nothing, and some poolers lose such queries.
+ */
+async function queryBetween(
+  sql: PostgresJs,
+  before: readonly string[],
+  { text, values }: Statement,
+  after: readonly string[],
+): Promise<readonly Row[]> {
+  if (values.length === 0) {
+    const results = await sql.unsafe([...before, text, ...after].join("\n; "));
+    // Commands that return no rows have no reliable place in the results.
+    const rowSets = results.filter((result) => Object(result["columns"]).length > 0);
+    const rows = rowSets[before.filter((command) => command.startsWith("select ")).length];
+    return Array.isArray(rows) ? rows : [];
+  }
+  await sql.unsafe(before.join("; "));
+  const rows = await sql.unsafe(text, values, { prepare: false });
+  for (const command of after) await sql.unsafe(command);
+  return rows;
 }
 
 /**
@@ -130,6 +153,7 @@ export function postgresJsDriver(app: PostgresJs, trust: ProxyTrust = new ProxyT
         ...(Object(sql.options).prepare && { getProxyTrust: () => trust }),
         query: ({ text, values }, isNamed) => sql.unsafe(text, values, { prepare: isNamed }),
         runScript: async (text) => sql.unsafe(text),
+        queryBetween: (before, statement, after) => queryBetween(sql, before, statement, after),
         async listen(channel, listener) {
           onNotification = listener;
           await sql.unsafe(labelSql("listen", `listen "${channel}"`));

@@ -181,6 +181,7 @@ export function createMaintenanceTask(
     async run({ isRequested }) {
       const waitsFirst = !hasWaited && !isRequested;
       hasWaited = true;
+      if (waitsFirst && context.isRestart) return PRUNE_INTERVAL_MS;
       if (waitsFirst) return withJitter(FIRST_PRUNE_DELAY_MS, 9);
       if (passCount === 0 || isRequested || runsAllPasses) await runPasses(passes.length);
       // Spread the pruning work over the interval, so that an idle worker sends no bursts of

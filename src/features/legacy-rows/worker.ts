@@ -20,12 +20,12 @@ export function legacyRowsWorker(context: WorkerContext): WorkerFeature {
   const intervalMs = usesLimitKeys ? pollIntervalMs : Math.max(pollIntervalMs, SLOW_POLL_MS);
   const lockBackoff = createRetryBackoff();
   let keepsPolling = false;
-  let isDone = false;
+  let isDone = context.isRestart === true && !usesLimitKeys;
 
   const task = context.tasks.add({
     name: CONVERT_LEGACY_ROWS_TASK,
     pollsForWork: true,
-    isBusyUntilFirstRun: true,
+    isBusyUntilFirstRun: !isDone,
     async run({ isRequested, markBusy }) {
       if (isDone && !isRequested) return Infinity;
       const found = await detectLegacyRows(connectionFor("background"), tables);

@@ -88,7 +88,7 @@ export function orderingWorker(
    * The last ordering key read by the paginated search for blocked jobs. Null on the first page.
    */
   let cursor: OrderingKey | null = null;
-  let searchAtMs = 0;
+  let searchAtMs = context.isRestart && !usesOrderingKeys ? monotonicMs() + intervalMs : 0;
   /** The minimum delay between this search for blocked jobs and the next. */
   let pauseMs = 0;
   let cooldownEndMs = 0;

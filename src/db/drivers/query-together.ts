@@ -1,0 +1,44 @@
+/**
+ * Sends unprepared statements in one round trip on a worker's own node-postgres connection. Unlike
+ * `pipeline.ts`, it lets the driver decode the rows, so they equal those of a single query.
+ */
+import { withResolvers } from "../../base/with-resolvers.js";
+import type { Row } from "../executor.js";
+import type { Sql } from "../statements/statement.js";
+import type { Client, WireProtocol } from "./pipeline.js";
+
+type Results = readonly { readonly rows: readonly Row[] }[];
+
+/** The driver's `Client.Query`, which collects a result for each statement. */
+export type QueryClass = new (config: {
+  readonly text: string;
+  readonly callback: (error: Error | null, results: Results) => void;
+}) => { submit(wire: WireProtocol): void };
+
+/** Takes at least two statements. They share one Sync, so an error makes the server skip the rest. */
+export async function queryTogether(
+  client: Pick<Client, "query">,
+  Query: QueryClass,
+  statements: readonly Sql[],
+): Promise<Results> {
+  const { promise, resolve, reject } = withResolvers<Results>();
+  const all = statements.map((sql) => (typeof sql === "string" ? { text: sql, values: [] } : sql));
+  const query = new Query({
+    // Used only by tracers, which display the SQL.
+    text: all.map(({ text }) => text).join("; "),
+    callback: (error, results) => (error ? reject(error) : resolve(results)),
+  });
+  query.submit = (wire) => {
+    wire.stream?.cork?.();
+    for (const { text, values } of all) {
+      wire.parse({ name: "", text });
+      wire.bind({ statement: "", values: values.map((value) => value?.toString() ?? null) });
+      wire.describe({ type: "P" });
+      wire.execute({});
+    }
+    wire.sync();
+    wire.stream?.uncork?.();
+  };
+  const [results] = await Promise.all([promise, client.query(query)]);
+  return results;
+}

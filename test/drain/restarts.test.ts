@@ -1,0 +1,93 @@
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from "vitest";
+import { DRIVERS } from "../support/drivers.js";
+import { type Fixture, openFixture } from "../support/fixture.js";
+import { countRoundTrips } from "../support/round-trips.js";
+import { createTestDrain, queue } from "./fixture.js";
+
+let fixture: Fixture;
+beforeAll(async () => {
+  fixture = await openFixture();
+});
+afterEach(async () => {
+  vi.restoreAllMocks();
+  await fixture.clear();
+});
+afterAll(() => fixture.close());
+
+const enqueue = () => queue.enqueueNow(fixture.db, "note", {});
+
+function advance(clock: { now(): number }, ms: number): void {
+  const now = clock.now.bind(clock);
+  vi.spyOn(clock, "now").mockImplementation(() => now() + ms);
+}
+
+describe.each(DRIVERS)("on $driver", ({ open }) => {
+  async function openApp() {
+    const counter = await countRoundTrips(fixture.url);
+    const { db, close } = open(counter.url);
+    onTestFinished(() => close().then(counter.close));
+    return { counter, app: { db: db as unknown as Fixture["db"], spy: fixture.spy } };
+  }
+
+  test("a restart sends five statements before its claim, and a minute later all checks run", async () => {
+    const { counter, app } = await openApp();
+    const drain = createTestDrain(app, { only: ["note"] });
+    const runJob = async () => {
+      await enqueue();
+      counter.reset();
+      expect((await drain.now()).done).toBe(1);
+      return counter.labels().filter((label) => !["local_settings", "connect"].includes(label));
+    };
+    await runJob();
+    const labels = await runJob();
+    expect([...new Set(labels)].slice(0, 6)).toEqual([
+      "find_next_due",
+      "find_missing",
+      "read_retention",
+      "read_key_limits",
+      "role",
+      "scan",
+    ]);
+    expect(labels).not.toContain("find_old_jobs");
+    advance(Date, 60_000);
+    expect(await runJob()).toEqual(expect.arrayContaining(["find_hidden_rows", "forget"]));
+  });
+
+  describe.each(["warm", "new"])("an app with only %s drains", (kind) => {
+    async function prepare(options: Parameters<typeof createTestDrain>[1] = {}) {
+      const { app } = await openApp();
+      const create = () => createTestDrain(app, { only: ["note"], ...options });
+      const warm = create();
+      await warm.now();
+      return () => (kind === "warm" ? warm : create()).now();
+    }
+
+    test("recovers leases, runs schedules and prunes", async () => {
+      const call = await prepare({
+        schedules: { yearly: { job: "note", cron: "0 0 1 1 *", payload: {} } },
+      });
+      const { id } = await enqueue();
+      const past = "now() - interval '400 days'";
+      await fixture.rows(
+        "update queue_jobs set status = 'running', attempts = 1, lease_version = 1, locked_by = 'dead', lease_until = now()",
+      );
+      await fixture.rows(`update queue_schedules set last_due_at = ${past}, next_due_at = ${past}`);
+      expect((await call()).done).toBe(2);
+      await fixture.rows(`update queue_jobs set finished_at = ${past} where id = ${id}`);
+      advance(performance, 300_000);
+      await call();
+      expect(await fixture.job(id)).toBeUndefined();
+    });
+
+    test("hears of a table that goes missing between calls, and resumes once it is back", async () => {
+      const call = await prepare();
+      const { id } = await enqueue();
+      // The check for due work does not read this table.
+      await fixture.rows("alter table queue_processed_keys rename to gone");
+      await expect(call()).rejects.toMatchObject({ code: "TABLES_MISSING" });
+      await fixture.rows("alter table gone rename to queue_processed_keys");
+      expect((await call()).done).toBe(1);
+      expect(await fixture.job(id)).toMatchObject({ attempts: 1 });
+    });
+  });
+});

@@ -1,0 +1,26 @@
+import { createTcpProxy } from "./tcp-proxy.js";
+
+/** Starts a proxy to `url` that counts round trips, and records the labels of our statements. */
+export async function countRoundTrips(url: string) {
+  const proxy = await createTcpProxy(url);
+  const waiting = new Set<number>();
+  let trips = 0;
+  let sent = "";
+  proxy.intercept((chunk, direction, { id }) => {
+    if (direction === "toServer") {
+      waiting.add(id);
+      sent += chunk.toString("latin1");
+    } else if (waiting.delete(id)) trips += 1;
+    return "pass";
+  });
+  return {
+    url: proxy.url,
+    trips: (): number => trips,
+    labels: (): string[] => sent.match(/(?<=drizzle-queue:)\w+/g) ?? [],
+    reset(): void {
+      trips = 0;
+      sent = "";
+    },
+    close: proxy.close,
+  };
+}
