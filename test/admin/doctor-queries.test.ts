@@ -91,6 +91,22 @@ test.each<[string, boolean, PruningCase]>([
   expect(await checkPruning(context)).toMatchObject(isShown ? [{ level: "hint", fact }] : []);
 });
 
+test("the check of pruning reads only a sample of the expired jobs", async () => {
+  await insertJobs("old", "done", 10_000);
+  const done = { ms: 1, seenAtMs: Date.now() + 2 * DAY_MS };
+  await fixture.rows("insert into queue_limits (queue, retention) values ('', $1::text::jsonb)", [
+    JSON.stringify({ defaults: { done } }),
+  ]);
+  await fixture.rows("analyze queue_jobs");
+  let plan = "";
+  const run = async ({ text }: { readonly text: string }): Promise<never[]> => {
+    plan = JSON.stringify(await fixture.rows(`explain (analyze, costs off) ${text}`));
+    return [];
+  };
+  await checkPruning({ ...context, executor: { run } });
+  expect(Math.max(...[...plan.matchAll(/rows=(\d+)/g)].map(([, rows]) => Number(rows)))).toBe(200);
+});
+
 test("warns about a grant to PUBLIC, and suggests SQL that revokes it", async () => {
   await fixture.rows("grant select (payload) on queue_jobs to public");
   const findings = await checkAccess(context);

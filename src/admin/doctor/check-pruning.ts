@@ -4,7 +4,7 @@ import { type DoctorContext, type Finding, formatList } from "../../admin-shared
 import { statement } from "../../db/statements/statement.js";
 import { OLDEST_JOBS_CTE } from "../../engine/prune/jobs-pass.js";
 import { jobKindSql, RETENTION_ROW } from "../../engine/prune/stored-retention.js";
-import { isFailedAndBlocksKey, needsWhenCancelledJob } from "../../row/states.js";
+import { isFailedAndBlocksKey, isFinished, needsWhenCancelledJob } from "../../row/states.js";
 
 const MAX_SAMPLED_KINDS = 300;
 const MAX_SAMPLED_JOBS_PER_KIND = 200;
@@ -24,16 +24,19 @@ const FIND_UNPRUNED_JOBS = statement(
     from (select kind, split_part(kind, ' ', 1) as outcome from oldest limit ${MAX_SAMPLED_KINDS}) as kinds, ${RETENTION_ROW}
   )
   select name, count(*)::int as count from period cross join lateral (
-    -- A child's parent may have ended only a moment ago.
-    select name, parent_id is not null or (${isFailedAndBlocksKey()}) or (${needsWhenCancelledJob()}) as may_be_needed
-    from {jobs}
-    where ${jobKindSql()} = kind and finished_at < 'epoch'::timestamptz - interval '1 day' + (seen_ms - greatest(
+    select name, finished_at, ${jobKindSql()} as job_kind,
+      -- A child's parent may have ended only a moment ago.
+      parent_id is not null or (${isFailedAndBlocksKey()}) or (${needsWhenCancelledJob()}) as may_be_needed
+    -- With a narrower condition, the planner expects few rows and sorts all jobs of the kind.
+    from {jobs} where ${jobKindSql()} >= kind and ${isFinished()}
+    order by ${jobKindSql()}, finished_at limit ${MAX_SAMPLED_JOBS_PER_KIND}
+  ) as sampled
+  where job_kind = kind and may_be_needed is not true
+    and finished_at < 'epoch'::timestamptz - interval '1 day' + (seen_ms - greatest(
       (own ->> 'ms')::float8,
       case when own is null or own -> 'isMinimum' is not null then coalesce(nullif(default_ms, 0::float8), ${LEFTOVER_PERIOD_MS}::float8) end
     )) * interval '1 millisecond'
-    order by finished_at limit ${MAX_SAMPLED_JOBS_PER_KIND}
-  ) as expired
-  where may_be_needed is not true group by name order by count(*) desc, name`,
+  group by name order by count(*) desc, name`,
 );
 
 export async function checkPruning(queue: DoctorContext): Promise<readonly Finding[]> {
