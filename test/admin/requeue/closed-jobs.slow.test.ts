@@ -242,7 +242,7 @@ describe("the dashboard", () => {
       ).then(() => null),
     );
     const preview = await click(await browse(fixture).get(), "Requeue 6", "");
-    const skipped = await click(preview, "Requeue", "");
+    const skipped = await click(preview, "Requeue 0 jobs", "");
     const later = await shop.add("effect", "mail");
     await shop.drain();
     expect((await click(skipped, "Requeue anyway", "")).text).toContain("6 requeued");
