@@ -28,6 +28,9 @@ export async function queryTogether(
     text: all.map(({ text }) => text).join("; "),
     callback: (error, results) => (error ? reject(error) : resolve(results)),
   });
+  // Tracers that add a comment to the SQL pass on `{ ...query }`, which has only own properties.
+  for (const method of [...Object.getOwnPropertyNames(Query.prototype), "emit"])
+    Reflect.set(query, method, Reflect.get(query, method));
   query.submit = (wire) => {
     wire.stream?.cork?.();
     for (const { text, values } of all) {

@@ -1,6 +1,8 @@
+import pg from "pg";
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from "vitest";
 import { createPooledExecutor } from "../../../src/db/connections/pooled-executor.js";
 import { detectDriver } from "../../../src/db/drivers/detect-driver.js";
+import { type QueryClass, queryTogether } from "../../../src/db/drivers/query-together.js";
 import type { Value } from "../../../src/db/executor.js";
 import { DRIVERS } from "../../support/drivers.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
@@ -24,6 +26,17 @@ describe.runIf(hasPgBouncer())("a drain's statements behind PgBouncer", () => {
   afterAll(async () => {
     await bouncer.stop();
     await fixture.close();
+  });
+
+  test("work with a tracer that copies each query, as OpenTelemetry's SQL commenter does", async () => {
+    const client = new pg.Client(bouncer.url);
+    await client.connect();
+    onTestFinished(() => client.end());
+    const traced = { query: (config: pg.QueryConfig) => client.query({ ...config }) };
+    const run = (sql: string) =>
+      queryTogether(traced, pg.Query as unknown as QueryClass, ["select", sql]);
+    await expect(run("select 1 / 0")).rejects.toMatchObject({ code: "22012" });
+    expect((await run("select 1 as n"))[1]?.rows).toEqual([{ n: 1 }]);
   });
 
   describe.each(DRIVERS.slice(0, 2))("on $driver", ({ driver, open }) => {
