@@ -5,7 +5,13 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { jobKindSql } from "../../engine/prune/stored-retention.js";
 import { allTaggedJobsSql, canUseTagIndexSql } from "../../features/tags/sql.js";
-import { displayLimitKeySql, hasOutcome, isFinished, listedAtSql } from "../../row/states.js";
+import {
+  displayLimitKeySql,
+  hasOutcome,
+  hasStatus,
+  isFinished,
+  listedAtSql,
+} from "../../row/states.js";
 import type { JobOutcome, JobState } from "../../row/types.js";
 import { inTimeRangeSql, type ValidTimeRange } from "../state-filters.js";
 import { BLOCKED_JOBS_SCAN, restrictToQueue, UNBLOCKED_JOBS_SCAN } from "./list-jobs.js";
@@ -51,7 +57,7 @@ function countSql(
 ): string {
   const counts = states.map(
     (state) =>
-      `'${state}', json_build_object('jobs', least(count(*) filter (where matches and status = '${state}'), ${limit}), 'isAtLeast', count(*) > ${limit})`,
+      `'${state}', json_build_object('jobs', least(count(*) filter (where matches and ${hasStatus(state)}), ${limit}), 'isAtLeast', count(*) > ${limit})`,
   );
   // With a constant limit, a planner that expects few rows may read and sort all of them.
   return `select json_build_object(${counts.join(", ")})::text as counts

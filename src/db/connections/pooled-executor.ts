@@ -5,10 +5,12 @@
  * next one may get a different backend. A write's COMMIT is sent only after its response, so a
  * write that a busy pooler delivers after we have given up on it is rolled back.
  */
+
 import { createMutex } from "../../base/mutex.js";
 import type { DriverConnection } from "../drivers/driver.js";
 import { markIfLostStatement, sqlState } from "../errors/sql-errors.js";
 import type { Executor, Row, Statement } from "../executor.js";
+import { labelSql } from "../statements/statement.js";
 import { fingerprint } from "../table-names.js";
 import { markerLockSql } from "../transactions/transaction-settings.js";
 import { ReadOnlyError } from "./read-only.js";
@@ -51,7 +53,10 @@ export function createPooledExecutor(
 
   const transactUnprepared = async (statement: Statement): Promise<readonly Row[]> => {
     if (!combinesStatements || connection.queryBetween === undefined) return transact(statement);
-    const begin = beginWithSettingsSql(deadlineMs).split("; ");
+    // The server's logs may show each command separately, so each needs the script's label.
+    const begin = beginWithSettingsSql(deadlineMs)
+      .split("; ")
+      .map((command, index) => (index === 0 ? command : labelSql("local_settings", command)));
     const isRead = statement.isProbe ?? isPlainRead(statement.text);
     try {
       const rows = await connection.queryBetween(begin, statement, isRead ? ["commit"] : []);

@@ -68,7 +68,7 @@ async function queryBetween(
     const results = await sql.unsafe([...before, text, ...after].join("\n; "));
     // Commands that return no rows have no reliable place in the results.
     const rowSets = results.filter((result) => Object(result["columns"]).length > 0);
-    const rows = rowSets[before.filter((command) => command.startsWith("select ")).length];
+    const rows = rowSets[before.filter((command) => /\bselect /.test(command)).length];
     return Array.isArray(rows) ? rows : [];
   }
   await sql.unsafe(before.join("; "));

@@ -19,6 +19,7 @@ import {
   isOnPGlite,
 } from "../../../src/db/drivers/drizzle-postgres.js";
 import { sendPipeline } from "../../../src/db/drivers/pipeline.js";
+import { queryTogether } from "../../../src/db/drivers/query-together.js";
 import { StatementCache } from "../../../src/db/drivers/statement-cache.js";
 import { canPipeline } from "../../../src/db/drivers/transact-node-postgres.js";
 import {
@@ -182,6 +183,16 @@ describe("drizzle-orm/node-postgres", () => {
       await sendPipeline(client, StatementCache.forClient(client), [ECHO, "bogus", ECHO]),
     ).toMatchObject({ rows: [[{ echo: "a" }]], error: { code: "42601" } });
     expect(events).toEqual(["SELECT 1", "42601"]);
+  });
+
+  test("Client.Query collects the results of what its submit sends: query-together.ts", async () => {
+    const client = await connect();
+    const results = await queryTogether(client, client.constructor.Query, [
+      "begin",
+      ECHO,
+      "commit",
+    ]);
+    expect(results.map(({ rows }) => rows)).toEqual([[], [{ echo: "a" }], []]);
   });
 
   test("query calls connection.parse and connection.bind synchronously: prepared-executor.ts", async () => {
