@@ -49,7 +49,7 @@ const CHUNKS: Readonly<Record<string, ChunkRule>> = {
   tables: (by) => by("schema/create-queue-tables"),
   database: (by) => by("scheduler/index") && by("admin/index"),
   scheduler: (by) => by("features/schedules/create-scheduler"),
-  "engine-sql": (by) => by("worker/index") && by("admin/index"),
+  "engine-sql": (by) => by("worker/index") && (by("admin/index") || by("dashboard/index")),
   engine: (by) => by("worker/create-worker"),
   texts: (by) => by("admin/index") && by("cli/main"),
   // A worker starts without the admin API.
