@@ -22,6 +22,10 @@ const CREDENTIAL_TEXTS: readonly RegExp[] = [
   /\bgit\+https?:\/\/(?!git@)[^\s/@$<{"]+@/,
   // Connection settings, however weak the password. A translation has no real host or port.
   /^(?=.*("port"\s*:\s*\d|"host"\s*:\s*"(?![^"]*example)[\w-]+\.[\w-]+\.\w)).*"pass(word)?"\s*:\s*"[^\s"$<{][^\s"]*"/s,
+  // The same in YAML, TOML and INI files.
+  /^(?=.*\bport ?[:=] ?\d).*\bpass(word)? ?[:=] ?["']?[\w!+/.-]+["']?\r?(\n|$)/s,
+  // A short password, unless it is a single word, as a translation is.
+  /\bpassword["']? ?[:=] ?["']?(?=[\w!+/.-]{0,40}\d)[a-z][\w!+/.-]{5,40}(["']|$)/im,
   /^(export )?[A-Z\d_]*(SECRET|TOKEN|PASSWORD|KEY)=["']?[\w+/-]{8}/m,
   // The digit tells a credential from a translation of the word "password".
   /(secret|token|password|(api|access|private|secret)[-_]?key)["']?\s*[:=]\s*["']?(?=[\w+/.-]*\d)[\w+/.-]{12}/i,
