@@ -5,7 +5,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from "vit
 import { readPage } from "../../docs/pages.js";
 import { copyDatabase, createDatabase, type TestDatabase } from "../../support/database.js";
 import type { AppDatabase } from "../../support/drivers.js";
-import { openFixture } from "../../support/fixture.js";
+import { createGate, openFixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";
 import { crash, db, SETUPS, start, useDatabase } from "./app.js";
 
@@ -178,6 +178,23 @@ describe.for(SETUPS)("a payment key on a $runner with $driver", (setup) => {
       expect(ship.mock.calls).toEqual([[{ tenant, id: "A7" }, `id of ${SECOND}`]]);
     },
   );
+
+  test("is not refunded while its checkout is shipping", async ({ onTestFinished }) => {
+    const id = await placeOrder();
+    const shipping = createGate();
+    ship.mockReturnValueOnce(shipping.opened);
+    const stop = await start(setup.runner, { queue, handlers, concurrency: 3 });
+    onTestFinished(() => shipping.open());
+    await waitUntil("the order is shipping", () => ship.mock.calls.length === 1);
+    await db.transaction((tx) => abandon(tx, { tenant, id: "A7" }, `id of ${FIRST}`));
+    await placeOrder("B8");
+    await waitUntil("a later order is shipping", () => ship.mock.calls.length === 2);
+    hasShipped.mockResolvedValue(true);
+    shipping.open();
+    await stop();
+    expect(await finish(id)).toBe("done");
+    expect(refund).not.toHaveBeenCalled();
+  });
 
   test("is not refunded if the order shipped despite an error", async () => {
     failShipping();
