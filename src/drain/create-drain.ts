@@ -341,7 +341,7 @@ function createDrainComponents<
     schedules,
     userScheduleJobs: userSchedules ? Object.keys(jobsByAllNames(queue.jobs)) : undefined,
   });
-  const executor = hedgedExecutor(db, driver);
+  const executor = hedgedExecutor(db, driver, maxDurationMs);
   const run: DrainLoop = createDrainLoop({
     queryNextDue: (mode, names) =>
       find(executor, mode, names).catch(async (error: unknown) => {

@@ -16,6 +16,9 @@ import {
   type Statement,
 } from "../executor.js";
 import { missingGrantsHint } from "../grants/missing-grants.js";
+import { qualifyBuiltIns } from "../statements/qualify.js";
+import { labelSql } from "../statements/statement.js";
+import { capTimeoutSql } from "../transactions/transaction-settings.js";
 import { COLD_START_TIMEOUT_MS } from "./session.js";
 
 type Rows = readonly Row[];
@@ -30,14 +33,39 @@ const HEDGE_DELAY_MS = 2_000;
  * pool's connections, or the network may silently drop them. So if the pooled connection is lost or
  * unresponsive, the query is also sent on a new connection. If that responds first, the pool's
  * connections are discarded before handlers can get them.
+ *
+ * A query may also be waiting for a lock, which outlasts the caller. To keep such queries from
+ * piling up, only one is in the pool at a time, and the server ends the others after `timeoutMs`.
  */
-export function hedgedExecutor(db: PgExecutor, driver: Driver): Executor {
+export function hedgedExecutor(db: PgExecutor, driver: Driver, timeoutMs: number): Executor {
   if (!driver.hasDedicatedConnections) return drizzleExecutor(db);
+  let unanswered: PendingPoolQuery | undefined;
+  const run = async (statement: Statement): Promise<Rows> => {
+    const runOutsidePool = (): Promise<Rows> => runOnNewConnection(driver, statement, timeoutMs);
+    const earlier = unanswered;
+    if (earlier !== undefined) {
+      const rows = await runOutsidePool();
+      if (unanswered === earlier) {
+        unanswered = undefined;
+        earlier.discardConnections();
+      }
+      return rows;
+    }
+    const sent = sendOverPool(db, statement);
+    try {
+      return await runHedgedQuery(sent, () => {
+        unanswered = sent;
+        return runOutsidePool();
+      });
+    } finally {
+      if (unanswered === sent) unanswered = undefined;
+    }
+  };
   return {
     async run(statement) {
       notifyDbActivity(db);
       try {
-        return await runHedgedQuery(db, driver, statement);
+        return await run(statement);
       } catch (error) {
         throw toLoggableError(error, statement, missingGrantsHint);
       }
@@ -45,12 +73,31 @@ export function hedgedExecutor(db: PgExecutor, driver: Driver): Executor {
   };
 }
 
-async function runHedgedQuery(db: PgExecutor, driver: Driver, statement: Statement): Promise<Rows> {
-  const sent = sendOverPool(db, statement);
+/** The timeout is the server's, because a backend that waits for a lock misses a disconnect. */
+function runOnNewConnection(
+  driver: Driver,
+  statement: Statement,
+  timeoutMs: number,
+): Promise<Rows> {
+  const limit = String(Math.min(timeoutMs, COLD_START_TIMEOUT_MS));
+  const timeouts = ["statement_timeout", "idle_in_transaction_session_timeout"].map((setting) =>
+    qualifyBuiltIns(capTimeoutSql(setting, limit)),
+  );
+  const query = async (connection: DriverConnection): Promise<Rows> => {
+    await connection.runScript(labelSql("local_settings", `begin; select ${timeouts.join()}`));
+    const rows = await connection.query(statement, false);
+    await connection.runScript("commit");
+    return rows;
+  };
+  return withTemporaryConnection(driver, statement.name, query, COLD_START_TIMEOUT_MS);
+}
+
+async function runHedgedQuery(
+  sent: PendingPoolQuery,
+  sendHedge: () => Promise<Rows>,
+): Promise<Rows> {
   let hedge: Promise<Rows> | undefined;
-  const query = (connection: DriverConnection): Promise<Rows> => connection.query(statement, false);
-  const queryOnNewConnection = (): Promise<Rows> =>
-    (hedge ??= withTemporaryConnection(driver, statement.name, query, COLD_START_TIMEOUT_MS));
+  const queryOnNewConnection = (): Promise<Rows> => (hedge ??= sendHedge());
   const { promise: hedgeSucceeded, resolve } = withResolvers<undefined>();
   const onHedgeSuccess = (): void => resolve(undefined);
   const cancelTimer = startTimer(HEDGE_DELAY_MS, () => {
