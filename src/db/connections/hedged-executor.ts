@@ -1,5 +1,5 @@
 /** Runs reads on the app's pool, whose connections may have died while the process was frozen. */
-import { startTimer } from "../../base/time.js";
+import { monotonicMs, startTimer } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
 import { isQueueError } from "../../errors.js";
 import { getClient, notifyDbActivity } from "../destination.js";
@@ -39,33 +39,41 @@ const HEDGE_DELAY_MS = 2_000;
  */
 export function hedgedExecutor(db: PgExecutor, driver: Driver, timeoutMs: number): Executor {
   if (!driver.hasDedicatedConnections) return drizzleExecutor(db);
-  let unanswered: PendingPoolQuery | undefined;
-  const run = async (statement: Statement): Promise<Rows> => {
-    const runOutsidePool = (): Promise<Rows> => runOnNewConnection(driver, statement, timeoutMs);
-    const earlier = unanswered;
-    if (earlier !== undefined) {
-      const rows = await runOutsidePool();
-      if (unanswered === earlier) {
-        unanswered = undefined;
-        earlier.discardConnections();
-      }
-      return rows;
-    }
+  /** A query in the pool that is unanswered although a new connection has reached the server. */
+  let stuck: PendingPoolQuery | undefined;
+
+  const runOnPool = (statement: Statement): Promise<Rows> => {
     const sent = sendOverPool(db, statement);
-    try {
-      return await runHedgedQuery(sent, () => {
-        unanswered = sent;
-        return runOutsidePool();
+    let isPending = true;
+    const sendHedge = (): Promise<Rows> =>
+      runOnNewConnection(driver, statement, timeoutMs, () => {
+        if (isPending) stuck = sent;
       });
-    } finally {
-      if (unanswered === sent) unanswered = undefined;
-    }
+    return runHedgedQuery(sent, sendHedge).finally(() => {
+      isPending = false;
+      if (stuck === sent) stuck = undefined;
+    });
   };
+
+  /** Returns to the pool once `earlier` has ended, unless a new connection responds first. */
+  const runBeside = async (earlier: PendingPoolQuery, statement: Statement): Promise<Rows> => {
+    const deadlineMs = monotonicMs() + timeoutMs;
+    const ended = Promise.allSettled([earlier.response]).then(() => undefined);
+    const response = runOnNewConnection(driver, statement, timeoutMs);
+    const rows = await Promise.race([ended, response.catch(() => ended)]);
+    if (rows === undefined) return monotonicMs() < deadlineMs ? runOnPool(statement) : response;
+    if (stuck === earlier) {
+      stuck = undefined;
+      earlier.discardConnections();
+    }
+    return rows;
+  };
+
   return {
     async run(statement) {
       notifyDbActivity(db);
       try {
-        return await run(statement);
+        return await (stuck ? runBeside(stuck, statement) : runOnPool(statement));
       } catch (error) {
         throw toLoggableError(error, statement, missingGrantsHint);
       }
@@ -78,6 +86,7 @@ function runOnNewConnection(
   driver: Driver,
   statement: Statement,
   timeoutMs: number,
+  onBegun?: () => void,
 ): Promise<Rows> {
   const limit = String(Math.min(timeoutMs, COLD_START_TIMEOUT_MS));
   const timeouts = ["statement_timeout", "idle_in_transaction_session_timeout"].map((setting) =>
@@ -85,6 +94,7 @@ function runOnNewConnection(
   );
   const query = async (connection: DriverConnection): Promise<Rows> => {
     await connection.runScript(labelSql("local_settings", `begin; select ${timeouts.join()}`));
+    onBegun?.();
     const rows = await connection.query(statement, false);
     await connection.runScript("commit");
     return rows;

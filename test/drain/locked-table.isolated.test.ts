@@ -23,7 +23,7 @@ describe.for(DRIVERS)("a drain on $driver whose jobs table is locked", ({ open }
         `select application_name <> 'drizzle-queue check' as "isPooled" from pg_stat_activity
         where datname = current_database() and wait_event_type = 'Lock'`,
       );
-    return { drain, waiters, unlock: () => migration.query("commit") };
+    return { fixture, drain, waiters, unlock: () => migration.query("commit") };
   }
 
   test("leaves one backend waiting, however many calls time out", async () => {
@@ -43,5 +43,22 @@ describe.for(DRIVERS)("a drain on $driver whose jobs table is locked", ({ open }
     await waitUntil("the query is repeated", async () => (await waiters()).length === 2);
     await unlock();
     expect((await call).done).toBe(1);
+  });
+
+  test("returns to the pool after a timeout, if its temporary connection fails", async () => {
+    const { fixture, drain, waiters, unlock } = await lockJobs(5);
+    const waitForWaiters = (count: number) =>
+      waitUntil(`${count} backends wait`, async () => (await waiters()).length === count);
+    await expect(drain.now()).rejects.toThrow("checking for due work");
+    await waitForWaiters(1);
+    const call = drain.now();
+    await waitForWaiters(2);
+    await fixture.rows(
+      `select pg_cancel_backend(pid) from pg_stat_activity
+      where datname = current_database() and application_name = 'drizzle-queue check'`,
+    );
+    await waitForWaiters(1);
+    await unlock();
+    await expect(call).resolves.toMatchObject({ failed: 0 });
   });
 });
