@@ -118,6 +118,8 @@ export const isFromOwnServer = (thrown: unknown): boolean =>
 
 export const isPermissionDenied = (error: unknown): boolean => sqlState(error) === "42501";
 
+export const isUniqueViolation = (error: unknown): boolean => sqlState(error) === "23505";
+
 /** Our statements get one only above READ COMMITTED. */
 export const isSerializationFailure = (error: unknown): boolean => sqlState(error) === "40001";
 

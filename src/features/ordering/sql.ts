@@ -8,7 +8,8 @@
  * - `sequence_number`: among numbered jobs, the lowest number runs first.
  */
 
-import type { Executor } from "../../db/executor.js";
+import { isUniqueViolation } from "../../db/errors/sql-errors.js";
+import type { Executor, Row, Statement } from "../../db/executor.js";
 import {
   pgTextArray,
   readIntegers,
@@ -229,6 +230,23 @@ const SEARCH_HEADS = statementByShape(
   "search_heads",
 );
 
+/** Bounded, because an app's trigger or index may raise a unique violation every time. */
+const MAX_UNBLOCK_TRIES = 5;
+
+/**
+ * A key may get a head after the statement's snapshot, but before the statement locks the key. The
+ * unique index then rejects the whole statement. A repeat sees that head, and skips its key.
+ */
+async function runUnblock(executor: Executor, unblock: Statement): Promise<readonly Row[]> {
+  for (let tries = 1; ; tries += 1) {
+    try {
+      return await executor.run(unblock);
+    } catch (error) {
+      if (!isUniqueViolation(error) || tries === MAX_UNBLOCK_TRIES) throw error;
+    }
+  }
+}
+
 /**
  * The statements of the background task in `worker.ts`.
  *
@@ -249,7 +267,7 @@ export const createUnblocker = (tables: TableNames, hasRules = false) => ({
       key_queues: pgTextArray(keys.map(({ queue }) => queue)),
       keys: pgTextArray(keys.map(({ key }) => key)),
     };
-    const [row] = await executor.run(UNBLOCK_HEADS(tables, hasRules, values));
+    const [row] = await runUnblock(executor, UNBLOCK_HEADS(tables, hasRules, values));
     const retryKeys = readIntegers(row?.["retry_keys"]).flatMap((nth) => keys[nth - 1] ?? []);
     return { unblocked: Number(row?.["unblocked"]), retryKeys };
   },
@@ -264,7 +282,7 @@ export const createUnblocker = (tables: TableNames, hasRules = false) => ({
   ): Promise<BlockedKeysPage> {
     const { queue, key } = after ?? { queue: "", key: "" };
     const values = { ...scanStateValues(claimState), after_queue: queue, after_key: key, limit };
-    const [row] = await executor.run(SEARCH_HEADS(tables, hasRules, values));
+    const [row] = await runUnblock(executor, SEARCH_HEADS(tables, hasRules, values));
     const last: readonly [string, string] | null = readJson(row?.["last"]);
     return {
       scannedKeys: Number(row?.["scanned_keys"]),
