@@ -22,11 +22,11 @@ import { checkIdleWorkers } from "./invariants/idleness.js";
 import { checkJournalEntries } from "./invariants/journal.js";
 import { checkPerKeyConcurrency } from "./invariants/limits.js";
 import {
-  checkLogs,
   checkProcessExits,
   checkQueueDrained,
   checkWorkersStillPoll,
 } from "./invariants/liveness.js";
+import { checkLogs } from "./invariants/logs.js";
 import { checkOrderingKeys } from "./invariants/ordering.js";
 import { checkFinalOutput, checkOutputFenced } from "./invariants/output.js";
 import { checkRateLimits, checkThrottles } from "./invariants/rates.js";

@@ -1,7 +1,4 @@
-import { readdirSync, readFileSync } from "node:fs";
-import { join } from "node:path";
 import type { Ledger } from "../../ledger/read-ledger.js";
-import { PAYLOAD_MARKER } from "../../programs/process-setup.js";
 import type { AttemptStart, JobHistory } from "../history.js";
 import { type InvariantResult, startInvariantCheck } from "../verdict.js";
 
@@ -109,63 +106,4 @@ function isSlowShutdown(
       struckAtMs <= atMs &&
       struckAtMs + action.ms >= atMs - tookMs,
   );
-}
-
-/**
- * SQLSTATEs that the injected faults explain: terminated sessions, lock and statement timeouts,
- * deadlocks between app transactions, and client disconnects.
- */
-const EXPECTED_SQLSTATES = new Set([
-  "00000",
-  "57P01",
-  "57P02",
-  "57P03",
-  "57014",
-  "25P03",
-  "25P02",
-  "40P01",
-  "40001",
-  "55P03",
-  "08006",
-  "08P01",
-  "53300",
-  "25006",
-  "57P05",
-  "58000",
-]);
-
-/** The error that the commit guard raises on purpose to abort a stale attempt's transaction. */
-const GUARD_ERROR_PATTERN = /"drizzle_queue: (lease lost|cancelled|already processed( [\d,]+)?)"$/;
-
-/** Invariant I14: the logs contain only expected errors, and no payloads. */
-export function checkLogs({ folder, attempts }: Ledger): InvariantResult {
-  const check = startInvariantCheck(
-    "I14",
-    "logs contain only errors that the faults explain, and no payloads",
-  );
-  for (const name of readdirSync(folder)) {
-    if (!/^(output-.*|server|attempts-.*)\.(log|jsonl)$/.test(name)) continue;
-    const text = readFileSync(join(folder, name), "utf8");
-    check.record(text.includes(PAYLOAD_MARKER) && `${name} contains a payload`);
-    if (name.startsWith("output-") && text !== "")
-      check.record(`${name} is not empty: ${text.slice(0, 500)}`);
-    if (name === "server.log") checkServerErrors(check, text);
-  }
-  for (const entry of attempts) {
-    if (entry.what === "event")
-      check.record(JSON.stringify(entry).includes(PAYLOAD_MARKER) && "an event contains a payload");
-  }
-  return check.verdict();
-}
-
-function checkServerErrors(check: ReturnType<typeof startInvariantCheck>, log: string): void {
-  for (const line of log.split("\n")) {
-    const found = /^\S+ \S+ \S+ \[\d+\] .* ([0-9A-Z]{5}) (?:ERROR|FATAL|PANIC): {2}(.*)$/.exec(
-      line,
-    );
-    if (found === null) continue;
-    const [, state = "", message = ""] = found;
-    const isExpected = EXPECTED_SQLSTATES.has(state) || GUARD_ERROR_PATTERN.test(message);
-    check.record(!isExpected && `unexpected server error ${state}: ${message}`);
-  }
 }
