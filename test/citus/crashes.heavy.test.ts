@@ -141,6 +141,8 @@ async function recover({ schema, home }: Crash): Promise<boolean> {
 
 /** Runs one crash, and describes each item whose job and writes do not match. */
 async function findViolations(crash: Crash): Promise<string[]> {
+  // A worker that stopped before it had reconnected has left its row, which enqueues would notify.
+  await serverAt(crash.home).rows(`delete from ${crash.schema}.queue_workers`);
   const apps = await Promise.all(DRIVERS.map((driver) => startApp(crash, driver)));
   const items = apps.flatMap((app) => app.items);
   try {
