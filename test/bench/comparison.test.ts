@@ -1,10 +1,10 @@
 import { expect, test } from "vitest";
 import { GRAPHILE, OURS } from "../../tools/bench/app-entries.js";
 import { type ResultTable, summarize } from "../../tools/bench/benchmark.js";
-import { LAST_RELEASE } from "../../tools/bench/entries.js";
 import { formatCell } from "../../tools/bench/markdown.js";
 import { entriesOf, NODE_POSTGRES, onSetup, pair, withRatios } from "../../tools/bench/setups.js";
 import { renderSummary } from "../../tools/bench/summary.js";
+import { PREVIOUS_VERSION } from "../compatibility/versions.js";
 
 const ours = onSetup(OURS, NODE_POSTGRES);
 const peer = onSetup(GRAPHILE, NODE_POSTGRES);
@@ -13,7 +13,7 @@ const peer = onSetup(GRAPHILE, NODE_POSTGRES);
 const ROUNDS: Readonly<Record<string, readonly number[]>> = {
   [ours.name]: [4, 8, 16],
   [peer.name]: [8, 16, 4],
-  [`${ours.name}, ${LAST_RELEASE}`]: [16, 4, 8],
+  [`${ours.name}, ${PREVIOUS_VERSION}`]: [16, 4, 8],
 };
 
 function measure(column: string, release?: string): ResultTable {
@@ -26,9 +26,9 @@ function measure(column: string, release?: string): ResultTable {
 }
 
 test("one run compares with the peer and the last release, round by round", () => {
-  const { columns, rows } = measure("jobs/s", LAST_RELEASE);
+  const { columns, rows } = measure("jobs/s", PREVIOUS_VERSION);
   const cells = rows.find(({ label }) => label === ours.name)?.cells;
-  expect(columns).toEqual(["jobs/s", "against graphile-worker", `against ${LAST_RELEASE}`]);
+  expect(columns).toEqual(["jobs/s", "against graphile-worker", `against ${PREVIOUS_VERSION}`]);
   expect(cells?.map(formatCell)).toEqual(["8 (4–16)", "0.500 (0.500–4)", "2 (0.250–2)"]);
 });
 
@@ -42,7 +42,7 @@ test.each([
     renderSummary([{ name, result: measure(column, release) }]);
   const row = `| ${column} | graphile-worker | 8 (4–16) | 8 (4–16) |`;
   expect(summary()).toContain(`${row}\n`);
-  expect(summary(LAST_RELEASE)).toContain(`${row} 2 (0.250–2) |\n`);
+  expect(summary(PREVIOUS_VERSION)).toContain(`${row} 2 (0.250–2) |\n`);
 });
 
 test("the summary shows a warm drain with one job", () => {

@@ -67,6 +67,7 @@ const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
   "0.5.0": UNUSED_SINCE_0_5,
   "0.6.0": UNUSED_SINCE_0_6,
   "0.7.0": UNUSED_SINCE_0_6,
+  "0.8.0": UNUSED_SINCE_0_6,
 };
 
 describe.each(VERSIONS)("with %s installed", (version) => {

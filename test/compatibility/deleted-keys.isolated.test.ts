@@ -1,11 +1,11 @@
 import { afterAll, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { createReleasedTables, upgradeTables } from "./released-tables.js";
-import { currentRelease, importRelease, type Release } from "./releases.js";
+import { currentRelease, importRelease, PREVIOUS_VERSION, type Release } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const database = await createReleasedTables("0.7.0");
+const database = await createReleasedTables(PREVIOUS_VERSION);
 await upgradeTables(database);
 const { db, pool } = database;
 afterAll(() => database.drop());
@@ -48,12 +48,12 @@ function deploy({ queue: { createQueue, defineJob, FailJob }, admin, testing }: 
 
 /** Marks a deleted job only by a tombstone in `result`. */
 const older = deploy(await importRelease("0.4.0"));
-const previous = deploy(await importRelease("0.7.0"));
+const previous = deploy(await importRelease(PREVIOUS_VERSION));
 const current = deploy(currentRelease);
 
 describe.for([
-  ["0.7.0 reads a key that this release deleted", current, previous],
-  ["this release reads a key that 0.7.0 deleted", previous, current],
+  [`${PREVIOUS_VERSION} reads a key that this release deleted`, current, previous],
+  [`this release reads a key that ${PREVIOUS_VERSION} deleted`, previous, current],
   ["this release reads a key that 0.5.0 deleted", deploy(await importRelease("0.5.0")), current],
   ["this release reads a key that 0.4.0 deleted", older, current],
 ] as const)("%s", ([, deleter, reader]) => {

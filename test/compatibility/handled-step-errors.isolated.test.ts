@@ -2,17 +2,17 @@ import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { createEventSpy } from "../support/events.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
-import { currentRelease, importRelease, type Release } from "./releases.js";
+import { currentRelease, importRelease, PREVIOUS_VERSION, type Release } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const previous = await importRelease("0.7.0");
+const previous = await importRelease(PREVIOUS_VERSION);
 
 let database: ReleasedTables;
 let log: string[];
 let isDeclined: boolean;
 beforeEach(async () => {
-  database = await createReleasedTables("0.7.0");
+  database = await createReleasedTables(PREVIOUS_VERSION);
   await upgradeTables(database);
   log = [];
   isDeclined = true;
@@ -87,7 +87,7 @@ test("a step whose caught error 0.2.0 did not store reruns once after the upgrad
 });
 
 test.for([
-  { writer: "0.7.0", releases: [previous, currentRelease, previous, currentRelease] },
+  { writer: PREVIOUS_VERSION, releases: [previous, currentRelease, previous, currentRelease] },
   { writer: "this release", releases: [currentRelease, previous, currentRelease, previous] },
 ])(
   "neither release runs a failed step again after $writer stored its error",
@@ -103,7 +103,7 @@ test("step.race keeps its winner when old and new workers take turns running the
   ).toBe("invoice");
 });
 
-test("a 0.7.0 worker resumes a step that is in retry backoff", async () => {
+test(`a ${PREVIOUS_VERSION} worker resumes a step that is in retry backoff`, async () => {
   const id = await add("tries");
   await runUntil(currentRelease, "job.waits");
   isDeclined = false;
@@ -112,7 +112,7 @@ test("a 0.7.0 worker resumes a step that is in retry backoff", async () => {
   expect(log).toEqual(["card", "card"]);
 });
 
-test("requeueing a job with version 0.7.0 resets the retry count of its failed step", async () => {
+test(`requeueing a job with version ${PREVIOUS_VERSION} resets the retry count of its failed step`, async () => {
   const id = await add("tries");
   await runUntil(currentRelease, "job.waits");
   await adminFor(currentRelease).runNow(database.db, id);

@@ -3,9 +3,15 @@ import { z } from "zod";
 import { createGate, openFixture } from "../support/fixture.js";
 import { seedKeyStarts } from "../support/key-starts.js";
 import { waitUntil } from "../support/wait-until.js";
-import { currentRelease, importDrain, importRelease, type Release } from "./releases.js";
+import {
+  currentRelease,
+  importDrain,
+  importRelease,
+  PREVIOUS_VERSION,
+  type Release,
+} from "./releases.js";
 
-const previous = await importRelease("0.7.0");
+const previous = await importRelease(PREVIOUS_VERSION);
 
 const define = ({ queue: { createQueue, defineJob } }: Release) =>
   createQueue({
@@ -13,7 +19,7 @@ const define = ({ queue: { createQueue, defineJob } }: Release) =>
     limits: { default: { perKey: { starts: { count: 1_000, per: { minutes: 6 } } } } },
   });
 
-test("an override of 10,000 starts per key is exact beside a 0.7.0 worker", async () => {
+test(`an override of 10,000 starts per key is exact beside a ${PREVIOUS_VERSION} worker`, async () => {
   const fixture = await openFixture();
   onTestFinished(() => fixture.close());
   const { db, pool } = fixture;
@@ -46,7 +52,7 @@ test("an override of 10,000 starts per key is exact beside a 0.7.0 worker", asyn
   } finally {
     await Promise.all(workers.map((worker) => worker.stop()));
   }
-  const { createDrain } = await importDrain("0.7.0");
+  const { createDrain } = await importDrain(PREVIOUS_VERSION);
   await createDrain({ ...optionsOf(previous), maxDuration: { minutes: 1 } }).now();
   expect(callers).toHaveLength(60);
 });

@@ -6,7 +6,7 @@ import {
   FUTURE_DUE_AT,
 } from "../features/schedules/user-schedules-fixture.js";
 import { openFixture } from "../support/fixture.js";
-import { currentRelease, importRelease, type Release } from "./releases.js";
+import { currentRelease, importRelease, PREVIOUS_VERSION, type Release } from "./releases.js";
 
 const fixture = await openFixture();
 const { db } = fixture;
@@ -39,7 +39,7 @@ function createApp(release: Release) {
 
 /** A database may still have the rows that 0.5.0 changed while it ran beside 0.6.0. */
 const old = createApp(await importRelease("0.5.0"));
-const previous = createApp(await importRelease("0.7.0"));
+const previous = createApp(await importRelease(PREVIOUS_VERSION));
 const current = createApp(currentRelease);
 const user = { name: "digest", key: "ada" };
 const past = { startAt: new Date("2020-01-01Z"), endAt: new Date("2021-06-01Z") };
@@ -56,7 +56,7 @@ describe.each([
   const future = { ...pattern, startAt: FUTURE_DUE_AT };
 
   test.for([
-    ["0.7.0", previous, current],
+    [PREVIOUS_VERSION, previous, current],
     ["this release", current, previous],
   ] as const)("stored by %s, it fires once per occurrence on the other", async ([, one, other]) => {
     await one.store({ ...pattern, ...past });

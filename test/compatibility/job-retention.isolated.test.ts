@@ -3,12 +3,12 @@ import { createDrain } from "drizzle-queue/drain";
 import { expect, test, vi } from "vitest";
 import { z } from "zod";
 import { createReleasedTables, upgradeTables } from "./released-tables.js";
-import { importDrain, importRelease } from "./releases.js";
+import { importDrain, importRelease, PREVIOUS_VERSION } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
-test("a drain of 0.7.0 honours the retention that this release stored for a job", async () => {
-  await using database = await createReleasedTables("0.7.0");
+test(`a drain of ${PREVIOUS_VERSION} honours the retention that this release stored for a job`, async () => {
+  await using database = await createReleasedTables(PREVIOUS_VERSION);
   await upgradeTables(database);
   const { db, pool } = database;
   const payload = z.string();
@@ -19,9 +19,9 @@ test("a drain of 0.7.0 honours the retention that this release stored for a job"
   await createDrain({ ...options, queue, handlers: { invoice() {}, mail() {} } }).now();
   await pool.query("update queue_jobs set finished_at = now() - interval '100 days'");
 
-  const { queue: previous } = await importRelease("0.7.0");
+  const { queue: previous } = await importRelease(PREVIOUS_VERSION);
   const old = previous.createQueue({ jobs: { mail: previous.defineJob({ payload }) } });
-  const drain = await importDrain("0.7.0");
+  const drain = await importDrain(PREVIOUS_VERSION);
   await drain.createDrain({ ...options, queue: old, handlers: { mail() {} } }).now();
   expect((await pool.query("select name from queue_jobs")).rows).toEqual([{ name: "invoice" }]);
 });

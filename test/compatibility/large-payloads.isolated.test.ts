@@ -3,16 +3,16 @@ import { z } from "zod";
 import { createEventSpy } from "../support/events.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
-import { currentRelease, importRelease, type Release } from "./releases.js";
+import { currentRelease, importRelease, PREVIOUS_VERSION, type Release } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const previous = await importRelease("0.7.0");
+const previous = await importRelease(PREVIOUS_VERSION);
 const LARGE = "x".repeat(2 ** 20 - 2);
 
 let database: ReleasedTables;
 beforeEach(async () => {
-  database = await createReleasedTables("0.7.0");
+  database = await createReleasedTables(PREVIOUS_VERSION);
   await upgradeTables(database);
 });
 afterEach(() => database.drop());
@@ -62,7 +62,7 @@ async function runOn(release: Release): Promise<unknown> {
 }
 
 test.each([
-  ["a 0.7.0 worker", previous],
+  [`a ${PREVIOUS_VERSION} worker`, previous],
   ["a current worker", currentRelease],
 ])("%s accepts jobs, follow-ups, results and children of 1 MiB", async (_, release) => {
   expect(await runOn(release)).toEqual({

@@ -10,6 +10,7 @@ import {
   currentRelease,
   getReleaseFolder,
   importRelease,
+  PREVIOUS_VERSION,
   printReleasedSql,
   VERSIONS,
   type Version,
@@ -25,14 +26,14 @@ import {
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const previous = await importRelease("0.7.0");
+const previous = await importRelease(PREVIOUS_VERSION);
 const both = [previous, currentRelease];
 const LONG_TIMEOUT = { timeout: 30_000 };
 
 let database: ReleasedTables;
 let world: ExternalState;
 beforeEach(async () => {
-  database = await createReleasedTables("0.7.0");
+  database = await createReleasedTables(PREVIOUS_VERSION);
   await database.pool.query(CREATE_BOOKINGS_SQL);
   await upgradeTables(database);
   world = createExternalState();

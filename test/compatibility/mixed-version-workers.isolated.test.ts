@@ -4,11 +4,18 @@ import type { Worker } from "drizzle-queue/worker";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { createEventSpy, type EventSpy } from "../support/events.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
-import { type App, createApp, currentRelease, importRelease, type Release } from "./releases.js";
+import {
+  type App,
+  createApp,
+  currentRelease,
+  importRelease,
+  PREVIOUS_VERSION,
+  type Release,
+} from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
-const previous = await importRelease("0.7.0");
+const previous = await importRelease(PREVIOUS_VERSION);
 
 /** The app running on one release, with a worker whose events are recorded. */
 interface Deployed {
@@ -23,7 +30,7 @@ type Log = number[];
 let database: ReleasedTables;
 let log: Log;
 beforeEach(async () => {
-  database = await createReleasedTables("0.7.0");
+  database = await createReleasedTables(PREVIOUS_VERSION);
   await upgradeTables(database);
   log = [];
 });
@@ -183,7 +190,7 @@ describe.each(directions)("with mixed versions ($title)", ({ act, on }) => {
 });
 
 test.for([
-  { producer: "0.7.0", enqueuing: previous, working: currentRelease },
+  { producer: PREVIOUS_VERSION, enqueuing: previous, working: currentRelease },
   { producer: "this release", enqueuing: currentRelease, working: previous },
 ])(
   "$producer can enqueue in a process whose worker of the other release uses letDatabaseSleep",

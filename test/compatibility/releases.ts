@@ -10,6 +10,9 @@ import * as scheduler from "drizzle-queue/scheduler";
 import * as testing from "drizzle-queue/testing";
 import * as worker from "drizzle-queue/worker";
 import { z } from "zod";
+import type { Version } from "./versions.js";
+
+export { PREVIOUS_VERSION, VERSIONS, type Version } from "./versions.js";
 
 /** The entry points of a release that access the database. */
 export interface Release {
@@ -23,21 +26,6 @@ export interface Release {
 
 /** The code in `src/`. */
 export const currentRelease: Release = { queue, worker, admin, scheduler, dashboard, testing };
-
-/** The releases whose packages are frozen in `fixtures/`, the oldest first. */
-export const VERSIONS = [
-  "0.1.0",
-  "0.2.0",
-  "0.3.0",
-  "0.4.0",
-  "0.5.0",
-  "0.6.0",
-  "0.7.0",
-  "0.8.0",
-] as const;
-export type Version = (typeof VERSIONS)[number];
-/** The only release whose processes may run beside those of the source. */
-export const PREVIOUS_VERSION = VERSIONS.at(-1) as Version;
 
 /** The folder into which npm has installed a release. */
 export const getReleaseFolder = (version: Version): string =>

@@ -15,7 +15,7 @@ import { createDatabase040 } from "./database-0.4.0.js";
 import { createDatabase050 } from "./database-0.5.0.js";
 import { createDatabase060 } from "./database-0.6.0.js";
 import { createReleasedTables, getMigrationsFolder, upgradeTables } from "./released-tables.js";
-import { getReleaseFolder, VERSIONS, type Version } from "./releases.js";
+import { getReleaseFolder, PREVIOUS_VERSION, VERSIONS, type Version } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
@@ -29,6 +29,7 @@ const DATABASE_FACTORIES = {
   "0.5.0": createDatabase050,
   "0.6.0": createDatabase060,
   "0.7.0": () => createDatabase060("0.7.0"),
+  "0.8.0": () => createDatabase060("0.8.0"),
 };
 
 let fresh: TestDatabase;
@@ -81,16 +82,16 @@ test.for(["0.4.0", "0.5.0"] as const)(
   },
 );
 
-test.for(["0.6.0", "0.7.0"] as const)("the tables of %s need no migration", async (version) => {
+test.for(VERSIONS.slice(5))("the tables of %s need no migration", async (version) => {
   expect(await generateUpgrade(version)).toEqual([]);
 });
 
-test("the doctor of 0.7.0 finds nothing missing in the migrated tables", async () => {
-  await using database = await createReleasedTables("0.7.0");
+test(`the doctor of ${PREVIOUS_VERSION} finds nothing missing in the migrated tables`, async () => {
+  await using database = await createReleasedTables(PREVIOUS_VERSION);
   await upgradeTables(database);
   const doctor = spawnSync(
     process.execPath,
-    [join(getReleaseFolder("0.7.0"), "dist/cli/main.js"), "doctor", "--json"],
+    [join(getReleaseFolder(PREVIOUS_VERSION), "dist/cli/main.js"), "doctor", "--json"],
     { encoding: "utf8", env: { ...process.env, DATABASE_URL: database.url } },
   );
   // Other checks concern the whole server, which tests share.

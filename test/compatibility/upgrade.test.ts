@@ -4,10 +4,11 @@ import { expect, test } from "vitest";
 import { spawnWorkerProcess } from "../support/worker-process.js";
 import { createReleasedTables, upgradeTables } from "./released-tables.js";
 import { createUpgradeApp } from "./upgrade-app.js";
+import { PREVIOUS_VERSION } from "./versions.js";
 
 const queue = createUpgradeApp(entry);
 
-test.each(["0.2.0", "0.7.0"] as const)(
+test.each(["0.2.0", PREVIOUS_VERSION] as const)(
   "after the migration, the keys of %s still deduplicate and its jobs finish",
   async (version) => {
     await using database = await createReleasedTables(version);

@@ -44,7 +44,6 @@ function findViolations({ server = "", output = "", reporter = "" }) {
 test.for([
   ["a conflict in the search for keys", { server: conflict("search_heads") }],
   ["a conflict in unblocking", { server: conflict("unblock_heads_by_rules") }],
-  ["a conflict that the previous release reports", { reporter: "old" }],
   ["a warning about a job that was cancelled", { output: warning(1, "cancelled") }],
 ] as const)("the log checker accepts %s", ([, logs]) => {
   expect(findViolations(logs)).toEqual([]);
@@ -54,6 +53,7 @@ test.for([
   ["a conflict in an enqueue", { server: conflict("enqueue") }],
   ["a conflict on another index", { server: conflict("search_heads", "queue_jobs_pkey") }],
   ["a conflict that a worker reports", { reporter: "new" }],
+  ["a conflict that the previous release reports", { reporter: "old" }],
   ["a warning about a job that was never cancelled", { output: warning(2, "cancelled") }],
   ["a warning with the wrong status", { output: warning(1, "failed") }],
   ["a warning about an unknown job", { output: warning(3, "cancelled") }],

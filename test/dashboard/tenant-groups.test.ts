@@ -1,8 +1,6 @@
 import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDashboard } from "drizzle-queue/dashboard";
-import * as released from "drizzle-queue-0.7.0";
-import { createDashboard as createReleasedDashboard } from "drizzle-queue-0.7.0/dashboard";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { failureTable } from "../../src/dashboard/overview/failure-table.js";
@@ -10,6 +8,7 @@ import { createPaths, type PageRequest, parseJobsQuery } from "../../src/dashboa
 import { markupToString } from "../../src/dashboard/ui/html.js";
 import { tagColumns } from "../../src/row/insert.js";
 import { runInProcess } from "../cli/in-process.js";
+import { importRelease, PREVIOUS_VERSION } from "../compatibility/releases.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import {
   BASE_PATH,
@@ -135,6 +134,8 @@ test.each([
   expect((await get("/")).text).toContain(`${day} 00:00 UTC`);
 });
 
+const previous = await importRelease(PREVIOUS_VERSION);
+
 describe("a filtered group", () => {
   const filter =
     "tag=tenant=acme&queue=default&name=report&where=plan=pro&since=2020-01-04&until=2020-01-06&enqueuedSince=2020-01-01&enqueuedUntil=2020-01-03";
@@ -159,7 +160,7 @@ describe("a filtered group", () => {
     return ids;
   }
 
-  test.each(["this release", "0.7.0"])(
+  test.each(["this release", PREVIOUS_VERSION])(
     "keeps every filter when %s receives its form",
     async (release) => {
       const ids = await insertMatches();
@@ -174,10 +175,13 @@ describe("a filtered group", () => {
         authorize: () => true,
         showPayloads: true,
       };
-      const jobs = { report: released.defineJob({ payload: z.unknown() }) };
+      const jobs = { report: previous.queue.defineJob({ payload: z.unknown() }) };
       const dashboard =
-        release === "0.7.0"
-          ? createReleasedDashboard({ ...options, queue: released.createQueue({ jobs }) })
+        release === PREVIOUS_VERSION
+          ? previous.dashboard.createDashboard({
+              ...options,
+              queue: previous.queue.createQueue({ jobs }),
+            })
           : createDashboard({ ...options, queue });
       const post = async (fields: Columns) =>
         readResponse(

@@ -3,10 +3,10 @@ import { createAdmin } from "drizzle-queue/admin";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
-import * as released from "drizzle-queue-0.7.0";
 import { afterAll, afterEach, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
+import { importRelease, PREVIOUS_VERSION } from "../compatibility/releases.js";
 import { browse } from "../dashboard/fixture.js";
 import { type AppDatabase, DRIVERS } from "../support/drivers.js";
 import { openFixture } from "../support/fixture.js";
@@ -40,6 +40,7 @@ const createApp = (comparePayloads: boolean | undefined) =>
   });
 type App = ReturnType<typeof createApp>;
 const [queue, comparing] = [createApp(false), createApp(undefined)];
+const { queue: released } = await importRelease(PREVIOUS_VERSION);
 const previous = released.createQueue({
   jobs: { ship: released.defineJob({ payload, idempotencyKey }) },
 });
@@ -89,7 +90,7 @@ describe.for(DRIVERS)("with $driver", ({ open }) => {
   afterAll(close);
 
   test.for(["queued", "done", "pruned", "failed", "cancelled"])(
-    "a changed payload is a duplicate of a %s job that 0.7.0 enqueued",
+    `a changed payload is a duplicate of a %s job that ${PREVIOUS_VERSION} enqueued`,
     async (state) => {
       const { id } = await previous.enqueueNow(on, "ship", FIRST);
       const status = state === "pruned" ? "done" : state;
@@ -141,7 +142,7 @@ describe.for(DRIVERS)("with $driver", ({ open }) => {
   );
 
   test.for(Object.entries(CALLS))(
-    "%s stores the hash, so 0.7.0 compares after a rollback",
+    `%s stores the hash, so ${PREVIOUS_VERSION} compares after a rollback`,
     async ([, call]) => {
       await call(queue, on);
       expect(await call(previous as unknown as App, on)).toMatchObject({ created: false });

@@ -10,13 +10,13 @@ import {
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
+import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
 import { buildPackage } from "../build/bundle.js";
-import { LAST_RELEASE } from "./entries.js";
 
 const benchFolder = fileURLToPath(new URL(".", import.meta.url));
 const outdir = join(benchFolder, "dist");
 
-const RELEASE_PACKAGE = `drizzle-queue-${LAST_RELEASE}`;
+const RELEASE_PACKAGE = `drizzle-queue-${PREVIOUS_VERSION}`;
 
 /** The folders in which each major version of postgres.js is installed. */
 export const POSTGRES_JS_FOLDERS: Readonly<Record<string, string>> = {
@@ -76,7 +76,7 @@ export async function buildContenders(): Promise<string> {
     entryPoints: ["drizzle-queue", "app-drizzle-queue", "kinds"].map(
       (name) => `contenders/${name}.ts`,
     ),
-    entryNames: `contenders/[name]-${LAST_RELEASE}`,
+    entryNames: `contenders/[name]-${PREVIOUS_VERSION}`,
     alias: { "drizzle-queue": RELEASE_PACKAGE },
   });
   return outdir;

@@ -6,8 +6,8 @@ import type * as Dashboard from "drizzle-queue/dashboard";
 import pg from "pg";
 import { z } from "zod";
 import { tagColumns } from "../../src/row/insert.js";
+import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
 import { type Benchmark, type ResultTable } from "./benchmark.js";
-import { LAST_RELEASE } from "./entries.js";
 import { createSamples } from "./samples.js";
 
 const DATABASE = "dashboard";
@@ -84,7 +84,7 @@ async function openDashboard(
 
 export const dashboardBenchmark: Benchmark = {
   name: "dashboard",
-  title: `The dashboard's pages, beside ${LAST_RELEASE}`,
+  title: `The dashboard's pages, beside ${PREVIOUS_VERSION}`,
   async run(bench): Promise<ResultTable> {
     const { server, jobs, rounds } = bench;
     await server.create(DATABASE);
@@ -93,7 +93,10 @@ export const dashboardBenchmark: Benchmark = {
     await pool.query(FILL_SQL, [jobs]);
     await pool.query("vacuum analyze");
     const ours = { load: await openDashboard("drizzle-queue", pool), ms: 0 };
-    const released = { load: await openDashboard(`drizzle-queue-${LAST_RELEASE}`, pool), ms: 0 };
+    const released = {
+      load: await openDashboard(`drizzle-queue-${PREVIOUS_VERSION}`, pool),
+      ms: 0,
+    };
     const samples = createSamples(bench);
     // Round 0 warms up.
     for (const path of PAGES)
@@ -102,7 +105,7 @@ export const dashboardBenchmark: Benchmark = {
           side.ms = await side.load(path);
         const sample = {
           ms: ours.ms,
-          [`${LAST_RELEASE}, ms`]: released.ms,
+          [`${PREVIOUS_VERSION}, ms`]: released.ms,
           "difference, ms": ours.ms - released.ms,
         };
         if (round > 0) samples.add(path, sample);

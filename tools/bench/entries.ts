@@ -1,4 +1,5 @@
 import type { QueueLimit } from "drizzle-queue";
+import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
 import type { BenchEntry, Guarantees } from "./contender.js";
 
 const OUR_GUARANTEES: Omit<Guarantees, "doneRows"> = {
@@ -128,17 +129,14 @@ export const FASTEST_DBOS: BenchEntry = postgresEntry({
   settings: { poolSize: 100 },
 });
 
-/** The release that `--release` compares with. The compatibility tests install it. */
-export const LAST_RELEASE = "0.7.0";
-
 /** Derives an entry that runs on the last release and its tables. */
 export const onRelease = (entry: BenchEntry): BenchEntry => ({
   ...entry,
-  name: `${entry.name}, ${LAST_RELEASE}`,
-  module: entry.module.replace(/\.ts$/, `-${LAST_RELEASE}.ts`),
+  name: `${entry.name}, ${PREVIOUS_VERSION}`,
+  module: entry.module.replace(/\.ts$/, `-${PREVIOUS_VERSION}.ts`),
   family: `${entry.family}_release`,
   settings: {
     ...entry.settings,
-    migrations: `test/compatibility/fixtures/${LAST_RELEASE}/drizzle`,
+    migrations: `test/compatibility/fixtures/${PREVIOUS_VERSION}/drizzle`,
   },
 });

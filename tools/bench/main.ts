@@ -5,11 +5,11 @@ import { join } from "node:path";
 import process from "node:process";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
+import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
 import type { Benchmark } from "./benchmark.js";
 import { BENCHMARKS, HEADLINE_BENCHMARKS, REPORT_BENCHMARKS } from "./benchmarks.js";
 import { linkPostgresJs, POSTGRES_JS_FOLDERS } from "./build.js";
 import { killChildren, NODE_BINARY } from "./child.js";
-import { LAST_RELEASE } from "./entries.js";
 import { renderResult } from "./markdown.js";
 import {
   type BenchRecord,
@@ -46,8 +46,8 @@ const { values: options } = parseArgs({
 });
 
 const { release } = options;
-if (release !== undefined && release !== LAST_RELEASE)
-  throw new Error(`Invalid --release ${release}. Expected ${LAST_RELEASE}.`);
+if (release !== undefined && release !== PREVIOUS_VERSION)
+  throw new Error(`Invalid --release ${release}. Expected ${PREVIOUS_VERSION}.`);
 
 const HELP = `npm run bench -- [options]
 
@@ -62,7 +62,7 @@ const HELP = `npm run bench -- [options]
   --seconds N       Duration of time-based benchmarks (default 60)
   --concurrency N   Concurrent handlers (default 24)
   --delay MS        Latency to add to each round trip (default 0, unless the benchmark sets one)
-  --release V       Also compare with ${LAST_RELEASE}. Add --entries drizzle-queue to skip the peers
+  --release V       Also compare with ${PREVIOUS_VERSION}. Add --entries drizzle-queue to skip the peers
   --postgres-js N   The major version of postgres.js: 3 (default) or 4
   --no-fsync        Turn off fsync
 

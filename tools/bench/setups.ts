@@ -1,8 +1,10 @@
 /** The ways in which an app reaches its database, and the pairs of entries compared in each. */
+
+import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
 import { type AppSettings, variant } from "./app-entries.js";
 import { type BenchContext, type ResultTable, ratio } from "./benchmark.js";
 import type { BenchEntry } from "./contender.js";
-import { LAST_RELEASE, onRelease } from "./entries.js";
+import { onRelease } from "./entries.js";
 
 export interface AppSetup {
   readonly name: string;
@@ -68,7 +70,7 @@ export function withRatios(
   const peers = new Map(pairs.map(({ ours, peer }) => [ours.name, peer.name]));
   const releases = new Map(pairs.map(({ ours, release }) => [ours.name, release?.name]));
   return columns.reduce((result, column) => {
-    const withRelease = withRatio(result, column, LAST_RELEASE, releases);
+    const withRelease = withRatio(result, column, PREVIOUS_VERSION, releases);
     return withRatio(withRelease, column, peerName, peers);
   }, table);
 }

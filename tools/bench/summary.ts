@@ -1,7 +1,9 @@
 /** The tables that open the report, and that the README copies. */
+
+import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
 import { GRAPHILE, OURS, PG_BOSS } from "./app-entries.js";
 import { type Benchmark, type Cell, ratio } from "./benchmark.js";
-import { FASTEST_DBOS, GRAPHILE_TUNED, LAST_RELEASE, onRelease } from "./entries.js";
+import { FASTEST_DBOS, GRAPHILE_TUNED, onRelease } from "./entries.js";
 import { WORKERS } from "./fleet.js";
 import { IDLE, NODE_SHARE, quietFleet, SERVER_SHARE } from "./fleet-benchmark.js";
 import {
@@ -94,7 +96,7 @@ export function renderSummary(records: readonly NamedResult[]): string {
     const rows = measured.map((metric) => toRow(records, metric, setup));
     const hasRelease = rows.some((row) => row.at(-1) !== undefined);
     const head = [`on ${setup.name}`, "measure", "compared with", OURS.name, "the peer"];
-    if (hasRelease) head.push(`against ${LAST_RELEASE}`);
+    if (hasRelease) head.push(`against ${PREVIOUS_VERSION}`);
     return markdownTable(
       head,
       rows.map((row) => row.slice(0, head.length).map(formatCell)),

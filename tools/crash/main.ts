@@ -1,8 +1,9 @@
 import { readFileSync, writeFileSync } from "node:fs";
 import process from "node:process";
 import { parseArgs } from "node:util";
+import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
 import type { FaultPlan } from "./plan/fault.js";
-import { type CrashLevel, LEVELS, OLD_RELEASE, withOldRelease } from "./plan/level.js";
+import { type CrashLevel, LEVELS, withOldRelease } from "./plan/level.js";
 import { makeFaultPlan } from "./plan/make-plan.js";
 import {
   LEASE_SECONDS,
@@ -14,7 +15,7 @@ import { SICK_FAULT_NAMES } from "./production/sick/faults.js";
 import { createProgressLine } from "./report/progress-line.js";
 import { type CheckedRun, runAndCheck } from "./run-and-check.js";
 
-const usage = `npm run crash-test -- [--level T0|T1|T2|throughput] [--beside 0.7.0] [--seed n] [--plan file] [--only kind] [--out file] [--keep]
+const usage = `npm run crash-test -- [--level T0|T1|T2|throughput] [--beside ${PREVIOUS_VERSION}] [--seed n] [--plan file] [--only kind] [--out file] [--keep]
   --level  size of the run (default: T0)
   --beside upgrade from this release, roll back to it and upgrade again, under the same faults
   --seed   random seed for faults and jobs (default: 1)
@@ -55,7 +56,7 @@ const print = (text: string): void => void process.stdout.write(`${text}\n`);
 function chosenLevel(): CrashLevel | undefined {
   const level = LEVELS[values.level];
   if (level === undefined || values.beside === undefined) return level;
-  return values.beside === OLD_RELEASE ? withOldRelease(level) : undefined;
+  return values.beside === PREVIOUS_VERSION ? withOldRelease(level) : undefined;
 }
 
 async function runLevel(): Promise<number> {

@@ -6,7 +6,7 @@
  */
 import process from "node:process";
 import { compileWithRelease, getFitsFile } from "../../test/compatibility/compile-with-release.js";
-import { PREVIOUS_VERSION, VERSIONS } from "../../test/compatibility/releases.js";
+import { PREVIOUS_VERSION, VERSIONS } from "../../test/compatibility/versions.js";
 
 const files = VERSIONS.map(getFitsFile);
 const errors = files.flatMap(compileWithRelease(PREVIOUS_VERSION, files).errorsIn);

@@ -14,7 +14,7 @@ import { compareAddedTypes } from "./type-comparisons.js";
 
 const { version } = manifest;
 const FIXTURES = "test/compatibility/fixtures";
-const RELEASES_FILE = "test/compatibility/releases.ts";
+const VERSIONS_FILE = "test/compatibility/versions.ts";
 const VERSIONS_PATTERN = /(?<=^export const VERSIONS = \[)[^\]]+/m;
 const folder = `${FIXTURES}/${version}`;
 const packageName = `drizzle-queue-${version}`;
@@ -62,19 +62,20 @@ Follow the files of ${previous}, and cover only what ${version} added.
 3. In fixtures/${version}/fits.ts, compare generic types with realistic arguments.
    These have no default arguments and are still missing: ${omittedTypes.join(", ") || "none"}.
 4. Add ${version} to each table of versions that \`npm run typecheck\` reports.
-5. Move the tests that run beside the previous release to ${version}. This lists them:
-   git grep -nF ${previous} -- test tools ':!*.json' ':!*.md' ':!test/compatibility/programs'
-6. Test roles that have the grants of ${version}, which its \`sql --grants\` prints, in
-   mixed-version-features.
+5. Tests and tools now run beside ${version}, through PREVIOUS_VERSION. Remove what only processes
+   of ${previous} needed, such as exceptions in tools/crash/checker. This lists those that name it:
+   git grep -nF ${previous} -- src tools ':!*.json' ':!*.md'
+6. Update the upgrade pages, and the others that name the previous release:
+   git grep -nF ${previous} -- docs CONTRIBUTING.md
 7. Run these, and commit:
    npx vitest run test/compatibility/
    FROZEN_RELEASE=${version} npx vitest run test/compatibility/programs/${version}/
 `;
 }
 
-const releases = read(RELEASES_FILE);
+const releases = read(VERSIONS_FILE);
 const frozen: readonly string[] = VERSIONS_PATTERN.exec(releases)?.[0].match(/[^\s",]+/g) ?? [];
-const previous = frozen.at(-1) ?? refuse(`${RELEASES_FILE} has no list named VERSIONS.`);
+const previous = frozen.at(-1) ?? refuse(`${VERSIONS_FILE} has no list named VERSIONS.`);
 if (frozen.includes(version))
   refuse(`${version} is already frozen. Check out the release that you want to freeze.`);
 if (execFileSync("git", ["status", "--porcelain"]).length > 0)
@@ -89,6 +90,6 @@ const types = compareAddedTypes(
 );
 writeFileSync(`${folder}/fits.ts`, types.source);
 const versions = [...frozen, version].map((each) => `"${each}"`).join(", ");
-writeFileSync(RELEASES_FILE, releases.replace(VERSIONS_PATTERN, versions));
-run("npx", "biome", "check", "--write", "package.json", RELEASES_FILE, folder);
+writeFileSync(VERSIONS_FILE, releases.replace(VERSIONS_PATTERN, versions));
+run("npx", "biome", "check", "--write", "package.json", VERSIONS_FILE, folder);
 process.stdout.write(describeRemainingWork(previous, types.omitted));

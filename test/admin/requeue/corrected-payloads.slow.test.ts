@@ -5,7 +5,7 @@ import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { importRelease } from "../../compatibility/releases.js";
+import { importRelease, PREVIOUS_VERSION } from "../../compatibility/releases.js";
 import { openFixture } from "../../support/fixture.js";
 
 const fixture = await openFixture();
@@ -89,8 +89,8 @@ test("runs the corrected payload, derives its tags and notes the edit", async ()
   expect(await drain()).toEqual([19]);
 });
 
-test("takes the original and the corrected request as duplicates, also in 0.7.0 and after pruning", async () => {
-  const { queue: release } = await importRelease("0.7.0");
+test(`takes the original and the corrected request as duplicates, also in ${PREVIOUS_VERSION} and after pruning`, async () => {
+  const { queue: release } = await importRelease(PREVIOUS_VERSION);
   const old = release.createQueue({
     jobs: { bill: release.defineJob({ payload, idempotencyKey: byId }) },
   });
@@ -129,8 +129,8 @@ test.for([
   expect(await admin.requeue(db, id, { payload: GOOD })).toBe("requeued");
 });
 
-test("0.7.0 runs an updated job, and takes its original request as a duplicate", async () => {
-  const release = await importRelease("0.7.0");
+test(`${PREVIOUS_VERSION} runs an updated job, and takes its original request as a duplicate`, async () => {
+  const release = await importRelease(PREVIOUS_VERSION);
   const old = release.queue.createQueue({
     jobs: { bill: release.queue.defineJob({ payload, idempotencyKey: byId }) },
   });

@@ -15,6 +15,7 @@ import {
   startPostgresServer,
 } from "../../../examples/support/postgres-server.js";
 import { watchDbActivity } from "../../../src/db/destination.js";
+import { PREVIOUS_VERSION } from "../../compatibility/versions.js";
 import type { EventSpy } from "../../support/events.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 
@@ -27,7 +28,7 @@ const defineTestJobs = (release: { defineJob: typeof defineJob; defineJobs: type
     ordered: release.defineJob({ payload: note, orderingKey: () => "one" }),
   });
 
-const previousRelease: typeof present = await import(`drizzle-queue-0.7.0${""}`);
+const previousRelease: typeof present = await import(`drizzle-queue-${PREVIOUS_VERSION}`);
 const previousQueue = previousRelease.createQueue({ jobs: defineTestJobs(previousRelease) });
 
 /**

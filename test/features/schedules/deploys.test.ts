@@ -1,12 +1,12 @@
 /** The schedule rows of the table in docs/reference/job-rules.md. */
 import { createDrain } from "drizzle-queue/drain";
 import type { Schedules } from "drizzle-queue/scheduler";
-import * as released from "drizzle-queue-0.7.0";
-import { createScheduler as createReleasedScheduler } from "drizzle-queue-0.7.0/scheduler";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { runInProcess } from "../../cli/in-process.js";
+import { importRelease, PREVIOUS_VERSION } from "../../compatibility/releases.js";
 import { dueAtPayload, jobs, openScheduleFixture, queue } from "./fixture.js";
 
+const previous = await importRelease(PREVIOUS_VERSION);
 const fixture = await openScheduleFixture();
 const { db, database } = fixture;
 afterEach(() => fixture.clear());
@@ -63,13 +63,13 @@ test.each([
 );
 
 test.each([-6, -8])(
-  "a rolling deploy beside 0.7.0 and a rollback repeat nothing (%i)",
+  `a rolling deploy beside ${PREVIOUS_VERSION} and a rollback repeat nothing (%i)`,
   async (hours) => {
     const schedules = { digest: daily(-7) };
-    const oldQueue = released.createQueue({
-      jobs: { note: released.defineJob({ payload: jobs.note.payload }) },
+    const oldQueue = previous.queue.createQueue({
+      jobs: { note: previous.queue.defineJob({ payload: jobs.note.payload }) },
     });
-    const old = createReleasedScheduler({ queue: oldQueue, db, schedules });
+    const old = previous.scheduler.createScheduler({ queue: oldQueue, db, schedules });
     await lastRanAt(-7);
     for (const _ of [1, 2]) {
       await deploy({ digest: daily(hours) });

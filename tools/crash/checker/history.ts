@@ -154,7 +154,7 @@ export const isReplacement = ({ name, old, new: now }: AuditEntry): boolean =>
 export const getJobNumbers = ({ audit }: JobHistory): ReadonlySet<number> =>
   new Set(audit.map(({ no }) => no));
 
-/** The processes that run 0.7.0. */
+/** The processes that run the previous release. */
 export const getOldReleaseProcesses = ({ fleet }: Ledger): ReadonlySet<string> =>
   new Set(fleet.flatMap((entry) => (entry.what === "spawn" && entry.isOld ? [entry.who] : [])));
 

@@ -37,7 +37,7 @@ export interface DeployOptions {
  * Takes the fleet through the phases of an upgrade. Call it before the fleet starts.
  *
  * The rollback phase lasts until the jobs that were unfinished at its start have finished.
- * Otherwise the new version would later finish jobs that 0.7.0 cannot, hiding the bug.
+ * Otherwise the new version would later finish jobs that the old one cannot, hiding the bug.
  */
 export async function deployInPhases(options: DeployOptions): Promise<Rollback> {
   const { fleet, proxy, level, folder, url, signal } = options;

@@ -48,7 +48,7 @@ export interface FleetOptions {
   readonly seed: number;
   readonly folder: string;
   readonly bundle: string;
-  /** The program of the slots that run 0.7.0. */
+  /** The program of the slots that run the previous release. */
   readonly oldBundle?: string | undefined;
   readonly startedAtMs: number;
   readonly urlFor: (slot: ProcessSlot) => Promise<string>;
@@ -62,7 +62,7 @@ export interface FleetOptions {
 interface FleetProcess {
   readonly slot: ProcessSlot;
   incarnation: number;
-  /** Whether the slot's next process runs 0.7.0. */
+  /** Whether the slot's next process runs the previous release. */
   isOld: boolean;
   /** When the process started. Undefined if it does not run the slot's assigned version. */
   deployedAtMs: number | undefined;

@@ -262,8 +262,8 @@ export interface FinalState {
 }
 
 /**
- * The ids of the jobs that were unfinished at the rollback (`open`), and of those that 0.7.0 then
- * failed to finish (`left`).
+ * The ids of the jobs that were unfinished at the rollback (`open`), and of those that the
+ * previous release then failed to finish (`left`).
  */
 export interface Rollback {
   readonly open: readonly number[];

@@ -1,5 +1,4 @@
-/** The earlier release that may run beside this one. */
-export const OLD_RELEASE = "0.7.0";
+import { PREVIOUS_VERSION, type Version } from "../../../test/compatibility/versions.js";
 
 /**
  * The release whose SQL function enqueues in a mixed fleet. It survives upgrades, and its rows need
@@ -57,7 +56,7 @@ export interface CrashLevel {
   /** How long to observe idle workers after the queue drains. 0 skips the observation. */
   readonly idleMs: number;
   /** The earlier release that runs alongside this version, if any. */
-  readonly beside?: typeof OLD_RELEASE;
+  readonly beside?: Version;
 }
 
 /** Sized for every commit: takes at most a minute. */
@@ -203,7 +202,7 @@ export const CRASH_POINT_LEVEL: CrashLevel = {
 /** Turns a level into a mixed-version run, whose six deploy phases need at least 30 s. */
 export const withOldRelease = (level: CrashLevel): CrashLevel => ({
   ...level,
-  beside: OLD_RELEASE,
+  beside: PREVIOUS_VERSION,
   chaosMs: Math.max(level.chaosMs, 30_000),
 });
 

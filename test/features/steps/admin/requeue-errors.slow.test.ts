@@ -3,12 +3,11 @@ import type { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { admin, openShop, queue, type Shop } from "../../../admin/requeue/fixture.js";
 import { runCommand } from "../../../cli/command-line.js";
+import { importRelease, PREVIOUS_VERSION } from "../../../compatibility/releases.js";
 import { browse } from "../../../dashboard/fixture.js";
 import { type Fixture, openFixture } from "../../../support/fixture.js";
 
-/** Imported through a variable, so that the compiler does not load a second copy of the types. */
-const PREVIOUS_ADMIN_MODULE = "drizzle-queue-0.7.0/admin";
-const previous: { readonly createAdmin: typeof createAdmin } = await import(PREVIOUS_ADMIN_MODULE);
+const { admin: previous } = await importRelease(PREVIOUS_VERSION);
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -198,7 +197,7 @@ describe("requeueing a job with failed steps", () => {
     expect((await admin.getJob(fixture.db, id))?.result).toBe("charge");
   });
 
-  test("retries a permanently failed step when requeued by the 0.7.0 admin", async () => {
+  test(`retries a permanently failed step when requeued by the ${PREVIOUS_VERSION} admin`, async () => {
     const shop = openShop(fixture, "card");
     const id = await shop.run(async ({ step }) => {
       await step("card", retryableStep(shop, "card"), TWO_ATTEMPTS);

@@ -12,9 +12,8 @@ const MAX_STATEMENTS_PER_MINUTE = 315;
 
 /** Pruning and wake-up statements sent once a minute. All may fall within a short observation. */
 const MAINTENANCE_STATEMENTS = 13;
-/** `wake_forgotten` is what 0.7.0 calls `recover_lost_wake_ups`. */
 const MAINTENANCE_PATTERN =
-  /^(find_old_|find_unserved_jobs|may_read|find_overdue_|read_key_limits|read_retention|prune_|expire_deleted_keys|recover_lost_wake_ups|wake_forgotten)/;
+  /^(find_old_|find_unserved_jobs|may_read|find_overdue_|read_key_limits|read_retention|prune_|expire_deleted_keys|recover_lost_wake_ups)/;
 
 /**
  * Tolerance for a short observation: a poll on its boundary, and infrequent statements such as the

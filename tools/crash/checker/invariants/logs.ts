@@ -2,7 +2,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Ledger } from "../../ledger/read-ledger.js";
 import { PAYLOAD_MARKER } from "../../programs/process-setup.js";
-import { getOldReleaseProcesses, type JobHistory } from "../history.js";
+import type { JobHistory } from "../history.js";
 import { type InvariantResult, startInvariantCheck } from "../verdict.js";
 
 type Histories = ReadonlyMap<number, JobHistory>;
@@ -72,12 +72,11 @@ function isTrueWarning(line: string, histories: Histories): boolean {
 }
 
 function checkEvents(check: Check, ledger: Ledger): void {
-  const oldProcesses = getOldReleaseProcesses(ledger);
   for (const entry of ledger.attempts) {
     if (entry.what !== "event") continue;
     const text = JSON.stringify(entry);
     check.record(text.includes(PAYLOAD_MARKER) && "an event contains a payload");
-    if (text.includes(HEAD_INDEX) && !oldProcesses.has(entry.who))
+    if (text.includes(HEAD_INDEX))
       check.record(`${entry.who} reported a violation of ${HEAD_INDEX}`);
   }
 }

@@ -1,3 +1,4 @@
+import { PREVIOUS_VERSION } from "../../../../test/compatibility/versions.js";
 import type { AuditEntry } from "../../ledger/entries.js";
 import type { Ledger } from "../../ledger/read-ledger.js";
 import { getOldReleaseProcesses, isClaim, type JobHistory } from "../history.js";
@@ -47,11 +48,11 @@ function mayChangeDueTime({ old, new: now, name, hasSteps, atMs }: AuditEntry): 
   return mayMove && Math.abs(now.dueMs - atMs) < LONGEST_DELAY_MS;
 }
 
-/** Invariant V3: after a rollback, 0.7.0 finishes all jobs without help from the new version. */
+/** Invariant V3: after a rollback, the previous release finishes all jobs by itself. */
 export function checkRollbackFinishesJobs({ facts }: Ledger): InvariantResult {
   const check = startInvariantCheck(
     "V3",
-    "0.7.0 alone finishes every job that is unfinished at the rollback",
+    `${PREVIOUS_VERSION} alone finishes every job that is unfinished at the rollback`,
   );
   const { open = [], left = [] } = facts.rollback ?? {};
   for (const jobId of open) check.record(left.includes(jobId) && `job ${jobId} never finished`);
@@ -77,7 +78,7 @@ export function checkJobsCrossVersions(ledger: Ledger, histories: Histories): In
     for (const isOld of [true, false])
       check.record(
         !crossings.has(`${kind} ${isOld}`) &&
-          `no ${kind} job was handed over to ${isOld ? "0.7.0" : "this version"}`,
+          `no ${kind} job was handed over to ${isOld ? PREVIOUS_VERSION : "this version"}`,
       );
   return check.verdict();
 }
