@@ -1,6 +1,12 @@
 /** Converts any thrown value into plain data that is safe to store and log. */
 import { errorCode, isFromOtherJob, redactQuotedValue } from "../errors.js";
 import { withoutQueryParameters } from "./query-parameters.js";
+import {
+  getAggregatedErrors,
+  hasQueryParameters,
+  tryGetProperty,
+  tryOrUndefined,
+} from "./safe-read.js";
 
 /**
  * An error that is safe to store and log: its strings are truncated, valid in PostgreSQL, and free
@@ -114,7 +120,8 @@ function sanitizeCauses(error: unknown, traversal: CauseTraversal): Causes {
   const message = readStringProperty(error, "message", MAX_CAUSE_LENGTHS.message);
   const details = message && !message.startsWith("A non-Error") ? findDetails(error) : null;
   const [cause] = sanitizeCause(tryGetProperty(error, "cause") ?? details, traversal);
-  const errors = getAggregatedErrors(error).flatMap((each) => sanitizeCause(each, traversal));
+  const members = getAggregatedErrors(error, MAX_CAUSES) ?? [];
+  const errors = members.flatMap((each) => sanitizeCause(each, traversal));
   return { ...(cause && { cause }), ...(errors.length > 0 && { errors }) };
 }
 
@@ -134,22 +141,15 @@ function sanitizeCause(cause: unknown, traversal: CauseTraversal): readonly Sani
   return [{ ...fields, ...(step && { step }), ...sanitizeCauses(error, traversal) }];
 }
 
-const getAggregatedErrors = (error: unknown): readonly unknown[] =>
-  tryOrUndefined(() => {
-    const errors =
-      tryGetProperty(error, "name") === "AggregateError" && tryGetProperty(error, "errors");
-    return Array.isArray(errors) ? errors.slice(0, MAX_CAUSES) : [];
-  }) ?? [];
-
 /**
  * Returns the driver's error inside a Drizzle query error, whose own message contains the bound
  * parameters.
  */
 export function unwrapDriverError(thrown: unknown, depth = 0): unknown {
-  const isQuery = tryOrUndefined(() => "query" in Object(thrown) && "params" in Object(thrown));
   // Unwrap only Drizzle's query errors, whose message includes the query parameters. PGlite errors
   // also have `query` and `params`, but their `severity` shows that the message is the server's.
-  if (!isQuery || typeof tryGetProperty(thrown, "severity") === "string") return thrown;
+  if (!hasQueryParameters(thrown) || typeof tryGetProperty(thrown, "severity") === "string")
+    return thrown;
   const cause = tryGetProperty(thrown, "cause");
   return cause && depth < MAX_CAUSES
     ? unwrapDriverError(cause, depth + 1)
@@ -253,18 +253,6 @@ function sanitizeStack(error: unknown, maxLength: number): string | null {
 function readStringProperty(thrown: unknown, property: string, maxLength: number): string | null {
   const value = tryGetProperty(thrown, property);
   return typeof value === "string" ? sanitizeMessage(value, maxLength) : null;
-}
-
-const tryGetProperty = (thrown: unknown, property: string): unknown =>
-  tryOrUndefined(() => (Object(thrown) as Readonly<Record<string, unknown>>)[property]);
-
-/** Returns undefined if `read` throws, as a getter may. */
-export function tryOrUndefined<T>(read: () => T): T | undefined {
-  try {
-    return read();
-  } catch {
-    return undefined;
-  }
 }
 
 /**

@@ -6,7 +6,7 @@ import {
   invalidOption,
   isObject,
 } from "../base/options.js";
-import { tryOrUndefined } from "../base/sanitize-error.js";
+import { tryOrUndefined } from "../base/safe-read.js";
 import { MAX_DELAY_MS } from "../errors.js";
 
 /**

@@ -114,7 +114,7 @@ test.each([
   ["steps and waits", "features/steps/step-rules.ts", "MAX_STEPS", count],
   ["jobs in one `step.jobs`", "features/steps/children.ts", "MAX_CHILDREN_PER_STEP", count],
   ["the results of one", "features/steps/children-sql.ts", "MAX_RESULTS_BYTES", mib],
-  ["caught errors", "features/steps/step-errors.ts", "MAX_STORED_ERRORS", count],
+  ["caught errors", "features/steps/errors/error-record.ts", "MAX_STORED_ERRORS", count],
   ["the values of steps", "features/steps/cancelled-sql.ts", "MAX_STEP_VALUES_BYTES", mib],
   ["how long a message", "features/steps/worker.ts", "MESSAGE_RETENTION_DAYS", days],
   ["output |", "features/output/chunk-list.ts", "MAX_CHUNKS", count],

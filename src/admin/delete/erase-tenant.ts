@@ -11,7 +11,7 @@ import { runningJobIds } from "../../admin-shared/running-jobs.js";
 import { findSharedWork } from "../../admin-shared/shared-work.js";
 import type { ActionDetails } from "../../base/action-event.js";
 import { assertKnownOptions, checkBoolean, invalidOption } from "../../base/options.js";
-import { tryOrUndefined } from "../../base/sanitize-error.js";
+import { tryOrUndefined } from "../../base/safe-read.js";
 import { isTransaction, type PgExecutor, type Row } from "../../db/executor.js";
 import { findHiddenRows } from "../../db/grants/row-security.js";
 import {

@@ -5,7 +5,7 @@ import process from "node:process";
 import { pathToFileURL } from "node:url";
 import type { CheckJobsOptions } from "../../admin/index.js";
 import { WORKER_OPTIONS } from "../../base/app-options.js";
-import { tryOrUndefined } from "../../base/sanitize-error.js";
+import { tryOrUndefined } from "../../base/safe-read.js";
 import { unrefTimer } from "../../base/time.js";
 import type { DashboardOptions } from "../../dashboard/create-dashboard.js";
 import type { PgDatabase } from "../../db/executor.js";

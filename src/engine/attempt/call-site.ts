@@ -4,7 +4,8 @@
  * A query that a callback returns runs only after the callback has returned, and a deferred
  * constraint fails later still. So the driver's stack has no frame of the app.
  */
-import { splitStack, tryOrUndefined, unwrapDriverError } from "../../base/sanitize-error.js";
+import { tryOrUndefined } from "../../base/safe-read.js";
+import { splitStack, unwrapDriverError } from "../../base/sanitize-error.js";
 import { isServerError } from "../../db/errors/sql-errors.js";
 
 /** More than one, because the app may call `commit` through a helper. */

@@ -1,6 +1,6 @@
 /** What `commit`, `step.commit` and a batch's `commit` require of their callback and options. */
 import { assertKnownOptions, isObject } from "../../base/options.js";
-import { tryOrUndefined } from "../../base/sanitize-error.js";
+import { tryOrUndefined } from "../../base/safe-read.js";
 import { isLevelSetTooLate } from "../../db/errors/sql-errors.js";
 import { type IsolationLevel, parseIsolationLevel } from "../../db/transactions/isolation-level.js";
 import { isSnoozeOrFail, QueueError, usageError } from "../../errors.js";

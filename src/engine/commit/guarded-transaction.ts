@@ -4,7 +4,8 @@
  * Invariant: a handler's writes commit only if its attempt still has the job's lease. The guard,
  * which is the last statement before COMMIT, enforces this.
  */
-import { tryOrUndefined, unwrapDriverError } from "../../base/sanitize-error.js";
+import { tryOrUndefined } from "../../base/safe-read.js";
+import { unwrapDriverError } from "../../base/sanitize-error.js";
 import { monotonicMs, timing } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
 import { getBackendState, watchForLostResponse } from "../../db/connections/lost-response.js";

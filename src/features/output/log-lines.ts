@@ -2,12 +2,12 @@
 import { formatError } from "../../base/log-format.js";
 import { isObject } from "../../base/options.js";
 import { withoutQueryParameters } from "../../base/query-parameters.js";
+import { tryOrUndefined } from "../../base/safe-read.js";
 import {
   type EventError,
   eventErrorWithStack,
   sanitizeMessage,
   sanitizeString,
-  tryOrUndefined,
 } from "../../base/sanitize-error.js";
 import { readJson } from "../../db/statements/statement.js";
 import type { LogLine } from "../../define/output.js";

@@ -3,7 +3,7 @@
  * crash the process. Bun and Deno need a listener.
  */
 import process from "node:process";
-import { collectErrorChain } from "./error-copy.js";
+import { collectErrorChain } from "./errors/untracked-reads.js";
 
 type ProcessEmit = (this: unknown, ...args: unknown[]) => boolean;
 

@@ -6,7 +6,7 @@ import { z } from "zod";
 import type { LogLine } from "../../../src/define/output.js";
 import { stringifyBounded } from "../../../src/features/output/bounded-json.js";
 import { LogBuffer } from "../../../src/features/output/log-lines.js";
-import { serializeError } from "../../../src/features/steps/error-copy.js";
+import { serializeError } from "../../../src/features/steps/errors/serialize.js";
 import { openFixture } from "../../support/fixture.js";
 
 function logFields(fields: unknown): LogLine["fields"] {

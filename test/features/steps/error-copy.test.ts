@@ -15,12 +15,9 @@ import { describe, expect, test, vi } from "vitest";
 import { sanitizeError } from "../../../src/base/sanitize-error.js";
 import type { ErrorClasses } from "../../../src/define/messages.js";
 import { errorKind } from "../../../src/errors.js";
-import {
-  collectErrorChain,
-  deserializeError,
-  findUnknownClass,
-  serializeError,
-} from "../../../src/features/steps/error-copy.js";
+import { deserializeError } from "../../../src/features/steps/errors/deserialize.js";
+import { findUnknownClass, serializeError } from "../../../src/features/steps/errors/serialize.js";
+import { collectErrorChain } from "../../../src/features/steps/errors/untracked-reads.js";
 
 class PaymentError extends Error {
   readonly status = 402;

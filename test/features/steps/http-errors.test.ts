@@ -16,7 +16,8 @@ import ky, { type HTTPError } from "ky";
 import { ofetch } from "ofetch";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { deserializeError, serializeError } from "../../../src/features/steps/error-copy.js";
+import { deserializeError } from "../../../src/features/steps/errors/deserialize.js";
+import { serializeError } from "../../../src/features/steps/errors/serialize.js";
 import { type Flow, queue, useFlows } from "./fixture.js";
 
 const app = useFlows();

@@ -1,100 +1,24 @@
-import { monotonicMs } from "../../base/time.js";
+import { monotonicMs } from "../../../base/time.js";
+import { isLastAttempt, type LeasedJob } from "../../../engine/lease/leased-job.js";
+import type { ErrorStepFields } from "../../../engine/lease/step-tracker.js";
+import { errorKind, StepFailedError } from "../../../errors.js";
+import type { JobStepStore, StepsDeps } from "../run-step-store.js";
+import type { StepRef } from "../sql.js";
+import type { ResultSequencer, StepCallState } from "../step-promises.js";
+import { toStepId } from "../step-rules.js";
+import { deserializeError } from "./deserialize.js";
 import {
-  attemptEventFields,
-  isLastAttempt,
-  type LeasedJob,
-} from "../../engine/lease/leased-job.js";
-import type { ErrorStepFields } from "../../engine/lease/step-tracker.js";
-import { errorKind, StepFailedError } from "../../errors.js";
-import type { FailedTryJson } from "./details-sql.js";
-import {
-  collectErrorChain,
-  deserializeError,
-  findUnknownClass,
-  type SerializedError,
-  serializeError,
-} from "./error-copy.js";
-import type { JobStepStore, StepsDeps } from "./run-step-store.js";
-import type { NewStepError, StepRef } from "./sql.js";
-import type { ResultSequencer, StepCallState } from "./step-promises.js";
-import { toStepId } from "./step-rules.js";
-
-/** A step's failure as stored in the steps table, in the `value` of an `error` or `retry` row. */
-export interface StoredFailure {
-  readonly error: SerializedError;
-  /**
-   * How many times a step with retry options has been tried. If set on a row of kind `error`, the
-   * step has failed permanently.
-   */
-  readonly attempts?: number | undefined;
-  /** The most recent failed tries. */
-  readonly tries?: readonly FailedTryJson[] | undefined;
-  /** The id of the step that the handler called after this error. */
-  readonly next?: string | undefined;
-  /** Set if the step threw in the job's last attempt. */
-  readonly isOfLastAttempt?: true | undefined;
-}
-
-/** A step error that was thrown or replayed in this run. */
-interface ErrorRecord {
-  readonly step: string;
-  readonly callState: StepCallState;
-  /**
-   * The name of the error's row. It includes a counter, because a loop can call the same step
-   * repeatedly.
-   */
-  readonly row: string;
-  readonly position: number;
-  /** The error thrown to the handler. */
-  readonly error: unknown;
-  /** The stored form, from which later runs reconstruct the error. */
-  readonly copy: SerializedError;
-  readonly attempts: number | undefined;
-  readonly tries?: StoredFailure["tries"];
-  /** How many step errors the handler had received when it called this step. */
-  readonly priorErrorCount: number;
-  /**
-   * When the step's callback started and threw, on the monotonic clock. Undefined for a replayed
-   * error.
-   */
-  readonly ranMs: readonly [from: number, until: number] | undefined;
-  readonly unknownClass: string | undefined;
-  /** True if the handler received this error during the job's last allowed attempt. */
-  isFromLastAttempt: boolean;
-  next: string | undefined;
-  isStored: boolean;
-}
-
-/**
- * The maximum number of step errors stored per job. Without it, a loop that keeps calling a failing
- * step would add rows forever.
- */
-const MAX_STORED_ERRORS = 10_000;
-
-const MAX_ATTEMPTS_HINT = "Set maxAttempts on the step to make its failure final.";
-const READ_INSIDE_STEP_HINT =
-  "Catch the error inside the step, and return what you need, or throw an error that has it as a string or number field.";
-const STEP_RETRY_ADVICE = {
-  ownError: `The function caught this step's error, continued, and then threw its own error, so the step runs again when the job is retried. ${MAX_ATTEMPTS_HINT}`,
-  rethrown: `The function ran other steps after this step's error, and then rethrew it. The step runs again when the job is retried, even if those steps have undone earlier ones. ${MAX_ATTEMPTS_HINT}`,
-  laterError: `The function caught this step's error, continued, and then threw an earlier step's error, so both run again when the job is retried. ${MAX_ATTEMPTS_HINT}`,
-  diverged: `The function treats the stored copy of this step's error differently from the error itself, so the step runs again. If it uses instanceof, list the class in createQueue({ errorClasses }). Otherwise: ${READ_INSIDE_STEP_HINT}`,
-  tooMany: `The job has reached the limit of ${MAX_STORED_ERRORS} stored errors, so this step runs again in the next run. ${MAX_ATTEMPTS_HINT}`,
-} as const;
-const STEP_NOT_RETRIED_ADVICE = `The function threw its own error right after a later step failed, so only that step runs again. If this one should too, throw an AggregateError of both errors. ${MAX_ATTEMPTS_HINT}`;
-
-const isFinal = ({ attempts }: ErrorRecord): boolean => attempts !== undefined;
-
-/**
- * Whether to store this error even if the handler calls no further step. True if the step failed
- * permanently or lost a `step.race`, because it must not run again.
- */
-const mustStoreError = (thrown: ErrorRecord): boolean =>
-  isFinal(thrown) || thrown.callState.hasLostRace;
-
-/** Whether the handler called a different step after the error. */
-const calledAnotherStep = ({ step, next }: ErrorRecord): boolean =>
-  next !== undefined && next !== toStepId("step", step);
+  calledAnotherStep,
+  type ErrorRecord,
+  isFinal,
+  MAX_STORED_ERRORS,
+  mustStoreError,
+  type StoredFailure,
+  toErrorRow,
+} from "./error-record.js";
+import { findUnknownClass, type SerializedError, serializeError } from "./serialize.js";
+import { collectErrorChain } from "./untracked-reads.js";
+import { STEP_NOT_RETRIED_ADVICE, STEP_RETRY_ADVICE, StepErrorWarnings } from "./warnings.js";
 
 /**
  * Stores and replays step errors, so that a handler that catches one takes the same path in every
@@ -109,6 +33,7 @@ export class StepErrors {
   readonly #deps: StepsDeps;
   readonly #steps: JobStepStore;
   readonly #resultOrder: ResultSequencer;
+  readonly #warnings: StepErrorWarnings;
   /** How many errors each step has had. */
   readonly #errorCounts = new Map<string, number>();
   /** The errors delivered to the handler, in order. */
@@ -144,6 +69,7 @@ export class StepErrors {
     this.#deps = deps;
     this.#steps = steps;
     this.#resultOrder = order;
+    this.#warnings = new StepErrorWarnings(leased, deps);
   }
 
   /** The number of step errors delivered to the handler. */
@@ -227,7 +153,7 @@ export class StepErrors {
       attempts === undefined
         ? deserializeError(copy, this.#deps.errorClasses, (field) => {
             this.#onMissingFieldRead(row);
-            this.#warnDroppedField(step, field);
+            this.#warnings.warnDroppedField(step, field);
           })
         : this.#stepFailedError(step, attempts, copy);
     const { position } = stored;
@@ -314,7 +240,7 @@ export class StepErrors {
    * branch on the stored copy of an error than on the original.
    */
   discardStepErrors({ step }: ErrorRecord): Promise<void> {
-    this.#warn(step, STEP_RETRY_ADVICE.diverged);
+    this.#warnings.warn(step, STEP_RETRY_ADVICE.diverged);
     return this.#discardErrors(this.#thrown.filter((each) => each.step === step));
   }
 
@@ -352,14 +278,14 @@ export class StepErrors {
       this.#hasJustFailed || [...chain].some((each) => this.#nonRetryableErrors.has(each));
     if (isOther || handled.length === 0) return none;
     if (this.hasUnsavedErrors) {
-      this.#warnForEachStep(handled, STEP_NOT_RETRIED_ADVICE, "step.not_repeated");
+      this.#warnings.warnForEachStep(handled, STEP_NOT_RETRIED_ADVICE, "step.not_repeated");
       return none;
     }
     // The handler caught step errors and then threw an error of its own. `FailJob` and `SnoozeJob`
     // are deliberate, so assume that the step errors caused them. Any other error may be unrelated.
     const mayBeUnrelated = errorKind(error) === undefined;
     const discard = (): Promise<void> =>
-      this.#discardErrors(this.#warnForEachStep(handled, STEP_RETRY_ADVICE.ownError));
+      this.#discardErrors(this.#warnings.warnForEachStep(handled, STEP_RETRY_ADVICE.ownError));
     return { mayBeUnrelated, areAllReplayed: mayBeUnrelated && areAllReplayed, discard };
   }
 
@@ -376,15 +302,17 @@ export class StepErrors {
     const first = this.#thrown.indexOf(matching[0] as ErrorRecord);
     const later = handled.filter((each) => each.priorErrorCount > first && !steps.has(each.step));
     for (const thrown of matching.filter((each) => each.isStored && calledAnotherStep(each))) {
-      if (this.#hasReplayMismatch(thrown)) this.#warn(thrown.step, STEP_RETRY_ADVICE.diverged);
+      if (this.#hasReplayMismatch(thrown))
+        this.#warnings.warn(thrown.step, STEP_RETRY_ADVICE.diverged);
       // Warn about a late rethrow: the handler caught this error, received another step's result,
       // and only then rethrew. Merely starting another step does not count, since a limiter such as
       // p-limit does that automatically.
-      else if (thrown.position < lastDelivered) this.#warn(thrown.step, STEP_RETRY_ADVICE.rethrown);
+      else if (thrown.position < lastDelivered)
+        this.#warnings.warn(thrown.step, STEP_RETRY_ADVICE.rethrown);
     }
     return [
       ...this.#thrown.filter(({ step }) => steps.has(step)),
-      ...this.#warnForEachStep(later, STEP_RETRY_ADVICE.laterError),
+      ...this.#warnings.warnForEachStep(later, STEP_RETRY_ADVICE.laterError),
     ];
   }
 
@@ -424,7 +352,7 @@ export class StepErrors {
 
   #stepFailedError(step: string, attempts: number, copy: SerializedError): StepFailedError {
     const cause = deserializeError(copy, this.#deps.errorClasses, (field) =>
-      this.#warnDroppedField(step, field),
+      this.#warnings.warnDroppedField(step, field),
     );
     return new StepFailedError(step, attempts, cause);
   }
@@ -438,10 +366,10 @@ export class StepErrors {
     this.#thrown.push(thrown);
     this.#currentError = thrown;
     thrown.isFromLastAttempt ||= isLastAttempt(this.#leased.job);
-    if (isFinal(thrown)) this.#warnUnknownClass(step, unknownClass);
+    if (isFinal(thrown)) this.#warnings.warnUnknownClass(step, unknownClass);
     if (thrown.next === undefined) this.#errorsSinceLastStep.push(thrown);
     if (!isStored && this.count <= MAX_STORED_ERRORS) this.#unsavedErrors.add(thrown);
-    if (this.count === MAX_STORED_ERRORS + 1) this.#warn(step, STEP_RETRY_ADVICE.tooMany);
+    if (this.count === MAX_STORED_ERRORS + 1) this.#warnings.warn(step, STEP_RETRY_ADVICE.tooMany);
     throw thrown.error;
   }
 
@@ -479,54 +407,15 @@ export class StepErrors {
           for (const thrown of stored) {
             thrown.isStored = true;
             this.#unsavedErrors.delete(thrown);
-            this.#warnUnknownClass(thrown.step, thrown.unknownClass);
+            this.#warnings.warnUnknownClass(thrown.step, thrown.unknownClass);
           }
         },
       };
     });
   }
-
-  #warnUnknownClass(step: string, errorClass: string | undefined): void {
-    const { warnedErrorClasses, emit } = this.#deps;
-    if (errorClass === undefined || warnedErrorClasses.has(errorClass)) return;
-    warnedErrorClasses.add(errorClass);
-    const advice = `Later runs get a copy of this step's error, for which "instanceof ${errorClass}" is false. Write createQueue({ errorClasses: { ${errorClass} } }), or tell errors apart by name or code.`;
-    const attempt = attemptEventFields(this.#leased);
-    emit?.({ type: "step.error_class_unlisted", ...attempt, step, errorClass, advice });
-  }
-
-  #warnDroppedField(step: string, field: string | undefined): void {
-    const { warnedErrorFields, emit } = this.#deps;
-    // A body counts as one field, since its keys are unbounded. So are the names of steps.
-    const key = `${this.#leased.job.name} ${field?.split(".", field.startsWith("data.") ? 1 : 2).join()}`;
-    if (field === undefined || warnedErrorFields.has(key)) return;
-    warnedErrorFields.add(key);
-    const advice = `The function read ${field} from a copy of this step's error, in which it is missing or incomplete. ${READ_INSIDE_STEP_HINT}`;
-    emit?.({
-      type: "step.error_field_dropped",
-      ...attemptEventFields(this.#leased),
-      step,
-      field,
-      advice,
-    });
-  }
-
-  #warnForEachStep(
-    records: readonly ErrorRecord[],
-    advice: string,
-    type?: WarningEventType,
-  ): readonly ErrorRecord[] {
-    for (const step of new Set(records.map((each) => each.step))) this.#warn(step, advice, type);
-    return records;
-  }
-
-  #warn(step: string, advice: string, type: WarningEventType = "step.repeated"): void {
-    this.#deps.emit?.({ type, ...attemptEventFields(this.#leased), step, advice });
-  }
 }
 
 type NextHandlerAction = "nothing yet" | "called a step" | "awaited other things";
-type WarningEventType = "step.repeated" | "step.not_repeated";
 
 /** How the error that ends an attempt relates to the stored step errors. */
 export interface FailureAnalysis {
@@ -546,15 +435,4 @@ export interface FailureAnalysis {
 
 export interface FailedTry extends Pick<ErrorRecord, "priorErrorCount" | "attempts" | "tries"> {
   readonly startedAtMs: number;
-}
-
-function toErrorRow(thrown: ErrorRecord): NewStepError {
-  const { row: name, position, copy: error, attempts, tries, next } = thrown;
-  const [from, until] = thrown.ranMs ?? [0, 0];
-  const isOfLastAttempt = thrown.isFromLastAttempt || undefined;
-  const value: StoredFailure = { error, attempts, tries, next, isOfLastAttempt };
-  const nowMs = monotonicMs();
-  const times = { startedAgoMs: nowMs - from, endedAgoMs: nowMs - until };
-  const { hasLostRace } = thrown.callState;
-  return { name, position, value, isFinal: isFinal(thrown) && !hasLostRace, ...times };
 }

@@ -4,7 +4,7 @@
  */
 import { Buffer } from "node:buffer";
 import { Readable } from "node:stream";
-import { tryOrUndefined } from "../../base/sanitize-error.js";
+import { tryOrUndefined } from "../../../base/safe-read.js";
 
 export interface Outline {
   readonly value?: unknown;

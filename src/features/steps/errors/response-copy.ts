@@ -1,7 +1,7 @@
 /** Copies the response in an HTTP client's error, but never the request (ADR 0047). */
 import { Buffer } from "node:buffer";
-import { tryOrUndefined } from "../../base/sanitize-error.js";
-import { startTimer } from "../../base/time.js";
+import { tryOrUndefined } from "../../../base/safe-read.js";
+import { startTimer } from "../../../base/time.js";
 import {
   defineLazyField,
   fromOutline,
@@ -168,7 +168,3 @@ function getBound(source: object, key: string | symbol): unknown {
   const member: unknown = Reflect.get(source, key);
   return typeof member === "function" ? member.bind(source) : member;
 }
-
-/** The fields in which S3's errors repeat the request's signature and credentials. */
-export const AWS_REQUEST_FIELDS: RegExp =
-  /^(AWSAccessKeyId|CanonicalRequest|StringToSign|SignatureProvided|Token-|ArgumentValue)/;

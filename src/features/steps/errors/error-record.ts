@@ -1,0 +1,83 @@
+/** What a run knows about one step error, and the row that stores it. */
+import { monotonicMs } from "../../../base/time.js";
+import type { FailedTryJson } from "../details-sql.js";
+import type { NewStepError } from "../sql.js";
+import type { StepCallState } from "../step-promises.js";
+import { toStepId } from "../step-rules.js";
+import type { SerializedError } from "./serialize.js";
+
+/** A step's failure as stored in the steps table, in the `value` of an `error` or `retry` row. */
+export interface StoredFailure {
+  readonly error: SerializedError;
+  /**
+   * How many times a step with retry options has been tried. If set on a row of kind `error`, the
+   * step has failed permanently.
+   */
+  readonly attempts?: number | undefined;
+  /** The most recent failed tries. */
+  readonly tries?: readonly FailedTryJson[] | undefined;
+  /** The id of the step that the handler called after this error. */
+  readonly next?: string | undefined;
+  /** Set if the step threw in the job's last attempt. */
+  readonly isOfLastAttempt?: true | undefined;
+}
+
+/** A step error that was thrown or replayed in this run. */
+export interface ErrorRecord {
+  readonly step: string;
+  readonly callState: StepCallState;
+  /**
+   * The name of the error's row. It includes a counter, because a loop can call the same step
+   * repeatedly.
+   */
+  readonly row: string;
+  readonly position: number;
+  /** The error thrown to the handler. */
+  readonly error: unknown;
+  /** The stored form, from which later runs reconstruct the error. */
+  readonly copy: SerializedError;
+  readonly attempts: number | undefined;
+  readonly tries?: StoredFailure["tries"];
+  /** How many step errors the handler had received when it called this step. */
+  readonly priorErrorCount: number;
+  /**
+   * When the step's callback started and threw, on the monotonic clock. Undefined for a replayed
+   * error.
+   */
+  readonly ranMs: readonly [from: number, until: number] | undefined;
+  readonly unknownClass: string | undefined;
+  /** True if the handler received this error during the job's last allowed attempt. */
+  isFromLastAttempt: boolean;
+  next: string | undefined;
+  isStored: boolean;
+}
+
+/**
+ * The maximum number of step errors stored per job. Without it, a loop that keeps calling a failing
+ * step would add rows forever.
+ */
+export const MAX_STORED_ERRORS = 10_000;
+
+export const isFinal = ({ attempts }: ErrorRecord): boolean => attempts !== undefined;
+
+/**
+ * Whether to store this error even if the handler calls no further step. True if the step failed
+ * permanently or lost a `step.race`, because it must not run again.
+ */
+export const mustStoreError = (thrown: ErrorRecord): boolean =>
+  isFinal(thrown) || thrown.callState.hasLostRace;
+
+/** Whether the handler called a different step after the error. */
+export const calledAnotherStep = ({ step, next }: ErrorRecord): boolean =>
+  next !== undefined && next !== toStepId("step", step);
+
+export function toErrorRow(thrown: ErrorRecord): NewStepError {
+  const { row: name, position, copy: error, attempts, tries, next } = thrown;
+  const [from, until] = thrown.ranMs ?? [0, 0];
+  const isOfLastAttempt = thrown.isFromLastAttempt || undefined;
+  const value: StoredFailure = { error, attempts, tries, next, isOfLastAttempt };
+  const nowMs = monotonicMs();
+  const times = { startedAgoMs: nowMs - from, endedAgoMs: nowMs - until };
+  const { hasLostRace } = thrown.callState;
+  return { name, position, value, isFinal: isFinal(thrown) && !hasLostRace, ...times };
+}
