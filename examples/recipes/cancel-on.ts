@@ -17,6 +17,7 @@ export const handlers = defineHandlers(queue, db, {
   onboard: async ({ payload, step }) => {
     await step.job("setUp", payload);
   },
+  // A job can run twice, so pass an idempotency key to any service that you call here.
   setUp: ({ payload }) => console.log(`Set up ${payload.user} on ${payload.plan}`),
 });
 
@@ -31,6 +32,7 @@ const deleteUser = (user: string) =>
       throw new Error("A job is locked. Try again.");
   });
 
+// Demo only: delete from here on when you copy this file.
 await signUp("ada", "free");
 await deleteUser("ada");
 await signUp("ada", "pro");

@@ -18,6 +18,8 @@ export const handlers = defineHandlers(queue, db, {
   },
   page: ({ payload }) => payload.split(" ").length,
 });
+
+// Demo only: delete from here on when you copy this file.
 await queue.enqueueNow(db, "report", ["one", "two words", "here are three"]);
 
 // A worker with these handlers prints:

@@ -24,6 +24,7 @@ export const handlers = defineHandlers(queue, db, {
   pack: async ({ payload, step }) => {
     await step.waitFor("packed", payload.order);
   },
+  // A job can run twice, so pass an idempotency key to any service that you call here.
   notShipped: ({ payload: { payload } }) => console.log(`${payload?.order} was not shipped`),
   // Cancelling a failed job would unblock its ordering key. A running job can start more children
   // before it stops, so this handler repeats until nothing is left.
@@ -49,6 +50,7 @@ export const shipOrder = (order: string): Promise<number> =>
     return id;
   });
 
+// Demo only: delete from here on when you copy this file.
 await shipOrder("A7");
 
 // A worker with these handlers prints:

@@ -9,7 +9,8 @@ export const handlers = defineHandlers(queue, db, {
   pageView: {
     batch: { max: 100 },
     run: ({ jobs }) => {
-      for (const { payload } of jobs) console.log(`Viewed ${payload}`); // make one bulk call here
+      // Make one bulk call here. It can repeat, so send a key for each job, not one for the batch.
+      for (const { payload } of jobs) console.log(`Viewed ${payload}`);
     },
   },
 });
@@ -20,6 +21,7 @@ export async function trackView(tx: TxOf<typeof db>, path: string): Promise<void
   await queue.enqueue(tx, "pageView", path, { runAt });
 }
 
+// Demo only: delete from here on when you copy this file.
 for (const path of ["/", "/pricing"]) await db.transaction((tx) => trackView(tx, path));
 
 // A worker with these handlers prints:

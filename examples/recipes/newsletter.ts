@@ -29,8 +29,11 @@ export const handlers = defineHandlers(queue, db, {
       await queue.enqueue(tx, "page", last.id);
     });
   },
+  // Send the email here. A job can run twice, so give the mail service an idempotency key.
   letter: () => undefined,
 });
+
+// Demo only: delete from here on when you copy this file.
 await queue.enqueueNow(db, "page", 0);
 
 // A worker with these handlers prints:

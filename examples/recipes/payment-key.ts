@@ -1,4 +1,8 @@
-/** Charges once, even after a restore, and refunds an order that fails to ship or is cancelled. */
+/**
+ * Charges and ships once, even after a restore, and refunds an order that fails to ship or is
+ * cancelled. Each call looks first, since a service may forget a key or repeat an error for it.
+ * It also passes a key, since a lookup misses a request that is still in flight.
+ */
 import { and, eq, sql } from "drizzle-orm";
 import { integer, pgTable, primaryKey, text } from "drizzle-orm/pg-core";
 import {
@@ -31,16 +35,24 @@ const order = z.object({ tenant: z.string(), id: z.string() });
 type Order = z.output<typeof order>;
 const isOrder = ({ tenant, id }: Order) => and(eq(orders.tenant, tenant), eq(orders.id, id));
 
-/** Stands for your payment provider and your warehouse. */
+/** Stands for your payment provider and your warehouse. Lookups must see the latest requests. */
 export const services = {
+  /** Also store the key with the charge, as in Stripe's `metadata`, for `findCharge`. */
   charge: async (cents: number, key: string): Promise<string> => {
     console.log(`Charged ${cents} with the key ${key}`);
     return "ch_1";
   },
+  /** Returns only a charge that succeeded, even if it was refunded. Throw while one is pending. */
   findCharge: async (_key: string): Promise<string | undefined> => undefined,
+  /** True only if the card was certainly not charged, so never for a timeout or a 500. */
+  isDeclined: (error: unknown): boolean => Object(error).type === "StripeCardError",
   refund: async (chargeId: string, key: string): Promise<void> =>
     console.log(`Refunded ${chargeId} with the key ${key}`),
-  ship: async ({ id }: Order, _chargeId: string): Promise<void> => console.log(`Shipped ${id}`),
+  /** True if a full refund has succeeded or is pending. */
+  hasRefunded: async (_chargeId: string): Promise<boolean> => false,
+  ship: async ({ id }: Order, _chargeId: string, key: string): Promise<void> =>
+    console.log(`Shipped ${id} with the key ${key}`),
+  /** True once the warehouse has accepted the shipment, even if the parcel has not left. */
   hasShipped: async (_chargeId: string): Promise<boolean> => false,
 };
 
@@ -49,6 +61,24 @@ async function chargeKey(order: Order): Promise<string | undefined> {
   if (!row) throw new Error(`There is no order ${order.id}.`);
   if (row.paymentNumber === null) return undefined;
   return `charge:${row.tenant}:${row.id}:${row.paymentNumber}`;
+}
+
+async function chargeOnce(cents: number, key: string): Promise<string> {
+  try {
+    return (await services.findCharge(key)) ?? (await services.charge(cents, key));
+  } catch (error) {
+    if (services.isDeclined(error)) throw new FailJob("The card was declined.", { cause: error });
+    throw error;
+  }
+}
+
+async function shipOnce(order: Order, chargeId: string): Promise<void> {
+  if (await services.hasShipped(chargeId)) return;
+  const isAbandoned = (await db.$count(abandoned, eq(abandoned.id, chargeId))) > 0;
+  // A restore can lose that row, but not the refund.
+  if (isAbandoned || (await services.hasRefunded(chargeId)))
+    throw new FailJob(`${chargeId} was abandoned. After its refund, requeue from the start.`);
+  await services.ship(order, chargeId, `ship:${chargeId}`);
 }
 
 const payload = z.object({ order, cents: z.int() });
@@ -80,15 +110,10 @@ export async function abandon(tx: TxOf<typeof db>, order: Order, chargeId: strin
 export const handlers = defineHandlers(queue, db, {
   checkout: async ({ payload: { order, cents }, step }) => {
     const chargeId = await step("charge", async (stepKey) =>
-      services.charge(cents, (await chargeKey(order)) ?? stepKey),
+      chargeOnce(cents, (await chargeKey(order)) ?? stepKey),
     );
-    const ship = async (): Promise<void> => {
-      if (await db.$count(abandoned, eq(abandoned.id, chargeId)))
-        throw new FailJob(`${chargeId} was abandoned. After its refund, requeue from the start.`);
-      await services.ship(order, chargeId);
-    };
     try {
-      await step("ship", ship, { maxAttempts: 3 });
+      await step("ship", () => shipOnce(order, chargeId), { maxAttempts: 3 });
     } catch (error) {
       if (error instanceof StepFailedError)
         await step.commit("abandon", (tx) => abandon(tx, order, chargeId));
@@ -105,7 +130,11 @@ export const handlers = defineHandlers(queue, db, {
   },
   refund: async ({ payload: { order, chargeId }, commit }) => {
     if (await services.hasShipped(chargeId)) return;
-    await services.refund(chargeId, `refund:${chargeId}`);
+    if (!(await services.hasRefunded(chargeId)))
+      await services.refund(chargeId, `refund:${chargeId}`);
+    const key = await chargeKey(order);
+    // If the order has already moved on to another key, it may have been paid with that one.
+    if (key === undefined || (await services.findCharge(key)) !== chargeId) return;
     // Only now may the order get a new key, or the customer could have paid twice.
     const paymentNumber = sql`${orders.paymentNumber} + 1`;
     await commit(async (tx) => {
@@ -114,6 +143,7 @@ export const handlers = defineHandlers(queue, db, {
   },
 });
 
+// Demo only: delete from here on when you copy this file.
 await db.transaction(async (tx) => {
   const order = { tenant: "acme", id: "A7" };
   await tx.insert(orders).values({ ...order, paymentNumber: 1 });
@@ -122,4 +152,4 @@ await db.transaction(async (tx) => {
 
 // A worker with these handlers prints:
 // Charged 500 with the key charge:acme:A7:1
-// Shipped A7
+// Shipped A7 with the key ship:ch_1

@@ -71,7 +71,7 @@ export const createHandlers = (
   defineHandlers(queue, db, {
     ask: async ({ payload, step }) => {
       await step.commit("quota", (tx) => spend(tx, payload.customer, payload.tokens));
-      await callModel(payload);
+      await callModel(payload); // a retry repeats this, uncounted
     },
   });
 

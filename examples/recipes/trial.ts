@@ -33,6 +33,7 @@ const extendTrial = (user: string, endsAt: Date) =>
     await queue.enqueue(tx, "endTrial", { user, endsAt: endsAt.toISOString() }, { runAt: endsAt });
   });
 
+// Demo only: delete from here on when you copy this file.
 await startTrial("ada", new Date("2030-01-14"));
 await extendTrial("ada", new Date("2030-01-28"));
 

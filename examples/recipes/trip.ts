@@ -6,21 +6,28 @@ import { db } from "./db.js";
 
 const trip = defineJob({ payload: z.object({ to: z.string() }) });
 export const queue = createQueue({ jobs: { trip } });
-const bookFlight = () => {
+
+// These stand for your booking service. A step can repeat, so send each key as an idempotency key.
+const bookHotel = (to: string, _key: string): string => `hotel in ${to}`;
+const cancelHotel = (hotel: string, _key: string): void => console.log(`Cancelled: ${hotel}`);
+const bookFlight = (_to: string, _key: string): never => {
   throw new FailJob("All seats are taken.");
 };
+
 export const handlers = defineHandlers(queue, db, {
   trip: async ({ payload, step }) => {
-    const hotel = await step("hotel", () => `hotel in ${payload.to}`);
+    const hotel = await step("hotel", (key) => bookHotel(payload.to, key));
     try {
-      await step("flight", bookFlight, { maxAttempts: 5 });
+      await step("flight", (key) => bookFlight(payload.to, key), { maxAttempts: 5 });
     } catch (error) {
       if (error instanceof StepFailedError)
-        await step("cancel hotel", () => console.log(`Cancelled: ${hotel}`));
+        await step("cancel hotel", (key) => cancelHotel(hotel, key));
       throw error;
     }
   },
 });
+
+// Demo only: delete from here on when you copy this file.
 await queue.enqueueNow(db, "trip", { to: "Rome" });
 
 // A worker with these handlers prints:

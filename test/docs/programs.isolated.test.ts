@@ -49,6 +49,13 @@ test.each(programs)(
   },
 );
 
+test.each(RECIPES)("the recipe %s enqueues nothing without its demo lines", async (name) => {
+  const recipe = readRecipe(name);
+  const [code = ""] = recipe.code.split("// Demo only:");
+  expect(await runProgram({ ...recipe, code }, database.pool)).toBe("");
+  expect((await database.pool.query("select name from queue_jobs")).rows).toEqual([]);
+});
+
 const IMPORTS = `
   import { createAdmin } from "drizzle-queue/admin";
   import { drainJobs } from "drizzle-queue/testing";

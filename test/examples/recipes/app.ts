@@ -42,9 +42,14 @@ export async function start(runner: Runner, recipe: object): Promise<() => Promi
 }
 
 /** Kills a recipe's process at the point that process.ts chooses, and returns what it printed. */
-export async function crash(runner: Runner, recipe: string, fixture: Fixture): Promise<unknown[]> {
+export async function crash(
+  runner: Runner,
+  recipe: string,
+  fixture: Fixture,
+  ...args: string[]
+): Promise<unknown[]> {
   const child = spawnWorkerProcess(new URL("./process.ts", import.meta.url), {
-    args: [runner, recipe],
+    args: [runner, recipe, ...args],
     env: { DATABASE_URL: fixture.url },
   });
   await child.waitFor("stuck");

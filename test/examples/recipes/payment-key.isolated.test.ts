@@ -2,19 +2,14 @@ import { sql } from "drizzle-orm";
 import { FailJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from "vitest";
-import { readPage } from "../../docs/pages.js";
 import { copyDatabase, createDatabase, type TestDatabase } from "../../support/database.js";
 import type { AppDatabase } from "../../support/drivers.js";
 import { createGate, openFixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";
 import { crash, db, SETUPS, start, useDatabase } from "./app.js";
+import { CREATE_ORDERS, SKIP_IDS } from "./payment-sql.js";
 
 vi.mock("../../../examples/recipes/db.js", () => import("./app.js"));
-
-const CREATE_ORDERS = `create table orders (tenant text, id text, payment_number int, primary key (tenant, id));
-    create table abandoned_charges (id text primary key)`;
-const [SKIP_IDS = "missing block"] =
-  /-- skip ids[^`]*/.exec(readPage("docs/reference/restores.md").text) ?? [];
 
 const fixture = await openFixture();
 await fixture.rows(CREATE_ORDERS);
@@ -105,6 +100,7 @@ describe.for(SETUPS)("a payment key on a $runner with $driver", (setup) => {
 
   test("differs between orders that wait for a slot, and repeats in a retry", async () => {
     charge.mockImplementationOnce(loseResponse);
+    findCharge.mockResolvedValue(undefined); // the first request is still in flight
     for (const id of [await placeOrder("A7"), await placeOrder("B8")]) await finish(id);
     expect(keys.toSorted()).toEqual(["charge:acme:A7:1", "charge:acme:A7:1", "charge:acme:B8:1"]);
   });
@@ -143,7 +139,8 @@ describe.for(SETUPS)("a payment key on a $runner with $driver", (setup) => {
     await finish(id);
     await admin.requeue(db, id, { fromStart: true });
     expect(await finish(id)).toBe("failed");
-    expect(keys).toEqual([FIRST, FIRST]);
+    expect(keys).toEqual([FIRST]);
+    expect(findCharge).toHaveBeenLastCalledWith(FIRST);
     expect(ship).toHaveBeenCalledOnce();
   });
 
@@ -175,7 +172,9 @@ describe.for(SETUPS)("a payment key on a $runner with $driver", (setup) => {
         await finish(id);
       }
       expect(keys).toEqual([FIRST, REFUND, SECOND]);
-      expect(ship.mock.calls).toEqual([[{ tenant, id: "A7" }, `id of ${SECOND}`]]);
+      expect(ship.mock.calls).toEqual([
+        [{ tenant, id: "A7" }, `id of ${SECOND}`, `ship:id of ${SECOND}`],
+      ]);
     },
   );
 
@@ -198,8 +197,8 @@ describe.for(SETUPS)("a payment key on a $runner with $driver", (setup) => {
 
   test("is not refunded if the order shipped despite an error", async () => {
     failShipping();
-    hasShipped.mockResolvedValue(true);
-    await finish(await placeOrder());
+    hasShipped.mockImplementation(async () => ship.mock.calls.length > 0);
+    expect(await finish(await placeOrder())).toBe("failed");
     expect(keys).toEqual([FIRST]);
   });
 
@@ -252,6 +251,7 @@ describe.for(SETUPS)("a payment key on a $runner with $driver", (setup) => {
     const refunded = "id of charge:acme:refunded:1";
     const repeated = await on(restored, async () => {
       await finish(backedUp);
+      findCharge.mockResolvedValueOnce(refunded);
       await db.transaction((tx) => abandon(tx, { tenant, id: "refunded" }, refunded));
       return work();
     });

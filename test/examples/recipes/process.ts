@@ -1,10 +1,12 @@
 /** Runs a recipe's own jobs, and hangs after their effect, before it is recorded. */
 import process from "node:process";
+import { FailJob } from "drizzle-queue";
 import { createDrain } from "drizzle-queue/drain";
 import { createWorker } from "drizzle-queue/worker";
 import { db } from "../../../examples/recipes/db.js";
 import { report } from "../../support/report.js";
 import type { RunOptions } from "./app.js";
+import { type Operation, openLedger } from "./ledger.js";
 
 function hang(): Promise<never> {
   report({ type: "stuck" });
@@ -34,6 +36,15 @@ const recipes: Record<string, () => Promise<object>> = {
     const { queue, handlers, services } = await import("../../../examples/recipes/payment-key.js");
     const { charge } = services;
     services.charge = (cents, key) => charge(cents, key).then(hang);
+    return { queue, handlers };
+  },
+  async "payment-ledger"() {
+    const { queue, handlers, services } = await import("../../../examples/recipes/payment-key.js");
+    const [file = "", operation] = process.argv.slice(4);
+    const ledger = openLedger(file);
+    ledger.faults[operation as Operation] = hang;
+    Object.assign(services, ledger.services);
+    if (operation === "refund") services.ship = () => Promise.reject(new FailJob("Out of stock."));
     return { queue, handlers };
   },
 };
