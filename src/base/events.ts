@@ -237,8 +237,8 @@ export type QueueEvent =
     })
   | (EventAttempt & {
       /**
-       * The handler read a field that the copy of a step's error lacks, such as
-       * `response.data.message`. A worker emits it once per job name and field, and counts a
+       * The handler read a field that the copy of a step's error lacks, such as `config`, or that
+       * is shortened or redacted. A worker emits it once per job name and field, and counts a
        * response's body or headers as one field.
        */
       readonly type: "step.error_field_dropped";

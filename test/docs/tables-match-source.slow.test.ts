@@ -115,6 +115,8 @@ test.each([
   ["jobs in one `step.jobs`", "features/steps/children.ts", "MAX_CHILDREN_PER_STEP", count],
   ["the results of one", "features/steps/children-sql.ts", "MAX_RESULTS_BYTES", mib],
   ["caught errors", "features/steps/errors/error-record.ts", "MAX_STORED_ERRORS", count],
+  ["the body or headers", "features/steps/errors/store-body.ts", "MAX_BODY_BYTES", bytes],
+  ["the body or headers", "features/steps/errors/error-record.ts", "SHORT_BODY_BYTES", bytes],
   ["the values of steps", "features/steps/cancelled-sql.ts", "MAX_STEP_VALUES_BYTES", mib],
   ["how long a message", "features/steps/worker.ts", "MESSAGE_RETENTION_DAYS", days],
   ["output |", "features/output/chunk-list.ts", "MAX_CHUNKS", count],

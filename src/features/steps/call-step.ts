@@ -20,8 +20,8 @@ import { errorKind, isAttemptError, isQueueError } from "../../errors.js";
 import type { StepOptions, StepTry } from "./define.js";
 import type { FailedTryJson } from "./details-sql.js";
 import type { StoredFailure } from "./errors/error-record.js";
-import { prefetchBody } from "./errors/response-copy.js";
-import { findUnreadResponses, serializeError } from "./errors/serialize.js";
+import { findUnreadResponses, serializeSummary } from "./errors/serialize.js";
+import { prefetchBody } from "./errors/store-response.js";
 import type { FinishedStep } from "./load-sql.js";
 import type { StepsDeps, WriteStepValue } from "./run-step-store.js";
 import type { NewStep } from "./sql.js";
@@ -121,7 +121,7 @@ export function callStep(
   { name, options, callState, runOnce }: StepCall,
 ): Promise<unknown> {
   const { steps, waits, errors } = run;
-  const { emit, errorClasses } = deps;
+  const { emit } = deps;
   const priorErrorCount = errors.count;
   const pauseId = toStepId("retry", name);
 
@@ -270,7 +270,7 @@ export function callStep(
     tried: RetryHistory,
     dueInMs: number,
   ): Promise<undefined> => {
-    const failure: StoredFailure = { error: serializeError(error, errorClasses), ...tried };
+    const failure: StoredFailure = { error: serializeSummary(error), ...tried };
     leased.output?.discard(name);
     const value = JSON.stringify(failure);
     const wait: NewStep = { kind: "retry", name, position: null, value, dueInMs };

@@ -70,7 +70,7 @@ describe("a step error restored on replay", () => {
     expect(error).toStrictEqual(thrown);
     expect(errorKind(error)).toBe(errorKind(thrown));
     expect(isQueueError(error)).toBe(isQueueError(thrown));
-    expect(findUnknownClass(thrown, {})).toBeUndefined();
+    expect(findUnknownClass(serializeError(thrown, {}))).toBeUndefined();
     expect(onMiss).not.toHaveBeenCalled();
   });
 
@@ -83,7 +83,7 @@ describe("a step error restored on replay", () => {
   test("restores a built-in error from another realm with this realm's class", () => {
     const thrown: unknown = runInNewContext('new TypeError("foreign")');
     expect(replay(thrown).error).toBeInstanceOf(TypeError);
-    expect(findUnknownClass(thrown, {})).toBeUndefined();
+    expect(findUnknownClass(serializeError(thrown, {}))).toBeUndefined();
   });
 
   test("restores a class listed in errorClasses, with its methods and getter values", () => {
@@ -95,7 +95,7 @@ describe("a step error restored on replay", () => {
 
   test("falls back to the nearest superclass in errorClasses if its own class is not listed", () => {
     const thrown = new Error("outer", { cause: new CardDeclined("no") });
-    expect(findUnknownClass(thrown, { PaymentError })).toBe("CardDeclined");
+    expect(findUnknownClass(serializeError(thrown, { PaymentError }))).toBe("CardDeclined");
     const { error, onMiss } = replay(thrown, { PaymentError });
     const cause = error.cause as CardDeclined;
     expect([cause.status, cause.reason, cause.isFinal()]).toEqual([402, "stolen", true]);
@@ -153,7 +153,7 @@ describe("a step error restored on replay", () => {
     const { code, constraint } = error.cause as pg.DatabaseError;
     expect([code, constraint]).toEqual(["23505", "users_email"]);
     expect(sanitizeError(error)).toMatchObject({ code: "23505", message: "duplicate key" });
-    expect(findUnknownClass(thrown, {})).toBeUndefined();
+    expect(findUnknownClass(serializeError(thrown, {}))).toBeUndefined();
     expect(onMiss).not.toHaveBeenCalled();
     const listed = replay(thrown, { DatabaseError: pg.DatabaseError });
     expect(listed.error.cause).toBeInstanceOf(pg.DatabaseError);

@@ -1,23 +1,19 @@
 import { Console } from "node:console";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { PassThrough } from "node:stream";
-import { inspect, isDeepStrictEqual } from "node:util";
+import { inspect } from "node:util";
 import { GetObjectCommand, S3Client } from "@aws-sdk/client-s3";
 import axios, { AxiosError } from "axios";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
-import { createTestSteps, runHandler } from "drizzle-queue/testing";
-import * as previous from "drizzle-queue-0.7.0";
-import { createWorker as createPreviousWorker } from "drizzle-queue-0.7.0/worker";
-import fc from "fast-check";
 import got from "got";
 import ky, { type HTTPError } from "ky";
 import { ofetch } from "ofetch";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { deserializeError } from "../../../src/features/steps/errors/deserialize.js";
-import { serializeError } from "../../../src/features/steps/errors/serialize.js";
+import { currentRelease, importRelease, type Release } from "../../compatibility/releases.js";
+import { type Caught, catching, type Read, replayInKit } from "./catching.js";
 import { type Flow, queue, useFlows } from "./fixture.js";
 
 const app = useFlows();
@@ -37,6 +33,7 @@ const server = createServer((request, response) => {
   });
   const body = {
     message: `Bad key ${SECRET}`,
+    id: "seat_42",
     errors: [{ code: "shipped" }],
     echo: { ...request.headers, code: SECRET },
   };
@@ -54,9 +51,6 @@ beforeAll(async () => {
 });
 afterAll(() => server.close().closeAllConnections());
 
-/** An untyped error, as a JavaScript handler sees it. */
-type Caught = ReturnType<typeof JSON.parse>;
-type Read = (error: Caught) => unknown;
 interface Client {
   readonly call: () => Promise<unknown>;
   /** Reads the status in two ways, `Retry-After`, and the error's code. */
@@ -126,36 +120,21 @@ const CLIENTS = {
   },
 } satisfies Record<string, Client>;
 
-/** A handler that reads a step's error, falls back, and waits. `seen` has an entry for each run. */
-function catching(call: Client["call"], hasOptions: boolean, read: Read) {
-  const seen: unknown[] = [];
-  const flow: Flow = async ({ step }) => {
-    try {
-      const ship = async (): Promise<void> => void (await call());
-      await (hasOptions ? step("ship", ship, { maxAttempts: 1 }) : step("ship", ship));
-    } catch (error) {
-      seen.push(await read(hasOptions ? Object(error).cause : error));
-      await step("fallback", () => null);
-    }
-    return step.waitFor("approved", "ada");
-  };
-  return { flow, seen };
-}
+/** Lists the unfinished jobs that have an error with the empty strings of 0.8.0. */
+const UPGRADE_QUERY = String(
+  /```sql\n([^`]*parts[^`]*)```/.exec(readFileSync("docs/guide/upgrading.md", "utf8"))?.[1],
+);
 
-/** Runs a handler twice in the test kit, and returns the dropped fields of the second run. */
-async function replayInKit(flow: Flow, errorClasses = {}): Promise<readonly string[]> {
-  const jobs = defineJobs({ flow: defineJob({ payload: z.string() }) });
-  const kit = createQueue({ jobs, messages: queue.messages, errorClasses });
-  const options = {
-    queue: kit,
+async function startWorker(release: Release, flow: Flow) {
+  const jobs = { flow: release.queue.defineJob({ payload: z.string(), result: z.unknown() }) };
+  const worker = release.worker.createWorker({
+    queue: release.queue.createQueue({ jobs, messages: queue.messages }),
+    db: app.fixture.db,
     handlers: { flow: flow as never },
-    name: "flow",
-    payload: "ada",
-    steps: createTestSteps(kit),
-  } as const;
-  await runHandler(options);
-  const { warnings = [] } = await runHandler(options);
-  return warnings.flatMap((each) => ("field" in each ? String(each.field) : []));
+    instrumentation: app.fixture.spy.listener,
+  });
+  await worker.start();
+  return worker;
 }
 
 function log(error: Caught): void {
@@ -200,36 +179,32 @@ describe.each([true, false])("a step with options: %s", (hasOptions) => {
     });
   });
 
-  test.each([
-    ["0.7.0 stored", true],
-    ["0.7.0 replays", false],
-  ])("an error that %s has only its flat fields", async (_, isPreviousFirst) => {
-    const { flow, seen } = catching(CLIENTS.axios.call, hasOptions, (e) => [
-      e.status,
-      e.response?.status,
-    ]);
-    const start = async (isPrevious: boolean) => {
-      if (!isPrevious) return app.start(flow);
-      const jobs = previous.defineJobs({
-        flow: previous.defineJob({ payload: z.string(), result: z.unknown() }),
-      });
-      const worker = createPreviousWorker({
-        queue: previous.createQueue({ jobs, messages: queue.messages }),
-        db: app.fixture.db,
-        handlers: { flow: flow as never },
-        instrumentation: app.fixture.spy.listener as never,
-      });
-      await worker.start();
-      return worker;
-    };
-    const id = await app.enqueue();
-    await using first = await start(isPreviousFirst);
-    await app.fixture.spy.next("job.waits");
-    await first.stop();
-    await app.approve();
-    await using _second = await start(!isPreviousFirst);
-    await app.result(id);
-    expect(seen.slice(1)).toEqual([[409, undefined]]);
+  const readSeat: Read = async ({ response }) => {
+    const body = response?.data ?? response?._data ?? (await response?.json?.()) ?? response?.body;
+    return [body?.id, body?.errors[0].code];
+  };
+
+  describe.each(["axios", "ky", "got", "ofetch"] as const)("across releases, with %s", (name) => {
+    test.each([
+      ["0.7.0", "the source", [undefined, undefined]],
+      ["0.8.0", "the source", ["", "shipped"]],
+      ["the source", "0.8.0", ["seat_42", "shipped"]],
+    ] as const)("%s stores an error, and %s replays it", async (writer, reader, expected) => {
+      const { flow, seen } = catching(CLIENTS[name].call, hasOptions, readSeat);
+      const start = async (version: typeof writer) =>
+        startWorker(version === "the source" ? currentRelease : await importRelease(version), flow);
+      const id = await app.enqueue();
+      await using first = await start(writer);
+      await app.fixture.spy.next("job.waits");
+      await first.stop();
+      const listed = await app.fixture.rows(UPGRADE_QUERY);
+      expect(listed.map((row) => Number(row["id"]))).toEqual(writer === "0.8.0" ? [id] : []);
+      await app.approve();
+      await using _second = await start(reader);
+      await app.result(id);
+      expect(seen.slice(1)).toEqual([expected]);
+      expect(await app.fixture.rows(UPGRADE_QUERY)).toEqual([]);
+    });
   });
 });
 
@@ -277,22 +252,4 @@ test("aborting a request with an endless body leaves no rejection unhandled", as
   const { flow, seen } = catching(call, true, () => controller.abort());
   await replayInKit(flow);
   expect(seen).toHaveLength(2);
-});
-
-test("the copy of any body equals it, or reports that it does not", () => {
-  const key = fc.constantFrom("error", "code", "message", "__proto__", "a@b.c");
-  const anyBody = fc.oneof(
-    fc.jsonValue(),
-    fc.json(),
-    fc.object({ key, values: [fc.string(), fc.nat(), fc.boolean()] }),
-  );
-  fc.assert(
-    fc.property(anyBody, (data) => {
-      const stored = JSON.stringify(serializeError({ response: { status: 400, data } }, {}));
-      let isReported = false;
-      const copy: Caught = deserializeError(JSON.parse(stored), {}, () => (isReported = true));
-      const [restored, original] = JSON.parse(JSON.stringify([copy.response.data, data]));
-      expect(isDeepStrictEqual(restored, original) || isReported).toBe(true);
-    }),
-  );
 });

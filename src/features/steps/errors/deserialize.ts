@@ -3,8 +3,8 @@ import { tryGetProperty } from "../../../base/safe-read.js";
 import { DETAILS_KEY, findDetails } from "../../../base/sanitize-error.js";
 import type { ErrorClasses } from "../../../define/messages.js";
 import { KNOWN_CLASSES, resolvePrototype } from "./classes.js";
-import type { OnMiss } from "./outline.js";
-import { restorePart } from "./response-copy.js";
+import { defineField, type OnMiss } from "./outline.js";
+import { restorePart } from "./restore-response.js";
 import type { SerializedError } from "./serialize.js";
 import {
   droppedFieldGetters,
@@ -82,9 +82,4 @@ function createBaseError({ name, message, stack }: SerializedError, prototype: o
   defineField(error, "name", name, false);
   defineField(error, "stack", stack ?? `${name}: ${message}`, false);
   return error;
-}
-
-/** Sets a field without calling a setter of the class. */
-function defineField(error: object, key: PropertyKey, value: unknown, enumerable = true): void {
-  Object.defineProperty(error, key, { value, enumerable, writable: true, configurable: true });
 }

@@ -57,6 +57,9 @@ export interface ErrorRecord {
  * step would add rows forever.
  */
 export const MAX_STORED_ERRORS = 10_000;
+/** Every run loads all errors of its job. Beyond this total, further bodies are kept short. */
+export const MAX_TOTAL_ERROR_BYTES = 4_000_000;
+export const SHORT_BODY_BYTES = 2_000;
 
 export const isFinal = ({ attempts }: ErrorRecord): boolean => attempts !== undefined;
 

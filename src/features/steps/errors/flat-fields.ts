@@ -36,11 +36,13 @@ type FieldEntry = readonly [string, unknown];
  * Splits an error's fields into those to store and those to drop.
  *
  * @param kept The prototype that the reconstructed error will have.
+ * @param responseKeys Fields that are stored with the response, where they are redacted.
  */
 export function partitionFields(
   error: object,
   summary: SanitizedError,
   kept: object,
+  responseKeys: readonly string[],
 ): Readonly<Record<"fields" | "brands", readonly FieldEntry[]> & { lost: readonly string[] }> {
   const fields = nameAndMessageFields(error, summary);
   const details = findDetails(error);
@@ -55,7 +57,10 @@ export function partitionFields(
       name === "request" && typeof raw === "string"
         ? withoutCredentials(raw.slice(0, MAX_URL_LENGTH))
         : raw;
-    const value = isSensitive(name) ? undefined : toStorableValue(safe, isIssues);
+    const value =
+      isSensitive(name) || responseKeys.includes(name)
+        ? undefined
+        : toStorableValue(safe, isIssues);
     const length = value === undefined ? Infinity : JSON.stringify(value).length;
     if (length <= Math.min(remainingLength, MAX_FIELD_LENGTH)) {
       remainingLength -= length + name.length;

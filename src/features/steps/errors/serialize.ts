@@ -10,9 +10,11 @@ import {
 } from "../../../base/sanitize-error.js";
 import type { ErrorClasses } from "../../../define/messages.js";
 import { identifyClass, KNOWN_CLASSES } from "./classes.js";
+import type { Redact } from "./credentials.js";
 import { isNonStringScalar, isObject, partitionFields } from "./flat-fields.js";
 import type { Outlines } from "./outline.js";
-import { findUnreadResponse, outlineResponse } from "./response-copy.js";
+import { MAX_BODY_BYTES } from "./store-body.js";
+import { findUnreadResponse, outlineResponse } from "./store-response.js";
 import {
   collectErrorChain,
   getMembers,
@@ -60,15 +62,27 @@ const CAUSE_MAX_LENGTHS = { message: 500, stack: 300 };
 const MAX_CAUSES = 10;
 
 /** Converts any value that a step has thrown to storable JSON. Never throws. */
-export function serializeError(thrown: unknown, classes: ErrorClasses): SerializedError {
+export function serializeError(
+  thrown: unknown,
+  classes: ErrorClasses,
+  maxBodyBytes: number = MAX_BODY_BYTES,
+): SerializedError {
   const allClasses = { ...KNOWN_CLASSES, ...classes };
   const redact = credentialFilter(thrown);
-  const state = { classes: allClasses, redact, path: [], remainingCauses: MAX_CAUSES };
+  const state = {
+    classes: allClasses,
+    redact,
+    maxBodyBytes,
+    path: [],
+    remainingCauses: MAX_CAUSES,
+  };
   const serialized = readUntracked(() => serializeWithCauses(thrown, state));
-  return serialized ?? { ...summarizeError(thrown, ERROR_MAX_LENGTHS, redact), lostClass: "?" };
+  return serialized ?? { ...serializeSummary(thrown), lostClass: "?" };
 }
 
-type Redact = (text: string) => string;
+/** Only what step listings show. Enough for an error that is never replayed. */
+export const serializeSummary = (thrown: unknown): SerializedError =>
+  summarizeError(thrown, ERROR_MAX_LENGTHS, credentialFilter(thrown));
 
 /** Redacts the text of an error that an HTTP client caused. Other errors keep their URLs. */
 const credentialFilter = (thrown: unknown): Redact =>
@@ -85,6 +99,7 @@ export const findUnreadResponses = (thrown: unknown): readonly Response[] =>
 interface SerializerState {
   readonly classes: ErrorClasses;
   readonly redact: Redact;
+  readonly maxBodyBytes: number;
   /** The errors from the root down to the current cause, for cycle detection. */
   readonly path: unknown[];
   remainingCauses: number;
@@ -104,9 +119,11 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
   state.path.pop();
   const classInfo = identifyClass(thrown, state.classes);
   const kept = state.classes[classInfo.class]?.prototype as object;
-  const { fields, brands, lost } = partitionFields(thrown, summary, kept);
+  const parts =
+    partsByCopy.get(thrown) ??
+    tryOrUndefined(() => outlineResponse(thrown as Fields, state.maxBodyBytes));
+  const { fields, brands, lost } = partitionFields(thrown, summary, kept, Object.keys(parts ?? {}));
   const lostFields = [...causes.lost, ...lost];
-  const parts = findParts(thrown);
   return {
     ...summary,
     ...classInfo,
@@ -117,9 +134,6 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
     ...(parts && { parts }),
   };
 }
-
-const findParts = (error: object): Outlines | undefined =>
-  partsByCopy.get(error) ?? tryOrUndefined(() => outlineResponse(error as Fields));
 
 function summarizeError(
   thrown: unknown,
@@ -172,12 +186,9 @@ function serializeCauses(
  * `errorClasses` nor `KNOWN_CLASSES`. Ignores errors from the database driver and from Node's own
  * modules, which apps identify by `code`.
  */
-export function findUnknownClass(thrown: unknown, classes: ErrorClasses): string | undefined {
-  const findIn = (copy: SerializedError): string | undefined => {
-    const isKnownByCode =
-      typeof copy.fields?.["severity"] === "string" || /^(UND_ERR|ABORT_ERR)/.test(copy.code ?? "");
-    const causes = [...(copy.cause ? [copy.cause] : []), ...(copy.errors ?? [])];
-    return (isKnownByCode ? undefined : copy.lostClass) ?? causes.map(findIn).find(Boolean);
-  };
-  return findIn(serializeError(thrown, classes));
+export function findUnknownClass(copy: SerializedError): string | undefined {
+  const isKnownByCode =
+    typeof copy.fields?.["severity"] === "string" || /^(UND_ERR|ABORT_ERR)/.test(copy.code ?? "");
+  const causes = [...(copy.cause ? [copy.cause] : []), ...(copy.errors ?? [])];
+  return (isKnownByCode ? undefined : copy.lostClass) ?? causes.map(findUnknownClass).find(Boolean);
 }

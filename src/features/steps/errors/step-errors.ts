@@ -1,3 +1,4 @@
+import { Buffer } from "node:buffer";
 import { monotonicMs } from "../../../base/time.js";
 import { isLastAttempt, type LeasedJob } from "../../../engine/lease/leased-job.js";
 import type { ErrorStepFields } from "../../../engine/lease/step-tracker.js";
@@ -12,7 +13,9 @@ import {
   type ErrorRecord,
   isFinal,
   MAX_STORED_ERRORS,
+  MAX_TOTAL_ERROR_BYTES,
   mustStoreError,
+  SHORT_BODY_BYTES,
   type StoredFailure,
   toErrorRow,
 } from "./error-record.js";
@@ -40,6 +43,7 @@ export class StepErrors {
   readonly #thrown: ErrorRecord[] = [];
   /** Step errors that the handler has received, but that are not in the database yet. */
   readonly #unsavedErrors = new Set<ErrorRecord>();
+  #totalBytes = 0;
   #errorsSinceLastStep: ErrorRecord[] = [];
   /**
    * What the handler did next after it read a class or field that a replayed error had lost in JSON
@@ -184,8 +188,8 @@ export class StepErrors {
     { priorErrorCount, startedAtMs, attempts, tries }: FailedTry,
     callState: StepCallState,
   ): Promise<never> {
-    const { errorClasses } = this.#deps;
-    const copy = serializeError(thrown, errorClasses);
+    const maxBodyBytes = this.#totalBytes > MAX_TOTAL_ERROR_BYTES ? SHORT_BODY_BYTES : undefined;
+    const copy = serializeError(thrown, this.#deps.errorClasses, maxBodyBytes);
     const error = attempts === undefined ? thrown : this.#stepFailedError(step, attempts, copy);
     return this.#throwToHandler({
       callState,
@@ -199,7 +203,7 @@ export class StepErrors {
       priorErrorCount,
       next: undefined,
       ranMs: [startedAtMs, monotonicMs()],
-      unknownClass: findUnknownClass(thrown, errorClasses),
+      unknownClass: findUnknownClass(copy),
       isFromLastAttempt: false,
       isStored: false,
     });
@@ -359,6 +363,7 @@ export class StepErrors {
 
   async #throwToHandler(thrown: ErrorRecord): Promise<never> {
     const { step, position, isStored, unknownClass } = thrown;
+    this.#totalBytes += Buffer.byteLength(JSON.stringify(thrown.copy));
     this.#errorCounts.set(step, (this.#errorCounts.get(step) ?? 0) + 1);
     await this.#resultOrder.waitForEarlier(position, true);
     thrown.callState.position = position - 0.5;

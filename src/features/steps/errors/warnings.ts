@@ -42,7 +42,7 @@ export class StepErrorWarnings {
     const key = `${this.#leased.job.name} ${field?.split(".", field.startsWith("data.") ? 1 : 2).join()}`;
     if (field === undefined || warnedErrorFields.has(key)) return;
     warnedErrorFields.add(key);
-    const advice = `The function read ${field} from a copy of this step's error, in which it is missing or incomplete. ${READ_INSIDE_STEP_HINT}`;
+    const advice = `The function read ${field} from a copy of this step's error, in which it is missing, shortened or redacted. ${READ_INSIDE_STEP_HINT}`;
     emit?.({
       type: "step.error_field_dropped",
       ...attemptEventFields(this.#leased),

@@ -1,0 +1,73 @@
+/** Recognizes the credentials of a failed request, which its response may repeat. */
+import { Buffer } from "node:buffer";
+import { tryGetProperty, tryOrUndefined } from "../../../base/safe-read.js";
+
+export const REDACTED = "[redacted]";
+export type Redact = (text: string) => string;
+
+/**
+ * Applies to the request's fields and the response's headers, never to the response's body. Only
+ * the end of a name counts: `authorization_id` is an id, which the handler may need.
+ */
+export const SECRET_NAME: RegExp =
+  /(authorization|cookie|secret|password|assertion|signature|(?<!(page|next|sync|continuation).?)token|(api|access|auth|private|secret|subscription).?key)[-_\d]*$/i;
+const REQUEST_KEYS = "headers url params query auth password data body json form".split(" ");
+/** A shorter value also occurs in ordinary data. Cookies need twice this, since many are settings. */
+const MIN_SECRET_LENGTH = 8;
+const MAX_SECRETS = 100;
+const MAX_DEPTH = 4;
+
+/** Also lists `Headers` and forms, but no other iterable: it may be an upload that never ends. */
+export const listEntries = (value: unknown): readonly [string, unknown][] =>
+  typeof Object(value).entries === "function"
+    ? [...Object(value).entries()]
+    : Object.entries(Object(value));
+
+function splitCredential(name: string, text: string): readonly string[] {
+  if (/cookie/i.test(name))
+    return text.split(/(?:^|;)[^=;]*=/).filter(({ length }) => length >= 2 * MIN_SECRET_LENGTH);
+  const [, scheme, token = text] = /^(basic|bearer|token|bot|key) (.*)/i.exec(text) ?? [];
+  if (scheme?.toLowerCase() !== "basic") return [token];
+  // Some APIs take their key as the user name, with "X" or nothing as the password.
+  const [user = "", password = ""] = Buffer.from(token, "base64").toString().split(/:(.*)/s);
+  return [token, password.length > 1 ? password : user];
+}
+
+function findSecrets(name: string, value: unknown, depth: number): readonly string[] {
+  if (depth > MAX_DEPTH || !value || ArrayBuffer.isView(value)) return [];
+  if (typeof value === "object" && !(value instanceof URL))
+    return listEntries(value).flatMap(([key, each]) =>
+      findSecrets(Array.isArray(value) ? name : key, each, depth + 1),
+    );
+  const text = String(value);
+  // Google's `key` is a credential. The key of a file or a ticket is not.
+  if (SECRET_NAME.test(name) || (name === "key" && text.startsWith("AIza")))
+    return splitCredential(name, text);
+  if (depth > 0) return [];
+  const json: unknown = tryOrUndefined(() => JSON.parse(text));
+  return findSecrets("", json ?? new URLSearchParams(text.replace(/^[^=]*\?/, "")), 1);
+}
+
+/** Returns a function that replaces the credentials of the error's request in a text. */
+export function createRedactor(error: object): Redact {
+  const response = tryGetProperty(error, "response");
+  // An app's own error often has only the response, which links to its request.
+  const [config, options, request] = ["config", "options", "request"].map(
+    (key) => tryGetProperty(error, key) ?? tryGetProperty(response, key),
+  );
+  const sent = {
+    headers: tryOrUndefined(() => Object(request).getHeaders()),
+    url: tryGetProperty(response, "url"),
+  };
+  const sources = [sent, config, options ?? tryGetProperty(request, "options"), request];
+  const found = REQUEST_KEYS.flatMap((key) =>
+    sources.flatMap((each) => tryOrUndefined(() => findSecrets(key, Object(each)[key], 0)) ?? []),
+  );
+  const secrets = [...new Set(found)]
+    // Redacting the password "password" would change the code `weak_password`.
+    .filter((each) => each.length >= MIN_SECRET_LENGTH && !/^[a-z_]{1,15}$/.test(each))
+    .slice(0, MAX_SECRETS)
+    .flatMap((each) => [each, new URLSearchParams({ "": each }).toString().slice(1)])
+    .sort((a, b) => b.length - a.length);
+  return (text) => secrets.reduce((rest, secret) => rest.replaceAll(secret, REDACTED), text);
+}
