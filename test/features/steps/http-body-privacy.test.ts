@@ -50,7 +50,7 @@ test("only the handler receives the body and headers of a step's error", async (
               () => Promise.reject(error),
               options as never,
             ).catch((caught) => log.warn("Not booked", { caught, again: [caught] }));
-        await step.sleep("pause", ending === "waits" ? { days: 1 } : 1);
+        await step.sleep("pause", ending === "waits" ? { days: 1 } : { milliseconds: 1 });
         const maxAttempts = ending === "fails" ? 1 : 2;
         await step("last", () => Promise.reject(new AggregateError(ERRORS, "Seat taken")), {
           maxAttempts,
@@ -64,9 +64,9 @@ test("only the handler receives the body and headers of a step's error", async (
   await worker.start();
   const ids: number[] = [];
   for (const ending of payload.options) ids.push((await queue.enqueueNow(db, "book", ending)).id);
-  const admin = createAdmin({ queue, db });
+  const admin = createAdmin({ queue });
   await spy.next("job.waits", ({ jobId }) => jobId === ids[1]);
-  await admin.cancel(Number(ids[1]));
+  await admin.cancel(db, Number(ids[1]));
   await spy.next("job.done", ({ jobName }) => jobName === "alert");
   await spy.next("job.done", ({ jobName }) => jobName === "undo");
   await spy.next("step.errored", ({ retryInMs }) => retryInMs !== null);
@@ -87,10 +87,10 @@ test("only the handler receives the body and headers of a step's error", async (
     failures: await runInProcess(["failures", "--json"], url),
   };
   for (const id of ids) {
-    outlets[`steps ${id}`] = await admin.listSteps(id);
+    outlets[`steps ${id}`] = await admin.listSteps(db, id);
     outlets[`command ${id}`] = await runInProcess(["job", String(id), "--json"], url);
     outlets[`page ${id}`] = await (
-      await dashboard.fetch(new Request(`http://localhost/q/jobs/${id}`))
+      await dashboard(new Request(`http://localhost/q/jobs/${id}`))
     ).text();
   }
   const print = (value: unknown): string =>
