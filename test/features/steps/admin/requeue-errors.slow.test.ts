@@ -1,5 +1,4 @@
 import { FailJob } from "drizzle-queue";
-import type { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { admin, openShop, queue, type Shop } from "../../../admin/requeue/fixture.js";
 import { runCommand } from "../../../cli/command-line.js";
