@@ -17,7 +17,7 @@ type BlockedFlag = 0 | typeof BLOCKED;
  * The maximum number of ordering keys that one transaction locks. Each takes an advisory lock, and
  * the server's lock table fits only a few thousand.
  */
-const MAX_KEY_LOCKS_PER_TX = 100;
+export const MAX_KEY_LOCKS_PER_TX = 100;
 
 const KEY_LOCK_COUNT_SETTING = "'drizzle_queue.heads'";
 /** SQL for how many ordering keys this transaction has locked. An unset count is null or ''. */

@@ -7,9 +7,11 @@ import { eventError } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import type { Executor, PgTransaction } from "../../db/executor.js";
 import { assertRowsVisible } from "../../db/grants/row-security.js";
+import { getDefinition } from "../../define/define-jobs.js";
 import { allJobNames, currentJobName } from "../../define/earlier-names.js";
 import type { PrepareJobConfig } from "../../enqueue/prepare-job.js";
 import { isQueueError } from "../../errors.js";
+import { MAX_KEY_LOCKS_PER_TX } from "../../row/heads.js";
 import { checkRules, type UserScheduleDeps } from "./define.js";
 import {
   type DueOccurrences,
@@ -83,7 +85,7 @@ export function createUserScheduleRunner(
       await advanceUserSchedules(executor, tables, outcomes);
       // Avoids locking many more schedules than there is time to build jobs for.
       const usefulSize = Math.max(INITIAL_SCHEDULES_PER_TX, 2 * outcomes.length);
-      pageSizes.set(name, Math.min(2 * size, usefulSize, MAX_SCHEDULES_PER_TX));
+      pageSizes.set(name, Math.min(2 * size, usefulSize, maxPageSize(queue, name)));
       return outcomes;
     };
     try {
@@ -122,6 +124,15 @@ export function createUserScheduleRunner(
     }
     return polledAtMs + nextRunInMs;
   };
+}
+
+/**
+ * A large page would leave jobs with ordering keys blocked until a worker's periodic search: it has
+ * too many keys to lock, or commits too long after a key's previous job has finished.
+ */
+function maxPageSize({ jobs }: PrepareJobConfig, name: string): number {
+  const { orderingKey, debounce } = getDefinition(jobs, currentJobName(jobs, name));
+  return (orderingKey ?? debounce) === undefined ? MAX_SCHEDULES_PER_TX : MAX_KEY_LOCKS_PER_TX;
 }
 
 /** The update to a schedule's row, and the events to emit after it commits. */
