@@ -149,6 +149,9 @@ export interface Drain {
    * Runs the drain without an HTTP request. Concurrent calls share one worker, except on
    * Cloudflare.
    *
+   * Resolves when no due job can start, or when the time is up. A job does not start if recent runs
+   * of its name would not fit, so a call can return early with `nextDueAt` in the past.
+   *
    * Do not await it inside a job handler, because it waits for all handlers to finish.
    *
    * @throws {QueueError} `TABLES_MISSING` or `UNSUPPORTED_DRIVER`.
@@ -181,8 +184,8 @@ const SHORTEST_DRAIN_MS = 5_000;
 const MAX_DURATION_BOUNDS: DurationBounds = [SHORTEST_DRAIN_MS, MAX_INT32, true];
 
 /**
- * Creates a drain: a function that runs all due jobs and schedules, and then returns. Use it on
- * serverless platforms and with databases that scale to zero.
+ * Creates a drain: a function that runs due schedules and the due jobs that it has time for, and
+ * then returns. Use it on serverless platforms and with databases that scale to zero.
  *
  * Between calls it sends no queries and keeps no timers or dedicated connections. Handlers run in
  * the async context of the `createDrain` call rather than that of a request, because a request may

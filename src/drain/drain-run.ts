@@ -1,6 +1,6 @@
 /**
  * The main loop of a drain. It alternates between querying for due work and running the worker,
- * until no work remains or time runs out.
+ * until no due job can start or time runs out.
  *
  * Invariant: no call misses a job that was committed before it. Concurrent calls share one loop, so
  * the loop queries again if a call arrives while its final query is in flight.

@@ -1,0 +1,57 @@
+/** Runs the guide's script verbatim, on a clock that the handlers advance. */
+import { once } from "node:events";
+import { runInNewContext } from "node:vm";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { createQueue, defineJob } from "drizzle-queue";
+import { createDrain } from "drizzle-queue/drain";
+import { defineHandlers } from "drizzle-queue/worker";
+import pg from "pg";
+import { expect, onTestFinished, test } from "vitest";
+import { z } from "zod";
+import { codeBlocks, readPage } from "../docs/pages.js";
+import { openFixture } from "../support/fixture.js";
+import { createSkippableClock, NEVER_MS, setTiming } from "../support/timing.js";
+
+const script = codeBlocks(readPage("docs/guide/serverless.md")).find(({ code }) =>
+  code.includes("console.log"),
+);
+const CALL_MINUTES = 10;
+
+/** The payload is the job's time in minutes. The jobs run one at a time. */
+const job = defineJob({
+  payload: z.number(),
+  lease: { days: 1 },
+  timeout: null,
+  orderingKey: () => "a",
+});
+const queue = createQueue({ jobs: { job } });
+
+test.for([
+  { does: "runs the short jobs that a call left", minutes: [4, 4, 0, 0, 0], calls: [2, 3] },
+  { does: "gives up on a job that is always too long", minutes: [60], calls: [0] },
+  { does: "stops at its total deadline", minutes: [4, 4, 4, 4, 4, 4, 4], calls: [2, 2, 2] },
+])("the guide's run-once script $does", async ({ minutes, calls }) => {
+  const fixture = await openFixture();
+  onTestFinished(() => fixture.close());
+  const jobs = minutes.map((payload) => ({ name: "job" as const, payload }));
+  await fixture.db.transaction((tx) => queue.enqueueMany(tx, jobs));
+  setTiming({ afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
+  const clock = createSkippableClock(fixture.spy);
+  const handlers = defineHandlers(queue, {
+    async job({ payload, signal }) {
+      clock.skip(Math.min(payload, CALL_MINUTES) * 60_000);
+      if (payload > CALL_MINUTES) await once(signal, "abort");
+      signal.throwIfAborted();
+    },
+  });
+  const lines: string[] = [];
+  await runInNewContext(`(async () => { ${script?.code} })()`, {
+    createDrain,
+    queue,
+    handlers,
+    db: drizzle(new pg.Pool({ connectionString: fixture.url })),
+    Date: { now: () => performance.now() },
+    console: { log: (line: string) => lines.push(line) },
+  });
+  expect(lines).toEqual(calls.map((done) => `${done} done, 0 failed`));
+});
