@@ -1,19 +1,20 @@
 /** Bundles the app, traces what it needs, and writes both to a folder (ADR 0066). */
-import { realpathSync } from "node:fs";
+import { existsSync, realpathSync } from "node:fs";
 import { dirname, join, relative, resolve, sep } from "node:path";
 import process from "node:process";
 import { pathToFileURL } from "node:url";
 import { isFile } from "../loader/app-paths.js";
-import { BUILT_APP_KEY, type BuiltApp } from "../loader/built-app.js";
-import { findInstalled } from "../project/packages.js";
+import { BUILT_APP_KEY, type BuiltApp, LOAD_ADVICE } from "../loader/built-app.js";
 import { readSettings } from "../project/settings.js";
 import { type AppBundle, bundleApp, listStaticVariables, type Source } from "./bundle-app.js";
+import { describeUncopied, describeUntracedReads, describeWrites } from "./file-warnings.js";
 import { listIncluded } from "./includes.js";
 import { mergeModules } from "./merge-modules.js";
 import { assertReplaceable, isAppManifest, writeFolder } from "./output-folder.js";
-import { contains, isInstalled } from "./paths.js";
+import { contains, formatArgument, isInstalled } from "./paths.js";
 import type { SecretTest } from "./secrets.js";
 import { importTracer, traceFiles } from "./trace.js";
+import { listLoadedByName } from "./untraceable-packages.js";
 
 export interface BuildRequest {
   readonly file: string;
@@ -68,7 +69,7 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
     main,
     out,
   });
-  const { root } = trace;
+  const { root, project } = trace;
   const withheld = new Set([...trace.files.keys(), ...included, ...data].filter(isWithheld));
   const merged = await mergeModules(trace);
   const copies = [...trace.files.keys()].filter(
@@ -77,15 +78,24 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
 
   process.stderr.write(`Copying ${copies.length} files…\n`);
   const entry = { path: join(root, "worker.mjs"), text: formatEntry(request, root, bundles) };
+  // An included folder may be empty, for the worker to write to.
+  const folders = includes
+    .map((name) => resolve(name))
+    .filter(
+      (path) =>
+        existsSync(path) && !isFile(path) && contains(project, path) && realpathSync(path) === path,
+    );
   const bytes = writeFolder(out, {
     root,
     // A path such as `${__dirname}/../data` needs the source file's folder.
-    folders: sources.map(({ path }) => dirname(path)),
+    folders: [...sources.map(({ path }) => dirname(path)), ...folders],
     copies,
     generated: [entry, ...[merged, ...bundles].flatMap(({ outputs }) => outputs)],
   });
   const isOwn = (path: string): boolean =>
     !isInstalled(path) && !contains(join(main, "../.."), path);
+  const ownSources = sources.filter(({ path }) => isOwn(path));
+  const copied = new Set([...copies, ...included, ...folders].filter(isOwn));
   return {
     bytes,
     appFolder: relative(".", join(out, relative(root, "."))),
@@ -97,10 +107,17 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
         ...bundles.flatMap(({ warnings }) => warnings),
         ...describeSkipped(toNames(trace.skipped.filter((path) => !isSecret(path)))),
         ...trace.warnings,
+        ...describeUntracedReads(ownSources, trace.readers),
+        ...describeWrites(ownSources),
+        ...describeUncopied(ownSources, { project, out, copied, isSecret }),
+        ...toNames(data.filter((path) => withheld.has(path))).map(describeWithheldImport),
       ]),
     ],
   };
 }
+
+const describeWithheldImport = (name: string): string =>
+  `${name} is imported, but was left out as a secret. Mount it, or if it is no secret, pass --include ${formatArgument(name)}`;
 
 function describeSkipped(names: readonly string[]): readonly string[] {
   const list = names.slice(0, 5).join(", ") + (names.length > 5 ? " and others" : "");
@@ -114,15 +131,7 @@ const toNames = (paths: readonly string[]): readonly string[] =>
 
 /** The command loads the app's copy of the library, and pino finds transports from the bundle. */
 function listImplicitImports(file: string, sources: readonly Source[]): readonly Source[] {
-  const transports = sources
-    .filter(({ code }) => /pino|\btransport\b/.test(code))
-    .flatMap(({ code }) => [
-      ...(code.match(/(?<=\btarget: )"[@\w][\w@/.-]*"/g) ?? []),
-      // A condition or a constant may choose the target.
-      ...(code.match(/(?<!from )"(@[\w.-]+\/pino|pino-)[\w.-]*"/g) ?? []).filter((name) =>
-        findInstalled(name.slice(1, -1)),
-      ),
-    ]);
+  const names = sources.flatMap(({ code }) => listLoadedByName(code));
   return [
     {
       path: `${realpathSync(file)} (library)`,
@@ -131,7 +140,7 @@ function listImplicitImports(file: string, sources: readonly Source[]): readonly
     },
     {
       path: resolve("pino's transports"),
-      code: transports.map((name) => `require(${name});`).join(""),
+      code: names.map((name) => `require("${name}");`).join(""),
       bundled: [],
     },
   ];
@@ -152,6 +161,9 @@ function formatEntry(
   return `// Written by drizzle-queue build. It takes the options of drizzle-queue worker.
 globalThis[Symbol.for("${BUILT_APP_KEY}")] = { url: new URL(".", import.meta.url).href, ...${JSON.stringify(app)} };
 process.argv.splice(2, 0, "worker", ${JSON.stringify(relative(".", file))});
-await import(${JSON.stringify(`./${pathToFileURL(main).href.slice(app.origin.length)}`)});
+await import(${JSON.stringify(`./${pathToFileURL(main).href.slice(app.origin.length)}`)}).catch((error) => {
+  console.error(error, ${JSON.stringify(`\n${LOAD_ADVICE}`)});
+  process.exitCode = 2;
+});
 `;
 }

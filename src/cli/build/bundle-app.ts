@@ -1,6 +1,6 @@
 /** Builds the loader's bundle of a file, without secrets, and lists what went into it. */
 import { readFileSync } from "node:fs";
-import { isAbsolute, resolve } from "node:path";
+import { isAbsolute, relative, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import * as esbuild from "esbuild";
 import { isFile } from "../loader/app-paths.js";
@@ -11,7 +11,7 @@ import { ES_PACKAGE, isEsPackage } from "../loader/packages.js";
 import { findAppRoot } from "../loader/sveltekit-app.js";
 import { declaresVariables } from "../loader/sveltekit-env.js";
 import { UsageError } from "../usage-error.js";
-import { isCode } from "./paths.js";
+import { formatArgument, isCode } from "./paths.js";
 import type { SecretTest } from "./secrets.js";
 
 /** A bundled file as plain JavaScript, in which the tracer looks for the files that it reads. */
@@ -109,7 +109,14 @@ function deferSecrets(build: esbuild.PluginBuild, isSecret: SecretTest): void {
       suffix === "" && type !== "text" && /\.(json|[cm]?js)$/.test(path)
         ? `__source.meta.require(${location})`
         : `require("node:fs").readFileSync(${location}, "utf8")`;
-    return { contents: `module.exports = ${value};`, loader: "js" };
+    const name = formatArgument(relative(".", path));
+    const message = `The build left out ${name} as a secret. Mount it, or if it is no secret, build again with --include ${name}\n`;
+    // Keeps the error's code, by which an app may tell that an optional file is missing.
+    const contents = `try { module.exports = ${value}; } catch (error) {
+      if (require("node:fs").existsSync(${location})) throw error;
+      throw Object.assign(new Error(${JSON.stringify(message)} + error.message), { code: error.code });
+    }`;
+    return { contents, loader: "js" };
   });
   // The loader's own module exports only the variables that are set now.
   build.onLoad(

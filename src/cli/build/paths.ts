@@ -1,5 +1,6 @@
-/** Classifies the paths of a build. */
-import { isAbsolute, relative, sep } from "node:path";
+/** Classifies and formats the paths of a build. */
+import { dirname, isAbsolute, relative, sep } from "node:path";
+import { shellQuote } from "../../admin-shared/format.js";
 
 export const isInstalled = (path: string): boolean => /[\\/]node_modules[\\/]/.test(path);
 
@@ -10,3 +11,11 @@ export function contains(folder: string, path: string): boolean {
   const rest = relative(folder, path);
   return rest.split(sep)[0] !== ".." && !isAbsolute(rest);
 }
+
+export const findCommonFolder = (folder: string, paths: readonly string[]): string =>
+  dirname(folder) === folder || paths.every((path) => contains(folder, path))
+    ? folder
+    : findCommonFolder(dirname(folder), paths);
+
+export const formatArgument = (path: string): string =>
+  /^[\w./-]+$/.test(path) ? path : shellQuote(path);

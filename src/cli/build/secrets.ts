@@ -27,8 +27,9 @@ const CREDENTIAL_TEXTS: readonly RegExp[] = [
   // A short password, unless it is a single word, as a translation is.
   /\bpassword["']? ?[:=] ?["']?(?=[\w!+/.-]{0,40}\d)[a-z][\w!+/.-]{5,40}(["']|$)/im,
   /^(export )?[A-Z\d_]*(SECRET|TOKEN|PASSWORD|KEY)=["']?[\w+/-]{8}/m,
-  // The digit tells a credential from a translation of the word "password".
-  /(secret|token|password|(api|access|private|secret)[-_]?key)["']?\s*[:=]\s*["']?(?=[\w+/.-]*\d)[\w+/.-]{12}/i,
+  // The digit tells a credential from a translation of the word "password". A decimal number,
+  // such as a price per token, is not one either.
+  /(secret|token|password|(api|access|private|secret)[-_]?key)["']?\s*[:=]\s*["']?(?!-?\d+\.\d+(e[-+]?\d+)?(?![\w+/.-]))(?=[\w+/.-]*\d)[\w+/.-]{12}/i,
 ];
 const MAX_SEARCHED_BYTES = 20_000_000;
 

@@ -8,7 +8,8 @@ import { orNone } from "../loader/or-none.js";
 import { formatInstall } from "../project/packages.js";
 import { UsageError } from "../usage-error.js";
 import type { Source } from "./bundle-app.js";
-import { contains, isCode, isInstalled } from "./paths.js";
+import { contains, findCommonFolder, isCode, isInstalled } from "./paths.js";
+import { getTracerHints } from "./untraceable-packages.js";
 
 /** @throws {UsageError} If it is not installed. */
 export const importTracer = (): Promise<typeof Nft> =>
@@ -31,10 +32,14 @@ export interface TraceRequest {
 export interface Trace {
   /** The folder that the build mirrors. */
   readonly root: string;
+  /** The folder that has the lock file. */
+  readonly project: string;
   /** Each file or link, with the files that refer to it. An entry refers to itself. */
   readonly files: ReadonlyMap<string, readonly string[]>;
   /** Files of the app to which only a package refers. */
   readonly skipped: readonly string[];
+  /** The path of a source, once for each data file that was traced from it. */
+  readonly readers: readonly string[];
   readonly warnings: readonly string[];
 }
 
@@ -69,7 +74,9 @@ export async function traceFiles(
     ignore: (name) =>
       contains(out, join(root, name)) || /\.([cm]?tsx?|[cm]?[jt]s\.map)$/.test(name),
     readFile: async (path) =>
-      virtual.get(path)?.code ?? orNone(() => readFileSync(path, "utf8"))[0] ?? null,
+      virtual.get(path)?.code ??
+      orNone(() => readFileSync(path, "utf8") + getTracerHints(path))[0] ??
+      null,
     resolve: async (id, parent, job, isRequire) => {
       const source = virtual.get(parent);
       if (
@@ -105,50 +112,15 @@ export async function traceFiles(
   }
   return {
     root,
+    project,
     files,
     skipped: skipped.filter((path) => contains(project, path)),
-    warnings: [...warnings, ...describeUntracedReads(sources, files), ...describeWrites(sources)],
+    readers: [...files]
+      .filter(([path]) => !isInstalled(path) && !isCode(path) && basename(path) !== "package.json")
+      .flatMap(([, parents]) => parents.flatMap((parent) => virtual.get(parent)?.path ?? [])),
+    warnings,
   };
 }
-
-/** The tracer is silent about a path that it cannot compute. */
-function describeUntracedReads(
-  sources: readonly Source[],
-  files: Trace["files"],
-): readonly string[] {
-  const readers = [...files]
-    .filter(([path]) => !isInstalled(path) && !isCode(path) && basename(path) !== "package.json")
-    .flatMap(([, parents]) => parents);
-  return sources
-    .filter(({ path, code }) => {
-      const reads =
-        code.match(/\b(read(File|dir)(Sync)?|createReadStream)\(|\bmigrationsFolder\b/g) ?? [];
-      const traced = readers.filter((reader) => reader === path + SOURCE_SUFFIX);
-      return !isInstalled(path) && reads.length > traced.length;
-    })
-    .map(
-      ({ path }) =>
-        `${relative(".", path)} reads files that could not be traced. If they are part of your app, make sure that --include names them.`,
-    );
-}
-
-/** The worker runs inside its folder, so a relative path would miss a volume beside it. */
-export const describeWrites = (sources: readonly Source[]): readonly string[] =>
-  sources
-    .filter(
-      ({ path, code }) =>
-        !isInstalled(path) &&
-        /\b((write|append|copy|to)File(Sync)?|createWriteStream)\(/.test(code),
-    )
-    .map(
-      ({ path }) =>
-        `${relative(".", path)} writes files. Give those that you keep an absolute path, since process.cwd() is inside the built folder.`,
-    );
-
-const findCommonFolder = (folder: string, paths: readonly string[]): string =>
-  dirname(folder) === folder || paths.every((path) => contains(folder, path))
-    ? folder
-    : findCommonFolder(dirname(folder), paths);
 
 const LOCK_FILES = ["package-lock.json", "pnpm-lock.yaml", "yarn.lock", "bun.lock", "bun.lockb"];
 

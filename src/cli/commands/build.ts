@@ -1,8 +1,8 @@
 /** The `build` command, whose folder runs the worker without the app's sources or node_modules. */
-import { join, resolve } from "node:path";
+import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
-import { shellQuote } from "../../admin-shared/format.js";
-import { type BuildReport, buildWorker } from "../build/build-worker.js";
+import { buildWorker } from "../build/build-worker.js";
+import { formatReport } from "../build/report.js";
 import { createSecretTest } from "../build/secrets.js";
 import { type Command, defineCommand, stringOption, UsageError } from "../command.js";
 import { isFile } from "../loader/app-paths.js";
@@ -42,19 +42,3 @@ Start the worker with node .worker/worker.mjs, which takes the options of the wo
     return { data: { out, ...report }, text: () => formatReport(out, report) };
   },
 });
-
-function formatReport(out: string, report: BuildReport): string {
-  const entry = join(out, "worker.mjs");
-  const list = (heading: string, names: readonly string[]): readonly string[] =>
-    names.length === 0 ? [] : [heading, ...names.map((name) => `  ${name}`)];
-  return [
-    ...list("Data files in the bundle:", report.inlined),
-    ...list("Copied from your app:", report.copied),
-    ...list(
-      `Left out as secrets. If the worker needs one, mount it relative to ${report.appFolder}. If one is no secret, name it with --include:`,
-      report.withheld,
-    ),
-    ...report.warnings.map((text) => `Warning: ${text}`),
-    `Wrote ${out} (${(report.bytes / 1e6).toFixed(1)} MB). Start it with: node ${/^[\w./-]+$/.test(entry) ? entry : shellQuote(entry)}`,
-  ].join("\n");
-}

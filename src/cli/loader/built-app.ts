@@ -17,3 +17,6 @@ export const BUILT_APP_KEY = "drizzle-queue.built-app";
 
 export const getBuiltApp = (): BuiltApp | undefined =>
   Reflect.get(globalThis, Symbol.for(BUILT_APP_KEY));
+
+export const LOAD_ADVICE =
+  "If a file or a package is missing, build again with --include and its name. Copy the folder with its symbolic links, and let the worker's user own it.";

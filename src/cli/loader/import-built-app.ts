@@ -4,7 +4,7 @@ import process from "node:process";
 import { fileURLToPath, pathToFileURL } from "node:url";
 import { inspect } from "node:util";
 import { UsageError } from "../usage-error.js";
-import type { BuiltApp } from "./built-app.js";
+import { type BuiltApp, LOAD_ADVICE } from "./built-app.js";
 import type { LoadOptions, ModuleExports } from "./import-modules.js";
 import { installRuntime } from "./runtime.js";
 
@@ -34,10 +34,8 @@ export async function importBuiltApp(
       modules = (await import(pathToFileURL(join(now, appFolder, name)).href)).default;
     return modules;
   } catch (error) {
-    const text = inspect(error);
-    const advice = /ENOENT|MODULE_NOT_FOUND/.test(text)
-      ? "\nIf a file or a package is missing, build again with --include and its name. Mount a credential file instead."
-      : "";
-    throw new UsageError(`The built worker could not be loaded:\n${text}${advice}`);
+    throw new UsageError(
+      `The built worker could not be loaded:\n${inspect(error)}\n${LOAD_ADVICE}`,
+    );
   }
 }

@@ -45,10 +45,12 @@ function describeError(error: unknown): string {
     return `This is a bug in drizzle-queue. Please report it. ${error.stack}`;
   const rootMessage = getRootCauseMessage(error);
   const text = rootMessage.replace(SET_ROLE_HINT, PERMISSION_ADVICE).replaceAll(/\s+/g, " ");
-  const { code } = Object(getRootCause(error)) as { readonly code?: unknown };
+  const { code, path } = Object(getRootCause(error)) as Readonly<Record<string, unknown>>;
   const remedy = REMEDY_BY_ERROR_CODE[String(code)];
   if (remedy !== undefined) return `${text}. ${remedy}`;
-  if (isServerError(error)) return text;
+  const isAboutFile =
+    typeof path === "string" || /MODULE_NOT_FOUND|ERR_PACKAGE_/.test(String(code));
+  if (isServerError(error) || isAboutFile) return text;
   return `Could not connect to the database: ${text}. Check --url or DATABASE_URL.`;
 }
 

@@ -5,7 +5,6 @@ import { afterEach, beforeEach, expect, test } from "vitest";
 import { listIncluded } from "../../../src/cli/build/includes.js";
 import { writeFolder } from "../../../src/cli/build/output-folder.js";
 import { createSecretTest } from "../../../src/cli/build/secrets.js";
-import { describeWrites } from "../../../src/cli/build/trace.js";
 import { writeAppFiles } from "../../support/app-folder.js";
 
 let root: string;
@@ -52,6 +51,11 @@ test.each([
   ["db.toml", true, `password = "summer"\nport = 5432`],
   ["login.json", true, `{"password":"hunter2"}`],
   ["login.yaml", true, "password: hunter2\nuser: ann"],
+  ["prices.json", false, `{ "input_cost_per_token": 0.0000000375, "token": 3.7500000001e-8 }`],
+  ["quoted-prices.json", false, `{ "cost_per_token": "0.0000000375" }`],
+  ["prices.yaml", false, "cost_per_token: 0.0000000375"],
+  ["zoho.json", true, `{ "cost_per_token": 0.0000000375, "token": "1000.8cb99d.9b8aa" }`],
+  ["digits.json", true, `{ "token": 123456789012345 }`],
   ["de.yaml", false, "port: Port\npassword: Passwort\n"],
   ["hints.json", false, `{ "password": "At least 8 characters" }`],
   ["template.yaml", false, "port: 5432\npassword: $DB_PASSWORD\n"],
@@ -96,12 +100,4 @@ test("--include skips the last build and circular links, and rejects an unknown 
   symlinkSync(root, join(root, "loop"), "junction");
   expect(listIncluded(root, join(root, "out"))).toEqual([join(root, "a")]);
   expect(() => listIncluded("templates/*", root)).toThrow("without wildcards");
-});
-
-test.each([
-  ["a.ts", `writeFile("uploads/a", "")`, 1],
-  ["a.ts", `readFile("a")`, 0],
-  ["node_modules/a/a.js", `writeFile("a", "")`, 0],
-])("in %s, %s causes %i warnings about relative paths", (name, code, count) => {
-  expect(describeWrites([{ path: join(root, name), code, bundled: [] }])).toHaveLength(count);
 });

@@ -48,6 +48,7 @@ const SOURCES = {
   "web/templates/notes.txt": `The value is ${SECRET}`,
   "web/src/messages/en.json": `{ "password": "computed" }`,
   "web/src/messages/project-1a2b.json": ACCOUNT,
+  "web/public/locales/en/mail.json": "{}",
   "web/src/footer.txt": "traced",
   "web/src/account.json": ACCOUNT,
   "web/src/thread.mjs": `import { parentPort } from "node:worker_threads";
@@ -70,6 +71,7 @@ const SOURCES = {
     const translate = (locale: string) => import(\`@/messages/\${locale}.json\`);
     const render = (path: string) => readFileSync(path, "utf8");
     export const footer = readFileSync(__dirname + "/footer.txt");
+    export const paths = { loadPath: "public/locales/{{lng}}/{{ns}}.json", output: "./scratch" };
     export const transport = { target: process.env.QUIET ? "pino-absent" : "pino-sink" };
     const queue = createQueue({ jobs: { mail: defineJob({ payload: z.object({}) }) } });
     async function mail() {

@@ -1,6 +1,7 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import {
+  mkdirSync,
   mkdtempSync,
   readdirSync,
   readFileSync,
@@ -48,17 +49,28 @@ test.each(["npm", "pnpm"])(
     expect(await build()).toMatch(new RegExp(`Run: ${manager} \\w+ -D @vercel/nft\nexit 2`));
     linkTool(join(folder, "machine"), "@vercel");
 
-    const report = await build("--include", "templates", "--import", "src/preload.ts");
-    expect(report).toContain("in the bundle:\n  src/messages/en.json\nCopied");
+    mkdirSync(join(app, "scratch"));
+    const report = await build(
+      "--include",
+      "templates",
+      "--include",
+      "scratch",
+      "--import",
+      "src/preload.ts",
+    );
+    expect(report).toContain("in the bundle:\n  src/messages/en.json (1 kB)\nCopied");
     expect(report).toContain(
-      "app:\n  ../db/data/query.sql\n  src/footer.txt\n  src/thread.mjs\n  templates/mail.html\nLeft out",
+      "file):\n  ../db/data/query.sql (1 kB)\n  src/ (2 files, 1 kB)\n  templates/mail.html (1 kB)\nLeft out",
     );
     expect(report).toContain("  src/messages/project-1a2b.json\n");
     expect(report.match(/Warning: .*/g)).toEqual([
       expect.stringMatching(/import\(path\).*--include/),
-      expect.stringMatching(/src\/worker.ts reads.*--include/),
+      expect.stringMatching(/reads .* src\/worker.ts.*--include/),
+      expect.stringMatching(/src\/worker.ts names public\/locales,.*--include public\/locales$/),
+      expect.stringMatching(/is imported.*--include src\/account.json$/),
+      expect.stringMatching(/is imported.*--include src\/messages\/project-1a2b.json$/),
     ]);
-    expect(report).toMatch(/MB\). Start it with: node .worker\/worker.mjs\nexit 0/);
+    expect(report).toMatch(/MB\). Start it with: node .worker\/worker.mjs\n(Warning: .*\n)+exit 0/);
     expect(report).not.toContain("App loaded");
     expect(await build("src/broken.ts")).toMatch(/could not be built.*exit 2/s);
 
@@ -76,10 +88,23 @@ test.each(["npm", "pnpm"])(
     writeFileSync(join(folder, "variables"), `DATABASE_URL=${fixture.url}\nMAIL_TOKEN=token`);
     const start = ["an image/worker.mjs", "--env", "variables"];
     expect(await run(folder, start)).toMatch(/Set ONLY_LATER for.*exit 2/s);
+    expect(readdirSync(join(image, "web/scratch"))).toEqual([]);
+    expect(await run(folder, start, { ONLY_LATER: "later" })).toMatch(
+      /left out src\/account.json as a secret.*--include src\/account.json.*MODULE_NOT_FOUND.*exit 2/s,
+    );
     writeFileSync(join(image, "web/src/account.json"), `{ "type": "mounted" }`);
     const output = await run(folder, start, { ONLY_LATER: "later" });
     expect(output).toMatch(/App loaded preloaded Error:? ?\n.*web\/src\/worker\.ts:1:/);
     expect(output).toContain("Job saw computed beside included thread mounted token later");
     expect(output).toMatch(/Job finished.*Worker stopped.*exit 0/s);
+
+    // Each of these is loaded earlier than the one before it.
+    for (const name of ["env-reader", "croner", "drizzle-orm", "drizzle-queue"]) {
+      for (const path of files.filter((each) => each.includes(`node_modules/${name}/`)))
+        rmSync(path, { force: true });
+      const failure = await run(folder, start, { ONLY_LATER: "later" });
+      expect(failure).toMatch(/Cannot find.*--include.*exit 2/s);
+      expect(failure).not.toContain("Could not connect");
+    }
   },
 );

@@ -25,3 +25,12 @@ test("calls a TypeError a bug, unless it has a code", () => {
     /^Invalid URL\. Percent-encode/,
   );
 });
+
+test.each([
+  { code: "ERR_MODULE_NOT_FOUND" },
+  { code: "MODULE_NOT_FOUND" },
+  { code: "ERR_PACKAGE_PATH_NOT_EXPORTED" },
+  { code: "EACCES", path: "prices.json" },
+])("$code is not reported as a failure to connect", (fields) => {
+  expect(formatCliError(Object.assign(new Error("No file"), fields))).toBe("No file");
+});
