@@ -33,10 +33,10 @@ export function useFlows() {
     get fixture() {
       return fixture;
     },
-    async start(flow: Flow, child: (text: string) => unknown = identity) {
+    async start(flow: Flow, child: (text: string) => unknown = identity, db = fixture.db) {
       const worker = createWorker({
         queue,
-        db: fixture.db,
+        db,
         pollIntervalMs: 50,
         instrumentation: fixture.spy.listener,
         handlers: {

@@ -3,13 +3,15 @@ import { createServer, type OutgoingHttpHeaders } from "node:http";
 import type { AddressInfo } from "node:net";
 import { inspect } from "node:util";
 import axios from "axios";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { migrate } from "drizzle-orm/node-postgres/migrator";
 import fc from "fast-check";
 import got from "got";
 import ky from "ky";
 import { ofetch } from "ofetch";
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from "vitest";
 import { type Caught, catching, type Read, replayInKit } from "./catching.js";
-import { useFlows } from "./fixture.js";
+import { queue, useFlows } from "./fixture.js";
 
 const app = useFlows();
 const TOKEN = "sk/live+4eC39HqLyjW=";
@@ -189,6 +191,8 @@ const onlyResponse = ({ response }: Caught) =>
 
 test.each<[string, object]>([
   ["an API key header", { headers: { "X-Api-Key": TOKEN } }],
+  ["a vendor's header", { headers: { "X-Vault-Token": TOKEN } }],
+  ["a bare token", { data: { token: TOKEN } }],
   ["a cookie", { headers: { cookie: `lang=en; session=${TOKEN}` } }],
   ["a Basic password", { auth: { username: "ada", password: TOKEN } }],
   ["a Basic user without a password", { auth: { username: TOKEN, password: "" } }],
@@ -206,6 +210,8 @@ test.each([
   ["authorization_id", "auth_12345678"],
   ["signature_request_id", "fa5c8a0b0f492d76"],
   ["idempotency_key", "order-12345678"],
+  ["seatToken", "seat-12345678"],
+  ["device_token", "740f4707bebcf74f"],
   ["pageToken", "CiAKGjBpNDd2"],
   ["key", "uploads/2027/a.pdf"],
   ["password", "password"],
@@ -215,6 +221,67 @@ test.each([
     value,
     warned: [],
   });
+});
+
+test("a wrapper's response is redacted with the credentials of its cause", async () => {
+  reply = { body: TOKEN };
+  const call = () => kyPost().catch((cause) => Promise.reject({ cause, response: cause.response }));
+  expect((await readCopy(call, (e) => e.response.text())).value).toBe("[redacted]");
+});
+
+test("a credential is recognized in an echo of the whole URL or body", async () => {
+  const params = { password: 'id:12/3"!@' };
+  const echoes = [
+    axios.getUri({ url: "/", params }),
+    JSON.stringify(params),
+    encodeURIComponent(params.password),
+  ];
+  reply = { body: JSON.stringify(echoes) };
+  expect((await readCopy(() => post({ params }), readData)).value).toEqual([
+    "/?password=[redacted]",
+    '{"password":"[redacted]"}',
+    "[redacted]",
+  ]);
+});
+
+test.each<Read>([(e) => e, (e) => e.response])(
+  "a request in `data` is not stored (%#)",
+  async (pick) => {
+    reply = { body: "" };
+    const call = () =>
+      post().catch((e) => Promise.reject({ response: { status: 409 }, data: pick(e) }));
+    expect(await readCopy(call, (e) => e.data)).toEqual({ value: {}, warned: ["data"] });
+  },
+);
+
+test("thousands of tiny fields do not crowd out the error", async () => {
+  const rows = Object.fromEntries(Array.from({ length: 9_000 }, (_, n) => [`r${n}`, "invalid"]));
+  reply = { body: JSON.stringify({ ...rows, error: { code: "quota" } }) };
+  expect((await readCopy(post, readData)).value.error).toEqual({ code: "quota" });
+});
+
+test("a database whose encoding lacks a body's characters stores it too", async () => {
+  const name = `${app.fixture.name}_latin`;
+  await app.fixture.rows(
+    `create database ${name} template template0 encoding 'WIN1252' locale 'C'`,
+  );
+  const db = drizzle(app.fixture.url.replace(app.fixture.name, name));
+  onTestFinished(async () => {
+    await db.$client.end();
+    await app.fixture.rows(`drop database ${name}`);
+  });
+  await migrate(db, { migrationsFolder: "drizzle" });
+  const body = { Łódź: "😀\0" };
+  reply = { body: JSON.stringify(body) };
+  const { flow, seen } = catching(post, false, readData);
+  const { spy } = app.fixture;
+  await using _worker = await app.start(flow, undefined, db);
+  await queue.enqueueNow(db, "flow", "ada");
+  await spy.next("job.waits");
+  await db.transaction((tx) => queue.send(tx, "approved", "ada", "yes"));
+  await spy.next("job.done");
+  expect(seen).toEqual([body, body]);
+  expect(spy.all("step.errored")).toHaveLength(1);
 });
 
 test("secret headers keep their type, and warn", async () => {

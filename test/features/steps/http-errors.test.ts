@@ -233,18 +233,21 @@ test("a flat field, as the warning advises, is kept", async () => {
   expect([await replayInKit(flow), seen]).toEqual([[], ["Bad key", "Bad key"]]);
 });
 
-test("an endless body holds up neither the step nor a handler that cancels it", async () => {
-  const { flow, seen } = catching(
-    () => ky.post(`${origin}/endless`),
-    false,
-    async ({ response }: HTTPError) => {
-      await response.body?.cancel();
-      return response.status;
-    },
-  );
-  await replayInKit(flow);
-  expect(seen).toEqual([409, 409]);
-});
+test.each(["body", "reader"])(
+  "an endless body does not hold up a handler that cancels its %s",
+  async (part) => {
+    const { flow, seen } = catching(
+      () => ky.post(`${origin}/endless`),
+      false,
+      async ({ response }: HTTPError) => {
+        await (part === "body" ? response.body : response.body?.getReader())?.cancel();
+        return response.status;
+      },
+    );
+    await replayInKit(flow);
+    expect(seen).toEqual([409, 409]);
+  },
+);
 
 test("aborting a request with an endless body leaves no rejection unhandled", async () => {
   const controller = new AbortController();

@@ -11,6 +11,8 @@ export type Redact = (text: string) => string;
  */
 export const SECRET_NAME: RegExp =
   /(authorization|cookie|secret|password|assertion|signature|(?<!(page|next|sync|continuation).?)token|(api|access|auth|private|secret|subscription).?key)[-_\d]*$/i;
+/** Outside of headers, most kinds of token are ids, such as `deviceToken` and `card_token`. */
+const ID_NAME = /(?<!^|(access|refresh|auth|api|id|session|security|private|bearer).?)token$/i;
 const REQUEST_KEYS = "headers url params query auth password data body json form".split(" ");
 /** A shorter value also occurs in ordinary data. Cookies need twice this, since many are settings. */
 const MIN_SECRET_LENGTH = 8;
@@ -33,12 +35,18 @@ function splitCredential(name: string, text: string): readonly string[] {
   return [token, password.length > 1 ? password : user];
 }
 
-function findSecrets(name: string, value: unknown, depth: number): readonly string[] {
+function findSecrets(
+  name: string,
+  value: unknown,
+  depth: number,
+  isHeader: boolean = name === "headers",
+): readonly string[] {
   if (depth > MAX_DEPTH || !value || ArrayBuffer.isView(value)) return [];
   if (typeof value === "object" && !(value instanceof URL))
     return listEntries(value).flatMap(([key, each]) =>
-      findSecrets(Array.isArray(value) ? name : key, each, depth + 1),
+      findSecrets(Array.isArray(value) ? name : key, each, depth + 1, isHeader),
     );
+  if (!isHeader && ID_NAME.test(name)) return [];
   const text = String(value);
   // Google's `key` is a credential. The key of a file or a ticket is not.
   if (SECRET_NAME.test(name) || (name === "key" && text.startsWith("AIza")))
@@ -48,8 +56,8 @@ function findSecrets(name: string, value: unknown, depth: number): readonly stri
   return findSecrets("", json ?? new URLSearchParams(text.replace(/^[^=]*\?/, "")), 1);
 }
 
-/** Returns a function that replaces the credentials of the error's request in a text. */
-export function createRedactor(error: object): Redact {
+/** The objects in which clients keep the parts of a request. */
+function listRequests(error: unknown): readonly unknown[] {
   const response = tryGetProperty(error, "response");
   // An app's own error often has only the response, which links to its request.
   const [config, options, request] = ["config", "options", "request"].map(
@@ -59,7 +67,28 @@ export function createRedactor(error: object): Redact {
     headers: tryOrUndefined(() => Object(request).getHeaders()),
     url: tryGetProperty(response, "url"),
   };
-  const sources = [sent, config, options ?? tryGetProperty(request, "options"), request];
+  return [sent, config, options ?? tryGetProperty(request, "options"), request];
+}
+
+/** How a secret looks in an echo of a URL, a form or JSON text. Axios leaves ":$," unencoded. */
+function listSpellings(secret: string): readonly string[] {
+  const inUrl = encodeURIComponent(secret.toWellFormed());
+  const inForm = new URLSearchParams({ "": secret }).toString().slice(1);
+  const inJson = JSON.stringify(secret).slice(1, -1);
+  return [
+    ...new Set([
+      secret,
+      inUrl,
+      inUrl.replaceAll(/%(3A|24|2C)/g, decodeURIComponent),
+      inForm,
+      inJson,
+    ]),
+  ];
+}
+
+/** Returns a function that replaces the credentials of the errors' requests in a text. */
+export function createRedactor(errors: ReadonlySet<unknown>): Redact {
+  const sources = [...errors].flatMap(listRequests);
   const found = REQUEST_KEYS.flatMap((key) =>
     sources.flatMap((each) => tryOrUndefined(() => findSecrets(key, Object(each)[key], 0)) ?? []),
   );
@@ -67,7 +96,7 @@ export function createRedactor(error: object): Redact {
     // Redacting the password "password" would change the code `weak_password`.
     .filter((each) => each.length >= MIN_SECRET_LENGTH && !/^[a-z_]{1,15}$/.test(each))
     .slice(0, MAX_SECRETS)
-    .flatMap((each) => [each, new URLSearchParams({ "": each }).toString().slice(1)])
+    .flatMap(listSpellings)
     .sort((a, b) => b.length - a.length);
   return (text) => secrets.reduce((rest, secret) => rest.replaceAll(secret, REDACTED), text);
 }

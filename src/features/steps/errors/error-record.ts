@@ -9,6 +9,8 @@ import type { SerializedError } from "./serialize.js";
 /** A step's failure as stored in the steps table, in the `value` of an `error` or `retry` row. */
 export interface StoredFailure {
   readonly error: SerializedError;
+  /** The error as ASCII JSON, if the database's encoding rejected it. `error` then has no response. */
+  readonly escaped?: string;
   /**
    * How many times a step with retry options has been tried. If set on a row of kind `error`, the
    * step has failed permanently.
@@ -74,11 +76,29 @@ export const mustStoreError = (thrown: ErrorRecord): boolean =>
 export const calledAnotherStep = ({ step, next }: ErrorRecord): boolean =>
   next !== undefined && next !== toStepId("step", step);
 
-export function toErrorRow(thrown: ErrorRecord): NewStepError {
+function escapeError(error: SerializedError): Pick<StoredFailure, "error" | "escaped"> {
+  const escaped = JSON.stringify(error).replaceAll(
+    /[^ -~]/g,
+    (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`,
+  );
+  return {
+    error: JSON.parse(escaped, (key, value) => (key === "parts" ? undefined : value)),
+    escaped,
+  };
+}
+
+export function toErrorRow(thrown: ErrorRecord, mustEscape: boolean): NewStepError {
   const { row: name, position, copy: error, attempts, tries, next } = thrown;
   const [from, until] = thrown.ranMs ?? [0, 0];
   const isOfLastAttempt = thrown.isFromLastAttempt || undefined;
-  const value: StoredFailure = { error, attempts, tries, next, isOfLastAttempt };
+  const value: StoredFailure = {
+    error,
+    attempts,
+    tries,
+    next,
+    isOfLastAttempt,
+    ...(mustEscape && escapeError(error)),
+  };
   const nowMs = monotonicMs();
   const times = { startedAgoMs: nowMs - from, endedAgoMs: nowMs - until };
   const { hasLostRace } = thrown.callState;

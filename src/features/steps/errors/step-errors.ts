@@ -1,4 +1,5 @@
 import { Buffer } from "node:buffer";
+import { sanitizeError } from "../../../base/sanitize-error.js";
 import { monotonicMs } from "../../../base/time.js";
 import { isLastAttempt, type LeasedJob } from "../../../engine/lease/leased-job.js";
 import type { ErrorStepFields } from "../../../engine/lease/step-tracker.js";
@@ -22,6 +23,8 @@ import {
 import { findUnknownClass, type SerializedError, serializeError } from "./serialize.js";
 import { collectErrorChain } from "./untracked-reads.js";
 import { STEP_NOT_RETRIED_ADVICE, STEP_RETRY_ADVICE, StepErrorWarnings } from "./warnings.js";
+
+const UNTRANSLATABLE_CHARACTER = "22P05";
 
 /**
  * Stores and replays step errors, so that a handler that catches one takes the same path in every
@@ -148,11 +151,13 @@ export class StepErrors {
     const stored = this.#steps.ended(toStepId("error", row));
     if (stored === undefined) return undefined;
     const {
-      error: copy,
+      error: plain,
+      escaped,
       attempts,
       next,
       isOfLastAttempt: isFromLastAttempt = false,
     } = stored.value as StoredFailure;
+    const copy: SerializedError = escaped === undefined ? plain : JSON.parse(escaped);
     const error =
       attempts === undefined
         ? deserializeError(copy, this.#deps.errorClasses, (field) => {
@@ -394,13 +399,14 @@ export class StepErrors {
   #writeChanges(
     shouldStore: (thrown: ErrorRecord) => boolean,
     discard: readonly ErrorRecord[],
+    mustEscape: boolean = false,
   ): Promise<void> {
-    return this.#steps.change(() => {
+    const written = this.#steps.change(() => {
       const stored = [...this.#unsavedErrors].filter(shouldStore);
       const discarded = discard.filter(({ isStored }) => isStored);
       return {
         errors: stored.map((thrown) => ({
-          ...toErrorRow(thrown),
+          ...toErrorRow(thrown, mustEscape),
           afterPosition: this.#steps.lastResultBefore("error", thrown.step),
         })),
         discarded: [
@@ -416,6 +422,11 @@ export class StepErrors {
           }
         },
       };
+    });
+    // The app does not choose a response's characters, which a database outside UTF-8 may lack.
+    return written.catch((error: unknown) => {
+      if (mustEscape || sanitizeError(error).code !== UNTRANSLATABLE_CHARACTER) throw error;
+      return this.#writeChanges(shouldStore, discard, true);
     });
   }
 }

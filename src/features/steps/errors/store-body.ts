@@ -1,8 +1,8 @@
 /** Outlines a body unchanged, except that it is redacted and limited in size. */
 import { Buffer } from "node:buffer";
-import { Readable } from "node:stream";
+import { Readable, Stream } from "node:stream";
 import { tryOrUndefined } from "../../../base/safe-read.js";
-import { sanitizeString } from "../../../base/sanitize-error.js";
+import { isHttpClientError, sanitizeString } from "../../../base/sanitize-error.js";
 import type { Redact } from "./credentials.js";
 import { fromOutline, type Outline } from "./outline.js";
 
@@ -49,7 +49,9 @@ function allotBytes(value: object, maxBytes: number): ReadonlyMap<string, number
     bytes: jsonBytes(field),
   }));
   // Smallest first, so that a long list or trace does not crowd out the error's code.
-  if (!isList) sizes.sort((a, b) => a.key.length + a.bytes - b.key.length - b.bytes);
+  const rank = ({ key, bytes }: (typeof sizes)[number]): number =>
+    key.startsWith("error") && bytes < maxBytes / 2 ? 0 : key.length + bytes;
+  if (!isList) sizes.sort((a, b) => rank(a) - rank(b));
   const allotted = new Map<string, number>();
   let remaining = maxBytes;
   for (const { key, bytes } of sizes) {
@@ -72,6 +74,9 @@ function outlineValue(value: unknown, { redact, maxBytes }: BodyRules, depth: nu
   if (value == null || typeof value === "boolean" || Number.isFinite(value)) return { value };
   if (typeof value !== "object" || ArrayBuffer.isView(value)) return { lost: true };
   if (value instanceof Readable) return { as: "stream", lost: true };
+  // An app may have put a client's error or response here, both of which hold the request.
+  if (value instanceof Error ? isHttpClientError(value) : Object(value).request instanceof Stream)
+    return UNREADABLE_BODY;
   // An interceptor may have put a `Date` or a decimal here. A step's result would have its JSON too.
   const json: unknown = Object(value).toJSON instanceof Function && Object(value).toJSON();
   if (typeof json === "string")

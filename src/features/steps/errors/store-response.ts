@@ -11,6 +11,7 @@ import {
   toOutline,
   UNREADABLE_BODY,
 } from "./store-body.js";
+import { collectErrorChain } from "./untracked-reads.js";
 
 type Fields = Readonly<Record<string, unknown>>;
 
@@ -38,9 +39,9 @@ export const findUnreadResponse = (error: unknown): Response | undefined =>
   tryOrUndefined(() => {
     const { response }: Fields = Object(error);
     if (!(response instanceof Response) || response.bodyUsed) return undefined;
-    // A client may have handed out the body's stream, which cloning would lock.
-    const { _data, data = _data }: Fields = Object(response);
-    return data instanceof ReadableStream ? undefined : response;
+    // The body's stream may be in another field too, and cloning would lock it.
+    const values = [error, response].flatMap((each) => Object.values(Object(each)));
+    return response.body && values.includes(response.body) ? undefined : response;
   });
 
 /** Reads a body for {@link outlineResponse}, and leaves it readable for the app. Never rejects. */
@@ -66,14 +67,13 @@ export async function prefetchBody(response: Response): Promise<void> {
       .then(resolve)
       .finally(cancelTimer);
   });
-  // The app's `cancel` settles only once the clone is cancelled too. That must happen together and
-  // never reject, because on Node 20 an abort calls `cancel` and leaves its rejection unhandled.
   const { body } = response;
   if (!isComplete && body) {
+    // The app's `cancel` settles only once the clone is cancelled too.
+    reader.cancel().catch(() => undefined);
+    // On Node 20, an abort calls `cancel` and leaves its rejection unhandled.
     const cancel = body.cancel.bind(body);
-    body.cancel = async (reason: unknown): Promise<void> => {
-      await Promise.allSettled([cancel(reason), reader.cancel(reason)]);
-    };
+    body.cancel = (reason: unknown): Promise<void> => cancel(reason).catch(() => undefined);
   }
   fetchedBodies.set(response, { clone, bytes: isComplete ? Buffer.concat(chunks) : undefined });
 }
@@ -85,7 +85,7 @@ export function outlineResponse(error: Fields, maxBytes: number): Outlines | und
     return typeof (status ?? statusCode) === "number";
   });
   if (keys.length === 0 && !error["$metadata"]) return undefined;
-  const rules = { redact: createRedactor(error), maxBytes };
+  const rules = { redact: createRedactor(collectErrorChain(error)), maxBytes };
   const parts: Record<string, Outline> = {};
   for (const key of keys) parts[key] = { fields: outlineFields(error[key] as Fields, rules) };
   if (parts["response"] && error["data"]) parts["data"] = toBodyOutline(error["data"], rules);
