@@ -17,17 +17,18 @@ const script = codeBlocks(readPage("docs/guide/serverless.md")).find(({ code }) 
 );
 const CALL_MINUTES = 10;
 
-/** The payload is the job's time in minutes. The jobs run one at a time. */
+/** The payload is the job's time in minutes, and is negative if the job then throws. */
 const job = defineJob({
   payload: z.number(),
   lease: { days: 1 },
   timeout: null,
-  orderingKey: () => "a",
+  backoff: () => 86_400_000,
 });
-const queue = createQueue({ jobs: { job } });
+const queue = createQueue({ jobs: { job }, limits: { default: { running: 1 } } });
 
 test.for([
   { does: "runs the short jobs that a call left", minutes: [4, 4, 0, 0, 0], calls: [2, 3] },
+  { does: "goes on after a call that only had errors", minutes: [-4, -4, 0], calls: [0, 1, 0] },
   { does: "gives up on a job that is always too long", minutes: [60], calls: [0] },
   { does: "stops at its total deadline", minutes: [4, 4, 4, 4, 4, 4, 4], calls: [2, 2, 2] },
 ])("the guide's run-once script $does", async ({ minutes, calls }) => {
@@ -39,9 +40,10 @@ test.for([
   const clock = createSkippableClock(fixture.spy);
   const handlers = defineHandlers(queue, {
     async job({ payload, signal }) {
-      clock.skip(Math.min(payload, CALL_MINUTES) * 60_000);
+      clock.skip(Math.min(Math.abs(payload), CALL_MINUTES) * 60_000);
       if (payload > CALL_MINUTES) await once(signal, "abort");
       signal.throwIfAborted();
+      if (payload < 0) throw new Error("Not today.");
     },
   });
   const lines: string[] = [];
