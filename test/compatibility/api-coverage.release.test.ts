@@ -44,6 +44,8 @@ const UNUSED_SINCE_0_4 = [...UNUSED_SINCE_0_3, "Debounce.deriveKey"];
 const UNUSED_SINCE_0_5 = [...UNUSED_SINCE_0_4, 'Enqueue "enqueueNow(dbOrTx, …) takes either"'];
 // A member of the queue that is passed in. The option of the same name is used.
 const UNUSED_SINCE_0_6 = [...UNUSED_SINCE_0_5, "createAdmin.instrumentation"];
+// The filter of its `Extract` does not declare this member.
+const UNUSED_SINCE_0_8 = UNUSED_SINCE_0_6.filter((name) => name !== "StepWarning.advice");
 
 /** Declared API members for which the analysis finds no use in the frozen programs. */
 const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
@@ -67,7 +69,7 @@ const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
   "0.5.0": UNUSED_SINCE_0_5,
   "0.6.0": UNUSED_SINCE_0_6,
   "0.7.0": UNUSED_SINCE_0_6,
-  "0.8.0": UNUSED_SINCE_0_6,
+  "0.8.0": UNUSED_SINCE_0_8,
 };
 
 describe.each(VERSIONS)("with %s installed", (version) => {
