@@ -127,7 +127,8 @@ const enqueueWelcome = (name: string): Promise<unknown> =>
 
 type Process = ReturnType<typeof start>;
 
-const buildImage = (app: string): Image => runDockerfile(app, mkdtempSync(join(folder, "stages-")));
+const buildImage = (app: string): Image =>
+  runDockerfile(app, mkdtempSync(join(folder, "stages-")))();
 
 /** Locks the table `letters`, which holds up the jobs and requests that use it until `release`. */
 async function lockLetters() {
