@@ -38,7 +38,8 @@ const PROGRAMS: readonly (readonly [name: string, code: string, expected: string
   [
     "pino",
     `import pino from "pino";
-    const transport = pino.transport({ target: "pino-pretty", options: { colorize: false } });
+    const open = (target) => pino.transport({ target, options: { colorize: false } });
+    const transport = open("pino-pretty");
     pino({ base: null, timestamp: false }, transport).info("sent");
     await new Promise((resolve) => transport.on("close", resolve).on("ready", () => transport.end()));`,
     "INFO: sent",
