@@ -119,6 +119,27 @@ test("warns only once that a queue is behind, even if its waiting jobs have diff
   expect(text.match(/is behind/g)).toHaveLength(1);
 });
 
+test.each([
+  [2, 0, undefined],
+  [5, 3, "3 more like these"],
+  [20, 12, "18 more like these"],
+])(
+  "of %i alike rows, two are shown beside another kind, and %i are folded",
+  async (count, folded, summary) => {
+    await insertWorker("{letter}");
+    await insertJobs(count, dueFor(3));
+    await fixture.rows("update queue_jobs set name = 'unserved' || id");
+    await insertJobs(1, dueFor(12));
+    const [shown = "", fold = ""] = (await browse(fixture).get()).body.split(
+      '<details id="more-stuck">',
+    );
+    expect(shown.match(/No worker serves/g)).toHaveLength(2);
+    expect(shown).toContain("is behind");
+    expect(fold.match(/No worker serves/g) ?? []).toHaveLength(folded);
+    expect(/<summary>(.*?)</.exec(fold)?.[1]).toBe(summary);
+  },
+);
+
 test("a read-only user sees why jobs are stuck, but no buttons", async () => {
   await insertJobs(3, dueFor(7));
   await insertWorker("{letter}");

@@ -57,6 +57,12 @@ async function insert(tenant: string, count: number, state: Columns): Promise<nu
 const get = (path: string) => browse(fixture, { showPayloads: true }).get(path);
 const groupsOf = ({ body }: { body: string }) =>
   /<table class="failures".*?<\/table>/s.exec(body)?.[0] ?? "";
+/** The text of the first group's cell with this class. */
+const cellOf = (page: { body: string }, name: string) =>
+  new RegExp(`<td class="[^"]*${name}">(.*?)</td>`, "s")
+    .exec(groupsOf(page))?.[1]
+    ?.replaceAll(/<[^>]*>/g, "")
+    .trim();
 const listLinks = (path: string, markup: string) =>
   [...markup.matchAll(/href="([^"]*jobs\?[^"]*)"/g)].map(([, href = ""]) =>
     resolveLink(path, href),
@@ -73,8 +79,8 @@ describe.each([
     await insert("<a&b> ", 1, { ...state, last_error: "'Error: no ink'" });
     for (const tenant of ["b", "c", "d"]) await insert(tenant, 1, state);
     const page = await get("/");
-    expect(page.text).toContain("&lt;a&amp;b&gt; 3 b 1 c 1 and 1 other job");
-    expect(page.text).toContain("5 Jan 00:00 UTC");
+    expect(cellOf(page, "whose")).toBe("&lt;a&amp;b&gt;  3 b 1 c 1 and 1 other job");
+    expect(cellOf(page, "since")).toMatch(/ago 5 Jan 00:00 UTC$/);
     expect(page.text).not.toContain("sample");
     const row =
       groupsOf(page)
@@ -99,11 +105,19 @@ describe.each([
 
   test("is marked as a sample until all jobs are counted", async () => {
     await insert("acme", 1, { ...state, name: "'mail'" });
-    await insert("acme", 500, state);
+    await insert("acme", 499, state);
+    await insert("acme", 1, {
+      ...state,
+      last_error: "'Error: no ink'",
+      ...("finished_at" in state && { finished_at: "'2020-01-04Z'" }),
+    });
     const path = `/jobs?${query}&tag=region=eu`;
-    expect((await get(path)).text).toMatch(/acme 500\+ in a sample .* or earlier/);
+    const page = await get(path);
+    expect(cellOf(page, "whose")).toBe("acme 499+");
+    expect(cellOf(page, "since")).toBe("unknown 5 Jan 00:00 UTC or earlier");
+    expect(page.text.match(/in a sample/g)).toHaveLength(1);
     expect((await get(`${path}&name=mail`)).text).toContain("Group by error");
-    expect((await get(`${path}&name=mail&count=all`)).text).toMatch(/acme 1 \d/);
+    expect(cellOf(await get(`${path}&name=mail&count=all`), "whose")).toBe("acme 1");
   });
 });
 
@@ -131,7 +145,7 @@ test.each([
   ["edited", "5 Jan"],
 ])("retries with the history %j have failed since %s", async (history, day) => {
   await insert("acme", 1, { ...RETRYING, error_history: `'${JSON.stringify(history)}'` });
-  expect((await get("/")).text).toContain(`${day} 00:00 UTC`);
+  expect(cellOf(await get("/"), "since")).toContain(`${day} 00:00 UTC`);
 });
 
 const previous = await importRelease(PREVIOUS_VERSION);

@@ -49,7 +49,7 @@ export interface FailureGroup {
   readonly isAtLeast: boolean;
   /** The queues and job names in the group, most recently failed first. */
   readonly of: readonly { readonly queue: string; readonly name: string }[];
-  /** The time of the group's earliest failure. */
+  /** The earliest examined failure. If `isAtLeast` is true, the error may have begun earlier. */
   readonly firstAt: Date;
   /** The group's most recently failed job. */
   readonly latest: {

@@ -22,16 +22,38 @@ type Throughput = Pick<ActivitySlice, "at" | "done" | "failed" | "retried">;
 const sumOf = (slices: readonly Throughput[], kind: Exclude<keyof Throughput, "at">): number =>
   slices.reduce((sum, slice) => sum + slice[kind], 0);
 
-/** The throughput of all jobs. Failures get their own scale, or one tenant's would not show. */
-export function totalsChart(activity: readonly JobActivity[], period: ActivityPeriod): Markup {
-  const slices = (activity[0]?.slices ?? []).map(({ at }, index) => {
+/** Adds up the activity of all job names. */
+export const sumActivity = (activity: readonly JobActivity[]): readonly Throughput[] =>
+  (activity[0]?.slices ?? []).map(({ at }, index) => {
     const all = activity.flatMap((job) => job.slices[index] ?? []);
     const [done, failed] = [sumOf(all, "done"), sumOf(all, "failed")];
     return { at, done, failed, retried: sumOf(all, "retried") };
   });
+
+export const countErrors = (slices: readonly Throughput[]): number =>
+  sumOf(slices, "failed") + sumOf(slices, "retried");
+
+/** Dates the minutes with far more errors than usual, unless they began before the chart. */
+export function describeSurge(minutes: readonly Throughput[]): string | undefined {
+  const errors = minutes.map((minute) => countErrors([minute]));
+  const usual = errors.toSorted((a, b) => a - b)[Math.floor(errors.length / 4)] ?? 0;
+  // Neither noise nor a much smaller burst may stretch the span.
+  const isHigh = errors.map((count) => count > Math.max(3 * usual + 5, Math.max(...errors) / 20));
+  const span = [isHigh.indexOf(true), isHigh.lastIndexOf(true) + 1] as const;
+  if (span[0] <= 0) return undefined;
+  const [from, to = "now"] = span.map((at) => minutes[at] && timeSliceLabel(minutes[at], "hour"));
+  return `Surge: ${formatCount(countErrors(minutes.slice(...span)))} errors from ${from} to ${to}`;
+}
+
+/** The throughput of all jobs. Failures get their own scale, or one tenant's would not show. */
+export function totalsChart(activity: readonly JobActivity[], period: ActivityPeriod): Markup {
+  const slices = sumActivity(activity);
+  const chart = throughputChart(slices, period, false);
+  const surge = period === "hour" && describeSurge(slices);
   const step = Math.floor(slices.length / 6);
   return renderChart(slices, period, {
-    ...throughputChart(slices, period, false),
+    ...chart,
+    totals: [chart.totals, surge && html`<strong class="bad">${surge}</strong>`],
     title: `All jobs per ${BAR_UNIT_BY_PERIOD[period]} (UTC)`,
     ticks: slices.map((slice, index) =>
       (slices.length - 1 - index) % step === 0
@@ -98,10 +120,11 @@ function renderChart(
   const gaps = scale.length - 1;
   const lines = scale.map((_, index) => `M0 ${(index * CHART_HEIGHT) / gaps}h${width}`);
   const [first, last] = [slices[0], slices.at(-1)].map((edge) => edge && axisLabel(edge, period));
+  const labels = ticks ?? [first, unit, html`${last} <span class="zone">UTC</span>`];
   return html`<figure><figcaption><span class="title">${title}</span> ${totals}</figcaption>
 <div class="plot" aria-hidden="true"><div class="scale">${scale.map((label) => html`<span>${label}</span>`)}</div>
 <svg class="chart" viewbox="0 0 ${width} ${CHART_HEIGHT}" preserveaspectratio="none"><path class="rule" d="${lines.join("")}"></path>${bars}</svg>
-${ticks ? html`<div class="ends each">${ticks.map((tick) => html`<span>${tick}</span>`)}</div>` : html`<div class="ends"><span>${first}</span><span>${unit}</span><span>${last} <span class="zone">UTC</span></span></div>`}</div></figure>`;
+<div class="ends${ticks && " each"}">${labels.map((label) => html`<span>${label}</span>`)}</div></div></figure>`;
 }
 
 const round = (length: number): number => Math.round(length * 10) / 10;
@@ -198,7 +221,8 @@ function durationChart(
     totals:
       times === null
         ? html`<span class="zero">unknown</span>`
-        : html`<span class="mark median"><b>${formatPreciseDuration(times.median)}</b> median</span> <span class="mark longest"><b>${formatPreciseDuration(times.p99)}</b> p99</span>`,
+        : html`<span class="mark median"><b>${formatPreciseDuration(times.median)}</b> median</span>
+<span class="mark longest"><b>${formatPreciseDuration(times.p99)}</b> p99</span>`,
     scale: [`${2 * half} ${unit}`, `${half} ${unit}`, "0"],
     bars: [renderBars("longest", bars("p99")), renderBars("median", bars("median"), BAR_WIDTH / 2)],
   });

@@ -6,7 +6,7 @@ import { formatCommand, shellQuote } from "../../admin-shared/format.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
-import { hasTenants, sinceCell, tenantsCell } from "./group-cells.js";
+import { hasTenants, SAMPLE_CAPTION, sinceCell, tenantsCell } from "./group-cells.js";
 
 /** Maximum number of additional job names listed per error group. */
 const MAX_NAMES_PER_ERROR = 3;
@@ -26,11 +26,14 @@ export function failureTable(
   filter: ErrorGroupFilter = {},
 ): Markup {
   const omitted = count - groups.length;
-  return html`<table class="failures" aria-labelledby="${headingId}">
-<thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}<th scope="col">Since</th><th scope="col">Last</th><th scope="col" class="end">Jobs</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
+  const listUrl = request.paths.jobsUrl({ status: "failed", ...filter });
+  return html`<table class="failures" aria-labelledby="${headingId}">${isAtLeast && SAMPLE_CAPTION}
+<thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}
+<th scope="col">Since</th><th scope="col">Last</th><th scope="col" class="end">Jobs</th>
+${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
 <tbody>${groups.map((group) => failureRow(request, group, filter, hasTenants(groups, filter)))}</tbody>
 </table>
-${omitted > 0 && html`<p class="none"><a href="${request.paths.jobsUrl({ status: "failed", ...filter })}">And ${formatCount(omitted, isAtLeast)} older ${omitted === 1 ? "error" : "errors"}</a>.</p>`}`;
+${omitted > 0 && html`<p class="none"><a href="${listUrl}">And ${formatCount(omitted, isAtLeast)} older ${omitted === 1 ? "error" : "errors"}</a>.</p>`}`;
 }
 
 function failureRow(
@@ -46,7 +49,8 @@ function failureRow(
   const narrowed = isAtLeast && !filter.tag && group.of.length === 1 ? group.of[0] : undefined;
   const groupLink = paths.jobsUrl({ status: "failed", ...groupFilter, ...narrowed });
   return html`<tr>
-<th scope="row"><a class="error" href="${groupLink}">${latest.lastError || "No error recorded"}</a><small><a href="${paths.to({ page: "job", id: latest.id })}">${latest.name} #${latest.id}</a>${otherJobNames(group)}</small></th>
+<th scope="row"><a class="error" href="${groupLink}">${latest.lastError || "No error recorded"}</a>
+<small><a href="${paths.to({ page: "job", id: latest.id })}">${latest.name} #${latest.id}</a>${otherJobNames(group)}</small></th>
 ${showsTenants && tenantsCell(request, group, { status: "failed", ...groupFilter }, isAtLeast)}
 ${sinceCell(request, firstAt, isAtLeast)}
 <td class="moment last">${relativeTime(latest.finishedAt, now)}</td>
@@ -80,12 +84,12 @@ const renderCountAllOption = (
  * A 0.7.0 process ignores the tag of "requeue:alike". So a tagged group posts "requeue:all" to its
  * own list, and the fields only tell its submission from another group's.
  */
-const requeueGroupForm = (
-  { paths }: PageRequest,
-  jobs: number,
-  groupFilter: ErrorGroupFilter,
-): Markup =>
-  html`<form method="post"${groupFilter.tag && html` action="${paths.jobsUrl({ status: "failed", ...groupFilter })}"`}>${Object.entries(groupFilter).map(([field, value]) => value !== undefined && hiddenInput(field, value))}${button(groupFilter.tag ? "requeue:all" : "requeue:alike", `Requeue ${formatCount(jobs)}`, `Requeue ${formatCount(jobs)} jobs that failed with this error`)}</form>`;
+function requeueGroupForm({ paths }: PageRequest, jobs: number, filter: ErrorGroupFilter): Markup {
+  const text = `Requeue ${formatCount(jobs)}`;
+  return html`<form method="post"${filter.tag && html` action="${paths.jobsUrl({ status: "failed", ...filter })}"`}>
+${Object.entries(filter).map(([field, value]) => value !== undefined && hiddenInput(field, value))}
+${button(filter.tag ? "requeue:all" : "requeue:alike", text, `${text} jobs that failed with this error`)}</form>`;
+}
 
 /**
  * Renders the job names in an error group, except the name of its latest job, which the table row

@@ -22,8 +22,15 @@ export function tenantsCell(
       ? html`<a class="tag who" href="${paths.jobsUrl({ ...filter, tag: `tenant=${tenant}` })}">${label}</a> `
       : html`<span class="tag who">${label}</span> `;
   });
-  return html`<td class="whose">${chips}${chips.length > 0 && html`<small>${others > 0 && `and ${formatCount(others)} other ${others === 1 ? "job" : "jobs"}`}${isSample && " in a sample"}</small>`}</td>`;
+  const rest = `and ${formatCount(others, isSample)} other ${others === 1 ? "job" : "jobs"}`;
+  return html`<td class="whose">${chips}${chips.length > 0 && others > 0 && html`<small>${rest}</small>`}</td>`;
 }
 
-export const sinceCell = ({ now }: PageRequest, at: Date | null, isSample: boolean): Markup =>
-  html`<td class="moment since">${at && html`${relativeTime(at, now)} <small>${isSample ? "or earlier" : `${at.toUTCString().replace(/^\w+, 0?(\d+ \w+) \d+ (\d+:\d+).*/, "$1 $2")} UTC`}</small>`}</td>`;
+export const SAMPLE_CAPTION = html`<caption>Counted in a sample. Errors may have begun earlier.</caption>`;
+
+/** The age of a sample's oldest job depends on the sample's size, so it is only a bound. */
+export function sinceCell({ now }: PageRequest, at: Date | null, isSample: boolean): Markup {
+  const time = at?.toUTCString().replace(/^\w+, 0?(\d+ \w+) \d+ (\d+:\d+).*/, "$1 $2 UTC");
+  const age = at && (isSample ? "unknown" : relativeTime(at, now));
+  return html`<td class="moment since">${age && html`${age} <small>${time}${isSample && " or earlier"}</small>`}</td>`;
+}

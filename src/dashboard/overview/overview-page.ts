@@ -1,4 +1,9 @@
-import type { FailureGroups, StoredWorker } from "../../admin/index.js";
+import type {
+  ActivityPeriod,
+  FailureGroups,
+  JobActivity,
+  StoredWorker,
+} from "../../admin/index.js";
 import { checkFailuresFilter } from "../../admin/job-pages.js";
 import { findStuckWork, type StuckWorkIssue } from "../../admin/report/stuck-work.js";
 import {
@@ -20,7 +25,7 @@ import {
   parsePeriod,
   periodLinks,
 } from "./activity-page.js";
-import { totalsChart } from "./charts.js";
+import { countErrors, describeSurge, sumActivity, totalsChart } from "./charts.js";
 import { failureTable } from "./failure-table.js";
 import { limitTable } from "./limit-table.js";
 import { type JobTotals, queueTable, summarizeQueues } from "./queue-table.js";
@@ -34,7 +39,8 @@ const MAX_FAILURES_COUNTED = 1_000_000;
 const MAX_FAILURES_TO_GROUP = 2_000;
 const MAX_ERROR_GROUPS = 8;
 const MAX_BLOCKED_KEYS = 5;
-const MAX_ISSUES_SHOWN = 12;
+const MAX_ISSUES_OF_A_KIND = 2;
+const MAX_ISSUES_FOLDED = 12;
 const MAX_CHARTED_JOB_NAMES = 8;
 const MAX_WORKERS_SHOWN = 50;
 const HOUR_MS = 3_600_000;
@@ -69,8 +75,8 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
   const failureLimits = { limit: MAX_ERROR_GROUPS, scanLimit: MAX_FAILURES_TO_GROUP };
   const failures = await listFailures(executor, tables, checkFailuresFilter(failureLimits), true);
   const largestFirst = failures.groups.toSorted((a, b) => b.jobs - a.jobs);
-  const period = query.has("period") ? parsePeriod(query) : choosePeriod(now, failures, survey);
-  const activity = await loadActivity(request, period);
+  const [period, activity] = await loadChart(request, failures, survey);
+  const activityHeading = html`<h2 id="activity">Activity <small>in the last ${period}</small></h2>`;
   const overview = request.paths.to({ page: "overview" });
   return {
     status: 200,
@@ -88,22 +94,36 @@ ${retryTable(request, survey)}
 ${queueTable(request, queues)}
 ${total.isCapped.failed && partialCountNotice(request, failedLimit)}
 ${limits}
-${activity.length > 0 && html`<h2 id="activity">Activity <small>in the last ${period}</small></h2>${activityList(request, activity, period, MAX_CHARTED_JOB_NAMES)}`}
+${activity.length > 0 && [activityHeading, activityList(request, activity, period, MAX_CHARTED_JOB_NAMES)]}
 <h2 id="workers">Workers</h2>
 ${workerNote === undefined ? workerTable(request, workers) : html`<p class="none">${workerNote}</p>`}`,
   };
 }
 
-/** Shows the day if the hour would hide when a current error began. */
-function choosePeriod(now: Date, failures: FailureGroups, survey: WaitingSurvey): "hour" | "day" {
+/** Defaults to the day if the hour has no surge, and would hide when a current error began. */
+async function loadChart(
+  request: PageRequest,
+  failures: FailureGroups,
+  survey: WaitingSurvey,
+): Promise<readonly [ActivityPeriod, readonly JobActivity[]]> {
+  const { query, now } = request;
+  const period = parsePeriod(query);
+  const activity = await loadActivity(request, period);
+  const slices = sumActivity(activity);
+  if (query.has("period") || describeSurge(slices) !== undefined) return [period, activity];
   const isOld = (at: Date | null): boolean => at !== null && Number(now) - Number(at) > HOUR_MS;
   const current = failures.groups.filter(({ latest }) => !isOld(latest.finishedAt));
-  return [...current, ...survey.groups].some(({ firstAt }) => isOld(firstAt)) ? "day" : "hour";
+  const beganEarlier =
+    [...current, ...survey.groups].some(({ firstAt }) => isOld(firstAt)) ||
+    // A sample of a long outage has only its last minutes.
+    (failures.isAtLeast && countErrors(slices.slice(0, 1)) > 0);
+  return beganEarlier ? ["day", await loadActivity(request, "day")] : [period, activity];
 }
 
 /** Tells the user that only the latest failed jobs were counted, with a link to count more. */
 const partialCountNotice = ({ paths }: PageRequest, counted: number): Markup =>
-  html`<p class="none">Only the latest ${formatCount(counted)} failed jobs were counted.${counted < MAX_FAILURES_COUNTED && html` <a href="${paths.to({ page: "overview" })}?failed=all">Count more</a>`}</p>`;
+  html`<p class="none">Only the latest ${formatCount(counted)} failed jobs were counted.
+${counted < MAX_FAILURES_COUNTED && html`<a href="${paths.to({ page: "overview" })}?failed=all">Count more</a>`}</p>`;
 
 function renderTotals(
   { now, paths }: PageRequest,
@@ -157,12 +177,20 @@ function workerTable({ now }: PageRequest, workers: readonly StoredWorker[]): Ma
 ${omitted > 0 && html`<p class="none">And ${omitted} more.</p>`}`;
 }
 
-/** Lists stuck work, each item with its cause and remedy. */
+/** Lists stuck work with causes and remedies. Repeats are folded, to keep the errors in view. */
 function stuckWorkList(request: PageRequest, all: readonly StuckWorkIssue[]): Markup {
-  const omitted = all.length - MAX_ISSUES_SHOWN;
-  return html`<h2 id="stuck"${all.length === 0 && html` class="unseen"`}>Stuck</h2>
-${all.length === 0 ? html`<p class="fine">Nothing is stuck.</p>` : html`<ul class="stuck" aria-labelledby="stuck">${all.slice(0, MAX_ISSUES_SHOWN).map((each) => stuckWorkItem(request, each))}</ul>`}
-${omitted > 0 && html`<p class="none">And ${omitted} more: <code>${formatCommand("doctor", request.tables)}</code> lists them.</p>`}`;
+  if (all.length === 0)
+    return html`<h2 id="stuck" class="unseen">Stuck</h2><p class="fine">Nothing is stuck.</p>`;
+  const repeats = all.filter((issue) => {
+    const alike = all.filter(({ check, level }) => check === issue.check && level === issue.level);
+    return alike.indexOf(issue) >= MAX_ISSUES_OF_A_KIND;
+  });
+  const omitted = repeats.length - MAX_ISSUES_FOLDED;
+  const list = (issues: readonly StuckWorkIssue[]): Markup =>
+    html`<ul class="stuck" aria-labelledby="stuck">${issues.map((each) => stuckWorkItem(request, each))}</ul>`;
+  const fold = html`<details id="more-stuck"><summary>${repeats.length} more like these</summary>${list(repeats.slice(0, MAX_ISSUES_FOLDED))}
+${omitted > 0 && html`<p class="none">And ${omitted} more: <code>${formatCommand("doctor", request.tables)}</code> lists them.</p>`}</details>`;
+  return html`<h2 id="stuck">Stuck</h2>${list(all.filter((issue) => !repeats.includes(issue)))}${repeats.length > 0 && fold}`;
 }
 
 function stuckWorkItem(request: PageRequest, issue: StuckWorkIssue): Markup {
@@ -170,7 +198,9 @@ function stuckWorkItem(request: PageRequest, issue: StuckWorkIssue): Markup {
   const { level, description, remedy, suggestion } = issue;
   const whyText = description.map((segment) => renderTextSegment(request, segment));
   const remedyText = remedy.map((segment) => renderTextSegment(request, segment));
-  return html`<li${level !== "hint" && html` class="bad"`}><div><p>${whyText}</p>${(suggestion === undefined || mayAct) && html`<small>${remedyText}</small>`}</div>${mayAct && suggestion && suggestedFixForm(suggestion)}</li>`;
+  return html`<li${level !== "hint" && html` class="bad"`}><div><p>${whyText}</p>
+${(suggestion === undefined || mayAct) && html`<small>${remedyText}</small>`}</div>
+${mayAct && suggestion && suggestedFixForm(suggestion)}</li>`;
 }
 
 function suggestedFixForm(suggestion: NonNullable<StuckWorkIssue["suggestion"]>): Markup {

@@ -3,8 +3,9 @@ import type { RetryGroup, WaitingSurvey } from "../../admin/sql/survey-waiting.j
 import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount, relativeTime } from "../ui/widgets.js";
-import { hasTenants, sinceCell, tenantsCell } from "./group-cells.js";
+import { hasTenants, SAMPLE_CAPTION, sinceCell, tenantsCell } from "./group-cells.js";
 
+/** Has no "Since" column, because an error's first jobs may have failed or succeeded by now. */
 export function retryTable(
   request: PageRequest,
   survey: WaitingSurvey,
@@ -14,8 +15,9 @@ export function retryTable(
   if (groups.length === 0)
     return html`<p class="none">No retrying jobs${isAtLeast && " among those examined"}.</p>`;
   const omitted = groupCount - groups.length;
-  return html`<table class="failures" aria-labelledby="retrying">
-<thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}<th scope="col">Since</th><th scope="col">Next attempt</th><th scope="col" class="end">Jobs</th></tr></thead>
+  return html`<table class="failures" aria-labelledby="retrying">${isAtLeast && SAMPLE_CAPTION}
+<thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}
+<th scope="col">Oldest</th><th scope="col">Next attempt</th><th scope="col" class="end">Jobs</th></tr></thead>
 <tbody>${groups.map((group) => retryRow(request, group, survey, filter))}</tbody>
 </table>
 ${omitted > 0 && html`<p class="none">And ${formatCount(omitted, isAtLeast)} less common ${omitted === 1 ? "error" : "errors"}.</p>`}`;
@@ -34,7 +36,8 @@ function retryRow(
   const href = paths.to({ page: "job", id });
   const next: HtmlValue = nextDueAt > now ? relativeTime(nextDueAt, now) : "due";
   return html`<tr>
-<th scope="row"><a class="error" href="${href}">${lastError || "No error recorded"}</a><small><a href="${href}">${name} #${id}</a> in <bdi>${queue}</bdi>${attempts > 0 && `, after attempt ${attempts} of ${maxAttempts}`}</small></th>
+<th scope="row"><a class="error" href="${href}">${lastError || "No error recorded"}</a>
+<small><a href="${href}">${name} #${id}</a> in <bdi>${queue}</bdi>${attempts > 0 && `, after attempt ${attempts} of ${maxAttempts}`}</small></th>
 ${hasTenants(groups, filter) && tenantsCell(request, group, groupFilter, isAtLeast)}
 ${sinceCell(request, group.firstAt, isAtLeast)}
 <td class="moment next">${next}</td>

@@ -25,6 +25,9 @@ export const OVERVIEW_CSS = `
 .stuck .bad { color: inherit; }
 .stuck div { flex: 1; min-width: 0; overflow-wrap: anywhere; }
 .stuck p { margin: 0; max-width: none; }
+#more-stuck summary { width: fit-content; padding: 4px 0; color: var(--link); }
+#more-stuck:not([open]) + h2 { margin-top: 8px; }
+.failures caption { padding: 6px 10px 0; background: var(--card); color: var(--soft); font-size: 12px; text-align: left; }
 .failures :is(th, .since) small { display: block; }
 .failures .whose { width: 24%; }
 .failures .who { margin-bottom: 3px; padding: 3px 8px; background: var(--tint); }
@@ -84,7 +87,8 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
   figcaption .title { width: 100%; }
   .activity figure + figure .zone { display: none; }
   .numbers :is(th, td) { padding: 7px 4px; font-size: 12px; }
-  .stuck li { align-items: start; }
+  .stuck li { align-items: start; flex-wrap: wrap; row-gap: 6px; }
+  .stuck form { width: 100%; padding-left: 32px; }
   .queues .only { display: block; margin: 0; }
   .trend figcaption { padding: 0; gap: 6px 10px; }
   .failures :is(thead, td:empty) { display: none; }
@@ -93,6 +97,7 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
   .failures :is(th, .whose, .since) { flex-basis: 100%; }
   .failures .since small { display: inline; }
   .failures td::before { color: var(--soft); font-weight: 400; }
-  .failures .since::before { content: "Since "; } .failures .last::before { content: "Last "; } .failures .next::before { content: "Next attempt "; } .failures .size::before { content: "Jobs "; }
+  .failures .since::before { content: "Since "; } .failures .since:has(+ .next)::before { content: "Oldest "; }
+  .failures .last::before { content: "Last "; } .failures .next::before { content: "Next attempt "; } .failures .size::before { content: "Jobs "; }
   .failures .act { margin-left: auto; }
 }`;

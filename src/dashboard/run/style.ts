@@ -103,7 +103,8 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
 .confirm [data-kind^="with_"] { background: var(--tint); }
 .confirm th button { margin: -3px 0 -3px 8px; padding: 2px 8px; }
 .confirm .decision { display: flex; align-items: center; gap: 16px; margin-top: 18px; }
-.confirm .decision button { padding: 7px 18px; font-weight: 600; color: var(--card); background: var(--link); border-color: var(--link); }
+.confirm .decision button { padding: 7px 18px; font-weight: 600; }
+.confirm .decision button:not(.danger) { color: var(--card); background: var(--link); border-color: var(--link); }
 
 @media (max-width: 640px) {
   .confirm thead, .confirm td:empty { display: none; }

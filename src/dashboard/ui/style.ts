@@ -75,6 +75,8 @@ tbody th { font-weight: 600; }
 
 button, .button { font: inherit; font-size: 13px; color: var(--ink); background: var(--card); border: 1px solid var(--line); border-radius: 5px; padding: 4px 10px; cursor: pointer; }
 button:hover, .button:hover { background: var(--tint); text-decoration: none; }
+button.danger { color: var(--bad); background: var(--card); border-color: var(--bad); }
+button.danger:is(:hover, [value=yes]) { color: var(--card); background: var(--bad); }
 td button { margin: -3px 0; padding: 2px 8px; }
 .actions { display: flex; flex-wrap: wrap; gap: 8px; margin: 12px 0; }
 .actions span { margin-right: 16px; color: var(--soft); }

@@ -50,9 +50,12 @@ export function formatKey(stored: string): string {
 const statusBadge = (status: JobState | undefined): HtmlValue =>
   status && html` <span class="badge ${status}">${status}</span>`;
 
+const dangerClass = (action: string): HtmlValue =>
+  /^(cancel|delete|free-key)\b/.test(action) && html` class="danger"`;
+
 /** A submit button for an action of `performAction`. `label` is for screen readers. */
 export const button = (action: string, text: string, label?: string): Markup =>
-  html`<button name="action" value="${action}"${label !== undefined && html` aria-label="${label}"`}>${text}</button>`;
+  html`<button name="action" value="${action}"${label !== undefined && html` aria-label="${label}"`}${dangerClass(action)}>${text}</button>`;
 
 export const hiddenInput = (name: string, value: string): Markup =>
   html`<input type="hidden" name="${name}" value="${value}">`;
@@ -112,11 +115,12 @@ export function confirmationPage(
 ): Page {
   const fields = [...form].map(([name, value]) => hiddenInput(name, value));
   const title = `Confirm ${verb}`;
+  const submit = html`<button name="confirmed" value="yes"${dangerClass(form.get("action") ?? "")}>${capitalize(verb)}</button>`;
   return {
     status: 200,
     title,
     content: html`<h1 data-live="0">${title}</h1><p>${text}</p>
-<form method="post">${fields}<button name="confirmed" value="yes">${capitalize(verb)}</button> <a href="?${request.query.toString()}">Back</a></form>`,
+<form method="post">${fields}${submit} <a href="?${request.query.toString()}">Back</a></form>`,
   };
 }
 
