@@ -224,7 +224,7 @@ function formatRetryTable(output: Terminal, { retrying, now }: StatusReport): st
       header: "next",
       value: ({ nextDueAt: at }) => (at > now ? formatRelativeTime(at, now) : "due"),
     },
-    { header: "latest", value: ({ latest }) => latest.id },
+    { header: "latest", value: ({ latest }) => String(latest.id) },
     { header: "error", value: ({ latest }) => latest.lastError, mayShrink: true },
   ]);
   return `Retrying:\n\n${table}`;

@@ -67,7 +67,7 @@ describe("the status command", () => {
       Retrying:
 
       name    jobs  next       latest  error
-      report     1  in 59 min       2  Error: out of paper
+      report     1  in 59 min  2       Error: out of paper
 
       Backlog of "default" (2 jobs, 10 bytes, oldest enqueued 4 h ago)
       Backlog of "mails" (1 job, 5 bytes, oldest enqueued 4 h ago)
