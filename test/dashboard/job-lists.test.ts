@@ -40,7 +40,6 @@ const LATER = "available_at = now() + interval '1 hour'";
 
 test.each([
   [LATER, "Waiting for its scheduled time: "],
-  [`${LATER}, attempts = 1, waits_for = 'retry'`, "Waiting for attempt 2 of 10: "],
   [`${LATER}, waits_for = 'sleep'`, "Waiting for the end of a sleep: "],
   [`${LATER}, waits_for = 'message'`, "Waiting for a message. "],
   ["available_at = 'infinity', waits_for = 'children'", "Waiting for its children. "],
@@ -50,6 +49,19 @@ test.each([
   await fixture.rows(`update queue_jobs set ${change}`);
   expect(await readQueued()).toContain(reason);
 });
+
+test.each(["attempts = 1, waits_for = 'retry'", "attempts = 1", "waits_for = 'retry'"])(
+  "a retrying job with %s leaves the line to its error, unless its queue is paused",
+  async (change) => {
+    const readReason = async (): Promise<string | undefined> =>
+      /class="reason">([^<]*)/.exec((await browse(fixture).get("/jobs?retrying=true")).body)?.[1];
+    await queue.enqueueNow(fixture.db, "mail", {});
+    await fixture.rows(`update queue_jobs set ${LATER}, last_error = 'Error: no ink', ${change}`);
+    expect(await readReason()).toBeUndefined();
+    await createAdmin({ queue }).pauseQueue(fixture.db, "mails");
+    expect(await readReason()).toContain("paused");
+  },
+);
 
 test("the queued list explains paused queues and ordering keys", async () => {
   await fixture.rows(

@@ -94,16 +94,21 @@ export function explainJob(
 
 /** Returns the main reason why a queued job is waiting. Needs no detailed diagnostics. */
 export function summarizeWait(diagnostics: JobDiagnostics): string | undefined {
-  const { status, waitsFor } = diagnostics.job;
-  if (status !== "queued") return undefined;
+  if (diagnostics.job.status !== "queued") return undefined;
   const hasLiveWorker = diagnostics.hasLiveWorker || diagnostics.hasRunLately === true;
   const reasons = explainNotRunning({ ...diagnostics, hasLiveWorker });
   const main = reasons.find(({ reason }) => reason !== "suspect");
   if (main?.reason === "due") return "Waiting for a free worker slot.";
+  return main?.reason === "scheduled" ? summarizeDelay(diagnostics, main.text) : main?.text;
+}
+
+function summarizeDelay({ job }: JobDiagnostics, text: string): string | undefined {
+  const { waitsFor, attempts } = job;
+  // A list has columns for the attempt and its due time, and needs the room for the error.
+  if (waitsFor === null ? attempts > 0 : waitsFor === "retry") return undefined;
   // The due time of such a job is only its timeout.
-  if (main?.reason === "scheduled" && (waitsFor === "message" || waitsFor === "children"))
-    return `Waiting for ${WAIT_REASON_LABELS[waitsFor]}.`;
-  return main?.text;
+  const isTimeout = waitsFor === "message" || waitsFor === "children";
+  return isTimeout ? `Waiting for ${WAIT_REASON_LABELS[waitsFor]}.` : text;
 }
 
 function explainNotRunning(diagnostics: JobDiagnostics): readonly JobReason[] {
