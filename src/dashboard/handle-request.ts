@@ -15,7 +15,6 @@ import { sendForm } from "./forms/send-form.js";
 import { isJobList, pinRelativeTimes, withFilterForm } from "./jobs/filter-form.js";
 import { jobsPage, recentJobsPage } from "./jobs/jobs-page.js";
 import { searchPage } from "./jobs/search-page.js";
-import { findListUrl, lookupUrl } from "./jobs/search-text.js";
 import { activityPage } from "./overview/activity-page.js";
 import { overviewPage } from "./overview/overview-page.js";
 import {
@@ -56,6 +55,8 @@ export async function handleRequest(
     currentLink,
     mayAct,
     app: deps.app,
+    defined: deps.defined,
+    searchText: query.get("q"),
     hasDefinitions: deps.definitions.size > 0,
   };
   const send = async (page: Page | Response, token?: string): Promise<Response> =>
@@ -176,12 +177,11 @@ const PAGES = {
 } as const;
 
 async function renderRoute(request: PageRequest, route: Route): Promise<Page | Response> {
-  const text = isJobList(request) ? request.query.get("q") : null;
-  if (text !== null) return redirect((await findListUrl(request)) ?? lookupUrl(request, text));
-  if (pinRelativeTimes(request)) return redirect(`?${request.query.toString()}`);
+  const isSearch = isJobList(request) && request.query.has("q");
+  if (!isSearch && pinRelativeTimes(request)) return redirect(`?${request.query.toString()}`);
   if (route.page === "job") return jobPage(request, parseJobId(route.id));
   if (isFormName(route.page)) return showForm(FORMS[route.page](request));
-  const page = await PAGES[route.page](request);
+  const page = await PAGES[isSearch ? "search" : route.page](request);
   return typeof page === "string" ? redirect(page) : page;
 }
 

@@ -330,7 +330,7 @@ test.skipIf(chromiumPath === undefined)(
     await insertWordyJobs();
     await insertFinished(fixture, "failed", 2);
     const page = await openPage("/jobs", { javaScriptEnabled: false });
-    await page.getByRole("searchbox").fill("acme");
+    await page.getByLabel("Search jobs").fill("acme");
     await page.keyboard.press("Enter");
     await page.getByText("All matching (15)").waitFor();
     await page.getByRole("link", { name: "Remove filter: Tag tenant=acme" }).click();

@@ -125,7 +125,10 @@ test("a page that stops early says how to narrow it, and a bulk action finds eve
   await fixture.rows(
     `insert into queue_jobs (queue, name, payload) select 'ahead', 'other', '{}' from generate_series(1, ${MAX_SCANNED_ROWS})`,
   );
-  expect((await browser.get("/recent?where=plan%3Dpro")).text).toContain("To search fewer jobs");
+  let nowMs = performance.now();
+  const clock = vi.spyOn(performance, "now").mockImplementation(() => (nowMs += 2_001));
+  const page = await browser.get("/recent?where=plan%3Dpro").finally(() => clock.mockRestore());
+  expect(page.text).toContain("To search fewer jobs");
   await browser.post(`/jobs?${QUERY}`, { action: "cancel:all" });
   expect(await listCancelled()).toEqual(["first", "last"]);
 });

@@ -50,6 +50,7 @@ test.each([
   ["/jobs?tag=tenant=acme&name=mail", "180 0 0 120 60 0", "180", "180"],
   ["/jobs?status=done&tag=tenant=beta", "2,073+ 70 0 3 2,000+ 0", "2,000+", "10,002"],
   ["/jobs?status=failed&where=a=1", "- - - 50+ - -", "50+", "62"],
+  ["/recent?name=report&tag=tenant=acme&where=b=2", "2 0 2 0 0 0", "2", "2"],
   ["/recent?name=mail&phase=due", "250 70 0 120 60 0", "50+", "70"],
 ])("%s counts %s, and never shows a part as the whole", async (path, states, total, exact) => {
   const page = await open(path);
@@ -98,8 +99,8 @@ test.each(["q=acme beta", "q=mail report", "tag=tenant=acme&q=tag:a=1", "limitKe
   "refuses %s instead of dropping a filter",
   async (query) => {
     expect(await open(`/recent?${query}`)).toMatchObject({
-      status: 400,
-      text: expect.stringContaining("Remove"),
+      status: 200,
+      text: expect.stringMatching(/^Search for.*cannot be used as a filter.*Remove/),
     });
   },
 );
@@ -143,22 +144,25 @@ test.each([
   "failed phase:due",
   `name:${"n".repeat(1_500)}`,
 ])("text that is an invalid filter can still be looked up (%#)", async (text) => {
-  expect(await open(`/search?q=${text}`)).toMatchObject({
-    status: 200,
-    text: expect.stringMatching(/No jobs found.*cannot be used as a filter/),
-  });
-  expect((await open(`/recent?q=${text}`)).text).toContain("Look it up as a key");
+  for (const path of ["/search", "/recent"])
+    expect(await open(`${path}?q=${text}`)).toMatchObject({
+      status: 200,
+      text: expect.stringMatching(/No jobs found.*cannot be used as a filter/),
+    });
 });
 
-test.each([
-  ["/search?", 200],
-  ["/recent?count=all&", 403],
-])("%s reveals nothing of hidden payloads", async (path, status) => {
-  const guess = await open(`${path}q=b=2`, false);
-  expect(guess.text).toContain("Payloads are hidden");
-  expect(readTotal(guess)).toBe("0");
-  const explicit = await open(`${path}q=payload.b=2`, false);
-  expect(explicit).toMatchObject({ status, text: expect.stringContaining("Payloads are hidden") });
-  expect(explicit.body).not.toContain('<tr id="job-');
-  expect((await open(`${path}q=mail&where=b=2`, false)).status).toBe(403);
-});
+test.each(["/search?", "/recent?count=all&"])(
+  "%s reveals nothing of hidden payloads",
+  async (path) => {
+    const guess = await open(`${path}q=b=2`, false);
+    expect(guess.text).toContain("Payloads are hidden");
+    expect(readTotal(guess)).toBe("0");
+    const explicit = await open(`${path}q=payload.b=2`, false);
+    expect(explicit).toMatchObject({
+      status: 200,
+      text: expect.stringContaining("Payloads are hidden"),
+    });
+    expect(explicit.body).not.toContain('<tr id="job-');
+    expect((await open(`${path}q=mail&where=b=2`, false)).status).toBe(403);
+  },
+);

@@ -103,21 +103,13 @@ function countTaggedSql(states: readonly JobState[], outcomes: string): string {
 const COUNT_STATES = statementByShape<CountShape>(
   (shape) => `count_states_${Object.values(shape).map(Number).join("")}`,
   (shape) => {
-    // A walk through the tag index is slow, so only the many done jobs get one of their own.
-    const parts = shape.tags
-      ? [
-          countTaggedSql(["done"], "'done'"),
-          countTaggedSql(
-            ["queued", "running", "failed", "cancelled"],
-            "null, 'failed', 'cancelled'",
-          ),
-        ]
-      : [
-          countOpenSql(shape),
-          ...(["failed", "done", "cancelled"] as const).map((each) =>
-            countFinishedSql(shape, each),
-          ),
-        ];
+    // Each outcome has its own limit, so that many jobs in one state do not hide those in another.
+    const parts = [
+      shape.tags ? countTaggedSql(["queued", "running"], "null") : countOpenSql(shape),
+      ...(["failed", "done", "cancelled"] as const).map((each) =>
+        shape.tags ? countTaggedSql([each], `'${each}'`) : countFinishedSql(shape, each),
+      ),
+    ];
     return withoutJit(parts.join(" union all "), "counts");
   },
   "count_states",

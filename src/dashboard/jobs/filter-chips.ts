@@ -38,5 +38,10 @@ export function filterChips(request: PageRequest, selection: JobsQuery): Markup 
   const typed = query.get("typed");
   if (chips.length === 0 && typed === null) return false;
   return html`<div class="chips">${chips}${chips.length > 1 && html`<a href="${paths.listUrl({ status: selection.status })}">Clear all</a>`}
-${typed !== null && html`<small><code>${typed}</code> was read as a filter. ${!showPayloads && typed.includes("=") && "Payloads are hidden, and were not searched. "}<a href="${lookupUrl(request, typed)}">Look it up as a key</a></small>`}</div>`;
+${
+  typed !== null &&
+  html`<small><code>${typed}</code> was read as a filter.
+${!showPayloads && typed.includes("=") && "Payloads are hidden, and were not searched."}
+<a href="${lookupUrl(request, typed)}">Look it up as a key</a></small>`
+}</div>`;
 }

@@ -17,10 +17,20 @@ import {
 import { html, type Markup } from "../ui/html.js";
 import { hiddenInput } from "../ui/widgets.js";
 import { type FilterName, filterLabels } from "./filter-chips.js";
-import { lookupUrl } from "./search-text.js";
+import { lookupUrl, STATE_WORDS } from "./search-text.js";
 
 export const NARROWING_ADVICE =
   "To search fewer jobs, list one state, and filter by tag or by when they are due or finished.";
+
+const options = (id: string, values: readonly string[]): Markup =>
+  html`<datalist id="${id}">${values.map((value) => html`<option value="${value}">`)}</datalist>`;
+
+/** What the search fields suggest. A name that could be read as something else gets its prefix. */
+export function searchSuggestions({ names }: PageRequest["defined"]): Markup {
+  const spell = (name: string): string =>
+    /^[a-z][\w.-]*$/i.test(name) ? name : `name:${JSON.stringify(name)}`;
+  return options("suggestions", [...STATE_WORDS, ...names.map(spell)]);
+}
 
 /** One search field. The fields of the single filters are folded away, except below an error. */
 export function filterForm(
@@ -32,15 +42,15 @@ export function filterForm(
   const labels = filterLabels(selection);
   const field = (name: FilterName, attributes?: Markup, unit = ""): Markup =>
     html`<label>${labels[name]}${unit} <input name="${name}" value="${selection[name]}" ${attributes}></label>`;
-  const options = (id: string, values: readonly string[]): Markup =>
-    html`<datalist id="${id}">${values.map((value) => html`<option value="${value}">`)}</datalist>`;
   // Text fields, because users would read a `datetime-local` picker as their local time.
   const times = TIME_FILTER_KEYS.map((key) =>
     field(key, html`placeholder="40m, 02:00 or YYYY-MM-DD"`, " (UTC)"),
   );
-  return html`<form class="finder" role="search" aria-label="This list" action="${paths.to({ page: status === undefined ? "recent" : "jobs" })}" autocomplete="off">
+  return html`<form class="finder" role="search" aria-label="This list" \
+action="${paths.to({ page: status === undefined ? "recent" : "jobs" })}" autocomplete="off">
 ${Object.entries({ status, error, phase, exact: query.get("exact") }).map(([name, value]) => value && hiddenInput(name, value))}
-<div><input type="search" name="q" value="${query.get("q")}" aria-label="Search jobs" placeholder="Id, key, job name, queue, tenant, tag=value, ${showPayloads && "payload.field=value, "}since:2h"><button>Search</button></div>
+<div><input type="search" name="q" value="${query.get("q")}" list="suggestions" aria-label="Search jobs" \
+placeholder="Id, key, job name, queue, tenant, tag=value, ${showPayloads && "payload.field=value, "}since:2h"><button>Search</button></div>
 <details${isOpen && html` open`}><summary class="button">Filters</summary><div class="filter">
 ${field("name", html`list="names"`)}${options("names", defined.names)}${field("queue", html`list="queues"`)}${options("queues", defined.queues)}
 ${field("tag", html`placeholder="name=value"`)}${showPayloads && field("where", html`placeholder="customer.id=42"`)}
@@ -54,7 +64,8 @@ function retryingField({ status = "queued", retrying, error }: JobsQuery): Marku
   if (status !== "queued") return false;
   // Of the queued jobs, only retrying ones can be filtered by error.
   if (error !== undefined) return hiddenInput("retrying", "true");
-  return html`<label class="tick"><input type="checkbox" name="retrying" value="${retrying ?? "true"}"${retrying && html` checked`}> ${retrying === "false" ? "Not retrying" : "Only retrying"}</label>`;
+  return html`<label class="tick"><input type="checkbox" name="retrying" value="${retrying ?? "true"}"${retrying && html` checked`}>
+${retrying === "false" ? "Not retrying" : "Only retrying"}</label>`;
 }
 
 export const isJobList = ({ paths: { route } }: PageRequest): boolean =>
@@ -90,6 +101,13 @@ function lookupLink(request: PageRequest): Markup | false {
 export function withFilterForm(page: Page, request: PageRequest, error: unknown): Page {
   const isTimeout = isQueryCanceled(error);
   if (!isJobList(request) || !(isTimeout || isQueueError(error, "INVALID_OPTION"))) return page;
+  const content = html`<div role="alert" data-live="0">${page.content}${isTimeout && html`<p>${NARROWING_ADVICE}</p>`}</div>
+${lookupLink(request)}${typedFilterForm(request, true)}`;
+  return { ...page, content };
+}
+
+/** The form with the request's filters, which may be invalid. */
+export function typedFilterForm(request: PageRequest, isOpen: boolean): Markup {
   const { query } = request;
   const typed = Object.fromEntries(
     [...query.keys()].map((key) => [key, getQueryParam(query, key)]),
@@ -98,7 +116,5 @@ export function withFilterForm(page: Page, request: PageRequest, error: unknown)
   const status = isAnyState ? undefined : parseStatus(query);
   // The phase has no field in which to correct it.
   if (!STATUS_BY_PHASE.has(String(typed["phase"]))) delete typed["phase"];
-  const content = html`<div role="alert" data-live="0">${page.content}${isTimeout && html`<p>${NARROWING_ADVICE}</p>`}</div>
-${lookupLink(request)}${filterForm(request, { ...typed, status }, true)}`;
-  return { ...page, content };
+  return filterForm(request, { ...typed, status }, isOpen);
 }

@@ -68,7 +68,8 @@ function jobCells(paths: Paths, selection: JobsQuery, job: ListedJob, hasTenants
   const tenant = isTagged
     ? html`<a href="${paths.jobsUrl({ ...selection, limitKey: undefined, tag: `tenant=${tagged}` })}">${tagged}</a>`
     : job.tenant;
-  return html`<td class="about"><div>${jobSummary(paths, isTagged ? { ...job, tags } : job)} ${keyLine(job.idempotencyKey, job.tenant)}</div>${secondLine(job)}</td>${hasTenants && html`<td class="short">${tenant}</td>`}`;
+  return html`<td class="about"><div>${jobSummary(paths, isTagged ? { ...job, tags } : job)} ${keyLine(job.idempotencyKey, job.tenant)}</div>
+${secondLine(job)}</td>${hasTenants && html`<td class="short">${tenant}</td>`}`;
 }
 
 /** What does not fit on the line is cut off. The job's page has all of it. */
@@ -90,7 +91,9 @@ export function jobsTable(
   const heading = timeHeading(status);
   const hasTenants = jobs.some(({ tenant }) => tenant !== undefined);
   return html`<table class="job-rows" aria-labelledby="title">
-<thead><tr>${isSelectable && html`<th scope="col" class="choice"><span class="unseen">Select</span></th>`}<th scope="col">Job</th>${hasTenants && html`<th scope="col">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}<th scope="col">Queue</th><th scope="col" class="end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
+<thead><tr>${isSelectable && html`<th scope="col" class="choice"><span class="unseen">Select</span></th>`}
+<th scope="col">Job</th>${hasTenants && html`<th scope="col">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}
+<th scope="col">Queue</th><th scope="col" class="end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
 <tbody>${jobs.map((job) => {
     const at = job[TIME_COLUMN_BY_STATUS[job.status][1]];
     return html`<tr id="job-${job.id}">

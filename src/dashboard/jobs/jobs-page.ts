@@ -7,6 +7,7 @@ import { listFullJobPage } from "../../admin/report/fill-page.js";
 import type { Count } from "../../admin/sql/count-states.js";
 import { listRecentJobs, MAX_SCANNED_ROWS } from "../../admin/sql/list-jobs.js";
 import { hasSearchFilter } from "../../admin/state-filters.js";
+import type { TaggedJob } from "../../admin/tag-lookup.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
 import { checkInteger } from "../../base/options.js";
 import { errorGroupsSection } from "../overview/error-groups.js";
@@ -26,6 +27,7 @@ import { filterChips } from "./filter-chips.js";
 import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
 import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
 import { loadListCounts, stateLinks, totalLabel } from "./list-counts.js";
+import { otherReadings } from "./other-readings.js";
 
 const PAGE_SIZE = 50;
 
@@ -49,12 +51,16 @@ const getSearchBudgetMs = (
     ? LONG_SEARCH_BUDGET_MS
     : SEARCH_BUDGET_MS;
 
+/** Hides the "Live" switch, since each refresh would repeat a long scan. */
+const NEVER_LIVE = html` data-live="0"`;
+
 /** The jobs of all states and queues, most recently enqueued first. The first page is live. */
 export async function recentJobsPage(request: PageRequest): Promise<Page> {
   const { query, paths } = request;
   const hasStatus = getQueryParam(query, "status") !== undefined;
   const selection = { ...parseJobsQuery(query), ...(!hasStatus && { status: undefined }) };
-  const { jobs, next, searched } = await findRecentJobs(request, selection);
+  const { jobs, next, searched, isLong } = await findRecentJobs(request, selection);
+  const live = isLong ? NEVER_LIVE : !query.has("before") && html` data-live="2"`;
   const listed = await loadListDetails(request, jobs);
   const pageUrl = (before: string | null): string => {
     const params = new URLSearchParams(query);
@@ -68,10 +74,10 @@ export async function recentJobsPage(request: PageRequest): Promise<Page> {
     title: `Recent ${describeFilter(selection)}`,
     // This page is live from the start, so its total goes where a refresh leaves it.
     sidebar: stateLinks(request, selection, counts, totalLabel(request, selection, counts.total)),
-    content: html`<div class="list-head"><h1 id="title"${!query.has("before") && html` data-live="2"`}>Recent ${describeFilter({ status: selection.status })}</h1></div>
+    content: html`<div class="list-head"><h1 id="title"${live}>Recent ${describeFilter({ status: selection.status })}</h1></div>
 ${filterForm(request, selection)}${filterChips(request, selection)}
 ${listed.length > 0 && jobsTable(request, selection, listed, false)}
-${scanNote(request, selection, { jobs, next, searched })}
+${await scanNote(request, selection, { jobs, next, searched })}
 <nav class="pager" aria-label="Pagination">
 ${query.has("before") && html`<a href="${paths.to({ page: "recent" })}${pageUrl(null)}">First page</a>`}
 ${next !== null && html`<a rel="next" href="${pageUrl(next)}">${searched > 0 ? "Search further" : "Next page"}</a>`}
@@ -79,38 +85,59 @@ ${next !== null && html`<a rel="next" href="${pageUrl(next)}">${searched > 0 ? "
   };
 }
 
-async function findRecentJobs(
-  { admin, db, tables, query }: PageRequest,
-  selection: JobsQuery,
-): Promise<ScannedJobPage> {
+type RecentPage = ScannedJobPage & { readonly isLong: boolean };
+
+async function findRecentJobs(request: PageRequest, selection: JobsQuery): Promise<RecentPage> {
+  const { admin, db, query, isRefresh } = request;
   const before = Number(query.get("before") ?? Number.MAX_SAFE_INTEGER);
   checkInteger("before", before, 1, Number.MAX_SAFE_INTEGER);
   if (selection.tag !== undefined) {
     const page = { after: query.has("before") ? String(before) : undefined, limit: PAGE_SIZE };
-    return listFullJobPage(admin, db, { ...toJobSelection(selection), ...page });
+    const found = await listFullJobPage(admin, db, { ...toJobSelection(selection), ...page });
+    return { ...found, isLong: hasSearchFilter(selection) };
   }
+  const isSearch = hasSearchFilter(selection) || query.has("typed") || query.has("before");
+  const deadlineMs = isSearch && !isRefresh ? performance.now() + LONG_SEARCH_BUDGET_MS : 0;
+  return fillRecentPage(request, selection, before, deadlineMs);
+}
+
+async function fillRecentPage(
+  { db, tables }: PageRequest,
+  selection: JobsQuery,
+  before: number,
+  deadlineMs: number,
+): Promise<RecentPage> {
   const { status, name, queue, error, limitKey } = selection;
   const request = {
     ...parseRecentFilter({ status, name, queue, error, limitKey, ...toStateFilters(selection) }),
     before,
     limit: PAGE_SIZE,
   };
-  const { jobs, nextId } = await listRecentJobs(toExecutor("dashboard", db), tables, request);
-  const searched = nextId !== null && jobs.length < PAGE_SIZE ? MAX_SCANNED_ROWS : 0;
-  return { jobs, next: nextId?.toString() ?? null, searched };
+  const jobs: TaggedJob[] = [];
+  for (let scans = 1; ; scans += 1) {
+    const page = await listRecentJobs(toExecutor("dashboard", db), tables, request);
+    jobs.push(...page.jobs);
+    const searched = page.nextId !== null && jobs.length < PAGE_SIZE ? scans * MAX_SCANNED_ROWS : 0;
+    if (searched === 0 || performance.now() >= deadlineMs)
+      return { jobs, next: page.nextId?.toString() ?? null, searched, isLong: scans > 1 };
+    Object.assign(request, { before: page.nextId, limit: PAGE_SIZE - jobs.length });
+  }
 }
 
 /** Says that no job was found, or that the search stopped before it had read every job. */
-function scanNote(
+async function scanNote(
   request: PageRequest,
   selection: JobsQuery,
   { jobs, next, searched }: ScannedJobPage,
-): Markup | false {
-  const hint = jobs.length === 0 && payloadHint(request, selection);
+): Promise<Markup | false> {
+  const isMiss = jobs.length === 0;
+  const hint = isMiss && payloadHint(request, selection);
+  const readings = isMiss && (await otherReadings(request, request.query.get("typed") ?? ""));
   if (searched > 0)
-    return html`<p class="empty">${jobs.length === 0 ? "No" : "Showing"} matches among the ${formatScannedJobCount(searched, next)}.${hint}${hasSearchFilter(selection) && ` ${NARROWING_ADVICE}`}</p>`;
+    return html`${readings}<p class="empty">${isMiss ? "No" : "Showing"} matches among the
+${formatScannedJobCount(searched, next)}.${hint}${hasSearchFilter(selection) && ` ${NARROWING_ADVICE}`}</p>`;
   return (
-    jobs.length === 0 && html`<p class="empty">${noJobsMessage(request, selection)}${hint}</p>`
+    isMiss && html`${readings}<p class="empty">${noJobsMessage(request, selection)}${hint}</p>`
   );
 }
 
@@ -130,11 +157,13 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
     status: 200,
     title: capitalize(describeFilter(selection)),
     sidebar: stateLinks(request, selection, counts),
-    content: html`<div class="list-head"><h1 id="title">${capitalize(describeFilter({ status, phase, retrying }))}</h1>${totalLabel(request, selection, counts.total)}</div>
+    content: html`<div class="list-head">
+<h1 id="title"${hasSearchFilter(selection) && NEVER_LIVE}>${capitalize(describeFilter({ status, phase, retrying }))}</h1>
+${totalLabel(request, selection, counts.total)}</div>
 ${filterForm(request, selection)}${filterChips(request, selection)}
 ${failures}
 ${jobs.length > 0 && bulkActionsForm(request, selection, listed, counts.total)}
-${scanNote(request, selection, { jobs, next, searched })}
+${await scanNote(request, selection, { jobs, next, searched })}
 ${paginationLinks(request, { ...selection, after }, next, searched)}`,
   };
 }
@@ -150,7 +179,8 @@ async function foldedGroups(
   const groups = await errorGroupsSection(request, selection);
   if (groups === undefined) return undefined;
   if (selection.error !== undefined) return html`<div id="groups">${groups}</div>`;
-  return html`<div id="groups"><details class="groups"${request.query.has("count") && html` open`}><summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details></div>`;
+  return html`<div id="groups"><details class="groups"${request.query.has("count") && html` open`}>
+<summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details></div>`;
 }
 
 function paginationLinks(
@@ -202,14 +232,16 @@ function bulkActionsForm(
   const table = jobsTable(request, selection, jobs, actions.length > 0);
   if (actions.length === 0) return table;
   const shown = jobs.map(({ id }) => id).join(",");
+  const buttons = (scope: string, label: string): readonly Markup[] =>
+    actions.map(([action, text]) => button(action + scope, text, `${text}: ${label}`));
   return html`<form method="post">
 <input type="hidden" name="shown" value="${shown}">
 ${table}
-<p class="actions">
-<span>Selected: ${actions.map(([action, text]) => button(action, text, `${text}: selected jobs`))}</span>
-<span>All ${jobs.length} shown: ${actions.map(([action, text]) => button(`${action}:shown`, text, `${text}: all jobs shown`))}</span>
-<span>All matching (${formatCount(total.jobs, total.isAtLeast)}): ${actions.map(([action, text]) => button(`${action}:all`, text, `${text}: all ${describeFilter(selection)}`))}</span>
-</p>
+<div class="actions">
+<span>Selected: ${buttons("", "selected jobs")}</span>
+<span>All matching (${formatCount(total.jobs, total.isAtLeast)}): ${buttons(":all", `all ${describeFilter(selection)}`)}</span>
+<details><summary>More</summary><span>All ${jobs.length} shown: ${buttons(":shown", "all jobs shown")}</span></details>
+</div>
 ${jobs.some(({ isBlocked }) => isBlocked) && html`<p class="none">Cancelling a job lets the next job with the same ordering key start.</p>`}
 </form>`;
 }

@@ -42,9 +42,17 @@ export async function loadListCounts(
   const exact = request.query.get("count") === "all" ? await countExactly(request, selection) : {};
   if ((error ?? phase ?? retrying) !== undefined)
     return { total: chooseTotal(request, page, sumCounts(exact, status)), states: capped };
-  const states = { ...capped, ...exact };
+  const states = { ...capped, ...exact, ...(status === undefined && countPage(request, page)) };
   const total = chooseTotal(request, page, sumCounts(states, status));
   return { total, states: { ...states, ...(status && { [status]: total }) } };
+}
+
+/** Counts nothing unless the page is the whole list. */
+function countPage(request: PageRequest, page: ScannedJobPage): StateCounts {
+  const { isAtLeast } = chooseTotal(request, page);
+  const count = (state: JobState): number => page.jobs.filter((job) => job.status === state).length;
+  const counts = STATES.map((state) => [state, { jobs: count(state), isAtLeast }] as const);
+  return isAtLeast ? {} : Object.fromEntries(counts);
 }
 
 /** The page gives the total if it is the whole list, or if it has more jobs than were counted. */
@@ -99,7 +107,8 @@ const countText = ({ jobs, isAtLeast }: Count): string =>
   isAtLeast && jobs === 0 ? "" : formatCount(jobs, isAtLeast);
 
 export const totalLabel = ({ paths }: PageRequest, selection: JobsQuery, total: Count): Markup =>
-  html`<p class="total">${countText(total) && `${countText(total)} in total`} ${total.isAtLeast && html`<a href="${paths.listUrl({ ...selection, count: "all" })}">Count them</a>`}</p>`;
+  html`<p class="total">${countText(total) && `${countText(total)} in total`}
+${total.isAtLeast && html`<a href="${paths.listUrl({ ...selection, count: "all" })}">Count them</a>`}</p>`;
 
 /** Each link keeps the list's other filters. A refresh leaves the counts, so they carry their time. */
 export function stateLinks(
@@ -110,7 +119,9 @@ export function stateLinks(
 ): Markup {
   const links = [undefined, ...STATES].map((status) => {
     const isCounted = status !== undefined || STATES.every((state) => state in states);
-    return html`<a href="${paths.listUrl({ ...selection, ...WHOLE_STATE, status })}"${status === selection.status && html` aria-current="true"`}><i class="${status}"></i>${capitalize(status ?? "all")} <span>${isCounted && countText(sumCounts(states, status))}</span></a>`;
+    return html`<a href="${paths.listUrl({ ...selection, ...WHOLE_STATE, status })}"${status === selection.status && html` aria-current="true"`}>
+<i class="${status}"></i>${capitalize(status ?? "all")} <span>${isCounted && countText(sumCounts(states, status))}</span></a>`;
   });
-  return html`<nav class="states" aria-label="States">${links}<div>${footer}<small>Counted at ${now.toISOString().slice(11, 19)} UTC${selection.error !== undefined && ", with any error"}</small></div></nav>`;
+  return html`<nav class="states" aria-label="States">${links}<div>${footer}
+<small>Counted at ${now.toISOString().slice(11, 19)} UTC${selection.error !== undefined && ", with any error"}</small></div></nav>`;
 }

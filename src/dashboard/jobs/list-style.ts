@@ -11,6 +11,7 @@ export const LIST_CSS = `
 .states i { flex: none; border: 4px solid; border-radius: 50%; }
 .states .queued { color: var(--amber); } .states .cancelled { color: var(--faint); }
 .states span { margin-left: auto; color: var(--soft); font-size: 13px; }
+.states span:empty::after { content: "?"; }
 .states div { grid-column: 1 / -1; padding: 6px 10px; font-size: 12px; }
 .list-head { display: flex; flex-wrap: wrap; align-items: baseline; gap: 0 12px; margin: 2px 0 10px; }
 .list-head h1, .total { margin: 0; }
@@ -51,9 +52,11 @@ export const LIST_CSS = `
 .gist .error { display: block; }
 .gist .bad { color: var(--bad); }
 .gist .preview { flex: 1 0 15%; font-size: 12px; }
-.job-rows + .actions { justify-content: end; gap: 6px 24px; border-top: 1px solid var(--line); }
+.job-rows + .actions { align-items: baseline; justify-content: end; gap: 6px 24px; border-top: 1px solid var(--line); }
 .job-rows + .actions span { margin: 0; }
 .job-rows + .actions span:first-child { margin-right: auto; }
+.job-rows + .actions summary { padding: 4px 0; color: var(--soft); }
+.job-rows + .actions details span { position: absolute; right: 0; bottom: 100%; padding: 10px; background: var(--card); border: 1px solid var(--line); }
 @media (max-width: 1000px) {
   .with-states { display: block; padding-top: 10px; }
   .states { position: static; grid-template-columns: repeat(3, auto); }

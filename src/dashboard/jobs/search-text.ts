@@ -1,14 +1,25 @@
 /** Turns the text of a search field into the filters of a list. */
-import { parseTagPairs } from "../../admin-shared/format.js";
+import { parseRecentFilter } from "../../admin/job-pages.js";
+import { getImpliedStatus } from "../../admin/state-filters.js";
+import { parseTagSelector } from "../../admin/tag-lookup.js";
+import { parseTagPairs, userFacingMessage } from "../../admin-shared/format.js";
 import { TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
 import { isQueueError, usageError } from "../../errors.js";
 import { JOB_STATES } from "../../row/types.js";
-import { getQueryParam, type JobsQuery, type PageRequest, parseStatus } from "../request.js";
+import {
+  getQueryParam,
+  type JobsQuery,
+  type PageRequest,
+  parseJobsQuery,
+  parseStatus,
+  toJobSelection,
+} from "../request.js";
 
 /** Each term may cost a statement. */
 const MAX_TERMS = 12;
 const TERMS = /(?:"(?:[^"\\]|\\.)*"|\S)+/g;
-const FIELDS = [
+export const STATE_WORDS: readonly string[] = [...JOB_STATES, "retrying"];
+export const FIELDS: readonly (keyof JobsQuery)[] = [
   "status",
   "name",
   "queue",
@@ -17,7 +28,7 @@ const FIELDS = [
   "phase",
   "retrying",
   ...TIME_FILTER_KEYS,
-] as const;
+];
 
 type Term = readonly [field: keyof JobsQuery, value: string];
 
@@ -26,7 +37,10 @@ export interface Vocabulary extends Pick<PageRequest, "defined" | "showPayloads"
   readonly hasTag: (tag: string) => Promise<boolean>;
 }
 
-const unquote = (text: string): string =>
+export const splitWords = (text: string): readonly string[] =>
+  (text.match(TERMS) ?? []).map((word) => word.replace(/,$/, ""));
+
+export const unquote = (text: string): string =>
   text.replaceAll(/"((?:[^"\\]|\\.)*)"/g, (_, inner: string) => inner.replaceAll(/\\(.)/g, "$1"));
 
 /** Returns the filter that each word means. Undefined if any means none, as in an id or a key. */
@@ -34,10 +48,10 @@ export async function parseSearchText(
   text: string,
   vocabulary: Vocabulary,
 ): Promise<readonly Term[] | undefined> {
-  const words = text.match(TERMS) ?? [];
+  const words = splitWords(text);
   if (words.length > MAX_TERMS) return undefined;
   const terms: Term[] = [];
-  for (const word of words.map((each) => each.replace(/,$/, ""))) {
+  for (const word of words) {
     const term = parseNamedTerm(word) ?? (await inferTerm(word, vocabulary));
     if (term === undefined) return undefined;
     terms.push(term);
@@ -98,11 +112,36 @@ export async function findListUrl(request: PageRequest): Promise<string | undefi
   const query = new URLSearchParams(
     [...request.query].filter(([name, value]) => name !== "q" && value !== ""),
   );
-  if (terms.some(([field, value]) => field === "status" && value !== query.get(field)))
-    for (const field of ["error", "phase", "retrying"]) query.delete(field);
+  changeState(query, new Map(terms));
   addTerms(query, terms);
   if (text !== "") query.set("typed", text);
   return `${request.paths.to({ page: query.has("status") ? "jobs" : "recent" })}?${query.toString()}`;
+}
+
+/** Like {@link findListUrl}, but returns the reason instead if the list would refuse its filters. */
+export async function readFilters(request: PageRequest): Promise<{ url?: string; error?: string }> {
+  try {
+    const url = await findListUrl(request);
+    if (url === undefined) return {};
+    const query = new URLSearchParams(url.slice(url.indexOf("?")));
+    if (!request.showPayloads && query.has("where")) return { error: "Payloads are hidden." };
+    const filter = toJobSelection(parseJobsQuery(query));
+    if ("tags" in filter) parseTagSelector("findJobs()", filter, request.appQueue);
+    else parseRecentFilter({ ...filter, ...(!query.has("status") && { status: undefined }) });
+    return { url };
+  } catch (error) {
+    if (!isQueueError(error, "INVALID_OPTION")) throw error;
+    return { error: userFacingMessage(error) };
+  }
+}
+
+/** Moves a list to the state that was typed or implied, without the old state's own filters. */
+function changeState(query: URLSearchParams, typed: ReadonlyMap<string, string>): void {
+  const implied = getImpliedStatus(typed.get("retrying") === "true", typed.get("phase"));
+  const status = typed.get("status") ?? (query.has("status") ? implied : undefined);
+  if (status === undefined || status === query.get("status")) return;
+  for (const field of ["error", "phase", "retrying"]) query.delete(field);
+  if (query.has("status")) query.set("status", status);
 }
 
 /** Payload conditions add up. Another filter replaces its old value, but never a different tag. */

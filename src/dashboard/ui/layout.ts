@@ -2,13 +2,15 @@
 
 import { ALL_RESULT_MESSAGES } from "../../admin/report/result-messages.js";
 import { forceRequeueForm } from "../actions/requeue-forms.js";
-import type { AppLabels, Page, Paths } from "../request.js";
+import { searchSuggestions } from "../jobs/filter-form.js";
+import type { AppLabels, Page, PageRequest, Paths } from "../request.js";
 import { html, type Markup, rawHtml } from "./html.js";
 import { REFRESH_SCRIPT } from "./live-script.js";
 import { STYLE } from "./style.js";
 import { capitalize } from "./widgets.js";
 
-interface LayoutContext {
+interface LayoutContext extends Pick<PageRequest, "defined"> {
+  readonly searchText: string | null;
   readonly paths: Paths;
   readonly app: AppLabels;
   readonly mayAct: boolean;
@@ -51,7 +53,14 @@ ${navigation && html`<script>${rawHtml(REFRESH_SCRIPT)}</script>`}
 }
 
 function header(
-  { paths, currentLink, hasDefinitions, app: { name, environment } }: LayoutContext,
+  {
+    paths,
+    currentLink,
+    hasDefinitions,
+    defined,
+    searchText,
+    app: { name, environment },
+  }: LayoutContext,
   hasSearch: boolean,
 ): Markup {
   const links: readonly (readonly [string, string])[] = [
@@ -60,14 +69,19 @@ function header(
     ["Schedules", paths.to({ page: "schedules" })],
     ...(hasDefinitions ? [["Definitions", paths.to({ page: "definitions" })] as const] : []),
   ];
+  const search = html`<form class="search" role="search" action="${paths.to({ page: "search" })}">
+<input type="search" name="q" value="${searchText}" list="suggestions" aria-label="Search all jobs" \
+placeholder="Search by id, key, name, tenant or field=value" required autocomplete="off">
+<button class="unseen" tabindex="-1">Search</button></form>`;
   return html`<a class="skip" href="#main">Skip to content</a>
 <header>
-<p class="app"><img src="${FAVICON_URL}" alt="" width="16" height="16">${name && html`<b>${name}</b>`} ${environment && html`<span class="badge">${environment}</span>`}</p>
+<p class="app"><img src="${FAVICON_URL}" alt="" width="16" height="16">
+${name && html`<b>${name}</b>`} ${environment && html`<span class="badge">${environment}</span>`}</p>
 <nav aria-label="Pages">${links.map(
     ([text, href]) =>
       html`<a href="${href}"${href === currentLink && html` aria-current="page"`}>${text}</a>`,
   )}</nav>
-${hasSearch && html`<form class="search" role="search" action="${paths.to({ page: "search" })}"><input type="search" name="q" placeholder="Search by id, key, name, tenant or field=value" aria-label="Search all jobs" required autocomplete="off"><button class="unseen" tabindex="-1">Search</button></form>`}
+${hasSearch && search}${searchSuggestions(defined)}
 <label id="live" hidden><input type="checkbox"> Live</label>
 </header>`;
 }

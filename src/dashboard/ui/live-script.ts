@@ -79,7 +79,7 @@ const refresh = async () => {
   if (!next.querySelector("#live")) return location.reload();
   if (isInUse()) return;
   document.title = next.title;
-  const notice = pageIntervalSeconds() && main.querySelector(".notice");
+  const notice = pageIntervalSeconds() && main.querySelector(".notice[role=status]");
   if (notice) next.querySelector("main").prepend(notice.cloneNode(true));
   const anchor = scrollY > 0 && [...main.querySelectorAll("li[id^=row], details[id]")].find(isInViewport);
   const top = anchor && anchor.getBoundingClientRect().top;
