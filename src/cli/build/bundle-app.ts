@@ -93,6 +93,7 @@ async function toJavaScript(path: string): Promise<string> {
     .transform(readFileSync(path), {
       loader: /\.[cm]?ts$/.test(path) ? "ts" : "tsx",
       target: "node20",
+      charset: "utf8",
       define: { "import.meta.dirname": "__dirname", "import.meta.resolve": "require.resolve" },
       tsconfigRaw: { compilerOptions: { experimentalDecorators: true } },
       // A file that is imported as text need not compile.

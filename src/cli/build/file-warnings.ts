@@ -1,28 +1,34 @@
 /** Warns of uses of files that may behave differently in the built folder. These are guesses. */
-import { existsSync, statSync } from "node:fs";
+import { existsSync, realpathSync, statSync } from "node:fs";
 import { dirname, join, relative, resolve } from "node:path";
+import { memoize } from "../loader/memoize.js";
 import { orNone } from "../loader/or-none.js";
 import type { Source } from "./bundle-app.js";
 import { listIncluded } from "./includes.js";
 import { isAppManifest } from "./output-folder.js";
-import { contains, formatArgument, isCode, isInstalled } from "./paths.js";
+import { contains, formatArgument, isCode } from "./paths.js";
 import type { SecretTest } from "./secrets.js";
 import type { Trace } from "./trace.js";
 
 // tsc compiles a call to `(0, fs_1.readFile)(…)`.
-const READ = /\b(read(File|dir)(Sync)?|createReadStream)\)?\(|\bmigrationsFolder\b/g;
-const WRITE = /\b((write|append|copy|to)File(Sync)?|createWriteStream|Bun\.write)\)?\(/;
+const READ = /\b(read(File|dir|Json)(Sync)?|createReadStream)\)?\(|\bmigrationsFolder\b/g;
+const WRITE = /\b((write|append|copy|to)File(Sync)?|createWriteStream|rimraf|Bun\.write)\)?\(/;
 const FS_MODULE = /"(node:|graceful-)?fs(\/promises|-extra)?"/;
 /** These count only beside an import of `fs`, which may also rename them. */
 const FS_WRITE =
-  /[{,.]\s*(rm|rmdir|unlink|mkdir|rename|cp|(write|append|copy|output)File|(ensure|empty)Dir)(Sync)?\b|\bfse?\.(remove|move|copy)/;
+  /([{,]\s*|(fs|promises)\w{0,9}\.)(rm|rmdir|unlink|mkdir|rename|cp|(write|append|copy|output)(File|Json)|(ensure|empty)Dir)(Sync)?\b|\bfse?\.(remove|move|copy)/i;
 
-const JOIN_ARGUMENTS = /\b(join|resolve)\)?\(([^()]|\(\))*/g;
+// Without their bounds, these would overflow the stack on inline base64.
+const JOIN_ARGUMENTS = /\b(join|resolve)\)?\(([^()]|\(\)){0,1000}/g;
 /** The start of a string, or of the rest of a template, up to its end or its first placeholder. */
-const PATH_TEXT = /(?<=["`}])[\p{L}\w./@-]+(?=(["`])|[{$*%])/gu;
-const BEFORE_SPECIFIER = /\b(from |import[ (]|require\()\s*.$/;
+const PATH_TEXT = /(?<=["`}])[\p{L}\w./@][\p{L}\w./@ [\]-]{0,300}(?=(["`])|[{$*%])/gu;
+/** An import, or the key of an object in S3. */
+const BEFORE_OTHER = /\b(from |import[ (]|require\(|Key:)\s*.$/;
 const BEFORE_PATH =
-  /((dir|directory|dirname|folder|root|cwd)\W*|(configure|Loader|resolve|join)\)?\(\s*.|views: .)$/i;
+  /((dir|directory|dirname|folder|root|cwd|\wpath)\W*|(configure|Loader|(?<!Promise\.)resolve|join)\)?\(\s*.|views: .)$/i;
+const OWN_FOLDER = /\b(path\.)?dirname\((url\.)?fileURLToPath\(import\.meta\.url\)\)/g;
+const TOOL_FOLDER = /(^|[\\/])(node_modules|\.git|\.next)([\\/]|$)/;
+const MAX_NAMED_PATHS = 5;
 
 export interface CopiedFiles {
   readonly project: string;
@@ -64,13 +70,18 @@ export const describeWrites = (sources: readonly Source[]): readonly string[] =>
 
 /** The existing files and folders that the strings in a source seem to name. */
 function listNamedPaths({ path, code }: Source): readonly string[] {
-  const joined = code.replace(JOIN_ARGUMENTS, (call) => call.replaceAll(/",\s*["`]/g, "/"));
+  const joined = code
+    .replace(OWN_FOLDER, "__dirname")
+    .replace(JOIN_ARGUMENTS, (call) => call.replaceAll(/",\s*["`]/g, "/"));
   return [...joined.matchAll(PATH_TEXT)].flatMap(({ 0: text, 1: closingQuote, index }) => {
     const before = joined.slice(Math.max(0, index - 40), index);
     const name = closingQuote ? text : text.slice(0, text.lastIndexOf("/") + 1);
     // On their own, "public" is more likely a word, and "/docs" a route.
-    const isPath = /^[^/].*[./]/.test(name) || BEFORE_PATH.test(before);
-    if (!isPath || /^[./]*$/.test(name) || BEFORE_SPECIFIER.test(before)) return [];
+    const isPath =
+      /^[^/].*[./]/.test(name) ||
+      BEFORE_PATH.test(before) ||
+      joined.startsWith("{{", index + text.length);
+    if (!isPath || /^[./]*$/.test(name) || BEFORE_OTHER.test(before)) return [];
     const bases = before.includes("dirname") ? [dirname(path), "."] : [".", dirname(path)];
     return bases.map((base) => resolve(join(base, name))).find(existsSync) ?? [];
   });
@@ -83,40 +94,32 @@ export function describeUncopied(
 ): readonly string[] {
   const present = [...sources.map(({ path }) => path), ...copied];
   const isMissingData = (file: string): boolean =>
-    !(copied.has(file) || isCode(file) || isAppManifest(file) || isSecret(file));
-  const isMissing = (path: string): boolean =>
-    (statSync(path).isDirectory() && !present.some((each) => contains(path, each))) ||
-    listIncluded(path, out).some(isMissingData);
-  const namedBy = new Map(
-    sources.flatMap((source) =>
-      listNamedPaths(source).map((path) => [path, relative(".", source.path)]),
-    ),
-  );
-  const missing = [...namedBy.keys()]
-    .filter(
-      (path) =>
-        contains(project, path) &&
-        !contains(path, ".") &&
-        !contains(out, path) &&
-        !isInstalled(`${path}/`),
-    )
-    // An unreadable folder, such as a database's, must not fail the build.
-    .filter((path) => orNone(() => isMissing(path))[0]);
-  // Several files of one folder get one warning.
-  const targets = new Map(
-    missing.map((path) => {
-      const folder = dirname(path);
-      const isOneOfMany =
-        !contains(folder, ".") && missing.filter((each) => dirname(each) === folder).length > 2;
-      return [isOneOfMany ? folder : path, path];
-    }),
-  );
-  return [...targets]
-    .filter(
-      ([target]) => ![...targets.keys()].some((each) => each !== target && contains(each, target)),
-    )
-    .map(
-      ([target, path]) =>
-        `${namedBy.get(path)} names ${relative(".", path)}, which was not copied. If the worker reads it, and it is not a volume, pass --include ${formatArgument(relative(".", target))}`,
+    !(copied.has(file) || copied.has(realpathSync(file)) || isCode(file) || isAppManifest(file));
+  const isMissing = memoize((path: string): boolean => {
+    const isOwn = contains(project, path) && !TOOL_FOLDER.test(relative(project, path));
+    if (!isOwn || contains(path, ".") || contains(out, path) || isSecret(path)) return false;
+    const isAbsent = statSync(path).isDirectory() && !present.some((each) => contains(path, each));
+    return (
+      isAbsent || listIncluded(path, out).some((file) => isMissingData(file) && !isSecret(file))
     );
+  });
+  const reported = new Set<string>();
+  return sources.flatMap((source) => {
+    // An unreadable folder, such as a database's, must not fail the build.
+    const paths = new Set(
+      listNamedPaths(source).filter(
+        (path) => !reported.has(path) && orNone(() => isMissing(path))[0],
+      ),
+    );
+    for (const path of paths) reported.add(path);
+    const names = [...paths]
+      .filter((path) => !reported.has(dirname(path)))
+      .map((path) => formatArgument(relative(".", path)));
+    const flags = names.slice(0, MAX_NAMED_PATHS).map((name) => `--include ${name}`);
+    const rest =
+      names.length > flags.length ? `, and the folders of ${names.length - flags.length} more` : "";
+    return names.length === 0
+      ? []
+      : `${relative(".", source.path)} names files that were not copied. If the worker reads them, and they are not on a volume, pass ${flags.join(" ")}${rest}`;
+  });
 }

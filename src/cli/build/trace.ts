@@ -89,8 +89,8 @@ export async function traceFiles(
         .resolve(id, parent, job, isRequire)
         .catch(() => nft.resolve(id, parent, job, true))
         .catch(() => {
-          // Packages try many optional dependencies.
-          if (!isPackaged(parent))
+          // Packages try many optional dependencies, and included TypeScript is only read as text.
+          if (!isPackaged(parent) && !/\.[cm]?tsx?$/.test(parent))
             warnings.push(
               `${relative(".", source?.path ?? parent)}: "${id}" was not found. If the worker needs it, install it and build again.`,
             );

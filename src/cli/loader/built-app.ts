@@ -19,4 +19,4 @@ export const getBuiltApp = (): BuiltApp | undefined =>
   Reflect.get(globalThis, Symbol.for(BUILT_APP_KEY));
 
 export const LOAD_ADVICE =
-  "If a file or a package is missing, build again with --include and its name. Copy the folder with its symbolic links, and let the worker's user own it.";
+  "If a file or a package is missing, build again with --include and its name. Mount a credential file instead. Copy the folder with its symbolic links, and let the worker's user own it.";

@@ -1,4 +1,4 @@
-import { mkdirSync, mkdtempSync, realpathSync, rmSync } from "node:fs";
+import { mkdirSync, mkdtempSync, realpathSync, rmSync, symlinkSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import process from "node:process";
@@ -15,12 +15,15 @@ import { writeAppFiles } from "../../support/app-folder.js";
 const UPLOADS = Array.from({ length: 30 }, (_, n) => `public/uploads/${n}/photo.png`);
 const FILES = [
   ...UPLOADS,
-  ..."abc".split("").map((name) => `fonts/${name}.ttf`),
+  "fonts/a.ttf",
   "public/locales/en/mail.json",
   "public/locales/de/mail.json",
   "src/mails/welcome.hbs",
   "views/page.njk",
   "logo.png",
+  "secrets/db",
+  ".next/trace",
+  "fonts/Büro Sans[wght].ttf",
   "package.json",
   ".env.local",
   "node_modules/a/data.json",
@@ -68,13 +71,32 @@ test.each([
   ['render("./views")', "views"],
   ['sharp("logo.png")', "logo.png"],
   ['font("fonts/a.ttf")', "fonts/a.ttf"],
-  ['["fonts/a.ttf", "fonts/b.ttf", "fonts/c.ttf"]', "fonts"],
+  ['viewPath: "views"', "views"],
+  ['join(dirname(fileURLToPath(import.meta.url)), "..", "..", "views", "*.njk")', "views"],
+  ["`#{base}/public/locales/{{lng}}/{{ns}}.json`", "public/locales"],
   ['save("./empty/" + name)', "empty"],
 ])("%s warns until %s is included", (code, name) => {
   expect(adviseIncludes(code)).toEqual([name]);
   expect(adviseIncludes(code, [name, ...FILES.filter((file) => file.startsWith(name))])).toEqual(
     [],
   );
+});
+
+test("a name with spaces is quoted", () => {
+  expect(adviseIncludes('"fonts/Büro Sans[wght].ttf"')).toEqual(["'fonts/Büro Sans[wght].ttf'"]);
+});
+
+test("a source that names many files gets one warning", () => {
+  expect(adviseIncludes(JSON.stringify(UPLOADS))).toHaveLength(1);
+});
+
+test("megabytes of inline base64 do not fail the build", () => {
+  expect(adviseIncludes(`/* — */ Promise.resolve("${"a".repeat(6e6)}")`)).toEqual([]);
+});
+
+test("a file that was copied through a link does not warn", () => {
+  symlinkSync(resolve("views"), "linked", "junction");
+  expect(adviseIncludes('"linked/page.njk"', ["linked", "views/page.njk"])).toEqual([]);
 });
 
 test("a folder that was copied in part warns", () => {
@@ -86,6 +108,9 @@ test("a folder that was copied in part warns", () => {
 test.each([
   'pgEnum("visibility", ["public", "uploads"])',
   'integer("views")',
+  'Promise.resolve("views")',
+  "{ Key: `public/#{id}` }",
+  '["./secrets/" + name, ".next/**"]',
   'redirect("/views")',
   "`#{origin}/public/uploads/#{id}`",
   '"https://example.com/public/locales"',
@@ -108,7 +133,7 @@ test.each([
   ['const promises_1 = require("fs/promises"); (0, promises_1.rm)(a)', 1],
   ["(0, fs_1.createWriteStream)(a)", 1],
   ['import { readFile } from "fs"', 0],
-  ["redis.unlink(key); account.rename(name)", 0],
+  ['import fs from "fs"; redis.unlink(key); account.rename(name)', 0],
 ])("%s causes %i warnings about relative paths", (code, count) => {
   expect(describeWrites([source(code), source(code)])).toHaveLength(count);
 });

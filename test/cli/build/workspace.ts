@@ -44,6 +44,7 @@ const SOURCES = {
   "web/tsconfig.json": `{ "compilerOptions": { "paths": { "@/*": ["./src/*"] } } }`,
   "web/templates/mail.html": "included",
   "web/templates/.env.local": `WORD=${SECRET}`,
+  "web/templates/routes.ts": 'import "@/preload";',
   "web/templates/.npmrc": SECRET,
   "web/templates/notes.txt": `The value is ${SECRET}`,
   "web/src/messages/en.json": `{ "password": "computed" }`,

@@ -60,13 +60,13 @@ test.each(["npm", "pnpm"])(
     );
     expect(report).toContain("in the bundle:\n  src/messages/en.json (1 kB)\nCopied");
     expect(report).toContain(
-      "file):\n  ../db/data/query.sql (1 kB)\n  src/ (2 files, 1 kB)\n  templates/mail.html (1 kB)\nLeft out",
+      "file):\n  ../db/data/query.sql (1 kB)\n  src/ (2 files, 1 kB)\n  templates/ (2 files, 1 kB)\nLeft out",
     );
     expect(report).toContain("  src/messages/project-1a2b.json\n");
     expect(report.match(/Warning: .*/g)).toEqual([
       expect.stringMatching(/import\(path\).*--include/),
       expect.stringMatching(/reads .* src\/worker.ts.*--include/),
-      expect.stringMatching(/src\/worker.ts names public\/locales,.*--include public\/locales$/),
+      expect.stringMatching(/src\/worker.ts names .*--include public\/locales$/),
       expect.stringMatching(/is imported.*--include src\/account.json$/),
       expect.stringMatching(/is imported.*--include src\/messages\/project-1a2b.json$/),
     ]);
