@@ -10,15 +10,21 @@ import { checkJobRefs } from "../admin-shared/job-tenants.js";
 import { reportAction } from "../admin-shared/report-action.js";
 import type { ActionDetails } from "../base/action-event.js";
 import { isTransaction, type PgExecutor } from "../db/executor.js";
-import { changeJobs, type JobResult } from "./change-jobs.js";
+import { findOpenChildren } from "../features/steps/admin.js";
+import { type CallContext, changeJobs, type JobResult } from "./change-jobs.js";
 import { type CancelResult, cancelJobs, groupIdsByOrderingKey } from "./sql/change-jobs.js";
 import { findWaits, type Wait } from "./sql/job-relatives.js";
 
-/** Like `cancelMany`, but the children of a `busy` parent are `busy` too. */
+/**
+ * Like `cancelMany`, but the children of a `busy` parent are `busy` too.
+ *
+ * @param root One of `ids`, whose descendants are cancelled after it even if `ids` omits them.
+ */
 export function cancelParentsFirst(
   queue: AdminQueueConfig,
   db: PgExecutor,
   ids: readonly number[],
+  root?: number,
 ): Promise<readonly JobResult<CancelResult>[]> {
   checkJobRefs("cancelMany(): ids", ids);
   const { tables } = queue;
@@ -26,20 +32,45 @@ export function cancelParentsFirst(
   const describe = (): ActionDetails => ({ action: "cancel" });
   return reportAction(queue, db, describe, async ({ jobIds }) => {
     const call = { executor, tables, isInTransaction: isTransaction(db), changedIds: jobIds };
-    const waits = ids.length > 1 ? await findWaits(executor, tables, ids) : [];
-    const keyGroups = waits.length > 0 ? await groupIdsByOrderingKey(executor, tables, ids) : [];
     const answers = new Map<number, CancelResult>();
-    for (const pending = new Set(ids); pending.size > 0; ) {
-      const round = chooseRound(pending, waits, keyGroups);
-      for (const { parent, child } of waits)
-        if (answers.get(parent) === "busy" && pending.has(child)) answers.set(child, "busy");
-      const free = round.filter((id) => !answers.has(id));
-      for (const { id, answer } of await changeJobs(cancelJobs, call, free))
-        answers.set(id, answer);
-      for (const id of round) pending.delete(id);
+    const findTies = async (earlier: readonly Wait[]): Promise<readonly Wait[]> => {
+      if (root === undefined) return [];
+      const found = await findOpenChildren(executor, tables, [root, ...earlier.map(getChild)]);
+      return found.filter((id) => !answers.has(id)).map((child) => ({ parent: root, child }));
+    };
+    let ties = await findTies([]);
+    // A job can start a child until it is cancelled, so look again after each pass.
+    for (let next = [...ids, ...ties.map(getChild)]; next.length > 0; next = ties.map(getChild)) {
+      await cancelInRounds(call, next, ties, answers);
+      ties = root !== undefined && answers.get(root) !== "busy" ? await findTies(ties) : [];
     }
-    return ids.map((id) => ({ id, answer: answers.get(id) ?? "busy" }));
+    const given = new Set(ids);
+    const added = [...answers.keys()].filter((id) => !given.has(id));
+    return [...ids, ...added].map((id) => ({ id, answer: answers.get(id) ?? "busy" }));
   });
+}
+
+const getChild = ({ child }: Wait): number => child;
+
+/** @param ties Count as waits, although the parent may have stopped waiting. */
+async function cancelInRounds(
+  call: CallContext,
+  ids: readonly number[],
+  ties: readonly Wait[],
+  answers: Map<number, CancelResult>,
+): Promise<void> {
+  const { executor, tables } = call;
+  const waits =
+    ids.length + ties.length > 1 ? ties.concat(await findWaits(executor, tables, ids)) : [];
+  const keyGroups = waits.length > 0 ? await groupIdsByOrderingKey(executor, tables, ids) : [];
+  for (const pending = new Set(ids); pending.size > 0; ) {
+    const round = chooseRound(pending, waits, keyGroups);
+    for (const { parent, child } of waits)
+      if (answers.get(parent) === "busy" && pending.has(child)) answers.set(child, "busy");
+    const free = round.filter((id) => !answers.has(id));
+    for (const { id, answer } of await changeJobs(cancelJobs, call, free)) answers.set(id, answer);
+    for (const id of round) pending.delete(id);
+  }
 }
 
 /**

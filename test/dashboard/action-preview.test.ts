@@ -2,13 +2,14 @@
 import { cancelledJob, createQueue, defineJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import fc from "fast-check";
-import { afterAll, afterEach, expect, test } from "vitest";
+import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import type { PreviewRow } from "../../src/admin/report/action-preview.js";
 import { roleGrantsSql } from "../../src/db/grants/roles.js";
 import { tagColumns } from "../../src/row/insert.js";
 import { runInProcess } from "../cli/in-process.js";
 import { openFixture } from "../support/fixture.js";
+import { drizzle } from "../support/matrix/node-postgres-drizzle.js";
 import { insertMixedJobs } from "../support/mixed-jobs.js";
 import { browse, hiddenFields, type PageResponse } from "./fixture.js";
 
@@ -194,7 +195,7 @@ test("Include the parents leaves the scheduled jobs that are not ticked", async 
 
 test.for([
   ["cancel", "Cancel 1 job", []],
-  ["run-now", "Run 0 jobs now", ["delayed"]],
+  ["run-now", "Run now", ["delayed"]],
 ] as const)("%s of a ticked, delayed job offers to %s", async ([action, button, left]) => {
   const page = await post("/jobs?status=queued", action, { job: await addDelayed("a") });
   expect(page.text).toContain(button);
@@ -222,6 +223,64 @@ test.for([
     await submit(page);
   }
   expect(await list(CANCELLED)).toHaveLength(count);
+});
+
+test.for([
+  ["cancel", true],
+  ["run-now", false],
+] as const)("%s of only delayed jobs does not offer 0 jobs", async ([action, isTicked]) => {
+  await addDelayed("a");
+  const { body, text } = await post("/jobs?status=queued", `${action}:all`);
+  expect(text).not.toContain("0 jobs");
+  expect(body.includes('name="includeScheduled" checked')).toBe(isTicked);
+  expect(body.includes('value="yes" class="danger"')).toBe(action === "cancel");
+});
+
+test("the preview for a child says what its parent does, and which follow-ups it counts", async () => {
+  await addFanOut("a");
+  const { body, text } = await post("/jobs?status=queued&name=bill", "cancel:all");
+  expect(text).toMatch(/After step.jobs, a parent that wakes goes on.*whenFailed/);
+  expect(body).toContain('data-label="Cancel follow-ups">1<');
+});
+
+test("a requeue reports the children that its button counted", async () => {
+  await addFanOut("a", "b");
+  await fixture.rows(
+    "update queue_jobs set status = 'failed', outcome = 'failed', finished_at = now()",
+  );
+  const page = await post("/jobs?status=failed&name=region", "requeue:all");
+  expect(page.text).toContain("Requeue 3 jobs");
+  expect((await submit(page)).text).toContain("3 requeued.");
+});
+
+test.for([
+  ["delete", "queued or running"],
+  ["requeue", "already queued or running"],
+  ["skip", "not a failed job that blocks its ordering key"],
+])("%s labels a queued job as %s", async ([command, label]) => {
+  const { preview } = JSON.parse(await run(`${command} ${await addDelayed("a")} --dry-run --json`));
+  expect(preview).toMatchObject([{ label: `Left alone: ${label}` }]);
+});
+
+test("a preview that times out stops only a dry run", async () => {
+  const [first, second] = [await addDelayed("a"), await addDelayed("a")];
+  const url = new URL(fixture.url);
+  url.searchParams.set("options", "--lock_timeout=100");
+  const client = await fixture.pool.connect();
+  onTestFinished(() => client.release(true));
+  await client.query("set lock_timeout = 100");
+  const impatient = browse(fixture, { db: drizzle({ client }) });
+  await db.transaction(async (tx) => {
+    // Only the count of follow-ups reads this table.
+    await tx.execute("lock queue_processed_keys");
+    expect((await runInProcess(["cancel", `${first}`, "--dry-run"], url.href)).code).toBe(2);
+    expect(await run(`cancel ${first}`, url.href)).toContain("could not be counted");
+    const form = { once: new Date().toISOString(), action: "cancel", job: `${second}` };
+    const page = await impatient.post("/jobs?status=queued", form);
+    expect(page.text).toMatch(/could not be counted.*Cancel 1 job/);
+    await submit(page);
+  });
+  expect(await list(CANCELLED)).toEqual([first, second]);
 });
 
 test("a job with a follow-up is not told to be cancelled for a correction", async () => {

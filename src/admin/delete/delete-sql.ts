@@ -59,8 +59,9 @@ end`;
 
 /** A step can wait for a job that it found by idempotency key, and that has another `parent_id`. */
 const AWAITED_BY_KEY_SQL = `
-  select unnest(${childIdsSql("step")}) from {steps} as step
-  where children is not null and ended_at is null and children -> 'keys' is not null`;
+  -- The array hides the number of rows, so IN hashes them even if they exceed work_mem.
+  select unnest(array(select unnest(${childIdsSql("step")}) from {steps} as step
+  where children is not null and ended_at is null and children -> 'keys' is not null))`;
 
 /** Job ids can be reused, so the name and key must match too, if they are known. */
 const IS_RESULT_OF_TARGET_SQL = `(target.version is null or (owned.name = target.name and ${processedKeyMatchesSql("target.key")}))`;

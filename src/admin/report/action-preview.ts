@@ -1,5 +1,7 @@
 /** The table that says what a bulk action will do, in the dashboard and the CLI. It only reads. */
 import { formatList } from "../../admin-shared/finding.js";
+import { isServerError, sqlState } from "../../db/errors/sql-errors.js";
+import { findOpenChildren } from "../../features/steps/admin.js";
 import { changeJobs, type JobResult } from "../change-jobs.js";
 import type { JobOperation } from "../sql/change-jobs.js";
 import { addRelatives, findWaitingParents, type Kinship, sortIds } from "../sql/job-relatives.js";
@@ -78,6 +80,14 @@ export async function previewAction<A extends string>(
   return { changed, unchanged, rows, warnings: describeConsequences(rows, call) };
 }
 
+/** For an action that is to follow. If the database fails the preview, it has a warning and no rows. */
+export const tryPreviewAction: typeof previewAction = (call, plan) =>
+  previewAction(call, plan).catch((error: unknown) => {
+    if (!isServerError(error)) throw error;
+    const warning = `The effects on parents, children and follow-ups could not be counted (database error ${sqlState(error)}).`;
+    return { changed: plan.ids, unchanged: [], rows: [], warnings: [warning] };
+  });
+
 const isOption = (kind: RowKind): boolean => kind.startsWith("with_");
 
 function without(ids: readonly number[], others: readonly number[]): readonly number[] {
@@ -89,8 +99,7 @@ const groupByAnswer = (jobs: readonly JobResult<string>[]): readonly Group[] =>
   [...new Set(jobs.map(({ answer }) => answer))].map((answer) => [
     "unchanged",
     sortIds(jobs.flatMap((job) => (job.answer === answer ? job.id : []))),
-    // Each message starts with a verdict such as "not changed:", and advice follows a semicolon.
-    `${LABELS.unchanged}: ${ALL_RESULT_MESSAGES[answer]?.text.replaceAll(/^[^:]*: |; (?!or ).*/g, "")}`,
+    `${LABELS.unchanged}: ${ALL_RESULT_MESSAGES[answer]?.label ?? ALL_RESULT_MESSAGES[answer]?.summary}`,
   ]);
 
 /** The parents that notice the cancellation, and what the options that are off would add. */
@@ -99,9 +108,15 @@ async function groupRelatives(
   ids: readonly number[],
   enabled: readonly Kinship[],
 ): Promise<readonly Group[]> {
-  const find = async (...kinds: readonly Kinship[]): Promise<readonly number[]> =>
-    [...(await addRelatives(executor, tables, ids, [...enabled, ...kinds])).values()].flat();
   const { woken, waiting } = await findWaitingParents(executor, tables, ids);
+  const next = {
+    parents: woken.concat(waiting),
+    children: await findOpenChildren(executor, tables, ids),
+  };
+  const find = (...kinds: readonly Kinship[]): Promise<readonly number[]> => {
+    const nearest = kinds.flatMap((kind) => next[kind]);
+    return addRelatives(executor, tables, { selected: ids, nearest }, [...enabled, ...kinds]);
+  };
   const [parents, children] = [await find("parents"), await find("children")];
   const separately = new Set([...parents, ...children]).size;
   const both = separately > 0 ? await find("parents", "children") : [];
@@ -154,7 +169,7 @@ const COLUMNS: readonly PreviewColumn[] = [
   { header: "jobs", value: ({ ids }) => ids.length },
   { header: "names", value: ({ names, ids }) => formatCounts(names, ids.length) },
   { header: "tenants", value: ({ tenants, ids }) => formatCounts(tenants, ids.length) },
-  { header: "follow-ups", value: ({ followUps }) => followUps ?? "" },
+  { header: "cancel follow-ups", value: ({ followUps }) => followUps ?? "" },
 ];
 
 /** The columns that follow the label, without those that would be empty. */

@@ -11,6 +11,8 @@ export interface ResultMessage {
   readonly text: string;
   /** The message shown after a job count, such as "requeued". */
   readonly summary: string;
+  /** Why a preview leaves the job alone, without advice. @default `summary` */
+  readonly label?: string;
   /** Shown instead of `summary` if the operator forced the change, for example with `--force`. */
   readonly summaryIfForced?: string;
   /** True if the operation did not have the requested effect on the job. */
@@ -22,11 +24,17 @@ export interface ResultMessage {
 export type ResultMessages<A extends string> = Readonly<Record<A, ResultMessage>>;
 
 const busy: ResultMessage = {
+  label: "locked by another transaction",
   text: "not changed: locked by another transaction; try again",
   summary: "locked by another transaction: try again",
   isFailure: true,
 };
-const missing: ResultMessage = { text: "job not found", summary: "not found", isFailure: true };
+const missing: ResultMessage = {
+  label: "job not found",
+  text: "job not found",
+  summary: "not found",
+  isFailure: true,
+};
 
 export const CANCEL_MESSAGES: ResultMessages<CancelResult> = {
   cancelled: { text: "will not run", summary: "cancelled" },
@@ -39,17 +47,18 @@ export const CANCEL_MESSAGES: ResultMessages<CancelResult> = {
   missing,
 };
 
-const notDeleted = (reason: string): ResultMessage => ({
-  text: `not deleted: ${reason}`,
-  summary: `not deleted: ${reason}`,
+const notDeleted = (label: string, advice = ""): ResultMessage => ({
+  label,
+  text: `not deleted: ${label}${advice && `; ${advice}`}`,
+  summary: `not deleted: ${label}${advice && `; ${advice}`}`,
   isFailure: true,
 });
 
 export const DELETE_MESSAGES: ResultMessages<DeleteResult> = {
   deleted: { text: "with its steps, output and result", summary: "deleted" },
-  unfinished: notDeleted("queued or running; cancel it first"),
-  blocks_key: notDeleted("blocks its ordering key; skip it first"),
-  awaited: notDeleted("its parent still needs it; wait, or delete the parent first"),
+  unfinished: notDeleted("queued or running", "cancel it first"),
+  blocks_key: notDeleted("blocks its ordering key", "skip it first"),
+  awaited: notDeleted("its parent still needs it", "wait, or delete the parent first"),
   follow_up_pending: notDeleted("a worker must first enqueue its whenCancelled follow-up"),
   busy,
   missing,
@@ -59,11 +68,13 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
   requeued: { text: "will start when it is due and a worker is free", summary: "requeued" },
   open: { text: "nothing to do: already queued or running", summary: "already queued or running" },
   done: {
+    label: "already done",
     text: "not changed: already done; enqueue a new job instead",
     summary: "already done: enqueue a new job instead",
     isFailure: true,
   },
   handled: {
+    label: "its parent no longer needs it",
     text: "skipped: its parent no longer needs it",
     summary:
       "skipped: the parent has moved on or finished, so a rerun could duplicate a side effect. Open the job to review it",
@@ -72,6 +83,7 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
       "skipped, because a rerun could duplicate a side effect, such as charging a customer who was already invoiced. To requeue them anyway, pass their ids or --force.",
   },
   gave_up: {
+    label: "it has expired, or its work may have been undone",
     text: "skipped: it has expired, or its work may have been undone",
     summary: "skipped: expired, or possibly undone by later steps or a follow-up",
     summaryIfForced: "requeued, although expired, or possibly undone by later steps or a follow-up",
@@ -79,11 +91,13 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
       "skipped, because they would run too late, or as if nothing had been undone. To requeue them anyway, pass their ids or --force. Use an id with --from-start to repeat undone steps.",
   },
   replaced: {
+    label: "replaced when its parent restarted",
     text: "not changed: replaced when its parent restarted",
     summary: "not changed: replaced when the parent restarted",
     isFailure: true,
   },
   keys_taken: {
+    label: "it may have undone child jobs that would not run again",
     text: "not changed: it may have undone child jobs that would not run again",
     summary:
       "not changed: the job may have undone children that completed under an idempotency key and would not run again. Run drizzle-queue requeue --from-start to list them",
@@ -94,17 +108,20 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
     isFailure: true,
   },
   no_such_step: {
+    label: "no step with this name",
     text: "not changed: no step with this name",
     summary: "not changed: no step with this name",
     advice: '"drizzle-queue job <id>" lists the recorded steps of a job.',
     isFailure: true,
   },
   outdated: {
+    label: "a later job with the same key has newer data",
     text: "not changed: a later job with the same key has newer data",
     summary: "not changed: a later job with the same key has newer data",
     isFailure: true,
   },
   unknown: {
+    label: "debounced, and a later job with the same key may have run; or a failed child is gone",
     text: "not changed: debounced, and a later job with the same key may have run; or a failed child is gone",
     summary:
       "not changed: debounced, and a later job with the same key may have run; or a failed child is gone. Open the job to review it",
@@ -145,6 +162,7 @@ export const RUN_NOW_MESSAGES: ResultMessages<RunNowResult> = {
 export const UPDATE_MESSAGES: ResultMessages<UpdateResult> = {
   updated: { text: "changed, and due at the same time", summary: "updated" },
   started: {
+    label: "already started",
     text: "not changed: already started",
     summary: "not changed: already started",
     advice:
@@ -159,6 +177,7 @@ export const UPDATE_MESSAGES: ResultMessages<UpdateResult> = {
 export const RESCHEDULE_MESSAGES: ResultMessages<RescheduleResult> = {
   rescheduled: { text: "due at the new time", summary: "rescheduled" },
   started: {
+    label: "already started",
     text: "not changed: already started",
     summary: "not changed: already started",
     advice: 'to end a retry backoff, snooze or sleep, use "drizzle-queue run-now".',
@@ -175,6 +194,7 @@ export const SKIP_MESSAGES: ResultMessages<SkipResult> = {
     summary: "skipped: the ordering key is unblocked",
   },
   not_holding: {
+    label: "not a failed job that blocks its ordering key",
     text: "nothing to do: not a failed job that blocks its ordering key",
     summary: "not changed: not blocking an ordering key",
   },

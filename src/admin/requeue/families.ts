@@ -267,8 +267,11 @@ const jobStepsSql = (readsJournal: boolean): string => `
       or ($from_start::boolean and $with_children::boolean and children is not null)
   end`;
 
+/** The range spares each chunk of a large requeue from listing the children of all the others. */
 const sharedChildStepsSql = (condition: string): string =>
-  `select id, children from {steps} where children is not null and ${condition} and children -> 'keys' is not null`;
+  `select id, children from {steps} where children is not null and ${condition} and children -> 'keys' is not null
+    and ((children -> 'range' ->> 0)::bigint > (select max(id) from sharable)
+      or (children -> 'range' ->> 1)::bigint < (select min(id) from sharable)) is not true`;
 
 /**
  * CTEs that find, for each child job, the parent steps that wait for it. Usually there is one,

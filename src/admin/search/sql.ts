@@ -200,9 +200,9 @@ export const FIND_PROCESSED_KEY = statement(
 export const COUNT_KEYS_IN_USE = statement(
   "count_keys_in_use",
   `
-  select count(*)::text as keys from (
+  select count(*)::text as keys from unnest((select $ids::text::bigint[])) as requested(id) cross join lateral (
     select ${RECORD_COLUMNS.processedKeys} from {processedKeys}
-    where job_id = any($ids::text::bigint[]) and ${deletedOutcomeSql()} is not null
+    where job_id = requested.id and ${deletedOutcomeSql()} is not null offset 0
   ) as record
   where "isKeyInUse"`,
 );

@@ -9,23 +9,30 @@ import { belongsToCurrentJob, unfinishedAwaitedJobsSql } from "../../row/steps.j
 
 const IS_OPEN_WAIT_SQL = `children is not null and ended_at is null and ${belongsToCurrentJob("step")}`;
 
+/**
+ * The subquery hides the number of ids. If the planner expects them to exceed `work_mem`, IN scans
+ * all of them for each row instead of hashing them.
+ */
+const UNNEST_IDS_SQL = "unnest((select $ids::text::bigint[]))";
+
 const FIND_WAITING_PARENTS = statement(
   "find_waiting_parents",
   withoutJit(
     `
     with child as materialized (
-      select job.* from unnest($ids::text::bigint[]) as requested(id) cross join lateral (
+      select job.* from ${UNNEST_IDS_SQL} as requested(id) cross join lateral (
         select id, name, parent_id from {jobs} where id = requested.id and ${isUnfinished()} limit 1
       ) as job
     ),
     wait as (
-      select (select job_id from {steps} as step where id = child.parent_id and ${IS_OPEN_WAIT_SQL} limit 1) as parent, id as child
-      from child where parent_id is not null
-      union
+      select (select job_id from {steps} as step where id = child.parent_id and ${IS_OPEN_WAIT_SQL} limit 1) as parent, json_agg(id) as ids
+      from child where parent_id is not null group by parent_id
+      union all
       -- A step can also wait for a job that it found by idempotency key. IS TRUE keeps IN a hash lookup.
-      select job_id, awaited.id from {steps} as step cross join lateral (${unfinishedAwaitedJobsSql("step")}) as awaited
+      select job_id, json_agg(awaited.id) from {steps} as step cross join lateral (${unfinishedAwaitedJobsSql("step")}) as awaited
       where ${IS_OPEN_WAIT_SQL} and children -> 'keys' is not null and children -> 'range' is null
         and (children ->> 'name' in (select name from child)) is true and (awaited.id in (select id from child)) is true
+      group by job_id
     )
     select coalesce(json_agg(wait), '[]')::text as waits from wait
     where (select ${isUnfinished()} from {jobs} where id = wait.parent limit 1)`,
@@ -45,7 +52,8 @@ export async function findWaits(
   ids: readonly number[],
 ): Promise<readonly Wait[]> {
   const [row] = await executor.run(FIND_WAITING_PARENTS(tables, { ids: pgIntArray(ids) }));
-  return JSON.parse(String(row?.["waits"]));
+  const waits: readonly { parent: number; ids: number[] }[] = JSON.parse(String(row?.["waits"]));
+  return waits.flatMap((wait) => wait.ids.map((child) => ({ parent: wait.parent, child })));
 }
 
 /**
@@ -77,12 +85,9 @@ const FIND_WOKEN_PARENTS = statement(
   "find_woken_parents",
   withoutJit(
     `
-    with cancelled as materialized (select unnest($ids::text::bigint[]) as id)
-    select string_agg(job_id::text, ',') as ids from (
-      select job_id from {steps} as step cross join lateral (${unfinishedAwaitedJobsSql("step")}) as awaited
-      where job_id = any($parents::text::bigint[]) and ${IS_OPEN_WAIT_SQL}
-      group by job_id, step.id having bool_and(awaited.id in (select id from cancelled))
-    ) as ended`,
+    select string_agg(job_id::text, ',') as ids from unnest($parents::text::bigint[]) as parent(id)
+    cross join lateral (select * from {steps} as step where job_id = parent.id and ${IS_OPEN_WAIT_SQL} offset 0) as step
+    where (select bool_and(awaited.id in (select ${UNNEST_IDS_SQL})) from (${unfinishedAwaitedJobsSql("step")}) as awaited)`,
     "ids",
   ),
 );
@@ -106,26 +111,25 @@ export const KINSHIPS = ["parents", "children"] as const;
 export type Kinship = (typeof KINSHIPS)[number];
 
 /**
- * Returns the relatives of each kind that join a selection. An added parent may have more children,
- * and an added child more parents.
+ * Returns the jobs that join a selection with its `nearest` relatives, including those. An added
+ * parent may have more children, and an added child more parents.
  */
 export async function addRelatives(
   executor: Executor,
   tables: TableNames,
-  selected: readonly number[],
+  { selected, nearest }: Readonly<Record<"selected" | "nearest", readonly number[]>>,
   kinds: readonly Kinship[],
-): Promise<ReadonlyMap<Kinship, readonly number[]>> {
-  const added = new Map<Kinship, readonly number[]>(kinds.map((kind) => [kind, []]));
-  let ids = selected;
-  for (let searched = 0; searched < ids.length; ) {
-    searched = ids.length;
-    for (const [kind, earlier] of added) {
-      const found = await FIND_RELATIVES[kind](executor, tables, ids);
-      added.set(kind, [...earlier, ...found]);
-      ids = [...ids, ...found];
-    }
+): Promise<readonly number[]> {
+  const seen = new Set(selected);
+  const { size } = seen;
+  for (let ids = nearest; ids.length > 0; ) {
+    for (const id of ids) seen.add(id);
+    const found: (readonly number[])[] = [];
+    for (const kind of new Set(kinds))
+      found.push(await FIND_RELATIVES[kind](executor, tables, ids));
+    ids = found.flat().filter((id) => !seen.has(id));
   }
-  return added;
+  return sortIds([...seen].slice(size));
 }
 
 export const FIND_RELATIVES = { parents: findParents, children: findOpenChildren } as const;

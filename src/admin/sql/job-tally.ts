@@ -27,16 +27,18 @@ export interface JobTally {
 
 const JOBS_PER_READ = 10_000;
 
+/** Lateral: with `= any(…)`, a table scan or a lossy bitmap parses all the ids for each row. */
+const readJobsSql = (evidence: string): string => `
+  select job.* from unnest((select $ids::text::bigint[])) as requested(id)
+  cross join lateral (select name, ${evidence}::text as evidence from {jobs} where id = requested.id limit 1) as job`;
+
 const READ_NAMES_AND_OWNERS = statement(
   "read_names_and_owners",
-  `select name, json_build_object(${OWNER_FIELDS_SQL.jobs})::text as evidence from {jobs} where id = any($ids::text::bigint[])`,
+  readJobsSql(`json_build_object(${OWNER_FIELDS_SQL.jobs})`),
 );
 
 /** For a role that may change jobs, but not read their tags or contexts. */
-const READ_NAMES = statement(
-  "read_names",
-  "select name, '{}'::text as evidence from {jobs} where id = any($ids::text::bigint[])",
-);
+const READ_NAMES = statement("read_names", readJobsSql("'{}'"));
 
 export async function tallyJobs(
   call: PreviewCall,

@@ -80,7 +80,17 @@ block their ordering key.`,
     { name: "yes", about: "Do not ask for confirmation" },
   ],
   prepare: () => cancelJobs,
-  change: ({ db, tables, ids }) => cancelParentsFirst(withAuditLog({ tables, jobs: {} }), db, ids),
+  change({ db, tables, ids, flags, singleId }) {
+    const root = flags.has(WITH_CHILDREN_FLAG) ? ids.find((id) => id === singleId) : undefined;
+    return cancelParentsFirst(withAuditLog({ tables, jobs: {} }), db, ids, root);
+  },
+  async describeRelatedJobs({ admin, db, flags }, results) {
+    if (!flags.has(WITH_CHILDREN_FLAG)) return [];
+    const ids = results.map(({ id }) => id);
+    const late = await admin.listOpenChildren(db, ids).catch(() => ["could not be listed"]);
+    const note = `Child jobs started meanwhile: ${late.join(" ")}. To cancel them, pass their ids.`;
+    return late.length > 0 ? [note] : [];
+  },
   affectsRelatives: true,
   changesSchedule: true,
   messages: CANCEL_MESSAGES,
@@ -332,7 +342,7 @@ Without --status, --ordering-key and --tag select done, failed and cancelled job
     const ids = results.flatMap(({ id, answer }) => (answer === "deleted" ? id : []));
     if (ids.length === 0) return [];
     if (flags.has("free-key")) return ["Any idempotency keys of the deleted jobs were freed."];
-    const kept = await countKeysInUse(toExecutor("delete", db), tables, ids);
+    const kept = await countKeysInUse(toExecutor("delete", db), tables, [...new Set(ids)]);
     if (kept === 0) return ["No idempotency key stays in use."];
     if (ids.length === 1)
       return [

@@ -11,6 +11,7 @@ import {
   type ActionPreview,
   getPreviewColumns,
   previewAction,
+  tryPreviewAction,
 } from "../../admin/report/action-preview.js";
 import { type ResultMessages } from "../../admin/report/result-messages.js";
 import type { JobOperation } from "../../admin/sql/change-jobs.js";
@@ -66,6 +67,8 @@ export interface JobCommandRequest {
   readonly ids: readonly number[];
   /** True if the jobs were selected individually by id or idempotency key, not by a filter. */
   readonly isExplicitSelection: boolean;
+  /** The job, if exactly one was selected by id or key. `ids` may also have its relatives. */
+  readonly singleId?: number | undefined;
   /** Whether to leave a job alone that has begun to sleep since it was selected. */
   readonly skipScheduled?: boolean;
   /** The command-specific options that were passed, with their values. */
@@ -179,11 +182,18 @@ same options when the command starts. --status defaults to ${command.states[0]}.
       checkFlags(passedFlags, isExplicitSelection);
       const connection = await connect(context as CommandContext);
       const request = { ...connection, isExplicitSelection, flags };
+      const getSingleId = (jobIds: readonly number[]): number | undefined =>
+        isExplicitSelection && jobIds.length === 1 ? jobIds[0] : undefined;
       const change = (
         jobIds: readonly number[],
         filter?: JobSelection | ByTags,
       ): Promise<CommandResult> =>
-        executeJobChange(command, { ...request, ids: jobIds }, filter, options);
+        executeJobChange(
+          command,
+          { ...request, ids: jobIds, singleId: getSingleId(jobIds) },
+          filter,
+          options,
+        );
       if (!isFiltered) return change(ids);
       if (key !== undefined) {
         const found = await findSelectedIds(command, request, key);
@@ -240,7 +250,7 @@ async function executeJobChange<A extends string>(
     ? await chooseRelatives(chosen, options)
     : { ids: chosen.ids, notes: [] };
   const request = { ...chosen, ids };
-  const preview = await previewAction(
+  const preview = await (options["dry-run"] ? previewAction : tryPreviewAction)(
     { executor: drizzleExecutor(request.db), tables: request.tables, app: { jobs: {} } },
     { action: command.name, operation, matched: selected.ids, ids, added },
   );
@@ -261,12 +271,14 @@ async function executeJobChange<A extends string>(
       ...result,
       text: () => joinParagraphs([`Nothing was changed. ${note}`, ...filterNotes]),
     };
-  const isBulk = preview.changed.length > (request.isExplicitSelection ? 1 : 0);
+  const isBulk = preview.changed.length > Number(request.isExplicitSelection);
   const text = (output: Terminal): string =>
     joinParagraphs([
       result.text(output),
       note ?? false,
-      isBulk && formatPreview(output, preview, "counted before the change"),
+      isBulk &&
+        preview.rows.length > 0 &&
+        formatPreview(output, preview, "counted before the change"),
     ]);
   return { ...result, text };
 }

@@ -1,6 +1,7 @@
 /** Performs the action of a submitted dashboard form, such as cancel, requeue or pause. */
 
 import { cancelParentsFirst } from "../../admin/cancel-families.js";
+import { assembleAdmin } from "../../admin/create-admin.js";
 import type { JobResult, LimitTarget, RequeueOptions } from "../../admin/index.js";
 import { getFailureHookWarning } from "../../admin/requeue/requeue.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
@@ -36,7 +37,7 @@ type ResultCodes = readonly string[];
 interface SelectedJobs {
   readonly ids: readonly number[];
   /** Why each other job of a confirmed preview is left alone. */
-  readonly omitted: ResultCodes;
+  readonly omitted: readonly JobResult<string>[];
 }
 
 type JobAction = (
@@ -63,17 +64,25 @@ async function requeue(
   { ids, omitted }: SelectedJobs,
   options: RequeueOptions,
 ): Promise<string | Page> {
-  const { admin, db, tables } = request;
+  const { appQueue, db, tables } = request;
   if (!form.has("confirmed")) {
     const warning = await getFailureHookWarning(toExecutor("requeue", db), tables, ids, options);
     if (warning !== undefined) return confirmationPage(request, form, "requeue", warning);
   }
+  // A preview counts the parents and children too, which only the action's event lists.
+  const changed = new Set<number>();
+  const emitAction: typeof appQueue.emitAction = (event) => {
+    if (form.has("preview")) for (const id of event.jobIds) changed.add(id);
+    appQueue.emitAction?.(event);
+  };
+  const admin = assembleAdmin({ ...appQueue, jobContext: undefined, emitAction });
   const results = await admin.requeueMany(db, ids, options);
+  const others = [...results, ...omitted].filter(({ id }) => !changed.has(id));
   // The "Requeue anyway" button for skipped jobs never repeats completed steps. So offer it only if
   // the user did not ask to repeat steps with `fromStart` or `from`.
   const resumes = options.fromStart === undefined && options.from === undefined;
   return (
-    encodeResults([...toResultCodes(results), ...omitted]) +
+    encodeResults([...Array.from(changed, () => "requeued"), ...toResultCodes(others)]) +
     (resumes ? encodeSkippedIds(results) : "")
   );
 }
@@ -82,10 +91,12 @@ async function requeue(
 async function cancel(
   { admin, appQueue, db }: PageRequest,
   ids: readonly number[],
+  root?: number,
 ): Promise<ResultCodes> {
-  const results = toResultCodes(await cancelParentsFirst(appQueue, db, ids));
-  const children = await admin.listOpenChildren(db, ids);
-  return [...results, ...children.map(() => "child")];
+  const results = await cancelParentsFirst(appQueue, db, ids, root);
+  const reported = results.map(({ id }) => id);
+  const children = await admin.listOpenChildren(db, reported);
+  return [...toResultCodes(results), ...children.map(() => "child")];
 }
 
 const runNow: JobAction = async ({ admin, db }, ids, form) => {
@@ -94,12 +105,17 @@ const runNow: JobAction = async ({ admin, db }, ids, form) => {
   return [...toResultCodes(results), ...ids.slice(results.length).map(() => "moved_on")];
 };
 
+const findRoot = (ids: readonly number[], form: URLSearchParams): number | undefined =>
+  ids.find((id) => String(id) === form.get("childrenOf"));
+
 const JOB_ACTIONS: ReadonlyMap<string, JobAction> = new Map<string, JobAction>([
-  ["cancel", cancel],
+  ["cancel", (request, ids, form) => cancel(request, ids, findRoot(ids, form))],
   [
     "cancel-with-children",
     async (request, ids) =>
-      cancel(request, [...ids, ...(await request.admin.listOpenChildren(request.db, ids))]),
+      ids.length === 1
+        ? cancel(request, ids, ids[0])
+        : cancel(request, [...ids, ...(await request.admin.listOpenChildren(request.db, ids))]),
   ],
   ["skip", async ({ admin, db }, ids) => toResultCodes(await admin.skipMany(db, ids))],
   ["run-now", runNow],
@@ -112,11 +128,15 @@ export function notEnabledPage(action: string): Page {
 
 async function confirmDeletePage({ admin, db, query }: PageRequest, id: number): Promise<Page> {
   const key = (await admin.getJob(db, id))?.idempotencyKey;
+  const keyBox =
+    key &&
+    html`<p><label><input type="checkbox" name="freeKey">
+Also free its idempotency key ${renderKey(key)}, so that the job can be enqueued again</label></p>`;
   const title = "Confirm delete";
   const content = html`<h1 data-live="0">${title}</h1><p>Job ${id} will be permanently deleted, with its steps, output and result.</p>
 <form method="post"><input type="hidden" name="action" value="delete"><input type="hidden" name="job" value="${id}">
-${key && html`<p><label><input type="checkbox" name="freeKey"> Also free its idempotency key ${renderKey(key)}, so that the job can be enqueued again</label></p>`}
-<button name="confirmed" value="yes">Delete</button> <a href="?${query.toString()}">Back</a></form>`;
+${keyBox}
+<button name="confirmed" value="yes" class="danger">Delete</button> <a href="?${query.toString()}">Back</a></form>`;
   return { status: 200, title, content };
 }
 
@@ -206,7 +226,7 @@ export async function performAction(
   const jobAction = JOB_ACTIONS.get(action);
   if (jobAction !== undefined) {
     const { ids, omitted } = await selectJobs(request, form, scope);
-    return encodeResults([...(await jobAction(request, ids, form)), ...omitted]);
+    return encodeResults([...(await jobAction(request, ids, form)), ...toResultCodes(omitted)]);
   }
   const options = REQUEUE_ACTIONS.get(action)?.(form.get("step") ?? "");
   if (options === undefined)
@@ -267,8 +287,9 @@ async function previewSingleCancel(
   checkJobRefs("cancelMany(): ids", own);
   const ids = own.concat(withChildren ? await request.admin.listOpenChildren(request.db, own) : []);
   if (!(await startsOtherWork(request, ids))) return undefined;
-  // Confirming must not add children that were not counted.
+  // Confirming adds this job's later children, but not those of a parent that is included.
   form.set("action", "cancel");
+  if (withChildren && own.length === 1) form.set("childrenOf", String(own[0]));
   return previewPage(request, form, { action: "cancel", ids, chosen: new Set(ids) });
 }
 

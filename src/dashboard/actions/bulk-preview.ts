@@ -1,9 +1,10 @@
 /** The page that confirms a bulk action. Its form names the jobs, so later matches are left out. */
+import type { JobResult } from "../../admin/change-jobs.js";
 import {
   type ActionPreview,
   getPreviewColumns,
   type PreviewRow,
-  previewAction,
+  tryPreviewAction,
 } from "../../admin/report/action-preview.js";
 import { requeueJobs } from "../../admin/requeue/requeue.js";
 import { cancelJobs, type JobOperation, runJobsNow } from "../../admin/sql/change-jobs.js";
@@ -49,7 +50,7 @@ function previewJobs(
   const operation: JobOperation<string> =
     action === "requeue" ? requeueJobs(app, "requeueMany") : other;
   const executor = toExecutor("dashboard", db);
-  return previewAction({ executor, tables, app }, { action, operation, matched, ids });
+  return tryPreviewAction({ executor, tables, app }, { action, operation, matched, ids });
 }
 
 const isWaitingParent = ({ kind }: PreviewRow): boolean => kind === "woken" || kind === "waiting";
@@ -62,6 +63,10 @@ export async function startsOtherWork(
   const { rows, warnings } = await previewJobs(request, "cancel", ids);
   return warnings.length > 0 || rows.some(isWaitingParent);
 }
+
+const WAKING_REMARK =
+  "After step.jobs, a parent that wakes goes on without its cancelled child. " +
+  "After step.job, it runs its catch, or fails and starts any whenFailed follow-up, which the table does not count.";
 
 /** The state of the box for scheduled jobs in which a part of the page is visible. */
 type Box = "absent" | "empty" | "ticked";
@@ -85,34 +90,60 @@ export async function previewPage(
     const remarks = [
       ...warnings,
       warning,
-      rows.some(isWaitingParent) &&
-        "A parent that wakes gets an error for its cancelled child. It fails unless its code handles that.",
+      rows.some(isWaitingParent) && WAKING_REMARK,
+      form.has("childrenOf") &&
+        `Job ${form.get("childrenOf")} is cancelled, and then its children, including any that start before you confirm.`,
       rows.some(({ kind }) => kind === "with_children") &&
         "Child jobs go on unless you include them.",
       action === "run-now" && box === "empty" && describeIncluded(action, split),
     ];
-    return html`<div class="if-${box}">${previewTable(request, rows, box)}${remarks.map((text) => text && html`<p class="remark">${text}</p>`)}
-<p class="decision"><button name="confirmed" value="yes">${label.replace(/^\w+/, `$& ${formatJobs(changed.length)}`)}</button> <a href="?${query.toString()}">Back</a></p></div>`;
+    return html`<div class="if-${box}">${rows.length > 0 && previewTable(request, rows, box)}
+${remarks.map((text) => text && html`<p class="remark">${text}</p>`)}
+<p class="decision">${confirmButton(action, selected.length > 0 ? changed.length : undefined)}
+<a href="?${query.toString()}">Back</a></p></div>`;
   };
+  const certain = [...split.ready, ...split.included];
+  // If only scheduled jobs match, those are the ones to cancel.
+  const checked = action === "cancel" && certain.length === 0 && html` checked`;
+  const checkbox = html`<p><label><input type="checkbox" name="includeScheduled"${checked}>
+Include the ${formatJobs(optional)} sleeping or due later. ${effect}</label></p>`;
   const title = `Confirm ${label.toLowerCase()}`;
   const content = html`<h1 data-live="0">${title}</h1>${filter && html`<p>All ${filter}.</p>`}
-<form method="post" class="confirm">${[...form].map(([name, value]) => hiddenInput(name, value))}${hiddenInput("preview", encodePreview(split))}
-${optional > 0 && html`<p><label><input type="checkbox" name="includeScheduled"> Include the ${formatJobs(optional)} sleeping or due later. ${effect}</label></p>`}
-${await renderOutcome(optional > 0 ? "empty" : "absent", [...split.ready, ...split.included])}${optional > 0 && (await renderOutcome("ticked", ids))}</form>`;
+<form method="post" class="confirm">${[...form].map(([name, value]) => hiddenInput(name, value))}
+${hiddenInput("preview", encodePreview(split))}${optional > 0 && checkbox}${ids.length === 0 && html`<p>No jobs match.</p>`}
+${await renderOutcome(optional > 0 ? "empty" : "absent", certain)}
+${optional > 0 && (await renderOutcome("ticked", ids))}</form>`;
   return { status: 200, title, content };
+}
+
+/** @param count Undefined if no job is selected. */
+function confirmButton(action: string, count: number | undefined): HtmlValue {
+  const [label = ""] = BULK_ACTIONS.get(action) ?? [];
+  if (count === undefined) return html`<button name="confirmed" disabled>${label}</button>`;
+  const text = label.replace(/^\w+/, `$& ${formatJobs(count)}`);
+  return html`<button name="confirmed" value="yes"${action === "cancel" && html` class="danger"`}>${text}</button>`;
 }
 
 const MAX_LINKED_JOBS = 3;
 
 function previewTable({ paths }: PageRequest, rows: readonly PreviewRow[], box: Box): HtmlValue {
-  if (rows.length === 0) return html`<p>No jobs match.</p>`;
   const columns = getPreviewColumns(rows);
   const renderRow = (row: PreviewRow): HtmlValue => {
     const offer = KINSHIPS.find((kind) => row.kind === `with_${kind}`);
-    const links = row.ids.length > MAX_LINKED_JOBS ? [] : row.ids;
-    return html`<tr data-kind="${row.kind}"><th scope="row">${row.label}${links.map((id) => html` <small><a href="${paths.to({ page: "job", id })}">#${id}</a></small>`)}${offer && html` <button name="include" value="${offer}:${box}">Include the ${offer}</button>`}</th>${columns.map(({ header, value }) => html`<td data-label="${capitalize(header)}">${value(row).toLocaleString("en")}</td>`)}</tr>`;
+    const links = (row.ids.length > MAX_LINKED_JOBS ? [] : row.ids).map(
+      (id) => html` <small><a href="${paths.to({ page: "job", id })}">#${id}</a></small>`,
+    );
+    const include =
+      offer && html` <button name="include" value="${offer}:${box}">Include the ${offer}</button>`;
+    const cells = columns.map(
+      ({ header, value }) =>
+        html`<td data-label="${capitalize(header)}">${value(row).toLocaleString("en")}</td>`,
+    );
+    return html`<tr data-kind="${row.kind}"><th scope="row">${row.label}${links}${include}</th>${cells}</tr>`;
   };
-  return html`<table aria-label="Affected jobs"><thead><tr><th scope="col">Which jobs</th>${columns.map(({ header }) => html`<th scope="col">${capitalize(header)}</th>`)}</tr></thead><tbody>${rows.map(renderRow)}</tbody></table>`;
+  const headers = columns.map(({ header }) => html`<th scope="col">${capitalize(header)}</th>`);
+  return html`<table aria-label="Affected jobs"><thead><tr><th scope="col">Which jobs</th>${headers}</tr></thead>
+<tbody>${rows.map(renderRow)}</tbody></table>`;
 }
 
 /**
@@ -139,7 +170,7 @@ export async function acceptOffer(
 export async function readConfirmedJobs(
   { db, tables }: PageRequest,
   form: URLSearchParams,
-): Promise<{ readonly ids: readonly number[]; readonly omitted: readonly string[] }> {
+): Promise<{ readonly ids: readonly number[]; readonly omitted: readonly JobResult<string>[] }> {
   const [action = ""] = String(form.get("action")).split(":");
   const preview = { ...decodePreview(form.get("preview") ?? ""), action };
   const includes = form.has("includeScheduled");
@@ -149,11 +180,11 @@ export async function readConfirmedJobs(
       ? [...preview.ready, ...(includes ? preview.scheduled : preview.included)]
       : await recheckPreview(toExecutor("dashboard", db), tables, preview, includes);
   const kept = new Set(ids);
-  const toCodes = (seen: readonly number[], code: string): readonly string[] =>
-    seen.filter((id) => !kept.has(id)).map(() => code);
+  const toResults = (seen: readonly number[], answer: string): readonly JobResult<string>[] =>
+    seen.filter((id) => !kept.has(id)).map((id) => ({ id, answer }));
   const omitted = [
-    ...toCodes(preview.scheduled, includes ? "moved_on" : "scheduled"),
-    ...toCodes(preview.ready, "moved_on"),
+    ...toResults(preview.scheduled, includes ? "moved_on" : "scheduled"),
+    ...toResults(preview.ready, "moved_on"),
   ];
   return { ids, omitted };
 }

@@ -88,7 +88,7 @@ describe("changing jobs by filter", () => {
     expect({ code, output }).toEqual({
       code: 0,
       output:
-        "198 cancelled\n\nRunning jobs not cancelled: 2. Repeat with --status running to cancel them.\n\ncounted before the change  jobs  names   follow-ups\nSelected                    198  payout           0\n",
+        "198 cancelled\n\nRunning jobs not cancelled: 2. Repeat with --status running to cancel them.\n\ncounted before the change  jobs  names   cancel follow-ups\nSelected                    198  payout                  0\n",
     });
     const running = await run("cancel", "--queue", "payouts", "--status", "running", "--json");
     expect(JSON.parse(running.output)).toEqual({

@@ -1,0 +1,87 @@
+/** The work of a preview grows in proportion to its jobs, even if they exceed `work_mem`. */
+import { afterAll, expect, onTestFinished, test } from "vitest";
+import { deleteOperation } from "../../src/admin/delete/delete-sql.js";
+import { previewAction } from "../../src/admin/report/action-preview.js";
+import { readRelatedJobs } from "../../src/admin/requeue/families.js";
+import { requeueJobs } from "../../src/admin/requeue/requeue.js";
+import { rescheduleJobs } from "../../src/admin/reschedule.js";
+import { countKeysInUse } from "../../src/admin/search/search-jobs.js";
+import { cancelJobs, type JobOperation, runJobsNow } from "../../src/admin/sql/change-jobs.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { queue } from "../dashboard/fixture.js";
+import { openFixture } from "../support/fixture.js";
+import { drizzle } from "../support/matrix/node-postgres-drizzle.js";
+import { countRowsExamined, type QueryPlanNode, recordQueryPlans } from "../support/query-plans.js";
+
+const PARENTS = 300;
+const CHILDREN = 3_000;
+const { tables } = queue;
+const app = { tables, jobs: {} };
+const fixture = await openFixture();
+afterAll(() => fixture.close());
+
+// The steps have found their children by key, which takes the most lookups.
+await fixture.rows(`
+  insert into queue_jobs (queue, name, payload, idempotency_key)
+  select 'mails', 'mail', '{}', n from generate_series(1, ${CHILDREN}) as n;
+  insert into queue_jobs (queue, name, payload, available_at)
+  select 'default', 'report', '{}', 'infinity' from generate_series(1, ${PARENTS});
+  insert into queue_steps (job_id, kind, name, children)
+  select ${CHILDREN + 1} + (id - 1) / ${CHILDREN / PARENTS}, 'jobs', 'mail',
+    jsonb_build_object('name', 'mail', 'count', count(*), 'ids', array_agg(id)::text, 'keys', array_agg(idempotency_key))
+  from queue_jobs where name = 'mail' group by 1;
+  analyze queue_jobs, queue_steps`);
+const ids = Array.from({ length: CHILDREN }, (_, index) => index + 1);
+
+/** If the planner makes `= any(…)` a filter, it parses the array for each row. */
+const mayParseIdsPerRow = (node: QueryPlanNode): boolean =>
+  /ANY \(+'\{[\d,]{100}/.test(JSON.stringify(node));
+
+async function connect() {
+  const client = await fixture.pool.connect();
+  onTestFinished(() => client.release(true));
+  await client.query(
+    "set work_mem = '64kB'; set hash_mem_multiplier = 1; set random_page_cost = 1",
+  );
+  const nodes = await recordQueryPlans(client);
+  return { nodes, executor: drizzleExecutor(drizzle({ client })), tables, app };
+}
+
+const QUEUED = "status = 'queued', outcome = null, finished_at = null";
+const FAILED = "status = 'failed', outcome = 'failed', finished_at = now()";
+
+test.for<[string, JobOperation<string>, string, Record<string, number>]>([
+  ["cancel", cancelJobs, QUEUED, { selected: CHILDREN, woken: PARENTS, with_parents: PARENTS }],
+  ["run-now", runJobsNow, QUEUED, { selected: CHILDREN }],
+  ["reschedule", rescheduleJobs({ delay: { days: 1 } }), QUEUED, { selected: CHILDREN }],
+  ["requeue", requeueJobs(app, "requeueMany"), FAILED, { selected: CHILDREN }],
+  ["delete", deleteOperation(false, false, []), FAILED, { unchanged: CHILDREN }],
+])(
+  "the preview of %s does not compare each job with all others",
+  async ([action, operation, state, counts]) => {
+    await fixture.rows(`update queue_jobs set ${state} where name = 'mail'`);
+    const { nodes, ...call } = await connect();
+    const { rows } = await previewAction(call, { action, operation, matched: ids, ids });
+    expect(Object.fromEntries(rows.map((row) => [row.kind, row.ids.length]))).toEqual(counts);
+    expect(Math.max(...nodes.map(countRowsExamined))).toBeLessThan(5 * CHILDREN);
+    expect(nodes.some(mayParseIdsPerRow)).toBe(false);
+  },
+);
+
+test("the keys of deleted jobs are looked up one by one", async () => {
+  const { nodes, executor } = await connect();
+  expect(await countKeysInUse(executor, tables, ids)).toBe(0);
+  expect(nodes.some(mayParseIdsPerRow)).toBe(false);
+});
+
+test("a requeue does not list the children of unrelated fan-outs", async () => {
+  await fixture.rows(`
+    update queue_jobs set ${FAILED} where name = 'mail';
+    update queue_steps set children = children || (
+      select jsonb_build_object('range', array[min(id), max(id)]) from unnest((children ->> 'ids')::int[]) as id
+    )`);
+  const { nodes, executor } = await connect();
+  const jobs = await readRelatedJobs(executor, tables, { ids: [10, 11], fromStart: false });
+  expect([...jobs.keys()]).toEqual([10, 11, CHILDREN + 1, CHILDREN + 2]);
+  expect(Math.max(...nodes.map(countRowsExamined))).toBeLessThan(CHILDREN);
+});
