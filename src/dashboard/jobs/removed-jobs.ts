@@ -6,7 +6,7 @@ import { epochMsToDate } from "../../row/read.js";
 import { mayUse, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";
-import { confirmationPage, hiddenInput, messagePage, relativeTime } from "../ui/widgets.js";
+import { button, confirmationPage, hiddenInput, messagePage, relativeTime } from "../ui/widgets.js";
 import { keyLine } from "./job-table.js";
 
 export const prunedTable = (request: PageRequest, pruned: readonly PrunedJob[]): Markup =>
@@ -15,8 +15,7 @@ export const prunedTable = (request: PageRequest, pruned: readonly PrunedJob[]):
 <thead><tr><th scope="col">Job</th><th scope="col" class="end">Outcome</th><th scope="col" class="end">Finished</th></tr></thead>
 <tbody>${pruned.map(
     (job) => html`<tr>
-<td>${job.name} <small>#${job.id}</small>${keyLine(job.key)}
-<small class="reason">${describeRemoval(job)}</small>${job.isKeyInUse && mayUse(request, "delete") && freeKeyForm(job)}</td>
+<td>${job.name} <small>#${job.id}</small>${keyLine(job.key)}<small class="reason">${describeRemoval(job)}</small>${job.isKeyInUse && mayUse(request, "delete") && freeKeyForm(job)}</td>
 <td class="end"><span class="badge ${job.outcome}">${job.outcome}</span></td>
 <td class="end">${relativeTime(epochMsToDate(job.finishedMs), request.now)}</td>
 </tr>`,
@@ -24,8 +23,7 @@ export const prunedTable = (request: PageRequest, pruned: readonly PrunedJob[]):
 </table>`;
 
 const freeKeyForm = ({ id }: PrunedJob): Markup =>
-  html`<form method="post">${hiddenInput("job", String(id))}
-<button name="action" value="free-key" aria-label="Free key of job ${id}" class="danger">Free key</button></form>`;
+  html`<form method="post">${hiddenInput("job", String(id))}${button("free-key", "Free key", `Free key of job ${id}`)}</form>`;
 
 /** The page of an id that has no row in the jobs table. */
 export async function missingJobPage(request: PageRequest, id: number): Promise<Page> {

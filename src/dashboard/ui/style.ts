@@ -77,6 +77,7 @@ button, .button { font: inherit; font-size: 13px; color: var(--ink); background:
 button:hover, .button:hover { background: var(--tint); text-decoration: none; }
 button.danger { color: var(--bad); background: var(--card); border-color: var(--bad); }
 button.danger:is(:hover, [value=yes]) { color: var(--card); background: var(--bad); }
+button:disabled { opacity: .5; cursor: default; }
 td button { margin: -3px 0; padding: 2px 8px; }
 .actions { display: flex; flex-wrap: wrap; gap: 8px; margin: 12px 0; }
 .actions span { margin-right: 16px; color: var(--soft); }

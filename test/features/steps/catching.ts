@@ -5,7 +5,7 @@ import { type Flow, queue } from "./fixture.js";
 
 /** An untyped error, as a JavaScript handler sees it. */
 export type Caught = ReturnType<typeof JSON.parse>;
-export type Read = (error: Caught) => unknown;
+export type Read = (error: Caught) => Caught;
 
 /** A handler that reads a step's error, falls back, and waits. `seen` has an entry for each run. */
 export function catching(call: () => Promise<unknown>, hasOptions: boolean, read: Read) {
