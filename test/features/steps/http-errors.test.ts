@@ -179,8 +179,8 @@ describe.each([true, false])("a step with options: %s", (hasOptions) => {
     });
   });
 
-  const readSeat: Read = async ({ response }) => {
-    const body = response?.data ?? response?._data ?? (await response?.json?.()) ?? response?.body;
+  const readSeat: Read = async ({ response = {} }) => {
+    const body = response.data ?? response._data ?? (await response.json?.()) ?? response.body;
     return [body?.id, body?.errors[0].code];
   };
 

@@ -39,22 +39,25 @@ function findSecrets(
   name: string,
   value: unknown,
   depth: number,
-  isHeader: boolean = name === "headers",
+  isHeader: boolean,
 ): readonly string[] {
-  if (depth > MAX_DEPTH || !value || ArrayBuffer.isView(value)) return [];
+  if (depth > MAX_DEPTH || ArrayBuffer.isView(value)) return [];
   if (typeof value === "object" && !(value instanceof URL))
     return listEntries(value).flatMap(([key, each]) =>
       findSecrets(Array.isArray(value) ? name : key, each, depth + 1, isHeader),
     );
-  if (!isHeader && ID_NAME.test(name)) return [];
-  const text = String(value);
-  // Google's `key` is a credential. The key of a file or a ticket is not.
-  if (SECRET_NAME.test(name) || (name === "key" && text.startsWith("AIza")))
-    return splitCredential(name, text);
+  const text = String(value as string | number | URL);
+  if (isCredential(name, text, isHeader)) return splitCredential(name, text);
   if (depth > 0) return [];
   const json: unknown = tryOrUndefined(() => JSON.parse(text));
-  return findSecrets("", json ?? new URLSearchParams(text.replace(/^[^=]*\?/, "")), 1);
+  return findSecrets("", json ?? new URLSearchParams(text.replace(/^[^=]*\?/, "")), 1, false);
 }
+
+/** Google's `key` is a credential. The key of a file or a ticket is not. */
+const isCredential = (name: string, text: string, isHeader: boolean): boolean =>
+  name === "key"
+    ? text.startsWith("AIza")
+    : SECRET_NAME.test(name) && (isHeader || !ID_NAME.test(name));
 
 /** The objects in which clients keep the parts of a request. */
 function listRequests(error: unknown): readonly unknown[] {
@@ -90,7 +93,11 @@ function listSpellings(secret: string): readonly string[] {
 export function createRedactor(errors: ReadonlySet<unknown>): Redact {
   const sources = [...errors].flatMap(listRequests);
   const found = REQUEST_KEYS.flatMap((key) =>
-    sources.flatMap((each) => tryOrUndefined(() => findSecrets(key, Object(each)[key], 0)) ?? []),
+    sources.flatMap(
+      (each) =>
+        tryOrUndefined(() => findSecrets(key, Object(each)[key] ?? null, 0, key === "headers")) ??
+        [],
+    ),
   );
   const secrets = [...new Set(found)]
     // Redacting the password "password" would change the code `weak_password`.

@@ -36,19 +36,21 @@ type FieldEntry = readonly [string, unknown];
  * Splits an error's fields into those to store and those to drop.
  *
  * @param kept The prototype that the reconstructed error will have.
- * @param responseKeys Fields that are stored with the response, where they are redacted.
+ * @param parts The fields that are stored with the response, where they are redacted.
  */
 export function partitionFields(
   error: object,
   summary: SanitizedError,
   kept: object,
-  responseKeys: readonly string[],
+  parts: object | undefined,
 ): Readonly<Record<"fields" | "brands", readonly FieldEntry[]> & { lost: readonly string[] }> {
   const fields = nameAndMessageFields(error, summary);
   const details = findDetails(error);
   const brands: FieldEntry[] = details === null ? [] : [[DETAILS_KEY, details]];
   const lost: string[] = [];
   const isSensitive = sensitiveFieldFilter(error);
+  const isDropped = (name: string): boolean =>
+    isSensitive(name) || Object.hasOwn(Object(parts), name);
   let remainingLength = MAX_TOTAL_FIELD_LENGTH;
   for (const [name, key] of listFieldKeys(error, kept)) {
     const isIssues = name === "issues";
@@ -57,10 +59,7 @@ export function partitionFields(
       name === "request" && typeof raw === "string"
         ? withoutCredentials(raw.slice(0, MAX_URL_LENGTH))
         : raw;
-    const value =
-      isSensitive(name) || responseKeys.includes(name)
-        ? undefined
-        : toStorableValue(safe, isIssues);
+    const value = isDropped(name) ? undefined : toStorableValue(safe, isIssues);
     const length = value === undefined ? Infinity : JSON.stringify(value).length;
     if (length <= Math.min(remainingLength, MAX_FIELD_LENGTH)) {
       remainingLength -= length + name.length;

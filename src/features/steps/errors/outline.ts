@@ -30,18 +30,25 @@ export type OnMiss = (field?: string) => void;
 const FIELD_NAME = /^(\d{1,3}|[a-z_$@][a-z_-]{0,40})$/i;
 
 export function fromOutline(outline: Outline, path: string = "", miss?: OnMiss): unknown {
-  const { value, json, fields, keys, as, raw, type, lost } = outline;
-  if (as === "bytes" && raw) {
+  const { value, json, fields, as, lost } = outline;
+  if (as === "json" || as === "bytes") return restoreEncoded(outline, path, miss);
+  if (lost) miss?.(path);
+  if (as === "stream") return Readable.from([]);
+  if (fields !== undefined) return restoreFields(outline, path, miss);
+  return json === undefined ? value : JSON.parse(json);
+}
+
+function restoreEncoded({ value, as, raw, type }: Outline, path: string, miss?: OnMiss): unknown {
+  if (raw) {
     const bytes = Buffer.from(fromOutline(raw, path, miss) as string, raw.encoding);
     return type === "ArrayBuffer" ? new Uint8Array(bytes).buffer : bytes;
   }
-  if (lost) miss?.(path);
-  if (as === "stream") return Readable.from([]);
-  if (as === "json" || as === "bytes") {
-    const text = JSON.stringify(fromOutline(value as Outline)) ?? "{}";
-    return as === "json" ? text : Buffer.from(text);
-  }
-  if (fields === undefined) return json === undefined ? value : JSON.parse(json);
+  miss?.(path);
+  const text = JSON.stringify(fromOutline(value as Outline)) ?? "{}";
+  return as === "json" ? text : Buffer.from(text);
+}
+
+function restoreFields({ fields = {}, keys, as }: Outline, path: string, miss?: OnMiss): object {
   const copy = as === "list" ? [] : {};
   for (const key of keys ?? Object.keys(fields)) {
     const field = fields[key] as Outline;

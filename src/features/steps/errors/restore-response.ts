@@ -34,13 +34,10 @@ export function restorePart(part: Outline, path: string, miss: OnMiss): unknown 
 function getFetchMember(part: Outline, key: string, path: string, miss: OnMiss): unknown {
   const { json: body = {}, headers } = part.fields ?? {};
   const { raw } = body;
-  const init = {
-    headers: { "content-type": String(headers?.fields?.["content-type"]?.value ?? "") },
-  };
+  const { value: type = "" } = Object(headers?.fields?.["content-type"]);
+  const init = { headers: { "content-type": type } };
   const isStored = raw !== undefined && BODY_MEMBERS.has(key);
-  const content: Outline = isStored
-    ? { as: "bytes", raw }
-    : { as: "json", value: body, lost: true };
+  const content: Outline = isStored ? { as: "bytes", raw } : { as: "json", value: body };
   const respond = (onMiss?: OnMiss): Response =>
     new Response(fromOutline(content, `${path}.${key}`, onMiss) as string, init);
   if (key !== "json") return getBound(respond(miss), key);
@@ -65,11 +62,11 @@ function restoreHeaders({ lost, type, ...outline }: Outline, path: string, miss:
     getContentType: (): unknown => read("content-type"),
     getContentLength: (): unknown => read("content-length"),
     toJSON: (): object => ({ ...stored }),
-    ...(isAxios && { [Symbol.iterator]: (): unknown => Object.entries(stored).values() }),
   };
   return new Proxy(stored, {
     get(_: object, key: string | symbol): unknown {
       if (key in methods) return Reflect.get(methods, key);
+      if (isAxios && key === Symbol.iterator) return getBound(Object.entries(stored), key);
       if (key !== Symbol.toStringTag && key in Headers.prototype)
         return getBound(new Headers(stored), key);
       return typeof key === "string" ? read(key) : undefined;

@@ -119,10 +119,8 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
   state.path.pop();
   const classInfo = identifyClass(thrown, state.classes);
   const kept = state.classes[classInfo.class]?.prototype as object;
-  const parts =
-    partsByCopy.get(thrown) ??
-    tryOrUndefined(() => outlineResponse(thrown as Fields, state.maxBodyBytes));
-  const { fields, brands, lost } = partitionFields(thrown, summary, kept, Object.keys(parts ?? {}));
+  const parts = findParts(thrown, state.maxBodyBytes);
+  const { fields, brands, lost } = partitionFields(thrown, summary, kept, parts);
   const lostFields = [...causes.lost, ...lost];
   return {
     ...summary,
@@ -134,6 +132,9 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
     ...(parts && { parts }),
   };
 }
+
+const findParts = (error: object, maxBytes: number): Outlines | undefined =>
+  partsByCopy.get(error) ?? tryOrUndefined(() => outlineResponse(error as Fields, maxBytes));
 
 function summarizeError(
   thrown: unknown,

@@ -29,7 +29,9 @@ const allowBigInt = (_: string, value: unknown): unknown => (typeof value === "b
 const jsonBytes = (value: unknown): number =>
   tryOrUndefined(() => Buffer.byteLength(JSON.stringify(value, allowBigInt) ?? "")) ?? Infinity;
 const truncate = (text: string, maxBytes: number): string =>
-  text.slice(0, new TextEncoder().encodeInto(text, new Uint8Array(maxBytes)).read);
+  maxBytes === Infinity
+    ? text
+    : text.slice(0, new TextEncoder().encodeInto(text, new Uint8Array(maxBytes)).read);
 
 function outlineString(copy: string, original: string): Outline {
   const value = sanitizeString(copy, Infinity);
@@ -65,39 +67,34 @@ function allotBytes(value: object, maxBytes: number): ReadonlyMap<string, number
   return allotted;
 }
 
-function outlineValue(value: unknown, { redact, maxBytes }: BodyRules, depth: number): Outline {
+function outlineValue(value: unknown, rules: BodyRules, depth: number): Outline {
   if (typeof value === "string")
-    return outlineString(
-      maxBytes === Infinity ? redact(value) : truncate(redact(value), maxBytes),
-      value,
-    );
+    return outlineString(truncate(rules.redact(value), rules.maxBytes), value);
   if (value == null || typeof value === "boolean" || Number.isFinite(value)) return { value };
-  if (typeof value !== "object" || ArrayBuffer.isView(value)) return { lost: true };
   if (value instanceof Readable) return { as: "stream", lost: true };
+  const isData = typeof value === "object" && !ArrayBuffer.isView(value);
+  return isData ? outlineObject(value, rules, depth) : { lost: true };
+}
+
+function outlineObject(value: object, { redact, maxBytes }: BodyRules, depth: number): Outline {
+  const { request, toJSON } = Object(value);
   // An app may have put a client's error or response here, both of which hold the request.
-  if (value instanceof Error ? isHttpClientError(value) : Object(value).request instanceof Stream)
+  if (value instanceof Error ? isHttpClientError(value) : request instanceof Stream)
     return UNREADABLE_BODY;
   // An interceptor may have put a `Date` or a decimal here. A step's result would have its JSON too.
-  const json: unknown = Object(value).toJSON instanceof Function && Object(value).toJSON();
-  if (typeof json === "string")
-    return { ...outlineValue(json, { redact, maxBytes }, depth), lost: true };
-  const source: object = Object(json || value);
-  const allotted = allotBytes(source, depth < MAX_BODY_DEPTH ? maxBytes : 0);
+  if (typeof toJSON === "function")
+    return { ...outlineValue(toJSON.call(value), { redact, maxBytes }, depth), lost: true };
+  const allotted = allotBytes(value, depth < MAX_BODY_DEPTH ? maxBytes : 0);
   const fields = new Map<string, Outline>();
-  let isLost = Symbol.toStringTag in source || source !== value;
-  for (const key of Object.keys(source)) {
-    const bytes = allotted.get(key);
-    const name = bytes && sanitizeString(redact(key), Infinity);
-    isLost ||= name !== key;
-    if (bytes)
-      fields.set(
-        name as string,
-        outlineValue(Reflect.get(source, key), { redact, maxBytes: bytes }, depth + 1),
-      );
+  for (const [key, field] of Object.entries(value)) {
+    const rules = { redact, maxBytes: Number(allotted.get(key)) };
+    if (allotted.has(key))
+      fields.set(sanitizeString(redact(key), Infinity), outlineValue(field, rules, depth + 1));
   }
+  const isLost = Symbol.toStringTag in value || Object.keys(value).some((key) => !fields.has(key));
   return {
     fields: Object.fromEntries(fields),
-    ...(Array.isArray(source) ? { as: "list" } : { keys: [...fields.keys()] }),
+    ...(Array.isArray(value) ? { as: "list" } : { keys: [...fields.keys()] }),
     ...(isLost && { lost: true }),
   };
 }
