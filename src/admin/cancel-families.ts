@@ -33,10 +33,18 @@ export function cancelParentsFirst(
   return reportAction(queue, db, describe, async ({ jobIds }) => {
     const call = { executor, tables, isInTransaction: isTransaction(db), changedIds: jobIds };
     const answers = new Map<number, CancelResult>();
+    const given = new Set(ids);
     const findTies = async (earlier: readonly Wait[]): Promise<readonly Wait[]> => {
       if (root === undefined) return [];
       const found = await findOpenChildren(executor, tables, [root, ...earlier.map(getChild)]);
-      return found.filter((id) => !answers.has(id)).map((child) => ({ parent: root, child }));
+      const open = found.filter((id) => !answers.has(id));
+      const family = new Set([...ids, ...answers.keys(), ...open]);
+      const shared = await findShared(
+        call,
+        open.filter((id) => !given.has(id)),
+        family,
+      );
+      return open.filter((id) => !shared.has(id)).map((child) => ({ parent: root, child }));
     };
     let ties = await findTies([]);
     // A job can start a child until it is cancelled, so look again after each pass.
@@ -44,10 +52,20 @@ export function cancelParentsFirst(
       await cancelInRounds(call, next, ties, answers);
       ties = root !== undefined && answers.get(root) !== "busy" ? await findTies(ties) : [];
     }
-    const given = new Set(ids);
     const added = [...answers.keys()].filter((id) => !given.has(id));
     return [...ids, ...added].map((id) => ({ id, answer: answers.get(id) ?? "busy" }));
   });
+}
+
+/** The jobs that another family awaits, with their descendants. No preview has warned of those. */
+async function findShared(
+  { executor, tables }: CallContext,
+  ids: readonly number[],
+  family: ReadonlySet<number>,
+): Promise<ReadonlySet<number>> {
+  const waits = ids.length > 0 ? await findWaits(executor, tables, ids) : [];
+  const shared = waits.filter(({ parent }) => !family.has(parent)).map(getChild);
+  return new Set(shared.concat(await findOpenChildren(executor, tables, shared)));
 }
 
 const getChild = ({ child }: Wait): number => child;

@@ -226,15 +226,19 @@ test.for([
 });
 
 test.for([
-  ["cancel", true],
-  ["run-now", false],
-] as const)("%s of only delayed jobs does not offer 0 jobs", async ([action, isTicked]) => {
-  await addDelayed("a");
-  const { body, text } = await post("/jobs?status=queued", `${action}:all`);
-  expect(text).not.toContain("0 jobs");
-  expect(body.includes('name="includeScheduled" checked')).toBe(isTicked);
-  expect(body.includes('value="yes" class="danger"')).toBe(action === "cancel");
-});
+  ["cancel", "&phase=scheduled", true],
+  ["cancel", "", false],
+  ["run-now", "&phase=scheduled", false],
+] as const)(
+  "%s%s of only delayed jobs does not offer 0 jobs",
+  async ([action, filter, isTicked]) => {
+    await addDelayed("a");
+    const { body, text } = await post(`/jobs?status=queued${filter}`, `${action}:all`);
+    expect(text).not.toContain("0 jobs");
+    expect(body.includes('name="includeScheduled" checked')).toBe(isTicked);
+    expect(body.includes('value="yes" class="danger"')).toBe(action === "cancel");
+  },
+);
 
 test("the preview for a child says what its parent does, and which follow-ups it counts", async () => {
   await addFanOut("a");

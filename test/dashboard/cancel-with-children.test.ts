@@ -83,6 +83,18 @@ test("confirming adds the job's new children, but not those of an included paren
   expect(await listOpen()).toEqual(["other"]);
 });
 
+test("confirming spares a new child that another job awaits, and reports it", async () => {
+  const page = await click();
+  await fixture.rows(`
+    select start_child(${ORDER}, 'shared'); select start_child(4, 'helper');
+    update queue_jobs set idempotency_key = 'k' where name = 'shared';
+    insert into queue_jobs (queue, name, payload) values ('default', 'stranger', '{}');
+    insert into queue_steps (job_id, kind, name, children)
+    values (6, 'jobs', 'wait', '{"name": "shared", "count": 1, "ids": "{4}", "keys": ["k"]}')`);
+  expect((await submit(page)).text).toContain("2 cancelled; 2 not cancelled");
+  expect(await listOpen()).toEqual(["batch", "shared", "helper", "stranger"]);
+});
+
 test("a filter adds no job that it has not counted, and names it", async () => {
   await startChildOnCancel(ORDER);
   expect((await cancel("--name order")).output).toContain("Child jobs started meanwhile: 4.");

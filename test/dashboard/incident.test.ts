@@ -20,6 +20,7 @@ test.each<[string, (minute: number) => number, string | undefined]>([
     "150 errors from 10:40 to 10:47",
   ],
   ["a small burst before it", (n) => ({ 5: 9, 50: 900 })[n] ?? 0, "900 errors from 10:50 to 10:51"],
+  ["two separate ones", (n) => ({ 5: 50, 50: 40 })[n] ?? 0, "40 errors from 10:50 to 10:51"],
   ["one that began before the chart", (n) => (n < 12 ? 50 : 3), undefined],
   ["a chronic error", (n) => 30 + (n % 7) * 5, undefined],
   ["a few errors", (n) => (n === 30 ? 5 : 0), undefined],
@@ -28,6 +29,14 @@ test.each<[string, (minute: number) => number, string | undefined]>([
     return { at: new Date(Date.UTC(2020, 0, 1, 10, n)), done: 9, failed: errorsAt(n), retried: 0 };
   });
   expect(describeSurge(minutes)).toBe(expected && `Surge: ${expected}`);
+});
+
+test("the few retries of a large batch are no surge", () => {
+  const minutes = Array.from({ length: 60 }, (_, n) => {
+    const done = n >= 40 && n < 51 ? 10_000 : 0;
+    return { at: new Date(n * 60_000), done, failed: 0, retried: done / 1_000 };
+  });
+  expect(describeSurge(minutes)).toBeUndefined();
 });
 
 /** Records errors in each of the last minutes, and returns the first minute. */

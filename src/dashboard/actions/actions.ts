@@ -112,10 +112,10 @@ const JOB_ACTIONS: ReadonlyMap<string, JobAction> = new Map<string, JobAction>([
   ["cancel", (request, ids, form) => cancel(request, ids, findRoot(ids, form))],
   [
     "cancel-with-children",
-    async (request, ids) =>
-      ids.length === 1
-        ? cancel(request, ids, ids[0])
-        : cancel(request, [...ids, ...(await request.admin.listOpenChildren(request.db, ids))]),
+    async (request, ids) => {
+      const children = await request.admin.listOpenChildren(request.db, ids);
+      return cancel(request, [...ids, ...children], ids.length === 1 ? ids[0] : undefined);
+    },
   ],
   ["skip", async ({ admin, db }, ids) => toResultCodes(await admin.skipMany(db, ids))],
   ["run-now", runNow],

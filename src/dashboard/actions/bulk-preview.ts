@@ -103,8 +103,8 @@ ${remarks.map((text) => text && html`<p class="remark">${text}</p>`)}
 <a href="?${query.toString()}">Back</a></p></div>`;
   };
   const certain = [...split.ready, ...split.included];
-  // If only scheduled jobs match, those are the ones to cancel.
-  const checked = action === "cancel" && certain.length === 0 && html` checked`;
+  // Only the filter can say that these are meant. Otherwise they may just be all that is left.
+  const checked = action === "cancel" && query.get("phase") === "scheduled" && html` checked`;
   const checkbox = html`<p><label><input type="checkbox" name="includeScheduled"${checked}>
 Include the ${formatJobs(optional)} sleeping or due later. ${effect}</label></p>`;
   const title = `Confirm ${label.toLowerCase()}`;

@@ -33,13 +33,18 @@ export const sumActivity = (activity: readonly JobActivity[]): readonly Throughp
 export const countErrors = (slices: readonly Throughput[]): number =>
   sumOf(slices, "failed") + sumOf(slices, "retried");
 
-/** Dates the minutes with far more errors than usual, unless they began before the chart. */
+/** Dates the latest minutes with far more errors than usual, unless they began before the chart. */
 export function describeSurge(minutes: readonly Throughput[]): string | undefined {
   const errors = minutes.map((minute) => countErrors([minute]));
   const usual = errors.toSorted((a, b) => a - b)[Math.floor(errors.length / 4)] ?? 0;
-  // Neither noise nor a much smaller burst may stretch the span.
-  const isHigh = errors.map((count) => count > Math.max(3 * usual + 5, Math.max(...errors) / 20));
-  const span = [isHigh.indexOf(true), isHigh.lastIndexOf(true) + 1] as const;
+  // Neither noise, a much smaller burst nor the few errors of a large batch count.
+  const floor = Math.max(3 * usual + 5, Math.max(...errors) / 20);
+  const high = minutes.flatMap(({ done }, at) =>
+    Number(errors[at]) > Math.max(floor, done / 100) ? at : [],
+  );
+  // Retries come in waves, but ten calm minutes separate two surges.
+  const start = high.findLast((at, index) => at - (high[index - 1] ?? -Infinity) > 10);
+  const span = [start ?? 0, Math.max(...high) + 1] as const;
   if (span[0] <= 0) return undefined;
   const [from, to = "now"] = span.map((at) => minutes[at] && timeSliceLabel(minutes[at], "hour"));
   return `Surge: ${formatCount(countErrors(minutes.slice(...span)))} errors from ${from} to ${to}`;

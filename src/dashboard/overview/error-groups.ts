@@ -55,7 +55,7 @@ const offerToCount = (
   mayFindMore: boolean,
 ): Markup | undefined =>
   mayFindMore
-    ? html`<p>The newest jobs have no match. <a href="${paths.jobsUrl({ ...query, count: "all" })}">Group by error among more jobs</a></p>`
+    ? html`<p>The sample for error groups has no match. <a href="${paths.jobsUrl({ ...query, count: "all" })}">Group by error among more jobs</a></p>`
     : undefined;
 
 async function loadGroups(
