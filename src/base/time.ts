@@ -249,6 +249,8 @@ export const timing = {
   wedgedMs: 120_000,
   /** How long shutdown waits for handlers to return after aborting them. */
   afterAbortMs: 1_000,
+  /** How often a transaction that waits to begin checks for an abort. Less than `afterAbortMs`. */
+  poolPauseMs: 400,
   /** How long shutdown waits for the last outcomes to be written, and then for background tasks. */
   finalWriteMs: 500,
   /** How long a process that is about to exit waits for its running jobs to be released. */

@@ -12,7 +12,7 @@ import { describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { type AppDatabase, DRIVERS } from "../support/drivers.js";
 import { createGate } from "../support/fixture.js";
-import { createSkippableClock, withPatientShutdown } from "../support/timing.js";
+import { createSkippableClock, NEVER_MS, setTiming, withPatientShutdown } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openApp } from "../worker/sick-app.js";
 
@@ -193,9 +193,9 @@ async function createScene(
     const { maxAttempts } = run;
     run.id = (await queue.enqueueNow(fixture.db, name as "job", index, { maxAttempts })).id;
   }
-  // A stopping worker does not wait for new connections.
-  if (!isFault)
-    await Promise.all(runs.slice(0, 10).map(() => db.execute(sql`select pg_sleep(0.1)`)));
+  // An aborted handler's commit gives up unless it begins within one pause, which a busy machine
+  // can miss. sick-workers.test.ts tests that ending.
+  if (!isFault) setTiming({ poolPauseMs: NEVER_MS });
 
   const handlers = { ...single, batch, ...eachBatch(batch as never) };
   const options = { queue, db, handlers, concurrency: 100, instrumentation: fixture.spy.listener };

@@ -160,12 +160,14 @@ describe("stop", () => {
   });
 
   test("allows a handler to commit after shutdown has aborted its signal", async () => {
-    const worker = createTestWorker(async ({ signal, commit }) => {
+    setTiming({ poolPauseMs: NEVER_MS, afterAbortMs: NEVER_MS });
+    const work: WorkHandler = async ({ signal, commit }) => {
       await new Promise((resolve) => signal.addEventListener("abort", resolve));
       await commit(async (tx) => {
         await tx.execute(sql`select 1`);
       });
-    });
+    };
+    const worker = createTestWorker(work, 4, fixture.db, longLeaseQueue);
     await worker.start();
     await enqueue(1);
     await fixture.spy.next("job.started");

@@ -3,14 +3,11 @@
  * to be broken (ADR 0069). The lease does not expire meanwhile, because the worker renews it on its
  * own connection.
  */
-import { awaitAtMost, createRetryBackoff, monotonicMs, sleep } from "../../base/time.js";
+import { awaitAtMost, createRetryBackoff, monotonicMs, sleep, timing } from "../../base/time.js";
 import { isCheckoutTimeout } from "../../db/errors/sql-errors.js";
 import { type LeaseState, mustNotRerun } from "../lease/leased-job.js";
 import { MAX_SILENT_LEASES, type PoolMonitor } from "../pool-monitor.js";
 import type { GuardedTransactionOptions, TransactionState } from "./guarded-transaction.js";
-
-/** It is short, because a stopping worker waits only a second for aborted handlers. */
-const MAX_PAUSE_MS = 400;
 
 export class PoolWait {
   readonly #pool: PoolMonitor;
@@ -24,7 +21,7 @@ export class PoolWait {
   constructor(pool: PoolMonitor, lease: LeaseState) {
     this.#pool = pool;
     this.#lease = lease;
-    this.#pauseMs = Math.min(MAX_PAUSE_MS, lease.definition.leaseMs / 10);
+    this.#pauseMs = Math.min(timing.poolPauseMs, lease.definition.leaseMs / 10);
   }
 
   get #waitedMs(): number {

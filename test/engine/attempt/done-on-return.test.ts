@@ -5,7 +5,7 @@ import { createWorker, defineHandlers } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../../support/fixture.js";
-import { skipTime, withPatientShutdown } from "../../support/timing.js";
+import { NEVER_MS, setTiming, skipTime, withPatientShutdown } from "../../support/timing.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 let fixture: Fixture;
@@ -140,6 +140,7 @@ test.for([
 );
 
 test("a job that enqueues its rest inside commit leaves one open job at each deploy", async () => {
+  setTiming({ poolPauseMs: NEVER_MS });
   const { deploy } = createApp({}, "hands over");
   await deploy(0);
   await deploy();
