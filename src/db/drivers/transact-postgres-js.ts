@@ -22,6 +22,7 @@ import {
   type TransactArgs,
   type TransactionEnd,
 } from "./transact.js";
+import { type Connection, watchCommit } from "./watch-commit.js";
 import { getSession, isDatabaseWrapped, isDeclaredAs, withMethods } from "./wrappers.js";
 
 const SET_READ_COMMITTED = labelSql(
@@ -40,10 +41,6 @@ interface QueryOptions {
   readonly onexecute?: () => boolean;
 }
 
-interface Connection {
-  readonly reserved: unknown;
-}
-
 /** How long to wait after a connection error for the driver to report the disconnect. */
 const DISCONNECT_GRACE_MS = 1_000;
 
@@ -55,10 +52,12 @@ const DISCONNECT_GRACE_MS = 1_000;
  * transaction. So after a loss, queries throw and callbacks never settle.
  *
  * @param ended Resolves when `db.transaction` has settled.
+ * @param onCommitted Called if the server is seen to acknowledge the COMMIT of version 3.4.
  */
 async function withLossGuard(
   tx: PgTransaction,
   ended: Promise<void>,
+  onCommitted: (() => void) | undefined,
   run: () => Promise<unknown>,
 ): Promise<unknown> {
   const session = getSession<ScopedSql | undefined>(tx);
@@ -70,9 +69,11 @@ async function withLossGuard(
   let hasFailed = false;
   /** A wrapper can settle sooner or later than the driver, so ask the connection once it is known. */
   let isReleased: (() => boolean) | undefined;
+  let used: Connection | undefined;
   const isLost = (): boolean => isUnsafe && (isReleased?.() ?? hasEnded);
   const onexecute = (connection: Connection): true => {
     const { reserved } = connection;
+    used ??= connection;
     isReleased ??= () => !reserved || connection.reserved !== reserved;
     return true;
   };
@@ -112,6 +113,7 @@ async function withLossGuard(
   try {
     const result = await settleUnlessLost(run);
     session.client = client;
+    if (used && onCommitted) watchCommit(used, isLost, onCommitted);
     return result;
   } catch (error) {
     await settleUnlessLost(() => drizzleExecutor(tx, false).run(PREVENT_COMMIT)).catch(() => {});
@@ -164,6 +166,7 @@ export async function transactOnPostgresJs(
   let hasEnded = false;
   let hasWorkStarted = false;
   let isCommitCertain = !isWrapped;
+  const onCommitted = isWrapped ? undefined : (): void => void (isCommitCertain = true);
   const onLostCommit = suspectLostCommit(db, prepareMode);
   let explainRollback: TransactionEnd["explainRollback"];
   const run = (tx: PgTransaction): Promise<unknown> => {
@@ -173,7 +176,7 @@ export async function transactOnPostgresJs(
       isCommitCertain = false;
       explainRollback = onLostCommit;
     }
-    return withLossGuard(tx, ended.promise, async () => {
+    return withLossGuard(tx, ended.promise, onCommitted, async () => {
       const rows = await limitSetup(runOpening(tx, [...isolation, ...opening()], preparing));
       const beginRow = getFirstRow(rows) ?? {};
       const pipelinesQueries = kind === "postgres.js" && !isWrapped;

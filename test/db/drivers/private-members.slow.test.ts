@@ -4,7 +4,6 @@
  */
 
 import { once } from "node:events";
-import process from "node:process";
 import { pathToFileURL } from "node:url";
 import { sql } from "drizzle-orm";
 import { withReplicas } from "drizzle-orm/pg-core";
@@ -32,7 +31,7 @@ import {
 } from "../../../src/db/drivers/wrappers.js";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { createEmptyDatabase, type TestDatabase } from "../../support/database.js";
-import { DRIVERS, loadDrizzlePostgres } from "../../support/drivers.js";
+import { DRIVERS, IS_POSTGRES_JS_3, loadDrizzlePostgres } from "../../support/drivers.js";
 import { installFixture } from "../../support/matrix/install-fixture.js";
 import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
 import { openPglite } from "../../support/pglite.js";
@@ -253,7 +252,7 @@ describe.for(["installed", "3.4.12"])("postgres.js, %s", (version) => {
 
   test("stats, rollback and queue_timeout tell 4 from 3.4: hedged-executor.ts, transact-postgres-js.ts, max-pipeline.ts", async () => {
     const { client } = await connect();
-    const isV4 = version === "installed" && process.env["POSTGRES_JS"] === undefined;
+    const isV4 = version === "installed" && !IS_POSTGRES_JS_3;
     const hasRollback = await client.begin((tx: object) => "rollback" in tx);
     expect(["stats" in client, hasRollback, "queue_timeout" in client.options]).toEqual([
       isV4,
@@ -273,6 +272,27 @@ test("postgres.js 3.4's onexecute option and connection.reserved: *-postgres-js.
   });
   expect(seen[0]?.reserved).toBeNull();
 });
+
+test.for(["3.4.4", "3.4.12"])(
+  "postgres.js %s's connection.execute, and a query's strings, active and retried: watch-commit.ts",
+  async (version) => {
+    const { default: create } = await load(`postgres-js-${version}`, "postgres/src/index.js");
+    const client = create(database.url, { max: 1 });
+    onTestFinished(() => client.end());
+    await client.begin(() => {});
+    const seen: { query: object; active: boolean }[] = [];
+    const onexecute = (connection: { execute(query: { active: boolean }): unknown }) => {
+      const execute = connection.execute.bind(connection);
+      connection.execute = (query) => execute(query) && seen.push({ query, active: query.active });
+      return true;
+    };
+    await client.begin((tx: postgres.Sql) =>
+      tx.unsafe("deallocate all", [], { onexecute } as object),
+    );
+    const { strings, retried } = Object(seen[0]?.query);
+    expect([strings[0], seen[0]?.active, retried.code]).toEqual(["commit", true, "26000"]);
+  },
+);
 
 describe("drizzle-orm/postgres", () => {
   async function openPool() {

@@ -124,7 +124,7 @@ describeOn(/./, (stack) => {
       );
       expect(end).toEqual({
         value: !wrapper && stack.driver !== "PGlite",
-        isCommitCertain: !wrapper && stack.driver !== "postgres.js 3",
+        isCommitCertain: !wrapper,
       });
     },
   );
@@ -576,17 +576,17 @@ describeOn(/postgres\.js 3/, (stack) => {
   test("explains a silent rollback by the lost COMMIT, and turns off the driver's prepare", async () => {
     const { db, pool, transact, takeRows, warn } = await openBusy(stack, "always");
     await db.execute("select forget('commit')");
-    const { explainRollback } = await transact(writeOne);
-    expect([await takeRows(), pool.options.prepare]).toEqual([[], true]);
+    const { explainRollback, isCommitCertain } = await transact(writeOne);
+    expect([isCommitCertain, await takeRows(), pool.options.prepare]).toEqual([false, [], true]);
     expect(explainRollback?.().message).toContain("a pooler lost the prepared COMMIT");
     expect(isCausedByLostStatement(explainRollback?.())).toBe(true);
     expect([warn.mock.calls.length, pool.options.prepare]).toEqual([1, false]);
-    expect([await transact(writeOne), await takeRows()]).toEqual([{ isCommitCertain: false }, [1]]);
+    expect([await transact(writeOne), await takeRows()]).toEqual([{ isCommitCertain: true }, [1]]);
   });
 
   test("does not suspect a lost COMMIT with prepare: false", async () => {
     const { transact } = await openBusy(stack, "always", SETUP, { prepare: false });
-    expect(await transact(writeOne)).toEqual({ isCommitCertain: false });
+    expect(await transact(writeOne)).toEqual({ isCommitCertain: true });
   });
 });
 

@@ -54,7 +54,7 @@ const nodePostgres: Stack = {
 };
 
 function postgresJs(create: typeof postgres, origin: string): Stack {
-  const driver = "batch" in create() ? "postgres.js 4" : "postgres.js 3";
+  const driver = "stats" in create() ? "postgres.js 4" : "postgres.js 3";
   return {
     title: `drizzle-orm/postgres-js, ${origin} ${driver}`,
     driver,
