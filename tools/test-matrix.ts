@@ -45,6 +45,9 @@ const rows: readonly MatrixRow[] = [
     name,
     node: () => join(installFromCondaForge(spec) ?? installNodeFromNpm(name), "node"),
   })),
+  // 4.1 added `sql.batch`.
+  { name: "postgres-js-4.1", env: () => withPostgresJs("postgres-js-4.1") },
+  { name: "postgres-js-4.0", env: () => withPostgresJs("postgres-js-4.0") },
   { name: "postgres-js-3.4.12", env: () => withPostgresJs("postgres-js-3.4.12") },
   { name: "postgres-js-3.4", env: () => withPostgresJs("postgres-js-3.4") },
   // 3.4.4 throws an uncaught TypeError if one connection error rejects two queries. Tests of lost

@@ -18,6 +18,9 @@ export interface PostgresJs {
   ): Promise<readonly Row[] & { readonly state?: { readonly pid?: number | null } | null }> & {
     simple?(): Promise<unknown>;
   };
+  typed(value: unknown, oid: number): unknown;
+  /** Sends queries with one Sync, so an error skips the rest. Added in version 4.1. */
+  batch?(queries: readonly unknown[]): Promise<readonly (readonly Row[])[]>;
   end(options?: { readonly timeout?: number }): Promise<void>;
 }
 
@@ -54,9 +57,12 @@ async function loadPostgresJs(): Promise<(options: object) => PostgresJs> {
   }
 }
 
+/** The server infers a parameter of this type, and the driver does not wait to hear the result. */
+const UNKNOWN_OID = 705;
+
 /**
- * Combines only a statement without parameters, as one script. The driver's pipelining sends a Sync
- * after each query, so a failed BEGIN would skip nothing, and some poolers lose such queries.
+ * Without `batch`, combines only a statement without parameters. The driver's pipelining sends a
+ * Sync after each query, so a failed BEGIN would skip nothing, and some poolers lose such queries.
  */
 async function queryBetween(
   sql: PostgresJs,
@@ -70,6 +76,13 @@ async function queryBetween(
     const rowSets = results.filter((result) => Object(result["columns"]).length > 0);
     const rows = rowSets[before.filter((command) => /\bselect /.test(command)).length];
     return Array.isArray(rows) ? rows : [];
+  }
+  if (sql.batch !== undefined) {
+    const typed = values.map((value) => sql.typed(value?.toString() ?? null, UNKNOWN_OID));
+    const queries = [...before, text, ...after].map((command, index) =>
+      sql.unsafe(command, index === before.length ? typed : [], { prepare: false }),
+    );
+    return (await sql.batch(queries))[before.length] ?? [];
   }
   await sql.unsafe(before.join("; "));
   const rows = await sql.unsafe(text, values, { prepare: false });
