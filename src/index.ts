@@ -1,5 +1,6 @@
 export type { ActionDetails, AdminActionEvent } from "./base/action-event.js";
 export type { Duration } from "./base/duration.js";
+export type { EventError } from "./base/event-error.js";
 export type {
   AttemptEndEvent,
   ConnectionRole,
@@ -17,7 +18,6 @@ export type {
   QueueWork,
   TraceContext,
 } from "./base/instrumentation.js";
-export type { EventError } from "./base/sanitize-error.js";
 export { type SnoozeHold, SnoozeJob, type SnoozeOptions } from "./base/snooze-job.js";
 export { createQueue, type Queue, type QueueOptions } from "./create-queue.js";
 export type {

@@ -1,6 +1,6 @@
 /** Emits one `admin.action` event for an action, however many statements it takes. */
 import type { ActionDetails, AdminActionEvent } from "../base/action-event.js";
-import { eventError } from "../base/sanitize-error.js";
+import { eventError } from "../base/event-error.js";
 import { isTransaction, type PgExecutor } from "../db/executor.js";
 import { isQueueError } from "../errors.js";
 

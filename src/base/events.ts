@@ -1,6 +1,6 @@
 /** The events that the library emits to listeners. */
 import type { AdminActionEvent } from "./action-event.js";
-import type { EventError } from "./sanitize-error.js";
+import type { EventError } from "./event-error.js";
 
 /** The job that an event is about. Events never include the payload. */
 export interface EventJob {

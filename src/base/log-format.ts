@@ -1,6 +1,7 @@
 /** Formats events and handlers' log lines as text for the console. */
+
+import type { EventError } from "./event-error.js";
 import type { HandlerLogLine } from "./instrumentation.js";
-import type { EventError } from "./sanitize-error.js";
 
 type Fields = Record<string, unknown>;
 

@@ -1,6 +1,7 @@
 /** Adapts a Fetch API request handler to `node:http`. */
+
+import { eventError } from "./event-error.js";
 import { isObject } from "./options.js";
-import { eventError } from "./sanitize-error.js";
 
 /** A Fetch API request handler, such as the dashboard or a drain endpoint. */
 export type RequestHandler = (request: Request) => Promise<Response>;

@@ -1,5 +1,6 @@
 /** Converts any thrown value into plain data that is safe to store and log. */
 import { errorCode, isFromOtherJob, redactQuotedValue } from "../errors.js";
+import { listDetails } from "./error-details.js";
 import { withoutQueryParameters } from "./query-parameters.js";
 import {
   getAggregatedErrors,
@@ -162,53 +163,11 @@ function shortenList(value: unknown): unknown {
   return isList ? (value as readonly unknown[]).slice(0, MAX_ERROR_LENGTHS.message) : value;
 }
 
-/** The symbol under which the copy of a step's error keeps the details of the original. */
-export const DETAILS_KEY = "drizzle-queue.details";
-
 /** What went wrong, for values whose message does not say. Their other fields may be secret. */
 export function findDetails(thrown: unknown): string | null {
   const details = tryOrUndefined(() => listDetails(Object(thrown))) ?? [];
   const text = details.filter((each) => typeof each === "string").join("; ");
   return sanitizeMessage(text, MAX_CAUSE_LENGTHS.message) || null;
-}
-
-function listDetails(thrown: Readonly<Record<PropertyKey, unknown>>): readonly unknown[] {
-  if (Symbol.for(DETAILS_KEY) in thrown) return [thrown[Symbol.for(DETAILS_KEY)]];
-  const list = (key: string): readonly Record<string, string>[] =>
-    Array.isArray(thrown[key]) ? thrown[key].slice(0, MAX_CAUSES) : [];
-  // Ajv says only "validation failed". Yup counts its errors, whose own messages quote the input.
-  if (thrown["ajv"] === true) return list("errors").map(formatAjvError);
-  if (thrown["name"] === "ValidationError")
-    return list("inner").map(({ path, type }) => type && `${path}: ${type}`);
-  if (typeof thrown["message"] === "string") return [];
-  const { status, statusCode = status, title } = thrown;
-  // Without a status, a `title` is more likely the app's data than that of an RFC 9457 problem.
-  if (typeof statusCode !== "number") return [findReason(thrown)];
-  return [`status ${statusCode}`, findReason(thrown) ?? title];
-}
-
-const REASON_FIELDS: readonly string[] = [
-  "error",
-  "errors",
-  "detail",
-  "message",
-  "msg",
-  "errorMessage",
-];
-
-/** Finds the reason in an API's error body, which clients such as openapi-fetch hand over as is. */
-function findReason(value: unknown, depth: number = 0): string | undefined {
-  const body: unknown = Array.isArray(value) ? value[0] : value;
-  // The strings of a bare list may be data.
-  if (typeof body === "string" && depth > 0) return body;
-  if (!body || depth > 2) return undefined;
-  const [message, code] = [tryGetProperty(body, "message"), tryGetProperty(body, "code")];
-  if (typeof message === "string") return message;
-  // The `detail` of a PostgreSQL error quotes the row.
-  const hasSqlState = typeof code === "string" && /^[\dA-Z]{5}$/.test(code);
-  return REASON_FIELDS.filter((field) => field !== "detail" || !hasSqlState)
-    .map((field) => findReason(tryGetProperty(body, field), depth + 1))
-    .find(Boolean);
 }
 
 /** Like `String`, but names an object's fields. It omits values, and keys that may be data. */
@@ -221,9 +180,6 @@ function describeValue(value: unknown): string {
     .slice(0, 10)
     .join(", ")} }`;
 }
-
-const formatAjvError = ({ instancePath = "", message }: Record<string, string>): string =>
-  `data${instancePath.replaceAll(/\/(\d+)\b/g, "[$1]").replaceAll("/", ".")} ${message}`;
 
 function describeNonError(thrown: unknown): string {
   const text =
@@ -268,45 +224,3 @@ export const sanitizeString = (text: string, maxLength: number): string =>
  */
 export const sanitizeMessage = (text: string, maxLength: number): string =>
   sanitizeString(withoutQueryParameters(text), maxLength);
-
-/** An error as reported in events. Its strings are truncated. */
-export interface EventError {
-  readonly name: string;
-  readonly message: string;
-  /** The error's own code, or the SQLSTATE of a database error. */
-  readonly code?: string;
-  /**
-   * The stack frames of an attempt's error. The message that normally precedes the frames is
-   * omitted, because it may contain data that was removed from `message`.
-   */
-  readonly stack?: string;
-  /** The step that threw the error. Set only in an attempt's final event. */
-  readonly step?: string;
-  /** The error that caused this one. */
-  readonly cause?: EventError;
-  /** The inner errors of an `AggregateError`. */
-  readonly errors?: readonly EventError[];
-}
-
-const MAX_EVENT_MESSAGE_LENGTH = 500;
-
-/** Converts any thrown value to an `EventError` without a stack. Never throws. */
-export const eventError = (thrown: unknown): EventError =>
-  toEventError(sanitizeError(thrown), false);
-
-/** Converts the error that ended an attempt to an `EventError` with its stack. */
-export const eventErrorWithStack = (thrown: unknown): EventError =>
-  toEventError(sanitizeError(thrown), true);
-
-function toEventError(error: SanitizedError, hasStack: boolean): EventError {
-  const { name, message, code, stack, cause, errors } = error;
-  const frames = hasStack && stack?.split("\n").filter((line) => /^\s+at /.test(line));
-  return {
-    name,
-    message: message.slice(0, MAX_EVENT_MESSAGE_LENGTH),
-    ...(code !== null && { code }),
-    ...(frames && frames.length > 0 && { stack: frames.join("\n") }),
-    ...(cause && { cause: toEventError(cause, hasStack) }),
-    ...(errors && { errors: errors.map((each) => toEventError(each, hasStack)) }),
-  };
-}

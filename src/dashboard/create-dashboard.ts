@@ -1,6 +1,7 @@
 /** `createDashboard`: option validation and authorization. */
 import { assembleAdmin, createAdmin } from "../admin/create-admin.js";
 import { getJobTenants } from "../admin-shared/job-tenants.js";
+import { eventError } from "../base/event-error.js";
 import type { Emit } from "../base/events.js";
 import { createEmitter, type Listeners } from "../base/instrumentation.js";
 import {
@@ -11,7 +12,6 @@ import {
   invalidOption,
   isObject,
 } from "../base/options.js";
-import { eventError } from "../base/sanitize-error.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobContext } from "../define/job-context.js";

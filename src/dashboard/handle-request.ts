@@ -1,6 +1,6 @@
 /** Routes a request to a page or an action, with CSRF checks and security headers. */
 import { userFacingMessage } from "../admin-shared/format.js";
-import { eventError } from "../base/sanitize-error.js";
+import { eventError } from "../base/event-error.js";
 import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
 import { isQueueError, usageError } from "../errors.js";
 import { notEnabledPage, performAction, previewBulkAction } from "./actions/actions.js";

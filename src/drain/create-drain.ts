@@ -3,10 +3,10 @@
 import { withWorkerOptions } from "../base/app-options.js";
 import { bindToContext, cancelsIoAfterRequest, captureContext } from "../base/async-context.js";
 import { type Duration, type DurationBounds, requireTimeOption } from "../base/duration.js";
+import { type EventError, eventError } from "../base/event-error.js";
 import { createAroundHook, createEmitter, runTracedInBackground } from "../base/instrumentation.js";
 import type { RequestHandler } from "../base/node-listener.js";
 import { assertKnownOptions, checkFunction, MAX_INT32 } from "../base/options.js";
-import { type EventError, eventError } from "../base/sanitize-error.js";
 import { createWakeableTimer } from "../base/time.js";
 import { hedgedExecutor } from "../db/connections/hedged-executor.js";
 import { getClient } from "../db/destination.js";

@@ -5,7 +5,8 @@ import type { WorkMonitor } from "../engine/workload.js";
 import type { SchedulerRun } from "../features/schedules/create-scheduler.js";
 import type { DrainWorker } from "../worker/create-worker.js";
 import type { DueQueryDepth } from "../worker/find-next-due.js";
-import type { DrainStats, InterruptedWork } from "./tally.js";
+import type { InterruptedWork } from "./running-attempts.js";
+import type { DrainStats } from "./tally.js";
 
 export interface DrainDeps {
   /** `names` defaults to all job names that the drain handles. */

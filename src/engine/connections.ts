@@ -1,6 +1,6 @@
 import type { ContextRunner } from "../base/async-context.js";
+import { eventError } from "../base/event-error.js";
 import type { Emit } from "../base/events.js";
-import { eventError } from "../base/sanitize-error.js";
 import { awaitAtMost } from "../base/time.js";
 import type { Connection } from "../db/connections/connection.js";
 import { createDedicatedConnections } from "../db/connections/dedicated-connections.js";

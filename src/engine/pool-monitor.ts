@@ -7,8 +7,8 @@
  */
 
 import type { ContextRunner } from "../base/async-context.js";
+import { eventError } from "../base/event-error.js";
 import type { Emit } from "../base/events.js";
-import { eventError } from "../base/sanitize-error.js";
 import { monotonicMs, timing, withDeadline } from "../base/time.js";
 import { getClient } from "../db/destination.js";
 import { forgetRefusedLogin } from "../db/drivers/drizzle-postgres.js";

@@ -16,9 +16,9 @@ import {
   type Tracer,
   trace,
 } from "@opentelemetry/api";
+import { type EventError, eventErrorWithStack } from "../base/event-error.js";
 import type { AttemptEndEvent, EventJob } from "../base/events.js";
 import type { EnqueuedJob, QueueWork, TraceContext } from "../base/instrumentation.js";
-import { type EventError, eventErrorWithStack } from "../base/sanitize-error.js";
 import { errorTitle, flattenCauses } from "../errors.js";
 import { type Meters, QUEUE_ATTRIBUTE } from "./meters.js";
 

@@ -1,8 +1,9 @@
 /**
  * Builds the `drainJobs` report from worker events, and finds the jobs that remain at a timeout.
  */
+
+import type { EventError } from "../base/event-error.js";
 import { dispatchByType, type EventAttempt, type QueueEvent } from "../base/events.js";
-import type { EventError } from "../base/sanitize-error.js";
 import type { Executor } from "../db/executor.js";
 import { pgIntArray, pgTextArray, statement } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";

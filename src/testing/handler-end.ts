@@ -1,6 +1,6 @@
 /** The attempt results that `runHandler` and `runBatch` return. */
 
-import type { EventError } from "../base/sanitize-error.js";
+import type { EventError } from "../base/event-error.js";
 import type { SnoozeHold } from "../base/snooze-job.js";
 import type { JobDefinition, ResultOutput } from "../define/job-definition.js";
 import type { ChunkOutput, LogLine } from "../define/output.js";

@@ -1,8 +1,8 @@
 /** Runs an attempt through the real worker code, for jobs that have no database row. */
 
 import { captureContext } from "../base/async-context.js";
+import type { EventError } from "../base/event-error.js";
 import type { QueueEvent } from "../base/events.js";
-import type { EventError } from "../base/sanitize-error.js";
 import { monotonicMs, startTimer, timing } from "../base/time.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { JobDefinition, JobMap } from "../define/job-definition.js";

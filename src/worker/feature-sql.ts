@@ -2,8 +2,8 @@ import type { FeatureSql } from "../engine/settle/sql.js";
 import { needsFollowUpSql } from "../features/follow-ups/cancelled-sql.js";
 import { failureFollowUpsSql } from "../features/follow-ups/sql.js";
 import { JOURNAL_SQL } from "../features/journal/sql.js";
-import { RESTART_JOB_SQL } from "../features/steps/messages-sql.js";
-import { SUSPEND_JOB_SQL } from "../features/steps/sql.js";
+import { RESTART_JOB_SQL } from "../features/steps/sql/messages.js";
+import { SUSPEND_JOB_SQL } from "../features/steps/sql/write.js";
 import { badPayloadUpdateSql } from "../features/unreadable/sql.js";
 
 /**

@@ -21,7 +21,7 @@ import {
 } from "../features/schedules/sql.js";
 import { nextStartDeadlineSql } from "../features/start-within/sql.js";
 import { namesWithStartWithin } from "../features/start-within/worker.js";
-import { jobsToWakeSql } from "../features/steps/wake-sql.js";
+import { jobsToWakeSql } from "../features/steps/sql/wake.js";
 import { badPayloadRetryAtSql, SKIP_BAD_PAYLOAD_MS } from "../features/unreadable/sql.js";
 
 export interface ServedJobs {

@@ -43,7 +43,7 @@ test("only src/row writes a job's state and due time", () => {
 
 test("only src/row compares a job's state columns with literals", () => {
   // These files read `status` from the stored outcomes of a step's children, not from job rows.
-  const childOutcomeReads = /^features.steps.(children-sql|admin)\.ts: status /;
+  const childOutcomeReads = /^features.steps.(sql.children|admin)\.ts: status /;
   expect(
     findOutsideRowFolder(COMPARISON_PATTERNS).filter((text) => !childOutcomeReads.test(text)),
   ).toEqual([]);

@@ -22,7 +22,7 @@ import { insertOrFind } from "../../src/enqueue/insert-one.js";
 import { backlogInsertGuard } from "../../src/features/backlog/sql.js";
 import { PER_KEY_CLAIM } from "../../src/features/limits/per-key/claim-sql.js";
 import { messageInsertGuard } from "../../src/features/messages/sql.js";
-import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
+import { CHILDREN_TO_PRUNE } from "../../src/features/steps/sql/children.js";
 import type { NewJob } from "../../src/row/insert.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { claimRequest } from "./claims.js";

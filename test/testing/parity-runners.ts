@@ -1,8 +1,8 @@
 import type { Queue } from "drizzle-queue";
 import { runHandler } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
+import { type EventError, eventErrorWithStack } from "../../src/base/event-error.js";
 import type { QueueEvent } from "../../src/base/events.js";
-import { type EventError, eventErrorWithStack } from "../../src/base/sanitize-error.js";
 import type { JobMap } from "../../src/define/job-definition.js";
 import type { HandlerEnd } from "../../src/testing/handler-end.js";
 import type { Fixture } from "../support/fixture.js";

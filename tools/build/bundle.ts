@@ -36,7 +36,7 @@ const CHUNKS: Readonly<Record<string, ChunkRule>> = {
   base: (by) =>
     (by("index") && (by("schema/index") || by("cli/main"))) ||
     by("base/snooze-job") ||
-    by("base/sanitize-error"),
+    by("base/event-error"),
   define: (by) => DEFINITION_MODULES.some(by),
   handlers: (by) => by("worker/setup"),
   prepare: (by) => by("index") && by("scheduler/index"),

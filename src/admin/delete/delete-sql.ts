@@ -14,7 +14,7 @@ import {
   MARK_SUPERSEDED_CTE,
 } from "../../features/debounce/superseded-sql.js";
 import { needsFollowUpSql } from "../../features/follow-ups/cancelled-sql.js";
-import { CHILDREN_TO_PRUNE } from "../../features/steps/children-sql.js";
+import { CHILDREN_TO_PRUNE } from "../../features/steps/sql/children.js";
 import { deletedOutcomeSql, keyOutcomeSql, tombstoneSql } from "../../row/deleted-key.js";
 import { msIntervalSql } from "../../row/insert.js";
 import { processedKeyMatchesSql } from "../../row/outcome-sql.js";

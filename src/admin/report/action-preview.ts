@@ -6,7 +6,7 @@ import { changeJobs, type JobResult } from "../change-jobs.js";
 import type { JobOperation } from "../sql/change-jobs.js";
 import { addRelatives, findWaitingParents, type Kinship, sortIds } from "../sql/job-relatives.js";
 import { type JobTally, type PreviewCall, tallyJobs } from "../sql/job-tally.js";
-import { formatJobs } from "../sql/preview-change.js";
+import { formatJobs } from "./describe-selection.js";
 import { ALL_RESULT_MESSAGES } from "./result-messages.js";
 
 const LABELS = {

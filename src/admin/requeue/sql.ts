@@ -19,7 +19,7 @@ import {
   hasRestartedSql,
   minMessageTimeSql,
   restartStateSql,
-} from "../../features/steps/messages-sql.js";
+} from "../../features/steps/sql/messages.js";
 import { firstJobOfKeySql, tryReserveKeySql } from "../../row/heads.js";
 import { sha256Sql } from "../../row/insert.js";
 import { detachedParentIdSql } from "../../row/legacy-due-times.js";

@@ -10,7 +10,7 @@ import { CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../../db/transactions/calle
 import { notifyCancelledSql, notifyCancelRequestSql } from "../../engine/listen/sql.js";
 import { notifyWorkersSql, WORKER_IS_ALIVE } from "../../enqueue/wake.js";
 import { notifyOrderingKeysSql } from "../../features/ordering/sql.js";
-import { CHILD_CANCELLED_NOTIFY, wakeParents } from "../../features/steps/wake-sql.js";
+import { CHILD_CANCELLED_NOTIFY, wakeParents } from "../../features/steps/sql/wake.js";
 import { IS_PAYLOAD_INVALID_SQL } from "../../features/unreadable/sql.js";
 import {
   hasStatus,

@@ -110,20 +110,3 @@ export async function recheckPreview(
   // A parent that has run since then may still wait for one of the others.
   return sortIds([...ids, ...(await findParents(executor, tables, ids, new Set(confirmed)))]);
 }
-
-export const formatJobs = (count: number): string =>
-  `${count.toLocaleString("en")} ${count === 1 ? "job" : "jobs"}`;
-
-export const describePreview = ({ ready, scheduled: { length } }: ChangePreview): string =>
-  `${formatJobs(ready.length + length)} selected, of which ${length.toLocaleString("en")} ${length === 1 ? "is" : "are"} sleeping or due later.`;
-
-export function describeIncluded(action: string, { included: { length } }: ChangePreview): string {
-  if (length === 0) return "";
-  return action === "cancel"
-    ? ` Cancelling includes ${formatJobs(length)} of those, which wait for a selected child.`
-    : ` In ${formatJobs(length)} with a sleeping step, a retry runs now even if the sleep continues.`;
-}
-
-/** The number of jobs for which it matters whether the operator includes the scheduled ones. */
-export const countOptional = (action: string, { scheduled, included }: ChangePreview): number =>
-  scheduled.length - (action === "cancel" ? included.length : 0);

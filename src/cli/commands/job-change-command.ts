@@ -13,9 +13,10 @@ import {
   previewAction,
   tryPreviewAction,
 } from "../../admin/report/action-preview.js";
+import { formatJobs } from "../../admin/report/describe-selection.js";
 import { type ResultMessages } from "../../admin/report/result-messages.js";
 import type { JobOperation } from "../../admin/sql/change-jobs.js";
-import { formatJobs, previewChange } from "../../admin/sql/preview-change.js";
+import { previewChange } from "../../admin/sql/preview-change.js";
 import { type ByIdempotencyKey, type StateFilter } from "../../admin-shared/arguments.js";
 import type { UnknownRecord } from "../../base/options.js";
 import { drizzleExecutor, type PgDatabase } from "../../db/executor.js";

@@ -1,6 +1,7 @@
 /** Decides whether `cancel` includes the parents and children of the selected jobs. */
+
+import { formatJobs } from "../../admin/report/describe-selection.js";
 import { FIND_RELATIVES, KINSHIPS, type Kinship } from "../../admin/sql/job-relatives.js";
-import { formatJobs } from "../../admin/sql/preview-change.js";
 import { formatList } from "../../admin-shared/finding.js";
 import type { UnknownRecord } from "../../base/options.js";
 import { drizzleExecutor } from "../../db/executor.js";

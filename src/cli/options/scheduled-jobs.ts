@@ -1,12 +1,15 @@
 /** Decides whether a command changes the selected jobs that are sleeping or due later. */
-import { sortIds } from "../../admin/sql/job-relatives.js";
+
 import {
-  type ChangePreview,
   countOptional,
   describeIncluded,
   describePreview,
-  findScheduledJobs,
   formatJobs,
+} from "../../admin/report/describe-selection.js";
+import { sortIds } from "../../admin/sql/job-relatives.js";
+import {
+  type ChangePreview,
+  findScheduledJobs,
   previewChange,
   recheckPreview,
 } from "../../admin/sql/preview-change.js";

@@ -6,15 +6,17 @@ import {
   type PreviewRow,
   tryPreviewAction,
 } from "../../admin/report/action-preview.js";
+import {
+  countOptional,
+  describeIncluded,
+  formatJobs,
+} from "../../admin/report/describe-selection.js";
 import { requeueJobs } from "../../admin/requeue/requeue.js";
 import { cancelJobs, type JobOperation, runJobsNow } from "../../admin/sql/change-jobs.js";
 import { FIND_RELATIVES, KINSHIPS } from "../../admin/sql/job-relatives.js";
 import {
   type ChangePreview,
-  countOptional,
-  describeIncluded,
   findScheduledJobs,
-  formatJobs,
   recheckPreview,
 } from "../../admin/sql/preview-change.js";
 import { toExecutor } from "../../admin-shared/arguments.js";

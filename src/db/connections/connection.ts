@@ -2,9 +2,10 @@
  * A dedicated worker connection. It reconnects automatically, and stops waiting for responses that
  * were lost.
  */
+
+import { eventError } from "../../base/event-error.js";
 import type { Emit } from "../../base/events.js";
 import { isObject } from "../../base/options.js";
-import { eventError } from "../../base/sanitize-error.js";
 import { DeadlineError, monotonicMs, timing, withDeadline } from "../../base/time.js";
 import { closeConnection } from "../drivers/driver.js";
 import type { Executor, Row, Statement, Value } from "../executor.js";

@@ -5,8 +5,9 @@
  * Invariant: a backend is terminated only if it holds our marker lock, its statement is older than
  * the limit in that lock, and an earlier check found it waiting for its client at the same point.
  */
+
+import { eventError } from "../../base/event-error.js";
 import type { Emit } from "../../base/events.js";
-import { eventError } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import { withLoginRoleSql } from "../connections/lost-response.js";
 import { sqlState } from "../errors/sql-errors.js";

@@ -1,6 +1,6 @@
+import { eventError } from "../../base/event-error.js";
 import type { AttemptEndEvent, Emit, EventAttempt } from "../../base/events.js";
 import { type AroundHook, runTraced, type TraceContext } from "../../base/instrumentation.js";
-import { eventError } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import { callBackoff } from "../../define/backoff.js";
 import type { JobDefinition, JobMap, RetryContext } from "../../define/job-definition.js";

@@ -3,10 +3,10 @@
  * handler ends.
  */
 
+import { eventErrorWithStack } from "../../base/event-error.js";
 import type { Emit } from "../../base/events.js";
 import { ignoreRejections } from "../../base/ignore-rejections.js";
 import { tryOrUndefined } from "../../base/safe-read.js";
-import { eventErrorWithStack } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import { isCausedByReadOnly } from "../../db/connections/read-only.js";
 import { isConnectionRefused, isFromOwnServer } from "../../db/errors/sql-errors.js";

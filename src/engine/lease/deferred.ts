@@ -2,10 +2,10 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { captureContext } from "../../base/async-context.js";
+import { eventErrorWithStack } from "../../base/event-error.js";
 import type { Emit } from "../../base/events.js";
 import { ignoreRejections } from "../../base/ignore-rejections.js";
 import { invalidOption } from "../../base/options.js";
-import { eventErrorWithStack } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import { QueueError } from "../../errors.js";
 import type { Outcome } from "../attempt/outcome.js";

@@ -3,8 +3,9 @@
  * emitted afterwards. `outcomes.ts` writes the settlement with the statement in `sql.ts`, and
  * `lease/lifecycle.ts` then notifies listeners and features.
  */
+
+import { type EventError, eventErrorWithStack } from "../../base/event-error.js";
 import type { AttemptEndEvent, EventAttempt, QueueEvent } from "../../base/events.js";
-import { type EventError, eventErrorWithStack } from "../../base/sanitize-error.js";
 import type { FailureMetadata } from "../../row/failure-metadata.js";
 import type { NewJob } from "../../row/insert.js";
 import { formatErrorSummary, type Outcome, toStoredError } from "../attempt/outcome.js";

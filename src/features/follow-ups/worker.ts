@@ -20,8 +20,8 @@ import type { LeasedJob } from "../../engine/lease/leased-job.js";
 import { CANCELLED_PAYLOAD } from "../../engine/listen/sql.js";
 import { PREPARSED_PAYLOAD, type PrepareJobConfig, prepareJob } from "../../enqueue/prepare-job.js";
 import type { NewJob } from "../../row/insert.js";
-import { type CancelledJobStep, readCancelledSteps } from "../steps/cancelled-sql.js";
-import type { ChildOutcome } from "../steps/children-sql.js";
+import { type CancelledJobStep, readCancelledSteps } from "../steps/sql/cancelled.js";
+import type { ChildOutcome } from "../steps/sql/children.js";
 import {
   CANCEL_HOOK_TASK_NAME,
   CANCELLED_PAGE_SIZE,

@@ -71,7 +71,7 @@ const valuesSql = ({ hasTenant }: MessageShape): string =>
 
 /**
  * An always-true condition that makes PostgreSQL assign the transaction id before the message id.
- * `steps/messages-sql.ts` relies on that order to know which message ids can still commit.
+ * `steps/sql/messages.ts` relies on that order to know which message ids can still commit.
  */
 const ASSIGN_XID_SQL = "pg_current_xact_id() is not null";
 

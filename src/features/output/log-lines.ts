@@ -1,14 +1,11 @@
 /** Buffers a handler's log lines. Omits lines that a resumed handler logs a second time. */
+
+import { type EventError, eventErrorWithStack } from "../../base/event-error.js";
 import { formatError } from "../../base/log-format.js";
 import { isObject } from "../../base/options.js";
 import { withoutQueryParameters } from "../../base/query-parameters.js";
 import { tryOrUndefined } from "../../base/safe-read.js";
-import {
-  type EventError,
-  eventErrorWithStack,
-  sanitizeMessage,
-  sanitizeString,
-} from "../../base/sanitize-error.js";
+import { sanitizeMessage, sanitizeString } from "../../base/sanitize-error.js";
 import { readJson } from "../../db/statements/statement.js";
 import type { LogLine } from "../../define/output.js";
 import { stringifyBounded } from "./bounded-json.js";

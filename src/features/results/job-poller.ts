@@ -3,9 +3,9 @@
  * which serves all of its subscribers that are due.
  */
 import { canCallersShareIo } from "../../base/async-context.js";
+import { eventError } from "../../base/event-error.js";
 import { runTracedInBackground } from "../../base/instrumentation.js";
 import { checkInteger, invalidOption } from "../../base/options.js";
-import { eventError } from "../../base/sanitize-error.js";
 import {
   createRetryBackoff,
   createWakeableTimer,

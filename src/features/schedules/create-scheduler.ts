@@ -1,6 +1,7 @@
 /** `createScheduler`: option validation, start and stop. */
 import { bindToContext, captureContext } from "../../base/async-context.js";
 import { type Duration } from "../../base/duration.js";
+import { eventError } from "../../base/event-error.js";
 import {
   createAroundHook,
   createEmitter,
@@ -15,7 +16,6 @@ import {
   invalidOption,
   isObject,
 } from "../../base/options.js";
-import { eventError } from "../../base/sanitize-error.js";
 import { getClient } from "../../db/destination.js";
 import { detectSchedulerDriver } from "../../db/drivers/detect-driver.js";
 import { watchPoolDisconnects } from "../../db/drivers/node-postgres.js";

@@ -2,8 +2,9 @@
  * The scheduler's main loop: decides when to run code-defined and user schedules, and backs off
  * after errors.
  */
+
+import { eventError } from "../../base/event-error.js";
 import type { Emit, QueueEvent } from "../../base/events.js";
-import { eventError } from "../../base/sanitize-error.js";
 import {
   createRetryBackoff,
   createWakeableTimer,

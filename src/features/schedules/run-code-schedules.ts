@@ -2,7 +2,7 @@
  * Runs the code-defined schedules: reads their rows, creates missing rows, and enqueues due
  * occurrences.
  */
-import { eventError } from "../../base/sanitize-error.js";
+import { eventError } from "../../base/event-error.js";
 import { createRetryBackoff, monotonicMs, timing } from "../../base/time.js";
 import { isLockTimeout } from "../../db/errors/sql-errors.js";
 import type { Executor, PgTransaction } from "../../db/executor.js";

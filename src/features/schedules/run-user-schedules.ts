@@ -2,8 +2,9 @@
  * Runs user schedules: locks a page of due schedules, enqueues their jobs in bulk, and advances the
  * schedules in the same transaction.
  */
+
+import { eventError } from "../../base/event-error.js";
 import type { EventOccurrence, QueueEvent } from "../../base/events.js";
-import { eventError } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import type { Executor, PgTransaction } from "../../db/executor.js";
 import { assertRowsVisible } from "../../db/grants/row-security.js";

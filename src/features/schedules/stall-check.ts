@@ -1,5 +1,5 @@
+import { eventError } from "../../base/event-error.js";
 import type { Emit } from "../../base/events.js";
-import { eventError } from "../../base/sanitize-error.js";
 import { monotonicMs, timing } from "../../base/time.js";
 import type { Driver } from "../../db/drivers/driver.js";
 import { drizzleExecutor, type PgDatabase } from "../../db/executor.js";

@@ -30,9 +30,9 @@ import {
   unnestChildrenSql,
 } from "../../row/steps.js";
 import type { JobState, StoredCause } from "../../row/types.js";
-import { getStepDetails, type StepDetails } from "./details-sql.js";
+import { getStepDetails, type StepDetails } from "./sql/details.js";
 
-export type { ChildDetails, StepDetails } from "./details-sql.js";
+export type { ChildDetails, StepDetails } from "./sql/details.js";
 
 /** A job that a step has enqueued. */
 export interface StoredChild {

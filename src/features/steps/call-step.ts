@@ -1,9 +1,10 @@
 /** Runs a step's callback, with per-step retries and timeout. */
 
 import { readDuration } from "../../base/duration.js";
+import { eventError, eventErrorWithStack } from "../../base/event-error.js";
 import { runTraced } from "../../base/instrumentation.js";
 import { assertKnownOptions, checkFunction, checkInteger, MAX_INT32 } from "../../base/options.js";
-import { eventError, eventErrorWithStack, sanitizeString } from "../../base/sanitize-error.js";
+import { sanitizeString } from "../../base/sanitize-error.js";
 import { monotonicMs, startTimer } from "../../base/time.js";
 import { ReadOnlyError } from "../../db/connections/read-only.js";
 import {
@@ -18,13 +19,13 @@ import { attemptEventFields, type LeasedJob } from "../../engine/lease/leased-jo
 import type { StepExecution } from "../../engine/lease/run-output.js";
 import { errorKind, isAttemptError, isQueueError } from "../../errors.js";
 import type { StepOptions, StepTry } from "./define.js";
-import type { FailedTryJson } from "./details-sql.js";
 import type { StoredFailure } from "./errors/error-record.js";
 import { findUnreadResponses, serializeSummary } from "./errors/serialize.js";
 import { prefetchBody } from "./errors/store-response.js";
-import type { FinishedStep } from "./load-sql.js";
 import type { StepsDeps, WriteStepValue } from "./run-step-store.js";
-import type { NewStep } from "./sql.js";
+import type { FailedTryJson } from "./sql/details.js";
+import type { FinishedStep } from "./sql/load.js";
+import type { NewStep } from "./sql/write.js";
 import type { StepCallState } from "./step-promises.js";
 import { toStepId } from "./step-rules.js";
 import type { StepRun } from "./step-run.js";

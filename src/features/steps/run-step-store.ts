@@ -7,11 +7,11 @@ import { attemptError, type LeasedJob } from "../../engine/lease/leased-job.js";
 import { isWaitStepKind, type StepKind } from "../../row/steps.js";
 import type { EnqueueChildren } from "./children.js";
 import { maxTotalValueBytes } from "./define.js";
-import { MAX_WAITS_PER_CHECK, type WaitCheckRequest } from "./end-waits-sql.js";
-import type { FinishedStep } from "./load-sql.js";
 import type { WaitTracker } from "./run-waits.js";
-import type { NewStep, StepChanges, StepWrite, WrittenStep } from "./sql.js";
-import type { StepStatements } from "./statements.js";
+import { MAX_WAITS_PER_CHECK, type WaitCheckRequest } from "./sql/end-waits.js";
+import type { FinishedStep } from "./sql/load.js";
+import type { StepStatements } from "./sql/statements.js";
+import type { NewStep, StepChanges, StepWrite, WrittenStep } from "./sql/write.js";
 import type { ResultSequencer } from "./step-promises.js";
 import { retryOnStaleIdSequence, sendWithRetry, stepMisusedError, toStepId } from "./step-rules.js";
 

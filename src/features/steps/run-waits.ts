@@ -7,9 +7,9 @@
  */
 import { monotonicMs, unrefTimer } from "../../base/time.js";
 import type { LeasedJob } from "../../engine/lease/leased-job.js";
-import { MAX_WAITS_PER_CHECK } from "./end-waits-sql.js";
-import type { FinishedStep, StoredWait } from "./load-sql.js";
-import type { NewStep, WaitRaceResult, WrittenStep } from "./sql.js";
+import { MAX_WAITS_PER_CHECK } from "./sql/end-waits.js";
+import type { FinishedStep, StoredWait } from "./sql/load.js";
+import type { NewStep, WaitRaceResult, WrittenStep } from "./sql/write.js";
 import type { InFlightWork, ResultSequencer, StepCallState } from "./step-promises.js";
 import { stepMisusedError, toStepId } from "./step-rules.js";
 

@@ -4,8 +4,8 @@
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import { eventError } from "../../base/event-error.js";
 import { checkString } from "../../base/options.js";
-import { eventError } from "../../base/sanitize-error.js";
 import { monotonicMs, sleep, startTimer, withJitter } from "../../base/time.js";
 import {
   isDuplicateIdError,

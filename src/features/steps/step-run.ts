@@ -12,11 +12,11 @@ import type { AttemptLifecycle } from "../../engine/lease/lifecycle.js";
 import { errorKind } from "../../errors.js";
 import type { StepKind } from "../../row/steps.js";
 import { StepErrors } from "./errors/step-errors.js";
-import type { FinishedStep } from "./load-sql.js";
 import { suppressUnhandled } from "./process-emit-patch.js";
 import { JobStepStore, type StepsDeps } from "./run-step-store.js";
 import { WaitTracker } from "./run-waits.js";
-import type { NewStep, WrittenStep } from "./sql.js";
+import type { FinishedStep } from "./sql/load.js";
+import type { NewStep, WrittenStep } from "./sql/write.js";
 import {
   InFlightWork,
   ResultSequencer,

@@ -6,10 +6,10 @@
  *
  * 1. `step.sleep` (`create-steps.ts`) stores a wait. Once the handler is only waiting,
  *    `step-run.ts` ends the run with the outcome `wait`.
- * 2. `SUSPEND_JOB_SQL` (`sql.ts`) releases the lease and queues the job, due at the earliest
+ * 2. `SUSPEND_JOB_SQL` (`sql/write.ts`) releases the lease and queues the job, due at the earliest
  *    deadline of its waits.
  * 3. A sleep needs no wake-up: an ordinary claim picks up the job when it is due. A message or a
- *    finished child makes the job due sooner (`wake-sql.ts`).
+ *    finished child makes the job due sooner (`sql/wake.ts`).
  * 4. The handler runs again from the top. Finished steps return their stored values
  *    (`run-step-store.ts`), and `run-waits.ts` resolves the waits that are over.
  */
@@ -23,10 +23,10 @@ import type { PrunePass, Pruner } from "../../engine/prune/prune-pass.js";
 import { pruneDependentRows } from "../../engine/prune/sql.js";
 import { MESSAGE_SENT_PAYLOAD } from "../messages/sql.js";
 import { createEnqueueChildren } from "./children.js";
-import { CHILDREN_TO_PRUNE } from "./children-sql.js";
 import { createSteps, type StepApiAndRun } from "./create-steps.js";
 import type { StepsDeps } from "./run-step-store.js";
-import { createStepStatements } from "./statements.js";
+import { CHILDREN_TO_PRUNE } from "./sql/children.js";
+import { createStepStatements } from "./sql/statements.js";
 import {
   CHILD_CANCELLED_NOTIFY,
   deliverMessages,
@@ -38,7 +38,7 @@ import {
   STEPS_PER_PAGE,
   WAKE_JOBS_TASK,
   wakeParents,
-} from "./wake-sql.js";
+} from "./sql/wake.js";
 
 export interface StepsWorker extends WorkerFeature {
   /** Creates the `step` API for one run of a handler. */

@@ -1,4 +1,4 @@
-import { eventErrorWithStack } from "../../base/sanitize-error.js";
+import { eventErrorWithStack } from "../../base/event-error.js";
 import { monotonicMs } from "../../base/time.js";
 import { findOriginalIssues } from "../../define/follow-ups.js";
 import { type AttemptOptions, storedSchemaError } from "../../engine/attempt/run-job.js";

@@ -3,10 +3,10 @@ import type { Executor } from "../../db/executor.js";
 import {
   type CancelledJobStep,
   MAX_STEP_VALUES_BYTES,
-} from "../../features/steps/cancelled-sql.js";
-import { type ChildOutcome, MAX_RESULTS_BYTES } from "../../features/steps/children-sql.js";
-import { type FinishedStep, readFinishedSteps } from "../../features/steps/load-sql.js";
-import type { NewStep } from "../../features/steps/sql.js";
+} from "../../features/steps/sql/cancelled.js";
+import { type ChildOutcome, MAX_RESULTS_BYTES } from "../../features/steps/sql/children.js";
+import { type FinishedStep, readFinishedSteps } from "../../features/steps/sql/load.js";
+import type { NewStep } from "../../features/steps/sql/write.js";
 
 /** A row of the steps table. */
 export interface StoredStep {

@@ -1,7 +1,8 @@
 /** `createTestSteps`: lets a test advance time, send messages and finish child jobs. */
 import { type Duration, durationMs } from "../../base/duration.js";
+import type { EventError } from "../../base/event-error.js";
 import { assertKnownOptions, invalidOption } from "../../base/options.js";
-import type { EventError, SanitizedError } from "../../base/sanitize-error.js";
+import type { SanitizedError } from "../../base/sanitize-error.js";
 import { getDefinition } from "../../define/define-jobs.js";
 import type { JobMap, KeyInput, PayloadInput, ResultInput } from "../../define/job-definition.js";
 import { type MessageInput, type MessageMap, messageSchema } from "../../define/messages.js";

@@ -3,7 +3,7 @@ import { FailJob } from "drizzle-queue";
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test } from "vitest";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { expiredJobs } from "../../../src/engine/prune/sql.js";
-import { CHILDREN_TO_PRUNE } from "../../../src/features/steps/children-sql.js";
+import { CHILDREN_TO_PRUNE } from "../../../src/features/steps/sql/children.js";
 import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import { browse } from "../../dashboard/fixture.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";

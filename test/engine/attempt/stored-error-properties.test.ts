@@ -1,6 +1,6 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
-import { eventError } from "../../../src/base/sanitize-error.js";
+import { eventError } from "../../../src/base/event-error.js";
 import { formatErrorSummary, toStoredError } from "../../../src/engine/attempt/outcome.js";
 import { flattenCauses } from "../../../src/errors.js";
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "vitest";
-import { eventError, eventErrorWithStack } from "../../../src/base/sanitize-error.js";
+import { eventError, eventErrorWithStack } from "../../../src/base/event-error.js";
 import { formatErrorSummary, toStoredError } from "../../../src/engine/attempt/outcome.js";
 import { FailJob } from "../../../src/errors.js";
 

@@ -11,7 +11,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest"
 import { z } from "zod";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
-import { deliverMessages, pruneSteps } from "../../../src/features/steps/wake-sql.js";
+import { deliverMessages, pruneSteps } from "../../../src/features/steps/sql/wake.js";
 import { createEventSpy } from "../../support/events.js";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 

@@ -7,7 +7,7 @@ import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { expiredJobs } from "../../../src/engine/prune/sql.js";
-import { CHILDREN_TO_PRUNE } from "../../../src/features/steps/children-sql.js";
+import { CHILDREN_TO_PRUNE } from "../../../src/features/steps/sql/children.js";
 import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";

@@ -4,7 +4,7 @@ import pg from "pg";
 import { describe, expect, test, vi } from "vitest";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
-import { deliverMessages } from "../../../src/features/steps/wake-sql.js";
+import { deliverMessages } from "../../../src/features/steps/sql/wake.js";
 import { type Flow, queue, useFlows } from "./fixture.js";
 
 const app = useFlows();

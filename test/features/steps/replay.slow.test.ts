@@ -6,7 +6,7 @@ import { describe, expect, test, vi } from "vitest";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { expiredJobs, type JobsToPrune } from "../../../src/engine/prune/sql.js";
-import { CHILDREN_TO_PRUNE } from "../../../src/features/steps/children-sql.js";
+import { CHILDREN_TO_PRUNE } from "../../../src/features/steps/sql/children.js";
 import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import { type Flow, queue, useFlows } from "./fixture.js";
 

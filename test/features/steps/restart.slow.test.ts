@@ -15,7 +15,7 @@ import { z } from "zod";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { expiredJobs } from "../../../src/engine/prune/sql.js";
-import { CHILDREN_TO_PRUNE } from "../../../src/features/steps/children-sql.js";
+import { CHILDREN_TO_PRUNE } from "../../../src/features/steps/sql/children.js";
 import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import type { Fixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";

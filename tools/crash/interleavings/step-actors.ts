@@ -4,10 +4,10 @@ import { tableNames } from "../../../src/db/table-names.js";
 import type { Settlement } from "../../../src/engine/settle/sql.js";
 import { createOutcomeWriter } from "../../../src/engine/settle/sql.js";
 import { sendMessage } from "../../../src/features/messages/sql.js";
-import { finishReadyWaits } from "../../../src/features/steps/end-waits-sql.js";
-import { loadSteps } from "../../../src/features/steps/load-sql.js";
-import { type NewStep, writeStep, writeSteps } from "../../../src/features/steps/sql.js";
-import { deliverMessages, wakeParents } from "../../../src/features/steps/wake-sql.js";
+import { finishReadyWaits } from "../../../src/features/steps/sql/end-waits.js";
+import { loadSteps } from "../../../src/features/steps/sql/load.js";
+import { deliverMessages, wakeParents } from "../../../src/features/steps/sql/wake.js";
+import { type NewStep, writeStep, writeSteps } from "../../../src/features/steps/sql/write.js";
 import type { Attempt } from "../../../src/row/fence.js";
 import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import {

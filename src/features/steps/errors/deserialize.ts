@@ -1,6 +1,8 @@
 /** Builds the copy of a step's error that later runs throw (ADR 0047). */
+
+import { DETAILS_KEY } from "../../../base/error-details.js";
 import { tryGetProperty } from "../../../base/safe-read.js";
-import { DETAILS_KEY, findDetails } from "../../../base/sanitize-error.js";
+import { findDetails } from "../../../base/sanitize-error.js";
 import type { ErrorClasses } from "../../../define/messages.js";
 import { KNOWN_CLASSES, resolvePrototype } from "./classes.js";
 import { defineField, type OnMiss } from "./outline.js";

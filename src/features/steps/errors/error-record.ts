@@ -1,7 +1,7 @@
 /** What a run knows about one step error, and the row that stores it. */
 import { monotonicMs } from "../../../base/time.js";
-import type { FailedTryJson } from "../details-sql.js";
-import type { NewStepError } from "../sql.js";
+import type { FailedTryJson } from "../sql/details.js";
+import type { NewStepError } from "../sql/write.js";
 import type { StepCallState } from "../step-promises.js";
 import { toStepId } from "../step-rules.js";
 import type { SerializedError } from "./serialize.js";

@@ -1,7 +1,8 @@
 /** Selects the fields of a step's error that are stored as they are, such as `status`. */
+
+import { DETAILS_KEY } from "../../../base/error-details.js";
 import { hasQueryParameters, tryGetProperty } from "../../../base/safe-read.js";
 import {
-  DETAILS_KEY,
   findDetails,
   type SanitizedError,
   sanitizeError,

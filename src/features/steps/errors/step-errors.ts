@@ -5,7 +5,7 @@ import { isLastAttempt, type LeasedJob } from "../../../engine/lease/leased-job.
 import type { ErrorStepFields } from "../../../engine/lease/step-tracker.js";
 import { errorKind, StepFailedError } from "../../../errors.js";
 import type { JobStepStore, StepsDeps } from "../run-step-store.js";
-import type { StepRef } from "../sql.js";
+import type { StepRef } from "../sql/write.js";
 import type { ResultSequencer, StepCallState } from "../step-promises.js";
 import { toStepId } from "../step-rules.js";
 import { deserializeError } from "./deserialize.js";

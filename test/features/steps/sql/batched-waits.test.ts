@@ -4,16 +4,16 @@ import { sessionSetupSql } from "../../../../src/db/connections/session.js";
 import type { Executor } from "../../../../src/db/executor.js";
 import { ROW_LOCKED } from "../../../../src/db/statements/batcher.js";
 import { tableNames } from "../../../../src/db/table-names.js";
-import { findDeadlockedSteps } from "../../../../src/features/steps/deadlocks-sql.js";
-import { finishReadyWaits } from "../../../../src/features/steps/end-waits-sql.js";
-import { loadSteps } from "../../../../src/features/steps/load-sql.js";
-import { enqueueChildren } from "../../../../src/features/steps/new-children-sql.js";
+import { findDeadlockedSteps } from "../../../../src/features/steps/sql/deadlocks.js";
+import { finishReadyWaits } from "../../../../src/features/steps/sql/end-waits.js";
+import { loadSteps } from "../../../../src/features/steps/sql/load.js";
+import { enqueueChildren } from "../../../../src/features/steps/sql/new-children.js";
+import { deliverMessages, wakeParents } from "../../../../src/features/steps/sql/wake.js";
 import {
   type StepWrite,
   type WrittenStep,
   writeSteps,
-} from "../../../../src/features/steps/sql.js";
-import { deliverMessages, wakeParents } from "../../../../src/features/steps/wake-sql.js";
+} from "../../../../src/features/steps/sql/write.js";
 import type { Attempt } from "../../../../src/row/fence.js";
 import type { NewJob } from "../../../../src/row/insert.js";
 import { createDatabase, type TestDatabase } from "../../../support/database.js";

@@ -2,7 +2,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../../../src/db/executor.js";
 import { tableNames } from "../../../../src/db/table-names.js";
-import { createStepStatements } from "../../../../src/features/steps/statements.js";
+import { createStepStatements } from "../../../../src/features/steps/sql/statements.js";
 import { createDatabase, type TestDatabase } from "../../../support/database.js";
 
 const tables = tableNames();

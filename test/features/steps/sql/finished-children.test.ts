@@ -3,7 +3,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { drizzleExecutor } from "../../../../src/db/executor.js";
 import { tableNames } from "../../../../src/db/table-names.js";
-import { createStepStatements } from "../../../../src/features/steps/statements.js";
+import { createStepStatements } from "../../../../src/features/steps/sql/statements.js";
 import { jsonbBytes } from "../../../../src/testing/steps/stored-step.js";
 import { createDatabase, type TestDatabase } from "../../../support/database.js";
 

@@ -7,7 +7,7 @@ import {
   pollParents,
   recoverLostWakeUps,
   wakeParents,
-} from "../../../../src/features/steps/wake-sql.js";
+} from "../../../../src/features/steps/sql/wake.js";
 import { createDatabase, type TestDatabase } from "../../../support/database.js";
 import { countRowsExamined, recordQueryPlans } from "../../../support/query-plans.js";
 

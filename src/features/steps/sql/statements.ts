@@ -3,14 +3,14 @@
  * own connection (ADR 0050).
  */
 
-import type { Executor } from "../../db/executor.js";
-import { createBatcher } from "../../db/statements/batcher.js";
-import type { TableNames } from "../../db/table-names.js";
-import type { StepRequest } from "./batch-sql.js";
-import { findDeadlockedSteps } from "./deadlocks-sql.js";
-import { finishReadyWaits, type WaitCheckRequest, type WaitCheckResult } from "./end-waits-sql.js";
-import { type FinishedStep, type JobSteps, loadSteps } from "./load-sql.js";
-import { enqueueChildren, totalChildChars } from "./new-children-sql.js";
+import type { Executor } from "../../../db/executor.js";
+import { createBatcher } from "../../../db/statements/batcher.js";
+import type { TableNames } from "../../../db/table-names.js";
+import type { StepRequest } from "./batch.js";
+import { findDeadlockedSteps } from "./deadlocks.js";
+import { finishReadyWaits, type WaitCheckRequest, type WaitCheckResult } from "./end-waits.js";
+import { type FinishedStep, type JobSteps, loadSteps } from "./load.js";
+import { enqueueChildren, totalChildChars } from "./new-children.js";
 import {
   applyStepChanges,
   type StepChanges,
@@ -19,7 +19,7 @@ import {
   type WriteResult,
   writeStep,
   writeSteps,
-} from "./sql.js";
+} from "./write.js";
 
 /** Each function resolves to undefined if the attempt has lost its lease. */
 export interface StepStatements {

@@ -1,7 +1,7 @@
-import type { FeatureSettlementSql } from "../../engine/settle/sql.js";
-import { tagColumns } from "../../row/insert.js";
-import { hasStatus } from "../../row/states.js";
-import { SET_QUEUED, setDueAt } from "../../row/transitions.js";
+import type { FeatureSettlementSql } from "../../../engine/settle/sql.js";
+import { tagColumns } from "../../../row/insert.js";
+import { hasStatus } from "../../../row/states.js";
+import { SET_QUEUED, setDueAt } from "../../../row/transitions.js";
 
 /**
  * Tracks which messages a job has consumed, across `step.restart`.

@@ -2,11 +2,11 @@
  * Deadlock detection: finds jobs that wait for themselves through their children. Takes no locks.
  */
 
-import { statement } from "../../db/statements/statement.js";
-import { withoutJit } from "../../db/transactions/transaction-settings.js";
-import { firstJobOfKeySql } from "../../row/heads.js";
-import { isUnblocked, isUnfinished } from "../../row/states.js";
-import { belongsToCurrentJob, childIdsSql } from "../../row/steps.js";
+import { statement } from "../../../db/statements/statement.js";
+import { withoutJit } from "../../../db/transactions/transaction-settings.js";
+import { firstJobOfKeySql } from "../../../row/heads.js";
+import { isUnblocked, isUnfinished } from "../../../row/states.js";
+import { belongsToCurrentJob, childIdsSql } from "../../../row/steps.js";
 import {
   attemptParams,
   type BatchQuery,
@@ -14,7 +14,7 @@ import {
   JOBS_PER_WAIT_CHECK_SQL,
   readBatchResults,
   type StepRequest,
-} from "./batch-sql.js";
+} from "./batch.js";
 
 /** SQL for the child jobs that a job is waiting for, each with the name of the waiting step. */
 const awaitedChildrenSql = (jobId: string): string => `

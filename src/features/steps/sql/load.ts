@@ -1,14 +1,14 @@
 /** Loads the steps that a job's earlier runs have stored. */
 
-import type { Row } from "../../db/executor.js";
-import { MAX_BATCH_CHARS } from "../../db/statements/batcher.js";
-import { statement } from "../../db/statements/statement.js";
+import type { Row } from "../../../db/executor.js";
+import { MAX_BATCH_CHARS } from "../../../db/statements/batcher.js";
+import { statement } from "../../../db/statements/statement.js";
 import {
   belongsToCurrentJob,
   isOrphanedStep,
   isWaitStepKind,
   type StepKind,
-} from "../../row/steps.js";
+} from "../../../row/steps.js";
 import {
   attemptParams,
   type BatchQuery,
@@ -17,8 +17,8 @@ import {
   IS_CLAIM_CURRENT,
   readBatchResults,
   type StepRequest,
-} from "./batch-sql.js";
-import { STEP_VALUE_TEXT_SQL } from "./children-sql.js";
+} from "./batch.js";
+import { STEP_VALUE_TEXT_SQL } from "./children.js";
 
 export interface FinishedStep {
   readonly kind: StepKind;

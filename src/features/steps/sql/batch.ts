@@ -6,18 +6,18 @@
  * until the step is committed, so no other worker can claim the job in between.
  */
 
-import type { Executor, Row } from "../../db/executor.js";
+import type { Executor, Row } from "../../../db/executor.js";
 import {
   BATCH_FULL,
   type BatchResults,
   MAX_BATCH_ITEMS,
   ROW_LOCKED,
-} from "../../db/statements/batcher.js";
-import { pgIntArray, type Values } from "../../db/statements/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import { type Attempt, fenceSql } from "../../row/fence.js";
-import { hasLiveLease, hasStatus } from "../../row/states.js";
-import { childCountSql, IS_PENDING_WAIT } from "../../row/steps.js";
+} from "../../../db/statements/batcher.js";
+import { pgIntArray, type Values } from "../../../db/statements/statement.js";
+import type { TableNames } from "../../../db/table-names.js";
+import { type Attempt, fenceSql } from "../../../row/fence.js";
+import { hasLiveLease, hasStatus } from "../../../row/states.js";
+import { childCountSql, IS_PENDING_WAIT } from "../../../row/steps.js";
 
 /** One attempt's request in a batched statement. */
 export interface StepRequest {

@@ -3,12 +3,12 @@
  * when it is cancelled. That job gets these steps in its payload, so that it can undo them.
  */
 
-import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement } from "../../db/statements/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transactions/transaction-settings.js";
-import { belongsToCurrentJob, childIdsSql } from "../../row/steps.js";
-import { collectChildOutcomesSql, STEP_VALUE_TEXT_SQL } from "./children-sql.js";
+import type { Executor } from "../../../db/executor.js";
+import { pgIntArray, statement } from "../../../db/statements/statement.js";
+import type { TableNames } from "../../../db/table-names.js";
+import { withoutJit } from "../../../db/transactions/transaction-settings.js";
+import { belongsToCurrentJob, childIdsSql } from "../../../row/steps.js";
+import { collectChildOutcomesSql, STEP_VALUE_TEXT_SQL } from "./children.js";
 
 /** A step of a cancelled job: either a callback or a wait for child jobs. */
 export interface CancelledJobStep {

@@ -1,35 +1,35 @@
 /**
- * Statements that insert and update steps. Each checks the fencing token (`batch-sql.ts`), so only
+ * Statements that insert and update steps. Each checks the fencing token (`batch.ts`), so only
  * the attempt that has the job's lease can write.
  */
 
-import type { Executor, Row } from "../../db/executor.js";
+import type { Executor, Row } from "../../../db/executor.js";
 import {
   ASSERT_PASS_SQL,
   assertFailSql,
   assertionReason,
   assertSql,
-} from "../../db/statements/sql-assert.js";
+} from "../../../db/statements/sql-assert.js";
 import {
   pgIntArray,
   pgTextArray,
   statement,
   statementByShape,
-} from "../../db/statements/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import { LEASE_LOST } from "../../engine/commit/commit-sql.js";
-import type { FeatureSettlementSql } from "../../engine/settle/sql.js";
-import { FENCE, fenceValues } from "../../row/fence.js";
-import type { NewJob } from "../../row/insert.js";
-import { hasLiveLease, hasStatus } from "../../row/states.js";
+} from "../../../db/statements/statement.js";
+import type { TableNames } from "../../../db/table-names.js";
+import { LEASE_LOST } from "../../../engine/commit/commit-sql.js";
+import type { FeatureSettlementSql } from "../../../engine/settle/sql.js";
+import { FENCE, fenceValues } from "../../../row/fence.js";
+import type { NewJob } from "../../../row/insert.js";
+import { hasLiveLease, hasStatus } from "../../../row/states.js";
 import {
   earliestWaitDueAtSql,
   earliestWaitReasonSql,
   IS_PENDING_WAIT,
   lastUnfinishedChildSql,
   type StepKind,
-} from "../../row/steps.js";
-import { setWaiting } from "../../row/transitions.js";
+} from "../../../row/steps.js";
+import { setWaiting } from "../../../row/transitions.js";
 import {
   attemptParams,
   type BatchQuery,
@@ -38,8 +38,8 @@ import {
   readBatchResults,
   resetAttemptsCte,
   type StepRequest,
-} from "./batch-sql.js";
-import { UNREAD_MESSAGES_SQL } from "./messages-sql.js";
+} from "./batch.js";
+import { UNREAD_MESSAGES_SQL } from "./messages.js";
 
 /**
  * A row to insert into the steps table: a finished step, or a step that is waiting for a time, a
@@ -68,7 +68,7 @@ export interface NewStep {
    * {@link writeSteps} stores it.
    */
   readonly tenant?: string | null;
-  /** Child jobs to insert together with the step (`new-children-sql.ts`). */
+  /** Child jobs to insert together with the step (`new-children.ts`). */
   readonly children?: readonly NewJob[];
 }
 

@@ -1,25 +1,25 @@
 /**
  * Background statements that wake jobs waiting for messages or child jobs, and prune old steps and
  * messages. `step.sleep` needs no wake-up, because the job simply becomes due (`SUSPEND_JOB_SQL`
- * in `sql.ts`).
+ * in `write.ts`).
  */
 
-import type { Executor } from "../../db/executor.js";
-import { pgIntArray, readIntegers, statement } from "../../db/statements/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import type { NextDueFragment } from "../../engine/next-due.js";
-import type { OrphanSweepPage } from "../../engine/prune/orphans.js";
-import { notifyWorkersSql } from "../../enqueue/wake.js";
-import { isUnfinished } from "../../row/states.js";
+import type { Executor } from "../../../db/executor.js";
+import { pgIntArray, readIntegers, statement } from "../../../db/statements/statement.js";
+import type { TableNames } from "../../../db/table-names.js";
+import type { NextDueFragment } from "../../../engine/next-due.js";
+import type { OrphanSweepPage } from "../../../engine/prune/orphans.js";
+import { notifyWorkersSql } from "../../../enqueue/wake.js";
+import { isUnfinished } from "../../../row/states.js";
 import {
   belongsToCurrentJob,
   isOrphanedStep,
   isSuspendedInWait,
   lastUnfinishedChildSql,
   unfinishedAwaitedJobsSql,
-} from "../../row/steps.js";
-import { SET_WOKEN } from "../../row/transitions.js";
-import { tenantsMatchSql } from "./messages-sql.js";
+} from "../../../row/steps.js";
+import { SET_WOKEN } from "../../../row/transitions.js";
+import { tenantsMatchSql } from "./messages.js";
 
 type Query<In, Out> = (executor: Executor, tables: TableNames, input: In) => Promise<Out>;
 type StepIds = readonly number[];

@@ -1,18 +1,18 @@
-import type { JobsToPrune } from "../../engine/prune/sql.js";
-import { deletedOutcomeSql } from "../../row/deleted-key.js";
+import type { JobsToPrune } from "../../../engine/prune/sql.js";
+import { deletedOutcomeSql } from "../../../row/deleted-key.js";
 import {
   deletedJobOutcomeSql,
   type ErrorChain,
   errorChainSql,
   processedKeyMatchesSql,
-} from "../../row/outcome-sql.js";
+} from "../../../row/outcome-sql.js";
 import {
   childCountSql,
   childIdempotencyKeysSql,
   childIdsSql,
   childOutcomesSql,
   matchesChildSql,
-} from "../../row/steps.js";
+} from "../../../row/steps.js";
 
 /**
  * SQL that collects the outcomes of a step's child jobs. The step stores them as an array of

@@ -2,12 +2,12 @@
  * Reads step details that are too expensive to load for every step of a job: values, failed tries
  * and child states.
  */
-import type { Executor } from "../../db/executor.js";
-import { pgTextArray, statement } from "../../db/statements/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transactions/transaction-settings.js";
-import { epochMsToDate, epochMsToDateOrNull } from "../../row/read.js";
-import { WAS_CANCELLED_WHILE_RUNNING } from "../../row/states.js";
+import type { Executor } from "../../../db/executor.js";
+import { pgTextArray, statement } from "../../../db/statements/statement.js";
+import type { TableNames } from "../../../db/table-names.js";
+import { withoutJit } from "../../../db/transactions/transaction-settings.js";
+import { epochMsToDate, epochMsToDateOrNull } from "../../../row/read.js";
+import { WAS_CANCELLED_WHILE_RUNNING } from "../../../row/states.js";
 import {
   belongsToCurrentJob,
   childIdempotencyKeysSql,
@@ -15,8 +15,8 @@ import {
   childOutcomesSql,
   matchesChildSql,
   STEP_NAME_SQL,
-} from "../../row/steps.js";
-import type { JobState } from "../../row/types.js";
+} from "../../../row/steps.js";
+import type { JobState } from "../../../row/types.js";
 
 /** `deleted`: the job's row is gone, and its outcome is unknown. */
 type ChildState = JobState | "deleted";

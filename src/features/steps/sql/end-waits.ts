@@ -3,16 +3,16 @@
  * results. Each finished wait gets a `position`, its sequence number in the job's completion order.
  */
 
-import type { Executor } from "../../db/executor.js";
-import type { BatchResults } from "../../db/statements/batcher.js";
-import { pgIntArray, statementByShape } from "../../db/statements/statement.js";
-import type { TableNames } from "../../db/table-names.js";
+import type { Executor } from "../../../db/executor.js";
+import type { BatchResults } from "../../../db/statements/batcher.js";
+import { pgIntArray, statementByShape } from "../../../db/statements/statement.js";
+import type { TableNames } from "../../../db/table-names.js";
 import {
   childCountSql,
   IS_PENDING_WAIT,
   IS_WAIT_STEP,
   lastUnfinishedChildSql,
-} from "../../row/steps.js";
+} from "../../../row/steps.js";
 import {
   attemptParams,
   batchItemCte,
@@ -21,10 +21,10 @@ import {
   readBatchResults,
   resetAttemptsCte,
   type StepRequest,
-} from "./batch-sql.js";
-import { collectChildOutcomesSql, STEP_VALUE_TEXT_SQL } from "./children-sql.js";
-import { type FinishedStep, readFinishedSteps } from "./load-sql.js";
-import { UNREAD_MESSAGES_SQL } from "./messages-sql.js";
+} from "./batch.js";
+import { collectChildOutcomesSql, STEP_VALUE_TEXT_SQL } from "./children.js";
+import { type FinishedStep, readFinishedSteps } from "./load.js";
+import { UNREAD_MESSAGES_SQL } from "./messages.js";
 
 /**
  * How many sequence numbers (`position`) to reserve before querying which of a job's waits have

@@ -6,15 +6,15 @@
  * same key.
  */
 
-import { MAX_BATCH_CHARS } from "../../db/statements/batcher.js";
+import { MAX_BATCH_CHARS } from "../../../db/statements/batcher.js";
 import {
   pgIntArray,
   pgTextArray,
   readIntegers,
   statementByShape,
-} from "../../db/statements/statement.js";
-import { NOTIFY_WRITTEN_JOBS_SQL } from "../../enqueue/insert-many.js";
-import { NEXT_JOB_ID } from "../../enqueue/insert-rows.js";
+} from "../../../db/statements/statement.js";
+import { NOTIFY_WRITTEN_JOBS_SQL } from "../../../enqueue/insert-many.js";
+import { NEXT_JOB_ID } from "../../../enqueue/insert-rows.js";
 import {
   fieldsToInsert,
   getUsedOptions,
@@ -22,10 +22,10 @@ import {
   insertSql,
   type NewJob,
   type UsedOptions,
-} from "../../row/insert.js";
-import { detachedParentIdSql } from "../../row/legacy-due-times.js";
-import { isUnfinished } from "../../row/states.js";
-import { childIdsSql } from "../../row/steps.js";
+} from "../../../row/insert.js";
+import { detachedParentIdSql } from "../../../row/legacy-due-times.js";
+import { isUnfinished } from "../../../row/states.js";
+import { childIdsSql } from "../../../row/steps.js";
 import {
   attemptParams,
   type BatchQuery,
@@ -33,8 +33,8 @@ import {
   LOCK_JOBS_CTES,
   readBatchResults,
   resetAttemptsCte,
-} from "./batch-sql.js";
-import type { StepWrite, WriteResult } from "./sql.js";
+} from "./batch.js";
+import type { StepWrite, WriteResult } from "./write.js";
 
 /**
  * A batch is limited by its size in characters. Each child job counts as this many characters plus

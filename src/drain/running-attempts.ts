@@ -1,0 +1,105 @@
+import type { QueueEvent } from "../base/events.js";
+import { type AttemptEndEvent, dispatchByType, type EventAttempt } from "../base/events.js";
+import { monotonicMs } from "../base/time.js";
+import { getOutcomeCounter, isAttemptEnd } from "../engine/settle/outcome-mapping.js";
+import { type AbortedAttempt, isTooLong } from "./cut-off.js";
+import { RunTimes } from "./run-times.js";
+
+/** The work that was interrupted by stopping the drain's worker. */
+export interface InterruptedWork {
+  /** The aborted attempts that no call has enough time for. */
+  readonly tooLong: readonly AbortedAttempt[];
+  /** Whether a job stopped by itself because its next step would not fit before the deadline. */
+  readonly stoppedBetweenSteps: boolean;
+}
+
+interface RunningAttempt {
+  readonly attempt: EventAttempt;
+  readonly startedAtMs: number;
+  /** Set once a step is done. A durable function needs time for only one step in each call. */
+  longestStepMs?: number;
+  /** Shared by the jobs of a batch, which is timed as one run. */
+  batch?: { readonly jobIds: readonly number[]; hasDoneJob: boolean };
+}
+
+/** Times a drain's attempts, to tell which would not fit. Calls `onIdle` when none is running. */
+export function trackRunningAttempts(onIdle: () => void) {
+  const running = new Map<number, RunningAttempt>();
+  const runTimes = new RunTimes();
+  let released: [run: RunningAttempt, atMs: number][] = [];
+  /** The longest that a job could have run. Known only while the worker stops. */
+  let longestMs = Infinity;
+  let stoppedBetweenSteps = false;
+
+  const outlastsAnyCall = (job: AbortedAttempt): boolean => isTooLong(job, longestMs);
+
+  const onAttemptEnd = (event: AttemptEndEvent): void => {
+    const run = running.get(event.jobId);
+    if (run === undefined) return;
+    if (event.type === "job.released") {
+      if (event.handOver === undefined) released.push([run, monotonicMs()]);
+      else stoppedBetweenSteps = true;
+    }
+    if (getOutcomeCounter(event) === "done" && run.batch) run.batch.hasDoneJob = true;
+    running.delete(event.jobId);
+    if (running.size === 0) onIdle();
+  };
+  const onOtherEvent = dispatchByType({
+    "job.started"(attempt) {
+      running.set(attempt.jobId, { attempt, startedAtMs: monotonicMs() });
+    },
+    "step.done"({ jobId, durationMs }) {
+      const run = running.get(jobId);
+      if (run !== undefined) run.longestStepMs = Math.max(run.longestStepMs ?? 0, durationMs);
+    },
+  });
+
+  return {
+    event(event: QueueEvent): void {
+      if (isAttemptEnd(event)) onAttemptEnd(event);
+      else onOtherEvent(event);
+    },
+    runTimes,
+    onRunEnded(jobId: number): void {
+      const run = running.get(jobId);
+      if (run === undefined || (run.batch && run.batch.jobIds[0] !== jobId)) return;
+      runTimes.record(run.attempt.jobName, run.longestStepMs ?? monotonicMs() - run.startedAtMs);
+    },
+    watchBatch(jobIds: readonly number[]): () => boolean {
+      const batch = { jobIds, hasDoneJob: false };
+      const runs = jobIds.flatMap((id) => running.get(id) ?? []);
+      for (const run of runs) run.batch = batch;
+      return () => runs.some((run) => outlastsAnyCall(toAborted(run, monotonicMs())));
+    },
+    /**
+     * Call before stopping the worker. Jobs released from then on count as aborted by the deadline.
+     *
+     * @param availableMs The longest that a job could have run in this drain.
+     */
+    beginStop(availableMs: number): void {
+      longestMs = availableMs;
+      stoppedBetweenSteps = false;
+      released = [];
+    },
+    /** Call after stopping the worker. Counts the attempts that the stop aborted. */
+    endStop(): InterruptedWork & { readonly abortedCount: number } {
+      const all = [
+        ...released.map(([run, atMs]) => toAborted(run, atMs)),
+        ...[...running.values()].map((run) => toAborted(run)),
+      ];
+      const tooLong = all.filter(outlastsAnyCall);
+      longestMs = Infinity;
+      released = [];
+      running.clear();
+      return { abortedCount: all.length, tooLong, stoppedBetweenSteps };
+    },
+  };
+}
+
+const toAborted = (run: RunningAttempt, endedAtMs?: number): AbortedAttempt => ({
+  attempt: run.attempt,
+  ranMs: Math.round((endedAtMs ?? monotonicMs()) - run.startedAtMs),
+  hasProgressed: run.longestStepMs !== undefined || run.batch?.hasDoneJob === true,
+  batchSize: run.batch?.jobIds.length,
+  ignoredAbort: endedAtMs === undefined,
+});
