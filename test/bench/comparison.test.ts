@@ -2,7 +2,15 @@ import { expect, test } from "vitest";
 import { GRAPHILE, OURS } from "../../tools/bench/app-entries.js";
 import { type ResultTable, summarize } from "../../tools/bench/benchmark.js";
 import { formatCell } from "../../tools/bench/markdown.js";
-import { entriesOf, NODE_POSTGRES, onSetup, pair, withRatios } from "../../tools/bench/setups.js";
+import {
+  entriesOf,
+  NODE_POSTGRES,
+  onSetup,
+  pair,
+  withRatios,
+  withReleaseRatio,
+  withVersionRatio,
+} from "../../tools/bench/setups.js";
 import { renderSummary } from "../../tools/bench/summary.js";
 import { PREVIOUS_VERSION } from "../compatibility/versions.js";
 
@@ -40,17 +48,64 @@ test.each([
 ])("the summary shows %s (%s), with the release only if it was measured", (name, column) => {
   const summary = (release?: string): string =>
     renderSummary([{ name, result: measure(column, release) }]);
-  const row = `| ${column} | graphile-worker | 8 (4–16) | 8 (4–16) |`;
+  const row = `| ${column} | graphile-worker | 8 (4–16) | 8 (4–16) | tie | 3 |`;
   expect(summary()).toContain(`${row}\n`);
   expect(summary(PREVIOUS_VERSION)).toContain(`${row} 2 (0.250–2) |\n`);
 });
 
-test("the summary shows a warm drain with one job", () => {
-  const table = measure("round trips");
-  const rows = table.rows.map((row) => ({ ...row, label: `warm, 1 due: ${row.label}` }));
-  expect(renderSummary([{ name: "serverless-2ms", result: { ...table, rows } }])).toContain(
-    "| round trips | graphile-worker | 8 (4–16) | 8 (4–16) |",
-  );
+const tableOf = (column: string, runs: typeof ROUNDS): ResultTable => ({
+  columns: [column],
+  rows: Object.entries(runs).map(([label, values]) => ({ label, cells: [summarize(values)] })),
+  notes: [],
+});
+
+test.each([
+  ["commit-10ms", [4, 5, 6], [1, 2, 3], "**5** (4–6) | 2 (1–3) | ahead"],
+  ["commit-10ms", [1, 2, 3], [4, 5, 6], "2 (1–3) | **5** (4–6) | behind"],
+  ["commit-10ms", [2, 8, 9], [1, 2, 3], "8 (2–9) | 2 (1–3) | tie"],
+  ["commit-10ms", [1, 2, 3], [3, 8, 9], "2 (1–3) | 8 (3–9) | tie"],
+  ["commit-10ms", [100.4, 200, 300], [1, 2, 100.1], "200 (100–300) | 2 (1–100) | tie"],
+  ["commit-10ms", [9], [1], "9 | 1 | too few rounds"],
+  ["commit-2ms", [4, 5, 6], [1, 2, 3], "5 (4–6) | 2 (1–3) | bound by CPU"],
+  ["commit-2ms", [1, 2, 3], [4, 5, 6], "2 (1–3) | **5** (4–6) | behind"],
+])("%s at %j against %j jobs a second reads %s", (name, ourRuns, peerRuns, expected) => {
+  const result = tableOf("jobs/s", { [ours.name]: ourRuns, [peer.name]: peerRuns });
+  expect(renderSummary([{ name, result }])).toContain(`| graphile-worker | ${expected} |`);
+});
+
+test.each(["time to return, ms", "round trips", "server CPU, ms/call"])(
+  "the summary shows cron's drain, where less is better: %s",
+  (column) => {
+    const result = tableOf(column, { [ours.name]: [4, 5, 6], "pg-boss, node-postgres": [1, 2, 3] });
+    expect(renderSummary([{ name: "serverless-cron", result }])).toContain(
+      `| ${column} | pg-boss | 5 (4–6) | **2** (1–3) | behind |`,
+    );
+  },
+);
+
+test.each(["postgres.js 3.4", "postgres.js 4"])(
+  "batches on %s meet pg-boss on that driver",
+  (driver) => {
+    const result = tableOf("jobs/s", {
+      [`drizzle-queue, ${driver}`]: [1],
+      [`pg-boss, ${driver}`]: [2],
+      "pg-boss, node-postgres": [3],
+    });
+    const tables = renderSummary([{ name: "batches-2ms", result }]).split("\n\n");
+    expect(tables.find((table) => table.startsWith(`| on ${driver} |`))).toContain("| 1 | 2 |");
+  },
+);
+
+test("postgres.js 3.4 is compared with version 4 on the same release", () => {
+  const table = tableOf("ms", {
+    "postgres.js 3.4": [4],
+    "postgres.js 4": [2],
+    [`postgres.js 3.4, ${PREVIOUS_VERSION}`]: [16],
+    [`postgres.js 4, ${PREVIOUS_VERSION}`]: [4],
+  });
+  const ratios = ({ rows }: ResultTable): string[] => rows.map(({ cells }) => formatCell(cells[1]));
+  expect(ratios(withVersionRatio(table, "ms"))).toEqual(["2", "", "4", ""]);
+  expect(ratios(withReleaseRatio(table, "ms"))).toEqual(["0.250", "0.500", "", ""]);
 });
 
 test("the summary gives the idle cost as a share of a core", () => {

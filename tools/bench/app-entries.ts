@@ -7,7 +7,8 @@ export const FLEET_JOB_NAMES = 100;
 export const FLEET_DELAYED_JOBS = 3_000;
 
 export interface AppSettings {
-  readonly driver?: "node-postgres" | "postgres.js";
+  /** Defaults to node-postgres. */
+  readonly driver?: "postgres.js 3.4" | "postgres.js 4";
   /** Connects through a proxy that hides the backend's process id. */
   readonly isProxied?: boolean;
   /** Passes `prepareBehindProxy: true` to `createQueue`. */
@@ -26,6 +27,8 @@ export interface AppSettings {
   readonly isUntuned?: boolean;
   /** Makes the app part of a fleet, with its job names spread over this many queues. */
   readonly queues?: number;
+  /** With `queues`, the number of jobs that are due next month. */
+  readonly delayedJobs?: number;
   /** Runs jobs in batches, whose insert has one array parameter. */
   readonly batch?: true;
   /** For graphile-worker: writes key and effect in one statement, without a transaction block. */

@@ -18,6 +18,7 @@ export interface BenchContext {
   readonly release: string | undefined;
   /** If latency is simulated, `urlOf` and `connect` go through the delay proxy. */
   readonly server: BenchServer;
+  readonly delayMs: number;
   readonly delay: DelayProxy | undefined;
   /** Whether an entry matches `--entries`. */
   readonly isChosen: (entry: BenchEntry) => boolean;
@@ -27,13 +28,13 @@ export interface BenchContext {
   entries(pattern?: RegExp): readonly BenchEntry[];
   /** Calls `run` with a dedicated PostgreSQL server. */
   onOwnServer<T>(run: (bench: BenchContext) => Promise<T>): Promise<T>;
-  /** Calls `run` with `delayMs` of latency added to each round trip. */
-  withDelay<T>(delayMs: number, run: (bench: BenchContext) => Promise<T>): Promise<T>;
   /** Returns the PostgreSQL or Redis server that stores an entry's jobs, as the entry reaches it. */
   storeOf(entry: BenchEntry): Store;
   /** Jobs per drain. Other workload sizes scale with this value. */
   readonly jobs: number;
   readonly rounds: number;
+  /** The rounds of the rows that the README quotes. */
+  readonly readmeRounds: number;
   readonly concurrency: number;
   /** Duration of time-based benchmarks. */
   readonly seconds: number;
@@ -98,14 +99,26 @@ export function ratio(
   );
 }
 
-/** Runs every item once per round, rotating the order so that no item always runs first. */
+/** Reverses every other round, so that any two items take turns at going first. */
+export const inRoundOrder = <T>(items: readonly T[], round: number): readonly T[] =>
+  round % 2 === 0 ? items : items.toReversed();
+
+/**
+ * Runs the items one at a time, in alternating rounds.
+ *
+ * @param rounds The number of rounds, for all items or for each.
+ * @param beforeRound A wait that the items of a round share.
+ */
 export async function interleave<T>(
   items: readonly T[],
-  rounds: number,
+  rounds: number | ((item: T) => number),
   run: (item: T, round: number) => Promise<void>,
+  beforeRound?: () => Promise<void>,
 ): Promise<void> {
-  for (let round = 0; round < rounds; round += 1) {
-    const offset = Math.floor((round * items.length) / rounds);
-    for (const item of [...items.slice(offset), ...items.slice(0, offset)]) await run(item, round);
+  const roundsOf = (item: T): number => (typeof rounds === "number" ? rounds : rounds(item));
+  for (let round = 0; round < Math.max(...items.map(roundsOf)); round += 1) {
+    await beforeRound?.();
+    for (const item of inRoundOrder(items, round))
+      if (round < roundsOf(item)) await run(item, round);
   }
 }

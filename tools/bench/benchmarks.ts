@@ -11,22 +11,34 @@ import {
   commitsAt10Ms,
   keyedEnqueues,
 } from "./main-path-benchmarks.js";
-import { overview } from "./overview-benchmark.js";
+import { commitsBehindPooler } from "./pooled-commit-benchmark.js";
 import { idleBehindPooler } from "./pooler-benchmark.js";
-import { serverlessAt2Ms, serverlessAt30Ms } from "./serverless-benchmarks.js";
+import {
+  serverlessAt2Ms,
+  serverlessAt10Ms,
+  serverlessCron,
+  serverlessIdle,
+} from "./serverless-benchmarks.js";
 import { snapshotBenchmark } from "./snapshot-benchmark.js";
+import { threeSteps } from "./steps-benchmark.js";
 import { wholePath } from "./whole-path-benchmark.js";
 
-/** The benchmarks that can compare with the last release. `--only headline` selects them. */
-export const HEADLINE_BENCHMARKS: readonly Benchmark[] = [
+/** The benchmarks of the README's table. `--only readme` selects them. */
+export const README_BENCHMARKS: readonly Benchmark[] = [
   keyedEnqueues,
   commitsAt2Ms,
   commitsAt10Ms,
   batchCommits,
-  overview,
+  drainNoOp,
+  threeSteps,
   wholePath,
+  serverlessCron,
+];
+
+/** The report's benchmarks that can compare with the last release. `--only headline` selects them. */
+export const HEADLINE_BENCHMARKS: readonly Benchmark[] = [
+  ...README_BENCHMARKS,
   serverlessAt2Ms,
-  serverlessAt30Ms,
   latencyIdle,
   quietFleet,
 ];
@@ -34,14 +46,16 @@ export const HEADLINE_BENCHMARKS: readonly Benchmark[] = [
 /** The benchmarks that the README and the manual cite, in report order. */
 export const REPORT_BENCHMARKS: readonly Benchmark[] = [
   ...HEADLINE_BENCHMARKS,
-  drainNoOp,
   endToEnd,
   snapshotBenchmark,
 ];
 
-/** Also those that only an ADR cites, which run on request. */
+/** Also those that run on request. */
 export const BENCHMARKS: readonly Benchmark[] = [
   ...REPORT_BENCHMARKS,
+  commitsBehindPooler,
+  serverlessAt10Ms,
+  serverlessIdle,
   lateCommits,
   idleBehindPooler,
   backlogBenchmark,

@@ -1,12 +1,4 @@
-import {
-  cpSync,
-  mkdirSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  symlinkSync,
-  writeFileSync,
-} from "node:fs";
+import { readdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
@@ -18,27 +10,11 @@ const outdir = join(benchFolder, "dist");
 
 const RELEASE_PACKAGE = `drizzle-queue-${PREVIOUS_VERSION}`;
 
-/** The folders in which each major version of postgres.js is installed. */
-export const POSTGRES_JS_FOLDERS: Readonly<Record<string, string>> = {
-  "3": join(benchFolder, "peers/node_modules/postgres"),
-  "4": join(benchFolder, "../../node_modules/postgres"),
-};
-
-/** Makes the benchmark programs import the postgres.js in `folder`, and returns its version. */
-export function linkPostgresJs(folder: string): string {
-  const link = join(outdir, "node_modules/postgres");
-  mkdirSync(join(outdir, "node_modules"), { recursive: true });
-  rmSync(link, { force: true });
-  symlinkSync(folder, link);
-  return JSON.parse(readFileSync(join(folder, "package.json"), "utf8")).version;
-}
-
 /** Builds the published package into the `node_modules` folder of the benchmark programs. */
 async function installLibrary(): Promise<void> {
+  // Any other package in this folder would shadow the project's.
+  rmSync(join(outdir, "node_modules"), { recursive: true, force: true });
   await buildPackage(join(outdir, "node_modules/drizzle-queue"));
-  // A copy of the release imports the same postgres.js as the programs.
-  const release = join("node_modules", RELEASE_PACKAGE);
-  cpSync(join(benchFolder, "../..", release), join(outdir, release), { recursive: true });
   // Without a package.json here, "drizzle-queue" would resolve to this checkout.
   writeFileSync(join(outdir, "package.json"), JSON.stringify({ type: "module", private: true }));
 }

@@ -16,6 +16,7 @@ let poolRoundTrips = 0;
 let recording: number[] | undefined;
 
 const BACKEND_KEY_DATA = "K".charCodeAt(0);
+const PASSWORD_MESSAGE = "p".charCodeAt(0);
 
 /** Overwrites the process id in a chunk of the login's messages. Returns whether it had one. */
 function hidePid(bytes: Buffer): boolean {
@@ -32,7 +33,9 @@ function forward({ client, server }: SocketPair, hidesPid: boolean): void {
   let isDedicated: boolean | undefined;
   let isAnswered = false;
   client.on("data", (bytes) => {
-    if (isAnswered || isDedicated === undefined) recording?.push(clockMs());
+    // A login counts as one round trip, whichever authentication the server asks for.
+    const beginsTrip = isAnswered && bytes[0] !== PASSWORD_MESSAGE;
+    if (beginsTrip || isDedicated === undefined) recording?.push(clockMs());
     // The startup message contains `application_name`, which identifies a worker's own connections.
     isDedicated ??= bytes.includes("drizzle-queue ");
     if (isAnswered && !isDedicated) poolRoundTrips += 1;

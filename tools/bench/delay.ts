@@ -6,7 +6,10 @@ import { connectTo } from "./server.js";
 import type { DelayProxy, Store } from "./store.js";
 
 /** Starts a proxy that delays the responses of a benchmark server by `delayMs`. */
-export async function startDelayProxy(store: Store, delayMs: number): Promise<DelayProxy> {
+export async function startDelayProxy(
+  store: Pick<Store, "urlOf">,
+  delayMs: number,
+): Promise<DelayProxy> {
   const program = fileURLToPath(new URL("delay-process.ts", import.meta.url));
   const proxy = fork(program, [new URL(store.urlOf("postgres")).port, String(delayMs)]);
   const exited = once(proxy, "exit");

@@ -8,6 +8,8 @@ import {
 } from "./benchmark.js";
 import type { BenchEntry } from "./contender.js";
 import { type DrainOptions, type DrainRun, drainOnce } from "./drain.js";
+import { DEFAULT_ENTRY, GRAPHILE_TUNED } from "./entries.js";
+import { DIRECT_SETUPS, entriesOf, onSetup, pair, roundsByEntry, withRatios } from "./setups.js";
 
 /** One row of a drain table: a library configuration and its workload. */
 interface Scenario {
@@ -23,18 +25,23 @@ const SLOW_TIME_LIMIT_MS = 4_000;
 const timeLimitMs = ({ isSlow }: BenchEntry): number =>
   isSlow === true ? SLOW_TIME_LIMIT_MS : TIME_LIMIT_MS;
 
-/** Drains each scenario once per round, in rotating order. */
+/** Drains each scenario once per round, in alternating order. */
 async function measureDrains(
   bench: BenchContext,
   scenarios: readonly Scenario[],
+  roundsOf: (entry: BenchEntry) => number,
 ): Promise<Map<Scenario, DrainRun[]>> {
   const runs = new Map<Scenario, DrainRun[]>(scenarios.map((scenario) => [scenario, []]));
-  await interleave(scenarios, bench.rounds, async (scenario, round) => {
-    const run = await drainOnce(bench, scenario.entry, scenario.options);
-    runs.get(scenario)?.push(run);
-    const rate = Math.round(run.jobsPerSecond).toLocaleString("en-US");
-    bench.progress(`round ${round + 1}/${bench.rounds}  ${scenario.label}: ${rate} jobs/s`);
-  });
+  await interleave(
+    scenarios,
+    ({ entry }) => roundsOf(entry),
+    async (scenario, round) => {
+      const run = await drainOnce(bench, scenario.entry, scenario.options);
+      runs.get(scenario)?.push(run);
+      const rate = Math.round(run.jobsPerSecond).toLocaleString("en-US");
+      bench.progress(`round ${round + 1}  ${scenario.label}: ${rate} jobs/s`);
+    },
+  );
   return runs;
 }
 
@@ -81,15 +88,22 @@ export const drainNoOp: Benchmark = {
   title: "Drain, handlers that do nothing",
   async run(bench) {
     const { jobs, concurrency } = bench;
-    const scenarios = bench
-      .entries()
-      .map((entry) => ({ label: entry.name, entry, options: { jobs, capMs: timeLimitMs(entry) } }));
-    const runs = await measureDrains(bench, scenarios);
-    return drainTable(runs, [
+    const pairs = DIRECT_SETUPS.map((setup) =>
+      pair(bench, onSetup(DEFAULT_ENTRY, setup), GRAPHILE_TUNED),
+    );
+    const extras = bench.entries().filter((entry) => entry !== DEFAULT_ENTRY);
+    const scenarios = entriesOf(bench, pairs, extras).map((entry) => ({
+      label: entry.name,
+      entry,
+      options: { jobs, capMs: timeLimitMs(entry) },
+    }));
+    const runs = await measureDrains(bench, scenarios, roundsByEntry(bench, pairs));
+    const table = drainTable(runs, [
       `${jobs} jobs, one process, concurrency ${concurrency}. Each run starts from a copy of the same database.`,
       "Measured from the end of the warm-up until the last job is settled. The warm-up is an extra tenth of the jobs, capped at 5,000 jobs or one second.",
       "Server CPU covers all server processes. HOT updates refer to the jobs table. For Redis, the WAL column shows the append-only file.",
       "With rows kept, a completion adds an entry to the index of finished jobs, so it cannot be HOT. The `done: 0` row shows the HOT share of claims and renewals alone.",
     ]);
+    return withRatios(table, ["jobs/s"], GRAPHILE_TUNED.name, pairs);
   },
 };

@@ -47,7 +47,7 @@ export const quietFleet: Benchmark = {
     const rows = [IDLE, LOADED, IDLE_AFTER_LOAD].flatMap((phase) =>
       pairs.map(({ ours, peer, release }) => ({
         ours: { name: `${ours.name}, ${phase}` },
-        peer: { name: `${peer.name}, ${phase}` },
+        peer: peer && { name: `${peer.name}, ${phase}` },
         release: release && { name: `${release.name}, ${phase}` },
       })),
     );

@@ -18,18 +18,19 @@ import {
   onSetup,
   type Pair,
   pair,
+  roundsByEntry,
   withoutOption,
   withRatios,
 } from "./setups.js";
 
 async function compare(
   bench: BenchContext,
-  entries: readonly BenchEntry[],
+  { pairs, extras }: { readonly pairs: readonly Pair[]; readonly extras?: readonly BenchEntry[] },
   measure: (entry: BenchEntry) => Promise<Sample>,
   notes: readonly string[],
 ): Promise<ResultTable> {
   const samples = createSamples(bench);
-  await interleave(entries, bench.rounds, async (entry) =>
+  await interleave(entriesOf(bench, pairs, extras), roundsByEntry(bench, pairs), async (entry) =>
     samples.add(entry.name, await measure(entry)),
   );
   return samples.result(notes);
@@ -84,7 +85,7 @@ export const keyedEnqueues: Benchmark = {
     const pairs = [...directPairs(bench), ...proxiedPairs(bench)];
     const table = await compare(
       bench,
-      entriesOf(bench, pairs, [onSetup(PG_BOSS, NODE_POSTGRES)]),
+      { pairs, extras: [onSetup(PG_BOSS, NODE_POSTGRES)] },
       (entry) =>
         withTables(bench, entry, (child, database) =>
           measureEnqueues(bench, entry, child, database),
@@ -163,7 +164,7 @@ const GRAPHILE_ONE_STATEMENT = variant(GRAPHILE, { isOneStatement: true }, "one 
 
 /** On node-postgres, graphile-worker listens on a connection of the app's pool, so it gets one more. */
 const withListener = (entry: BenchEntry): BenchEntry =>
-  entry.module === GRAPHILE.module && entry.settings["driver"] !== "postgres.js"
+  entry.module === GRAPHILE.module && entry.settings["driver"] === undefined
     ? variant(entry, { poolSize: POOL_SIZE + 1 })
     : entry;
 
@@ -189,7 +190,7 @@ const createCommitBenchmark = (
     const others = [oneStatement, onSetup(PG_BOSS, NODE_POSTGRES)];
     const table = await compare(
       bench,
-      entriesOf(bench, pairs, hasAllPeers ? others : []),
+      { pairs, extras: hasAllPeers ? others : [] },
       async (entry) => toSample(await drain(bench, withListener(entry), jobs)),
       [
         `${jobs} jobs with keys after a warm-up, concurrency ${bench.concurrency}, a pool of ${POOL_SIZE}. Every run checks that each effect was written once. Round trips leave out the dedicated connections of a drizzle-queue worker.`,
@@ -218,15 +219,15 @@ export const batchCommits: Benchmark = {
   async run(bench) {
     const jobs = Math.ceil(bench.jobs * 0.2);
     const pairs = DIRECT_SETUPS.map((setup) =>
-      pair(bench, onSetup(OUR_BATCHES, setup), variant(PG_BOSS, { batch: true })),
+      pair(bench, onSetup(OUR_BATCHES, setup), onSetup(variant(PG_BOSS, { batch: true }), setup)),
     );
     const table = await compare(
       bench,
-      entriesOf(bench, pairs),
+      { pairs },
       async (entry) => toSample(await drain(bench, entry, jobs)),
       [
         `${jobs} jobs with keys after a warm-up, two batches at a time. Every run checks that each effect was written once.`,
-        "Both libraries run the same insert, with one array parameter. pg-boss runs it on its own node-postgres pool.",
+        "Both libraries run the same insert, with one array parameter, and complete the batch in the same Drizzle transaction on the app's driver. pg-boss calls `fetch` in two loops, over its own node-postgres pool.",
       ],
     );
     return withRatios(table, ["jobs/s"], PG_BOSS.name, pairs);

@@ -7,8 +7,12 @@ import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
 import type { Benchmark } from "./benchmark.js";
-import { BENCHMARKS, HEADLINE_BENCHMARKS, REPORT_BENCHMARKS } from "./benchmarks.js";
-import { linkPostgresJs, POSTGRES_JS_FOLDERS } from "./build.js";
+import {
+  BENCHMARKS,
+  HEADLINE_BENCHMARKS,
+  README_BENCHMARKS,
+  REPORT_BENCHMARKS,
+} from "./benchmarks.js";
 import { killChildren, NODE_BINARY } from "./child.js";
 import { renderResult } from "./markdown.js";
 import {
@@ -32,12 +36,11 @@ const { values: options } = parseArgs({
     only: { type: "string", multiple: true, default: [] },
     entries: { type: "string", default: "." },
     jobs: { type: "string", default: "100000" },
-    rounds: { type: "string", default: "3" },
+    rounds: { type: "string" },
     seconds: { type: "string", default: "60" },
     concurrency: { type: "string", default: "24" },
     delay: { type: "string" },
     release: { type: "string" },
-    "postgres-js": { type: "string", default: "3" },
     "no-fsync": { type: "boolean", default: false },
     report: { type: "string" },
     render: { type: "boolean", default: false },
@@ -52,19 +55,21 @@ if (release !== undefined && release !== PREVIOUS_VERSION)
 const HELP = `npm run bench -- [options]
 
   --only NAME       Run only these benchmarks (repeatable or comma-separated).
-                    "headline" selects those that support --release
+                    "readme" selects those of the README's table, and "headline" those
+                    of the report that support --release
   --entries REGEX   Run only the libraries and configurations whose name matches
   --report FILE     Write the report after each benchmark. With --only, keep the other
                     tables that this checkout has measured for the same src/
   --render          With --report, write the report again without measuring
   --jobs N          Jobs per drain; other sizes scale with it (default 100000)
-  --rounds N        Rounds per benchmark (default 3)
-  --seconds N       Duration of time-based benchmarks (default 60)
+  --rounds N        Rounds of every row (default 7 for the README's rows, otherwise 3)
+  --seconds N       Duration of time-based benchmarks, and cron's interval (default 60)
   --concurrency N   Concurrent handlers (default 24)
   --delay MS        Latency to add to each round trip (default 0, unless the benchmark sets one)
   --release V       Also compare with ${PREVIOUS_VERSION}. Add --entries drizzle-queue to skip the peers
-  --postgres-js N   The major version of postgres.js: 3 (default) or 4
   --no-fsync        Turn off fsync
+
+TEST_PGBOUNCER is the path of the PgBouncer to use.
 
 `;
 
@@ -83,7 +88,11 @@ function help(): string {
 
 /** Installs the other libraries and the benchmark's Node, which are not project dependencies. */
 function installPeers(): void {
-  if ([NODE_BINARY, ...Object.values(POSTGRES_JS_FOLDERS)].every((path) => existsSync(path)))
+  if (
+    [NODE_BINARY, join(benchFolder, "peers/node_modules/postgres")].every((path) =>
+      existsSync(path),
+    )
+  )
     return;
   log("Installing the libraries to compare with (first run only) …");
   const args = ["ci", "--no-audit", "--no-fund", "--ignore-scripts"];
@@ -95,7 +104,8 @@ function selectBenchmarks(): readonly Benchmark[] {
   const headline = namesOf(HEADLINE_BENCHMARKS);
   const names = options.only
     .flatMap((name) => name.split(","))
-    .flatMap((name) => (name === "headline" ? headline : name));
+    .flatMap((name) => (name === "headline" ? headline : name))
+    .flatMap((name) => (name === "readme" ? namesOf(README_BENCHMARKS) : name));
   if (names.length === 0) return REPORT_BENCHMARKS;
   const knownNames = namesOf(BENCHMARKS);
   const unknown = names.find((name) => !knownNames.includes(name));
@@ -105,10 +115,7 @@ function selectBenchmarks(): readonly Benchmark[] {
 }
 
 async function measureAll(planned: readonly Benchmark[]): Promise<void> {
-  const postgresJsFolder = POSTGRES_JS_FOLDERS[options["postgres-js"]];
-  if (postgresJsFolder === undefined) throw new Error("Invalid --postgres-js. Expected 3 or 4.");
   installPeers();
-  const postgresJs = linkPostgresJs(postgresJsFolder);
   // Each server adds an exit listener, and some benchmarks start a server per entry.
   process.setMaxListeners(20);
   const startServer = () => startBenchServer(!options["no-fsync"]);
@@ -123,14 +130,15 @@ async function measureAll(planned: readonly Benchmark[]): Promise<void> {
   const only = new RegExp(options.entries);
   const shared = { server, redis, startServer, release, only, seeds: createTemplateCache(server) };
   const command = `npm run bench -- ${process.argv.slice(2).join(" ")}`;
-  const run = { ...describeMachine(server, redis, postgresJs), command };
+  const run = { ...describeMachine(server, redis), command };
   const records: BenchRecord[] = [];
   const failed: string[] = [];
   const measure = async (benchmark: Benchmark): Promise<void> => {
     const { name } = benchmark;
     const size = {
       jobs: Number(options.jobs),
-      rounds: Number(options.rounds),
+      rounds: Number(options.rounds ?? 3),
+      readmeRounds: Number(options.rounds ?? 7),
       seconds: Number(options.seconds),
       concurrency: Number(options.concurrency),
       delayMs: Number(options.delay ?? benchmark.delayMs ?? 0),

@@ -10,6 +10,10 @@ import type { BenchServer } from "./server.js";
 
 const benchFolder = fileURLToPath(new URL(".", import.meta.url));
 
+/** Reads the version of the package in a folder of the project. */
+const versionIn = (folder: string): string =>
+  JSON.parse(readFileSync(join(benchFolder, "../..", folder, "package.json"), "utf8")).version;
+
 /** A benchmark's stored result, with the environment that produced it. */
 export interface BenchRecord {
   readonly name: string;
@@ -26,6 +30,8 @@ export interface RunDescription {
   readonly at: string;
   readonly tookSeconds: number;
   readonly command: string;
+  /** The version of drizzle-queue. */
+  readonly version: string;
   readonly commit: string;
   readonly jobs: number;
   readonly rounds: number;
@@ -63,14 +69,12 @@ function currentCommit(): string {
 }
 
 /** Collects the hardware and software versions at the start of a run. */
-export function describeMachine(
-  server: BenchServer,
-  redis: RedisServer | undefined,
-  postgresJs: string,
-) {
+export function describeMachine(server: BenchServer, redis: RedisServer | undefined) {
   const peers = JSON.parse(readFileSync(join(benchFolder, "peers/package.json"), "utf8"));
+  const postgres = `${peers.dependencies.postgres} and ${versionIn("node_modules/postgres")}`;
   return {
     at: new Date().toISOString(),
+    version: versionIn("."),
     commit: currentCommit(),
     loadBefore: Math.round((loadavg()[0] ?? 0) * 10) / 10,
     machine: {
@@ -83,7 +87,7 @@ export function describeMachine(
     node: commandOutput(NODE_BINARY, "--version"),
     postgresql: { version: server.version, build: server.build, settings: server.settings },
     redis: redis === undefined ? null : { version: redis.version, settings: redis.settings },
-    packages: { ...peers.dependencies, postgres: postgresJs } as Readonly<Record<string, string>>,
+    packages: { ...peers.dependencies, postgres } as Readonly<Record<string, string>>,
   };
 }
 
@@ -95,6 +99,7 @@ function commandOutput(command: string, ...args: readonly string[]): string {
 const resultsFolder: string = join(
   benchFolder,
   "dist/results",
+  versionIn("."),
   commandOutput("git", "rev-parse", "--short", "HEAD:src"),
 );
 

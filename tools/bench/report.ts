@@ -7,6 +7,9 @@ import { renderSummary } from "./summary.js";
 export function renderReport(records: readonly BenchRecord[], missing: readonly string[]): string {
   const parts = [
     INTRODUCTION,
+    records[0] === undefined
+      ? ""
+      : `Measured on drizzle-queue ${records[0].run.version} at commit ${records[0].run.commit}.`,
     renderSummary(records),
     METHOD,
     runSection(records),
@@ -24,7 +27,7 @@ This report compares drizzle-queue with other job queues ("peers") on one machin
 
 const METHOD = `## Method
 
-- Each value is the median of its rounds, with the range in parentheses. The libraries run in a different order in each round, and ratios are computed round by round.
+- Each value is the median of its rounds, with the range in parentheses. The order of the libraries is reversed after each round, and ratios are computed round by round.
 - Unless the notes under a table say otherwise, all libraries use the same PostgreSQL server, durability settings, Node version, concurrency and small payload. drizzle-queue is the built package, installed as in an app. Each worker is a separate process that shares the cores with the server.
 - Pools keep idle connections open, except in the fleet benchmark. By default they close after ten seconds, and the next enqueue waits 30 ms to reconnect.
 - Each drain starts from a copy of a database. Its tables are preloaded into shared buffers, as they would be in a running app.
@@ -32,12 +35,14 @@ const METHOD = `## Method
 - A drizzle-queue worker runs once before the queue is filled, to apply the jobs table's [storage settings](../../docs/reference/schema.md#storage-settings) as in a deployed app. "Full pages" rows omit these settings, as when the workers do not own the table.
 - The libraries give different guarantees. See [the contenders](#the-contenders) before comparing.`;
 
-function resultSection({ title, run, result }: BenchRecord): string {
+function resultSection({ title, result }: BenchRecord): string {
   const notes = result.notes.map((note) => `- ${note}`);
-  const hasRounds = result.rows.some(({ cells }) =>
-    cells.some((cell) => typeof cell === "object" && cell.runs.length > 1),
-  );
-  const rounds = hasRounds ? [`- ${run.rounds} rounds.`] : [];
+  const counts = result.rows
+    .map(({ cells: [cell] }) => (typeof cell === "object" ? cell.runs.length : 0))
+    .filter((count) => count > 1);
+  const [fewest, most] = [Math.min(...counts), Math.max(...counts)];
+  const more = most > fewest ? `, and ${most} for the summary's rows on node-postgres` : "";
+  const rounds = counts.length > 0 ? [`- ${fewest} rounds${more}.`] : [];
   return [`## ${title}`, "", renderResult(result), "", ...notes, ...rounds].join("\n");
 }
 

@@ -9,7 +9,10 @@ import type { DelayProxy, Store } from "./store.js";
 
 /** The servers and options for one benchmark. */
 export interface Setup
-  extends Pick<BenchContext, "server" | "jobs" | "rounds" | "seconds" | "concurrency" | "release"> {
+  extends Pick<
+    BenchContext,
+    "server" | "jobs" | "rounds" | "readmeRounds" | "seconds" | "concurrency" | "release"
+  > {
   readonly redis: Store | undefined;
   readonly seeds: TemplateCache;
   /** Selects entries by name. */
@@ -68,7 +71,6 @@ function openBench(setup: Setup, delay?: DelayProxy): BenchContext {
     storeOf,
     isChosen,
     progress,
-    withDelay: (delayMs, run) => withBench({ ...setup, delayMs }, run),
     async onOwnServer(run) {
       const own = await setup.startServer();
       const alone = { ...setup, server: own, redis: undefined, seeds: createTemplateCache(own) };

@@ -10,6 +10,8 @@ import type { ServerCost, Store } from "./store.js";
 export interface BenchServer extends Store {
   /** The postmaster's pid. */
   readonly pid: number;
+  /** Reaches the server without simulated latency. */
+  readonly directUrl: string;
   readonly version: string;
   /** Where the binaries come from: the system or npm. */
   readonly build: string;
@@ -84,6 +86,7 @@ export async function startBenchServer(
   };
   const adminClient = await connect("postgres");
   return {
+    directUrl: server.url,
     version: server.version,
     build: programs === undefined ? "from npm, optimised for size" : "system build",
     settings,

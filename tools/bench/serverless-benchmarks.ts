@@ -1,16 +1,30 @@
 /** What it costs to run the due jobs in one call, without a resident worker. */
-import { GRAPHILE, OURS, PG_BOSS, POOL_SIZE, variant } from "./app-entries.js";
-import { type BenchContext, type Benchmark, interleave, summarize } from "./benchmark.js";
+import { FLEET_JOB_NAMES, GRAPHILE, OURS, PG_BOSS, POOL_SIZE, variant } from "./app-entries.js";
+import {
+  type BenchContext,
+  type Benchmark,
+  interleave,
+  type ResultTable,
+  summarize,
+} from "./benchmark.js";
 import { type Child, startChild } from "./child.js";
 import type { BenchEntry } from "./contender.js";
 import { childrenCpuMs } from "./cpu-time.js";
 import { sleep } from "./deployment.js";
 import { checkEffects } from "./effects.js";
-import { createSamples, type Sample, type Samples } from "./samples.js";
-import { DIRECT_SETUPS, entriesOf, onSetup, pair } from "./setups.js";
+import { createSamples, type Sample } from "./samples.js";
+import {
+  DIRECT_SETUPS,
+  entriesOf,
+  onEveryDriver,
+  onSetup,
+  pair,
+  withReleaseRatio,
+  withVersionRatio,
+} from "./setups.js";
 
 export const ROUND_TRIPS = "round trips";
-export const TIME_TO_START = "time to start, ms";
+export const TIME_TO_RETURN = "time to return, ms";
 export const CALL_CPU = "server CPU, ms/call";
 
 /** Lets a statement that a library does not await finish, and closed backends exit. */
@@ -26,8 +40,7 @@ const CASES: readonly Case[] = [false, true].flatMap((isNew) =>
 );
 
 /** Precedes an entry's name in the label of a row. */
-export const casePrefix = ({ isNew, jobs }: Case): string =>
-  `${isNew ? "new" : "warm"}, ${jobs} due: `;
+const casePrefix = ({ isNew, jobs }: Case): string => `${isNew ? "new" : "warm"}, ${jobs} due: `;
 
 interface App {
   readonly name: string;
@@ -36,81 +49,129 @@ interface App {
   enqueued: number;
 }
 
-interface Method {
-  /** Calls per round of a warm case with at most one job. */
-  readonly repeats: number;
-  /** Whether both drivers are measured at once, which suits calls that mostly wait. */
-  readonly isParallel: boolean;
-}
+/** Calls per round of a warm case with at most one job. */
+const REPEATS = 3;
+const DELAYED_JOBS = 20_000;
 
-const createBenchmark = (delayMs: number, method: Method): Benchmark => ({
-  name: `serverless-${delayMs}ms`,
-  title: "Serverless drains",
-  delayMs,
-  async run(bench) {
-    const samples = createSamples(bench);
-    const byDriver = DIRECT_SETUPS.map((setup) =>
-      entriesOf(
-        bench,
-        [pair(bench, onSetup(OURS, setup), onSetup(GRAPHILE, setup))],
-        [onSetup(PG_BOSS, setup)],
-      ),
-    );
-    await Promise.all(
-      (method.isParallel ? byDriver : [byDriver.flat()]).map((entries) =>
-        bench.onOwnServer((own) => measureEntries(own, entries, method, samples)),
-      ),
-    );
-    const table = samples.result(describeMethod(method));
-    const labels = CASES.flatMap((each) =>
-      byDriver.flat().map(({ name }) => casePrefix(each) + name),
-    );
-    return {
-      ...table,
-      rows: table.rows.toSorted((a, b) => labels.indexOf(a.label) - labels.indexOf(b.label)),
-    };
-  },
-});
-
-export const serverlessAt2Ms: Benchmark = createBenchmark(2, { repeats: 3, isParallel: false });
-export const serverlessAt30Ms: Benchmark = createBenchmark(30, { repeats: 1, isParallel: true });
-
-const describeMethod = ({ repeats, isParallel }: Method): readonly string[] => [
+const CALL_NOTES: readonly string[] = [
   `One call runs the due jobs and returns. Each job has a key and commits one insert, with a pool and a concurrency of ${POOL_SIZE}. The run checks that each effect was written once.`,
-  '"Warm" reuses the drain and its pool straight after another call. "New" creates both, in a process that has already loaded the code.',
-  "graphile-worker calls `runOnce`, with its default concurrency of 1 unless several jobs are due. Its transaction also inserts the job's key into a table. pg-boss fetches 100 jobs at a time until it finds none, and completes each in the app's transaction, with supervision, schedules and migrations off. Both claim over node-postgres, whichever driver the app uses.",
-  "Round trips are summed over all connections, and include logins. The start is that of the first handler. Server CPU covers all server processes, with autovacuum off. It is only accurate to 10 ms if a connection closes during the call.",
-  ...(repeats > 1 ? [`A warm round with at most one job is the median of ${repeats} calls.`] : []),
-  ...(isParallel ? ["Both drivers are measured at the same time, each on its own server."] : []),
+  "graphile-worker calls `runOnce`, with its default concurrency of 1 unless several jobs are due. Its transaction also inserts the job's key into a table. pg-boss fetches 100 jobs at a time until it finds none, and completes each in the app's transaction, with supervision, schedules, migrations and cache refreshes off. Both claim over node-postgres, and write through the app's driver.",
+  "Round trips are summed over all connections, and a login counts as one. The times include a second trip for its password. The start is that of the first handler. Server CPU covers all server processes, with autovacuum off. It is only accurate to 10 ms if a connection closes during the call.",
 ];
 
-async function measureEntries(
-  bench: BenchContext,
+const allEntries = (bench: BenchContext): readonly BenchEntry[] =>
+  DIRECT_SETUPS.flatMap((setup) =>
+    entriesOf(
+      bench,
+      [pair(bench, onSetup(OURS, setup), onSetup(PG_BOSS, setup))],
+      [onSetup(GRAPHILE, setup)],
+    ),
+  );
+
+/** The call that cron makes. It includes the housekeeping that back-to-back calls skip. */
+export const serverlessCron: Benchmark = {
+  name: "serverless-cron",
+  title: "A drain of one job, called by cron",
+  delayMs: 2,
+  run: (outer) =>
+    withApps(outer, allEntries(outer), async (bench, apps) => {
+      const samples = createSamples(bench);
+      const call = (app: App): Promise<Sample> =>
+        measureCall(bench, app, { isNew: false, jobs: 1 });
+      for (const app of apps) await call(app);
+      await interleave(
+        apps,
+        bench.readmeRounds,
+        async (app) => samples.add(app.name, await call(app)),
+        () => sleep(bench.seconds * 1_000),
+      );
+      return samples.result([
+        `In each round, all apps wait for the same ${bench.seconds} s, and are then called in turn. Each keeps its process, its drain and its pool's connections.`,
+        ...CALL_NOTES,
+      ]);
+    }),
+};
+
+export const serverlessAt2Ms: Benchmark = {
+  name: "serverless-2ms",
+  title: "Serverless drains",
+  delayMs: 2,
+  run: (bench) => measureCases(bench, allEntries(bench), CASES),
+};
+
+export const serverlessAt10Ms: Benchmark = {
+  name: "serverless-10ms",
+  title: "A serverless drain of 100 jobs",
+  delayMs: 10,
+  async run(bench) {
+    const table = await measureCases(bench, allEntries(bench), [{ isNew: false, jobs: 100 }]);
+    return withVersionRatio(withReleaseRatio(table, TIME_TO_RETURN), TIME_TO_RETURN);
+  },
+};
+
+export const serverlessIdle: Benchmark = {
+  name: "serverless-idle",
+  title: `An idle drain with ${FLEET_JOB_NAMES} job names and ${DELAYED_JOBS} delayed jobs`,
+  delayMs: 2,
+  async run(bench) {
+    const pairs = onEveryDriver(bench, variant(OURS, { queues: 20, delayedJobs: DELAYED_JOBS }));
+    const table = await measureCases(bench, entriesOf(bench, pairs), [{ isNew: false, jobs: 0 }]);
+    const notes = [
+      `The app has 20 queues, of which 5 have limits. The delayed jobs are in 10 of the others. A round is the median of ${REPEATS} calls.`,
+    ];
+    return withReleaseRatio({ ...table, notes }, CALL_CPU);
+  },
+};
+
+async function measureCases(
+  outer: BenchContext,
   entries: readonly BenchEntry[],
-  { repeats }: Method,
-  samples: Samples,
-): Promise<void> {
-  await bench.server.query("postgres", "alter system set autovacuum = off");
-  await bench.server.query("postgres", "select pg_reload_conf()");
-  const apps: App[] = [];
-  try {
-    for (const entry of entries) apps.push(await startApp(bench, entry, `calls_${apps.length}`));
-    await Promise.all(apps.map(({ child }) => child.call("install")));
-    await interleave(apps, bench.rounds, async (app) => {
+  cases: readonly Case[],
+): Promise<ResultTable> {
+  const samples = createSamples(outer);
+  await withApps(outer, entries, (bench, apps) =>
+    interleave(apps, bench.rounds, async (app) => {
       // Opens the pool's connections, and does the housekeeping that is due since the last round.
       await measureCall(bench, app, { isNew: false, jobs: POOL_SIZE });
-      for (const each of CASES) {
+      for (const each of cases) {
         const calls: Sample[] = [];
-        const count = each.isNew || each.jobs > 1 ? 1 : repeats;
+        const count = each.isNew || each.jobs > 1 ? 1 : REPEATS;
         while (calls.length < count) calls.push(await measureCall(bench, app, each));
         samples.add(casePrefix(each) + app.name, medians(calls));
       }
-    });
-    for (const { url, name, enqueued } of apps) await checkEffects(url, name, enqueued);
-  } finally {
-    await Promise.all(apps.map(({ child }) => child.kill()));
-  }
+    }),
+  );
+  const table = samples.result([
+    '"Warm" reuses the drain and its pool straight after another call. "New" creates both, in a process that has already loaded the code.',
+    ...CALL_NOTES,
+    `A warm round with at most one job is the median of ${REPEATS} calls.`,
+  ]);
+  const rows = cases.flatMap((each) =>
+    table.rows.filter(({ label }) => label.startsWith(casePrefix(each))),
+  );
+  return { ...table, rows };
 }
+
+/** Calls `run` with an app for each entry, on a server that does nothing else. */
+const withApps = <T>(
+  outer: BenchContext,
+  entries: readonly BenchEntry[],
+  run: (bench: BenchContext, apps: readonly App[]) => Promise<T>,
+): Promise<T> =>
+  outer.onOwnServer(async (bench) => {
+    await bench.server.query("postgres", "alter system set autovacuum = off");
+    await bench.server.query("postgres", "select pg_reload_conf()");
+    const apps: App[] = [];
+    try {
+      for (const entry of entries) apps.push(await startApp(bench, entry, `calls_${apps.length}`));
+      await Promise.all(apps.map(({ child }) => child.call("install")));
+      const result = await run(bench, apps);
+      for (const { url, name, enqueued } of apps) await checkEffects(url, name, enqueued);
+      return result;
+    } finally {
+      await Promise.all(apps.map(({ child }) => child.kill()));
+    }
+  });
 
 async function startApp(
   { server }: BenchContext,
@@ -147,11 +208,11 @@ async function measureCall(
   const [firstAt] = startedAt;
   return {
     [ROUND_TRIPS]: trips.length,
-    "time to return, ms": returnedAt - calledAt,
+    [TIME_TO_RETURN]: returnedAt - calledAt,
     [CALL_CPU]: cpuMs,
     ...(firstAt !== undefined && {
       "round trips to start": trips.filter((at) => at < firstAt).length,
-      [TIME_TO_START]: firstAt - calledAt,
+      "time to start, ms": firstAt - calledAt,
     }),
   };
 }

@@ -12,8 +12,12 @@ export interface AppSetup {
 }
 
 export const NODE_POSTGRES: AppSetup = { name: "node-postgres", settings: {} };
-const POSTGRES_JS: AppSetup = { name: "postgres.js", settings: { driver: "postgres.js" } };
-export const DIRECT_SETUPS: readonly AppSetup[] = [NODE_POSTGRES, POSTGRES_JS];
+const POSTGRES_JS_3: AppSetup = {
+  name: "postgres.js 3.4",
+  settings: { driver: "postgres.js 3.4" },
+};
+const POSTGRES_JS_4: AppSetup = { name: "postgres.js 4", settings: { driver: "postgres.js 4" } };
+export const DIRECT_SETUPS: readonly AppSetup[] = [NODE_POSTGRES, POSTGRES_JS_3, POSTGRES_JS_4];
 
 /** Behind a proxy that supports prepared statements, which the app tells drizzle-queue. */
 export const behindProxy = ({ name, settings }: AppSetup): AppSetup => ({
@@ -33,7 +37,7 @@ export const onSetup = (entry: BenchEntry, { name, settings }: AppSetup): BenchE
 /** An entry of drizzle-queue and its peer. `--release` adds our entry on that release. */
 export interface Pair<Entry = BenchEntry> {
   readonly ours: Entry;
-  readonly peer: Entry;
+  readonly peer: Entry | undefined;
   readonly release?: Entry | undefined;
 }
 
@@ -42,12 +46,29 @@ type RowPair = Pair<Pick<BenchEntry, "name">>;
 export const pair = (
   { release }: Pick<BenchContext, "release">,
   ours: BenchEntry,
-  peer: BenchEntry,
+  peer?: BenchEntry,
 ): Pair => ({
   ours,
   peer,
   release: release === undefined ? undefined : onRelease(ours),
 });
+
+/** Our entry on every driver, without a peer. */
+export const onEveryDriver = (
+  bench: Pick<BenchContext, "release">,
+  entry: BenchEntry,
+): readonly Pair[] => DIRECT_SETUPS.map((setup) => pair(bench, onSetup(entry, setup)));
+
+/** Gives more rounds to the pair that the README quotes, which is directly on node-postgres. */
+export function roundsByEntry(
+  bench: Pick<BenchContext, "rounds" | "readmeRounds">,
+  pairs: readonly Pair[],
+): (entry: BenchEntry) => number {
+  const quoted = pairs
+    .filter(({ ours }) => ours.name.endsWith(NODE_POSTGRES.name))
+    .flatMap(({ ours, peer, release }) => [ours.name, peer?.name, release?.name]);
+  return ({ name }) => (quoted.includes(name) ? bench.readmeRounds : bench.rounds);
+}
 
 /** Lists each entry that matches `--entries` once, ours between those that it is compared with. */
 export function entriesOf(
@@ -67,12 +88,26 @@ export function withRatios(
   peerName: string,
   pairs: readonly RowPair[],
 ): ResultTable {
-  const peers = new Map(pairs.map(({ ours, peer }) => [ours.name, peer.name]));
+  const peers = new Map(pairs.map(({ ours, peer }) => [ours.name, peer?.name]));
   const releases = new Map(pairs.map(({ ours, release }) => [ours.name, release?.name]));
   return columns.reduce((result, column) => {
     const withRelease = withRatio(result, column, PREVIOUS_VERSION, releases);
     return withRatio(withRelease, column, peerName, peers);
   }, table);
+}
+
+/** After `column`, adds the ratio of each row on postgres.js 3.4 to the same row on version 4. */
+export function withVersionRatio(table: ResultTable, column: string): ResultTable {
+  const divisors = table.rows
+    .filter(({ label }) => label.includes(POSTGRES_JS_3.name))
+    .map(({ label }) => [label, label.replace(POSTGRES_JS_3.name, POSTGRES_JS_4.name)] as const);
+  return withRatio(table, column, POSTGRES_JS_4.name, new Map(divisors));
+}
+
+/** After `column`, adds the ratio of each row to the same row on the release. */
+export function withReleaseRatio(table: ResultTable, column: string): ResultTable {
+  const divisors = table.rows.map(({ label }) => [label, `${label}, ${PREVIOUS_VERSION}`] as const);
+  return withRatio(table, column, PREVIOUS_VERSION, new Map(divisors));
 }
 
 /** `divisors` maps a row's label to that of the row by which it is divided. */

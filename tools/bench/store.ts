@@ -25,7 +25,7 @@ export interface DelayProxy {
    */
   poolRoundTrips(): Promise<number>;
   /**
-   * Starts recording the round trips of all connections, including logins. The returned function
+   * Starts recording the round trips of all connections, one for a login. The returned function
    * stops, and returns when each of them began.
    */
   recordRoundTrips(): Promise<() => Promise<readonly number[]>>;

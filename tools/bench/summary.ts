@@ -3,7 +3,9 @@
 import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
 import { GRAPHILE, OURS, PG_BOSS } from "./app-entries.js";
 import { type Benchmark, type Cell, ratio } from "./benchmark.js";
-import { FASTEST_DBOS, GRAPHILE_TUNED, onRelease } from "./entries.js";
+import type { BenchEntry } from "./contender.js";
+import { drainNoOp } from "./drain-benchmarks.js";
+import { DEFAULT_ENTRY, FASTEST_DBOS, GRAPHILE_TUNED, onRelease } from "./entries.js";
 import { WORKERS } from "./fleet.js";
 import { IDLE, NODE_SHARE, quietFleet, SERVER_SHARE } from "./fleet-benchmark.js";
 import {
@@ -13,16 +15,11 @@ import {
   keyedEnqueues,
 } from "./main-path-benchmarks.js";
 import { formatCell, markdownTable } from "./markdown.js";
-import { FUNCTIONS, NO_OP_JOBS, overview } from "./overview-benchmark.js";
 import { findCell, type NamedResult } from "./records.js";
-import {
-  CALL_CPU,
-  casePrefix,
-  ROUND_TRIPS,
-  serverlessAt2Ms,
-  TIME_TO_START,
-} from "./serverless-benchmarks.js";
+import { CALL_CPU, ROUND_TRIPS, serverlessCron, TIME_TO_RETURN } from "./serverless-benchmarks.js";
 import { type AppSetup, DIRECT_SETUPS, NODE_POSTGRES, onSetup } from "./setups.js";
+import { threeSteps } from "./steps-benchmark.js";
+import { judge } from "./verdict.js";
 import {
   JOBS_PER_SECOND,
   LATENCY,
@@ -37,35 +34,39 @@ interface Metric {
   /** The column of the benchmark's table. Defaults to the rate. */
   readonly column?: string;
   readonly peer: string;
-  /** The label of the peer's row in the benchmark's table, if it is the same for both drivers. */
+  /** The label of the peer's row in the benchmark's table, if it is the same for all drivers. */
   readonly peerRow?: string;
-  /** Precedes the labels in a table with several workloads. */
-  readonly prefix?: string;
+  /** Our entry, if it is not the sample app. */
+  readonly entry?: BenchEntry;
+  readonly isCpuBound?: boolean;
 }
 
 const METRICS: readonly Metric[] = [
   { what: "enqueue with a key in your transaction", benchmark: keyedEnqueues, peer: GRAPHILE.name },
-  { what: "jobs that `commit` one insert", benchmark: commitsAt2Ms, peer: GRAPHILE.name },
+  {
+    what: "jobs that `commit` one insert",
+    benchmark: commitsAt2Ms,
+    peer: GRAPHILE.name,
+    isCpuBound: true,
+  },
   { what: "`commit` at 10 ms", benchmark: commitsAt10Ms, peer: GRAPHILE.name },
   {
     what: "batches of 100 that commit one insert",
     benchmark: batchCommits,
     peer: PG_BOSS.name,
-    peerRow: PG_BOSS.name,
   },
   {
     what: "empty handlers",
-    benchmark: overview,
+    benchmark: drainNoOp,
     peer: GRAPHILE.name,
     peerRow: GRAPHILE_TUNED.name,
-    prefix: `${NO_OP_JOBS}: `,
+    entry: DEFAULT_ENTRY,
   },
   {
-    what: "jobs of three steps",
-    benchmark: overview,
+    what: "functions of three steps",
+    benchmark: threeSteps,
     peer: "DBOS",
     peerRow: FASTEST_DBOS.name,
-    prefix: `${FUNCTIONS}: `,
   },
   ...[SERVER_CPU, NODE_CPU, LATENCY].map((column) => ({
     what: `enqueue to effect at ${JOBS_PER_SECOND} jobs a second`,
@@ -73,16 +74,17 @@ const METRICS: readonly Metric[] = [
     column,
     peer: GRAPHILE.name,
   })),
-  ...[ROUND_TRIPS, TIME_TO_START, CALL_CPU].map((column) => ({
-    what: "a warm serverless drain with one job",
-    benchmark: serverlessAt2Ms,
+  ...[TIME_TO_RETURN, ROUND_TRIPS, CALL_CPU].map((column) => ({
+    what: "a drain of one job, a minute after the last",
+    benchmark: serverlessCron,
     column,
-    peer: GRAPHILE.name,
-    prefix: casePrefix({ isNew: false, jobs: 1 }),
+    peer: PG_BOSS.name,
   })),
 ];
 
-const EXPLANATION: string = `Each figure is the median of the rounds, with their range. More jobs per second are better, and fewer milliseconds or round trips. The database is 2 ms away, except for empty handlers and the row at 10 ms. With batches, empty handlers and steps, the peer always runs on ${NODE_POSTGRES.name}.
+const EXPLANATION: string = `Each figure is the median of the rounds, with their range. More jobs per second are better, and fewer milliseconds or round trips. The database is 2 ms away, except for empty handlers and the row at 10 ms. A peer's handler writes through the same driver as ours, but peers always claim over ${NODE_POSTGRES.name}. Empty handlers and steps write nothing, so there a peer has one figure for all drivers.
+
+The better figure is bold, unless the ranges overlap, which is a tie. \`commit\` at 2 ms is bound by CPU, so the order depends on the machine, and a lead of ours does not count.
 
 The tables below also have CPU time, latency, the cost of idle workers, and rates behind a proxy.`;
 
@@ -95,7 +97,15 @@ export function renderSummary(records: readonly NamedResult[]): string {
   const tables = DIRECT_SETUPS.map((setup) => {
     const rows = measured.map((metric) => toRow(records, metric, setup));
     const hasRelease = rows.some((row) => row.at(-1) !== undefined);
-    const head = [`on ${setup.name}`, "measure", "compared with", OURS.name, "the peer"];
+    const head = [
+      `on ${setup.name}`,
+      "measure",
+      "compared with",
+      OURS.name,
+      "the peer",
+      "result",
+      "rounds",
+    ];
     if (hasRelease) head.push(`against ${PREVIOUS_VERSION}`);
     return markdownTable(
       head,
@@ -120,13 +130,22 @@ function describeIdleCost(records: readonly NamedResult[]): readonly string[] {
 /** The last cell is the ratio to the last release, if that was measured. */
 function toRow(
   records: readonly NamedResult[],
-  { what, benchmark, column = "jobs/s", peer, peerRow, prefix = "" }: Metric,
+  metric: Metric,
   setup: AppSetup,
 ): readonly (Cell | undefined)[] {
-  const cell = (row: string): Cell | undefined =>
-    findCell(records, benchmark.name, `${prefix}${row}`, column);
-  const entry = onSetup(OURS, setup);
+  const { what, benchmark, column = "jobs/s", peer, peerRow, isCpuBound = false } = metric;
+  const cell = (row: string): Cell | undefined => findCell(records, benchmark.name, row, column);
+  const entry = onSetup(metric.entry ?? OURS, setup);
   const ours = cell(entry.name);
   const theirs = cell(peerRow ?? `${peer}, ${setup.name}`);
-  return [what, column, peer, ours, theirs, ratio(ours, cell(onRelease(entry).name))];
+  const againstRelease = ratio(ours, cell(onRelease(entry).name));
+  if (typeof ours !== "object" || typeof theirs !== "object")
+    return [what, column, peer, ours, theirs, "", "", againstRelease];
+  const verdict = judge(ours, theirs, { isHigherBetter: column === "jobs/s", isCpuBound });
+  const figures = [boldIf(verdict === "ahead", ours), boldIf(verdict === "behind", theirs)];
+  return [what, column, peer, ...figures, verdict, String(ours.runs.length), againstRelease];
 }
+
+/** Only the median is bold, not its range. */
+const boldIf = (isBold: boolean, cell: Cell): Cell =>
+  isBold ? formatCell(cell).replace(/^\S+/, "**$&**") : cell;

@@ -1,6 +1,6 @@
 /** What a job costs from enqueue to effect, at a rate at which nothing can be batched. */
 import { GRAPHILE, OURS, PG_BOSS, variant } from "./app-entries.js";
-import type { BenchContext, Benchmark, ResultTable } from "./benchmark.js";
+import { type BenchContext, type Benchmark, inRoundOrder, type ResultTable } from "./benchmark.js";
 import { type Child, startChild } from "./child.js";
 import type { BenchEntry } from "./contender.js";
 import { childrenCpuMs } from "./cpu-time.js";
@@ -48,7 +48,7 @@ export const wholePath: Benchmark = {
     );
     const entries = entriesOf(bench, pairs, [
       onSetup(variant(GRAPHILE, {}, "tuned"), NODE_POSTGRES),
-      ...DIRECT_SETUPS.map((setup) => untuned(PG_BOSS, setup)),
+      untuned(PG_BOSS, NODE_POSTGRES),
     ]);
     const table = await withApps(bench, entries, (apps) => measure(bench, apps));
     return withRatios(table, [SERVER_CPU, NODE_CPU, LATENCY], GRAPHILE.name, pairs);
@@ -89,12 +89,13 @@ async function measure(bench: BenchContext, apps: readonly RunningApp[]): Promis
   const samples = createSamples(bench);
   bench.progress(`${apps.length} apps are warming up`);
   await runRound(apps, 0, warmUp);
-  for (let round = 0; round < bench.rounds; round += 1) {
-    const order = round % 2 === 0 ? apps : apps.toReversed();
+  for (let round = 0; round < bench.readmeRounds; round += 1) {
+    const order = inRoundOrder(apps, round);
     for (const [name, sample] of await runRound(order, warmUp + round * jobs, jobs))
       samples.add(name, sample);
   }
-  for (const { url, name } of apps) await checkEffects(url, name, warmUp + bench.rounds * jobs);
+  for (const { url, name } of apps)
+    await checkEffects(url, name, warmUp + bench.readmeRounds * jobs);
   return samples.result([
     "One process enqueues a job with a key in the transaction that inserts an order. A worker in another process wakes up, claims the job and commits one insert. The run checks that each effect was written once.",
     "drizzle-queue has its default settings and concurrency. It keeps the finished job and its key.",

@@ -1,4 +1,3 @@
-import { sql } from "drizzle-orm";
 import { createQueue, defineJob, type QueueLimit } from "drizzle-queue";
 import { createDrain } from "drizzle-queue/drain";
 import { type BatchHandlerFor, createWorker, type HandlerFor } from "drizzle-queue/worker";
@@ -11,7 +10,7 @@ import {
   type Library,
   openApp,
   type RunJobs,
-  type Transaction,
+  writeBatch,
   writeEffect,
 } from "./app.js";
 import type { Database } from "./database.js";
@@ -71,9 +70,6 @@ function createAdapter(app: App, migrate: Library["install"]): Library {
     payload: { n },
     options: { idempotencyKey: key },
   });
-  const writeBatch = async (tx: Transaction, numbers: readonly number[]): Promise<void> => {
-    await tx.execute(sql`insert into effects select unnest(${sql.param(numbers)}::int[])`);
-  };
   const single =
     (run: RunJobs): HandlerFor<typeof queue, string, Database> =>
     ({ payload: { n }, commit }) =>
@@ -83,11 +79,14 @@ function createAdapter(app: App, migrate: Library["install"]): Library {
       await migrate();
       if (settings.queues === undefined) return;
       // Without delayed jobs, the index that claims scan would fit in a single page.
-      const delayed = Array.from({ length: FLEET_DELAYED_JOBS }, (_, n) => ({
-        name: names[LIMITS.length + (n % 10)] ?? "",
-        payload: { n },
-        options: { runAt: new Date(Date.now() + MONTH_MS) },
-      }));
+      const delayed = Array.from(
+        { length: settings.delayedJobs ?? FLEET_DELAYED_JOBS },
+        (_, n) => ({
+          name: names[LIMITS.length + (n % 10)] ?? "",
+          payload: { n },
+          options: { runAt: new Date(Date.now() + MONTH_MS) },
+        }),
+      );
       await db.transaction((tx) => queue.enqueueMany(tx, delayed));
     },
     enqueue(tx, job) {

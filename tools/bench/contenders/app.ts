@@ -3,6 +3,7 @@
  * transaction that inserts an order, and each job inserts one row into `effects`.
  */
 import { randomUUID } from "node:crypto";
+import { sql } from "drizzle-orm";
 import { integer, pgTable, text } from "drizzle-orm/pg-core";
 import type { TxOf } from "drizzle-queue";
 import type pg from "pg";
@@ -57,6 +58,10 @@ const SEED_BATCH = 5_000;
 
 export async function writeEffect(tx: Transaction, n: number): Promise<void> {
   await tx.insert(effects).values({ n });
+}
+
+export async function writeBatch(tx: Transaction, numbers: readonly number[]): Promise<void> {
+  await tx.execute(sql`insert into effects select unnest(${sql.param(numbers)}::int[])`);
 }
 
 function connect({ url, concurrency, settings: rawSettings }: ContenderOptions): App {

@@ -17,7 +17,7 @@ interface Connection {
 /** Opens a Drizzle database on the entry's driver, with a pool of `max` connections. */
 export function openDatabase(url: string, max: number, settings: AppSettings): Connection {
   const { driver, prepare = true, idleTimeoutMillis = 0, peerPoolSize = 3 } = settings;
-  const isPostgresJs = driver === "postgres.js";
+  const isPostgresJs = driver !== undefined;
   const pool = new pg.Pool({
     connectionString: url,
     max: isPostgresJs ? peerPoolSize : max,

@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import { fromDrizzle, PgBoss } from "pg-boss";
-import { openApp, writeEffect } from "../dist/contenders/app.js";
+import { openApp, writeBatch, writeEffect } from "../dist/contenders/app.js";
 
 const QUEUE = "bench";
 const DRAIN = {
@@ -34,6 +34,22 @@ function library({ db, pool, url, settings }) {
       const { affected } = await boss.complete(name, id, null, { db: fromDrizzle(tx, sql) });
       if (affected !== 1) tx.rollback();
     });
+  // A `transactional` worker would write through pg-boss's own driver instead of the app's.
+  const runBatches = async (run) => {
+    for (;;) {
+      const jobs = await boss.fetch(QUEUE, { batchSize: DRAIN.batchSize });
+      if (jobs.length === 0) return;
+      const ids = jobs.map((job) => job.id);
+      const numbers = jobs.map((job) => job.data.n);
+      await run(numbers, () =>
+        db.transaction(async (tx) => {
+          await writeBatch(tx, numbers);
+          const { affected } = await boss.complete(QUEUE, ids, null, { db: fromDrizzle(tx, sql) });
+          if (affected !== ids.length) tx.rollback();
+        }),
+      );
+    }
+  };
   return {
     async install() {
       await startBoss({ supervise: false });
@@ -56,7 +72,13 @@ function library({ db, pool, url, settings }) {
         if (!isStarted) {
           // The instance that installed the tables has timers, whose queries would be counted.
           await boss?.stop({ graceful: false });
-          await startBoss({ db: shared, supervise: false, migrate: false });
+          // A refresh of its cache could fall into another library's call.
+          await startBoss({
+            db: shared,
+            supervise: false,
+            migrate: false,
+            queueCacheIntervalSeconds: 3_600,
+          });
           isStarted = true;
         }
         for (;;) {
@@ -68,19 +90,14 @@ function library({ db, pool, url, settings }) {
     },
     async start(run) {
       await startBoss({ useListenNotify: notify });
-      const together = (jobs, tx) => {
-        const numbers = jobs.map((job) => job.data.n);
-        return run(numbers, () =>
-          tx.executeSql("insert into effects select unnest($1::int[])", [numbers]),
-        );
-      };
+      if (settings.batch) {
+        for (let loop = 0; loop < DRAIN.localConcurrency; loop += 1) void runBatches(run);
+        return;
+      }
       const separately = async (jobs) => {
         await Promise.all(jobs.map((job) => run([job.data.n], () => complete(job))));
       };
-      const transactional = settings.batch !== undefined;
-      const options = notify ? { batchSize: DRAIN.batchSize } : { ...DRAIN, transactional };
-
-      await boss.work(QUEUE, options, transactional ? together : separately);
+      await boss.work(QUEUE, notify ? { batchSize: DRAIN.batchSize } : DRAIN, separately);
     },
   };
 }
