@@ -9,7 +9,7 @@ source .ci/programs.sh
 
 # With CI set, a test whose program is missing fails instead of being skipped.
 export CI=true
-# Selects npm's PostgreSQL even where Docker is available, so that every machine tests the same server.
+# Selects this version from conda-forge, Debian or npm, in that order, even where Docker is available.
 export PG_MAJOR=${PG_MAJOR:-18}
 # The output goes to a log: no colours, no progress bars.
 export NO_COLOR=1 npm_config_progress=false

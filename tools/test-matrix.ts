@@ -1,7 +1,7 @@
 /**
  * Runs the database tests on other versions of PostgreSQL, Node, the drivers, drizzle-orm and zod.
  * Node and PostgreSQL come from conda-forge if micromamba is installed and has the version,
- * otherwise from npm.
+ * otherwise from npm. For PostgreSQL, Debian's package comes before npm.
  *
  * `npm run test:matrix` runs every row. `npm run test:matrix -- postgres-14 node-26 --project quick`
  * runs two rows, and passes the other arguments to vitest.
@@ -10,10 +10,9 @@ import { spawnSync } from "node:child_process";
 import { delimiter, dirname, join } from "node:path";
 import process from "node:process";
 import { fileURLToPath, pathToFileURL } from "node:url";
-import { isReachableByOthers, unprivilegedUser } from "../examples/support/postgres-binaries.js";
 import { installFromCondaForge } from "../test/support/matrix/conda-forge.js";
 import { installFixture } from "../test/support/matrix/install-fixture.js";
-import { POSTGRES_MAJORS } from "../test/support/postgres-server.js";
+import { POSTGRES_MAJORS } from "../test/support/postgres-programs.js";
 
 interface MatrixRow {
   readonly name: string;
@@ -39,7 +38,7 @@ const NODE_SPECS = {
 const rows: readonly MatrixRow[] = [
   ...POSTGRES_MAJORS.map((major) => ({
     name: `postgres-${major}`,
-    env: () => withPostgres(major),
+    env: () => ({ PG_MAJOR: major }),
   })),
   ...Object.entries(NODE_SPECS).map(([name, spec]) => ({
     name,
@@ -85,14 +84,6 @@ const DEFAULT_SELECTION = [
 function installNodeFromNpm(fixture: string): string {
   const name = `node-${process.platform}-${process.arch}`;
   return join(installFixture(`test/support/matrix/${fixture}`), "node_modules", name, "bin");
-}
-
-function withPostgres(major: number): Record<string, string> {
-  // Under root, the server runs as another user, who may be unable to read the project folder. Only
-  // the npm build can be copied elsewhere.
-  const canRunInPlace = unprivilegedUser().uid === undefined || isReachableByOthers(projectFolder);
-  const bin = canRunInPlace ? installFromCondaForge(`postgresql=${major}`) : undefined;
-  return { PG_MAJOR: String(major), ...(bin === undefined ? {} : { TEST_POSTGRES_BIN: bin }) };
 }
 
 /** Makes every process of the run import a fixture's postgres.js instead of the installed one. */

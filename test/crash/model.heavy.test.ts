@@ -5,14 +5,11 @@ import { migrate } from "drizzle-orm/node-postgres/migrator";
 import fc from "fast-check";
 import type pg from "pg";
 import { afterAll, beforeAll, expect, test, vi } from "vitest";
-import {
-  type PostgresServer,
-  startPostgresServer,
-} from "../../examples/support/postgres-server.js";
 import { connectDirectly } from "../../tools/crash/fleet/server-faults.js";
 import { commandLists } from "../../tools/crash/model/commands.js";
 import { compareWithModel } from "../../tools/crash/model/compare.js";
 import { createRealQueue } from "../../tools/crash/model/real-queue.js";
+import { type PostgresServer, startPostgresServer } from "../support/postgres-server.js";
 
 vi.setConfig({ testTimeout: 600_000 });
 

@@ -5,10 +5,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
 import pg from "pg";
 import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test, vi } from "vitest";
-import {
-  type PostgresServer,
-  startPostgresServer,
-} from "../../examples/support/postgres-server.js";
+import { type PostgresServer, startPostgresServer } from "../support/postgres-server.js";
 import { waitUntil } from "../support/wait-until.js";
 import { spawnWorkerProcess, type WorkerProcess } from "../support/worker-process.js";
 

@@ -7,10 +7,7 @@ import { fileURLToPath } from "node:url";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
 import type { Plugin } from "esbuild";
-import {
-  type PostgresServer,
-  startPostgresServer,
-} from "../../examples/support/postgres-server.js";
+import { type PostgresServer, startPostgresServer } from "../../test/support/postgres-server.js";
 import { bundleFleet, bundleOldFleet } from "./fleet/bundle.js";
 import { countJobs, createProgressBuilder, type Progress } from "./fleet/count-jobs.js";
 import { deployInPhases, getEnqueueFunctionSql } from "./fleet/deploys.js";

@@ -7,14 +7,11 @@ import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
-import {
-  type PostgresServer,
-  startPostgresServer,
-} from "../../../examples/support/postgres-server.js";
 import { createDatabaseOn } from "../../support/database.js";
 import { DRIVERS } from "../../support/drivers.js";
 import { createEventSpy } from "../../support/events.js";
 import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
+import { type PostgresServer, startPostgresServer } from "../../support/postgres-server.js";
 import { createTcpProxy } from "../../support/tcp-proxy.js";
 import { waitUntil } from "../../support/wait-until.js";
 

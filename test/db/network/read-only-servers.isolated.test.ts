@@ -10,16 +10,13 @@ import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import {
-  type PostgresServer,
-  startPostgresServer,
-} from "../../../examples/support/postgres-server.js";
 import { createDatabaseOn, type TestDatabase } from "../../support/database.js";
 import { DRIVERS } from "../../support/drivers.js";
 import { createEventSpy, type EventSpy } from "../../support/events.js";
 import { createGate } from "../../support/fixture.js";
 import { hasPgBouncer, startPgBouncer } from "../../support/pgbouncer.js";
 import { openPglite } from "../../support/pglite.js";
+import { type PostgresServer, startPostgresServer } from "../../support/postgres-server.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 const queue = createQueue({

@@ -4,11 +4,11 @@ import { createQueue, defineJob, type TxOf } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import type { PostgresServer } from "../../../examples/support/postgres-server.js";
 import { runDoctorChecks } from "../../../src/admin/doctor/run-checks.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { enqueueFunctionSql } from "../../../src/enqueue/sql-function.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
+import type { PostgresServer } from "../../support/postgres-server.js";
 import { startPostgresServer } from "../../support/postgres-server.js";
 import { waitUntil } from "../../support/wait-until.js";
 

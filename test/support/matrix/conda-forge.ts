@@ -9,8 +9,11 @@ import { cacheFolder } from "./install-fixture.js";
  * @param spec A conda match spec, such as `nodejs=26`.
  * @returns Its `bin` folder, or undefined if micromamba is missing or cannot install that version.
  */
-export function installFromCondaForge(spec: string): string | undefined {
-  const prefix = join(cacheFolder, `conda-${spec.replaceAll(/[^\w.]+/g, "-")}`);
+export function installFromCondaForge(
+  spec: string,
+  folder: string = cacheFolder,
+): string | undefined {
+  const prefix = join(folder, `conda-${spec.replaceAll(/[^\w.]+/g, "-")}`);
   // An environment contains its own path, so it cannot be built elsewhere and then renamed.
   const marker = join(prefix, ".installed");
   if (!existsSync(marker)) {

@@ -9,7 +9,7 @@ import { fileURLToPath } from "node:url";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
 import type { Plugin } from "esbuild";
-import { startPostgresServer } from "../../../examples/support/postgres-server.js";
+import { startPostgresServer } from "../../../test/support/postgres-server.js";
 import { bundle } from "../fleet/bundle.js";
 import { connectDirectly } from "../fleet/server-faults.js";
 import { createLedger } from "../ledger/ledger-tables.js";

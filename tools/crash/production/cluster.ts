@@ -8,8 +8,12 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
-import { findPostgresBinaries } from "../../../examples/support/postgres-binaries.js";
-import { startPostgresServer } from "../../../examples/support/postgres-server.js";
+import {
+  findPostgresBinaries,
+  postgresBinariesIn,
+} from "../../../examples/support/postgres-binaries.js";
+import { locatePostgres } from "../../../test/support/postgres-programs.js";
+import { startPostgresServer } from "../../../test/support/postgres-server.js";
 import { createTcpProxy, type TcpProxy } from "../../../test/support/tcp-proxy.js";
 import { connectDirectly } from "../fleet/server-faults.js";
 import { copyDataFolder, takeBaseBackup } from "./base-backup.js";
@@ -54,7 +58,11 @@ const SETTINGS: Readonly<Record<string, string>> = {
 export async function createCluster(logFolder: string): Promise<Cluster> {
   const folder = mkdtempSync(join(tmpdir(), "drizzle-queue-cluster-"));
   chmodSync(folder, 0o755);
-  const { postgres: program, version } = findPostgresBinaries(projectFolder, folder);
+  const location = locatePostgres();
+  const { postgres: program, version } =
+    "programs" in location
+      ? postgresBinariesIn(location.programs)
+      : findPostgresBinaries(location.installedIn, folder);
   const url = await createMigratedData(join(folder, "server-0"));
   const endpoint = await createTcpProxy(url, { forwardsResets: true });
   const replication = await createTcpProxy(url, { forwardsResets: true });
