@@ -6,10 +6,24 @@ const changelog = (heading: string) => ({
   text: `# Changelog\n\n## ${heading}\n\n## 1.2.2 (2030-01-01)\n`,
 });
 const dated = changelog("1.2.3 (2030-01-02)");
+const report = (path: string, ...versions: string[]) => ({
+  path,
+  text: versions.map((version) => `Measured on drizzle-queue ${version} (abc).`).join("\n"),
+});
+const [BENCH, CRASH, PROOF] = [
+  "tools/bench/performance.md",
+  "tools/crash/crash-report.md",
+  "docs/contributing/proof.md",
+];
+const reports = [
+  report(BENCH, "1.2.0"),
+  report(CRASH, "1.2.3", "1.2.3", "1.2.1", "1.2.3"),
+  report(PROOF, "1.2.3"),
+];
 const ready: Candidate = {
   tag: "v1.2.3",
   manifest: { version: "1.2.3", repository: { url: "git+https://github.com/owner/repo.git" } },
-  pages: [dated],
+  pages: [dated, ...reports],
   githubRepository: "owner/repo",
 };
 
@@ -49,6 +63,16 @@ test.for<readonly [string, Partial<Candidate>, string]>([
     { pages: [dated, { path: "README.md", text: "The package is not on npm yet." }] },
     "README.md installs a tarball",
   ],
+  ["benchmarks of another minor", { pages: [report(BENCH, "1.20.3")] }, "has a run of 1.20.3"],
+  ["a mutation score of another major", { pages: [report(PROOF, "0.2.3")] }, "has a run of 0.2.3"],
+  [
+    "one old crash test",
+    { pages: [report(CRASH, "1.2.3", "1.2.3", "1.2.3", "1.1.0")] },
+    "has a run of 1.1.0",
+  ],
+  ["a crash test without a version", { pages: [report(CRASH, "1.2.3")] }, "without a version"],
 ])("refuses a release with %s", ([, change, problem]) => {
-  expect(findProblems({ ...ready, ...change })).toEqual([expect.stringContaining(problem)]);
+  // The first page with a path counts.
+  const pages = [...(change.pages ?? []), ...ready.pages];
+  expect(findProblems({ ...ready, ...change, pages })).toEqual([expect.stringContaining(problem)]);
 });

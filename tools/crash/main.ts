@@ -115,7 +115,7 @@ async function runProfile(): Promise<number> {
 
 function finish({ markdown, isGreen, folder }: CheckedRun | ProductionRun): number {
   if (values.out !== undefined) writeFileSync(values.out, markdown);
-  print(isGreen ? "PASSED: every invariant holds." : "FAILED: an invariant was violated.");
+  print(isGreen ? "PASSED: no invariant was violated." : "FAILED: an invariant was violated.");
   if (folder !== undefined) print(`The ledger and logs are in ${folder}`);
   return isGreen ? 0 : 1;
 }

@@ -1,8 +1,10 @@
 /** Runs the quick tests on a seeded sample of mutants, and prints how many they detect. */
+
 import process from "node:process";
 import { parseArgs } from "node:util";
 import type { Vitest } from "vitest/node";
 import { createRandom } from "../crash/plan/random.js";
+import { describeMeasuredSource } from "../release/measured-version.js";
 import { describeMutant, instrumentSource, type Mutant } from "./mutants.js";
 import { findFailure, recordCoverage, startVitest, type Test } from "./runner.js";
 import { createTestRanking, takeTests } from "./select-tests.js";
@@ -33,6 +35,7 @@ const remaining = sample.values();
 let killed = 0;
 await Promise.all(Array.from({ length: CONCURRENCY }, testRemainingMutants));
 print(`${killed} of ${sample.length} killed (${((100 * killed) / sample.length).toFixed(1)} %)`);
+print(`${describeMeasuredSource()}.`);
 // Vitest sets it when a test fails.
 process.exitCode = 0;
 

@@ -1,4 +1,5 @@
 import type { Page } from "../../test/docs/pages.js";
+import { listMeasuredVersions } from "./measured-version.js";
 
 /** What is about to be published, and from where. */
 export interface Candidate {
@@ -12,7 +13,9 @@ export interface Candidate {
 
 /** Returns what must be corrected before publishing, each with its remedy. */
 export const findProblems = (candidate: Candidate): readonly string[] =>
-  [checkTag, checkRepository, checkChangelog, checkPages].flatMap((check) => check(candidate));
+  [checkTag, checkRepository, checkChangelog, checkPages, checkReports].flatMap((check) =>
+    check(candidate),
+  );
 
 function checkTag({ tag, manifest: { version } }: Candidate): readonly string[] {
   if (tag === `v${version}`) return [];
@@ -44,4 +47,25 @@ function checkPages({ pages }: Candidate): readonly string[] {
   return pages
     .filter(({ text }) => /not on npm yet|drizzle-queue-\*\.tgz|Commit the tarball/.test(text))
     .map(({ path }) => `${path} installs a tarball. Make it install the package from npm.`);
+}
+
+/** How many runs each report has. The one-hour run is exempt, and names only its commit. */
+const RUNS_BY_REPORT: Readonly<Record<string, number>> = {
+  "tools/bench/performance.md": 1,
+  // The production profile, sick workers, throughput and T1.
+  "tools/crash/crash-report.md": 4,
+  // The mutation score.
+  "docs/contributing/proof.md": 1,
+};
+
+const withoutPatch = (version: string): string => version.split(".", 2).join(".");
+
+function checkReports({ manifest: { version }, pages }: Candidate): readonly string[] {
+  const remedy = `Measure it again on ${version}.`;
+  return Object.entries(RUNS_BY_REPORT).flatMap(([report, runs]) => {
+    const measured = listMeasuredVersions(pages.find(({ path }) => path === report)?.text ?? "");
+    const other = measured.find((each) => withoutPatch(each) !== withoutPatch(version));
+    if (other !== undefined) return `${report} has a run of ${other}. ${remedy}`;
+    return measured.length < runs ? `${report} has a run without a version. ${remedy}` : [];
+  });
 }

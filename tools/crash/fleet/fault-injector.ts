@@ -1,5 +1,5 @@
 import { once } from "node:events";
-import type { PostgresServer } from "../../../examples/support/postgres-server.js";
+import type { PostgresServer } from "../../../test/support/postgres-server.js";
 import type { Fault, FaultAction, FaultPlan } from "../plan/fault.js";
 import type { Proxy } from "../proxy/proxy.js";
 import type { Fleet } from "./fleet.js";

@@ -1,6 +1,6 @@
 import { groupBy } from "../checker/history.js";
 import type { InvariantResult } from "../checker/verdict.js";
-import { markdownTable } from "../report/markdown.js";
+import { markdownTable, verdictRow } from "../report/markdown.js";
 import { DRIVERS } from "./app/config.js";
 import type { Evidence } from "./check.js";
 import type { Hit } from "./faults.js";
@@ -43,12 +43,7 @@ export function formatTrials(trials: readonly TrialResult[]): string {
 
 export function formatVerdicts(verdicts: readonly InvariantResult[]): string {
   return [
-    markdownTable(
-      ["", "invariant", "checks", "violations"],
-      verdicts.map(({ id, description, checked, violations }) =>
-        [id, description, checked, violations.length].map(String),
-      ),
-    ),
+    markdownTable(["", "invariant", "checks", "violations"], verdicts.map(verdictRow)),
     verdicts
       .flatMap(({ id, violations }) =>
         violations.slice(0, SHOWN_VIOLATIONS).map((text) => `- ${id}: ${text}\n`),

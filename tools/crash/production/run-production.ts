@@ -3,9 +3,9 @@ import { cpus, tmpdir } from "node:os";
 import { join } from "node:path";
 import process from "node:process";
 import { hasPgBouncer, startPgBouncer } from "../../../test/support/pgbouncer.js";
+import { describeMeasuredSource } from "../../release/measured-version.js";
 import type { InvariantResult } from "../checker/verdict.js";
 import { readJsonLog } from "../ledger/json-log.js";
-import { describeGitRevision } from "../report/markdown.js";
 import { startApps } from "./apps.js";
 import { checkEvidence, type Evidence } from "./check.js";
 import { type Cluster, createCluster } from "./cluster.js";
@@ -41,7 +41,7 @@ export async function runProduction(options: ProductionOptions): Promise<Product
   if (!hasPgBouncer())
     throw new Error("The production profile needs PgBouncer: apt-get install pgbouncer");
   const { seed, release } = options;
-  const tested = release ?? describeGitRevision();
+  const tested = describeMeasuredSource(release);
   const startedAtMs = Date.now();
   const folder = mkdtempSync(join(tmpdir(), "drizzle-queue-crash-production-"));
   const evidence = await withCleanup((defer) => collectEvidence(options, folder, defer)).catch(
@@ -52,9 +52,9 @@ export async function runProduction(options: ProductionOptions): Promise<Product
   const verdicts = checkRun(evidence);
   const isGreen = verdicts.every(({ violations }) => violations.length === 0);
   const markdown = [
-    `## Production profile on ${tested}, seed ${seed}: ${isGreen ? "every invariant holds" : "FAIL"}`,
+    `## Production profile, seed ${seed}: ${isGreen ? "no violations" : "FAIL"}`,
     formatCommand(options),
-    `${Math.round((Date.now() - startedAtMs) / 1_000)} s on ${cpus().length} cores, Node ${process.version}, PostgreSQL ${evidence.serverVersion}.`,
+    `${tested}, in ${Math.round((Date.now() - startedAtMs) / 1_000)} s on ${cpus().length} cores, Node ${process.version}, PostgreSQL ${evidence.serverVersion}.`,
     ...formatFaults(evidence),
     formatVerdicts(verdicts),
   ].join("\n\n");

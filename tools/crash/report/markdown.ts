@@ -1,6 +1,6 @@
-import { execFileSync } from "node:child_process";
 import { cpus } from "node:os";
 import process from "node:process";
+import { describeMeasuredSource } from "../../release/measured-version.js";
 import { groupBy } from "../checker/history.js";
 import type { InvariantResult } from "../checker/verdict.js";
 import type { Ledger } from "../ledger/read-ledger.js";
@@ -20,8 +20,9 @@ export function formatMarkdownReport(
   const isGreen = verdicts.every(({ violations }) => violations.length === 0);
   const { name, beside } = facts.level;
   return [
-    `## Level ${name}${beside ? ` beside ${beside}` : ""}, seed ${facts.seed}: ${isGreen ? "every invariant holds" : "FAIL"}`,
+    `## Level ${name}${beside ? ` beside ${beside}` : ""}, seed ${facts.seed}: ${isGreen ? "no violations" : "FAIL"}`,
     `\`npm run crash-test -- --level ${name}${beside ? ` --beside ${beside}` : ""} --seed ${facts.seed}\``,
+    `${describeMeasuredSource()}.`,
     ...mixedVersionNotes(facts.level),
     markdownTable(["", ""], runRows(ledger)),
     "### Faults",
@@ -32,13 +33,6 @@ export function formatMarkdownReport(
     markdownTable(["", "invariant", "checks", "violations"], verdicts.map(verdictRow)),
     "",
   ].join("\n\n");
-}
-
-/** Returns the current commit hash, and notes uncommitted changes. */
-export function describeGitRevision(): string {
-  const git = (...args: string[]): string => execFileSync("git", args, { encoding: "utf8" }).trim();
-  const isChanged = git("status", "--porcelain", "--", "src", "tools/crash") !== "";
-  return `${git("rev-parse", "--short", "HEAD")}${isChanged ? " with changes" : ""}`;
 }
 
 export function markdownTable(
@@ -57,7 +51,6 @@ function runRows(ledger: Ledger): string[][] {
   const drain =
     facts.drainedAtMs === null ? "did not drain" : seconds(facts.drainedAtMs - facts.healedAtMs);
   return [
-    ["source", describeGitRevision()],
     ["machine", `${cpus().length} cores, Node ${process.version}, PostgreSQL ${final.server}`],
     ["jobs", String(audit.filter(({ op }) => op === "INSERT").length)],
     ["attempts started", count(attempts, "start")],
@@ -110,9 +103,9 @@ function recoveryRows(ledger: Ledger): string[][] {
   ];
 }
 
-const verdictRow = ({ id, description, checked, violations }: InvariantResult): string[] => [
+export const verdictRow = ({ id, description, checked, violations }: InvariantResult): string[] => [
   id,
   description,
   String(checked),
-  String(violations.length),
+  checked + violations.length === 0 ? "not exercised" : String(violations.length),
 ];

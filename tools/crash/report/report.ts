@@ -14,6 +14,8 @@ const MAX_SHOWN_VIOLATIONS = 5;
 export function describeVerdicts(verdicts: readonly InvariantResult[]): string {
   return verdicts
     .map(({ id, description, checked, violations }) => {
+      if (checked + violations.length === 0)
+        return `       ${id.padEnd(4)}  not exercised  ${description}`;
       const mark = violations.length === 0 ? "ok  " : "FAIL";
       const shown = violations
         .slice(0, MAX_SHOWN_VIOLATIONS)

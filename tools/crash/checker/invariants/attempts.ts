@@ -64,10 +64,10 @@ export function checkOnlyExpectedJobsFail(_ledger: Ledger, histories: Histories)
   return check.verdict();
 }
 
-/** Invariant P1: handlers receive the payload unchanged, even with unusual characters. */
+/** Invariant I17: handlers receive the payload unchanged, even with unusual characters. */
 export function checkPayloadsIntact({ attempts, orders }: Ledger): InvariantResult {
   const check = startInvariantCheck(
-    "P1",
+    "I17",
     "a handler receives exactly the payload that was enqueued",
   );
   for (const entry of attempts) {
