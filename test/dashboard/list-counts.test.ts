@@ -39,6 +39,8 @@ const readChips = ({ body }: PageResponse) =>
   );
 const chipTexts = (page: PageResponse): string[] => readChips(page).map(({ text }) => text);
 
+const TABS = ["all", "queued", "running", "failed", "done", "cancelled"];
+
 test.each([
   ["/recent?", "10,195+ 70 2 123 10,000+ 0", "10,195+", "10,257"],
   ["/jobs?status=done&name=mail", "250 70 0 120 60 0", "60", "60"],
@@ -54,8 +56,10 @@ test.each([
   ["/recent?name=mail&phase=due", "250 70 0 120 60 0", "50+", "70"],
 ])("%s counts %s, and never shows a part as the whole", async (path, states, total, exact) => {
   const page = await open(path);
-  const counts = page.body.match(/(?<=<\/i>\w+ <span>)[^<]*/g) ?? [];
-  expect(counts.map((count) => count || "-").join(" ")).toBe(states);
+  const tabs = [...page.body.matchAll(/<\/i>(\w+) <span>([^<]*)/g)];
+  expect(tabs.map(([, tab = "", count]) => `${tab.toLowerCase()} ${count || "-"}`)).toEqual(
+    states.split(" ").map((count, index) => `${TABS[index]} ${count}`),
+  );
   expect(readTotal(page)).toBe(total);
   const link = /href="([^"]*)">Count them/.exec(page.body)?.[1];
   expect(readTotal(link === undefined ? page : await open(resolveLink(path, link)))).toBe(exact);

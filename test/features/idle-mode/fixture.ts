@@ -10,14 +10,11 @@ import {
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, expect, vi } from "vitest";
 import { z } from "zod";
-import {
-  type PostgresServer,
-  startPostgresServer,
-} from "../../../examples/support/postgres-server.js";
 import { watchDbActivity } from "../../../src/db/destination.js";
 import { PREVIOUS_VERSION } from "../../compatibility/versions.js";
 import type { EventSpy } from "../../support/events.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
+import { type PostgresServer, startPostgresServer } from "../../support/postgres-server.js";
 
 const note = z.object({ n: z.number() });
 
@@ -25,6 +22,7 @@ const note = z.object({ n: z.number() });
 const defineTestJobs = (release: { defineJob: typeof defineJob; defineJobs: typeof defineJobs }) =>
   release.defineJobs({
     note: release.defineJob({ payload: note, leaseMs: 2_000 }),
+    nap: release.defineJob({ payload: note }),
     ordered: release.defineJob({ payload: note, orderingKey: () => "one" }),
   });
 
@@ -138,7 +136,11 @@ export function useIdleWorkers() {
       // Frequent regular polls must not keep the worker awake.
       pollIntervalMs: 200,
       instrumentation: fixture.spy.listener,
-      handlers: { note: () => undefined, ordered: () => undefined },
+      handlers: {
+        note: () => undefined,
+        ordered: () => undefined,
+        nap: ({ step }) => step.sleep("nap", { seconds: 8 }),
+      },
       ...settings,
     });
     workers.push(worker);

@@ -46,6 +46,15 @@ describe("a worker with letDatabaseSleep", () => {
     await suite.fixture.spy.next("job.done", ({ jobId }) => jobId === id);
   });
 
+  test("wakes for the end of a step's sleep", async () => {
+    await suite.queue.enqueueNow(suite.fixture.db, "nap", { n: 1 });
+    await suite.start();
+    await suite.fixture.spy.next("job.waits");
+    const { forMs } = await suite.fixture.spy.next("worker.resting");
+    // Its next poll is ten seconds away.
+    expect(forMs).toBeLessThan(8_000);
+  });
+
   test("schedules an early wake-up only for upcoming work that this worker can run", async () => {
     const job = "insert into queue_jobs (queue, name, payload";
     const lease = "status, attempts, lease_version, locked_by, started_at, lease_until";
@@ -53,11 +62,6 @@ describe("a worker with letDatabaseSleep", () => {
     for (const [label, insert, shouldWake] of [
       [
         "a job",
-        `${job}, available_at) values ('default', 'note', '{}', now() + interval '8 seconds')`,
-        true,
-      ],
-      [
-        "a sleep of a step",
         `${job}, available_at) values ('default', 'note', '{}', now() + interval '8 seconds')`,
         true,
       ],
