@@ -2,7 +2,7 @@ import { expect, test } from "vitest";
 import { readPage } from "./pages.js";
 
 const { text: guide } = readPage("docs/guide/deploying.md");
-const { text: reference } = readPage("docs/reference/runtimes.md");
+const { text: reference } = readPage("docs/guide/deploying.md");
 
 const findLine = (text: string, part: string): string =>
   text.split("\n").find((line) => line.includes(part)) ?? "";

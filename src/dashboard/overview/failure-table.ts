@@ -81,8 +81,8 @@ const renderCountAllOption = (
 /**
  * A "Requeue N" button for all jobs that failed with one error. `jobs` must be an exact count.
  *
- * A 0.7.0 process ignores the tag of "requeue:alike". So a tagged group posts "requeue:all" to its
- * own list, and the fields only tell its submission from another group's.
+ * A tagged group posts "requeue:all" to its own list, whose filter selects the jobs. Its fields
+ * only tell its submission from another group's.
  */
 function requeueGroupForm({ paths }: PageRequest, jobs: number, filter: ErrorGroupFilter): Markup {
   const text = `Requeue ${formatCount(jobs)}`;
