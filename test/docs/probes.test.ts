@@ -2,7 +2,6 @@ import { expect, test } from "vitest";
 import { readPage } from "./pages.js";
 
 const { text: guide } = readPage("docs/guide/deploying.md");
-const { text: reference } = readPage("docs/guide/deploying.md");
 
 const findLine = (text: string, part: string): string =>
   text.split("\n").find((line) => line.includes(part)) ?? "";
@@ -29,7 +28,7 @@ test.each(["startupProbe", "livenessProbe", "HEALTHCHECK"])(
 );
 
 test("Cloud Run's startup probe waits for the database, within the platform's limits", () => {
-  const line = findLine(reference, "--startup-probe");
+  const line = findLine(guide, "--startup-probe");
   const period = readNumber(line, "periodSeconds", 10);
   expect(line).toContain("httpGet.path=/ready");
   expect(period * readNumber(line, "failureThreshold", 3)).toBeLessThanOrEqual(240);
