@@ -1,8 +1,8 @@
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
-import { randomBytes } from "node:crypto";
+import { randomBytes, randomInt } from "node:crypto";
 import { once } from "node:events";
 import { chownSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { type AddressInfo, createServer } from "node:net";
+import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import process from "node:process";
@@ -200,15 +200,21 @@ function initialise(
   if (done.status !== 0) throw new Error(`initdb failed: ${done.stderr || String(done.error)}`);
 }
 
-/** Finds an unused loopback port. */
-export function freePort(): Promise<number> {
-  return new Promise((resolve, reject) => {
-    const probe = createServer().once("error", reject);
-    probe.listen(0, "127.0.0.1", () => {
-      const { port } = probe.address() as AddressInfo;
-      probe.close(() => resolve(port));
-    });
-  });
+/**
+ * Finds an unused loopback port. It is below the ephemeral range, whose ports the system can give
+ * to any other socket before the server has started, or while it restarts.
+ */
+export async function freePort(tries: number = 20): Promise<number> {
+  const port = randomInt(12_000, 32_000);
+  const probe = createServer().listen(port, "127.0.0.1");
+  try {
+    await once(probe, "listening");
+  } catch (error) {
+    if (tries === 1) throw error;
+    return freePort(tries - 1);
+  }
+  await once(probe.close(), "close");
+  return port;
 }
 
 function untilReady(server: ChildProcess, log: () => string): Promise<void> {
