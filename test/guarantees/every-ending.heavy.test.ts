@@ -12,7 +12,12 @@ import { describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { type AppDatabase, DRIVERS } from "../support/drivers.js";
 import { createGate } from "../support/fixture.js";
-import { createSkippableClock, NEVER_MS, setTiming, withPatientShutdown } from "../support/timing.js";
+import {
+  createSkippableClock,
+  NEVER_MS,
+  setTiming,
+  withPatientShutdown,
+} from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openApp } from "../worker/sick-app.js";
 
