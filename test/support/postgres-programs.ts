@@ -35,15 +35,18 @@ export function locatePostgres(
   if (!POSTGRES_MAJORS.includes(major))
     throw new Error(`PG_MAJOR is ${major}; it may be ${POSTGRES_MAJORS.join(", ")}.`);
   // Child processes inherit the result, so that they do not all try to install at once.
-  const key = `FOUND_POSTGRES_${major}`;
-  for (const find of distributors) {
-    const folder = env[key] ?? find(major);
-    if (folder !== undefined) env[key] = folder;
-  }
-  const found = (env[key] ??= "npm");
+  const found = (env[`FOUND_POSTGRES_${major}`] ??= findFirst(distributors, major));
   if (found !== "npm") return { programs: found };
   if (major === INSTALLED_MAJOR) return { installedIn: projectFolder };
   return { installedIn: installFixture(`test/support/matrix/postgres-${major}`) };
+}
+
+function findFirst(distributors: readonly Distributor[], major: string): string {
+  for (const find of distributors) {
+    const folder = find(major);
+    if (folder !== undefined) return folder;
+  }
+  return "npm";
 }
 
 function fromCondaForge(major: string): string | undefined {

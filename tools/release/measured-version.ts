@@ -4,13 +4,15 @@ import manifest from "../../package.json" with { type: "json" };
 
 const git = (...args: string[]): string => execFileSync("git", args, { encoding: "utf8" }).trim();
 
-/** @param release A frozen release that was measured instead of the source. */
-export function describeMeasuredSource(release?: string): string {
-  if (release !== undefined) return `Measured on drizzle-queue ${release}`;
+/** Returns the current commit hash, and notes uncommitted changes. */
+export function describeGitRevision(): string {
   const isChanged = git("status", "--porcelain", "--", "src", "tools/*.ts") !== "";
-  const commit = `${git("rev-parse", "--short", "HEAD")}${isChanged ? " with changes" : ""}`;
-  return `Measured on drizzle-queue ${manifest.version} (${commit})`;
+  return `${git("rev-parse", "--short", "HEAD")}${isChanged ? " with changes" : ""}`;
 }
+
+/** @param release A frozen release that was measured instead of the source. */
+export const describeMeasuredSource = (release?: string): string =>
+  `Measured on drizzle-queue ${release ?? `${manifest.version} at commit ${describeGitRevision()}`}`;
 
 export const listMeasuredVersions = (report: string): readonly string[] =>
   report.match(/(?<=Measured on drizzle-queue )\d+\.\d+\.\d+/g) ?? [];

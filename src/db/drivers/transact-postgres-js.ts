@@ -166,7 +166,6 @@ export async function transactOnPostgresJs(
   let hasEnded = false;
   let hasWorkStarted = false;
   let isCommitCertain = !isWrapped;
-  const onCommitted = isWrapped ? undefined : (): void => void (isCommitCertain = true);
   const onLostCommit = suspectLostCommit(db, prepareMode);
   let explainRollback: TransactionEnd["explainRollback"];
   const run = (tx: PgTransaction): Promise<unknown> => {
@@ -176,6 +175,7 @@ export async function transactOnPostgresJs(
       isCommitCertain = false;
       explainRollback = onLostCommit;
     }
+    const onCommitted = isWrapped ? undefined : (): void => void (isCommitCertain = true);
     return withLossGuard(tx, ended.promise, onCommitted, async () => {
       const rows = await limitSetup(runOpening(tx, [...isolation, ...opening()], preparing));
       const beginRow = getFirstRow(rows) ?? {};

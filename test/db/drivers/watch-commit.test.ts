@@ -77,13 +77,14 @@ describeOn(/postgres\.js 3/, (stack) => {
       expect(await commit()).toEqual(COMMITTED);
     });
 
-    if (prepare)
-      test("a COMMIT that failed and was sent again is uncertain", async () => {
-        const commit = await open();
-        expect(await commit()).toEqual(COMMITTED);
-        const result = await commit((tx) => tx.execute("insert into effects values (0)"));
-        expect(result).toEqual({ isCertain: false, rowCount: 0 });
-      });
+    test("a COMMIT that fails rejects, or is uncertain if it was sent again", async () => {
+      const commit = await open();
+      expect(await commit()).toEqual(COMMITTED);
+      const failed = commit((tx) => tx.execute("insert into effects values (0)"));
+      expect(await failed.catch(({ code }) => code)).toEqual(
+        prepare ? { isCertain: false, rowCount: 0 } : "42804",
+      );
+    });
   });
 });
 

@@ -1,10 +1,11 @@
 import { rmSync } from "node:fs";
+import { describeGitRevision } from "../../release/measured-version.js";
 import { checkRun } from "../checker/check-run.js";
 import type { InvariantResult } from "../checker/verdict.js";
 import { type Ledger, readLedger } from "../ledger/read-ledger.js";
 import { type CrashLevel, SMALL_MIXED_VERSION_LEVEL, T0 } from "../plan/level.js";
 import { makeFaultPlan } from "../plan/make-plan.js";
-import { describeGitRevision, markdownTable } from "../report/markdown.js";
+import { markdownTable } from "../report/markdown.js";
 import { runCrash } from "../run-crash.js";
 import { type Mutant, mutation } from "./mutant.js";
 
