@@ -27,7 +27,10 @@ const parseJson = (text: string): unknown =>
 const allowBigInt = (_: string, value: unknown): unknown => (typeof value === "bigint" ? 0 : value);
 /** Infinity for a circular value. */
 const jsonBytes = (value: unknown): number =>
-  tryOrUndefined(() => Buffer.byteLength(JSON.stringify(value, allowBigInt) ?? "")) ?? Infinity;
+  tryOrUndefined(() => Buffer.byteLength(JSON.stringify(value) ?? "")) ??
+  // A replacer is several times slower.
+  tryOrUndefined(() => Buffer.byteLength(JSON.stringify(value, allowBigInt))) ??
+  Infinity;
 const truncate = (text: string, maxBytes: number): string =>
   maxBytes === Infinity
     ? text
@@ -46,17 +49,17 @@ function outlineString(copy: string, original: string): Outline {
 function allotBytes(value: object, maxBytes: number): ReadonlyMap<string, number> {
   if (maxBytes === Infinity) return new Map(Object.keys(value).map((key) => [key, Infinity]));
   const isList = Array.isArray(value);
-  const sizes = Object.entries(isList ? value.slice(0, maxBytes) : value).map(([key, field]) => ({
-    key,
-    bytes: jsonBytes(field),
-  }));
+  // A list is measured only as far as it is kept.
+  const keys = Object.keys(isList ? value.slice(0, maxBytes) : value);
+  const measure = (key: string): number => jsonBytes(Reflect.get(value, key));
+  const sizes = keys.map((key) => ({ key, bytes: isList ? undefined : measure(key) }));
   // Smallest first, so that a long list or trace does not crowd out the error's code.
-  const rank = ({ key, bytes }: (typeof sizes)[number]): number =>
+  const rank = ({ key, bytes = 0 }: (typeof sizes)[number]): number =>
     key.startsWith("error") && bytes < maxBytes / 2 ? 0 : key.length + bytes;
   if (!isList) sizes.sort((a, b) => rank(a) - rank(b));
   const allotted = new Map<string, number>();
   let remaining = maxBytes;
-  for (const { key, bytes } of sizes) {
+  for (const { key, bytes = measure(key) } of sizes) {
     remaining -= isList ? 1 : jsonBytes(key) + 2;
     if (remaining <= 0 || bytes === Infinity) break;
     const shares = Math.min(sizes.length - allotted.size, MAX_SHARES);
@@ -86,12 +89,13 @@ function outlineObject(value: object, { redact, maxBytes }: BodyRules, depth: nu
     return { ...outlineValue(toJSON.call(value), { redact, maxBytes }, depth), lost: true };
   const allotted = allotBytes(value, depth < MAX_BODY_DEPTH ? maxBytes : 0);
   const fields = new Map<string, Outline>();
-  for (const [key, field] of Object.entries(value)) {
+  const keys = Object.keys(value);
+  for (const key of keys.filter((each) => allotted.has(each))) {
     const rules = { redact, maxBytes: Number(allotted.get(key)) };
-    if (allotted.has(key))
-      fields.set(sanitizeString(redact(key), Infinity), outlineValue(field, rules, depth + 1));
+    const field = outlineValue(Reflect.get(value, key), rules, depth + 1);
+    fields.set(sanitizeString(redact(key), Infinity), field);
   }
-  const isLost = Symbol.toStringTag in value || Object.keys(value).some((key) => !fields.has(key));
+  const isLost = Symbol.toStringTag in value || keys.some((key) => !fields.has(key));
   return {
     fields: Object.fromEntries(fields),
     ...(Array.isArray(value) ? { as: "list" } : { keys: [...fields.keys()] }),
