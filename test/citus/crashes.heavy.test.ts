@@ -8,7 +8,7 @@ import { sql } from "drizzle-orm";
 import { createQueue, defineJob, type TxOf } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import {
   CITUS_PROGRAMS,
@@ -100,6 +100,10 @@ async function startApp(crash: Crash, { driver, open }: (typeof DRIVERS)[number]
       },
     },
   });
+  let stopped: Promise<void> | undefined;
+  const stop = (): Promise<void> => (stopped ??= worker.stop().then(app.close));
+  // After a failure, this runs once `afterEach` has ended the held commits that it would wait for.
+  onTestFinished(stop);
   for (const each of items.filter(({ call }) => call !== "enqueue")) {
     await queue.enqueueNow(app.db, "job", each);
     acknowledged.add(each.id);
@@ -113,7 +117,7 @@ async function startApp(crash: Crash, { driver, open }: (typeof DRIVERS)[number]
   };
   const enqueues = Promise.allSettled(items.filter(({ call }) => call === "enqueue").map(enqueue));
   await waitUntil("the enqueues have written", () => held.size === TARGETS.length);
-  return { items, acknowledged, enqueues, worker, stop: () => worker.stop().then(app.close) };
+  return { items, acknowledged, enqueues, worker, stop };
 }
 
 const HELD_SQL = "from pg_stat_activity where wait_event = 'SyncRep'";
@@ -145,17 +149,14 @@ async function findViolations(crash: Crash): Promise<string[]> {
   await serverAt(crash.home).rows(`delete from ${crash.schema}.queue_workers`);
   const apps = await Promise.all(DRIVERS.map((driver) => startApp(crash, driver)));
   const items = apps.flatMap((app) => app.items);
-  try {
-    // Only now, since an enqueue notifies the other app's idle worker too, and a held NOTIFY would
-    // keep all others from their COMMIT.
-    await Promise.all(apps.map(({ worker }) => worker.start()));
-    await waitUntil("every commit is held", async () => (await countHeld()) === items.length);
-    await serverAt(crash.victim).restart("immediate");
-    await waitUntil("every job has finished", () => recover(crash), { intervalMs: 200 });
-    await Promise.all(apps.map(({ enqueues }) => enqueues));
-  } finally {
-    await Promise.all(apps.map((app) => app.stop()));
-  }
+  // Only now, since an enqueue notifies the other app's idle worker too, and a held NOTIFY would
+  // keep all others from their COMMIT.
+  await Promise.all(apps.map(({ worker }) => worker.start()));
+  await waitUntil("every commit is held", async () => (await countHeld()) === items.length);
+  await serverAt(crash.victim).restart("immediate");
+  await waitUntil("every job has finished", () => recover(crash), { intervalMs: 200 });
+  await Promise.all(apps.map(({ enqueues }) => enqueues));
+  await Promise.all(apps.map((app) => app.stop()));
   const jobs = await serverAt(crash.home).rows<{ id: string; outcome: string }>(
     `select payload->>'id' as id, outcome from ${crash.schema}.queue_jobs`,
   );
@@ -172,16 +173,22 @@ async function findViolations(crash: Crash): Promise<string[]> {
   });
 }
 
+async function setUpCluster(): Promise<void> {
+  const settings = { synchronous_standby_names: "absent", synchronous_commit: "local" };
+  cluster = await startCitusCluster(2, settings);
+  tenants = await createAppTables(cluster);
+  for (const { home } of LAYOUTS) {
+    await installQueue(cluster, serverAt(home), { schema: `safe_${home}` });
+    const bare = { schema: `bare_${home}` };
+    await installQueue(cluster, serverAt(home), bare, { hasTriggers: false });
+  }
+}
+
 describe.skipIf(CITUS_PROGRAMS === undefined)("crashes on Citus (needs CITUS_POSTGRES_BIN)", () => {
-  beforeAll(async () => {
-    const settings = { synchronous_standby_names: "absent", synchronous_commit: "local" };
-    cluster = await startCitusCluster(2, settings);
-    tenants = await createAppTables(cluster);
-    for (const { home } of LAYOUTS) {
-      await installQueue(cluster, serverAt(home), { schema: `safe_${home}` });
-      const bare = { schema: `bare_${home}` };
-      await installQueue(cluster, serverAt(home), bare, { hasTriggers: false });
-    }
+  beforeAll(setUpCluster);
+  // A failed test leaves held commits and unfinished jobs, on which later tests would hang.
+  afterEach(async ({ task }) => {
+    if (task.result?.state === "fail") await cluster.dispose().then(setUpCluster);
   });
   afterAll(() => cluster.dispose());
 
