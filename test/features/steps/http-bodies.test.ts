@@ -223,6 +223,14 @@ test.each([
   });
 });
 
+test.each([{ header: { "X-Vault-Token": TOKEN } }, { _data: { password: TOKEN } }])(
+  "a credential is recognized where superagent keeps it: %j",
+  async (request) => {
+    const call = () => onlyResponse({ response: { status: 401, body: `ada: ${TOKEN}`, request } });
+    expect((await readCopy(call, (e) => e.response.body)).value).toBe("ada: [redacted]");
+  },
+);
+
 test("a wrapper's response is redacted with the credentials of its cause", async () => {
   reply = { body: TOKEN };
   const call = () => kyPost().catch((cause) => Promise.reject({ cause, response: cause.response }));

@@ -13,7 +13,9 @@ export const SECRET_NAME: RegExp =
   /(authorization|cookie|secret|password|assertion|signature|(?<!(page|next|sync|continuation).?)token|(api|access|auth|private|secret|subscription).?key)[-_\d]*$/i;
 /** Outside of headers, most kinds of token are ids, such as `deviceToken` and `card_token`. */
 const ID_NAME = /(?<!^|(access|refresh|auth|api|id|session|security|private|bearer).?)token$/i;
-const REQUEST_KEYS = "headers url params query auth password data body json form".split(" ");
+/** `header` and `_data` are superagent's. */
+const REQUEST_KEYS =
+  "headers header url params query auth password data _data body json form".split(" ");
 /** A shorter value also occurs in ordinary data. Cookies need twice this, since many are settings. */
 const MIN_SECRET_LENGTH = 8;
 const MAX_SECRETS = 100;
@@ -95,8 +97,9 @@ export function createRedactor(errors: ReadonlySet<unknown>): Redact {
   const found = REQUEST_KEYS.flatMap((key) =>
     sources.flatMap(
       (each) =>
-        tryOrUndefined(() => findSecrets(key, Object(each)[key] ?? null, 0, key === "headers")) ??
-        [],
+        tryOrUndefined(() =>
+          findSecrets(key, Object(each)[key] ?? null, 0, key.startsWith("header")),
+        ) ?? [],
     ),
   );
   const secrets = [...new Set(found)]
