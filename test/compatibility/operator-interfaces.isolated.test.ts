@@ -86,6 +86,7 @@ const DASHBOARDS = {
   "0.6.0": { queueOn: createShop, fill: createDatabase060, actions: ACTIONS_0_5 },
   "0.7.0": { queueOn: createShop, fill: () => createDatabase060("0.7.0"), actions: ACTIONS_0_5 },
   "0.8.0": { queueOn: createShop, fill: () => createDatabase060("0.8.0"), actions: ACTIONS_0_5 },
+  "0.9.0": { queueOn: createShop, fill: () => createDatabase060("0.9.0"), actions: ACTIONS_0_5 },
 };
 
 async function listReleasedOptions(version: Version): Promise<object> {

@@ -2,7 +2,7 @@ import { fileURLToPath } from "node:url";
 import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
 import { createEmptyDatabase, type TestDatabase } from "../support/database.js";
-import type { Version } from "./releases.js";
+import { getMigrationsPath, type Version } from "./versions.js";
 
 /** A database with the tables of a release. */
 export interface ReleasedTables extends TestDatabase, AsyncDisposable {
@@ -12,12 +12,10 @@ export interface ReleasedTables extends TestDatabase, AsyncDisposable {
 /**
  * Returns the folder of the migration that drizzle-kit generated for an app that started on this
  * release. Its timestamp equals that of the release's last migration in `drizzle/`, so only later
- * migrations run after it. 0.4.0 has the tables of 0.3.0.
+ * migrations run after it.
  */
 export const getMigrationsFolder = (version: Version): string =>
-  fileURLToPath(
-    new URL(`fixtures/${version === "0.4.0" ? "0.3.0" : version}/drizzle`, import.meta.url),
-  );
+  fileURLToPath(new URL(`../../${getMigrationsPath(version)}`, import.meta.url));
 
 const currentMigrations = fileURLToPath(new URL("../../drizzle", import.meta.url));
 

@@ -9,6 +9,7 @@ import { runDoctorChecks } from "../../src/admin/doctor/run-checks.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import { currentRelease } from "./releases.js";
 import { createShop } from "./shop.js";
+import { isAtLeast } from "./versions.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
@@ -51,7 +52,7 @@ describe.for(["0.1.0", "0.2.0", "0.4.0", "0.5.0"] as const)(
       const missing = { code: "TABLES_MISSING", message: expect.stringContaining(REMEDY) };
       expect(
         await queue.enqueueNow(database.db, "sync", payload).catch((e: unknown) => e),
-      ).toMatchObject(version >= "0.4.0" ? { created: true } : missing);
+      ).toMatchObject(isAtLeast(version, "0.4.0") ? { created: true } : missing);
     });
 
     test("an enqueue finds a processed key", async () => {

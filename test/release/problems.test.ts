@@ -76,3 +76,18 @@ test.for<readonly [string, Partial<Candidate>, string]>([
   const pages = [...(change.pages ?? []), ...ready.pages];
   expect(findProblems({ ...ready, ...change, pages })).toEqual([expect.stringContaining(problem)]);
 });
+
+test.for([
+  ["0.10.0", 0],
+  ["0.1.0", 3],
+  ["0.9.0", 3],
+] as const)("0.10.0 with reports of %s has %i problems", ([measured, count]) => {
+  const runs = Array.from({ length: 4 }, () => measured);
+  const problems = findProblems({
+    ...ready,
+    tag: "v0.10.0",
+    manifest: { ...ready.manifest, version: "0.10.0" },
+    pages: [changelog("0.10.0 (2030-01-02)"), ...reports.map(({ path }) => report(path, ...runs))],
+  });
+  expect(problems).toHaveLength(count);
+});

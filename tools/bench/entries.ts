@@ -1,5 +1,5 @@
 import type { QueueLimit } from "drizzle-queue";
-import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
+import { getMigrationsPath, PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
 import type { BenchEntry, Guarantees } from "./contender.js";
 
 const OUR_GUARANTEES: Omit<Guarantees, "doneRows"> = {
@@ -137,6 +137,6 @@ export const onRelease = (entry: BenchEntry): BenchEntry => ({
   family: `${entry.family}_release`,
   settings: {
     ...entry.settings,
-    migrations: `test/compatibility/fixtures/${PREVIOUS_VERSION}/drizzle`,
+    migrations: getMigrationsPath(PREVIOUS_VERSION),
   },
 });

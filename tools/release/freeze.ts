@@ -5,17 +5,21 @@
  *     npm run release:freeze
  */
 import { execFileSync } from "node:child_process";
-import { readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import process from "node:process";
 import manifest from "../../package.json" with { type: "json" };
 import { COMMANDS, COMMON_OPTIONS } from "../../src/cli/command-list.js";
 import { listOptions } from "../../test/compatibility/command-options.js";
+import {
+  getMigrationsPath,
+  PREVIOUS_VERSION,
+  VERSIONS,
+} from "../../test/compatibility/versions.js";
 import { compareAddedTypes } from "./type-comparisons.js";
 
 const { version } = manifest;
 const FIXTURES = "test/compatibility/fixtures";
 const VERSIONS_FILE = "test/compatibility/versions.ts";
-const VERSIONS_PATTERN = /(?<=^export const VERSIONS = \[)[^\]]+/m;
 const folder = `${FIXTURES}/${version}`;
 const packageName = `drizzle-queue-${version}`;
 
@@ -30,6 +34,17 @@ function refuse(reason: string): never {
   process.exit(1);
 }
 
+/** Adds this release to one of the lists in `VERSIONS_FILE`. */
+function appendVersion(list: string): void {
+  const entries = new RegExp(`^export const ${list} = \\[[^\\]]*"`, "m");
+  const source = read(VERSIONS_FILE);
+  if (!entries.test(source)) throw new Error(`${VERSIONS_FILE} has no list named ${list}.`);
+  writeFileSync(VERSIONS_FILE, source.replace(entries, `$&, "${version}"`));
+}
+
+const readLastTimestamp = (migrations: string): number =>
+  JSON.parse(read(`${migrations}/meta/_journal.json`)).entries.at(-1).when;
+
 /** Packs the release, and installs it under its own name without running its build script. */
 function freezePackage(): void {
   const spec = `file:${FIXTURES}/${packageName}.tgz`;
@@ -41,15 +56,19 @@ function freezePackage(): void {
 
 /**
  * Generates the migration of an app that starts on this release. It gets the timestamp of the last
- * migration in drizzle/, so that Drizzle applies only later ones on top of it.
+ * migration in drizzle/, so that Drizzle applies only later ones on top of it. A release without a
+ * new migration shares the fixture of the previous one.
  */
 function freezeTables(): void {
+  const timestamp = readLastTimestamp("drizzle");
+  if (timestamp === readLastTimestamp(getMigrationsPath(PREVIOUS_VERSION))) return;
   const out = `${folder}/drizzle`;
   const schema = ["--dialect=postgresql", "--schema=src/schema/index.ts"];
   run("npx", "drizzle-kit", "generate", ...schema, "--name=queue", `--out=${out}`);
   const journal = JSON.parse(read(`${out}/meta/_journal.json`));
-  journal.entries[0].when = JSON.parse(read("drizzle/meta/_journal.json")).entries.at(-1).when;
+  journal.entries[0].when = timestamp;
   writeJson(`${out}/meta/_journal.json`, journal);
+  appendVersion("FORMAT_VERSIONS");
 }
 
 function describeRemainingWork(previous: string, omittedTypes: readonly string[]): string {
@@ -73,23 +92,20 @@ Follow the files of ${previous}, and cover only what ${version} added.
 `;
 }
 
-const releases = read(VERSIONS_FILE);
-const frozen: readonly string[] = VERSIONS_PATTERN.exec(releases)?.[0].match(/[^\s",]+/g) ?? [];
-const previous = frozen.at(-1) ?? refuse(`${VERSIONS_FILE} has no list named VERSIONS.`);
-if (frozen.includes(version))
+if (VERSIONS.some((frozen) => frozen === version))
   refuse(`${version} is already frozen. Check out the release that you want to freeze.`);
 if (execFileSync("git", ["status", "--porcelain"]).length > 0)
   refuse("There are uncommitted changes, and the fixture must equal the release.");
 
 freezePackage();
+mkdirSync(folder, { recursive: true });
 freezeTables();
 writeJson(`${folder}/commands.json`, await listOptions(COMMANDS, COMMON_OPTIONS));
 const types = compareAddedTypes(
   `node_modules/${packageName}`,
-  `node_modules/drizzle-queue-${previous}`,
+  `node_modules/drizzle-queue-${PREVIOUS_VERSION}`,
 );
 writeFileSync(`${folder}/fits.ts`, types.source);
-const versions = [...frozen, version].map((each) => `"${each}"`).join(", ");
-writeFileSync(VERSIONS_FILE, releases.replace(VERSIONS_PATTERN, versions));
+appendVersion("VERSIONS");
 run("npx", "biome", "check", "--write", "package.json", VERSIONS_FILE, folder);
-process.stdout.write(describeRemainingWork(previous, types.omitted));
+process.stdout.write(describeRemainingWork(PREVIOUS_VERSION, types.omitted));

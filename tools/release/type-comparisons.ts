@@ -55,7 +55,12 @@ const declaresType = (
 ): node is ts.InterfaceDeclaration | ts.TypeAliasDeclaration | ts.ClassDeclaration =>
   ts.isInterfaceDeclaration(node) || ts.isTypeAliasDeclaration(node) || ts.isClassDeclaration(node);
 
+const NO_TYPES = `// This release added no type. The files of earlier releases cover them all.
+export type AddedTypes = [];
+`;
+
 function render(types: readonly ExportedType[]): string {
+  if (types.length === 0) return NO_TYPES;
   const suffixOf = (entryPoint: string): string =>
     entryPoint.charAt(1).toUpperCase() + entryPoint.slice(2);
   const imports = [...new Set(types.map(({ entryPoint }) => entryPoint))].flatMap((entryPoint) => [

@@ -12,7 +12,12 @@ import ky, { type HTTPError } from "ky";
 import { ofetch } from "ofetch";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { currentRelease, importRelease, type Release } from "../../compatibility/releases.js";
+import {
+  currentRelease,
+  importRelease,
+  PREVIOUS_VERSION,
+  type Release,
+} from "../../compatibility/releases.js";
 import { type Caught, catching, type Read, replayInKit } from "./catching.js";
 import { type Flow, queue, useFlows } from "./fixture.js";
 
@@ -122,7 +127,9 @@ const CLIENTS = {
 
 /** Lists the unfinished jobs that have an error with the empty strings of 0.8.0. */
 const UPGRADE_QUERY = String(
-  /```sql\n([^`]*parts[^`]*)```/.exec(readFileSync("docs/guide/upgrading.md", "utf8"))?.[1],
+  /```sql\n([^`]*parts[^`]*)```/.exec(
+    readFileSync("docs/reference/upgrading-older.md", "utf8"),
+  )?.[1],
 );
 
 async function startWorker(release: Release, flow: Flow) {
@@ -188,6 +195,8 @@ describe.each([true, false])("a step with options: %s", (hasOptions) => {
     test.each([
       ["0.7.0", "the source", [undefined, undefined]],
       ["0.8.0", "the source", ["", "shipped"]],
+      [PREVIOUS_VERSION, "the source", ["seat_42", "shipped"]],
+      ["the source", PREVIOUS_VERSION, ["seat_42", "shipped"]],
       ["the source", "0.8.0", ["seat_42", "shipped"]],
     ] as const)("%s stores an error, and %s replays it", async (writer, reader, expected) => {
       const { flow, seen } = catching(CLIENTS[name].call, hasOptions, readSeat);
