@@ -10,6 +10,7 @@ const QUEUED: AuditedRow = {
   version: 0,
   attempts: 0,
   maxAttempts: 10,
+  queue: "default",
   priority: 5,
   dueMs: 0,
   leaseMs: null,

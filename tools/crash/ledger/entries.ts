@@ -143,6 +143,7 @@ export interface AuditedRow {
   readonly version: number;
   readonly attempts: number;
   readonly maxAttempts: number;
+  readonly queue: string;
   readonly priority: number;
   readonly dueMs: number;
   readonly leaseMs: number | null;

@@ -51,7 +51,7 @@ const DUE_AT_SQL = `least(job.available_at - interval '876576 hours' * ${SHIFTED
 const JOB_AUDIT_SQL = `
   create function ledger.facts(job public.queue_jobs) returns jsonb language sql immutable as $$
     select jsonb_build_object('status', job.status, 'version', job.lease_version, 'attempts', job.attempts,
-      'maxAttempts', job.max_attempts, 'priority', job.priority,
+      'maxAttempts', job.max_attempts, 'queue', job.queue, 'priority', job.priority,
       'dueMs', extract(epoch from ${DUE_AT_SQL}) * 1000, 'leaseMs', extract(epoch from job.lease_until) * 1000,
       'lockedBy', job.locked_by, 'expired', job.expired_leases, 'isUnwanted', job.cancel_requested_at is not null,
       'isBlocked', job.blockers <> 0,

@@ -5,6 +5,12 @@ import { MAX_RUNNING_PER_KEY, QUEUE_RATE, TENANT_LIMIT, tenantKeyFor } from "../
 import { type JobKind, limitKeyFor, orderingKeyFor } from "../plan/workload.js";
 import { PAYLOAD_MARKER } from "./process-setup.js";
 
+/** The limits of the queues in which keys take turns. */
+export const PER_KEY_QUEUES = {
+  limited: { running: 3 * MAX_RUNNING_PER_KEY, perKey: { running: MAX_RUNNING_PER_KEY } },
+  rated: { starts: QUEUE_RATE, perKey: TENANT_LIMIT },
+};
+
 /**
  * High enough that faults alone never fail a job. At level T2, a job lasting four leases lost its
  * lease a hundred times.
@@ -103,11 +109,7 @@ export function createCrashQueue({ name, leaseMs, beside }: CrashLevel) {
     }),
     poison: defineJob({ ...defaults, maxAttempts: 3, whenFailed: "echo" }),
   });
-  const limits = {
-    limited: { running: 3 * MAX_RUNNING_PER_KEY, perKey: { running: MAX_RUNNING_PER_KEY } },
-    rated: { starts: QUEUE_RATE, perKey: TENANT_LIMIT },
-  };
-  return createQueue({ jobs, limits, messages: { answer: z.string() } });
+  return createQueue({ jobs, limits: PER_KEY_QUEUES, messages: { answer: z.string() } });
 }
 
 export type CrashQueue = ReturnType<typeof createCrashQueue>;

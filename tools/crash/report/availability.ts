@@ -1,17 +1,27 @@
+import { isClaim } from "../checker/history.js";
 import type { Ledger } from "../ledger/read-ledger.js";
 
 type Interval = readonly [fromMs: number, toMs: number];
 
+/** When the calm phase ended, in milliseconds since 1970. */
+export const getFaultPhaseStart = ({ facts }: Ledger): number =>
+  facts.startedAtMs + facts.level.calmMs;
+
 /**
  * The fraction of the fault phase in which a worker was running, not paused, and not fully delayed
- * by the proxy. This is an upper bound: it ignores single broken connections, server downtime and
- * process startup.
+ * by the proxy. Single broken connections and server downtime are ignored. A process counts from
+ * its first claim, so its startup is downtime, and so is any wait for its first job.
  */
 export function computeAvailability(ledger: Ledger): number {
-  const { level, startedAtMs, healedAtMs } = ledger.facts;
+  const { level, healedAtMs } = ledger.facts;
+  const startedAtMs = getFaultPhaseStart(ledger);
   const slots = Array.from({ length: level.workers }, (_, index) => `w${index + 1}`);
   const unavailableMs = slots.map((slot) => {
-    const intervals = [...findDowntimes(ledger, slot), ...findDelayIntervals(ledger, slot)].map(
+    const intervals = [
+      ...findDowntimes(ledger, slot),
+      ...findStartups(ledger, slot),
+      ...findDelayIntervals(ledger, slot),
+    ].map(
       ([fromMs, toMs]): Interval => [Math.max(fromMs, startedAtMs), Math.min(toMs, healedAtMs)],
     );
     return unionLength(intervals);
@@ -33,6 +43,17 @@ function findDowntimes({ fleet, facts }: Ledger, slot: string): Interval[] {
   }
   return [...intervals, [sinceMs ?? facts.healedAtMs, facts.healedAtMs]];
 }
+
+/** The intervals from each spawn until that process claimed its first job, or exited without one. */
+const findStartups = ({ audit, fleet }: Ledger, slot: string): Interval[] =>
+  fleet
+    .filter(({ what, who }) => what === "spawn" && who.split(".")[0] === slot)
+    .map(({ who, atMs }) => {
+      const end =
+        audit.find((entry) => entry.who === who && isClaim(entry)) ??
+        fleet.find((entry) => entry.who === who && entry.what === "exit");
+      return [atMs, end?.atMs ?? Infinity];
+    });
 
 /** The intervals in which the proxy delayed all of the worker's statements. */
 const findDelayIntervals = ({ facts }: Ledger, slot: string): Interval[] =>

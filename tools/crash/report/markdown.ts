@@ -5,7 +5,7 @@ import { groupBy } from "../checker/history.js";
 import type { InvariantResult } from "../checker/verdict.js";
 import type { Ledger } from "../ledger/read-ledger.js";
 import type { FaultPlan } from "../plan/fault.js";
-import { computeAvailability } from "./availability.js";
+import { computeAvailability, getFaultPhaseStart } from "./availability.js";
 import { measureRecoveries, RECLAIM_TARGET_MS } from "./recoveries.js";
 import { formatPercent, formatPercentiles, mixedVersionNotes } from "./report.js";
 import { describeThroughput } from "./throughput.js";
@@ -56,9 +56,9 @@ function runRows(ledger: Ledger): string[][] {
     ["attempts started", count(attempts, "start")],
     ["effects committed", String(effects.length)],
     ["processes started", count(fleet, "spawn")],
-    ["fault phase", seconds(facts.healedAtMs - facts.startedAtMs)],
+    ["fault phase", seconds(facts.healedAtMs - getFaultPhaseStart(ledger))],
     [
-      "workers available during faults",
+      "workers available during faults, each from its first claim",
       `${formatPercent(computeAvailability(ledger))} of the time`,
     ],
     ["time to drain afterwards", drain],
@@ -81,11 +81,12 @@ function faultRows({ facts }: Ledger, plan: FaultPlan): string[][] {
 }
 
 function recoveryRows(ledger: Ledger): string[][] {
-  const { afterKill, afterLease, overtakings, afterRestart } = measureRecoveries(ledger);
+  const { afterKill, afterLease, overtakings, afterKillPerKey, afterRestart } =
+    measureRecoveries(ledger);
   const boundMs = ledger.facts.level.leaseMs + RECLAIM_TARGET_MS;
   return [
     [
-      "worker kill to reclaim of each of its jobs (first lease expiry only; suspected poison jobs are delayed on purpose)",
+      "worker kill to reclaim of each of its jobs outside `perKey` queues (first lease expiry only; suspected poison jobs are delayed on purpose)",
       formatPercentiles(afterKill),
       `lease + 2 s = ${boundMs} ms`,
     ],
@@ -95,8 +96,13 @@ function recoveryRows(ledger: Ledger): string[][] {
       `${RECLAIM_TARGET_MS} ms`,
     ],
     [
-      "new jobs, due later and of no higher priority, that overtook each reclaim that missed this target",
+      "new jobs of the same queue, due later and of no higher priority, that overtook each reclaim that missed this target",
       formatPercentiles(overtakings, "jobs"),
+      "",
+    ],
+    [
+      "worker kill to reclaim in `perKey` queues, where a job waits for its key's next turn",
+      formatPercentiles(afterKillPerKey),
       "",
     ],
     ["server restart to first completed job", formatPercentiles(afterRestart), "3,000 ms (p95)"],

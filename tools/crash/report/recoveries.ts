@@ -1,11 +1,13 @@
 import { groupBy, isClaim } from "../checker/history.js";
 import type { Ledger } from "../ledger/read-ledger.js";
+import { PER_KEY_QUEUES } from "../programs/jobs.js";
 
 /** Recovery times after faults, in milliseconds. */
 export interface RecoveryTimes {
   /**
    * Time from a worker's kill until each of its jobs is reclaimed. Counts only a job's first lease
-   * expiry: after the second it is a suspected poison job and is delayed on purpose.
+   * expiry: after the second it is a suspected poison job and is delayed on purpose. Like the
+   * next two, it leaves out `perKey` queues.
    */
   readonly afterKill: readonly number[];
   /**
@@ -13,11 +15,12 @@ export interface RecoveryTimes {
    */
   readonly afterLease: readonly number[];
   /**
-   * For each job reclaimed more than 2 s after lease expiry: how many new jobs, due later and of no
-   * higher priority, were claimed during the excess delay. Zero means that all free slots went to
-   * jobs that were rightly ahead.
+   * For each job reclaimed more than 2 s after lease expiry: how many new jobs of its queue, due
+   * later and of no higher priority, were claimed during the excess delay.
    */
   readonly overtakings: readonly number[];
+  /** Like `afterKill`, for jobs of `perKey` queues, which also wait for their key's next turn. */
+  readonly afterKillPerKey: readonly number[];
   /** Time from the restarted server accepting connections to the first completed job. */
   readonly afterRestart: readonly number[];
 }
@@ -29,36 +32,46 @@ export function measureRecoveries(ledger: Ledger): RecoveryTimes {
 /** Target time from lease expiry until a killed worker's job is reclaimed. */
 export const RECLAIM_TARGET_MS = 2_000;
 
-function measureKillRecovery({ audit, fleet }: Ledger): Omit<RecoveryTimes, "afterRestart"> {
+function measureKillRecovery(ledger: Ledger): Omit<RecoveryTimes, "afterRestart"> {
+  const reclaims = findReclaims(ledger);
+  const isPerKey = ({ queue }: Reclaim): boolean => queue in PER_KEY_QUEUES;
+  const sinceKill = ({ atMs, killedAtMs }: Reclaim): number => atMs - killedAtMs;
+  const plain = reclaims.filter((reclaim) => !isPerKey(reclaim));
+  const fresh = ledger.audit
+    .filter((entry) => isClaim(entry) && entry.old?.version === 0)
+    .map(toClaimPosition);
+  return {
+    afterKill: plain.map(sinceKill),
+    afterLease: plain.map(({ atMs, expiredAtMs }) => atMs - expiredAtMs),
+    overtakings: plain
+      .filter(({ atMs, expiredAtMs }) => atMs > expiredAtMs + RECLAIM_TARGET_MS)
+      .map((late) => fresh.filter((other) => overtakes(other, late)).length),
+    afterKillPerKey: reclaims.filter(isPerKey).map(sinceKill),
+  };
+}
+
+/** The claim of a job whose worker was killed. */
+interface Reclaim extends ClaimPosition {
+  readonly killedAtMs: number;
+  /** The end of the lease, or the kill if that came later. */
+  readonly expiredAtMs: number;
+}
+
+function findReclaims({ audit, fleet }: Ledger): Reclaim[] {
   const killedAt = new Map(
     fleet.flatMap((entry) =>
       entry.what === "exit" && entry.signal === "SIGKILL" ? [[entry.who, entry.atMs] as const] : [],
     ),
   );
-  const afterKill: number[] = [];
-  const afterLease: number[] = [];
-  const overtakings: number[] = [];
-  const fresh = audit
-    .filter((entry) => isClaim(entry) && entry.old?.version === 0)
-    .map(toClaimPosition);
-  for (const versions of groupBy(audit, ({ jobId }) => jobId).values()) {
-    let holder = "nobody";
-    for (const entry of versions) {
-      if (!isClaim(entry)) continue;
-      const killedMs = killedAt.get(holder) ?? Infinity;
+  return [...groupBy(audit.filter(isClaim), ({ jobId }) => jobId).values()].flatMap((claims) =>
+    claims.flatMap((claim, index) => {
+      const killedAtMs = killedAt.get(claims[index - 1]?.who ?? "nobody") ?? Infinity;
       // A reclaim that happened before the kill was not caused by it.
-      if (isFirstLeaseExpiry(entry) && killedMs < entry.atMs) {
-        const late = toClaimPosition(entry);
-        const sinceMs = Math.max(killedMs, entry.old?.leaseMs ?? 0);
-        afterKill.push(entry.atMs - killedMs);
-        afterLease.push(entry.atMs - sinceMs);
-        if (entry.atMs > sinceMs + RECLAIM_TARGET_MS)
-          overtakings.push(fresh.filter((other) => overtakes(other, late, sinceMs)).length);
-      }
-      holder = entry.who;
-    }
-  }
-  return { afterKill, afterLease, overtakings };
+      if (!isFirstLeaseExpiry(claim) || claim.atMs <= killedAtMs) return [];
+      const expiredAtMs = Math.max(killedAtMs, claim.old?.leaseMs ?? 0);
+      return [{ ...toClaimPosition(claim), killedAtMs, expiredAtMs }];
+    }),
+  );
 }
 
 type Entry = Ledger["audit"][number];
@@ -66,19 +79,23 @@ type Entry = Ledger["audit"][number];
 /** A claim's time, and the job's sort position at that time. */
 interface ClaimPosition {
   readonly atMs: number;
+  readonly queue: string;
   readonly priority: number;
   readonly dueMs: number;
 }
 
 const toClaimPosition = ({ atMs, old }: Entry): ClaimPosition => ({
   atMs,
+  queue: old?.queue ?? "",
   priority: old?.priority ?? 0,
   dueMs: old?.dueMs ?? 0,
 });
 
-const overtakes = (other: ClaimPosition, late: ClaimPosition, sinceMs: number): boolean =>
-  other.atMs > sinceMs + RECLAIM_TARGET_MS &&
+const overtakes = (other: ClaimPosition, late: Reclaim): boolean =>
+  other.atMs > late.expiredAtMs + RECLAIM_TARGET_MS &&
   other.atMs < late.atMs &&
+  // Queues take turns, so their due times are not comparable.
+  other.queue === late.queue &&
   other.priority >= late.priority &&
   other.dueMs > late.dueMs;
 

@@ -79,12 +79,14 @@ function describeFaults({ facts, attempts }: Ledger, plan: FaultPlan): string {
 }
 
 function describeRecoveries(ledger: Ledger): string {
-  const { afterKill, afterLease, overtakings, afterRestart } = measureRecoveries(ledger);
+  const { afterKill, afterLease, overtakings, afterKillPerKey, afterRestart } =
+    measureRecoveries(ledger);
   return [
     `workers were available for ${formatPercent(computeAvailability(ledger))} of the time under faults`,
-    `recovery of a killed worker's jobs, excluding suspected poison jobs: ${formatPercentiles(afterKill)} (target ${ledger.facts.level.leaseMs + RECLAIM_TARGET_MS} ms)`,
+    `recovery of a killed worker's jobs, excluding suspected poison jobs and perKey queues: ${formatPercentiles(afterKill)} (target ${ledger.facts.level.leaseMs + RECLAIM_TARGET_MS} ms)`,
     `  from lease expiry: ${formatPercentiles(afterLease)} (target ${RECLAIM_TARGET_MS} ms)`,
-    `  jobs that overtook a late reclaim: ${formatPercentiles(overtakings, "jobs")}`,
+    `  jobs of the same queue that overtook a late reclaim: ${formatPercentiles(overtakings, "jobs")}`,
+    `recovery in perKey queues, at the key's next turn: ${formatPercentiles(afterKillPerKey)}`,
     `first completion after the server's restart: ${formatPercentiles(afterRestart)}`,
   ].join("\n");
 }
