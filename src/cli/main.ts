@@ -3,12 +3,23 @@
 import process from "node:process";
 import { runCommandLine } from "./run-command-line.js";
 
+/** How long a stopped worker waits for a pipe that nobody may be reading. */
+const FLUSH_LOG_MS = 5_000;
+
+const [, , command = "", ...args] = process.argv;
+/** A worker outlives its log, whereas any other command has failed if its output is lost. */
+const runsJobs: boolean =
+  ["worker", "dev"].includes(command) && !args.includes("--help") && !args.includes("-h");
+let hasLostOutput = false;
+
 // Ignore EPIPE, since the pipe may be closed early: `drizzle-queue jobs | head`.
 process.stdout.on("error", (error: NodeJS.ErrnoException) => {
-  if (error.code === "EPIPE") return;
+  if (error.code === "EPIPE" || hasLostOutput) return;
+  hasLostOutput = true;
   process.stderr.write(`Could not write the output: ${error.message}\n`);
-  process.exit(2);
+  if (!runsJobs) process.exit(2);
 });
+if (runsJobs) process.stderr.on("error", (): void => {});
 
 try {
   process.exitCode = await runCommandLine(process.argv.slice(2));
@@ -30,8 +41,8 @@ const APP_COMMANDS: readonly string[] = [
   "update",
   "run-schedule",
 ];
-const [, , command = ""] = process.argv;
 const isServing = ["studio", "dev"].includes(command) && process.exitCode === 0;
+if (runsJobs && !isServing) setTimeout(() => process.exit(), FLUSH_LOG_MS).unref();
 if (APP_COMMANDS.includes(command) && !isServing)
   process.stdout.write("", () =>
     process.stderr.write("", () =>

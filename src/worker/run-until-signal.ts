@@ -43,6 +43,8 @@ let exiting: Promise<never> | undefined;
  * the worker gracefully. The process exits with code 1 at most five seconds after this resolves. If
  * your app has its own listener for such errors, that listener decides instead.
  *
+ * From this call on, a failed write to stdout or stderr is not an uncaught error.
+ *
  * @throws {QueueError} `INVALID_OPTION`, or whatever `worker.start()` throws.
  * @example
  * await runUntilSignal(createWorker({ queue, db, handlers }), { gracePeriod: { seconds: 25 } });
@@ -70,6 +72,9 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
     afterDuplicateSignal(() => void (isSecond = true));
     requestStop();
   };
+  // These stay, because a write fails after it returns, and the app's cleanup may log too.
+  for (const stream of [process.stdout, process.stderr])
+    stream.off("error", ignoreLostLog).on("error", ignoreLostLog);
   const removeListeners = listenForSignals(onSignal);
   workers.set(worker, requestStop);
   let poll: NodeJS.Timeout | undefined;
@@ -99,6 +104,9 @@ function limitCleanup(): void {
   if (mustExit || hasCrashed)
     unrefTimer(setTimeout(() => process.exit(1), mustExit ? CLEANUP_MS : CLEANUP_AFTER_CRASH_MS));
 }
+
+/** Logging an error of stderr as a crash would raise another one, without end. */
+const ignoreLostLog = (): void => {};
 
 const isDev = (): boolean => process.env["DRIZZLE_QUEUE_DEV"] === "1";
 

@@ -13,6 +13,7 @@ import { withResolvers } from "../../base/with-resolvers.js";
 import { createToken, listenLocally } from "../commands/studio-server.js";
 import { watchModule } from "../loader/watch.js";
 import { holdSignals } from "../signals.js";
+import { unblockPipes } from "../terminal/unblock-pipes.js";
 
 /** Passes the studio's token to the child, which runs the same command line. */
 export const TOKEN_VARIABLE = "DRIZZLE_QUEUE_STUDIO_TOKEN";
@@ -87,6 +88,7 @@ function startChild(token: string, shell: NodeJS.ProcessEnv): Child {
   const child: ChildProcess = fork(program, args, {
     env: { ...shell, [TOKEN_VARIABLE]: token, DRIZZLE_QUEUE_DEV: "1" },
   });
+  unblockPipes();
   const origin = withResolvers<string | undefined>();
   const exited = withResolvers<void>();
   let isStopping = false;
@@ -95,6 +97,7 @@ function startChild(token: string, shell: NodeJS.ProcessEnv): Child {
     if (message?.studioOrigin !== undefined) origin.resolve(message.studioOrigin);
   });
   const onEnd = (code: unknown, signal?: unknown): void => {
+    unblockPipes();
     origin.resolve(undefined);
     exited.resolve();
     // Ctrl-C reaches the child too.

@@ -18,6 +18,7 @@ import { announceAppDatabase, checkAppDatabase } from "../database/find-database
 import { getBuiltApp } from "../loader/built-app.js";
 import { importBuiltApp } from "../loader/import-built-app.js";
 import type { ModuleExports } from "../loader/import-modules.js";
+import { unblockPipes } from "../terminal/unblock-pipes.js";
 import { announceEnvFiles, preserveDriverVariables } from "./environment.js";
 
 type AppWorkerOptions = WorkerApi.WorkerOptions<JobMap, PgDatabase, string>;
@@ -96,6 +97,7 @@ export async function loadWorker(file: string, context: CommandContext): Promise
   target.exportVariables();
   announceEnvFiles(target.environment);
   const [exports = {}] = await importExports([file], context);
+  unblockPipes();
   const all = findWorkers(exports);
   const workers = all.filter((each): each is WorkerApi.Worker => typeof each !== "function");
   const [found, ...others] = workers.length > 0 ? workers : all;
