@@ -88,9 +88,7 @@ export class Slots {
     const { concurrency, run, onStartDenied } = this.#options;
     const maxStarts = Math.max(concurrency, MAX_STARTS_PER_TICK);
     while (this.#running.size < concurrency && this.#startsThisTick < maxStarts) {
-      const leased =
-        this.#jobsOwedASlot.next() ??
-        (this.#mustReserveSlot() ? undefined : this.#prefetched.next());
+      const leased = this.#jobsOwedASlot.next() ?? this.#nextPrefetched();
       if (leased === undefined) return;
       if (!leased.mayStart() || this.#options.mayStart?.() === false) {
         onStartDenied(leased);
@@ -101,6 +99,19 @@ export class Slots {
       this.#running.add(leased);
       void run(leased, this.#formBatch(leased)).then(() => this.vacate(leased));
     }
+  }
+
+  #nextPrefetched(): LeasedJob | undefined {
+    return this.#mustReserveSlot() || this.#hasStalledJobs() ? undefined : this.#prefetched.next();
+  }
+
+  /**
+   * Stalled jobs never start, and the renewal timer releases them. If their handlers block the
+   * event loop, they would otherwise run back to back, with no lease renewed or outcome written.
+   */
+  #hasStalledJobs(nowMs = monotonicMs()): boolean {
+    const first = this.#prefetched.first();
+    return first !== undefined && nowMs - first.sinceMs >= MAX_PREFETCH_WAIT_MS;
   }
 
   readonly #onNextTick = (): void => {
@@ -129,9 +140,10 @@ export class Slots {
       !isUnbatchable(other.job) &&
       other.mayStart();
     const jobs = [leased];
-    if (mayJoin(leased))
-      for (const list of [this.#jobsOwedASlot, this.#prefetched])
-        jobs.push(...list.take(max - jobs.length, mayJoin));
+    if (mayJoin(leased)) {
+      jobs.push(...this.#jobsOwedASlot.take(max - jobs.length, mayJoin));
+      if (!this.#hasStalledJobs()) jobs.push(...this.#prefetched.take(max - jobs.length, mayJoin));
+    }
     const batch = { jobs };
     this.#batches.set(leased, batch);
     return batch;
@@ -178,9 +190,7 @@ export class Slots {
    * other workers can run them.
    */
   takeStalledJobs(nowMs: number): readonly LeasedJob[] {
-    const first = this.#prefetched.first();
-    if (first === undefined || nowMs - first.sinceMs < MAX_PREFETCH_WAIT_MS) return [];
-    return this.#prefetched.take(Infinity, () => true);
+    return this.#hasStalledJobs(nowMs) ? this.#prefetched.take(Infinity, () => true) : [];
   }
 
   /** The number of slots that no running or waiting job needs. */

@@ -1,6 +1,6 @@
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
-import { expect, test, vi } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { defineJob } from "../../../src/define/define-job.js";
 import type { ClaimedJob } from "../../../src/engine/claim/result.js";
@@ -44,6 +44,12 @@ const leasedJob = (id: number, overrides: Partial<ClaimedJob> = {}): LeasedJob =
   new LeasedJob(claimedJob({ id, ...overrides }), definition, performance.now());
 const retriedJob = (id: number, priority = 5) => leasedJob(id, { attempts: 2, priority });
 
+/** Stops the monotonic clock at `atMs`, until the next call or the end of the test. */
+function setClock(atMs: number): void {
+  const spy = vi.spyOn(performance, "now").mockReturnValue(atMs);
+  onTestFinished(() => spy.mockRestore());
+}
+
 test("starts jobs that were claimed for free slots even if a more urgent job is still unclaimed", () => {
   const { slots, started } = createTestSlots(2, () => 0);
   slots.startOrQueue([leasedJob(1), retriedJob(2), leasedJob(3)], 2);
@@ -59,15 +65,41 @@ test("gives free slots to retries first, then to other jobs in claim order", () 
 
 test("releases prefetched jobs once the oldest has waited for a second", async () => {
   const { slots, started, endAll } = createTestSlots(2);
-  const atMs = performance.now();
+  const atMs = 5_000;
+  setClock(atMs);
   slots.startOrQueue([leasedJob(1), leasedJob(2), leasedJob(3), leasedJob(4), leasedJob(5)], 2);
   const idsAfter = (ms: number) => slots.takeStalledJobs(atMs + ms).map(({ job }) => job.id);
   // Other prefetched jobs keep starting in the meantime.
   await endAll();
   expect(started).toEqual([1, 2, 3, 4]);
   expect(idsAfter(999)).toEqual([]);
-  expect(idsAfter(60_000)).toEqual([5]);
+  expect(idsAfter(1_000)).toEqual([5]);
   expect(slots.waiting()).toBe(0);
+});
+
+test("does not start a prefetched job that has waited for a second", async () => {
+  const { slots, started, endAll } = createTestSlots(1);
+  setClock(5_000);
+  slots.startOrQueue([leasedJob(1), leasedJob(2), leasedJob(3)], 1);
+  setClock(5_999);
+  await endAll();
+  setClock(6_000);
+  await endAll();
+  expect(started).toEqual([1, 2]);
+  expect(slots.takeStalledJobs(6_000).map(({ job }) => job.id)).toEqual([3]);
+  expect(slots.free()).toBe(1);
+  slots.startOrQueue([leasedJob(3)], 0);
+  expect(started).toEqual([1, 2, 3]);
+});
+
+test("jobs claimed for free slots start after any wait, but take no stalled job into their batch", async () => {
+  const { slots, endAll } = createTestSlots(1, undefined, { getMaxBatchSize: () => 10 });
+  setClock(5_000);
+  slots.startOrQueue([retriedJob(1), leasedJob(2), leasedJob(3), leasedJob(4)], 3);
+  setClock(6_000);
+  await endAll();
+  expect(slots.running().map(({ job }) => job.id)).toEqual([2, 3]);
+  expect(slots.takeStalledJobs(6_000).map(({ job }) => job.id)).toEqual([4]);
 });
 
 test("jobs claimed for free slots start before prefetched jobs", async () => {
@@ -102,6 +134,8 @@ test("reserves a free slot for an overdue unclaimed job, unless a prefetched job
 });
 
 test("finished jobs are garbage collected even if the prefetch buffer never empties", async () => {
+  // On a busy machine, the jobs could stall.
+  setClock(5_000);
   setFlagsFromString("--expose-gc");
   const collectGarbage = runInNewContext("gc") as () => void;
   const jobs: WeakRef<LeasedJob>[] = [];
