@@ -89,7 +89,8 @@ export interface JobSettings {
   readonly maxAttempts?: number | undefined;
   /**
    * How long a worker's lease on the job lasts without renewal: 500 milliseconds to 24 days. After
-   * a crash, another worker takes over the job once the lease expires.
+   * a crash, another worker takes over the job once the lease expires. No lease is renewed while
+   * any handler blocks the event loop, and several short blocks can add up to a whole lease.
    * @default { seconds: 30 }
    */
   readonly lease?: Duration | undefined;
