@@ -1,4 +1,5 @@
 import { withJitter } from "../../base/time.js";
+import type { JobMap } from "../../define/job-definition.js";
 import type { NotifiedJob } from "../listen/arrivals.js";
 import type { PerPool } from "../slot-pools.js";
 import type { ClaimCapacity, ClaimError, ClaimRequest, QueuePriority } from "./request.js";
@@ -58,6 +59,8 @@ export interface ClaimStrategy {
 export interface ClaimStrategyOptions
   extends Pick<ClaimRequest, "workerId" | "names" | "leaseMs" | "leaseMsByName"> {
   readonly queues: readonly string[];
+  /** All jobs of the app, including those that this worker does not run. */
+  readonly jobs?: JobMap;
   /** The number of slots in each of the worker's pools. */
   readonly concurrency: PerPool<number>;
   readonly pollIntervalMs: number;

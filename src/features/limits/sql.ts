@@ -73,6 +73,8 @@ export interface LimitedRequest extends ClaimRequest {
   /** The limits that the claim enforces. Set by {@link withLimit}. */
   readonly limit?: ClaimLimit;
   readonly unindexedSearch?: UnindexedJobSearch | undefined;
+  /** Selects the position from which a per-key claim continues (`per-key/rounds-sql.ts`). */
+  readonly roundPrefix?: string | undefined;
   readonly backlogCursors?: readonly BacklogCursor[] | undefined;
   /**
    * Whether to check for parked jobs (hidden while their limit key could not start any), so that
@@ -103,6 +105,7 @@ export function withLimit(request: LimitedRequest, limit: ClaimLimit): LimitedRe
         ...limitValues(limit),
         override: limit.override ?? null,
         backlog_cursors: JSON.stringify(request.backlogCursors ?? INITIAL_CURSORS),
+        round_prefix: request.roundPrefix ?? "",
         checks_parked: request.checksParkedJobs === true,
         ...confirmationValues([]),
         ...unindexedSearchValues(request.unindexedSearch),

@@ -367,6 +367,18 @@ describe("a claim that also scans for expired leases and missed jobs", () => {
     expect(passedOver).toEqual({ position: first, priority: 5, needsScan: true });
   });
 
+  test.each([
+    ["claims a suspect on its queue's turn, although another queue has a backlog", 5, 2],
+    ["leaves that suspect behind a more urgent backlog", 4, 0],
+  ])("%s", async (_, priority, expiredLeases) => {
+    await seedJobs(1, 50, `${EXPIRED_LEASE_SQL[0]}, expired_leases`, `${EXPIRED_LEASE_SQL[1]}, 1`);
+    await seedJobs(5, 40, ", priority", `, ${priority}`);
+    await database.pool.query("update queue_jobs set queue = 'busy' where status = 'queued'");
+    const queueCursors = createScanCursors(["default", "busy"]).pairs();
+    const { jobs } = await claim({ queueCursors, free: 1, scan: fullScan });
+    expect(jobs).toMatchObject([{ expiredLeases }]);
+  });
+
   test("recovers only one expired lease per free slot, and reports the oldest remaining one", async () => {
     await seedJobs(3, 50, ...EXPIRED_LEASE_SQL);
     await seedJobs(4, 40);

@@ -17,6 +17,7 @@ import { INDEXING_BATCH_SIZE, START_OF_QUEUE, type UnindexedJobSearch } from "./
 import type { JobPosition } from "./backlog-sql.js";
 import { type CursorScanner, createCursorScanner } from "./cursor-scan.js";
 import { createParkingSchedule, type ParkingSchedule, SWEEP_COOLDOWN_FACTOR } from "./parking.js";
+import { getRoundPrefix } from "./rounds-sql.js";
 
 /**
  * Under load, wait three times the last claim's duration before the next. Each claim reads all of
@@ -50,6 +51,7 @@ export function createPerKeyStrategy(
   const queueCursors = PRIORITIES.map(
     (priority): QueuePriority => ({ queue, priority, cursor: null }),
   );
+  const roundPrefix = getRoundPrefix(options.jobs ?? {}, options.names, queue);
   const cursorScanner = createCursorScanner(queue);
   const parking = createParkingSchedule(options.pollIntervalMs);
   let isWoken = true;
@@ -94,6 +96,7 @@ export function createPerKeyStrategy(
         leasedIds: options.leasedIds,
         hasBacklog,
         unindexedSearch: sweep?.next(nowMs),
+        roundPrefix,
         backlogCursors: cursorScanner.cursors(),
         cursorScanner,
         checksParkedJobs: parking.shouldCheckParked(nowMs),
