@@ -48,10 +48,11 @@ export function createScanCursors(queues: readonly string[]) {
   return {
     /**
      * The (queue, priority) pairs for the next claim, by priority. The queue order rotates on each
-     * call, for fairness.
+     * call, for fairness, unless `first` names the queue to start with.
      */
-    nextPairs(): readonly QueuePriority[] {
-      firstQueueIndex = (firstQueueIndex + 1) % queues.length;
+    nextPairs(first?: string): readonly QueuePriority[] {
+      firstQueueIndex =
+        first === undefined ? (firstQueueIndex + 1) % queues.length : queues.indexOf(first);
       return buildPairs([...queues.slice(firstQueueIndex), ...queues.slice(0, firstQueueIndex)]);
     },
     /** All (queue, priority) pairs, in a fixed order. */

@@ -2,7 +2,13 @@ import { withJitter } from "../../base/time.js";
 import type { JobMap } from "../../define/job-definition.js";
 import type { NotifiedJob } from "../listen/arrivals.js";
 import type { PerPool } from "../slot-pools.js";
-import type { ClaimCapacity, ClaimError, ClaimRequest, QueuePriority } from "./request.js";
+import {
+  type ClaimCapacity,
+  type ClaimError,
+  type ClaimRequest,
+  firstQueue,
+  type QueuePriority,
+} from "./request.js";
 import { type ClaimResult, skippedJobPriority } from "./result.js";
 import { createScanCursors } from "./scan-cursors.js";
 import { createScanScheduler } from "./scan-scheduler.js";
@@ -108,6 +114,11 @@ export function createClaimStrategy(options: ClaimStrategyOptions): ClaimStrateg
   let scheduledClaimMs = Infinity;
   /** The priority of an overdue job that the last claim skipped because no slot was free. */
   let passedOverPriority: number | undefined;
+  /**
+   * A queue that had its turn while no slot was free, and has a job that needs one. It keeps the
+   * turn, or the slot that is reserved for that job could go to the next queue every time.
+   */
+  let queueOwedATurn: string | undefined;
   /** Whether a due job is waiting only for a free slot. */
   let hasJobAwaitingSlot = false;
   /** The queues that were throttled at the last claim. */
@@ -173,6 +184,14 @@ export function createClaimStrategy(options: ClaimStrategyOptions): ClaimStrateg
     throttledQueues = result.throttledQueues;
   };
 
+  const trackTurn = (request: ClaimRequest, result: ClaimResult): void => {
+    const queue = firstQueue(request);
+    // Ignore a claim that was already in flight when the turn was missed.
+    if (queueOwedATurn !== undefined && queueOwedATurn !== queue) return;
+    const wasMissed = request.free === 0 && result.passedOver?.needsScan === false;
+    queueOwedATurn = wasMissed ? queue : undefined;
+  };
+
   return {
     next(nowMs, capacity) {
       if (nowMs < nextMs(capacity)) return undefined;
@@ -191,7 +210,7 @@ export function createClaimStrategy(options: ClaimStrategyOptions): ClaimStrateg
         // claims that run in the meantime.
         free: isSlow ? Math.ceil(capacity.free / 2) : capacity.free,
         prefetch: isSlow ? 0 : capacity.prefetch,
-        queueCursors: cursors.nextPairs(),
+        queueCursors: cursors.nextPairs(queueOwedATurn),
         batchSizes: capacity.batchSizes,
         scan,
         leasedIds: scan === undefined ? noIds : options.leasedIds,
@@ -234,6 +253,7 @@ export function createClaimStrategy(options: ClaimStrategyOptions): ClaimStrateg
       }
       scans.onResult(request, result, nowMs, hasBacklog);
       trackThrottles(result);
+      trackTurn(sentRequest, result);
     },
     onError({ scan }, error) {
       if (scan !== undefined) scans.onError(scan, error);

@@ -350,3 +350,20 @@ describe("due jobs skipped for lack of a free slot", () => {
     expect(strategy.starvedPriority()).toBe(3);
   });
 });
+
+test("a queue whose retry needs a slot keeps its turn until a claim has one", () => {
+  const strategy = createStrategy(["busy", "retries"]);
+  const passedOver = { priority: 5, needsScan: false, position: { atUs: 0, id: 1 } };
+  const firstQueues = [0, 0, 1, 0, 0, 1, 1].map((free, nowMs) => {
+    const request = strategy.next(nowMs, { ...capacity, free, prefetch: 5 }) ?? claimRequest();
+    const queue = request.queueCursors[0]?.queue;
+    const result = { isFull: true, jobs: [claimedJob({ queue: "busy" })] };
+    strategy.onResult(
+      request,
+      claimResult({ ...result, ...(queue === "retries" && { passedOver }) }),
+      nowMs,
+    );
+    return queue;
+  });
+  expect(firstQueues.join(" ")).toBe("retries retries retries busy retries retries busy");
+});
