@@ -46,6 +46,8 @@ export interface Trace {
 /** The tracer sees a source under another name, since a thread may also load the file itself. */
 const SOURCE_SUFFIX = ".bundled.mjs";
 
+const NEVER_COPIED = /\.([cm]?tsx?|[cm]?[jt]s\.map)$/;
+
 /** What the command line imports only for other commands. */
 const UNUSED_BY_WORKER =
   /^(esbuild|acorn|@vercel\/nft|pg|postgres|drizzle-orm\/(node-postgres|postgres-js))$|^\.\/commands\/(?!worker)/;
@@ -65,14 +67,17 @@ export async function traceFiles(
     isPackaged(path) ||
     basename(path) === "package.json" ||
     (contains(project, path) && !isConfiguration);
-  const warnings: string[] = [];
+  const unresolved: { readonly id: string; readonly parent: string }[] = [];
+  let hasAppGlob = false;
   const result = await nft.nodeFileTrace(starts, {
     base: root,
     processCwd: process.cwd(),
     conditions: ["node", ...listConditions()],
     mixedModules: true,
-    ignore: (name) =>
-      contains(out, join(root, name)) || /\.([cm]?tsx?|[cm]?[jt]s\.map)$/.test(name),
+    ignore: (name) => {
+      hasAppGlob ||= isAppGlob(join(root, name));
+      return contains(out, join(root, name)) || NEVER_COPIED.test(name);
+    },
     readFile: async (path) =>
       virtual.get(path)?.code ??
       orNone(() => readFileSync(path, "utf8") + getTracerHints(path))[0] ??
@@ -90,10 +95,7 @@ export async function traceFiles(
         .catch(() => nft.resolve(id, parent, job, true))
         .catch(() => {
           // Packages try many optional dependencies, and included TypeScript is only read as text.
-          if (!isPackaged(parent) && !/\.[cm]?tsx?$/.test(parent))
-            warnings.push(
-              `${relative(".", source?.path ?? parent)}: "${id}" was not found. If the worker needs it, install it and build again.`,
-            );
+          if (!isPackaged(parent) && !/\.[cm]?tsx?$/.test(parent)) unresolved.push({ id, parent });
           return [];
         });
     },
@@ -110,6 +112,23 @@ export async function traceFiles(
     else if (isWanted(path, isConfiguration)) files.set(path, parents);
     else skipped.push(path);
   }
+  const globbers = hasAppGlob ? await findAppGlobbers(nft, root, virtual) : [];
+  // Such a glob also matches the configs and scripts of tools, whose imports the worker never runs.
+  const isNeeded = (path: string): boolean =>
+    globbers.length === 0 ||
+    starts.includes(path) ||
+    (files.get(path) ?? []).some((parent) => starts.includes(parent) && !globbers.includes(parent));
+  const toName = (path: string): string => relative(".", virtual.get(path)?.path ?? path);
+  const warnings = unresolved
+    .filter(({ parent }) => isNeeded(parent))
+    .map(
+      ({ id, parent }) =>
+        `${toName(parent)}: "${id}" was not found. If the worker needs it, install it and build again.`,
+    );
+  if (globbers.length > 0)
+    warnings.push(
+      `Files from your whole app were copied, which may include private ones, because a path in ${globbers.map(toName).join(", ")} can lead to any folder. Write its first folder as a string, as in join(process.cwd(), "templates", name). For a volume, use a relative path, as in join(folder, name).`,
+    );
   return {
     root,
     project,
@@ -120,6 +139,34 @@ export async function traceFiles(
       .flatMap(([, parents]) => parents.flatMap((parent) => virtual.get(parent)?.path ?? [])),
     warnings,
   };
+}
+
+/** The tracer turns `join(process.cwd(), folder, name)` into a glob that spans the whole app. */
+function isAppGlob(path: string): boolean {
+  const [, folder] = /^([^*]*)\*\*[\\/*]*\*[^\\/]*$/.exec(path) ?? [];
+  return folder !== undefined && contains(folder, ".") && !NEVER_COPIED.test(path);
+}
+
+/** The tracer does not say where a glob comes from, so this shows it one source at a time. */
+async function findAppGlobbers(
+  nft: typeof Nft,
+  root: string,
+  virtual: ReadonlyMap<string, Source>,
+): Promise<readonly string[]> {
+  const found = new Set<string>();
+  for (const [path, { code }] of virtual)
+    await nft.nodeFileTrace([path], {
+      base: root,
+      processCwd: process.cwd(),
+      mixedModules: true,
+      ignore: (name) => {
+        if (isAppGlob(join(root, name))) found.add(path);
+        return name.includes("*");
+      },
+      readFile: async (each) => (each === path ? code : ""),
+      resolve: async () => [],
+    });
+  return [...found].filter((path) => !isInstalled(path));
 }
 
 const LOCK_FILES = ["package-lock.json", "pnpm-lock.yaml", "yarn.lock", "bun.lock", "bun.lockb"];
