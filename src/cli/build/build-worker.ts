@@ -11,7 +11,8 @@ import { describeUncopied, describeUntracedReads, describeWrites } from "./file-
 import { listIncluded } from "./includes.js";
 import { mergeModules } from "./merge-modules.js";
 import { assertReplaceable, isAppManifest, writeFolder } from "./output-folder.js";
-import { contains, formatArgument, isInstalled } from "./paths.js";
+import { contains, formatArgument, isCode, isInstalled } from "./paths.js";
+import { listPublicVariables } from "./public-variables.js";
 import type { SecretTest } from "./secrets.js";
 import { importTracer, traceFiles } from "./trace.js";
 import { listLoadedByName } from "./untraceable-packages.js";
@@ -24,6 +25,8 @@ export interface BuildRequest {
   /** The executable of the command line. */
   readonly main: string;
   readonly isSecret: SecretTest;
+  /** The names of the variables that a production build of the web app would see. */
+  readonly definedVariables: readonly string[];
 }
 
 /** Paths are relative to the current folder. */
@@ -51,6 +54,16 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
   );
   const sources = bundles.flatMap((bundle) => bundle.sources);
   const data = bundles.flatMap((bundle) => bundle.data);
+  const isOwn = (path: string): boolean =>
+    !isInstalled(path) && !contains(join(main, "../.."), path);
+  const ownSources = sources.filter(({ path }) => isOwn(path));
+  const publicVariables = listPublicVariables(
+    request.definedVariables,
+    ownSources.map(({ code }) => code),
+    bundles
+      .flatMap(({ outputs }) => outputs.filter(({ path }) => isCode(path)))
+      .map(({ text }) => text),
+  );
 
   process.stderr.write("Tracing the files that it needs…\n");
   // Naming a single file is the way to overrule the test.
@@ -77,7 +90,10 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
   );
 
   process.stderr.write(`Copying ${copies.length} files…\n`);
-  const entry = { path: join(root, "worker.mjs"), text: formatEntry(request, root, bundles) };
+  const entry = {
+    path: join(root, "worker.mjs"),
+    text: formatEntry(request, root, bundles, publicVariables),
+  };
   // An included folder may be empty, for the worker to write to.
   const folders = includes
     .map((name) => resolve(name))
@@ -92,9 +108,6 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
     copies,
     generated: [entry, ...[merged, ...bundles].flatMap(({ outputs }) => outputs)],
   });
-  const isOwn = (path: string): boolean =>
-    !isInstalled(path) && !contains(join(main, "../.."), path);
-  const ownSources = sources.filter(({ path }) => isOwn(path));
   const copied = new Set([...copies, ...included, ...folders].filter(isOwn));
   return {
     bytes,
@@ -150,12 +163,14 @@ function formatEntry(
   { file, main }: BuildRequest,
   root: string,
   bundles: readonly AppBundle[],
+  publicVariables: readonly string[],
 ): string {
   const app: Omit<BuiltApp, "url"> = {
     origin: pathToFileURL(join(root, sep)).href,
     appFolder: relative(root, "."),
     bundles: bundles.map(({ name }) => name),
     variables: [...new Set(bundles.flatMap(({ sources }) => sources).flatMap(listStaticVariables))],
+    publicVariables,
     urlVariable: readSettings().urlVariable,
   };
   return `// Written by drizzle-queue build. It takes the options of drizzle-queue worker.

@@ -6,6 +6,7 @@ import { formatReport } from "../build/report.js";
 import { createSecretTest } from "../build/secrets.js";
 import { type Command, defineCommand, stringOption, UsageError } from "../command.js";
 import { isFile } from "../loader/app-paths.js";
+import { readEnvironment } from "../project/environment.js";
 import { findWorkerModule } from "../project/settings.js";
 
 export const build: Command = defineCommand({
@@ -31,6 +32,7 @@ Start the worker with node .worker/worker.mjs, which takes the options of the wo
     const missing = [file, ...preloads].find((each) => !isFile(each));
     if (missing !== undefined)
       throw new UsageError(`File not found: ${resolve(missing)}. Name a file of your app.`);
+    const production = readEnvironment({ ...target.options, defaultMode: "production" });
     const report = await buildWorker({
       file,
       preloads,
@@ -38,6 +40,7 @@ Start the worker with node .worker/worker.mjs, which takes the options of the wo
       out: resolve(out),
       main: fileURLToPath(new URL("../main.js", import.meta.url)),
       isSecret: createSecretTest(target.environment.variables),
+      definedVariables: production.variables.map(({ name }) => name),
     });
     return { data: { out, ...report }, text: () => formatReport(out, report) };
   },

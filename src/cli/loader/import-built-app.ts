@@ -6,11 +6,11 @@ import { inspect } from "node:util";
 import { UsageError } from "../usage-error.js";
 import { type BuiltApp, LOAD_ADVICE } from "./built-app.js";
 import type { LoadOptions, ModuleExports } from "./import-modules.js";
-import { installRuntime } from "./runtime.js";
+import { installRuntime, warn } from "./runtime.js";
 
 /** @throws {UsageError} If a variable is missing, or a bundle fails. */
 export async function importBuiltApp(
-  { url, origin, appFolder, bundles, variables }: BuiltApp,
+  { url, origin, appFolder, bundles, variables, publicVariables }: BuiltApp,
   options: LoadOptions,
 ): Promise<readonly ModuleExports[]> {
   if (options["no-bundle"])
@@ -32,10 +32,16 @@ export async function importBuiltApp(
   try {
     for (const name of bundles)
       modules = (await import(pathToFileURL(join(now, appFolder, name)).href)).default;
-    return modules;
   } catch (error) {
     throw new UsageError(
       `The built worker could not be loaded:\n${inspect(error)}\n${LOAD_ADVICE}`,
     );
   }
+  // The app may have set them while it loaded, as with dotenv.
+  const unset = publicVariables.filter((name) => !process.env[name]);
+  if (unset.length > 0)
+    warn(
+      `Your code reads variables that were defined at the build, but are unset or empty here: ${unset.join(", ")}. Unlike your web app, the worker has no inlined values. Set those that your jobs need. In Docker, repeat their ARG and ENV lines in the worker's stage, and pass --build-arg.`,
+    );
+  return modules;
 }

@@ -40,6 +40,8 @@ const SOURCES = {
     export const read = (name: string) => readFileSync(__dirname + "/data/" + name, "utf8");
     export const db = drizzle(process.env.DATABASE_URL!);`,
   "web/.env": `MAIL_TOKEN=${SECRET}`,
+  "web/.env.production": `VITE_UNSET=${SECRET}\nVITE_EMPTY=\nVITE_SET=a\nVITE_LOADED=a\nVITE_UNREAD=a`,
+  "web/.env.development": "VITE_DEBUG=a",
   "web/settings.ini": SECRET.toUpperCase(),
   "web/tsconfig.json": `{ "compilerOptions": { "paths": { "@/*": ["./src/*"] } } }`,
   "web/templates/mail.html": "included",
@@ -55,7 +57,9 @@ const SOURCES = {
   "web/src/thread.mjs": `import { parentPort } from "node:worker_threads";
     import { z } from "zod";
     parentPort.postMessage(z.string().parse("thread"));`,
-  "web/src/preload.ts": `globalThis.preloaded = "preloaded" as string;`,
+  "web/src/preload.ts": `import compiled from "../../db/compiled.cjs";
+    globalThis.preloaded = compiled.word as string;`,
+  "db/compiled.cjs": `exports.__esModule = true; exports.word = "preloaded";`,
   "web/src/broken.ts": "const a = ;",
   "web/src/worker.ts": `const { stack } = new Error();
     import { once } from "node:events";
@@ -68,6 +72,8 @@ const SOURCES = {
     import { MAIL_TOKEN, ONLY_LATER } from "$env/static/private";
     import account from "./account.json" with { type: "json" };
     console.log("App loaded", globalThis.preloaded, stack);
+    process.env.VITE_LOADED = "by the app";
+    export const { NEXT_PUBLIC_SHELL, VITE_UNSET, VITE_EMPTY, VITE_SET, VITE_DEBUG } = process.env;
     export const load = (path: string) => import(path);
     const translate = (locale: string) => import(\`@/messages/\${locale}.json\`);
     const render = (path: string) => readFileSync(path, "utf8");

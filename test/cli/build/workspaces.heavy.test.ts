@@ -45,7 +45,8 @@ test.each(["npm", "pnpm"])(
       manager === "npm" ? ".." : ".",
       "node_modules/drizzle-queue/dist/cli/main.js",
     );
-    const build = (...args: string[]): Promise<string> => run(app, [cli, "build", ...args]);
+    const build = (...args: string[]): Promise<string> =>
+      run(app, [cli, "build", ...args], { NEXT_PUBLIC_SHELL: SECRET });
     expect(await build()).toMatch(new RegExp(`Run: ${manager} \\w+ -D @vercel/nft\nexit 2`));
     linkTool(join(folder, "machine"), "@vercel");
 
@@ -93,7 +94,10 @@ test.each(["npm", "pnpm"])(
       /left out src\/account.json as a secret.*--include src\/account.json.*MODULE_NOT_FOUND.*exit 2/s,
     );
     writeFileSync(join(image, "web/src/account.json"), `{ "type": "mounted" }`);
-    const output = await run(folder, start, { ONLY_LATER: "later" });
+    const output = await run(folder, start, { ONLY_LATER: "later", VITE_EMPTY: "", VITE_SET: "b" });
+    expect(output.match(/(?<=unset or empty here: )[^.]*/g)).toEqual([
+      "NEXT_PUBLIC_SHELL, VITE_EMPTY, VITE_UNSET",
+    ]);
     expect(output).toMatch(/App loaded preloaded Error:? ?\n.*web\/src\/worker\.ts:1:/);
     expect(output).toContain("Job saw computed beside included thread mounted token later");
     expect(output).toMatch(/Job finished.*Worker stopped.*exit 0/s);
