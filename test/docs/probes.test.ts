@@ -10,7 +10,7 @@ const readNumber = (line: string, name: string, platformDefault: number): number
   Number(new RegExp(`${name}(?:: |=)(\\d+)`).exec(line)?.[1] ?? platformDefault);
 
 test.each([
-  ["livenessProbe", "failureThreshold", "periodSeconds", 10],
+  ["failureThreshold:", "failureThreshold", "periodSeconds", 10],
   ["HEALTHCHECK", "retries", "interval", 30],
 ])("%s outlasts a job that blocks for its whole lease", (probe, tries, period, defaultSeconds) => {
   const line = findLine(guide, probe);
@@ -20,12 +20,17 @@ test.each([
   expect(guide).toContain("a lease over five minutes");
 });
 
-test.each(["startupProbe", "livenessProbe", "HEALTHCHECK"])(
+test.each(["livenessProbe", "HEALTHCHECK"])(
   "%s uses the path that passes during a database outage",
   (probe) => {
     expect(findLine(guide, probe)).toContain("/alive");
   },
 );
+
+test("the YAML for Kubernetes has no probe that could kill a worker whose jobs block", () => {
+  expect(guide.match(/^\w+Probe(?=:)/gm)).toEqual(["readinessProbe"]);
+  expect(findLine(guide, "readinessProbe")).toContain("/ready");
+});
 
 test("Cloud Run's startup probe waits for the database, within the platform's limits", () => {
   const line = findLine(guide, "--startup-probe");

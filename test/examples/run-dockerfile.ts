@@ -80,7 +80,7 @@ function runStage(lines: readonly string[], build: StageBuild): Image {
       });
     else if (instruction === "CMD") image = { ...image, command: JSON.parse(rest) as string[] };
     else if (line === "USER node") image = { ...image, user: NODE_USER };
-    else if (line !== "WORKDIR /app" && !["", "#", "ENV", "EXPOSE"].includes(instruction))
+    else if (line !== "WORKDIR /app" && !["", "#", "ARG", "ENV", "EXPOSE"].includes(instruction))
       throw new Error(`Dockerfile: this is not known here: ${line}`);
   }
   return image;
