@@ -37,7 +37,10 @@ const isOrder = ({ tenant, id }: Order) => and(eq(orders.tenant, tenant), eq(ord
 
 /** Stands for your payment provider and your warehouse. Lookups must see the latest requests. */
 export const services = {
-  /** Also store the key with the charge, as in Stripe's `metadata`, for `findCharge`. */
+  /**
+   * Throw unless the payment has succeeded: Stripe also answers 200 for `requires_action` and
+   * `processing`. Store the key with the charge, as in Stripe's `metadata`, for `findCharge`.
+   */
   charge: async (cents: number, key: string): Promise<string> => {
     console.log(`Charged ${cents} with the key ${key}`);
     return "ch_1";
@@ -50,6 +53,7 @@ export const services = {
     console.log(`Refunded ${chargeId} with the key ${key}`),
   /** True if a full refund has succeeded or is pending. */
   hasRefunded: async (_chargeId: string): Promise<boolean> => false,
+  /** Throw `FailJob` if the warehouse refuses the order, to refund it at once. */
   ship: async ({ id }: Order, _chargeId: string, key: string): Promise<void> =>
     console.log(`Shipped ${id} with the key ${key}`),
   /** True once the warehouse has accepted the shipment, even if the parcel has not left. */
@@ -113,7 +117,11 @@ export const handlers = defineHandlers(queue, db, {
       chargeOnce(cents, (await chargeKey(order)) ?? stepKey),
     );
     try {
-      await step("ship", () => shipOnce(order, chargeId), { maxAttempts: 3 });
+      // Tries for about 45 minutes, so that a short outage of either service refunds no order.
+      await step("ship", () => shipOnce(order, chargeId), {
+        maxAttempts: 30,
+        backoff: { base: { seconds: 5 }, max: { minutes: 2 } },
+      });
     } catch (error) {
       if (error instanceof StepFailedError)
         await step.commit("abandon", (tx) => abandon(tx, order, chargeId));

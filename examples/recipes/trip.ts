@@ -18,7 +18,7 @@ export const handlers = defineHandlers(queue, db, {
   trip: async ({ payload, step }) => {
     const hotel = await step("hotel", (key) => bookHotel(payload.to, key));
     try {
-      await step("flight", (key) => bookFlight(payload.to, key), { maxAttempts: 5 });
+      await step("flight", (key) => bookFlight(payload.to, key), { maxAttempts: 10 });
     } catch (error) {
       if (error instanceof StepFailedError)
         await step("cancel hotel", (key) => cancelHotel(hotel, key));

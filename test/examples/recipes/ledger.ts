@@ -4,6 +4,7 @@
  * Only one process may use it at a time.
  */
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { FailJob } from "drizzle-queue";
 import type { services } from "../../../examples/recipes/payment-key.js";
 
 export type Operation = "charge" | "ship" | "refund";
@@ -28,6 +29,7 @@ export interface Ledger {
 }
 
 function createError(operation: Operation, fault: string): Error {
+  if (operation === "ship" && fault === "refusal") return new FailJob("Out of stock.");
   const type = operation === "charge" && fault === "refusal" ? "StripeCardError" : "StripeAPIError";
   return Object.assign(new Error(fault), { type });
 }

@@ -1,11 +1,13 @@
 /** Checks what the payment recipe really charges, ships and refunds. */
-import { randomUUID } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createAdmin } from "drizzle-queue/admin";
+import { drainJobs } from "drizzle-queue/testing";
 import { afterAll, beforeEach, describe, expect, test, vi } from "vitest";
 import { openFixture } from "../../support/fixture.js";
+import { SEED } from "../../support/seed.js";
 import { waitUntil } from "../../support/wait-until.js";
 import { crash, db, start, useDatabase } from "./app.js";
 import { type Ledger, openLedger } from "./ledger.js";
@@ -39,8 +41,8 @@ beforeEach(async () => {
 
 const loseReply = (): Promise<never> => Promise.reject(new Error("Timed out."));
 
-async function placeOrder(): Promise<number> {
-  const order = { tenant: "acme", id: "A7" };
+async function placeOrder(id = "A7"): Promise<number> {
+  const order = { tenant: "acme", id };
   await db.insert(orders).values({ ...order, paymentNumber: 1 });
   return (await queue.enqueueNow(db, "checkout", { order, cents: 500 })).id;
 }
@@ -242,4 +244,97 @@ describe.for(["remembered", "forgotten"])("with %s keys", (keys) => {
       expect(ledger.listEffects()).toEqual(effects);
     },
   );
+});
+
+describe("while the services are unreliable", () => {
+  const unavailable = (): Promise<never> => Promise.reject(new Error("Unavailable."));
+
+  function failCalls(shouldFail: (name: string, key: string) => boolean): void {
+    for (const [name, call] of Object.entries(ledger.services))
+      Object.assign(services, {
+        [name]: (...args: unknown[]): unknown =>
+          shouldFail(name, String(args.at(-1)))
+            ? unavailable()
+            : Reflect.apply(call, undefined, args),
+      });
+  }
+
+  async function runUntilShippingWaits(code = handlers): Promise<void> {
+    const instrumentation = fixture.spy.listener;
+    const stop = await start("worker", { queue, handlers: code, instrumentation });
+    await fixture.spy.next("job.waits");
+    await stop();
+  }
+
+  test("every paid order ships once and none is refunded, if 30 % of all calls fail", async () => {
+    // Each call has its own sequence, so the order in which jobs run does not change the result.
+    const counts = new Map<string, number>();
+    failCalls((name, key) => {
+      const call = `${name} ${key}`;
+      counts.set(call, (counts.get(call) ?? 0) + 1);
+      const hash = createHash("sha256").update(`${SEED} ${call} ${counts.get(call)}`);
+      return hash.digest().readUInt32BE() / 2 ** 32 < 0.3;
+    });
+    for (let order = 1; order <= 40; order += 1) await placeOrder(`A${order}`);
+    await finish();
+    // About one checkout in 800 runs out of attempts before it has charged anything.
+    const paid = new Set(ledger.keys.filter((key) => key?.startsWith("charge:")));
+    expect(paid.size).toBeGreaterThan(36);
+    const expected = [...paid].flatMap((_, index) => [
+      `charge ch_${index + 1}`,
+      `ship ch_${index + 1}`,
+    ]);
+    expect(ledger.listEffects().toSorted()).toEqual(expected.toSorted());
+  });
+
+  test.for([
+    { service: "provider", call: "hasRefunded" },
+    { service: "warehouse", call: "ship" },
+  ])("an order ships after the $service has failed 20 times in a row", async ({ call }) => {
+    let failures = 0;
+    failCalls((name) => name === call && (failures += 1) <= 20);
+    await placeOrder();
+    await finish();
+    expect(ledger.listEffects()).toEqual(SHIPPED);
+  });
+
+  test("an order is refunded if the warehouse never recovers", async () => {
+    services.ship = unavailable;
+    await placeOrder();
+    await finish();
+    expect(ledger.listEffects()).toEqual(REFUNDED);
+  });
+
+  test("an order that the warehouse refuses is refunded without another try", async () => {
+    ledger.faults.ship = "refusal";
+    await placeOrder();
+    await finish();
+    expect(ledger.keys).toEqual(["charge:acme:A7:1", "ship:ch_1", "refund:ch_1"]);
+  });
+
+  test("an order that is cancelled between two tries is refunded", async () => {
+    services.ship = unavailable;
+    const id = await placeOrder();
+    await runUntilShippingWaits();
+    Object.assign(services, ledger.services);
+    expect(await admin.cancel(db, id)).toBe("cancelled");
+    await drainJobs({ queue, db, handlers, timeout: { minutes: 1 } });
+    expect(ledger.listEffects()).toEqual(REFUNDED);
+  });
+
+  test("an order that began shipping with a limit of three tries gets the new limit", async () => {
+    await placeOrder();
+    await runUntilShippingWaits({
+      ...handlers,
+      checkout: async ({ step }) => {
+        await step("charge", () => services.charge(500, "charge:acme:A7:1"));
+        await step("ship", unavailable, { maxAttempts: 3 });
+      },
+    });
+    ledger.lookups = "stale"; // only the stored step can prevent another request to charge
+    let failures = 0;
+    failCalls((name) => name === "ship" && (failures += 1) <= 5);
+    await finish();
+    expect(ledger.keys).toEqual(["charge:acme:A7:1", "ship:ch_1"]);
+  });
 });
