@@ -1,23 +1,8 @@
 import { SnoozeJob } from "drizzle-queue";
-import { transformSync } from "esbuild";
 import { afterEach, describe, expect, test, vi } from "vitest";
 import { createTestDrain, queue } from "../drain/fixture.js";
 import { openFixture } from "../support/fixture.js";
-import { codeBlocks, readPage } from "./pages.js";
-
-/**
- * Evaluates the code block of `page` that contains `marker`, with `bindings` replacing its imports.
- * Returns the value of the variable `name`.
- */
-function evaluateDocsBlock(page: string, marker: string, name: string, bindings: object): unknown {
-  const block = codeBlocks(readPage(page)).find(({ code }) => code.includes(marker));
-  const source = block?.code.replaceAll(/^import .*$|^export /gm, "") ?? "";
-  const { code } = transformSync(source, { loader: "ts" });
-  // oxlint-disable-next-line typescript/no-implied-eval -- The manual's own text is what is tested.
-  return new Function(...Object.keys(bindings), `${code}; return ${name};`)(
-    ...Object.values(bindings),
-  );
-}
+import { evaluateDocsBlock } from "./evaluate-block.js";
 
 afterEach(() => void vi.useRealTimers());
 
