@@ -20,12 +20,24 @@ const REQUEST_KEYS =
 const MIN_SECRET_LENGTH = 8;
 const MAX_SECRETS = 100;
 const MAX_DEPTH = 4;
+/** gaxios overwrites its request's credentials with this, so only their form can identify them. */
+const ERASED = "<<REDACTED>";
+/** Google's tokens and secrets, or what follows a scheme, except words as in `Bearer error_uri=`. */
+const CREDENTIAL_FORM =
+  /\b(ya29\.|1\/\/0|GOCSPX-)[\w.-]{16,}|(?<=Bearer )(?=[a-z_.~+/-]*[A-Z\d])[\w.~+/-]{16,}=*|(?<=Basic )(?![A-Z]?[a-z]+\b)[A-Za-z\d+/]{12,}=*/g;
 
 /** Also lists `Headers` and forms, but no other iterable: it may be an upload that never ends. */
-export const listEntries = (value: unknown): readonly [string, unknown][] =>
+const listEntries = (value: unknown): readonly [string, unknown][] =>
   typeof Object(value).entries === "function"
     ? [...Object(value).entries()]
     : Object.entries(Object(value));
+
+/** Accepts a record, any iterable of pairs (the Azure SDK's has no `entries`), or `rawHeaders`. */
+export function listHeaders(headers: object): readonly [string, unknown][] {
+  if (Array.isArray(headers) && typeof headers[0] === "string")
+    return headers.flatMap((name: string, at) => (at % 2 === 0 ? [[name, headers[at + 1]]] : []));
+  return Symbol.iterator in headers ? [...Object(headers)] : listEntries(headers);
+}
 
 function splitCredential(name: string, text: string): readonly string[] {
   if (/cookie/i.test(name))
@@ -49,11 +61,17 @@ function findSecrets(
       findSecrets(Array.isArray(value) ? name : key, each, depth + 1, isHeader),
     );
   const text = String(value as string | number | URL);
+  if (text.startsWith(ERASED)) return [ERASED];
   if (isCredential(name, text, isHeader)) return splitCredential(name, text);
   if (depth > 0) return [];
   const json: unknown = tryOrUndefined(() => JSON.parse(text));
   return findSecrets("", json ?? new URLSearchParams(text.replace(/^[^=]*\?/, "")), 1, false);
 }
+
+const findSecretsInPart = (key: string, part: object | string): readonly string[] =>
+  key.startsWith("header") && typeof part === "object"
+    ? listHeaders(part).flatMap(([name, value]) => findSecrets(name, value, 1, true))
+    : findSecrets(key, part, 0, false);
 
 /** Google's `key` is a credential. The key of a file or a ticket is not. */
 const isCredential = (name: string, text: string, isHeader: boolean): boolean =>
@@ -96,17 +114,16 @@ export function createRedactor(errors: ReadonlySet<unknown>): Redact {
   const sources = [...errors].flatMap(listRequests);
   const found = REQUEST_KEYS.flatMap((key) =>
     sources.flatMap(
-      (each) =>
-        tryOrUndefined(() =>
-          findSecrets(key, Object(each)[key] ?? null, 0, key.startsWith("header")),
-        ) ?? [],
+      (each) => tryOrUndefined(() => findSecretsInPart(key, Object(each)[key] ?? {})) ?? [],
     ),
   );
   const secrets = [...new Set(found)]
+    .filter((each) => each !== ERASED)
     // Redacting the password "password" would change the code `weak_password`.
     .filter((each) => each.length >= MIN_SECRET_LENGTH && !/^[a-z_]{1,15}$/.test(each))
     .slice(0, MAX_SECRETS)
     .flatMap(listSpellings)
     .sort((a, b) => b.length - a.length);
-  return (text) => secrets.reduce((rest, secret) => rest.replaceAll(secret, REDACTED), text);
+  const patterns = found.includes(ERASED) ? [...secrets, CREDENTIAL_FORM] : secrets;
+  return (text) => patterns.reduce<string>((rest, each) => rest.replaceAll(each, REDACTED), text);
 }

@@ -56,9 +56,12 @@ function restoreHeaders({ lost, type, ...outline }: Outline, path: string, miss:
     if (lost && !(name in stored)) miss(`${path}.${name}`);
     return stored[name];
   };
+  const findKey = (name: string): string =>
+    Object.keys(stored).find((key) => key.toLowerCase() === name) ?? name;
   const methods: Fields = {
-    get: (name: string): unknown => read(name.toLowerCase()) ?? (isAxios ? undefined : null),
-    has: (name: string): boolean => read(name.toLowerCase()) !== undefined,
+    get: (name: string): unknown =>
+      read(findKey(name.toLowerCase())) ?? (isAxios ? undefined : null),
+    has: (name: string): boolean => read(findKey(name.toLowerCase())) !== undefined,
     getContentType: (): unknown => read("content-type"),
     getContentLength: (): unknown => read("content-length"),
     toJSON: (): object => ({ ...stored }),

@@ -10,7 +10,7 @@ import {
 } from "../../../base/sanitize-error.js";
 import type { ErrorClasses } from "../../../define/messages.js";
 import { identifyClass, KNOWN_CLASSES } from "./classes.js";
-import type { Redact } from "./credentials.js";
+import { createRedactor, type Redact } from "./credentials.js";
 import { isNonStringScalar, isObject, partitionFields } from "./flat-fields.js";
 import type { Outlines } from "./outline.js";
 import { MAX_BODY_BYTES } from "./store-body.js";
@@ -85,8 +85,11 @@ export const serializeSummary = (thrown: unknown): SerializedError =>
   summarizeError(thrown, ERROR_MAX_LENGTHS, credentialFilter(thrown));
 
 /** Redacts the text of an error that an HTTP client caused. Other errors keep their URLs. */
-const credentialFilter = (thrown: unknown): Redact =>
-  [...collectErrorChain(thrown)].some(isHttpClientError) ? withoutCredentials : String;
+function credentialFilter(thrown: unknown): Redact {
+  const chain = collectErrorChain(thrown);
+  const redact = readUntracked(() => createRedactor(chain)) ?? String;
+  return [...chain].some(isHttpClientError) ? (text) => redact(withoutCredentials(text)) : redact;
+}
 
 /** The `fetch` responses in an error and its causes, whose bodies must be read before it is stored. */
 export const findUnreadResponses = (thrown: unknown): readonly Response[] =>

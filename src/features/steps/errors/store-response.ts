@@ -2,7 +2,7 @@
 import { Buffer } from "node:buffer";
 import { tryOrUndefined } from "../../../base/safe-read.js";
 import { startTimer } from "../../../base/time.js";
-import { createRedactor, listEntries, REDACTED, SECRET_NAME } from "./credentials.js";
+import { createRedactor, listHeaders, REDACTED, SECRET_NAME } from "./credentials.js";
 import type { Outline, Outlines } from "./outline.js";
 import {
   type BodyRules,
@@ -102,12 +102,14 @@ function outlineFields(response: Fields, rules: BodyRules): Outlines {
     const bytes = fetchedBodies.get(response)?.bytes;
     fields["json"] = bytes ? outlineBytes(bytes, rules) : UNREADABLE_BODY;
   }
-  return { ...fields, headers: outlineHeaders(response["headers"], rules) };
+  const headers = tryOrUndefined(() => outlineHeaders(response["headers"], rules));
+  return { ...fields, headers: headers ?? UNREADABLE_BODY };
 }
 
 function outlineHeaders(headers: unknown, rules: BodyRules): Outline {
+  if (typeof headers === "string") return UNREADABLE_BODY;
   const hide = (value: unknown): unknown => (Array.isArray(value) ? value.map(hide) : REDACTED);
-  const visible = listEntries(headers).map(([name, value]) => [
+  const visible = listHeaders(Object(headers)).map(([name, value]) => [
     name,
     SECRET_NAME.test(name) ? hide(value) : value,
   ]);
@@ -120,6 +122,7 @@ function outlineHeaders(headers: unknown, rules: BodyRules): Outline {
   return {
     ...outline,
     fields: Object.fromEntries(fields),
+    ...(Array.isArray(headers) && { lost: true }),
     ...(type === "AxiosHeaders" && { type }),
   };
 }

@@ -1,0 +1,98 @@
+import { AxiosHeaders } from "axios";
+import { describe, expect, test } from "vitest";
+import { type Caught, catching, type Read, replayInKit } from "./catching.js";
+
+const TOKEN = "4eC39HqLyjWDarjtT1zdp7dc";
+
+/** What a replay reads from an error with these fields, and the fields of which it warns. */
+async function readCopy(fields: object, read: Read) {
+  const call = () => Promise.reject(Object.assign(new Error("Refused"), fields));
+  const { flow, seen } = catching(call, true, read);
+  const warned = await replayInKit(flow);
+  return { value: seen.at(-1) as Caught, warned };
+}
+
+describe.each<[string, (pairs: [string, string][]) => unknown]>([
+  ["an iterable, as in the Azure SDK", (pairs) => ({ [Symbol.iterator]: () => pairs.values() })],
+  ["a Map", (pairs) => new Map(pairs)],
+  ["Headers", (pairs) => new Headers(pairs)],
+  ["AxiosHeaders", (pairs) => new AxiosHeaders(Object.fromEntries(pairs))],
+  ["an array of pairs", (pairs) => pairs],
+  ["a raw array", (pairs) => pairs.flat()],
+])("headers in %s", (_, create) => {
+  const headers = create([
+    ["Retry-After", "7"],
+    ["X-Api-Key", "new"],
+  ]);
+  const fields = {
+    message: `Bad ${TOKEN}`,
+    request: { headers: create([["Authorization", `Bearer ${TOKEN}`]]) },
+    response: { status: 429, headers, data: `Bad ${TOKEN}` },
+  };
+
+  test("can be read from the copy", async () => {
+    const copy = await readCopy(fields, (e) => e.response.headers.get("retry-after"));
+    expect(copy).toEqual({ value: "7", warned: [] });
+  });
+
+  test("have their secrets redacted, also in an echo", async () => {
+    const { value } = await readCopy(fields, (e) => [
+      e.response.headers.get("x-api-key"),
+      e.response.data,
+      e.message,
+    ]);
+    expect(value).toEqual(["[redacted]", "Bad [redacted]", "Bad [redacted]"]);
+  });
+});
+
+test.each([
+  ["are a string", `set-cookie: ${TOKEN}`],
+  [
+    "throw",
+    {
+      [Symbol.iterator]() {
+        throw new Error("Closed");
+      },
+    },
+  ],
+])("headers that %s are dropped with a warning, and the body is kept", async (_, headers) => {
+  const copy = await readCopy(
+    { request: { headers }, response: { status: 429, headers, data: "Busy" } },
+    ({ response }) => [response.data, Object.keys(response.headers), response.headers.get("age")],
+  );
+  expect(copy).toEqual({
+    value: ["Busy", [], null],
+    warned: [expect.stringContaining("response.headers.age")],
+  });
+});
+
+describe("a request whose credentials gaxios has erased", () => {
+  const erased = "<<REDACTED> - See `errorRedactor` option in `gaxios` for configuration>.";
+  const inHeader = { headers: new Headers({ authorization: erased }) };
+  async function echo(config: object, data: string): Promise<unknown> {
+    const fields = { config, message: data, response: { status: 401, data } };
+    return (await readCopy(fields, (e) => [e.message, e.response.data])).value;
+  }
+
+  test.each([
+    [`Bearer ${TOKEN}`, "Bearer [redacted]"],
+    [`Basic ${btoa("ada:lovelace1815")}`, "Basic [redacted]"],
+    [`ya29.${TOKEN} expired`, "[redacted] expired"],
+    [`1//0${TOKEN}`, "[redacted]"],
+    [`GOCSPX-${TOKEN}`, "[redacted]"],
+  ])("has the echo %s redacted, unlike other requests", async (text, redacted) => {
+    expect(await echo(inHeader, text)).toEqual([redacted, redacted]);
+    expect(await echo({ body: erased }, text)).toEqual([redacted, redacted]);
+    expect(await echo({}, text)).toEqual([text, text]);
+  });
+
+  test.each([
+    'Bearer error_description="expired"',
+    "Basic Authentication is off",
+    "Basic plan-2024-monthly",
+    `File ${TOKEN}`,
+    erased,
+  ])("keeps %s", async (text) => {
+    expect(await echo(inHeader, text)).toEqual([text, text]);
+  });
+});
