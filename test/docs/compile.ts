@@ -23,8 +23,11 @@ export const SHARED_FILES: Readonly<Record<string, string>> = {
     'export { accounts, embeddings, products, reportFiles, reports, trials, users } from "../app.js";',
 };
 
-/** Type-checks snippets in strict mode, and returns the errors with their locations. */
-export function typeErrors(snippets: readonly Snippet[]): readonly string[] {
+/** Type-checks snippets (by default in strict mode), and returns the errors with their locations. */
+export function typeErrors(
+  snippets: readonly Snippet[],
+  { strict = true } = {},
+): readonly string[] {
   const files = new Map<string, { readonly text: string; readonly at: string }>();
   for (const [index, { at, folder, code }] of snippets.entries()) {
     const inFolder = (name: string): string => join(fixtures, folder, name);
@@ -37,7 +40,7 @@ export function typeErrors(snippets: readonly Snippet[]): readonly string[] {
     }
     files.set(path, { text: asModule(code), at });
   }
-  const program = createVirtualProgram(files);
+  const program = createVirtualProgram(files, strict);
   return [...files].flatMap(([path, { at }]) => {
     const source = program.getSourceFile(path);
     const diagnostics = [
@@ -61,15 +64,18 @@ function asModule(code: string): string {
   return `export async function example() { ${code}\n}`;
 }
 
-function createVirtualProgram(files: ReadonlyMap<string, { readonly text: string }>): ts.Program {
+function createVirtualProgram(
+  files: ReadonlyMap<string, { readonly text: string }>,
+  strict: boolean,
+): ts.Program {
   const options: ts.CompilerOptions = {
     ...projectPathMappings(),
     target: ts.ScriptTarget.ES2023,
     module: ts.ModuleKind.NodeNext,
     types: ["node"],
-    strict: true,
-    noUncheckedIndexedAccess: true,
-    exactOptionalPropertyTypes: true,
+    strict,
+    noUncheckedIndexedAccess: strict,
+    exactOptionalPropertyTypes: strict,
     skipLibCheck: true,
     noEmit: true,
   };

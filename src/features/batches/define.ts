@@ -123,10 +123,13 @@ export interface BatchHandler<D, N extends string, Tx, X = unknown> {
   ) => BatchResults<D> | Promise<BatchResults<D>> | KeepLiterals<D>;
 }
 
+/** Without `strictNullChecks`, `undefined` also extends `object`. */
 type ForbidOutputSchema<D> = D extends { readonly output: object }
-  ? {
-      readonly __noOutput: "drizzle-queue: a batch handler writes no output; give this job a function";
-    }
+  ? D["output"] extends undefined
+    ? unknown
+    : {
+        readonly __noOutput: "drizzle-queue: a batch handler writes no output; give this job a function";
+      }
   : unknown;
 
 type PickContext<X> = X extends { readonly context: infer C } ? { readonly context: C } : unknown;

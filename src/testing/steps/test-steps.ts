@@ -4,7 +4,13 @@ import type { EventError } from "../../base/event-error.js";
 import { assertKnownOptions, invalidOption } from "../../base/options.js";
 import type { SanitizedError } from "../../base/sanitize-error.js";
 import { getDefinition } from "../../define/define-jobs.js";
-import type { JobMap, KeyInput, PayloadInput, ResultInput } from "../../define/job-definition.js";
+import type {
+  JobMap,
+  KeyInput,
+  PayloadInput,
+  ResultInput,
+  ResultSchema,
+} from "../../define/job-definition.js";
 import { type MessageInput, type MessageMap, messageSchema } from "../../define/messages.js";
 import { parseMessage, parseResult } from "../../define/parse-payload.js";
 import { checkTenant } from "../../define/tenant.js";
@@ -51,7 +57,11 @@ export type JobOfStep<M extends JobMap> = {
 }[keyof M & string];
 
 /** The result argument of `endJob`, which is omitted for a job without a result schema. */
-type ResultArgs<D> = [ResultInput<D>] extends [void] ? [] : [result: ResultInput<D>];
+type ResultArgs<D> = [ResultInput<D>] extends [void]
+  ? []
+  : [ResultSchema<D>] extends [undefined] // only without `strictNullChecks`
+    ? []
+    : [result: ResultInput<D>];
 
 /** One job's recorded steps and simulated time, kept across `runHandler` calls. */
 export interface TestSteps<M extends JobMap, S extends MessageMap> {
