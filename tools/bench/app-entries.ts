@@ -19,8 +19,8 @@ export interface AppSettings {
   readonly poolSize?: number;
   /** The size of a peer's node-postgres pool beside postgres.js. Defaults to 3. */
   readonly peerPoolSize?: number;
-  /** The pool's idle timeout. The default, 0, keeps idle connections open. */
-  readonly idleTimeoutMillis?: number;
+  /** The pool's idle timeout. Unset or 0 keeps idle connections open. "default" is the driver's. */
+  readonly idleTimeoutMillis?: number | "default";
   /** Overrides `--concurrency`. */
   readonly concurrency?: number;
   /** Leaves the worker's settings and concurrency at the library's defaults, where they keep up. */

@@ -68,25 +68,32 @@ const allEntries = (bench: BenchContext): readonly BenchEntry[] =>
     ),
   );
 
-/** The call that cron makes. It includes the housekeeping that back-to-back calls skip. */
+/** By default, node-postgres closes a connection after ten idle seconds, and postgres.js does not. */
+const withDefaultPool = (entry: BenchEntry): BenchEntry =>
+  variant(entry, { idleTimeoutMillis: "default" });
+
+/** The call that cron makes. It includes the logins and housekeeping that back-to-back calls skip. */
 export const serverlessCron: Benchmark = {
   name: "serverless-cron",
   title: "A drain of one job, called by cron",
   delayMs: 2,
   run: (outer) =>
-    withApps(outer, allEntries(outer), async (bench, apps) => {
+    withApps(outer, allEntries(outer).map(withDefaultPool), async (bench, apps) => {
       const samples = createSamples(bench);
-      const call = (app: App): Promise<Sample> =>
-        measureCall(bench, app, { isNew: false, jobs: 1 });
-      for (const app of apps) await call(app);
+      const oneJob = { isNew: false, jobs: 1 };
+      for (const app of apps) await enqueueAndCall(bench, app, oneJob);
       await interleave(
         apps,
         bench.readmeRounds,
-        async (app) => samples.add(app.name, await call(app)),
-        () => sleep(bench.seconds * 1_000),
+        async (app) => samples.add(app.name, await measureCall(bench, app, oneJob)),
+        async () => {
+          // An enqueue just before the call would open the pool's connection for it.
+          for (const app of apps) await enqueue(app, oneJob.jobs);
+          await sleep(bench.seconds * 1_000);
+        },
       );
       return samples.result([
-        `In each round, all apps wait for the same ${bench.seconds} s, and are then called in turn. Each keeps its process, its drain and its pool's connections.`,
+        `In each round, all apps enqueue a job, wait for the same ${bench.seconds} s, and are then called in turn. Each keeps its process and its drain. Pools have their driver's default idle timeout: node-postgres closes a connection after 10 s, and postgres.js keeps it.`,
         ...CALL_NOTES,
       ]);
     }),
@@ -132,11 +139,11 @@ async function measureCases(
   await withApps(outer, entries, (bench, apps) =>
     interleave(apps, bench.rounds, async (app) => {
       // Opens the pool's connections, and does the housekeeping that is due since the last round.
-      await measureCall(bench, app, { isNew: false, jobs: POOL_SIZE });
+      await enqueueAndCall(bench, app, { isNew: false, jobs: POOL_SIZE });
       for (const each of cases) {
         const calls: Sample[] = [];
         const count = each.isNew || each.jobs > 1 ? 1 : REPEATS;
-        while (calls.length < count) calls.push(await measureCall(bench, app, each));
+        while (calls.length < count) calls.push(await enqueueAndCall(bench, app, each));
         samples.add(casePrefix(each) + app.name, medians(calls));
       }
     }),
@@ -185,14 +192,22 @@ async function startApp(
   return { name, url, child, enqueued: 0 };
 }
 
+async function enqueue(app: App, count: number): Promise<void> {
+  await app.child.call("seedFrom", { count, from: app.enqueued });
+  app.enqueued += count;
+}
+
+async function enqueueAndCall(bench: BenchContext, app: App, each: Case): Promise<Sample> {
+  await enqueue(app, each.jobs);
+  return measureCall(bench, app, each);
+}
+
 async function measureCall(
   { server, delay }: BenchContext,
   app: App,
   { isNew, jobs }: Case,
 ): Promise<Sample> {
   if (delay === undefined) throw new Error("Counting round trips requires a --delay above 0.");
-  await app.child.call("seedFrom", { count: jobs, from: app.enqueued });
-  app.enqueued += jobs;
   const stopRecording = await delay.recordRoundTrips();
   const cpuBeforeMs = childrenCpuMs(server.pid, []);
   const { calledAt, startedAt, returnedAt } = await app.child.call("invoke", { isNew, jobs });

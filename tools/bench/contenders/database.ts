@@ -21,13 +21,14 @@ export function openDatabase(url: string, max: number, settings: AppSettings): C
   const pool = new pg.Pool({
     connectionString: url,
     max: isPostgresJs ? peerPoolSize : max,
-    idleTimeoutMillis,
+    ...(idleTimeoutMillis !== "default" && { idleTimeoutMillis }),
   });
   if (!isPostgresJs) return { db: drizzle(pool), pool, end: () => pool.end() };
   const client = postgres(url, {
     max,
     prepare,
-    ...(idleTimeoutMillis > 0 && { idle_timeout: idleTimeoutMillis / 1_000 }),
+    ...(idleTimeoutMillis !== "default" &&
+      idleTimeoutMillis > 0 && { idle_timeout: idleTimeoutMillis / 1_000 }),
   });
   return {
     db: drizzleOnPostgresJs(client),
