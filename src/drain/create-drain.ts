@@ -312,6 +312,7 @@ function createDrainComponents<
   const drain: DrainDeadline = {
     abortsAtMs: () => run.abortsAtMs(),
     hasTimeFor: (name) => run.hasTimeFor(name),
+    isTaskIdle: (task) => run.isTaskIdle(task),
     onRunEnded: tally.onRunEnded,
     watchBatch: tally.watchBatch,
   };

@@ -58,6 +58,7 @@ export function createDrainLoop(options: DrainLoopOptions) {
   let prunedAtMs = -Infinity;
   let nextFullCheckMs = 0;
   let startsBeforeRun = 0;
+  let idleTasks: readonly string[] = [];
 
   const remainingMs = (): number => deadlineMs - monotonicMs();
   const remainingForJobsMs = (): number => remainingMs() - SHUTDOWN_RESERVE_MS - graceMs;
@@ -112,6 +113,7 @@ export function createDrainLoop(options: DrainLoopOptions) {
     const { advice } = state;
     const nextDue = await queryNextDue(state);
     state.nextDue = nextDue;
+    idleTasks = nextDue.idleTasks;
     const isStalled = state.callCountAtStall === callCountAtStart;
     if (isTooLate(state, callCountAtStart) || isStalled || !needsWorker(nextDue, state)) {
       const fullCheckInMs = Math.ceil(Math.max(0, nextFullCheckMs - monotonicMs()));
@@ -190,6 +192,7 @@ export function createDrainLoop(options: DrainLoopOptions) {
      */
     abortsAtMs: (): number => deadlineMs - SHUTDOWN_RESERVE_MS,
     hasTimeFor,
+    isTaskIdle: (task: string): boolean => idleTasks.includes(task),
   };
 }
 

@@ -70,7 +70,7 @@ export interface WorkerSetup extends CheckedHooks {
   readonly drain?: DrainDeadline | undefined;
   /**
    * True if a drain starts its worker again soon after a full start. The worker then skips the
-   * warnings and housekeeping of a start, and searches that the drain's own query makes anyway.
+   * warnings and housekeeping of a start.
    */
   readonly isRestart?: boolean;
   readonly emit: Emit;
@@ -132,6 +132,8 @@ export interface DrainDeadline {
   readonly abortsAtMs: () => number;
   /** Whether a job of this name is expected to finish if it starts now. */
   readonly hasTimeFor: (name: string) => boolean;
+  /** Whether the check that started this worker found no row for this background task to read. */
+  readonly isTaskIdle: (task: string) => boolean;
   /** Times a run. Its final event would be too late: the next claim carries its outcome. */
   readonly onRunEnded: (jobId: number) => void;
   /** Announces a started batch. The result tells whether it has proved too long for any call. */

@@ -253,11 +253,3 @@ export const displayWaitsForSql = (job = ""): string =>
 export const displayWaitReasonSql = (whenDue: string): string => `
   case when not ${hasStatus("queued")} then null when ${isBlocked()} then 'order'
     when ${isDisplayedAsDue("")} then ${whenDue} else coalesce(waits_for, 'time') end`;
-
-/**
- * SQL for a due time in epoch milliseconds: now if it has passed, null if it is infinite. Now is
- * rounded down and future times up, so that rounding never changes whether a job is due.
- */
-export const dueEpochMsSql = (time: string): string =>
-  `case when ${time} <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000::float8)::bigint
-    when ${time} < to_timestamp(${MAX_DATE_MS / 1_000}) then ceil(date_part('epoch', ${time}) * 1000::float8)::bigint end`;

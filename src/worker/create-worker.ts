@@ -270,8 +270,8 @@ export function createInternalWorker<
   return { worker, workload: () => run?.workload };
 }
 
-/** Less than a minute, so that each call by a cron service gets a full start. */
-const FULL_START_INTERVAL_MS = 50_000;
+/** As often as a drain prunes. */
+const FULL_START_INTERVAL_MS = 300_000;
 
 const jobCounters = new WeakMap<Worker, () => number | undefined>();
 

@@ -1,10 +1,16 @@
 import type { Executor } from "../db/executor.js";
-import { pgTextArray, statement } from "../db/statements/statement.js";
+import { pgTextArray, statementByShape } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { withoutJit } from "../db/transactions/transaction-settings.js";
 import { usesCustomOrdering } from "../define/order-rules.js";
 import type { WorkerContext, WorkerSetup } from "../engine/context.js";
-import { type NextDue, type NextDueFragment, nextDueSql } from "../engine/next-due.js";
+import {
+  type NextDue,
+  type NextDueFragment,
+  type NextDueRow,
+  nextDueSql,
+  toNextDue,
+} from "../engine/next-due.js";
 import { type CancelsRunningNames, pendingCancelCheck } from "../features/debounce/outdated-sql.js";
 import { getCancelsRunningNames } from "../features/debounce/worker.js";
 import { hasFollowUpWorkSql } from "../features/follow-ups/cancelled-sql.js";
@@ -12,7 +18,7 @@ import { namesWithWhenCancelled } from "../features/follow-ups/worker.js";
 import type { IdleModeQueries } from "../features/idle-mode/worker.js";
 import { LEGACY_ROWS_DUE_FRAGMENT } from "../features/legacy-rows/sql.js";
 import { type ClaimLimit, toClaimLimits } from "../features/limits/claim-limit.js";
-import { limitsDueFragment } from "../features/limits/due-sql.js";
+import { KEY_LIMITS_DUE_FRAGMENT, limitsDueFragment } from "../features/limits/due-sql.js";
 import { orderingDueFragment, UNBLOCK_TASK } from "../features/ordering/sql.js";
 import {
   createNextOccurrenceQuery,
@@ -85,6 +91,7 @@ const QUICK_CHECK_MAX_ROWS = 50;
  */
 export const nextDueSqlFragments = (options: NextDueOptions): readonly NextDueFragment[] => [
   limitsDueFragment(options.limits),
+  KEY_LIMITS_DUE_FRAGMENT,
   badPayloadRetryAtSql(options.skipUnreadableMs),
   orderingDueFragment(options.usesKeyHoldOrSequence),
   pendingCancelCheck(options.cancelsRunningNames ?? {}, UNBLOCK_TASK),
@@ -113,18 +120,30 @@ export const nextDueSqlFragments = (options: NextDueOptions): readonly NextDueFr
 export function createNextDueQuery(
   tables: TableNames,
   options: NextDueOptions,
+  fragments: readonly NextDueFragment[] = nextDueSqlFragments(options),
 ): (executor: Executor, mode: DueQueryDepth, names?: readonly string[]) => Promise<NextDue> {
-  const fragments = nextDueSqlFragments(options);
   // The statement is built for each worker, because its SQL depends on the worker's options.
-  const find = statement("find_next_due", withoutJit(nextDueSql(fragments), "found"));
+  const find = statementByShape<readonly string[]>(
+    (included) => ["find_next_due", ...included].join("_"),
+    (included) => withoutJit(nextDueSql(fragments, included), "found"),
+    "find_next_due",
+  );
   const served = { queues: pgTextArray(options.queues) };
   const values = Object.assign(served, ...fragments.map((fragment) => fragment.values));
+  let lastNeeds: readonly string[] = [];
   return async (executor, mode, names = options.names) => {
     const maxRows = mode === "quick" ? QUICK_CHECK_MAX_ROWS : null;
-    const [row] = await executor.run(
-      find(tables, { ...values, names: pgTextArray(names), maxRows }),
-    );
-    return JSON.parse(String(row?.["found"]));
+    const included = new Set(lastNeeds);
+    // Each repeat includes more fragments, so this ends even if the data keeps changing.
+    for (;;) {
+      const rows = await executor.run(
+        find(tables, [...included].sort(), { ...values, names: pgTextArray(names), maxRows }),
+      );
+      const row: NextDueRow = JSON.parse(String(rows[0]?.["found"]));
+      lastNeeds = row.needs;
+      if (row.needs.every((name) => included.has(name))) return toNextDue(row, fragments);
+      for (const name of row.needs) included.add(name);
+    }
   };
 }
 

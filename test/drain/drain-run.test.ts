@@ -11,6 +11,7 @@ const NOTHING_DUE: NextDue = {
   jobsMs: null,
   laterMs: null,
   tasks: [],
+  idleTasks: [],
   isPartial: false,
   schedules: 0,
   schedulesMs: null,

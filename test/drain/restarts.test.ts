@@ -29,7 +29,7 @@ describe.each(DRIVERS)("on $driver", ({ open }) => {
     return { counter, app: { db: db as unknown as Fixture["db"], spy: fixture.spy } };
   }
 
-  test("a restart sends five statements before its claim, and a minute later all checks run", async () => {
+  test("a restart sends five statements before its claim, and five minutes later all checks run", async () => {
     const { counter, app } = await openApp();
     const drain = createTestDrain(app, { only: ["note"] });
     const runJob = async () => {
@@ -50,6 +50,9 @@ describe.each(DRIVERS)("on $driver", ({ open }) => {
     ]);
     expect(labels).not.toContain("find_old_jobs");
     advance(Date, 60_000);
+    expect(await runJob()).not.toContain("find_hidden_rows");
+    vi.restoreAllMocks();
+    advance(Date, 300_000);
     expect(await runJob()).toEqual(
       expect.arrayContaining(["find_hidden_rows", "delete_dead_workers"]),
     );

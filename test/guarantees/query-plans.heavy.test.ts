@@ -21,6 +21,7 @@ const MAX_ROWS_BY_STATEMENT: Readonly<Record<string, number>> = {
   "per-key claim with a page of unchecked jobs": MAX_ROWS + 3 * 2_000,
   // Per priority, 100 jobs with a limit key and 100 without. Plus one blocked job.
   "find what is due next": 10 * 200 + 1,
+  "find what is due next, with every fragment": 10 * 200 + 1,
   // Reads the job row and the first and last output row of 2,000 jobs, and deletes 10,000 rows.
   "prune output": 3 * 2_000 + 2 * 10_000,
   // Two pages of keys, and the lowest and highest id.

@@ -7,6 +7,7 @@ import { type ClaimRequest, withExtension } from "../../src/engine/claim/request
 import { createCommitGuard } from "../../src/engine/commit/commit-sql.js";
 import { findCancelRequests } from "../../src/engine/lease/cancel-requests.js";
 import { renewLeases } from "../../src/engine/lease/renewal-sql.js";
+import { MORE_JOBS } from "../../src/engine/next-due.js";
 import { createDeletedKeysPass } from "../../src/engine/prune/deleted-keys.js";
 import { expiredJobs, expiredProcessedKeys } from "../../src/engine/prune/sql.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
@@ -30,7 +31,11 @@ import {
 import { SKIP_BAD_PAYLOADS } from "../../src/features/unreadable/worker.js";
 import type { NewJob } from "../../src/row/insert.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
-import { createNextDueQuery } from "../../src/worker/find-next-due.js";
+import {
+  createNextDueQuery,
+  type NextDueOptions,
+  nextDueSqlFragments,
+} from "../../src/worker/find-next-due.js";
 
 const tables = tableNames();
 const limit = { queue: "default", running: 500, starts: 500, perMs: 1_000 };
@@ -63,6 +68,27 @@ const INSERT_LEASED_JOB_SQL = `
   insert into public.queue_jobs (id, queue, name, payload, status, lease_version, attempts, started_at, lease_until, idempotency_key, input_hash)
   overriding system value
   values (0, 'default', 'note', '{}', 'running', 1, 1, 'epoch', now() + interval '1 hour', 'guarded', 'a')`;
+
+const DUE_OPTIONS: NextDueOptions = {
+  queues: ["default"],
+  names: ["note"],
+  limits: [],
+  usesKeyHoldOrSequence: false,
+  hasMessages: false,
+  namesWithCancelHook: ["note"],
+  skipUnreadableMs: 0,
+};
+
+const renamed = (executor: Executor): Executor => ({
+  run: (statement) => executor.run({ ...statement, name: `${statement.name}_complete` }),
+});
+
+/** The check for due work with all of its parts, whatever their probes would say. */
+export const createCompleteDueQuery = (options: NextDueOptions) =>
+  createNextDueQuery(tables, options, [
+    ...nextDueSqlFragments(options).map(({ probe: _, ...fragment }) => fragment),
+    { probe: { name: MORE_JOBS, onTables: "true" } },
+  ]);
 
 /**
  * Every statement that a running worker sends repeatedly. Tests run each once and roll back. The
@@ -354,16 +380,11 @@ export const WORKER_STATEMENTS: readonly (readonly [
   ),
   [
     "find what is due next",
-    (executor) =>
-      createNextDueQuery(tables, {
-        queues: ["default"],
-        names: ["note"],
-        limits: [],
-        usesKeyHoldOrSequence: false,
-        hasMessages: false,
-        namesWithCancelHook: ["note"],
-        skipUnreadableMs: 0,
-      })(executor, "quick"),
+    (executor) => createNextDueQuery(tables, DUE_OPTIONS)(executor, "quick"),
+  ],
+  [
+    "find what is due next, with every fragment",
+    (executor) => createCompleteDueQuery(DUE_OPTIONS)(renamed(executor), "quick"),
   ],
   [
     "search heads",

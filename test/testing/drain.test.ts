@@ -46,7 +46,8 @@ function createStubbedDrain(steps: readonly ((simulate: WorkerSimulator) => Part
       const step = steps[queryCount];
       queryCount += 1;
       if (step === undefined) throw new Error(`asked ${queryCount} times`);
-      return [{ found: JSON.stringify({ nowMs: 0, jobsMs: null, tasks: [], ...step(simulate) }) }];
+      const first = (step(simulate).jobsMs ?? Infinity) / 1_000;
+      return [{ found: JSON.stringify({ needs: [], now: 0, first, schedules: [0, null] }) }];
     },
   };
   const worker = {

@@ -1,7 +1,7 @@
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { dueEpochMsSql } from "../../src/row/states.js";
+import { toNextDue } from "../../src/engine/next-due.js";
 import {
   createNextDueQuery,
   type DueQueryDepth,
@@ -50,18 +50,20 @@ test("reports no due work for an empty table", async () => {
     jobsMs: null,
     laterMs: null,
     tasks: [],
+    idleTasks: ["unblock", "wake waiting jobs", "convert old rows"],
     isPartial: false,
     schedules: 0,
     schedulesMs: null,
   });
 });
 
-test("rounding a due time to milliseconds does not change whether it is due", async () => {
-  const rows = await fixture.rows(
-    `select to_timestamp(0) + ${dueEpochMsSql("statement_timestamp()")} * interval '1 ms' <= statement_timestamp() as "isDue",
-       ${dueEpochMsSql("(statement_timestamp() + interval '2 us')")} > ${dueEpochMsSql("statement_timestamp()")} as "isLater"`,
-  );
-  expect(rows).toEqual([{ isDue: true, isLater: true }]);
+test("rounding a due time to milliseconds does not change whether it is due", () => {
+  const found = { now: 1.0005, first: 1.0005, later: 1.000502, schedules: [0, null] } as const;
+  expect(toNextDue({ ...found, needs: [], work: null }, [])).toMatchObject({
+    nowMs: 1_000,
+    jobsMs: 1_000,
+    laterMs: 1_001,
+  });
 });
 
 test.each<[string, Readonly<Record<string, string>>, number | null]>([

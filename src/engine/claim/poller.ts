@@ -172,7 +172,7 @@ export function createPoller(
   strategies: readonly PollGatedStrategy[],
 ): Poller {
   const { pollIntervalMs, needsFastPolling } = options;
-  let nextPollMs = 0;
+  let nextPollMs = options.firstPollAtMs ?? 0;
   let slowPollsMs = 0;
   let inFlight: readonly PollGatedStrategy[] = [];
 

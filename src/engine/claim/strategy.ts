@@ -70,6 +70,8 @@ export interface ClaimStrategyOptions
   /** The number of slots in each of the worker's pools. */
   readonly concurrency: PerPool<number>;
   readonly pollIntervalMs: number;
+  /** When to poll first, on the monotonic clock. @default right after the first claim */
+  readonly firstPollAtMs?: number;
   /**
    * Whether a second connection is available, so that a slow scan can run alongside other claims.
    */

@@ -21,6 +21,7 @@ import {
 } from "../../row/heads.js";
 import { BLOCKED, hasStatus, isUnfinished } from "../../row/states.js";
 import { SET_CANCELLED, setReplacedAt } from "../../row/transitions.js";
+import { BLOCKED_JOBS_PROBE } from "../ordering/sql.js";
 import { TX_DEBOUNCED_IDS_SQL } from "./sql.js";
 
 /** Maps the current and former names of each job with `cancelsRunning` to its current name. */
@@ -144,5 +145,6 @@ export const newerJobQuery = (
 export function pendingCancelCheck(names: CancelsRunningNames, taskName: string): NextDueFragment {
   if (Object.keys(names).length === 0) return {};
   const hasWork = `exists (${jobsToCancelSql("ordering_key")} and head.cancel_requested_at is null)`;
-  return { task: { name: taskName, hasWork }, values: { cancelling: JSON.stringify(names) } };
+  const values = { cancelling: JSON.stringify(names) };
+  return { probe: BLOCKED_JOBS_PROBE, task: { name: taskName, hasWork }, values };
 }

@@ -30,6 +30,7 @@ export const CONVERT_LEGACY_ROWS_TASK = "convert old rows";
  * them even if no job is due.
  */
 export const LEGACY_ROWS_DUE_FRAGMENT: NextDueFragment = {
+  probe: { name: "legacy_rows", onTables: HAS_LEGACY_ROWS },
   task: { name: CONVERT_LEGACY_ROWS_TASK, hasWork: HAS_LEGACY_ROWS },
 };
 

@@ -20,7 +20,8 @@ export function legacyRowsWorker(context: WorkerContext): WorkerFeature {
   const intervalMs = usesLimitKeys ? pollIntervalMs : Math.max(pollIntervalMs, SLOW_POLL_MS);
   const lockBackoff = createRetryBackoff();
   let keepsPolling = false;
-  let isDone = context.isRestart === true && !usesLimitKeys;
+  const isIdle = context.drain?.isTaskIdle(CONVERT_LEGACY_ROWS_TASK);
+  let isDone = isIdle === true && !usesLimitKeys;
 
   const task = context.tasks.add({
     name: CONVERT_LEGACY_ROWS_TASK,

@@ -2,6 +2,7 @@
  * Adds limits and throttles to the query that finds when the next job can start. `drain()` and
  * workers with `letDatabaseSleep` use that query.
  */
+import { pgTextArray } from "../../db/statements/statement.js";
 import { THROTTLED_QUEUES_SQL } from "../../engine/claim/request.js";
 import type { NextDueFragment } from "../../engine/next-due.js";
 import { NEVER_DUE } from "../../row/states.js";
@@ -68,17 +69,31 @@ const SATURATED_KEYS_CTE = `
     ) as key
   )`;
 
-/**
- * Adds the delays caused by limits to the query that finds when the next job can start. A job with
- * a limit key can never start if no `perKey` limit is known for its queue.
- */
+const HAS_LIMIT_KEY = "fair_key is not null";
+
+/** Adds the delays caused by limits to the query that finds when the next job can start. */
 export const limitsDueFragment = (limits: readonly ClaimLimit[]): NextDueFragment => ({
-  ctes: `${QUEUE_LIMIT_CTE}, ${SATURATED_KEYS_CTE}`,
+  probe: {
+    name: "queue_limits",
+    onTables: `(select count(*) > 0 from (${THROTTLED_QUEUES_SQL}) as throttle)`,
+    // The fragment for limit keys reads this one's CTE.
+    onJob: `${HAS_LIMIT_KEY}${limits.length > 0 ? " or queue in (select unnest($limited::text::text[]))" : ""}`,
+  },
+  ctes: QUEUE_LIMIT_CTE,
   queueAvailableAt: "(select opens_at from queue_limit where queue = served.queue)",
+  values: {
+    limits: JSON.stringify(limits.map(limitValues)),
+    limited: pgTextArray(limits.map(({ queue }) => queue)),
+  },
+});
+
+/** A job with a limit key can never start if no `perKey` limit is known for its queue. */
+export const KEY_LIMITS_DUE_FRAGMENT: NextDueFragment = {
+  probe: { name: "key_limits", onJob: HAS_LIMIT_KEY },
+  ctes: SATURATED_KEYS_CTE,
   jobAvailableAt: `case
     when fair_key is null then null
     when queue in (select queue from queue_limit where per_key is null) then ${NEVER_DUE}
     else ((select opens_at from saturated_keys) ->> array[queue, fair_key]::text)::timestamptz
   end`,
-  values: { limits: JSON.stringify(limits.map(limitValues)) },
-});
+};

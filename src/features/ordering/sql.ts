@@ -21,7 +21,7 @@ import {
 import type { TableNames } from "../../db/table-names.js";
 import type { QueuePriority } from "../../engine/claim/request.js";
 import { QUEUE_PRIORITIES_CTE, queuePriorityValues } from "../../engine/claim/sql.js";
-import type { NextDueFragment } from "../../engine/next-due.js";
+import type { NextDueFragment, Probe } from "../../engine/next-due.js";
 import { notifyWorkersSql } from "../../enqueue/wake.js";
 import { type Attempt, batchFenceSql, batchFenceValues } from "../../row/fence.js";
 import {
@@ -305,11 +305,19 @@ function scanStateValues(state: WorkerScanState): Values {
 
 export const UNBLOCK_TASK = "unblock";
 
+export const BLOCKED_JOBS_PROBE: Probe = {
+  name: "blocked_jobs",
+  // The order makes the planner use the index of blocked jobs, whatever the statistics say.
+  onTables: `(select true from {jobs} where ${isBlocked()} order by queue, ordering_key limit 1)`,
+  onCtes: "exists (select from ordering_key)",
+};
+
 /**
  * Reports work as due if an ordering key's next job can be unblocked. Any worker can do that,
  * whichever queues and job names it handles.
  */
 export const orderingDueFragment = (hasRules: boolean): NextDueFragment => ({
+  probe: BLOCKED_JOBS_PROBE,
   ctes: `ordering_key as materialized (${keysWithBlockedJobsSql("$maxRows::int")})`,
   task: {
     name: UNBLOCK_TASK,

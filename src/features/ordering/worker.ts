@@ -88,7 +88,8 @@ export function orderingWorker(
    * The last ordering key read by the paginated search for blocked jobs. Null on the first page.
    */
   let cursor: OrderingKey | null = null;
-  let searchAtMs = context.isRestart && !usesOrderingKeys ? monotonicMs() + intervalMs : 0;
+  const isIdle = context.drain?.isTaskIdle(UNBLOCK_TASK);
+  let searchAtMs = isIdle ? monotonicMs() + intervalMs : 0;
   /** The minimum delay between this search for blocked jobs and the next. */
   let pauseMs = 0;
   let cooldownEndMs = 0;

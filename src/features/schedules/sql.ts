@@ -17,7 +17,7 @@ import {
 import type { TableNames } from "../../db/table-names.js";
 import { capTimeoutSql } from "../../db/transactions/transaction-settings.js";
 import type { NextDueFragment } from "../../engine/next-due.js";
-import { dueEpochMsSql, isUnfinished } from "../../row/states.js";
+import { isUnfinished } from "../../row/states.js";
 import type { ScheduleState, ScheduleUpdate } from "./due.js";
 import { isExtendedPattern, type TimingOptions, toStoredPattern } from "./timing.js";
 
@@ -102,10 +102,8 @@ export function nextScheduleDueSql(
   const codeOnly =
     names.length > 0 ? SCHEDULE_SUMMARY_SQL : "select 0 as number, null::timestamptz as at";
   return {
-    ctes: `schedule as materialized (${userScheduleJobs === undefined ? codeOnly : withUserSchedules})`,
     resultFields: {
-      schedules: "(select number from schedule)",
-      schedulesMs: `(select ${dueEpochMsSql("at")} from schedule)`,
+      schedules: `(select array[number, extract(epoch from at)] from (${userScheduleJobs === undefined ? codeOnly : withUserSchedules}) as schedule)`,
     },
     values: {
       schedules: pgTextArray(names),

@@ -162,11 +162,13 @@ export function createJobWaker(context: WorkerContext, statements = WAKE_STATEME
   const watched = new Map<number, number>();
   let nextWatchMs = 0;
   let stepsToCheck = new Set<number>();
-  let nextUsageCheckMs = 0;
+  const isIdle = context.drain?.isTaskIdle(WAKE_JOBS_TASK);
+  // A full start prunes early, and must know by then whether there are steps.
+  let nextUsageCheckMs = isIdle && context.isRestart ? monotonicMs() + usageCheckMs : 0;
   let isInUse = false;
   let hasMessages = false;
-  let nextPollMs = 0;
-  let nextSweepMs = 0;
+  let nextPollMs = isIdle ? monotonicMs() + messagePollMs : 0;
+  let nextSweepMs = isIdle ? monotonicMs() + MINUTE_MS : 0;
   let cooldownEndMs = 0;
 
   /** Records that the app uses steps, and activates the background task that wakes waiting jobs. */

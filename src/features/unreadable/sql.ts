@@ -27,10 +27,11 @@ export const SKIP_BAD_PAYLOAD_MS = 300_000;
 export const ORIGINAL_PAYLOAD = "payload of the original job";
 
 const LAST_ERROR_ENTRY_SQL = "(error_history -> -1)";
+const HAS_PAYLOAD_ERROR_SQL = "last_error like 'STORED_PAYLOAD_INVALID%'";
 
 /** SQL condition: the payload failed validation, and no worker has parsed it since. */
 export const IS_PAYLOAD_INVALID_SQL = `
-  (last_error like 'STORED_PAYLOAD_INVALID%' and ${LAST_ERROR_ENTRY_SQL} -> 'dueAt' = to_jsonb(extract(epoch from available_at)))`;
+  (${HAS_PAYLOAD_ERROR_SQL} and ${LAST_ERROR_ENTRY_SQL} -> 'dueAt' = to_jsonb(extract(epoch from available_at)))`;
 
 /**
  * SQL for when the job's payload first failed validation. Null unless the job is currently marked
@@ -94,6 +95,7 @@ export const badPayloadUpdateSql: FeatureSettlementSql = (item) => ({
 
 /** A worker skips a job for `skipMs` if its payload is invalid. This SQL says when that ends. */
 export const badPayloadRetryAtSql = (skipMs: number): NextDueFragment => ({
+  probe: { name: "bad_payloads", onJob: HAS_PAYLOAD_ERROR_SQL },
   jobAvailableAt: `case when ${IS_PAYLOAD_INVALID_SQL} then available_at + $skip_unreadable_ms::float8 * interval '1 millisecond' end`,
   values: { skip_unreadable_ms: skipMs },
 });

@@ -88,8 +88,8 @@ export const wakeParents: Query<StepIds, StepIds> = async (executor, tables, ste
 };
 
 /** SQL for the open steps that wait for child jobs. An index provides them in id order. */
-const WAITING_PARENT_STEPS_SQL =
-  "select id, job_id, job_created_at, started_at, ended_at, children from {steps} where children is not null and ended_at is null";
+const FROM_WAITING_PARENT_STEPS = "from {steps} where children is not null and ended_at is null";
+const WAITING_PARENT_STEPS_SQL = `select id, job_id, job_created_at, started_at, ended_at, children ${FROM_WAITING_PARENT_STEPS}`;
 
 /**
  * SQL condition: all children of `step` have finished, but its job has not been woken.
@@ -168,6 +168,11 @@ export const WAKE_JOBS_TASK = "wake waiting jobs";
  * message may be for it. Any worker can wake such a job.
  */
 export const jobsToWakeSql = (hasMessages: boolean): NextDueFragment => ({
+  probe: {
+    name: "waits",
+    onTables: `(select true ${FROM_WAITING_PARENT_STEPS} order by id limit 1)${hasMessages ? ` or ${HAS_NEW_MESSAGE}` : ""}`,
+    onCtes: `exists (select from wait)${hasMessages ? ` or ${HAS_NEW_MESSAGE}` : ""}`,
+  },
   ctes: `wait as materialized (${WAITING_PARENT_STEPS_SQL} order by id limit $maxRows::int)`,
   task: {
     name: WAKE_JOBS_TASK,
