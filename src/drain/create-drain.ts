@@ -313,6 +313,7 @@ function createDrainComponents<
     abortsAtMs: () => run.abortsAtMs(),
     hasTimeFor: (name) => run.hasTimeFor(name),
     isTaskIdle: (task) => run.isTaskIdle(task),
+    pickFirstQueue: () => run.pickFirstQueue(),
     onRunEnded: tally.onRunEnded,
     watchBatch: tally.watchBatch,
   };

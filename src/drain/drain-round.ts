@@ -3,6 +3,7 @@ import { monotonicMs, type WakeableTimer, withDeadline } from "../base/time.js";
 import type { NextDue } from "../engine/next-due.js";
 import type { WorkMonitor } from "../engine/workload.js";
 import type { SchedulerRun } from "../features/schedules/create-scheduler.js";
+import { WAKE_JOBS_TASK } from "../features/steps/sql/wake.js";
 import type { DrainWorker } from "../worker/create-worker.js";
 import type { DueQueryDepth } from "../worker/find-next-due.js";
 import type { InterruptedWork } from "./running-attempts.js";
@@ -24,6 +25,7 @@ export interface DrainDeps {
 export interface WorkerRunOptions {
   /** Whether to keep the worker running until it has pruned expired rows. */
   readonly shouldPrune: boolean;
+  readonly idleTasks: NextDue["idleTasks"];
   readonly runsSchedules: boolean;
   /** The time that remains for starting jobs. */
   readonly remainingMs: () => number;
@@ -61,7 +63,7 @@ export async function runWorkerUntilIdle(
   deps: DrainDeps,
   options: WorkerRunOptions,
 ): Promise<WorkerRunResult> {
-  const { shouldPrune, runsSchedules, remainingMs, startableNames } = options;
+  const { shouldPrune, idleTasks, runsSchedules, remainingMs, startableNames } = options;
   const { worker, tally, timer } = deps;
   const scheduler = runsSchedules ? deps.createScheduler?.() : undefined;
   const isOutOfTime = (): boolean => remainingMs() <= 0;
@@ -78,7 +80,8 @@ export async function runWorkerUntilIdle(
     startupMs = monotonicMs() - beganMs;
     const workload = worker.workload();
     if (workload === undefined) return { ...stopped, isStalled };
-    if (shouldPrune) workload.runTasksNow();
+    // The task that wakes jobs also finds out whether there are steps to prune.
+    if (shouldPrune) workload.runTasksNow(idleTasks.filter((task) => task !== WAKE_JOBS_TASK));
     const checkStalled = createStallDetector(workload, tally);
     const queryNextDue = async (): Promise<NextDue> => {
       const nextDue = await deps.queryNextDue("quick", startableNames());

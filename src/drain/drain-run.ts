@@ -58,7 +58,7 @@ export function createDrainLoop(options: DrainLoopOptions) {
   let prunedAtMs = -Infinity;
   let nextFullCheckMs = 0;
   let startsBeforeRun = 0;
-  let idleTasks: readonly string[] = [];
+  let lastCheck: Pick<NextDue, "idleTasks" | "dueQueues"> = { idleTasks: [], dueQueues: [] };
 
   const remainingMs = (): number => deadlineMs - monotonicMs();
   const remainingForJobsMs = (): number => remainingMs() - SHUTDOWN_RESERVE_MS - graceMs;
@@ -113,7 +113,7 @@ export function createDrainLoop(options: DrainLoopOptions) {
     const { advice } = state;
     const nextDue = await queryNextDue(state);
     state.nextDue = nextDue;
-    idleTasks = nextDue.idleTasks;
+    lastCheck = nextDue;
     const isStalled = state.callCountAtStall === callCountAtStart;
     if (isTooLate(state, callCountAtStart) || isStalled || !needsWorker(nextDue, state)) {
       const fullCheckInMs = Math.ceil(Math.max(0, nextFullCheckMs - monotonicMs()));
@@ -133,6 +133,7 @@ export function createDrainLoop(options: DrainLoopOptions) {
     const runsSchedules = hasNewSchedules(nextDue) || isScheduleDue(nextDue, remainingMs());
     const result = await runWorkerUntilIdle(options, {
       shouldPrune,
+      idleTasks: nextDue.idleTasks,
       runsSchedules,
       budgetMs,
       remainingMs: remainingForJobsMs,
@@ -192,7 +193,10 @@ export function createDrainLoop(options: DrainLoopOptions) {
      */
     abortsAtMs: (): number => deadlineMs - SHUTDOWN_RESERVE_MS,
     hasTimeFor,
-    isTaskIdle: (task: string): boolean => idleTasks.includes(task),
+    isTaskIdle: (task: string): boolean => lastCheck.idleTasks.includes(task),
+    /** Random, because a new process cannot know which queues the last call served. */
+    pickFirstQueue: (): string | undefined =>
+      lastCheck.dueQueues[Math.floor(Math.random() * lastCheck.dueQueues.length)],
   };
 }
 

@@ -108,9 +108,10 @@ export class BackgroundTasks {
   }
 
   /** Requests an immediate run of the named polling tasks, or of all polling tasks. */
-  runNow(names?: readonly string[]): void {
+  runNow(names?: readonly string[], except: readonly string[] = []): void {
     for (const loop of this.#loops) {
       if (!loop.task.pollsForWork || names?.includes(loop.task.name) === false) continue;
+      if (except.includes(loop.task.name)) continue;
       loop.task.runNow?.();
       requestRun(loop);
     }

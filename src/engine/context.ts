@@ -134,6 +134,8 @@ export interface DrainDeadline {
   readonly hasTimeFor: (name: string) => boolean;
   /** Whether the check that started this worker found no row for this background task to read. */
   readonly isTaskIdle: (task: string) => boolean;
+  /** Picks a due queue for the first turn. A call may end before every queue has had one. */
+  readonly pickFirstQueue: () => string | undefined;
   /** Times a run. Its final event would be too late: the next claim carries its outcome. */
   readonly onRunEnded: (jobId: number) => void;
   /** Announces a started batch. The result tells whether it has proved too long for any call. */

@@ -39,7 +39,7 @@ export function createWorkMonitor(
       return result;
     },
     /** Runs all polling background tasks now, without waiting for their timers. */
-    runTasksNow: (): void => tasks.runNow(),
+    runTasksNow: (except?: readonly string[]): void => tasks.runNow(undefined, except),
     claimed: loops.claimed,
     releaseHandedOver: lifecycle.flushDelayedReleases,
   };

@@ -11,6 +11,7 @@ const NOTHING_DUE: NextDue = {
   jobsMs: null,
   laterMs: null,
   tasks: [],
+  dueQueues: [],
   idleTasks: [],
   isPartial: false,
   schedules: 0,
@@ -133,6 +134,7 @@ test("a drain starts no worker if its deadline passed while the scheduler was st
     { ...deps, createScheduler: () => scheduler, queryNextDue: async () => NOTHING_DUE },
     {
       shouldPrune: false,
+      idleTasks: [],
       runsSchedules: true,
       budgetMs: 7_000,
       startableNames: () => [],

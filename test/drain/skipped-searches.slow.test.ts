@@ -84,7 +84,7 @@ describe.each([
   });
 
   test("finishes on a worker that lets the database sleep", async () => {
-    await createWorker({ ...options, letDatabaseSleep: true }).start();
+    await createWorker({ ...options, letDatabaseSleep: { hours: 1 } }).start();
     await queue.enqueueNow(db, name, null);
     await expect.poll(readDoneJobs).toBe(expected);
   });
@@ -95,11 +95,21 @@ test("a drain sends none of the searches that its check has proved empty", async
   const client = new pg.Pool({ connectionString: counter.url });
   onTestFinished(() => client.end().then(counter.close));
   const drain = createDrain({ ...options, db: drizzle({ client }), maxDuration });
-  await drain.now();
-  await queue.enqueueNow(db, "child", null);
-  const searches = ["search_heads", "find_old_jobs"];
-  expect(counter.labels()).toEqual(expect.arrayContaining(searches));
-  counter.reset();
-  expect(await drain.now()).toMatchObject({ done: 1 });
-  expect(counter.labels().filter((label) => searches.includes(label))).toEqual([]);
+  const searches = ["search_heads", "detect_legacy_rows", "recover_lost_wake_ups"];
+  const listSearches = async () => {
+    await queue.enqueueNow(db, "child", null);
+    counter.reset();
+    await drain.now();
+    return searches.filter((label) => counter.labels().includes(label));
+  };
+  expect(await listSearches(), "in a new drain").toEqual([]);
+  await fixture.rows(
+    "insert into queue_steps (job_id, kind, name) select id, 'sleep', 'nap' from queue_jobs",
+  );
+  expect(await listSearches(), "in a warm drain").toEqual([]);
+  await fixture.rows(`
+    insert into queue_jobs (queue, name, payload, ordering_key, blockers, limit_key)
+    values ('other', 'other', '{}', 'a', 1, null), ('other', 'other', '{}', null, 0, 'old');
+    update queue_steps set kind = 'jobs', children = '{"name": "child", "count": 1, "ids": "{0}"}'`);
+  expect(await listSearches(), "with a row for each").toEqual(searches);
 });

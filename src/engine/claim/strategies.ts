@@ -83,6 +83,11 @@ export function createClaimStrategies(
   for (const queue of unlimited)
     if (byPool.hasOwnPool(queue)) register(new PollDrivenStrategy(options, queue));
   for (const strategy of dedicated) add(strategy);
+  const first = strategies.find((each) => each.queues.some((queue) => queue === options.firstTurn));
+  if (first !== undefined) {
+    first.resume();
+    next = sources.indexOf(first);
+  }
 
   /**
    * Applies `call` to the claim strategies of `queue`, and lets them claim from `dueMs` on. Without

@@ -70,6 +70,8 @@ export interface ClaimStrategyOptions
   /** The number of slots in each of the worker's pools. */
   readonly concurrency: PerPool<number>;
   readonly pollIntervalMs: number;
+  /** The queue to claim from first, if it matters. */
+  readonly firstTurn?: string | undefined;
   /** When to poll first, on the monotonic clock. @default right after the first claim */
   readonly firstPollAtMs?: number;
   /**
@@ -117,10 +119,10 @@ export function createClaimStrategy(options: ClaimStrategyOptions): ClaimStrateg
   /** The priority of an overdue job that the last claim skipped because no slot was free. */
   let passedOverPriority: number | undefined;
   /**
-   * A queue that had its turn while no slot was free, and has a job that needs one. It keeps the
-   * turn, or the slot that is reserved for that job could go to the next queue every time.
+   * The queue that the next claim must read first. A queue keeps its turn if its job needed a slot
+   * and none was free. The reserved slot could otherwise go to the next queue every time.
    */
-  let queueOwedATurn: string | undefined;
+  let queueOwedATurn = options.queues.find((queue) => queue === options.firstTurn);
   /** Whether a due job is waiting only for a free slot. */
   let hasJobAwaitingSlot = false;
   /** The queues that were throttled at the last claim. */
