@@ -48,7 +48,7 @@ test.each([
 ])("the summary shows %s (%s), with the release only if it was measured", (name, column) => {
   const summary = (release?: string): string =>
     renderSummary([{ name, result: measure(column, release) }]);
-  const row = `| ${column} | graphile-worker | 8 (4–16) | 8 (4–16) | tie | 3 |`;
+  const row = `| ${column} | graphile-worker | 8 (4–16) | 8 (4–16) | 0.500 (0.500–4) | 3 |`;
   expect(summary()).toContain(`${row}\n`);
   expect(summary(PREVIOUS_VERSION)).toContain(`${row} 2 (0.250–2) |\n`);
 });
@@ -59,15 +59,18 @@ const tableOf = (column: string, runs: typeof ROUNDS): ResultTable => ({
   notes: [],
 });
 
+const SEVEN = [1, 2, 3, 4, 5, 6, 7];
+const DOUBLED = SEVEN.map((value) => 2 * value);
+
 test.each([
-  ["commit-10ms", [4, 5, 6], [1, 2, 3], "**5** (4–6) | 2 (1–3) | ahead"],
-  ["commit-10ms", [1, 2, 3], [4, 5, 6], "2 (1–3) | **5** (4–6) | behind"],
-  ["commit-10ms", [2, 8, 9], [1, 2, 3], "8 (2–9) | 2 (1–3) | tie"],
-  ["commit-10ms", [1, 2, 3], [3, 8, 9], "2 (1–3) | 8 (3–9) | tie"],
-  ["commit-10ms", [100.4, 200, 300], [1, 2, 100.1], "200 (100–300) | 2 (1–100) | tie"],
-  ["commit-10ms", [9], [1], "9 | 1 | too few rounds"],
-  ["commit-2ms", [4, 5, 6], [1, 2, 3], "5 (4–6) | 2 (1–3) | bound by CPU"],
-  ["commit-2ms", [1, 2, 3], [4, 5, 6], "2 (1–3) | **5** (4–6) | behind"],
+  ["commit-10ms", DOUBLED, SEVEN, "**8** (2–14) | 4 (1–7) | 2 (2–2) | 7"],
+  ["commit-10ms", SEVEN, DOUBLED, "4 (1–7) | **8** (2–14) | 0.500 (0.500–0.500) | 7"],
+  ["commit-10ms", DOUBLED, SEVEN.with(0, 4), "8 (2–14) | 4 (2–7) | 2 (0.500–2) | 7"],
+  ["commit-10ms", DOUBLED, SEVEN.with(0, 2), "8 (2–14) | 4 (2–7) | 2 (1–2) | 7"],
+  ["commit-10ms", SEVEN.with(0, 2), DOUBLED, "4 (2–7) | 8 (2–14) | 0.500 (0.500–1) | 7"],
+  ["commit-10ms", [4, 6, 6], [1, 2, 3], "6 (4–6) | 2 (1–3) | 3 (2–4) | 3"],
+  ["commit-10ms", [9], [1], "9 | 1 | 9 | 1"],
+  ["commit-2ms", DOUBLED, SEVEN, "**8** (2–14) | 4 (1–7) | 2 (2–2) | 7"],
 ])("%s at %j against %j jobs a second reads %s", (name, ourRuns, peerRuns, expected) => {
   const result = tableOf("jobs/s", { [ours.name]: ourRuns, [peer.name]: peerRuns });
   expect(renderSummary([{ name, result }])).toContain(`| graphile-worker | ${expected} |`);
@@ -76,9 +79,9 @@ test.each([
 test.each(["time to return, ms", "round trips", "server CPU, ms/call"])(
   "the summary shows cron's drain, where less is better: %s",
   (column) => {
-    const result = tableOf(column, { [ours.name]: [4, 5, 6], "pg-boss, node-postgres": [1, 2, 3] });
+    const result = tableOf(column, { [ours.name]: DOUBLED, "pg-boss, node-postgres": SEVEN });
     expect(renderSummary([{ name: "serverless-cron", result }])).toContain(
-      `| ${column} | pg-boss | 5 (4–6) | **2** (1–3) | behind |`,
+      `| ${column} | pg-boss | 8 (2–14) | **4** (1–7) | 2 (2–2) |`,
     );
   },
 );

@@ -19,7 +19,6 @@ import { findCell, type NamedResult } from "./records.js";
 import { CALL_CPU, ROUND_TRIPS, serverlessCron, TIME_TO_RETURN } from "./serverless-benchmarks.js";
 import { type AppSetup, DIRECT_SETUPS, NODE_POSTGRES, onSetup } from "./setups.js";
 import { threeSteps } from "./steps-benchmark.js";
-import { judge } from "./verdict.js";
 import {
   JOBS_PER_SECOND,
   LATENCY,
@@ -38,17 +37,11 @@ interface Metric {
   readonly peerRow?: string;
   /** Our entry, if it is not the sample app. */
   readonly entry?: BenchEntry;
-  readonly isCpuBound?: boolean;
 }
 
 const METRICS: readonly Metric[] = [
   { what: "enqueue with a key in your transaction", benchmark: keyedEnqueues, peer: GRAPHILE.name },
-  {
-    what: "jobs that `commit` one insert",
-    benchmark: commitsAt2Ms,
-    peer: GRAPHILE.name,
-    isCpuBound: true,
-  },
+  { what: "jobs that `commit` one insert", benchmark: commitsAt2Ms, peer: GRAPHILE.name },
   { what: "`commit` at 10 ms", benchmark: commitsAt10Ms, peer: GRAPHILE.name },
   {
     what: "batches of 100 that commit one insert",
@@ -82,9 +75,12 @@ const METRICS: readonly Metric[] = [
   })),
 ];
 
+/** Of two equal libraries, one wins all rounds once in 64 runs of seven, but once in 4 of three. */
+const MIN_ROUNDS_TO_WIN = 7;
+
 const EXPLANATION: string = `Each figure is the median of the rounds, with their range. More jobs per second are better, and fewer milliseconds or round trips. The database is 2 ms away, except for empty handlers and the row at 10 ms. A peer's handler writes through the same driver as ours, but peers always claim over ${NODE_POSTGRES.name}. Empty handlers and steps write nothing, so there a peer has one figure for all drivers.
 
-The better figure is bold, unless the ranges overlap, which is a tie. \`commit\` at 2 ms is bound by CPU, so the order depends on the machine, and a lead of ours does not count.
+Each ratio compares the two libraries within a round, because the machine's speed drifts. A figure is bold only if it was the better one in each of at least ${MIN_ROUNDS_TO_WIN} rounds. CPU limits \`commit\` at 2 ms, so that ratio depends on the machine.
 
 The tables below also have CPU time, latency, the cost of idle workers, and rates behind a proxy.`;
 
@@ -103,7 +99,7 @@ export function renderSummary(records: readonly NamedResult[]): string {
       "compared with",
       OURS.name,
       "the peer",
-      "result",
+      "ours ÷ the peer's",
       "rounds",
     ];
     if (hasRelease) head.push(`against ${PREVIOUS_VERSION}`);
@@ -133,19 +129,24 @@ function toRow(
   metric: Metric,
   setup: AppSetup,
 ): readonly (Cell | undefined)[] {
-  const { what, benchmark, column = "jobs/s", peer, peerRow, isCpuBound = false } = metric;
+  const { what, benchmark, column = "jobs/s", peer, peerRow } = metric;
   const cell = (row: string): Cell | undefined => findCell(records, benchmark.name, row, column);
   const entry = onSetup(metric.entry ?? OURS, setup);
   const ours = cell(entry.name);
   const theirs = cell(peerRow ?? `${peer}, ${setup.name}`);
   const againstRelease = ratio(ours, cell(onRelease(entry).name));
-  if (typeof ours !== "object" || typeof theirs !== "object")
-    return [what, column, peer, ours, theirs, "", "", againstRelease];
-  const verdict = judge(ours, theirs, { isHigherBetter: column === "jobs/s", isCpuBound });
-  const figures = [boldIf(verdict === "ahead", ours), boldIf(verdict === "behind", theirs)];
-  return [what, column, peer, ...figures, verdict, String(ours.runs.length), againstRelease];
+  const paired = ratio(ours, theirs);
+  if (paired === undefined) return [what, column, peer, ours, theirs, "", "", againstRelease];
+  const rounds = paired.runs.length;
+  const isAlwaysAbove = rounds >= MIN_ROUNDS_TO_WIN && paired.lowest > 1;
+  const isAlwaysBelow = rounds >= MIN_ROUNDS_TO_WIN && paired.highest < 1;
+  const figures =
+    column === "jobs/s"
+      ? [boldIf(isAlwaysAbove, ours), boldIf(isAlwaysBelow, theirs)]
+      : [boldIf(isAlwaysBelow, ours), boldIf(isAlwaysAbove, theirs)];
+  return [what, column, peer, ...figures, paired, String(rounds), againstRelease];
 }
 
 /** Only the median is bold, not its range. */
-const boldIf = (isBold: boolean, cell: Cell): Cell =>
+const boldIf = (isBold: boolean, cell: Cell | undefined): Cell | undefined =>
   isBold ? formatCell(cell).replace(/^\S+/, "**$&**") : cell;
