@@ -55,7 +55,11 @@ export function sanitizeError(thrown: unknown): SanitizedError {
   const traversal = { visited: new Set([error]), remaining: MAX_CAUSES };
   const fields = sanitizeFields(error, message, MAX_ERROR_LENGTHS.stack);
   const sanitized = { ...fields, ...sanitizeCauses(error, traversal) };
-  return [...traversal.visited].some(isHttpClientError) ? redactRequest(sanitized) : sanitized;
+  const mayQuoteRequest = [...traversal.visited].some(
+    // A gaxios error has no `request`, and its message can be the response's body.
+    (each) => isHttpClientError(each) || tryGetProperty(tryGetProperty(each, "config"), "url"),
+  );
+  return mayQuoteRequest ? redactRequest(sanitized) : sanitized;
 }
 
 export const isHttpClientError = (error: unknown): boolean =>
@@ -68,10 +72,17 @@ export const withoutCredentials = (text: string): string =>
     .replaceAll(/(https?:\/\/[^\s?"]*)\?[^\s"]+/g, "$1")
     .replaceAll(/(x-amz-security-token:)\S+/gi, "$1");
 
+/** Google's tokens and secrets, or what follows a scheme, except words as in `Bearer error_uri=`. */
+export const CREDENTIAL_FORM: RegExp =
+  /\b(ya29\.|1\/\/0|GOCSPX-)[\w.-]{16,}|(?<=Bearer )(?=[a-z_.~+/-]*[A-Z\d])[\w.~+/-]{16,}=*|(?<=Basic )(?![A-Z]?[a-z]+\b)[A-Za-z\d+/]{12,}=*/g;
+
+const redactText = (text: string): string =>
+  withoutCredentials(text).replaceAll(CREDENTIAL_FORM, "[redacted]");
+
 const redactRequest = (error: SanitizedError): SanitizedError => ({
   ...error,
-  message: withoutCredentials(error.message),
-  stack: error.stack && withoutCredentials(error.stack),
+  message: redactText(error.message),
+  stack: error.stack && redactText(error.stack),
   ...(error.cause && { cause: redactRequest(error.cause) }),
   ...(error.errors && { errors: error.errors.map(redactRequest) }),
 });

@@ -1,5 +1,6 @@
 import { AxiosHeaders } from "axios";
 import { describe, expect, test } from "vitest";
+import { sanitizeError } from "../../../src/base/sanitize-error.js";
 import { type Caught, catching, type Read, replayInKit } from "./catching.js";
 
 const TOKEN = "4eC39HqLyjWDarjtT1zdp7dc";
@@ -84,6 +85,14 @@ describe("a request whose credentials gaxios has erased", () => {
     expect(await echo(inHeader, text)).toEqual([redacted, redacted]);
     expect(await echo({ body: erased }, text)).toEqual([redacted, redacted]);
     expect(await echo({}, text)).toEqual([text, text]);
+  });
+
+  test("has an echo redacted in the job's own error too", () => {
+    const config = { ...inHeader, url: "https://example.com" };
+    const cause = Object.assign(new Error(`Bearer ${TOKEN} is invalid`), { config });
+    const stored = sanitizeError(new Error(`Sync failed: ${cause.message}`, { cause }));
+    expect(stored.message).toBe("Sync failed: Bearer [redacted] is invalid");
+    expect(JSON.stringify(stored)).not.toContain(TOKEN);
   });
 
   test.each([

@@ -1,6 +1,8 @@
 /** Recognizes the credentials of a failed request, which its response may repeat. */
+
 import { Buffer } from "node:buffer";
 import { tryGetProperty, tryOrUndefined } from "../../../base/safe-read.js";
+import { CREDENTIAL_FORM } from "../../../base/sanitize-error.js";
 
 export const REDACTED = "[redacted]";
 export type Redact = (text: string) => string;
@@ -22,9 +24,6 @@ const MAX_SECRETS = 100;
 const MAX_DEPTH = 4;
 /** gaxios overwrites its request's credentials with this, so only their form can identify them. */
 const ERASED = "<<REDACTED>";
-/** Google's tokens and secrets, or what follows a scheme, except words as in `Bearer error_uri=`. */
-const CREDENTIAL_FORM =
-  /\b(ya29\.|1\/\/0|GOCSPX-)[\w.-]{16,}|(?<=Bearer )(?=[a-z_.~+/-]*[A-Z\d])[\w.~+/-]{16,}=*|(?<=Basic )(?![A-Z]?[a-z]+\b)[A-Za-z\d+/]{12,}=*/g;
 
 /** Also lists `Headers` and forms, but no other iterable: it may be an upload that never ends. */
 const listEntries = (value: unknown): readonly [string, unknown][] =>
