@@ -55,12 +55,13 @@ export function sanitizeError(thrown: unknown): SanitizedError {
   const traversal = { visited: new Set([error]), remaining: MAX_CAUSES };
   const fields = sanitizeFields(error, message, MAX_ERROR_LENGTHS.stack);
   const sanitized = { ...fields, ...sanitizeCauses(error, traversal) };
-  const mayQuoteRequest = [...traversal.visited].some(
-    // A gaxios error has no `request`, and its message can be the response's body.
-    (each) => isHttpClientError(each) || tryGetProperty(tryGetProperty(each, "config"), "url"),
-  );
-  return mayQuoteRequest ? redactRequest(sanitized) : sanitized;
+  return [...traversal.visited].some(mayQuoteRequest) ? redactRequest(sanitized) : sanitized;
 }
+
+/** A gaxios error has no `request`. Reading a field that a step's error has dropped would warn. */
+const mayQuoteRequest = (error: unknown): boolean =>
+  isHttpClientError(error) ||
+  tryOrUndefined(() => "config" in Object(error) && "response" in Object(error)) === true;
 
 export const isHttpClientError = (error: unknown): boolean =>
   tryOrUndefined(() => "request" in Object(error) || "$metadata" in Object(error)) === true;

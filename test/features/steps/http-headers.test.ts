@@ -88,8 +88,8 @@ describe("a request whose credentials gaxios has erased", () => {
   });
 
   test("has an echo redacted in the job's own error too", () => {
-    const config = { ...inHeader, url: "https://example.com" };
-    const cause = Object.assign(new Error(`Bearer ${TOKEN} is invalid`), { config });
+    const fields = { config: inHeader, response: { status: 401 } };
+    const cause = Object.assign(new Error(`Bearer ${TOKEN} is invalid`), fields);
     const stored = sanitizeError(new Error(`Sync failed: ${cause.message}`, { cause }));
     expect(stored.message).toBe("Sync failed: Bearer [redacted] is invalid");
     expect(JSON.stringify(stored)).not.toContain(TOKEN);
