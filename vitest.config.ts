@@ -76,7 +76,7 @@ export default defineConfig({
     env: frozenPackage
       ? { COMMAND_LINE_PROGRAM: `node_modules/${frozenPackage}/dist/cli/main.js` }
       : {},
-    // The suffix of a file decides its project. CONTRIBUTING.md says which one to choose.
+    // The suffix of a file decides its project. docs/contributing/tests.md says which to choose.
     projects: [
       project("quick", {
         // Names without a suffix. An `exclude` would override the `--exclude` flag, and a negated

@@ -85,7 +85,7 @@ Follow the files of ${previous}, and cover only what ${version} added.
    of ${previous} needed, such as exceptions in tools/crash/checker. This lists those that name it:
    git grep -nF ${previous} -- src tools ':!*.json' ':!*.md'
 6. Update the upgrade pages, and the others that name the previous release:
-   git grep -nF ${previous} -- docs CONTRIBUTING.md
+   git grep -nF ${previous} -- docs
 7. Run these, and commit:
    npx vitest run test/compatibility/
    FROZEN_RELEASE=${version} npx vitest run test/compatibility/programs/${version}/
