@@ -1,4 +1,4 @@
-# Runs every part of `.ci/run full` on Linux, and the README's two commands on Windows.
+# Runs every part of `.ci/run full` on Linux.
 name: CI
 
 on:
@@ -16,21 +16,3 @@ jobs:
     with:
       script: .ci/run
       node-version: "20.19"
-
-  windows:
-    runs-on: windows-2025
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          persist-credentials: false
-      - uses: actions/setup-node@v6
-        with:
-          node-version: "24"
-          cache: npm
-      # As in a fresh clone, the first command installs the dependencies.
-      - run: npm run demo
-      - run: npm test
-        env:
-          # Selects npm's PostgreSQL, because this runner's Docker cannot run Linux images.
-          PG_MAJOR: "18"

@@ -56,6 +56,10 @@ jobs:
       # Node 20 comes with npm 10, which ignores `allowScripts` in package.json.
       - if: startsWith(inputs.node-version, '20')
         run: npm install --global npm@11
+      # The tests use it to install PostgreSQL and other versions of Node from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - id: peers
         if: inputs.newest-peers
         run: .ci/use-newest-peers
