@@ -28,8 +28,11 @@ const IDLE_WINDOW_MS = 3_000;
 /** Allows four polls a second and a few other statements per idle window. */
 const MAX_IDLE_STATEMENTS = 15;
 
-/** Time for a worker to report its memory usage on a busy machine. */
-const REPORT_TIMEOUT_MS = 10_000;
+/**
+ * Only a hung worker should reach this. Counting objects walks the heap synchronously, which is slow
+ * on a busy machine, and a SIGTERM sent during the walk would look like a slow shutdown.
+ */
+const REPORT_TIMEOUT_MS = 120_000;
 
 /**
  * Counts the workers' statements for `idleMs`, then has each worker report its memory usage.
