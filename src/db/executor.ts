@@ -10,7 +10,7 @@ import { getClient, getEntityKind, notifyDbActivity } from "./destination.js";
 import { warnOfLowMaxPipeline } from "./drivers/max-pipeline.js";
 import { ensureQueryError } from "./errors/query-error.js";
 import { sqlState } from "./errors/sql-errors.js";
-import { preservePermissionError, toLoggableError } from "./errors/statement-error.js";
+import { toLoggableError } from "./errors/statement-error.js";
 import type { missingGrantsHint } from "./grants/missing-grants.js";
 
 /** A bind parameter. The SQL casts every parameter, so drivers need not infer types. */
@@ -134,6 +134,28 @@ function createBaseExecutor(
       }
     },
   };
+}
+
+/**
+ * Keeps a permission error from being masked by "current transaction is aborted".
+ *
+ * Apps that use row-level security often reset the role in a `finally` block. That statement fails
+ * too, and its error would replace the useful one. So this patches the transaction's next `execute`
+ * to rethrow the permission error instead.
+ */
+function preservePermissionError(
+  tx: { execute(...args: never[]): PromiseLike<unknown> },
+  permissionError: unknown,
+): void {
+  if (sqlState(permissionError) !== "42501" || Object.hasOwn(tx, "execute")) return;
+  Reflect.set(tx, "execute", async (...args: never[]): Promise<unknown> => {
+    Reflect.deleteProperty(tx, "execute");
+    try {
+      return await tx.execute(...args);
+    } catch (error) {
+      throw sqlState(error) === "25P02" ? permissionError : error;
+    }
+  });
 }
 
 /** The lazy query type that a Drizzle database's `execute` returns. */

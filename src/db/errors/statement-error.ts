@@ -4,7 +4,7 @@ import { errorCode, isQueueError, QueueError, redactQuotedValue } from "../../er
 import type { FailedStatement, missingGrantsHint } from "../grants/missing-grants.js";
 import { assertionReason } from "../statements/sql-assert.js";
 import { DrizzleQueryError } from "./query-error.js";
-import { isMissingPreparedStatement, sqlState } from "./sql-errors.js";
+import { isMissingPreparedStatement } from "./sql-errors.js";
 
 /** The subset of a driver's error that we use. */
 interface ServerError extends Error {
@@ -118,28 +118,6 @@ export const tablesMissingError = (detail: string, cause?: Error): QueueError =>
     `${detail}. The queue tables are missing or outdated. Export "drizzle-queue/schema", or the result of createQueueTables(), from the app's schema, run drizzle-kit generate and migrate, and check the database URL.`,
     cause && { cause },
   );
-
-/**
- * Keeps a permission error from being masked by "current transaction is aborted".
- *
- * Apps that use row-level security often reset the role in a `finally` block. That statement fails
- * too, and its error would replace the useful one. So this patches the transaction's next `execute`
- * to rethrow the permission error instead.
- */
-export function preservePermissionError(
-  tx: { execute(...args: never[]): PromiseLike<unknown> },
-  permissionError: unknown,
-): void {
-  if (sqlState(permissionError) !== "42501" || Object.hasOwn(tx, "execute")) return;
-  Reflect.set(tx, "execute", async (...args: never[]): Promise<unknown> => {
-    Reflect.deleteProperty(tx, "execute");
-    try {
-      return await tx.execute(...args);
-    } catch (error) {
-      throw sqlState(error) === "25P02" ? permissionError : error;
-    }
-  });
-}
 
 /** The classes of Drizzle's errors, by name. */
 export const DRIZZLE_ERROR_CLASSES = { DrizzleError, DrizzleQueryError, TransactionRollbackError };
