@@ -1,5 +1,5 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
-import { describeSurge } from "../../src/dashboard/overview/charts.js";
+import { describeSurge } from "../../src/dashboard/overview/throughput.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { browse, insertFinished } from "./fixture.js";
 

@@ -11,7 +11,8 @@ import { readLiveActivity } from "../../features/activity/live.js";
 import { getQueryParam, invalidParamError, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { capitalize, DIMMED_ZERO, formatCount } from "../ui/widgets.js";
-import { activityCharts, timeSliceLabel } from "./charts.js";
+import { activityCharts } from "./charts.js";
+import { timeSliceLabel } from "./throughput.js";
 
 const MAX_JOB_NAMES_SHOWN = 200;
 

@@ -5,10 +5,17 @@
  * Content Security Policy forbids `style` attributes, so sizes are SVG coordinates. Attribute names
  * are lower case; the HTML parser restores their case.
  */
-import type { ActivityPeriod, ActivitySlice, JobActivity } from "../../admin/index.js";
+import type { ActivityPeriod, JobActivity } from "../../admin/index.js";
 import { formatPreciseDuration } from "../../admin-shared/format.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount } from "../ui/widgets.js";
+import {
+  describeSurge,
+  sumActivity,
+  sumOf,
+  type Throughput,
+  timeSliceLabel,
+} from "./throughput.js";
 
 /** The three charts for a job name: throughput, wait time and run time. */
 export const activityCharts = (job: JobActivity, period: ActivityPeriod): readonly Markup[] => [
@@ -16,39 +23,6 @@ export const activityCharts = (job: JobActivity, period: ActivityPeriod): readon
   durationChart(job, period, "Wait time", "waitedMs"),
   durationChart(job, period, "Run time", "tookMs"),
 ];
-
-type Throughput = Pick<ActivitySlice, "at" | "done" | "failed" | "retried">;
-
-const sumOf = (slices: readonly Throughput[], kind: Exclude<keyof Throughput, "at">): number =>
-  slices.reduce((sum, slice) => sum + slice[kind], 0);
-
-/** Adds up the activity of all job names. */
-export const sumActivity = (activity: readonly JobActivity[]): readonly Throughput[] =>
-  (activity[0]?.slices ?? []).map(({ at }, index) => {
-    const all = activity.flatMap((job) => job.slices[index] ?? []);
-    const [done, failed] = [sumOf(all, "done"), sumOf(all, "failed")];
-    return { at, done, failed, retried: sumOf(all, "retried") };
-  });
-
-export const countErrors = (slices: readonly Throughput[]): number =>
-  sumOf(slices, "failed") + sumOf(slices, "retried");
-
-/** Dates the latest minutes with far more errors than usual, unless they began before the chart. */
-export function describeSurge(minutes: readonly Throughput[]): string | undefined {
-  const errors = minutes.map((minute) => countErrors([minute]));
-  const usual = errors.toSorted((a, b) => a - b)[Math.floor(errors.length / 4)] ?? 0;
-  // Neither noise, a much smaller burst nor the few errors of a large batch count.
-  const floor = Math.max(3 * usual + 5, Math.max(...errors) / 20);
-  const high = minutes.flatMap(({ done }, at) =>
-    Number(errors[at]) > Math.max(floor, done / 100) ? at : [],
-  );
-  // Retries come in waves, but ten calm minutes separate two surges.
-  const start = high.findLast((at, index) => at - (high[index - 1] ?? -Infinity) > 10);
-  const span = [start ?? 0, Math.max(...high) + 1] as const;
-  if (span[0] <= 0) return undefined;
-  const [from, to = "now"] = span.map((at) => minutes[at] && timeSliceLabel(minutes[at], "hour"));
-  return `Surge: ${formatCount(countErrors(minutes.slice(...span)))} errors from ${from} to ${to}`;
-}
 
 /** The throughput of all jobs. Failures get their own scale, or one tenant's would not show. */
 export function totalsChart(activity: readonly JobActivity[], period: ActivityPeriod): Markup {
@@ -66,12 +40,6 @@ export function totalsChart(activity: readonly JobActivity[], period: ActivityPe
         : "",
     ),
   });
-}
-
-/** Formats the start of a time slice: "14:05", or "Mon 21 Dec" for a day. */
-export function timeSliceLabel({ at }: Throughput, period: ActivityPeriod): string {
-  const [weekday = "", day, month] = at.toUTCString().split(/,? /);
-  return period === "week" ? `${weekday} ${Number(day)} ${month}` : at.toISOString().slice(11, 16);
 }
 
 /**

@@ -25,11 +25,12 @@ import {
   parsePeriod,
   periodLinks,
 } from "./activity-page.js";
-import { countErrors, describeSurge, sumActivity, totalsChart } from "./charts.js";
+import { totalsChart } from "./charts.js";
 import { failureTable } from "./failure-table.js";
 import { limitTable } from "./limit-table.js";
 import { type JobTotals, queueTable, summarizeQueues } from "./queue-table.js";
 import { retryTable } from "./retry-table.js";
+import { countErrors, describeSurge, sumActivity } from "./throughput.js";
 
 /** Counting stops at this many jobs per queue and priority, and at this many failed jobs. */
 const JOB_COUNT_CAP = 10_000;

@@ -1,0 +1,44 @@
+/** Sums activity over time slices, and finds a surge of errors in them. */
+import type { ActivityPeriod, ActivitySlice, JobActivity } from "../../admin/index.js";
+import { formatCount } from "../ui/widgets.js";
+
+export type Throughput = Pick<ActivitySlice, "at" | "done" | "failed" | "retried">;
+
+export const sumOf = (
+  slices: readonly Throughput[],
+  kind: Exclude<keyof Throughput, "at">,
+): number => slices.reduce((sum, slice) => sum + slice[kind], 0);
+
+/** Adds up the activity of all job names. */
+export const sumActivity = (activity: readonly JobActivity[]): readonly Throughput[] =>
+  (activity[0]?.slices ?? []).map(({ at }, index) => {
+    const all = activity.flatMap((job) => job.slices[index] ?? []);
+    const [done, failed] = [sumOf(all, "done"), sumOf(all, "failed")];
+    return { at, done, failed, retried: sumOf(all, "retried") };
+  });
+
+export const countErrors = (slices: readonly Throughput[]): number =>
+  sumOf(slices, "failed") + sumOf(slices, "retried");
+
+/** Dates the latest minutes with far more errors than usual, unless they began before the chart. */
+export function describeSurge(minutes: readonly Throughput[]): string | undefined {
+  const errors = minutes.map((minute) => countErrors([minute]));
+  const usual = errors.toSorted((a, b) => a - b)[Math.floor(errors.length / 4)] ?? 0;
+  // Neither noise, a much smaller burst nor the few errors of a large batch count.
+  const floor = Math.max(3 * usual + 5, Math.max(...errors) / 20);
+  const high = minutes.flatMap(({ done }, at) =>
+    Number(errors[at]) > Math.max(floor, done / 100) ? at : [],
+  );
+  // Retries come in waves, but ten calm minutes separate two surges.
+  const start = high.findLast((at, index) => at - (high[index - 1] ?? -Infinity) > 10);
+  const span = [start ?? 0, Math.max(...high) + 1] as const;
+  if (span[0] <= 0) return undefined;
+  const [from, to = "now"] = span.map((at) => minutes[at] && timeSliceLabel(minutes[at], "hour"));
+  return `Surge: ${formatCount(countErrors(minutes.slice(...span)))} errors from ${from} to ${to}`;
+}
+
+/** Formats the start of a time slice: "14:05", or "Mon 21 Dec" for a day. */
+export function timeSliceLabel({ at }: Throughput, period: ActivityPeriod): string {
+  const [weekday = "", day, month] = at.toUTCString().split(/,? /);
+  return period === "week" ? `${weekday} ${Number(day)} ${month}` : at.toISOString().slice(11, 16);
+}
