@@ -23,11 +23,8 @@ import { AttemptLifecycle, type LifecycleContext } from "../engine/lease/lifecyc
 import type { PendingOutcome } from "../engine/settle/rejected-outcomes.js";
 import { PerPool } from "../engine/slot-pools.js";
 import type { QueueError } from "../errors.js";
-import {
-  createCommitBatch,
-  createRunBatch,
-  type RunBatchOptions,
-} from "../features/batches/worker.js";
+import { createCommitBatch } from "../features/batches/commit.js";
+import { createRunBatch, type RunBatchOptions } from "../features/batches/worker.js";
 import { buildCancelFollowUp, buildFollowUp } from "../features/follow-ups/worker.js";
 import { withRunningKeyTracking } from "../features/keep-key/worker.js";
 import { checkProgress } from "../features/progress/worker.js";
