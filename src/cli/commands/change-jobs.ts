@@ -33,14 +33,11 @@ import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
 import type { JobState } from "../../row/types.js";
 import { withAuditLog } from "../audit-log.js";
 import { BUNDLE_OPTION, parseDuration, UsageError } from "../command.js";
+import { defineJobChangeCommand } from "../job-change/define.js";
+import type { JobChangeCommand, JobCommandRequest } from "../job-change/types.js";
 import { chooseRequeueTime } from "../options/scheduled-jobs.js";
 import { confirm, confirmDeletion, isInteractive } from "../terminal/confirm.js";
 import { toPrintable } from "../terminal/output.js";
-import {
-  defineJobChangeCommand,
-  type JobChangeCommand,
-  type JobCommandRequest,
-} from "./job-change-command.js";
 
 const WITH_CHILDREN_FLAG = "with-children";
 
