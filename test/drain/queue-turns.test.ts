@@ -7,7 +7,7 @@ import { forEveryJob, openFixture } from "../support/fixture.js";
 const fixture = await openFixture();
 afterAll(() => fixture.close());
 
-test("each due queue can get the first turn of a call, which may have time for no other", async () => {
+test("each due queue can get the first turn of a call, unless another has a more urgent job", async () => {
   const { db } = fixture;
   const queues = ["a", "b", "limited", "perKey"] as const;
   const jobIn = (name: string) => defineJob({ payload: z.string(), queue: name });
@@ -29,8 +29,9 @@ test("each due queue can get the first turn of a call, which may have time for n
     maxDuration: { minutes: 1 },
     handlers: forEveryJob(queue, ({ payload }: { payload: string }) => void started.push(payload)),
   });
-  const findFirstQueue = async () => {
-    for (const name of queues) await queue.enqueueNow(db, name, name);
+  const findFirstQueue = async (urgent?: string) => {
+    for (const name of queues)
+      await queue.enqueueNow(db, name, name, { priority: name === urgent ? 0 : 5 });
     expect(await drain.now()).toMatchObject({ done: queues.length });
     return started.splice(0)[0] ?? "";
   };
@@ -42,6 +43,7 @@ test("each due queue can get the first turn of a call, which may have time for n
   for (const draw of [0.1, 0.3, 0.6, 0.9]) {
     random.mockReturnValue(draw);
     firstQueues.push(await findFirstQueue());
+    expect(await findFirstQueue("b")).toBe("b");
   }
   expect(firstQueues.toSorted()).toEqual(queues);
 });

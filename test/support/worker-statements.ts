@@ -79,16 +79,23 @@ const DUE_OPTIONS: NextDueOptions = {
   skipUnreadableMs: 0,
 };
 
-const renamed = (executor: Executor): Executor => ({
-  run: (statement) => executor.run({ ...statement, name: `${statement.name}_complete` }),
-});
-
-/** The check for due work with all of its parts, whatever their probes would say. */
-export const createCompleteDueQuery = (options: NextDueOptions) =>
-  createNextDueQuery(tables, options, [
-    ...nextDueSqlFragments(options).map(({ probe: _, ...fragment }) => fragment),
-    { probe: { name: MORE_JOBS, onTables: "true" } },
-  ]);
+/** The check for due work with all of its parts, whatever their probes say. */
+export function createCompleteDueQuery(
+  options: NextDueOptions,
+): ReturnType<typeof createNextDueQuery> {
+  const needs = [
+    MORE_JOBS,
+    ...nextDueSqlFragments(options).flatMap(({ probe }) => probe?.name ?? []),
+  ];
+  const find = createNextDueQuery(tables, options);
+  return (executor, ...rest) => {
+    const run: Executor["run"] = async (statement) =>
+      needs.every((name) => statement.name.includes(name))
+        ? executor.run(statement)
+        : [{ found: JSON.stringify({ needs }) }];
+    return find({ run }, ...rest);
+  };
+}
 
 /**
  * Every statement that a running worker sends repeatedly. Tests run each once and roll back. The
@@ -384,7 +391,7 @@ export const WORKER_STATEMENTS: readonly (readonly [
   ],
   [
     "find what is due next, with every fragment",
-    (executor) => createCompleteDueQuery(DUE_OPTIONS)(renamed(executor), "quick"),
+    (executor) => createCompleteDueQuery(DUE_OPTIONS)(executor, "quick"),
   ],
   [
     "search heads",

@@ -60,7 +60,7 @@ test("reports no due work for an empty table", async () => {
 
 test("rounding a due time to milliseconds does not change whether it is due", () => {
   const found = { now: 1.0005, first: 1.0005, later: 1.000502, schedules: [0, null] } as const;
-  expect(toNextDue({ ...found, needs: [], dueQueues: null, work: null }, [])).toMatchObject({
+  expect(toNextDue({ ...found, needs: [], due: null, work: null }, [])).toMatchObject({
     nowMs: 1_000,
     jobsMs: 1_000,
     laterMs: 1_001,
