@@ -73,12 +73,19 @@ export const withoutCredentials = (text: string): string =>
     .replaceAll(/(https?:\/\/[^\s?"]*)\?[^\s"]+/g, "$1")
     .replaceAll(/(x-amz-security-token:)\S+/gi, "$1");
 
-/** Google's tokens and secrets, or what follows a scheme, except words as in `Bearer error_uri=`. */
-export const CREDENTIAL_FORM: RegExp =
-  /\b(ya29\.|1\/\/0|GOCSPX-)[\w.-]{16,}|(?<=Bearer )(?=[a-z_.~+/-]*[A-Z\d])[\w.~+/-]{16,}=*|(?<=Basic )(?![A-Z]?[a-z]+\b)[A-Za-z\d+/]{12,}=*/g;
+/** Google's tokens and secrets, or what follows `Bearer`, except words as in `Bearer error_uri=`. */
+const CREDENTIAL_FORM =
+  /\b(ya29\.|1\/\/0|GOCSPX-)[\w.-]{16,}|(?<=Bearer )(?=[a-z_.~+/-]*[A-Z\d])[\w.~+/-]{16,}=*/g;
 
-const redactText = (text: string): string =>
-  withoutCredentials(text).replaceAll(CREDENTIAL_FORM, "[redacted]");
+/** Redacts the credentials that their form identifies. `Basic` must precede a user and password. */
+export const withoutTokens = (text: string): string =>
+  text
+    .replaceAll(CREDENTIAL_FORM, "[redacted]")
+    .replaceAll(/(?<=Basic )[A-Za-z\d+/]{12,}=*/g, (encoded) =>
+      /^[ -9;-~]*:[ -~]*$/.test(tryOrUndefined(() => atob(encoded)) ?? "") ? "[redacted]" : encoded,
+    );
+
+const redactText = (text: string): string => withoutTokens(withoutCredentials(text));
 
 const redactRequest = (error: SanitizedError): SanitizedError => ({
   ...error,

@@ -18,8 +18,6 @@ describe.each<[string, (pairs: [string, string][]) => unknown]>([
   ["a Map", (pairs) => new Map(pairs)],
   ["Headers", (pairs) => new Headers(pairs)],
   ["AxiosHeaders", (pairs) => new AxiosHeaders(Object.fromEntries(pairs))],
-  ["an array of pairs", (pairs) => pairs],
-  ["a raw array", (pairs) => pairs.flat()],
 ])("headers in %s", (_, create) => {
   const headers = create([
     ["Retry-After", "7"],
@@ -27,6 +25,7 @@ describe.each<[string, (pairs: [string, string][]) => unknown]>([
   ]);
   const fields = {
     message: `Bad ${TOKEN}`,
+    detail: `Bad ${TOKEN}`,
     request: { headers: create([["Authorization", `Bearer ${TOKEN}`]]) },
     response: { status: 429, headers, data: `Bad ${TOKEN}` },
   };
@@ -41,9 +40,38 @@ describe.each<[string, (pairs: [string, string][]) => unknown]>([
       e.response.headers.get("x-api-key"),
       e.response.data,
       e.message,
+      e.detail,
     ]);
-    expect(value).toEqual(["[redacted]", "Bad [redacted]", "Bad [redacted]"]);
+    expect(value).toEqual(["[redacted]", "Bad [redacted]", "Bad [redacted]", "Bad [redacted]"]);
   });
+});
+
+test.each([
+  [
+    ["Age", "7", "Set-Cookie", "a"],
+    ["Age", "7", "Set-Cookie", "[redacted]"],
+  ],
+  [
+    [
+      ["Age", "7"],
+      ["Set-Cookie", "a"],
+    ],
+    [
+      ["Age", "7"],
+      ["Set-Cookie", "[redacted]"],
+    ],
+  ],
+  [[{ name: "Age", value: "7" }], [{ name: "Age", value: "7" }]],
+])("headers in the array %j keep their positions", async (headers, expected) => {
+  const response = { status: 429, headers, data: "" };
+  const copy = await readCopy({ response }, (e) => Object.values(e.response.headers));
+  expect(copy).toEqual({ value: expected, warned: [] });
+});
+
+test("a message keeps an id that the request sent in its body or a cookie", async () => {
+  const request = { data: { token: TOKEN }, headers: { cookie: `org=${TOKEN}` } };
+  const copy = await readCopy({ message: `Unknown: ${TOKEN}`, request }, (e) => e.message);
+  expect(copy.value).toBe(`Unknown: ${TOKEN}`);
 });
 
 test.each([
@@ -81,11 +109,14 @@ describe("a request whose credentials gaxios has erased", () => {
     [`ya29.${TOKEN} expired`, "[redacted] expired"],
     [`1//0${TOKEN}`, "[redacted]"],
     [`GOCSPX-${TOKEN}`, "[redacted]"],
-  ])("has the echo %s redacted, unlike other requests", async (text, redacted) => {
-    expect(await echo(inHeader, text)).toEqual([redacted, redacted]);
-    expect(await echo({ body: erased }, text)).toEqual([redacted, redacted]);
-    expect(await echo({}, text)).toEqual([text, text]);
-  });
+  ])(
+    "has the echo %s redacted, which other requests keep in their body",
+    async (text, redacted) => {
+      expect(await echo(inHeader, text)).toEqual([redacted, redacted]);
+      expect(await echo({ body: erased }, text)).toEqual([redacted, redacted]);
+      expect(await echo({}, text)).toEqual([redacted, text]);
+    },
+  );
 
   test("has an echo redacted in the job's own error too", () => {
     const fields = { config: inHeader, response: { status: 401 } };
@@ -98,6 +129,8 @@ describe("a request whose credentials gaxios has erased", () => {
   test.each([
     'Bearer error_description="expired"',
     "Basic Authentication is off",
+    "Basic SUBSCRIPTION required",
+    "Basic SalesReport2026!A1",
     "Basic plan-2024-monthly",
     `File ${TOKEN}`,
     erased,

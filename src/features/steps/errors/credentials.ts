@@ -2,7 +2,7 @@
 
 import { Buffer } from "node:buffer";
 import { tryGetProperty, tryOrUndefined } from "../../../base/safe-read.js";
-import { CREDENTIAL_FORM } from "../../../base/sanitize-error.js";
+import { withoutTokens } from "../../../base/sanitize-error.js";
 
 export const REDACTED = "[redacted]";
 export type Redact = (text: string) => string;
@@ -72,6 +72,15 @@ const findSecretsInPart = (key: string, part: object | string): readonly string[
     ? listHeaders(part).flatMap(([name, value]) => findSecrets(name, value, 1, true))
     : findSecrets(key, part, 0, false);
 
+/** Omits cookies and the body, where a `token` may be an id that the app quotes in its own error. */
+export const findAuthHeaders = (key: string, part: object | string): readonly string[] =>
+  key.startsWith("header") && typeof part === "object"
+    ? findSecretsInPart(
+        key,
+        listHeaders(part).filter(([name]) => !/cookie/i.test(name)),
+      )
+    : [];
+
 /** Google's `key` is a credential. The key of a file or a ticket is not. */
 const isCredential = (name: string, text: string, isHeader: boolean): boolean =>
   name === "key"
@@ -109,12 +118,13 @@ function listSpellings(secret: string): readonly string[] {
 }
 
 /** Returns a function that replaces the credentials of the errors' requests in a text. */
-export function createRedactor(errors: ReadonlySet<unknown>): Redact {
+export function createRedactor(
+  errors: ReadonlySet<unknown>,
+  find: typeof findSecretsInPart = findSecretsInPart,
+): Redact {
   const sources = [...errors].flatMap(listRequests);
   const found = REQUEST_KEYS.flatMap((key) =>
-    sources.flatMap(
-      (each) => tryOrUndefined(() => findSecretsInPart(key, Object(each)[key] ?? {})) ?? [],
-    ),
+    sources.flatMap((each) => tryOrUndefined(() => find(key, Object(each)[key] ?? {})) ?? []),
   );
   const secrets = [...new Set(found)]
     .filter((each) => each !== ERASED)
@@ -123,6 +133,6 @@ export function createRedactor(errors: ReadonlySet<unknown>): Redact {
     .slice(0, MAX_SECRETS)
     .flatMap(listSpellings)
     .sort((a, b) => b.length - a.length);
-  const patterns = found.includes(ERASED) ? [...secrets, CREDENTIAL_FORM] : secrets;
-  return (text) => patterns.reduce<string>((rest, each) => rest.replaceAll(each, REDACTED), text);
+  const byForm: Redact = found.includes(ERASED) ? withoutTokens : String;
+  return (text) => byForm(secrets.reduce((rest, each) => rest.replaceAll(each, REDACTED), text));
 }

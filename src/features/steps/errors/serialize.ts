@@ -10,7 +10,7 @@ import {
 } from "../../../base/sanitize-error.js";
 import type { ErrorClasses } from "../../../define/messages.js";
 import { identifyClass, KNOWN_CLASSES } from "./classes.js";
-import { createRedactor, type Redact } from "./credentials.js";
+import { createRedactor, findAuthHeaders, type Redact } from "./credentials.js";
 import { isNonStringScalar, isObject, partitionFields } from "./flat-fields.js";
 import type { Outlines } from "./outline.js";
 import { MAX_BODY_BYTES } from "./store-body.js";
@@ -72,6 +72,7 @@ export function serializeError(
   const state = {
     classes: allClasses,
     redact,
+    redactField: authHeaderFilter(thrown),
     maxBodyBytes,
     path: [],
     remainingCauses: MAX_CAUSES,
@@ -86,10 +87,13 @@ export const serializeSummary = (thrown: unknown): SerializedError =>
 
 /** Redacts the text of an error that an HTTP client caused. Other errors keep their URLs. */
 function credentialFilter(thrown: unknown): Redact {
-  const chain = collectErrorChain(thrown);
-  const redact = readUntracked(() => createRedactor(chain)) ?? String;
-  return [...chain].some(isHttpClientError) ? (text) => redact(withoutCredentials(text)) : redact;
+  const redact = authHeaderFilter(thrown);
+  const isHttp = [...collectErrorChain(thrown)].some(isHttpClientError);
+  return isHttp ? (text) => redact(withoutCredentials(text)) : redact;
 }
+
+const authHeaderFilter = (thrown: unknown): Redact =>
+  readUntracked(() => createRedactor(collectErrorChain(thrown), findAuthHeaders)) ?? String;
 
 /** The `fetch` responses in an error and its causes, whose bodies must be read before it is stored. */
 export const findUnreadResponses = (thrown: unknown): readonly Response[] =>
@@ -102,6 +106,7 @@ export const findUnreadResponses = (thrown: unknown): readonly Response[] =>
 interface SerializerState {
   readonly classes: ErrorClasses;
   readonly redact: Redact;
+  readonly redactField: Redact;
   readonly maxBodyBytes: number;
   /** The errors from the root down to the current cause, for cycle detection. */
   readonly path: unknown[];
@@ -124,12 +129,16 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
   const kept = state.classes[classInfo.class]?.prototype as object;
   const parts = findParts(thrown, state.maxBodyBytes);
   const { fields, brands, lost } = partitionFields(thrown, summary, kept, parts);
+  const redacted = fields.map(([name, value]) => [
+    name,
+    typeof value === "string" ? state.redactField(value) : value,
+  ]);
   const lostFields = [...causes.lost, ...lost];
   return {
     ...summary,
     ...classInfo,
     ...causes.kept,
-    ...(fields.length > 0 && { fields: Object.fromEntries(fields) }),
+    ...(fields.length > 0 && { fields: Object.fromEntries(redacted) }),
     ...(brands.length > 0 && { brands: Object.fromEntries(brands) }),
     ...(lostFields.length > 0 && { lostFields }),
     ...(parts && { parts }),

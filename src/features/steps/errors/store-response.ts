@@ -106,13 +106,22 @@ function outlineFields(response: Fields, rules: BodyRules): Outlines {
   return { ...fields, headers: headers ?? UNREADABLE_BODY };
 }
 
+/** Handlers read an array by index. Its names and values alternate, or come in pairs. */
+const hideSecretsInList = (list: readonly unknown[]): readonly unknown[] =>
+  list.map((item, at) => {
+    if (Array.isArray(item) && typeof list[0] !== "string") return hideSecretsInList(item);
+    return at % 2 === 1 && SECRET_NAME.test(String(list[at - 1])) ? REDACTED : item;
+  });
+
 function outlineHeaders(headers: unknown, rules: BodyRules): Outline {
   if (typeof headers === "string") return UNREADABLE_BODY;
   const hide = (value: unknown): unknown => (Array.isArray(value) ? value.map(hide) : REDACTED);
-  const visible = listHeaders(Object(headers)).map(([name, value]) => [
-    name,
-    SECRET_NAME.test(name) ? hide(value) : value,
-  ]);
+  const visible = Array.isArray(headers)
+    ? [...hideSecretsInList(headers).entries()]
+    : listHeaders(Object(headers)).map(([name, value]) => [
+        name,
+        SECRET_NAME.test(name) ? hide(value) : value,
+      ]);
   const outline = toOutline(Object.fromEntries(visible), rules);
   const fields = Object.entries(outline.fields ?? {}).map(([name, field]) => [
     name,
@@ -122,7 +131,6 @@ function outlineHeaders(headers: unknown, rules: BodyRules): Outline {
   return {
     ...outline,
     fields: Object.fromEntries(fields),
-    ...(Array.isArray(headers) && { lost: true }),
     ...(type === "AxiosHeaders" && { type }),
   };
 }
