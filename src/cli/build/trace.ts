@@ -68,14 +68,14 @@ export async function traceFiles(
     basename(path) === "package.json" ||
     (contains(project, path) && !isConfiguration);
   const unresolved: { readonly id: string; readonly parent: string }[] = [];
-  let hasAppGlob = false;
+  const globEndings: string[] = [];
   const result = await nft.nodeFileTrace(starts, {
     base: root,
     processCwd: process.cwd(),
     conditions: ["node", ...listConditions()],
     mixedModules: true,
     ignore: (name) => {
-      hasAppGlob ||= isAppGlob(join(root, name));
+      if (isAppGlob(join(root, name))) globEndings.push(name.slice(name.lastIndexOf("*") + 1));
       return contains(out, join(root, name)) || NEVER_COPIED.test(name);
     },
     readFile: async (path) =>
@@ -112,10 +112,13 @@ export async function traceFiles(
     else if (isWanted(path, isConfiguration)) files.set(path, parents);
     else skipped.push(path);
   }
-  const globbers = hasAppGlob ? await findAppGlobbers(nft, root, virtual) : [];
+  const isGlobbed = (path: string): boolean => globEndings.some((end) => path.endsWith(end));
+  const hasMatch = [...files.keys()].some((path) => !isPackaged(path) && isGlobbed(path));
+  const globbers = hasMatch ? await findAppGlobbers(nft, root, virtual) : [];
   // Such a glob also matches the configs and scripts of tools, whose imports the worker never runs.
   const isNeeded = (path: string): boolean =>
     globbers.length === 0 ||
+    !isGlobbed(path) ||
     starts.includes(path) ||
     (files.get(path) ?? []).some((parent) => starts.includes(parent) && !globbers.includes(parent));
   const toName = (path: string): string => relative(".", virtual.get(path)?.path ?? path);

@@ -41,7 +41,7 @@ export async function importBuiltApp(
   const unset = publicVariables.filter((name) => !process.env[name]);
   if (unset.length > 0)
     warn(
-      `Your code reads variables that were defined at the build, but are unset or empty here: ${unset.join(", ")}. Unlike your web app, the worker has no inlined values. Set those that your jobs need. In Docker, repeat their ARG and ENV lines in the worker's stage, and pass --build-arg.`,
+      `Your code reads variables that were defined at the build, but are unset or empty here: ${unset.join(", ")}. Unlike your web app, the worker has no inlined values. Set those that your jobs need, unless they are empty on purpose. In Docker, repeat their ARG and ENV lines in the worker's stage, and pass --build-arg.`,
     );
   return modules;
 }

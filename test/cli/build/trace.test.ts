@@ -63,6 +63,7 @@ test.each([
   'join(process.cwd(), folder, "mail.html")',
   "join(process.cwd(), name)",
   "join(process.cwd(), folder, `#{name}.ts`)",
+  "join(process.cwd(), folder, `#{name}.pdf`)",
   "join(folder, name)",
 ])("%s neither copies the whole app nor warns", async (path) => {
   expect(await traceReads(path)).toEqual({ hasCompose: false, warnings: [] });
@@ -76,4 +77,12 @@ test("several such paths share a warning, which hides no package that the worker
     expect.stringContaining('"absent" was not found'),
     expect.stringContaining('"absent-codec" was not found'),
   ]);
+});
+
+test("a file that the glob does not match keeps its warning", async () => {
+  const paths =
+    'join(process.cwd(), folder, `#{name}.yml`)) + readFileSync(join(__dirname, "thread.mjs")';
+  expect((await traceReads(paths)).warnings).toContainEqual(
+    expect.stringContaining("absent-codec"),
+  );
 });
