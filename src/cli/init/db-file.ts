@@ -83,10 +83,12 @@ const formatProperties = (
   indent: string,
 ): string => properties.flatMap((property) => (property ? `${indent}${property},` : [])).join("\n");
 
+/** Some versions of Drizzle type `$client` as a union that has no "connect" event. */
 const POOL_LISTENER = `
 // Without both listeners, a lost connection would crash the process.
-db.$client.on("error", (error: Error) => console.error(error.message));
-db.$client.on("connect", (client: NodeJS.EventEmitter) => client.on("error", () => undefined));
+const pool: NodeJS.EventEmitter = db.$client;
+pool.on("error", (error: Error) => console.error(error.message));
+pool.on("connect", (client: NodeJS.EventEmitter) => client.on("error", () => undefined));
 `;
 
 function formatFile(
