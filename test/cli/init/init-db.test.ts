@@ -175,7 +175,9 @@ test.each([
 });
 
 test("listens for errors on the pool and on each client", async () => {
-  expect(await generate({})).toMatch(/\$client.*pool.on\("error".*on\("connect".* client.on\("error"/);
+  expect(await generate({})).toMatch(
+    /\$client.*pool.on\("error".*on\("connect".* client.on\("error"/,
+  );
 });
 
 test.each<[string | undefined, Files, string[]]>([
