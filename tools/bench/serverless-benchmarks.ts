@@ -55,7 +55,7 @@ const DELAYED_JOBS = 20_000;
 
 const CALL_NOTES: readonly string[] = [
   `One call runs the due jobs and returns. Each job has a key and commits one insert, with a pool and a concurrency of ${POOL_SIZE}. The run checks that each effect was written once.`,
-  "graphile-worker calls `runOnce`, with its default concurrency of 1 unless several jobs are due. Its transaction also inserts the job's key into a table. pg-boss fetches 100 jobs at a time until it finds none, and completes each in the app's transaction, with supervision, schedules, migrations and cache refreshes off. Both claim over node-postgres, and write through the app's driver.",
+  "graphile-worker calls `runOnce`, with its default concurrency of 1 unless several jobs are due. Its transaction also inserts the job's key into a table. pg-boss fetches 100 jobs at a time until it finds none, and completes each in the app's transaction, with supervision, schedules, migrations, heartbeats and cache refreshes off. Both claim over node-postgres, and write through the app's driver.",
   "Round trips are summed over all connections, and a login counts as one. The times include a second trip for its password. The start is that of the first handler. Server CPU covers all server processes, with autovacuum off. It is only accurate to 10 ms if a connection closes during the call.",
 ];
 

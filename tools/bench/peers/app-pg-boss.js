@@ -72,11 +72,13 @@ function library({ db, pool, url, settings }) {
         if (!isStarted) {
           // The instance that installed the tables has timers, whose queries would be counted.
           await boss?.stop({ graceful: false });
-          // A refresh of its cache could fall into another library's call.
+          // A cache refresh or a heartbeat could fall into another library's call, and would keep
+          // the pool's connection open.
           await startBoss({
             db: shared,
             supervise: false,
             migrate: false,
+            registerInstance: false,
             queueCacheIntervalSeconds: 3_600,
           });
           isStarted = true;
