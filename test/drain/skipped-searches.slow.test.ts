@@ -38,8 +38,7 @@ const handlers = defineHandlers(queue, db, {
     await step.commit("ask", async (tx) => void (await queue.enqueue(tx, "sender", null)));
     await step.waitFor("approved", "order");
   },
-  sender: ({ commit }) =>
-    commit(async (tx) => void (await queue.send(tx, "approved", "order", null))),
+  sender: ({ commit }) => commit((tx) => queue.send(tx, "approved", "order", null)),
   chain: ({ commit }) =>
     commit(async (tx) => {
       for (let n = 0; n < 3; n += 1) await queue.enqueue(tx, "ordered", null);

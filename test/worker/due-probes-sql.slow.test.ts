@@ -85,6 +85,7 @@ function givesCompleteAnswers({ fragment = (each) => each, sql }: Sabotage = {})
 }
 
 test("the check gives the answers of its complete form on random tables", async () => {
+  expect.hasAssertions();
   await fc.assert(givesCompleteAnswers(), { numRuns: 300, unbiased: true });
 });
 
