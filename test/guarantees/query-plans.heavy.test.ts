@@ -4,6 +4,7 @@ import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { createConnection } from "../../src/db/connections/connection.js";
 import { detectDriver } from "../../src/db/drivers/detect-driver.js";
 import type { Executor, Row, Statement } from "../../src/db/executor.js";
+import { preparedName } from "../../src/db/statements/statement.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { insertMillionJobs } from "../support/million-jobs.js";
 import { WORKER_STATEMENTS } from "../support/worker-statements.js";
@@ -96,7 +97,7 @@ async function explainLast({ connection, sent }: Session): Promise<PlanNode> {
   explainCount += 1;
   const rows = await connection.run({
     name: `explain_${explainCount}`,
-    text: `explain (analyze, buffers, format json) execute "${name}"${list === "" ? "" : `(${list})`}`,
+    text: `explain (analyze, buffers, format json) execute "${preparedName(name)}"${list === "" ? "" : `(${list})`}`,
     values: [],
   });
   const [row] = rows as readonly {
