@@ -7,6 +7,7 @@ import { isFile } from "../loader/app-paths.js";
 import { BUILT_APP_KEY, type BuiltApp, LOAD_ADVICE } from "../loader/built-app.js";
 import { readSettings } from "../project/settings.js";
 import { type AppBundle, bundleApp, listStaticVariables, type Source } from "./bundle-app.js";
+import { describeLostMetadata } from "./decorator-warning.js";
 import { describeUncopied, describeUntracedReads, describeWrites } from "./file-warnings.js";
 import { listIncluded } from "./includes.js";
 import { mergeModules } from "./merge-modules.js";
@@ -118,6 +119,7 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
     warnings: [
       ...new Set([
         ...bundles.flatMap(({ warnings }) => warnings),
+        ...describeLostMetadata(ownSources),
         ...describeSkipped(toNames(trace.skipped.filter((path) => !isSecret(path)))),
         ...trace.warnings,
         ...describeUntracedReads(ownSources, trace.readers),
