@@ -73,9 +73,9 @@ export const withoutCredentials = (text: string): string =>
     .replaceAll(/(https?:\/\/[^\s?"]*)\?[^\s"]+/g, "$1")
     .replaceAll(/(x-amz-security-token:)\S+/gi, "$1");
 
-/** Google's tokens and secrets, or what follows `Bearer`, except words as in `Bearer error_uri=`. */
+/** Google's and GitHub's tokens, or what follows `Bearer`, except words such as `error_uri`. */
 const CREDENTIAL_FORM =
-  /\b(ya29\.|1\/\/0|GOCSPX-)[\w.-]{16,}|(?<=Bearer )(?=[a-z_.~+/-]*[A-Z\d])[\w.~+/-]{16,}=*/g;
+  /\b(ya29\.|1\/\/0|GOCSPX-|gh[oprsu]_|github_pat_)[\w.-]{16,}|(?<=Bearer )(?=[a-z_.~+/-]*[A-Z\d])[\w.~+/-]{16,}=*/g;
 
 /** Redacts the credentials that their form identifies. `Basic` must precede a user and password. */
 export const withoutTokens = (text: string): string =>

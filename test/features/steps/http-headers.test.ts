@@ -75,6 +75,28 @@ test("a message keeps an id that the request sent in its body or a cookie", asyn
 });
 
 test.each([
+  ["Idempotency-Token", TOKEN],
+  ["Lock-Token", TOKEN],
+  ["Cart-Token", TOKEN],
+  ["Idempotency-Key", TOKEN],
+  ["X-Auth-Token", "[redacted]"],
+  ["X-Api-Key", "[redacted]"],
+])("a field that repeats the header %s is stored as %s", async (name, expected) => {
+  const copy = await readCopy({ id: TOKEN, request: { headers: { [name]: TOKEN } } }, (e) => e.id);
+  expect(copy.value).toBe(expected);
+});
+
+test.each(["ghp_", "ghs_", "github_pat_"])(
+  "an echo to Octokit of %s… is redacted",
+  async (prefix) => {
+    const request = { headers: { authorization: "token [REDACTED]" } };
+    const response = { status: 401, data: `Bad ${prefix}${TOKEN}` };
+    const copy = await readCopy({ request, response }, (e) => e.response.data);
+    expect(copy.value).toBe("Bad [redacted]");
+  },
+);
+
+test.each([
   ["are a string", `set-cookie: ${TOKEN}`],
   [
     "throw",

@@ -24,6 +24,7 @@ const MAX_SECRETS = 100;
 const MAX_DEPTH = 4;
 /** gaxios overwrites its request's credentials with this, so only their form can identify them. */
 const ERASED = "<<REDACTED>";
+const ERASED_BY_OCTOKIT = " [REDACTED]";
 
 /** Also lists `Headers` and forms, but no other iterable: it may be an upload that never ends. */
 const listEntries = (value: unknown): readonly [string, unknown][] =>
@@ -60,7 +61,7 @@ function findSecrets(
       findSecrets(Array.isArray(value) ? name : key, each, depth + 1, isHeader),
     );
   const text = String(value as string | number | URL);
-  if (text.startsWith(ERASED)) return [ERASED];
+  if (text.startsWith(ERASED) || (isHeader && text.endsWith(ERASED_BY_OCTOKIT))) return [ERASED];
   if (isCredential(name, text, isHeader)) return splitCredential(name, text);
   if (depth > 0) return [];
   const json: unknown = tryOrUndefined(() => JSON.parse(text));
@@ -72,14 +73,20 @@ const findSecretsInPart = (key: string, part: object | string): readonly string[
     ? listHeaders(part).flatMap(([name, value]) => findSecrets(name, value, 1, true))
     : findSecrets(key, part, 0, false);
 
+export type FindSecrets = (key: string, part: object | string) => readonly string[];
+
+const findInHeadersExcept =
+  (...omitted: readonly RegExp[]): FindSecrets =>
+  (key, part) => {
+    if (!key.startsWith("header") || typeof part !== "object") return [];
+    const kept = listHeaders(part).filter(([name]) => !omitted.some((each) => each.test(name)));
+    return findSecretsInPart(key, kept);
+  };
+
 /** Omits cookies and the body, where a `token` may be an id that the app quotes in its own error. */
-export const findAuthHeaders = (key: string, part: object | string): readonly string[] =>
-  key.startsWith("header") && typeof part === "object"
-    ? findSecretsInPart(
-        key,
-        listHeaders(part).filter(([name]) => !/cookie/i.test(name)),
-      )
-    : [];
+export const findSecretsForMessage: FindSecrets = findInHeadersExcept(/cookie/i);
+/** A handler acts on the ids in an error's fields, such as the value of a `Lock-Token` header. */
+export const findSecretsForFields: FindSecrets = findInHeadersExcept(/cookie/i, ID_NAME);
 
 /** Google's `key` is a credential. The key of a file or a ticket is not. */
 const isCredential = (name: string, text: string, isHeader: boolean): boolean =>
@@ -120,7 +127,7 @@ function listSpellings(secret: string): readonly string[] {
 /** Returns a function that replaces the credentials of the errors' requests in a text. */
 export function createRedactor(
   errors: ReadonlySet<unknown>,
-  find: typeof findSecretsInPart = findSecretsInPart,
+  find: FindSecrets = findSecretsInPart,
 ): Redact {
   const sources = [...errors].flatMap(listRequests);
   const found = REQUEST_KEYS.flatMap((key) =>

@@ -10,7 +10,13 @@ import {
 } from "../../../base/sanitize-error.js";
 import type { ErrorClasses } from "../../../define/messages.js";
 import { identifyClass, KNOWN_CLASSES } from "./classes.js";
-import { createRedactor, findAuthHeaders, type Redact } from "./credentials.js";
+import {
+  createRedactor,
+  type FindSecrets,
+  findSecretsForFields,
+  findSecretsForMessage,
+  type Redact,
+} from "./credentials.js";
 import { isNonStringScalar, isObject, partitionFields } from "./flat-fields.js";
 import type { Outlines } from "./outline.js";
 import { MAX_BODY_BYTES } from "./store-body.js";
@@ -72,7 +78,7 @@ export function serializeError(
   const state = {
     classes: allClasses,
     redact,
-    redactField: authHeaderFilter(thrown),
+    redactField: authHeaderFilter(thrown, findSecretsForFields),
     maxBodyBytes,
     path: [],
     remainingCauses: MAX_CAUSES,
@@ -87,13 +93,13 @@ export const serializeSummary = (thrown: unknown): SerializedError =>
 
 /** Redacts the text of an error that an HTTP client caused. Other errors keep their URLs. */
 function credentialFilter(thrown: unknown): Redact {
-  const redact = authHeaderFilter(thrown);
+  const redact = authHeaderFilter(thrown, findSecretsForMessage);
   const isHttp = [...collectErrorChain(thrown)].some(isHttpClientError);
   return isHttp ? (text) => redact(withoutCredentials(text)) : redact;
 }
 
-const authHeaderFilter = (thrown: unknown): Redact =>
-  readUntracked(() => createRedactor(collectErrorChain(thrown), findAuthHeaders)) ?? String;
+const authHeaderFilter = (thrown: unknown, find: FindSecrets): Redact =>
+  readUntracked(() => createRedactor(collectErrorChain(thrown), find)) ?? String;
 
 /** The `fetch` responses in an error and its causes, whose bodies must be read before it is stored. */
 export const findUnreadResponses = (thrown: unknown): readonly Response[] =>
