@@ -313,7 +313,7 @@ function createDrainComponents<
     abortsAtMs: () => run.abortsAtMs(),
     hasTimeFor: (name) => run.hasTimeFor(name),
     isTaskIdle: (task) => run.isTaskIdle(task),
-    pickFirstQueue: () => run.pickFirstQueue(),
+    getDueQueues: () => run.getDueQueues(),
     onRunEnded: tally.onRunEnded,
     watchBatch: tally.watchBatch,
   };

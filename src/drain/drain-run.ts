@@ -194,9 +194,7 @@ export function createDrainLoop(options: DrainLoopOptions) {
     abortsAtMs: (): number => deadlineMs - SHUTDOWN_RESERVE_MS,
     hasTimeFor,
     isTaskIdle: (task: string): boolean => lastCheck.idleTasks.includes(task),
-    /** Random, because a new process cannot know which queues the last call served. */
-    pickFirstQueue: (): string | undefined =>
-      lastCheck.dueQueues[Math.floor(Math.random() * lastCheck.dueQueues.length)],
+    getDueQueues: (): NextDue["dueQueues"] => lastCheck.dueQueues,
   };
 }
 

@@ -15,6 +15,7 @@ import type { CheckedHandlers } from "./attempt/handlers.js";
 import type { CheckedHooks } from "./attempt/hooks.js";
 import type { Outcome } from "./attempt/outcome.js";
 import type { BackgroundTasks } from "./background-tasks.js";
+import type { DueQueues } from "./claim/first-turn.js";
 import type { ClaimRequest } from "./claim/request.js";
 import type { ClaimedJob, ClaimResult } from "./claim/result.js";
 import type { ClaimStrategies } from "./claim/strategies.js";
@@ -134,8 +135,8 @@ export interface DrainDeadline {
   readonly hasTimeFor: (name: string) => boolean;
   /** Whether the check that started this worker found no row for this background task to read. */
   readonly isTaskIdle: (task: string) => boolean;
-  /** Picks a due queue for the first turn. A call may end before every queue has had one. */
-  readonly pickFirstQueue: () => string | undefined;
+  /** Where that check found due jobs. */
+  readonly getDueQueues: () => DueQueues;
   /** Times a run. Its final event would be too late: the next claim carries its outcome. */
   readonly onRunEnded: (jobId: number) => void;
   /** Announces a started batch. The result tells whether it has proved too long for any call. */

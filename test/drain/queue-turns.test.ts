@@ -7,7 +7,18 @@ import { forEveryJob, openFixture } from "../support/fixture.js";
 const fixture = await openFixture();
 afterAll(() => fixture.close());
 
-test("each due queue can get the first turn of a call, unless another has a more urgent job", async () => {
+// Each job is a queue's name and a priority. A call may have time for only the first few.
+test.each([
+  ["every due queue can go first", "a5 b5 limited5 perKey5", ["a5", "b5", "limited5", "perKey5"]],
+  ["an urgent job goes first", "a5 b0 limited5 perKey5", ["b0"]],
+  ["an urgent job does not decide who is second", "a0 a5 b5", ["a0 a5", "a0 b5"]],
+  ["an urgent limited queue does not always go first", "a5 perKey4", ["a5", "perKey4"]],
+  [
+    "limited queues take turns",
+    "limited4 limited4 perKey5 perKey5",
+    ["limited4 perKey5", "perKey5 limited4"],
+  ],
+])("at the start of a call, %s", async (_, jobs, expected) => {
   const { db } = fixture;
   const queues = ["a", "b", "limited", "perKey"] as const;
   const jobIn = (name: string) => defineJob({ payload: z.string(), queue: name });
@@ -29,21 +40,22 @@ test("each due queue can get the first turn of a call, unless another has a more
     maxDuration: { minutes: 1 },
     handlers: forEveryJob(queue, ({ payload }: { payload: string }) => void started.push(payload)),
   });
-  const findFirstQueue = async (urgent?: string) => {
-    for (const name of queues)
-      await queue.enqueueNow(db, name, name, { priority: name === urgent ? 0 : 5 });
-    expect(await drain.now()).toMatchObject({ done: queues.length });
-    return started.splice(0)[0] ?? "";
+  const findFirstJobs = async () => {
+    for (const job of jobs.split(" ")) {
+      const name = job.slice(0, -1) as (typeof queues)[number];
+      await queue.enqueueNow(db, name, job, { priority: Number(job.at(-1)) as 0 | 4 | 5 });
+    }
+    expect(await drain.now()).toMatchObject({ done: jobs.split(" ").length });
+    return started.splice(0).slice(0, expected[0]?.split(" ").length).join(" ");
   };
   // The first claim of a limited queue only creates its row.
-  await findFirstQueue();
+  await findFirstJobs();
   const random = vi.spyOn(Math, "random");
   onTestFinished(() => random.mockRestore());
-  const firstQueues: string[] = [];
+  const seen = new Set<string>();
   for (const draw of [0.1, 0.3, 0.6, 0.9]) {
     random.mockReturnValue(draw);
-    firstQueues.push(await findFirstQueue());
-    expect(await findFirstQueue("b")).toBe("b");
+    seen.add(await findFirstJobs());
   }
-  expect(firstQueues.toSorted()).toEqual(queues);
+  expect([...seen].toSorted()).toEqual(expected);
 });

@@ -4,6 +4,7 @@
  */
 
 import type { NotifiedJob } from "../listen/arrivals.js";
+import { pickFirstTurn } from "./first-turn.js";
 import {
   type ClaimRequester,
   createPoller,
@@ -51,7 +52,10 @@ export function createClaimStrategies(
   const dedicatedQueues = new Set(dedicated.map(({ queue }) => queue));
   const unlimited = options.queues.filter((queue) => !dedicatedQueues.has(queue));
   const queues = unlimited.filter((queue) => !options.concurrency.hasOwnPool(queue));
-  const standard = queues.length > 0 ? createClaimStrategy({ ...options, queues }) : undefined;
+  const { dueQueues = [] } = options;
+  const firstTurn = pickFirstTurn(dueQueues, queues);
+  const standard =
+    queues.length > 0 ? createClaimStrategy({ ...options, queues, firstTurn }) : undefined;
   const shared = standard && new PollGatedStrategy(standard, queues, options.needsFastPolling);
   const strategies = shared === undefined ? [] : [shared];
   const byPool = options.concurrency.map((_, queue) =>
@@ -83,10 +87,9 @@ export function createClaimStrategies(
   for (const queue of unlimited)
     if (byPool.hasOwnPool(queue)) register(new PollDrivenStrategy(options, queue));
   for (const strategy of dedicated) add(strategy);
-  const first = strategies.find((each) => each.queues.some((queue) => queue === options.firstTurn));
-  if (first !== undefined) {
-    first.resume();
-    next = sources.indexOf(first);
+  for (const each of strategies) {
+    if (dueQueues.some(([queue]) => each.queues.includes(queue))) each.resume();
+    if (each.queues.some((queue) => queue === firstTurn)) next = sources.indexOf(each);
   }
 
   /**

@@ -2,6 +2,7 @@ import { withJitter } from "../../base/time.js";
 import type { JobMap } from "../../define/job-definition.js";
 import type { NotifiedJob } from "../listen/arrivals.js";
 import type { PerPool } from "../slot-pools.js";
+import type { DueQueues } from "./first-turn.js";
 import {
   type ClaimCapacity,
   type ClaimError,
@@ -70,6 +71,8 @@ export interface ClaimStrategyOptions
   /** The number of slots in each of the worker's pools. */
   readonly concurrency: PerPool<number>;
   readonly pollIntervalMs: number;
+  /** Where a drain has just found due jobs. */
+  readonly dueQueues?: DueQueues | undefined;
   /** The queue to claim from first, if it matters. */
   readonly firstTurn?: string | undefined;
   /** When to poll first, on the monotonic clock. @default right after the first claim */
