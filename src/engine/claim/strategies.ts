@@ -87,8 +87,9 @@ export function createClaimStrategies(
   for (const queue of unlimited)
     if (byPool.hasOwnPool(queue)) register(new PollDrivenStrategy(options, queue));
   for (const strategy of dedicated) add(strategy);
-  for (const each of strategies) {
-    if (dueQueues.some(([queue]) => each.queues.includes(queue))) each.resume();
+  const due = strategies.filter((each) => dueQueues.some(([queue]) => each.queues.includes(queue)));
+  for (const each of due) {
+    each.resume();
     if (each.queues.some((queue) => queue === firstTurn)) next = sources.indexOf(each);
   }
 
