@@ -24,7 +24,9 @@ const MAX_SECRETS = 100;
 const MAX_DEPTH = 4;
 /** gaxios overwrites its request's credentials with this, so only their form can identify them. */
 const ERASED = "<<REDACTED>";
-const ERASED_BY_OCTOKIT = " [REDACTED]";
+/** Octokit keeps the scheme, as in `token [REDACTED]`. */
+const isErased = (text: string): boolean =>
+  text.startsWith(ERASED) || /^\w+ \[REDACTED\]$/.test(text);
 
 /** Also lists `Headers` and forms, but no other iterable: it may be an upload that never ends. */
 const listEntries = (value: unknown): readonly [string, unknown][] =>
@@ -61,7 +63,7 @@ function findSecrets(
       findSecrets(Array.isArray(value) ? name : key, each, depth + 1, isHeader),
     );
   const text = String(value as string | number | URL);
-  if (text.startsWith(ERASED) || (isHeader && text.endsWith(ERASED_BY_OCTOKIT))) return [ERASED];
+  if (isErased(text)) return [ERASED];
   if (isCredential(name, text, isHeader)) return splitCredential(name, text);
   if (depth > 0) return [];
   const json: unknown = tryOrUndefined(() => JSON.parse(text));
