@@ -135,7 +135,7 @@ export interface DrainDeadline {
   readonly hasTimeFor: (name: string) => boolean;
   /** Whether the check that started this worker found no row for this background task to read. */
   readonly isTaskIdle: (task: string) => boolean;
-  /** Where that check found due jobs. */
+  /** Where the check that started this worker found due jobs. */
   readonly getDueQueues: () => DueQueues;
   /** Times a run. Its final event would be too late: the next claim carries its outcome. */
   readonly onRunEnded: (jobId: number) => void;

@@ -2,7 +2,7 @@
 import { relative } from "node:path";
 import type { Source } from "./bundle-app.js";
 
-/** These are esbuild's helpers, so code that tsc has compiled never matches. */
+/** Finds a constructor parameter without `@Inject`. Only esbuild's output matches, not tsc's. */
 function injectsByType({ code }: Source): boolean {
   if (!code.includes('"@nestjs/') || !code.includes("__decorateClass(")) return false;
   const parameters = code.match(/\bconstructor\([^)]+/g)?.flatMap((list) => list.split(",")) ?? [];
