@@ -86,6 +86,26 @@ test.each([
   expect(copy.value).toBe(expected);
 });
 
+describe.each(["Authorization", "X-Api-Key", "X-Vault-Token"])("an echo of %s", (header) => {
+  test.each<[string, (text: string) => unknown]>([
+    ["detail", (text) => text],
+    ["details", (text) => [text, 403]],
+    ["errors", (text) => [text]],
+    ["cause", (text) => text],
+  ])("is redacted in the error's %s", async (name, wrap) => {
+    const fields = { [name]: wrap(`Bad ${TOKEN}`), request: { headers: { [header]: TOKEN } } };
+    const copy = await readCopy(fields, (e) => e[name]);
+    expect(copy.value).toEqual(wrap("Bad [redacted]"));
+  });
+});
+
+test("an id stays in a list, a URL and a cause", async () => {
+  const kept = { ids: [TOKEN], link: `https://example.com/?cart=${TOKEN}`, cause: TOKEN };
+  const request = { headers: { "Cart-Token": TOKEN } };
+  const copy = await readCopy({ ...kept, request }, (e) => [e.ids, e.link, e.cause]);
+  expect(copy.value).toEqual(Object.values(kept));
+});
+
 test.each(["ghp_", "ghs_", "github_pat_"])(
   "an echo to Octokit of %s… is redacted",
   async (prefix) => {

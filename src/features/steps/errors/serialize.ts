@@ -78,7 +78,7 @@ export function serializeError(
   const state = {
     classes: allClasses,
     redact,
-    redactField: authHeaderFilter(thrown, findSecretsForFields),
+    redactField: fieldFilter(thrown),
     maxBodyBytes,
     path: [],
     remainingCauses: MAX_CAUSES,
@@ -96,6 +96,13 @@ function credentialFilter(thrown: unknown): Redact {
   const redact = authHeaderFilter(thrown, findSecretsForMessage);
   const isHttp = [...collectErrorChain(thrown)].some(isHttpClientError);
   return isHttp ? (text) => redact(withoutCredentials(text)) : redact;
+}
+
+/** A header's name cannot tell an id from a credential, so only text without spaces may keep it. */
+function fieldFilter(thrown: unknown): Redact {
+  const redactSentence = authHeaderFilter(thrown, findSecretsForMessage);
+  const redactValue = authHeaderFilter(thrown, findSecretsForFields);
+  return (text) => (text.includes(" ") ? redactSentence(text) : redactValue(text));
 }
 
 const authHeaderFilter = (thrown: unknown, find: FindSecrets): Redact =>
@@ -125,7 +132,7 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
   if (!isObject(thrown)) {
     if (typeof thrown !== "string")
       return { ...summary, primitive: isNonStringScalar(thrown) ? [thrown] : [] };
-    const message = sanitizeMessage(thrown, limits.message);
+    const message = sanitizeMessage(state.redactField(thrown), limits.message);
     return { ...summary, message, primitive: [message] };
   }
   state.path.push(thrown);
@@ -135,9 +142,11 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
   const kept = state.classes[classInfo.class]?.prototype as object;
   const parts = findParts(thrown, state.maxBodyBytes);
   const { fields, brands, lost } = partitionFields(thrown, summary, kept, parts);
+  const redactItem = (item: unknown): unknown =>
+    typeof item === "string" ? state.redactField(item) : item;
   const redacted = fields.map(([name, value]) => [
     name,
-    typeof value === "string" ? state.redactField(value) : value,
+    Array.isArray(value) ? value.map(redactItem) : redactItem(value),
   ]);
   const lostFields = [...causes.lost, ...lost];
   return {
