@@ -75,7 +75,7 @@ export const withoutCredentials = (text: string): string =>
 
 /** Google's and GitHub's tokens, or what follows `Bearer`, except words such as `error_uri`. */
 const CREDENTIAL_FORM =
-  /\b(ya29\.|1\/\/0|GOCSPX-|gh[oprsu]_|github_pat_)[\w.-]{16,}|(?<=Bearer )(?=[a-z_.~+/-]*[A-Z\d])[\w.~+/-]{16,}=*/g;
+  /\b(ya29\.|1\/\/0|GOCSPX-|(gh[oprsu]|github_pat)_(?=[a-z\d_]{0,40}[A-Z]))[\w.-]{16,}|(?<=Bearer )(?=[a-z_.~+/-]*[A-Z\d])[\w.~+/-]{16,}=*/g;
 
 /** Redacts the credentials that their form identifies. `Basic` must precede a user and password. */
 export const withoutTokens = (text: string): string =>

@@ -116,6 +116,15 @@ test.each(["ghp_", "ghs_", "github_pat_"])(
   },
 );
 
+test.each(["ghs_classification_update", "ghp_2027_release_notes", "github_pat_rotation_reminder"])(
+  "the branch name %s is not taken for a token",
+  async (ref) => {
+    const request = { headers: { authorization: "token [REDACTED]" } };
+    const response = { status: 422, data: { ref } };
+    expect((await readCopy({ request, response }, (e) => e.response.data.ref)).value).toBe(ref);
+  },
+);
+
 test.each([
   ["are a string", `set-cookie: ${TOKEN}`],
   [
