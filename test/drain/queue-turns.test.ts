@@ -59,3 +59,48 @@ test.each([
   }
   expect([...seen].toSorted()).toEqual(expected);
 });
+
+test.each([
+  ["limited", { running: 5 }, 5, "held urgent urgent"],
+  ["rate-limited", { starts: { count: 100, per: { seconds: 1 } } }, 5, "held urgent urgent"],
+  ["perKey", { perKey: { running: 5 } }, 5, "held urgent urgent"],
+  ["less-urgent", { running: 5 }, 6, "backlog urgent urgent"],
+] as const)(
+  "beside urgent jobs and a backlog, a %s queue gets its share of the first wave",
+  async (name, limit, priority, expected) => {
+    const { db } = fixture;
+    const payload = z.string();
+    const keyed = "perKey" in limit && { limitKey: (key: string) => key };
+    const queue = createQueue({
+      jobs: {
+        urgent: defineJob({ payload, priority: 0 }),
+        backlog: defineJob({ payload }),
+        held: defineJob({ payload, queue: name, priority, ...keyed }),
+      },
+      limits: { [name]: limit },
+    });
+    const started: string[] = [];
+    const drain = createDrain({
+      queue,
+      db,
+      concurrency: 3,
+      maxDuration: { minutes: 1 },
+      handlers: forEveryJob(queue, async (job: { payload: string }) => {
+        started.push(job.payload);
+        await vi.waitUntil(() => started.length >= 3, { timeout: 10_000 });
+      }),
+    });
+    const findFirstWave = async () => {
+      for (const job of ["backlog", "backlog", "held", "held", "urgent", "urgent"] as const)
+        await queue.enqueueNow(db, job, job);
+      expect(await drain.now()).toMatchObject({ done: 6 });
+      return started.splice(0).slice(0, 3).toSorted().join(" ");
+    };
+    await findFirstWave();
+    const random = vi.spyOn(Math, "random").mockReturnValue(0.9);
+    onTestFinished(() => random.mockRestore());
+    expect(await findFirstWave()).toBe(expected);
+    random.mockReturnValue(0.1);
+    expect(await findFirstWave()).toBe("backlog urgent urgent");
+  },
+);
