@@ -77,3 +77,14 @@ describeOn(/^(pg|postgres\.js)/, (stack) => {
     expect(await run()).toEqual({ tries: 2, seen: [WRITABLE] });
   });
 });
+
+describeOn(/^postgres\.js/, (stack) => {
+  test("restarts only once if every opening reports a lost statement", async () => {
+    const { db, run } = await openRunner(stack, "", false);
+    const error = await db.execute("execute missing").catch((thrown: unknown) => thrown);
+    const transaction = vi.spyOn(db, "transaction");
+    for (let n = 0; n < 3; n += 1) transaction.mockRejectedValueOnce(error);
+    expect(await run()).toMatchObject({ seen: [], error });
+    expect(transaction).toHaveBeenCalledTimes(2);
+  });
+});

@@ -18,7 +18,7 @@ afterAll(() => fixture.close());
 type Settings = { doneOnReturn?: boolean | undefined; maxAttempts?: number };
 type Style = "returns" | "throws" | "steps" | "batch" | "hands over";
 
-function createApp(settings: Settings, style: Style) {
+function createApp(settings: Settings, style: Style, listeners = [fixture.spy.listener]) {
   // Each name warns once in a process.
   const name = crypto.randomUUID() as "job";
   const job = defineJob({ payload: z.number(), lease: { hours: 1 }, timeout: null, ...settings });
@@ -56,14 +56,14 @@ function createApp(settings: Settings, style: Style) {
   })[style];
   const handlers = { [name]: handler as never };
   async function start(...payloads: number[]) {
-    const { db, spy } = fixture;
+    const { db } = fixture;
     for (const payload of payloads) await queue.enqueueNow(db, name, payload);
     const worker = createWorker({
       queue,
       db,
       handlers,
       concurrency: 1,
-      instrumentation: spy.listener,
+      instrumentation: listeners,
     });
     await worker.start();
     await waitUntil("the handler waits", () => waiting > 0);
@@ -138,6 +138,24 @@ test.for([
     expect(await statuses()).toEqual([status]);
   },
 );
+
+test("a worker without listeners stores the same outcomes at a shutdown", async () => {
+  await createApp({ maxAttempts: 1 }, "throws", []).deploy(0);
+  await createApp({ maxAttempts: 1 }, "returns", []).deploy(0);
+  expect(await fixture.rows("select status, last_error from queue_jobs order by id")).toEqual([
+    { status: "queued", last_error: null },
+    { status: "failed", last_error: expect.stringMatching(/stopping|shut/i) },
+  ]);
+});
+
+test("by default, a return after a lost lease warns and does not finish the job", async () => {
+  const stop = await createApp({}, "returns").start(0);
+  skipTime(3_600_000);
+  await fixture.spy.next("lease.lost");
+  await stop();
+  expect(await statuses()).not.toContain("done");
+  expect(warnings()).toEqual([RETURNED]);
+});
 
 test("a job that enqueues its rest inside commit leaves one open job at each deploy", async () => {
   setTiming({ poolPauseMs: NEVER_MS });
