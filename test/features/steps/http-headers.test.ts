@@ -80,18 +80,22 @@ test.each([
   ["Cart-Token", TOKEN],
   ["Idempotency-Key", TOKEN],
   ["X-Auth-Token", "[redacted]"],
+  ["X-Vault-Token", "[redacted]"],
+  ["X-Consul-Token", "[redacted]"],
+  ["X-Nomad-Token", "[redacted]"],
   ["X-Api-Key", "[redacted]"],
 ])("a field that repeats the header %s is stored as %s", async (name, expected) => {
   const copy = await readCopy({ id: TOKEN, request: { headers: { [name]: TOKEN } } }, (e) => e.id);
   expect(copy.value).toBe(expected);
 });
 
-describe.each(["Authorization", "X-Api-Key", "X-Vault-Token"])("an echo of %s", (header) => {
+describe.each(["Authorization", "X-Api-Key", "X-Shop-Token"])("an echo of %s", (header) => {
   test.each<[string, (text: string) => unknown]>([
     ["detail", (text) => text],
     ["details", (text) => [text, 403]],
     ["errors", (text) => [text]],
     ["cause", (text) => text],
+    ["problem", (text) => JSON.stringify({ size: '5"', text })],
   ])("is redacted in the error's %s", async (name, wrap) => {
     const fields = { [name]: wrap(`Bad ${TOKEN}`), request: { headers: { [header]: TOKEN } } };
     const copy = await readCopy(fields, (e) => e[name]);
@@ -104,6 +108,17 @@ test("an id stays in a list, a URL and a cause", async () => {
   const request = { headers: { "Cart-Token": TOKEN } };
   const copy = await readCopy({ ...kept, request }, (e) => [e.ids, e.link, e.cause]);
   expect(copy.value).toEqual(Object.values(kept));
+});
+
+test.each([
+  ["Lock-Token", TOKEN],
+  ["X-Vault-Token", "[redacted]"],
+  ["Authorization", "[redacted]"],
+])("JSON text that repeats the header %s holds %s", async (name, expected) => {
+  const detail = JSON.stringify({ reason: 'The 5" disk is locked', id: TOKEN }, null, 2);
+  const fields = { detail, cause: detail, request: { headers: { [name]: TOKEN } } };
+  const copy = await readCopy(fields, (e) => [JSON.parse(e.detail).id, JSON.parse(e.cause).id]);
+  expect(copy.value).toEqual([expected, expected]);
 });
 
 test.each(["ghp_", "ghs_", "github_pat_"])(

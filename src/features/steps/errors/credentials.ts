@@ -14,7 +14,8 @@ export type Redact = (text: string) => string;
 export const SECRET_NAME: RegExp =
   /(authorization|cookie|secret|password|assertion|signature|(?<!(page|next|sync|continuation).?)token|(api|access|auth|private|secret|subscription).?key)[-_\d]*$/i;
 /** Outside of headers, most kinds of token are ids, such as `deviceToken` and `card_token`. */
-const ID_NAME = /(?<!^|(access|refresh|auth|api|id|session|security|private|bearer).?)token$/i;
+const ID_NAME =
+  /(?<!^|(access|refresh|auth|api|id|session|security|private|bearer|x-vault|x-consul|x-nomad).?)token$/i;
 /** `header` and `_data` are superagent's. */
 const REQUEST_KEYS =
   "headers header url params query auth password data _data body json form".split(" ");

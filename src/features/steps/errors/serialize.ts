@@ -102,7 +102,12 @@ function credentialFilter(thrown: unknown): Redact {
 function fieldFilter(thrown: unknown): Redact {
   const redactSentence = authHeaderFilter(thrown, findSecretsForMessage);
   const redactValue = authHeaderFilter(thrown, findSecretsForFields);
-  return (text) => (text.includes(" ") ? redactSentence(text) : redactValue(text));
+  const redact: Redact = (text) => (text.includes(" ") ? redactSentence(text) : redactValue(text));
+  // Each string in JSON text counts as a field of its own.
+  return (text) =>
+    isObject(tryOrUndefined((): unknown => JSON.parse(text)))
+      ? redactValue(text.replaceAll(/"[^"\\]*(?:\\.[^"\\]*)*"/g, redact))
+      : redact(text);
 }
 
 const authHeaderFilter = (thrown: unknown, find: FindSecrets): Redact =>
