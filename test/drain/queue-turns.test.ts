@@ -61,13 +61,13 @@ test.each([
 });
 
 test.each([
-  ["limited", { running: 5 }, 5, "held urgent urgent"],
-  ["rate-limited", { starts: { count: 100, per: { seconds: 1 } } }, 5, "held urgent urgent"],
-  ["perKey", { perKey: { running: 5 } }, 5, "held urgent urgent"],
-  ["less-urgent", { running: 5 }, 6, "backlog urgent urgent"],
+  ["limited", { running: 5 }, 0],
+  ["rate-limited", { starts: { count: 100, per: { seconds: 1 } } }, 0],
+  ["perKey", { perKey: { running: 5 } }, 0],
+  ["separate", { running: 5 }, 1],
 ] as const)(
-  "beside urgent jobs and a backlog, a %s queue gets its share of the first wave",
-  async (name, limit, priority, expected) => {
+  "a %s queue takes no slot from urgent jobs, but uses its own",
+  async (name, limit, ownSlots) => {
     const { db } = fixture;
     const payload = z.string();
     const keyed = "perKey" in limit && { limitKey: (key: string) => key };
@@ -75,7 +75,7 @@ test.each([
       jobs: {
         urgent: defineJob({ payload, priority: 0 }),
         backlog: defineJob({ payload }),
-        held: defineJob({ payload, queue: name, priority, ...keyed }),
+        held: defineJob({ payload, queue: name, ...keyed }),
       },
       limits: { [name]: limit },
     });
@@ -83,24 +83,30 @@ test.each([
     const drain = createDrain({
       queue,
       db,
-      concurrency: 3,
+      concurrency: 2,
+      queueConcurrency: ownSlots > 0 ? { [name]: ownSlots } : {},
       maxDuration: { minutes: 1 },
       handlers: forEveryJob(queue, async (job: { payload: string }) => {
         started.push(job.payload);
-        await vi.waitUntil(() => started.length >= 3, { timeout: 10_000 });
+        await vi.waitUntil(() => started.length >= 2 + ownSlots, { timeout: 10_000 });
       }),
     });
     const findFirstWave = async () => {
       for (const job of ["backlog", "backlog", "held", "held", "urgent", "urgent"] as const)
         await queue.enqueueNow(db, job, job);
       expect(await drain.now()).toMatchObject({ done: 6 });
-      return started.splice(0).slice(0, 3).toSorted().join(" ");
+      return started
+        .splice(0)
+        .slice(0, 2 + ownSlots)
+        .toSorted()
+        .join(" ");
     };
     await findFirstWave();
     const random = vi.spyOn(Math, "random").mockReturnValue(0.9);
     onTestFinished(() => random.mockRestore());
+    const expected = ownSlots > 0 ? "held urgent urgent" : "urgent urgent";
     expect(await findFirstWave()).toBe(expected);
     random.mockReturnValue(0.1);
-    expect(await findFirstWave()).toBe("backlog urgent urgent");
+    expect(await findFirstWave()).toBe(expected);
   },
 );

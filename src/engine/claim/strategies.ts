@@ -4,7 +4,7 @@
  */
 
 import type { NotifiedJob } from "../listen/arrivals.js";
-import { oneSlotOf, pickFirstTurn } from "./first-turn.js";
+import { pickFirstTurn } from "./first-turn.js";
 import {
   type ClaimRequester,
   createPoller,
@@ -53,7 +53,7 @@ export function createClaimStrategies(
   const unlimited = options.queues.filter((queue) => !dedicatedQueues.has(queue));
   const queues = unlimited.filter((queue) => !options.concurrency.hasOwnPool(queue));
   const { dueQueues = [] } = options;
-  const { queue: firstTurn, overtakes } = pickFirstTurn(dueQueues, queues);
+  const firstTurn = pickFirstTurn(dueQueues, queues);
   const standard =
     queues.length > 0 ? createClaimStrategy({ ...options, queues, firstTurn }) : undefined;
   const shared = standard && new PollGatedStrategy(standard, queues, options.needsFastPolling);
@@ -70,7 +70,6 @@ export function createClaimStrategies(
    */
   const sourceByRequest = new WeakMap<ClaimRequest, ClaimRequester>();
   let next = 0;
-  let isOvertaking = overtakes;
 
   const register = (polled: PollGatedStrategy): void => {
     // There may be many such queues, and the claim for one with limits is expensive for PostgreSQL
@@ -115,10 +114,8 @@ export function createClaimStrategies(
     next(nowMs, capacity) {
       for (const _ of sources) {
         const source = sources[next];
-        const request = source?.next(nowMs, isOvertaking ? oneSlotOf(capacity) : capacity);
-        // The shared strategy, which has the more urgent jobs, is the first source.
-        next = isOvertaking ? 0 : (next + 1) % sources.length;
-        isOvertaking = false;
+        next = (next + 1) % sources.length;
+        const request = source?.next(nowMs, capacity);
         if (source === undefined || request === undefined) continue;
         if (source !== shared) sourceByRequest.set(request, source);
         return request;
