@@ -121,6 +121,11 @@ test.each([
   expect(copy.value).toEqual([expected, expected]);
 });
 
+test("an error keeps its fields if its cause is 10 MB of JSON escapes", async () => {
+  const cause = JSON.stringify(['"'.repeat(5_000_000)]);
+  expect((await readCopy({ cause, status: 409 }, (e) => e.status)).value).toBe(409);
+});
+
 test.each(["ghp_", "ghs_", "github_pat_"])(
   "an echo to Octokit of %s… is redacted",
   async (prefix) => {

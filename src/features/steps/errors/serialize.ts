@@ -98,16 +98,20 @@ function credentialFilter(thrown: unknown): Redact {
   return isHttp ? (text) => redact(withoutCredentials(text)) : redact;
 }
 
-/** A header's name cannot tell an id from a credential, so only text without spaces may keep it. */
+const JSON_STRING = /"[^"\\]*(?:\\.[^"\\]*)*"/g;
+/** Longer text is truncated when it is stored, so no handler can parse it. */
+const isShortJson = (text: string): boolean =>
+  text.length <= ERROR_MAX_LENGTHS.message &&
+  isObject(tryOrUndefined((): unknown => JSON.parse(text)));
+
+/** A header such as `Lock-Token` may hold an id or a credential. Only sentences lose its value. */
 function fieldFilter(thrown: unknown): Redact {
   const redactSentence = authHeaderFilter(thrown, findSecretsForMessage);
   const redactValue = authHeaderFilter(thrown, findSecretsForFields);
   const redact: Redact = (text) => (text.includes(" ") ? redactSentence(text) : redactValue(text));
   // Each string in JSON text counts as a field of its own.
   return (text) =>
-    isObject(tryOrUndefined((): unknown => JSON.parse(text)))
-      ? redactValue(text.replaceAll(/"[^"\\]*(?:\\.[^"\\]*)*"/g, redact))
-      : redact(text);
+    isShortJson(text) ? redactValue(text.replaceAll(JSON_STRING, redact)) : redact(text);
 }
 
 const authHeaderFilter = (thrown: unknown, find: FindSecrets): Redact =>
