@@ -43,7 +43,8 @@ async function findPassingTests(): Promise<readonly Test[]> {
   const vitest = await startVitest(files, 4);
   const tests = await recordCoverage(vitest);
   await vitest.close();
-  for (const { name, hasPassed } of tests) if (!hasPassed) print(`Fails without a mutant: ${name}`);
+  for (const { name, hasPassed, error } of tests)
+    if (!hasPassed) print(`Fails without a mutant: ${name}: ${error}`);
   return tests.filter(({ hasPassed }) => hasPassed);
 }
 

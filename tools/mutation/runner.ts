@@ -20,6 +20,7 @@ export interface Test {
   readonly name: string;
   readonly durationMs: number;
   readonly hasPassed: boolean;
+  readonly error: string | undefined;
   readonly reachedMutants: readonly string[];
   readonly staticMutants: readonly string[];
 }
@@ -103,6 +104,7 @@ function toTest(test: TestCase): Test {
     name: `${test.module.relativeModuleId} > ${test.fullName}`,
     durationMs: test.diagnostic()?.duration ?? 0,
     hasPassed: test.ok(),
+    error: test.result().errors?.[0]?.message,
     reachedMutants: test.meta().reachedMutants ?? [],
     staticMutants: test.meta().staticMutants ?? [],
   };
