@@ -1,7 +1,7 @@
 /** The queue's OpenTelemetry metrics, with bounded cardinality. */
 import {
   type Attributes,
-  type BatchObservableCallback,
+  type BatchObservableResult,
   type Counter,
   type Histogram,
   type MeterProvider,
@@ -145,9 +145,10 @@ export function observeBacklogs(
   const gauges = [jobs, bytes, age, readyAge];
   const queues = createCardinalityLimiter();
   const series = new Map<string, BacklogStats>();
-  const reads = observeReads("messaging.drizzle_queue.backlog.staleness", list);
-  const observe: BatchObservableCallback = async (result) => {
-    const backlogs = (await reads.read()) ?? [];
+  const report = (
+    result: BatchObservableResult,
+    backlogs: Awaited<ReturnType<typeof list>>,
+  ): void => {
     // Reset all series first: an emptied queue is no longer listed, and its gauges would keep their
     // last values.
     for (const name of series.keys()) series.set(name, EMPTY_BACKLOG);
@@ -163,11 +164,12 @@ export function observeBacklogs(
       result.observe(readyAge, (stats.readyAgeMs ?? 0) / 1_000, attributes);
     }
   };
-  meter.addBatchObservableCallback(observe, gauges);
-  return () => {
-    reads.stop();
-    meter.removeBatchObservableCallback(observe, gauges);
-  };
+  return observeReads({
+    stalenessName: "messaging.drizzle_queue.backlog.staleness",
+    gauges,
+    list,
+    report,
+  });
 }
 
 /**
@@ -193,22 +195,18 @@ export function observeSchedules(
     unit: "s",
     description: "How long the most overdue schedule has waited for a scheduler.",
   });
-  const reads = observeReads("messaging.drizzle_queue.schedule.staleness", async () => {
-    let lateMs = 0;
-    for (const { nextDueAt, pausedAt } of await list())
-      if (nextDueAt && !pausedAt) lateMs = Math.max(lateMs, Date.now() - nextDueAt.getTime());
-    return lateMs;
+  return observeReads({
+    stalenessName: "messaging.drizzle_queue.schedule.staleness",
+    gauges: [gauge],
+    async list() {
+      let lateMs = 0;
+      for (const { nextDueAt, pausedAt } of await list())
+        if (nextDueAt && !pausedAt) lateMs = Math.max(lateMs, Date.now() - nextDueAt.getTime());
+      return lateMs;
+    },
+    report: (result, lateMs) =>
+      result.observe(gauge, lateMs / 1_000, { "messaging.system": "drizzle_queue" }),
   });
-  const observe: BatchObservableCallback = async (result) => {
-    const lateMs = await reads.read();
-    if (lateMs !== undefined)
-      result.observe(gauge, lateMs / 1_000, { "messaging.system": "drizzle_queue" });
-  };
-  meter.addBatchObservableCallback(observe, [gauge]);
-  return () => {
-    reads.stop();
-    meter.removeBatchObservableCallback(observe, [gauge]);
-  };
 }
 
 const mergeBacklogStats = (a: BacklogStats, b: BacklogStats): BacklogStats => ({

@@ -1,7 +1,7 @@
 import { metrics } from "@opentelemetry/api";
 import { observeBacklogs, observeSchedules } from "drizzle-queue/otel";
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from "vitest";
-import { registerTelemetry, type Telemetry } from "./telemetry.js";
+import { registerDeltaTelemetry, registerTelemetry, type Telemetry } from "./telemetry.js";
 
 let telemetry: Telemetry;
 beforeEach(() => {
@@ -21,8 +21,8 @@ const refuse: Read = () => Promise.reject(new Error("connection refused"));
 const passSeconds = (seconds: number) => vi.advanceTimersByTimeAsync(seconds * 1_000);
 
 /** Collects a metric, and fails unless the collection ends within `waitSeconds` of the fake clock. */
-async function collect(metric: string, waitSeconds = 0): Promise<unknown[]> {
-  const points = telemetry.points(metric);
+async function collect(metric: string, waitSeconds = 0, timeoutMs?: number): Promise<unknown[]> {
+  const points = telemetry.points(metric, timeoutMs);
   await passSeconds(waitSeconds);
   const collected = await Promise.race([points, new Promise<void>((end) => setImmediate(end))]);
   if (collected === undefined) throw new Error("The collection still waits for a read.");
@@ -235,6 +235,53 @@ describe.each([
   ])("is not stale if two observers read for %i and %i ms", async (...times) => {
     for (const ms of times) observe(() => new Promise((resolve) => setTimeout(resolve, ms, 7)));
     expect(await collect(staleness, 1)).toEqual([0]);
+  });
+
+  test("stays stale if another observer's wait outlasts its late read", async () => {
+    const { read } = observe(async () => 7);
+    await collect(late);
+    read.mockImplementation(() => new Promise((resolve) => setTimeout(resolve, 3_000, 9)));
+    observe(() => new Promise((resolve) => setTimeout(resolve, 5_000, 7)));
+    expect(await collect(staleness, 5)).toEqual([2]);
+  });
+
+  test("reports the previous result and its age if reads outlast the SDK's timeout", async () => {
+    let reads = 0;
+    const { read } = observe(() => new Promise((resolve) => setTimeout(resolve, 6_000, ++reads)));
+    expect(await collect(late, 10, 5_000)).toEqual([]);
+    expect(await collect(late, 10, 5_000)).toEqual([1]);
+    expect(await collect(late, 10, 5_000)).toEqual([2]);
+    expect(await collect(staleness, 10, 5_000)).toEqual([10]);
+    read.mockResolvedValue(9);
+    expect(await collect(staleness, 0, 5_000)).toEqual([0]);
+  });
+
+  test("reports no staleness of 0 if the first read outlasts the SDK's timeout", async () => {
+    observe(hang);
+    expect(await collect(staleness, 1, 1_000)).toEqual([]);
+    expect(await collect(staleness, 1, 1_000)).toEqual([1]);
+  });
+
+  test("stays stale under a short timeout if a late read succeeds and the next fails", async () => {
+    const { read } = observe(async () => 7);
+    await collect(late);
+    read.mockImplementation(() => new Promise((resolve) => setTimeout(resolve, 1_500, 9)));
+    await collect(late, 1, 500);
+    read.mockImplementation(() => new Promise((_, fail) => setTimeout(fail, 800, new Error("no"))));
+    await collect(late, 1, 500);
+    expect(await collect(staleness, 1, 500)).toEqual([2]);
+  });
+
+  test("with delta temporality, leaves a gap while reads fail, but not while they are slow", async () => {
+    telemetry.unregister();
+    telemetry = registerDeltaTelemetry();
+    const { read } = observe(async () => 7);
+    await collect(late);
+    read.mockImplementation(refuse);
+    await collect(late);
+    expect(await collect(late)).toEqual([]);
+    read.mockImplementation(hang);
+    expect(await collect(late, 2)).toEqual([7]);
   });
 
   test.each(["before", "after"])(

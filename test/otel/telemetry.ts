@@ -1,7 +1,12 @@
 import { type Attributes, context, metrics, propagation, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { W3CTraceContextPropagator } from "@opentelemetry/core";
-import { type DataPoint, MeterProvider, MetricReader } from "@opentelemetry/sdk-metrics";
+import {
+  AggregationTemporality,
+  type DataPoint,
+  MeterProvider,
+  MetricReader,
+} from "@opentelemetry/sdk-metrics";
 import {
   BasicTracerProvider,
   InMemorySpanExporter,
@@ -15,8 +20,8 @@ import { waitUntil } from "../support/wait-until.js";
 export interface Telemetry {
   /** Waits until at least `count` spans with this name have ended, and returns them. */
   spans(name: string, count?: number): Promise<readonly ReadableSpan[]>;
-  /** Collects the data points of a metric. */
-  points(metric: string): Promise<readonly DataPoint<unknown>[]>;
+  /** Collects the data points of a metric, without the callbacks that outlast `timeoutMillis`. */
+  points(metric: string, timeoutMillis?: number): Promise<readonly DataPoint<unknown>[]>;
   unregister(): void;
 }
 
@@ -26,9 +31,15 @@ class Reader extends MetricReader {
 }
 
 /** Registers the SDK. `processors` run before the in-memory exporter. */
-export function registerTelemetry(...processors: SpanProcessor[]): Telemetry {
+export const registerTelemetry = (...processors: SpanProcessor[]): Telemetry =>
+  register(new Reader(), processors);
+
+/** Registers an SDK that exports only the gauges that a collection has observed. */
+export const registerDeltaTelemetry = (): Telemetry =>
+  register(new Reader({ aggregationTemporalitySelector: () => AggregationTemporality.DELTA }), []);
+
+function register(reader: Reader, processors: readonly SpanProcessor[]): Telemetry {
   const exporter = new InMemorySpanExporter();
-  const reader = new Reader();
   context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
   propagation.setGlobalPropagator(new W3CTraceContextPropagator());
   trace.setGlobalTracerProvider(
@@ -43,8 +54,8 @@ export function registerTelemetry(...processors: SpanProcessor[]): Telemetry {
       await waitUntil(`there are ${count} spans "${name}"`, () => matchingSpans().length >= count);
       return matchingSpans();
     },
-    async points(metric) {
-      const { resourceMetrics } = await reader.collect();
+    async points(metric, timeoutMillis) {
+      const { resourceMetrics } = await reader.collect(timeoutMillis ? { timeoutMillis } : {});
       return resourceMetrics.scopeMetrics
         .flatMap((scope) => scope.metrics)
         .filter(({ descriptor }) => descriptor.name === metric)
