@@ -1,5 +1,5 @@
 import { setImmediate as turn } from "node:timers/promises";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, JobFailedError } from "drizzle-queue";
 import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import type { HandlerFor } from "drizzle-queue/worker";
 import fc from "fast-check";
@@ -80,7 +80,10 @@ async function runProgram(
       case "wait":
         return step.waitFor("word", "key", { as });
       case "job":
-        return step.job("child", as, { as }).catch(() => undefined);
+        return step.job("child", as, { as }).catch((error: unknown) => {
+          // After a run has ended, its other branches get `RUN_ENDED`, which wins no race.
+          if (!(error instanceof JobFailedError)) throw error;
+        });
     }
   }
 
