@@ -29,6 +29,24 @@ function connect(open: DriverUnderTest["open"]) {
 }
 
 describe.each(DRIVERS)("on $driver", ({ open }) => {
+  test("db still works after a failed commit in which a wrapper passed db itself", async () => {
+    const db = connect(open);
+    vi.spyOn(db, "transaction").mockImplementation((callback) => callback(db as never));
+    const queue = createQueue({ jobs });
+    await using worker = createWorker({
+      queue,
+      db,
+      instrumentation: fixture.spy.listener,
+      handlers: {
+        work: ({ commit }) => commit((tx) => tx.execute(sql`select 1 / 0`).then(() => PAYLOAD)),
+      },
+    });
+    await worker.start();
+    await queue.enqueueNow(fixture.db, "work", PAYLOAD, { maxAttempts: 1 });
+    await fixture.spy.next("job.failed");
+    expect(await queryRows(db, "select 1 as one")).toEqual([{ one: 1 }]);
+  });
+
   test("commit rolls back with an error, and writes once with the job's completion", async () => {
     const db = connect(open);
     const queue = createQueue({ jobs });
