@@ -1,4 +1,5 @@
 /** Strict JSON serialization that reports the path of any value that JSON or jsonb cannot store. */
+import { ignoreRejections } from "../base/ignore-rejections.js";
 import { getUnstorableReason, isObject, utf8Length } from "../base/options.js";
 import type { Issue } from "../errors.js";
 
@@ -155,7 +156,9 @@ function setOwnProperty(target: Record<string, JsonValue>, key: string, value: J
 /** Rejects objects such as Map and RegExp, which JSON serializes as `{}`. */
 function checkPlainObject(value: object, path: Path): void {
   const tag = Object.prototype.toString.call(value);
-  if (tag !== "[object Object]") throw unstorableError(path, `is a ${tag.slice(8, -1)}`);
+  if (tag === "[object Object]") return;
+  ignoreRejections(value, 0);
+  throw unstorableError(path, `is a ${tag.slice(8, -1)}`);
 }
 
 function checkString(text: string, path: Path): void {

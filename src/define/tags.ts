@@ -1,4 +1,5 @@
 /** Derives and validates job tags and tag filters. */
+import { ignoreRejections } from "../base/ignore-rejections.js";
 import { assertNotPromise, checkString, invalidOption, isObject } from "../base/options.js";
 import { usageError } from "../errors.js";
 import type { JobDefinition, JobOwner } from "./job-definition.js";
@@ -33,6 +34,7 @@ export function deriveTags(
   const label = `Job "${name}": tags`;
   const rawTags = tags(payload as never, { tenant });
   assertNotPromise(label, rawTags);
+  ignoreRejections(rawTags, 1);
   const entries = rawTags === null ? [] : toTagEntries(label, rawTags);
   const all = Object.entries({ ...Object.fromEntries(entries), ...tenantTag });
   const nonEmpty = all.filter(([, value]) => (value ?? "") !== "");

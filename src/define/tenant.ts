@@ -1,5 +1,5 @@
 /** Resolves a job's tenant, and scopes its keys to that tenant with a prefix (ADR 0051). */
-import { checkString, optionError } from "../base/options.js";
+import { assertNotPromise, checkString, optionError } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import type { JobOwner } from "./job-definition.js";
 import { parseStoredValue } from "./parse-payload.js";
@@ -36,7 +36,9 @@ export function resolveTenant(tenancy: Tenancy | undefined, context: unknown): J
     throw new QueueError("INVALID_PAYLOAD", message, { issues: parsed.issues });
   }
   if (!parsed.ok || parsed.output == null) return NO_TENANT;
-  return { tenant: checkTenant("context.tenant", tenancy.tenant(parsed.output as never)) };
+  const tenant = tenancy.tenant(parsed.output as never);
+  assertNotPromise("context.tenant", tenant);
+  return { tenant: checkTenant("context.tenant", tenant) };
 }
 
 /** Like {@link resolveTenant}, for a context serialized as JSON. */

@@ -2,6 +2,7 @@
  * Serializes log fields and output chunks with bounded memory. Unlike the serializer of payloads,
  * it accepts whatever `JSON.stringify` does, and returns the start of a value that is too large.
  */
+import { ignoreRejections } from "../../base/ignore-rejections.js";
 import { isObject } from "../../base/options.js";
 
 interface Budget {
@@ -38,6 +39,8 @@ function write(input: unknown, key: string | number, budget: Budget): string | u
   const value = budget.convert(callToJson(omitLargeBinary(input, budget), key));
   if (!isObject(value) || ArrayBuffer.isView(value) || isWrappedPrimitive(value))
     return writeLeaf(value, budget);
+  // An async `toJSON` returns a promise, which is written as `{}`.
+  ignoreRejections(value, 0);
   if (budget.ancestors.has(input)) throw new TypeError("Converting circular structure to JSON");
   budget.ancestors.add(input);
   budget.remaining -= 1;
