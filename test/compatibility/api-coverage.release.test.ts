@@ -72,6 +72,7 @@ const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
   "0.8.0": UNUSED_SINCE_0_8,
   "0.9.0": UNUSED_SINCE_0_8,
   "0.10.0": UNUSED_SINCE_0_8,
+  "0.11.0": UNUSED_SINCE_0_8,
 };
 
 describe.each(VERSIONS)("with %s installed", (version) => {

@@ -32,6 +32,7 @@ const DATABASE_FACTORIES = {
   "0.8.0": () => createDatabase060("0.8.0"),
   "0.9.0": () => createDatabase060("0.9.0"),
   "0.10.0": () => createDatabase060("0.10.0"),
+  "0.11.0": () => createDatabase060("0.11.0"),
 };
 
 let fresh: TestDatabase;
