@@ -1,4 +1,5 @@
 /** Validation of retention periods, and of the `retention` option of `defineJob`. */
+import { copyArgument } from "../base/copy-data.js";
 import { type Duration, isTemporalDuration, readDuration } from "../base/duration.js";
 import { assertKnownOptions, invalidOption } from "../base/options.js";
 import { JOB_OUTCOMES, type JobOutcome } from "../row/types.js";
@@ -36,7 +37,7 @@ export function parseJobRetention(retention: JobRetention | undefined): {
   if (Array.isArray(retention) || isTemporalDuration(retention))
     throw invalidOption(option, "an object such as { done: { days: 365 } }", retention);
   for (const outcome of JOB_OUTCOMES) readJobRetentionMs(retention, outcome);
-  return { retention: Object.freeze({ ...retention }) };
+  return { retention: Object.freeze(copyArgument({ ...retention })) };
 }
 
 /** Returns the period that a definition sets for an outcome, if it sets one. */

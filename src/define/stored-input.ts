@@ -2,7 +2,9 @@
  * Chooses the JSON that is stored for a value. It is always an input of the schema, never its
  * output, because readers parse it again and each transform must apply once (ADR 0056).
  */
+
 import { type $ZodType, type $ZodTypes, parse } from "zod/v4/core";
+import { copyStored } from "../base/copy-data.js";
 import { isObject, type UnknownRecord } from "../base/options.js";
 import { type Json, toJson } from "./json-value.js";
 import { isZod, type Schema, validateValue } from "./schema.js";
@@ -39,7 +41,9 @@ function getInputNormalizers(
   json: Json,
   output: unknown,
 ): readonly InputNormalizer[] {
-  const { value, text } = json;
+  const { text } = json;
+  // The schema may have edited `json.value` in place.
+  const value: unknown = json.value === undefined ? undefined : JSON.parse(text);
   const usedFields = (): unknown =>
     JSON.parse(stripUnusedFields(schema, { input: text, stored: text }));
   if (isZod(schema)) {
@@ -144,7 +148,7 @@ function withoutUnknownKeys(schema: $ZodType | null | undefined, input: unknown)
       return deepMerge(withoutUnknownKeys(def.left, input), withoutUnknownKeys(def.right, input));
     case "union": {
       const optionFor = (value: unknown): $ZodType | undefined =>
-        def.options.find((option) => validateValue(option, value).success);
+        def.options.find((option) => validateValue(option, copyStored(value)).success);
       const option = optionFor(input);
       const stripped = withoutUnknownKeys(option, input);
       // Keep the unknown keys if removing them makes the input match a different union member.

@@ -1,0 +1,99 @@
+/** A batch handler in JavaScript may sort or empty `jobs` and `held`, although they are readonly. */
+import { createQueue, defineJob, FailJob } from "drizzle-queue";
+import { drainJobs, runBatch } from "drizzle-queue/testing";
+import { afterAll, beforeEach, describe, expect, test } from "vitest";
+import { z } from "zod";
+import { openFixture } from "../../support/fixture.js";
+
+const queue = createQueue({
+  jobs: { double: defineJob({ payload: z.number(), result: z.number(), backoff: () => 0 }) },
+});
+const fixture = await openFixture();
+const { db } = fixture;
+beforeEach(() => fixture.clear());
+afterAll(() => fixture.close());
+
+type Job = { payload: number; index: number; job: { id: number } };
+type Commit = (effect: (tx: unknown, held: Job[]) => unknown) => Promise<unknown>;
+type Run = (context: { jobs: Job[]; commit: Commit }) => unknown;
+
+const payloads = [1, 2, 3];
+const double = ({ payload }: Job) => payload * 2;
+const descending = (a: Job, b: Job) => b.payload - a.payload;
+
+function toSetup(run: Run) {
+  const sizes: number[] = [];
+  const counted: Run = (context) => sizes.push(context.jobs.length) && run(context);
+  const handlers = { double: { batch: { max: 3 }, run: counted as never } };
+  return { sizes, setup: { queue, db, handlers } };
+}
+
+async function onWorker(run: Run) {
+  const { sizes, setup } = toSetup(run);
+  for (const payload of payloads) await queue.enqueueNow(db, "double", payload);
+  await drainJobs({ ...setup, runsScheduled: true });
+  const rows = await fixture.rows("select result from queue_jobs order by id");
+  return { sizes, results: rows.map(({ result }) => result) };
+}
+
+async function inTestKit(run: Run) {
+  const { sizes, setup } = toSetup(run);
+  const ends = await runBatch({ ...setup, name: "double", payloads });
+  return { sizes, results: ends.map((end) => (end.kind === "done" ? end.result : end)) };
+}
+
+const ROWS: Record<string, Run> = {
+  "takes the jobs off jobs": ({ jobs }) => jobs.splice(0).map(double),
+  "takes the jobs off jobs, and commits": ({ jobs, commit }) => {
+    jobs.splice(0, 2);
+    return commit((_, held) => held.map(double));
+  },
+  "takes the jobs off held": ({ commit }) => commit((_, held) => held.splice(0).map(double)),
+  "sorts held": ({ commit }) => commit((_, held) => held.sort(descending).map(double)),
+  "sorts jobs, and commits": ({ jobs, commit }) => {
+    jobs.sort(descending);
+    return commit(() => jobs.map(double));
+  },
+  "sorts jobs, and places its results by index": ({ jobs }) => {
+    const results: number[] = [];
+    for (const job of jobs.sort(descending)) results[job.index] = double(job);
+    return results;
+  },
+  "changes the jobs' ids, and commits": ({ jobs, commit }) => {
+    for (const { job } of jobs) job.id += 100;
+    return commit((_, held) => held.map(double));
+  },
+};
+
+describe.each([
+  ["on a worker", onWorker],
+  ["in the test kit", inTestKit],
+])("%s, each job runs once and gets its own result if the handler", (_, observe) => {
+  test.each(Object.entries(ROWS))("%s", async (_, run) => {
+    expect(await observe(run)).toEqual({ sizes: [3], results: [2, 4, 6] });
+  });
+});
+
+describe("a handler that sorts jobs and returns results in an unknown order", () => {
+  const sorted: Run = ({ jobs }) => jobs.sort(descending).map(double);
+
+  test("has its jobs run singly, so that each gets its own result", async () => {
+    expect(await onWorker(sorted)).toEqual({ sizes: [3, 1, 1, 1], results: [2, 4, 6] });
+  });
+
+  test("gets an error with the remedy", async () => {
+    const { results } = await inTestKit(sorted);
+    expect(String(Object(results[0]).error)).toContain("Sort a copy");
+  });
+
+  test("does not fail another job than it meant", async () => {
+    const failFirst: Run = ({ jobs }) =>
+      jobs.sort(descending).map((job) => (job.payload === 1 ? new FailJob("No.") : double(job)));
+    expect((await onWorker(failFirst)).results).toEqual([null, 4, 6]);
+  });
+
+  test("is left alone if all results are equal", async () => {
+    const constant: Run = ({ jobs }) => jobs.sort(descending).map(() => 0);
+    expect(await onWorker(constant)).toEqual({ sizes: [3], results: [0, 0, 0] });
+  });
+});
