@@ -70,7 +70,7 @@ const SCHEMA_ON_READ: Row["ends"] = [/^queued.*threw an error/, UNREADABLE, UNRE
 
 const same = <T>(value: T): T => value;
 const nothing = (): void => {};
-const fail = (_?: unknown): void => {
+const fail = (): void => {
   if (fault !== undefined) throw new Error("Handler error.");
 };
 const VALUE = { text: "a" };
@@ -228,7 +228,10 @@ const ROWS: Record<string, Row> = {
     queue: { context: { ...context, tenant: bad(() => "a") } },
     work: { whenFailed: "other" },
     other: { payload: failedJob(plain) },
-    batch: ({ jobs }) => fail(jobs[0].log.info("A line.")),
+    batch: ({ jobs }) => {
+      jobs[0].log.info("A line.");
+      fail();
+    },
     ends: always(FAILED),
   },
   // A handler's enqueues inherit the job's context, so they do not depend on it.
@@ -281,7 +284,10 @@ const ROWS: Record<string, Row> = {
     ends: always(/^failed/),
   },
   "a getter of an error's cause": throwing(() => withGetter(new Error("No."), "cause")),
-  "a getter of SnoozeJob": throwing(() => withGetter(new SnoozeJob({ seconds: 1 }), "holds")),
+  "a getter of SnoozeJob": {
+    ...throwing(() => withGetter(new SnoozeJob({ delay: { seconds: 1 } }), "holds")),
+    ends: always(BROKEN),
+  },
   "an event listener": listening({ event: bad(nothing) }),
   "a listener's around": listening({ event: nothing, around: bad(nothing) }),
   "a listener's handlerLog": listening({ event: nothing, handlerLog: bad(nothing) }),

@@ -51,7 +51,7 @@ const nothing = (): void => {};
 const raise = (thrown: unknown): never => {
   throw thrown;
 };
-const fail = (_?: unknown): never => raise(new Error("Handler error."));
+const fail = (): never => raise(new Error("Handler error."));
 const failing = {
   options: { whenFailed: "failed" },
   handler: fail,
@@ -200,11 +200,17 @@ const GIVEN: Record<string, Row> = {
   },
   "an edited payload": {
     ...failing,
-    handler: ({ payload }, value) => fail(Object.assign(payload, { value })),
+    handler: ({ payload }, value) => {
+      Object.assign(payload, { value });
+      fail();
+    },
   },
   "an edited context": {
     ...failing,
-    handler: ({ context }, value) => fail(Object.assign(context, { value })),
+    handler: ({ context }, value) => {
+      Object.assign(context, { value });
+      fail();
+    },
   },
 };
 
