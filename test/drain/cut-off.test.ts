@@ -77,7 +77,7 @@ async function listAdvice(runs: readonly Run[]): Promise<string[]> {
 }
 
 const TOO_LONG: string = expect.stringMatching(/after \d+ s\. Raise maxDuration, split the job/);
-const LATE: string = expect.stringMatching(/It started late, .* queueConcurrency/);
+const LATE: string = expect.stringMatching(/It started late, .* queueConcurrency\. .* longestRun/);
 
 test.for<[readonly Run[], readonly string[]]>([
   [

@@ -57,3 +57,12 @@ test("missing or invalid createDrain options do not compile", () => {
   // @ts-expect-error `authorize` must return a boolean, not a response
   createDrain({ queue, db, maxDurationMs, handlers, authorize: () => new Response() });
 });
+
+test("longestRun takes durations by job name", () => {
+  const options = { queue, db, handlers, maxDuration: { minutes: 1 } };
+  createDrain({ ...options, longestRun: { report: { seconds: 15 }, mail: undefined } });
+  // @ts-expect-error no job has this name
+  createDrain({ ...options, longestRun: { nope: { seconds: 15 } } });
+  // @ts-expect-error a number has no unit
+  createDrain({ ...options, longestRun: { report: 15 } });
+});

@@ -140,7 +140,10 @@ test.each([
   ["dev", "createWorker({ ...options, schedules })"],
   ["dev", "createDrain({ ...options, schedules, maxDuration: { seconds: 10 } })"],
   ["worker", "createWorker({ ...options, schedules })"],
-  ["worker", "createDrain({ ...options, schedules, maxDuration: { seconds: 10 } })"],
+  [
+    "worker",
+    "createDrain({ ...options, schedules, longestRun: {}, maxDuration: { seconds: 10 } })",
+  ],
 ])("%s runs the schedules of %s", async (command, call) => {
   writeAppFiles(folder, { "worker.ts": workerFile(call) });
   const cli = await startCli(folder, command === "dev" ? ["dev", "--port", "0"] : ["worker"]);

@@ -18,6 +18,8 @@ function* checkCounts(outcome: Outcome, bounds: Bounds): Generator<string> {
   for (const count of ["repeats", "otherRepeats", "inversions"] as const)
     if (outcome[count] > bounds[count])
       yield `${count} is ${outcome[count]}, but at most ${bounds[count]} is allowed.`;
+  if (!isDeepStrictEqual(outcome.late, bounds.late))
+    yield `${JSON.stringify(outcome.late)} are late instead of ${JSON.stringify(bounds.late)}.`;
 }
 
 function* checkAdvice({ repeatedAborts, advice }: Outcome, bounds: Bounds): Generator<string> {

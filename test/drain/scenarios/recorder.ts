@@ -3,7 +3,9 @@ import type { Instrumentation } from "drizzle-queue";
 import type { JobKind, Scenario } from "./scenario.js";
 
 export type Recorder = ReturnType<typeof createRecorder>;
-export type Outcome = ReturnType<Recorder["outcome"]>;
+export type Outcome = ReturnType<Recorder["outcome"]> & {
+  readonly late: readonly string[] | undefined;
+};
 
 const DEFAULT_PRIORITY = 5;
 

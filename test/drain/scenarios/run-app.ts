@@ -1,6 +1,8 @@
 /** Runs the app of one scenario on a simulated clock, and records what its drains do. */
+
 import { sql } from "drizzle-orm";
 import { createQueue, defineJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { onTestFinished, vi } from "vitest";
 import { z } from "zod";
@@ -26,8 +28,12 @@ const MAX_DURATION = { seconds: 123 };
 const LAST_START_MS = 118_000;
 const MID_CALL_MS = 48_000;
 
-const defineKind = ({ queue = "default", priority, maxAttempts, limitKeys }: JobKind) =>
+const defineKind = (
+  { queue = "default", priority, maxAttempts, limitKeys, isRenamed }: JobKind,
+  name: string,
+) =>
   defineJob({
+    ...(isRenamed && { earlierNames: [`old ${name}`] }),
     payload: z.number(),
     queue,
     priority,
@@ -50,9 +56,11 @@ interface StepContext extends Context {
 }
 
 function createHandler(name: string, kind: JobKind, clock: SimulatedClock, recorder: Recorder) {
-  const { seconds, batchSize, steps = 0, child } = kind;
+  const { slow, batchSize, steps = 0, child } = kind;
   const work = async (nths: readonly number[], signal: AbortSignal, step?: number) => {
     recorder.onStart(name, nths, step);
+    const isSlow = (step === undefined ? nths : [step + 1]).some((nth) => slow?.nths.includes(nth));
+    const { seconds } = slow && isSlow ? slow : kind;
     if (seconds > 0) await clock.sleep(seconds * 1_000, signal);
     recorder.onSlotFreed();
   };
@@ -78,7 +86,7 @@ const mapValues = <T, U>(record: Readonly<Record<string, T>>, map: (value: T, ke
   Object.fromEntries(Object.entries(record).map(([key, value]) => [key, map(value, key)]));
 
 function createApp(scenario: Scenario, db: AppDatabase["db"], clock: SimulatedClock) {
-  const { jobs, limits = {}, slots = 10, ownSlots = {} } = scenario;
+  const { jobs, limits = {}, overrides = {}, slots = 10, ownSlots = {} } = scenario;
   const recorder = createRecorder(scenario);
   const queue = createQueue({ jobs: mapValues(jobs, defineKind), limits });
   const handlers = mapValues(jobs, (kind, name) => createHandler(name, kind, clock, recorder));
@@ -90,14 +98,47 @@ function createApp(scenario: Scenario, db: AppDatabase["db"], clock: SimulatedCl
     }
   }
 
+  const admin = createAdmin({ queue });
+  const stated = Object.entries(jobs).flatMap(([name, { longestRun: seconds }]) =>
+    seconds === undefined ? [] : [[name, { seconds }] as const],
+  );
+  const hasSchedules = Object.values(jobs).some(({ scheduled }) => scheduled);
+
   return {
     recorder,
     enqueue,
+    async makeSchedulesDue(): Promise<void> {
+      if (!hasSchedules) return;
+      for (const [name, { scheduled = 0 }] of Object.entries(jobs))
+        for (const [key, payload] of recorder.addJobs(name, scheduled).entries())
+          await db.transaction((tx) =>
+            queue.schedule(tx, name, payload, { key, cron: "0 0 1 1 *" }),
+          );
+      await db.execute(
+        sql`update queue_user_schedules set last_due_at = now() - interval '2 years', next_due_at = now()`,
+      );
+    },
+    /** The database's clock is real, so this moves the jobs' times instead. */
+    async passTenMinutes(): Promise<void> {
+      if (scenario.bounds.late === undefined) return;
+      const columns = ["created_at", "available_at", "started_at", "unshifted_at"];
+      const moved = columns.map((column) => `${column} = ${column} - interval '10 minutes'`);
+      await db.execute(sql.raw(`update queue_jobs set ${moved.join(", ")}`));
+    },
+    async listLateNames(): Promise<string[]> {
+      const problems = await admin.listProblems(db);
+      return problems.flatMap(({ kind, jobName }) => (kind === "late" ? String(jobName) : []));
+    },
     async prepareTables(): Promise<void> {
       // In an app that has run before, each limited queue has its row.
       for (const name of Object.keys(limits))
         await db.execute(sql`insert into queue_limits (queue) values (${name})`);
+      for (const [name, limit] of Object.entries(overrides))
+        await admin.setLimit(db, { queue: name }, limit);
       await enqueue("atStart");
+      for (const [name, { isRenamed }] of Object.entries(jobs))
+        if (isRenamed)
+          await db.execute(sql`update queue_jobs set name = 'old ' || name where name = ${name}`);
       for (const [name, { hasCrashed }] of Object.entries(jobs))
         if (hasCrashed)
           await db.execute(sql`
@@ -113,6 +154,8 @@ function createApp(scenario: Scenario, db: AppDatabase["db"], clock: SimulatedCl
         concurrency: slots,
         queueConcurrency: ownSlots,
         maxDuration: MAX_DURATION,
+        userSchedules: hasSchedules,
+        ...(stated.length > 0 && { longestRun: Object.fromEntries(stated) }),
         instrumentation: recorder.listener,
       }),
   };
@@ -126,7 +169,11 @@ async function callDrains(
 ): Promise<Outcome> {
   const app = createApp(scenario, db, clock);
   await app.prepareTables();
-  const warmDrains = Array.from({ length: instances }, app.createDrain);
+  const { callEverySeconds, bounds } = scenario;
+  const processes = Array.from({ length: callEverySeconds ? 2 : 1 }, () =>
+    Array.from({ length: instances }, app.createDrain),
+  );
+  const calls: Promise<unknown>[] = [];
   const hasMidCallJobs = Object.values(scenario.jobs).some(({ midCall }) => midCall);
   const firstDraw = createRandom(SEED).next();
   const random = vi.spyOn(Math, "random");
@@ -135,15 +182,21 @@ async function callDrains(
     // The draws of the calls are spread evenly, so that a fair lottery has no unlucky streak.
     random.mockReturnValue((firstDraw + call / scenario.calls) % 1);
     await app.enqueue("perCall");
+    await app.makeSchedulesDue();
     app.recorder.onCall();
     clock.allowSkipsFor(LAST_START_MS);
+    const warmDrains = processes[call % processes.length] ?? [];
     const drains = drain === "warm" ? warmDrains : warmDrains.map(app.createDrain);
-    await Promise.all([
+    const ended = Promise.all([
       ...drains.map((each) => each.now()),
       call === 0 && hasMidCallJobs && clock.sleep(MID_CALL_MS).then(() => app.enqueue("midCall")),
     ]);
+    calls.push(ended);
+    await (callEverySeconds ? clock.sleep(callEverySeconds * 1_000) : ended);
+    await app.passTenMinutes();
   }
-  return app.recorder.outcome();
+  await Promise.all(calls);
+  return { ...app.recorder.outcome(), late: bounds.late && (await app.listLateNames()) };
 }
 
 /** The database at `url` must have empty tables. */

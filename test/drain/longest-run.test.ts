@@ -1,0 +1,66 @@
+/** The option's validation. `scenarios/` has what it does to a call. */
+import { createQueue, defineJob } from "drizzle-queue";
+import { createDrain } from "drizzle-queue/drain";
+import { createWorker } from "drizzle-queue/worker";
+import { afterAll, afterEach, expect, test } from "vitest";
+import { z } from "zod";
+import { WORKER_OPTIONS } from "../../src/base/app-options.js";
+import { openFixture } from "../support/fixture.js";
+import { createSkippableClock } from "../support/timing.js";
+
+const fixture = await openFixture();
+const { db } = fixture;
+afterEach(() => fixture.clear());
+afterAll(() => fixture.close());
+
+const settings = { payload: z.number(), lease: { days: 1 }, timeout: null };
+const queue = createQueue({
+  jobs: { post: defineJob({ ...settings, earlierNames: ["send"] }), other: defineJob(settings) },
+});
+const options = { queue, db, handlers: { post() {}, other() {} }, maxDuration: { seconds: 50 } };
+
+test.each([
+  [{ psot: { seconds: 1 } }, "UNKNOWN_JOB", /longestRun: job "psot"/],
+  [{ send: { seconds: 1 } }, "UNKNOWN_JOB", /longestRun: job "send"/],
+  [{ toString: { seconds: 1 } }, "UNKNOWN_JOB", /longestRun: job "toString"/],
+  [{ post: { seconds: 47 } }, "INVALID_OPTION", /is 47 s, .* less than 47 s\. Raise maxDuration/],
+  [{ post: 15_000 }, "INVALID_OPTION", /longestRun\.post must be a duration/],
+  [{ post: { seconds: -1 } }, "INVALID_OPTION", /longestRun\.post/],
+  [new Map([["post", { seconds: 1 }]]), "INVALID_OPTION", /a plain object/],
+  [null, "INVALID_OPTION", /a plain object/],
+])("refuses %o", (longestRun, code, message) => {
+  const create = () => createDrain({ ...options, longestRun: longestRun as never });
+  expect(create).toThrow(
+    expect.objectContaining({ code, message: expect.stringMatching(message) }),
+  );
+});
+
+test("accepts undefined, and a job that another drain serves", async () => {
+  await queue.enqueueNow(db, "post", 0);
+  const longestRun = { post: undefined, other: { seconds: 46 } };
+  expect(await createDrain({ ...options, only: ["post"], longestRun }).now()).toMatchObject({
+    done: 1,
+  });
+});
+
+test("the commands worker and dev get options that a worker accepts", () => {
+  const drain = createDrain({ ...options, longestRun: { post: { seconds: 15 } } });
+  expect(createWorker(Reflect.get(drain, WORKER_OPTIONS)).health().status).toBe("new");
+});
+
+test.each([
+  ["leaves a job that might not finish", { post: { minutes: 30 } }, 1],
+  ["without the option starts that job", {}, 2],
+])("a new drain %s", async (_, longestRun, done) => {
+  const clock = createSkippableClock(fixture.spy);
+  for (const minutes of [25, 1]) await queue.enqueueNow(db, "post", minutes);
+  const drain = createDrain({
+    ...options,
+    handlers: { ...options.handlers, post: ({ payload }) => clock.skip(payload * 60_000) },
+    concurrency: 1,
+    maxDuration: { minutes: 50 },
+    longestRun,
+    instrumentation: fixture.spy.listener,
+  });
+  expect(await drain.now()).toMatchObject({ done, cutOff: 0 });
+});
