@@ -22,16 +22,20 @@ export function catchAsyncFunctions(schema: $ZodType): $ZodType {
     return result;
   };
   // The getter of a recursive field may throw.
-  const parser = tryOrUndefined(() => isBuiltIn(schema)) ? schema : ({ _zod: { run } } as $ZodType);
+  const parser = tryOrUndefined(() => hasOnlyBuiltIns(schema))
+    ? schema
+    : ({ _zod: { run } } as $ZodType);
   parsers.set(schema, parser);
   return parser;
 }
 
+/** Whether the schema has only zod's own types and checks. */
+export const isBuiltIn = (schema: $ZodType): boolean => catchAsyncFunctions(schema) === schema;
+
 /** A recursive schema may generate new nodes indefinitely. */
 const MAX_NODES = 10_000;
 
-/** Whether the schema has only zod's own types and checks. */
-function isBuiltIn(schema: $ZodType): boolean {
+function hasOnlyBuiltIns(schema: $ZodType): boolean {
   const nodes = new Set<UnknownRecord>([Object(schema)]);
   for (const node of nodes) {
     const { def, innerType } = node["_zod"] as { def: UnknownRecord; innerType?: unknown };
