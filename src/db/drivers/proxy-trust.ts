@@ -1,13 +1,33 @@
 /** Ends preparing for a pool whose proxy turns out to lose prepared statements (ADR 0064). */
 import { getDrizzleIdentity } from "../destination.js";
+import { isResultTypeChanged, markIfLostStatement } from "../errors/sql-errors.js";
+import type { Statement } from "../executor.js";
 
 /** Shared by the app's connections of one pool, and by those that its workers open beside it. */
 export class ProxyTrust {
   #hasLostStatement = false;
   #driverOptions: object | undefined;
+  #resultTypeChanges = 0;
 
   get hasLostStatement(): boolean {
     return this.#hasLostStatement;
+  }
+
+  /**
+   * PgBouncer shares a statement between all clients that send the same text. One space keeps us
+   * from using a plan that a `commit` has made without our planner settings. Further spaces avoid
+   * statements whose result type has changed, which fail for as long as PgBouncer keeps them.
+   */
+  toShared(statement: Statement): Statement {
+    return { ...statement, text: statement.text + " ".repeat(1 + this.#resultTypeChanges) };
+  }
+
+  /** Records a prepared statement's error, and returns whether to repeat the statement unprepared. */
+  recoversFrom(error: unknown): boolean {
+    if (isResultTypeChanged(error)) this.#resultTypeChanges += 1;
+    else if (markIfLostStatement(error)) this.recordLoss();
+    else return false;
+    return true;
   }
 
   recordLoss(): void {

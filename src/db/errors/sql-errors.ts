@@ -10,16 +10,20 @@ interface ServerError {
   readonly message?: string | undefined;
   /** The function or trigger that raised the error, if any. */
   readonly where?: unknown;
+  /** The function in PostgreSQL's source. Unlike the message, it is never translated. */
+  readonly routine?: unknown;
 }
 
 /** Finds the server's error in what a driver threw. Drizzle keeps it in `cause`. */
 function findServerError(error: unknown, depth = 0): ServerError | undefined {
   if (typeof error !== "object" || error === null || depth > MAX_CAUSE_DEPTH) return undefined;
   const code = errorCode(error);
-  const { message, where, cause } = error as Partial<ServerError> & { readonly cause?: unknown };
+  const { message, where, routine, cause } = error as Partial<ServerError> & {
+    readonly cause?: unknown;
+  };
   // Every SQLSTATE has a digit; codes of the network, such as EPIPE, have none.
   if (typeof code === "string" && /^(?=.*\d)[0-9A-Z]{5}$/.test(code))
-    return { code, message, where };
+    return { code, message, where, routine };
   return findServerError(cause, depth + 1);
 }
 
@@ -85,6 +89,12 @@ export const isLockTimeout = (error: unknown): boolean => sqlState(error) === "5
 /** Whether a prepared statement is gone, as after `discard all`, or a pooler has left it on another session. */
 export const isMissingPreparedStatement = (error: unknown): boolean =>
   /^(26000|42P05)$/.test(sqlState(error) ?? "");
+
+/** Whether the statement itself, not a trigger, got "cached plan must not change result type". */
+export function isResultTypeChanged(error: unknown): boolean {
+  const { code, routine, where } = findServerError(error) ?? {};
+  return code === "0A000" && routine === "RevalidateCachedQuery" && !where;
+}
 
 /** A registered symbol, because an app may bundle this package's entry points separately. */
 const LOST_STATEMENT = Symbol.for("drizzle-queue.lost-statement");
