@@ -16,6 +16,7 @@ import { idleBehindPooler } from "./pooler-benchmark.js";
 import {
   serverlessAt2Ms,
   serverlessAt10Ms,
+  serverlessBehindPooler,
   serverlessCron,
   serverlessIdle,
 } from "./serverless-benchmarks.js";
@@ -58,6 +59,7 @@ export const BENCHMARKS: readonly Benchmark[] = [
   commitsBehindPooler,
   serverlessAt10Ms,
   serverlessIdle,
+  serverlessBehindPooler,
   lateCommits,
   idleBehindPooler,
   backlogBenchmark,

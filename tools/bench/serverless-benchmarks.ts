@@ -1,4 +1,5 @@
 /** What it costs to run the due jobs in one call, without a resident worker. */
+import { pgBouncerTracksStatements, startPgBouncer } from "../../test/support/pgbouncer.js";
 import { FLEET_JOB_NAMES, GRAPHILE, OURS, PG_BOSS, POOL_SIZE, variant } from "./app-entries.js";
 import {
   type BenchContext,
@@ -10,6 +11,7 @@ import {
 import { type Child, startChild } from "./child.js";
 import type { BenchEntry } from "./contender.js";
 import { childrenCpuMs } from "./cpu-time.js";
+import { startDelayProxy } from "./delay.js";
 import { sleep } from "./deployment.js";
 import { checkEffects } from "./effects.js";
 import { createSamples, type Sample } from "./samples.js";
@@ -20,6 +22,7 @@ import {
   onEveryDriver,
   onSetup,
   pair,
+  withRatios,
   withReleaseRatio,
   withVersionRatio,
 } from "./setups.js";
@@ -80,7 +83,7 @@ export const serverlessCron: Benchmark = {
   title: "A drain of one job, called by cron",
   delayMs: 2,
   run: (outer) =>
-    withApps(outer, allEntries(outer).map(withDefaultPool), async (bench, apps) => {
+    withApps(outer, allEntries(outer).map(withDefaultPool), directly, async (bench, apps) => {
       const samples = createSamples(bench);
       const oneJob = { isNew: false, jobs: 1 };
       for (const app of apps) await enqueueAndCall(bench, app, oneJob);
@@ -132,15 +135,71 @@ export const serverlessIdle: Benchmark = {
   },
 };
 
+/** A pooler that tracks prepared statements can keep a drain's plans between calls. */
+export const serverlessBehindPooler: Benchmark = {
+  name: "serverless-pooler",
+  title: "A drain of one job behind PgBouncer",
+  delayMs: 2,
+  async run(bench) {
+    if (!pgBouncerTracksStatements())
+      throw new Error(
+        "This benchmark needs PgBouncer 1.21 or later. Set TEST_PGBOUNCER to its path.",
+      );
+    const ours = onSetup(OURS, NODE_POSTGRES);
+    const pairs = [ours, variant(ours, { alwaysPrepares: true }, "prepareBehindProxy")].map(
+      (entry) => pair(bench, entry, onSetup(PG_BOSS, NODE_POSTGRES)),
+    );
+    const cases = CASES.filter(({ jobs }) => jobs === 1);
+    const table = await measureCases(bench, entriesOf(bench, pairs), cases, behindPgBouncer);
+    const rowPairs = cases.flatMap((each) => {
+      const toRow = (entry: BenchEntry | undefined) =>
+        entry && { name: casePrefix(each) + entry.name };
+      return pairs.map(({ ours: { name }, peer, release }) => ({
+        ours: { name: casePrefix(each) + name },
+        peer: toRow(peer),
+        release: toRow(release),
+      }));
+    });
+    const note =
+      "PgBouncer is next to the server, in transaction mode, with `max_prepared_statements = 200`. As by default, it reuses the backend that was released last. Server CPU does not include PgBouncer's.";
+    return withRatios(
+      { ...table, notes: [...table.notes, note] },
+      [CALL_CPU],
+      PG_BOSS.name,
+      rowPairs,
+    );
+  },
+};
+
+/** Calls `run` with a context whose URLs lead to the server by some route. */
+type Route = <T>(bench: BenchContext, run: (bench: BenchContext) => Promise<T>) => Promise<T>;
+
+const directly: Route = (bench, run) => run(bench);
+
+const behindPgBouncer: Route = async (bench, run) => {
+  const bouncer = await startPgBouncer(bench.server.directUrl, 2 * POOL_SIZE, {
+    settings: ["max_prepared_statements = 200", "server_round_robin = 0"],
+  });
+  const urlOf = (database: string): string => new URL(database, bouncer.url).href;
+  const delay = await startDelayProxy({ urlOf }, bench.delayMs);
+  try {
+    return await run({ ...bench, delay, server: { ...bench.server, urlOf: delay.urlOf } });
+  } finally {
+    await delay.dispose();
+    await bouncer.stop();
+  }
+};
+
 async function measureCases(
   outer: BenchContext,
   entries: readonly BenchEntry[],
   cases: readonly Case[],
+  route: Route = directly,
 ): Promise<ResultTable> {
   const samples = createSamples(outer);
   const roundsOf = ({ name }: App): number =>
-    name.endsWith(NODE_POSTGRES.name) ? outer.readmeRounds : outer.rounds;
-  await withApps(outer, entries, (bench, apps) =>
+    route === directly && name.endsWith(NODE_POSTGRES.name) ? outer.readmeRounds : outer.rounds;
+  await withApps(outer, entries, route, (bench, apps) =>
     interleave(apps, roundsOf, async (app) => {
       // Opens the pool's connections, and does the housekeeping that is due since the last round.
       await enqueueAndCall(bench, app, { isNew: false, jobs: POOL_SIZE });
@@ -167,22 +226,26 @@ async function measureCases(
 const withApps = <T>(
   outer: BenchContext,
   entries: readonly BenchEntry[],
+  route: Route,
   run: (bench: BenchContext, apps: readonly App[]) => Promise<T>,
 ): Promise<T> =>
-  outer.onOwnServer(async (bench) => {
-    await bench.server.query("postgres", "alter system set autovacuum = off");
-    await bench.server.query("postgres", "select pg_reload_conf()");
-    const apps: App[] = [];
-    try {
-      for (const entry of entries) apps.push(await startApp(bench, entry, `calls_${apps.length}`));
-      await Promise.all(apps.map(({ child }) => child.call("install")));
-      const result = await run(bench, apps);
-      for (const { url, name, enqueued } of apps) await checkEffects(url, name, enqueued);
-      return result;
-    } finally {
-      await Promise.all(apps.map(({ child }) => child.kill()));
-    }
-  });
+  outer.onOwnServer((own) =>
+    route(own, async (bench) => {
+      await bench.server.query("postgres", "alter system set autovacuum = off");
+      await bench.server.query("postgres", "select pg_reload_conf()");
+      const apps: App[] = [];
+      try {
+        for (const entry of entries)
+          apps.push(await startApp(bench, entry, `calls_${apps.length}`));
+        await Promise.all(apps.map(({ child }) => child.call("install")));
+        const result = await run(bench, apps);
+        for (const { url, name, enqueued } of apps) await checkEffects(url, name, enqueued);
+        return result;
+      } finally {
+        await Promise.all(apps.map(({ child }) => child.kill()));
+      }
+    }),
+  );
 
 async function startApp(
   { server }: BenchContext,
