@@ -13,7 +13,7 @@ const { db } = fixture;
 beforeEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
-type Job = { payload: number; index: number; job: { id: number } };
+type Job = { payload: number; index: number; job: { id: number }; reject(error: Error): void };
 type Commit = (effect: (tx: unknown, held: Job[]) => unknown) => Promise<unknown>;
 type Run = (context: { jobs: Job[]; commit: Commit }) => unknown;
 
@@ -59,6 +59,14 @@ const ROWS: Record<string, Run> = {
     for (const job of jobs.sort(descending)) results[job.index] = double(job);
     return results;
   },
+  "sorts and maps jobs": ({ jobs }) => jobs.sort(descending).map(double),
+  "maps jobs, and then sorts them": ({ jobs }) => {
+    const results = jobs.map(double);
+    jobs.sort(descending);
+    return results;
+  },
+  "sorts and maps jobs, and restores the order of its results": ({ jobs }) =>
+    jobs.sort(descending).map(double).reverse(),
   "changes the jobs' ids, and commits": ({ jobs, commit }) => {
     for (const { job } of jobs) job.id += 100;
     return commit((_, held) => held.map(double));
@@ -74,26 +82,40 @@ describe.each([
   });
 });
 
-describe("a handler that sorts jobs and returns results in an unknown order", () => {
-  const sorted: Run = ({ jobs }) => jobs.sort(descending).map(double);
-
-  test("has its jobs run singly, so that each gets its own result", async () => {
-    expect(await onWorker(sorted)).toEqual({ sizes: [3, 1, 1, 1], results: [2, 4, 6] });
-  });
-
-  test("gets an error with the remedy", async () => {
-    const { results } = await inTestKit(sorted);
-    expect(String(Object(results[0]).error)).toContain("Sort a copy");
-  });
-
-  test("does not fail another job than it meant", async () => {
-    const failFirst: Run = ({ jobs }) =>
-      jobs.sort(descending).map((job) => (job.payload === 1 ? new FailJob("No.") : double(job)));
-    expect((await onWorker(failFirst)).results).toEqual([null, 4, 6]);
-  });
-
-  test("is left alone if all results are equal", async () => {
-    const constant: Run = ({ jobs }) => jobs.sort(descending).map(() => 0);
-    expect(await onWorker(constant)).toEqual({ sizes: [3], results: [0, 0, 0] });
-  });
+test("a handler that sorts and maps its jobs fails the one that it meant", async () => {
+  const failFirst: Run = ({ jobs }) =>
+    jobs.sort(descending).map((job) => (job.payload === 1 ? new FailJob("No.") : double(job)));
+  expect(await onWorker(failFirst)).toEqual({ sizes: [3], results: [null, 4, 6] });
 });
+
+test.each<[string, Run]>([
+  [
+    "takes it off jobs",
+    ({ jobs }) => {
+      jobs.shift()?.reject(new FailJob("No."));
+      return jobs.map(double);
+    },
+  ],
+  [
+    "commits a result for every job",
+    ({ jobs, commit }) => {
+      jobs[0]?.reject(new FailJob("No."));
+      return commit(() => jobs.map(double));
+    },
+  ],
+])("the results do not shift if a handler rejects a job and %s", async (_, run) => {
+  expect(await onWorker(run)).toEqual({ sizes: [3], results: [null, 4, 6] });
+});
+
+test.each<[string, Run, number]>([
+  ["are from jobs.map", ({ jobs }) => jobs.sort(descending).map(double), 0],
+  ["may be in either order", ({ jobs }) => Array.from(jobs.sort(descending), double), 1],
+])(
+  "sorting in place warns only if the results' order is unknown: they %s",
+  async (_, run, count) => {
+    const [end] = await runBatch({ ...toSetup(run).setup, name: "double", payloads });
+    expect(end?.warnings?.filter(({ advice }) => advice.includes("job.index")) ?? []).toHaveLength(
+      count,
+    );
+  },
+);
