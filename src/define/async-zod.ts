@@ -32,15 +32,18 @@ export function catchAsyncFunctions(schema: $ZodType): $ZodType {
 /** Whether the schema has only zod's own types and checks. */
 export const isBuiltIn = (schema: $ZodType): boolean => catchAsyncFunctions(schema) === schema;
 
-/** A recursive schema may generate new nodes indefinitely. */
-const MAX_NODES = 10_000;
+/** A recursive getter may generate new nodes indefinitely, and zod keeps those that were read. */
+const MAX_NODES = 500;
 
 function hasOnlyBuiltIns(schema: $ZodType): boolean {
   const nodes = new Set<UnknownRecord>([Object(schema)]);
   for (const node of nodes) {
-    const { def, innerType } = node["_zod"] as { def: UnknownRecord; innerType?: unknown };
-    if (def["transform"] || def["check"] === "custom" || nodes.size > MAX_NODES) return false;
-    for (const child of [Object.values(def), Object.values(def["shape"] ?? {}), innerType].flat(2))
+    const { def } = node["_zod"] as { def: UnknownRecord };
+    const callsApp = def["transform"] || def["check"] === "custom" || def["type"] === "lazy";
+    if (callsApp || nodes.size > MAX_NODES) return false;
+    // The getter of a default would call the app's function.
+    const fields = Object.values(Object.getOwnPropertyDescriptors(def)).map(({ value }) => value);
+    for (const child of [fields, Object.values(def["shape"] ?? {})].flat(2))
       if (isObject(child) && "_zod" in child) nodes.add(child);
   }
   return true;

@@ -41,9 +41,14 @@ function getInputNormalizers(
   json: Json,
   output: unknown,
 ): readonly InputNormalizer[] {
-  const { text } = json;
-  // The schema may have edited `json.value` in place.
-  const value: unknown = json.value === undefined ? undefined : JSON.parse(text);
+  const { value, text } = json;
+  // The schema may have edited `value` in place. Unverified, that may be stored only if the worker's
+  // parse would not edit it again.
+  const stableValue = (): unknown => {
+    const again = copyStored(value);
+    validateValue(schema, again);
+    return isDeepEqual(again, value) ? value : JSON.parse(text);
+  };
   const usedFields = (): unknown =>
     JSON.parse(stripUnusedFields(schema, { input: text, stored: text }));
   if (isZod(schema)) {
@@ -54,7 +59,7 @@ function getInputNormalizers(
       [() => stripUnknown(fillDefaults(usedFields(), output, true)), haveSameJson],
       [() => stripUnknown(fillDefaults(value, output, true)), haveSameJson],
       // Last resort: do not compare the parsed values, since a transform may be nondeterministic.
-      [() => stripUnknown(value), "any output"],
+      [() => stripUnknown(stableValue()), "any output"],
     ];
   }
   return [
@@ -63,7 +68,7 @@ function getInputNormalizers(
     [() => fillDefaults(usedFields(), output, true), haveSameJson],
     [usedFields, haveSameJson],
     // Last resort: only add defaults. That loses no data, so skip comparing class instances.
-    [() => fillDefaults(value, output, true), () => true],
+    [() => fillDefaults(stableValue(), output, true), () => true],
   ];
 }
 

@@ -1,4 +1,4 @@
-import { createQueue, defineJob } from "drizzle-queue";
+import { createQueue, defineJob, SnoozeJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
@@ -22,6 +22,8 @@ const startWorker = () =>
     handlers: {
       async work({ payload, signal }) {
         if (payload === "throws") throw new Error("No.");
+        if (payload === "snoozes")
+          throw Object.assign(new SnoozeJob({ delay: { hours: 1 } }), { delayMs: 60_000n });
         if (payload === "hangs") await new Promise((end) => signal.addEventListener("abort", end));
       },
     },
@@ -51,4 +53,12 @@ test("jobs that hang, throw or cannot be parsed do not stop the jobs behind them
       { status: "failed" },
       { status: "queued", lastError: expect.stringContaining("STORED_PAYLOAD_INVALID") },
     ]);
+});
+
+test("a snooze whose delay was replaced by a BigInt does not keep other outcomes unwritten", async () => {
+  const [snoozed, healthy] = [await enqueue("snoozes"), await enqueue("returns")];
+  await startWorker();
+  await waitForDone(healthy);
+  await fixture.spy.next("job.snoozed", ({ jobId }) => jobId === snoozed);
+  expect(await fixture.job(snoozed)).toMatchObject({ status: "queued" });
 });

@@ -241,6 +241,24 @@ test("every method of step has a row", async () => {
 });
 
 describe("a correct program keeps working", () => {
+  const lazyTree = (item: z.ZodType): z.ZodType =>
+    z.object({ item, children: z.array(z.lazy(() => lazyTree(item))) });
+  const getterTree = (item: z.ZodType): z.ZodType =>
+    z.object({
+      item,
+      get children() {
+        return z.array(getterTree(item));
+      },
+    });
+
+  test.each([lazyTree, getterTree])("a schema that a generic function builds: %o", async (tree) => {
+    const payload = { item: "a", children: [{ item: "b", children: [] }] };
+    const jobs = { walk: defineJob({ payload: tree(z.string()) }) };
+    const handlers = { walk() {} };
+    const end = await runHandler({ queue: createQueue({ jobs }), handlers, name: "walk", payload });
+    expect(end.kind).toBe("done");
+  });
+
   test("a payload of 10,000 levels reaches the handler, whose edit at the bottom stays its own", async () => {
     await fixture.clear();
     const { id } = await queue.enqueueNow(db, "parent", order(), { context: context() });
@@ -320,6 +338,16 @@ describe("a schema that converts its input in place converts it once", () => {
   test("if its output differs each time, so that the enqueue cannot verify what it stores", async () => {
     const stamped = z.object({ amount }).transform((value) => ({ ...value, id: randomUUID() }));
     expect(await deliver(z.preprocess(toCents, stamped))).toMatchObject({ amount: 200 });
+  });
+
+  test("and what it generates is stored, so that every attempt gets the same", async () => {
+    const stamp = (value: unknown) =>
+      Object.assign(Object(value), { id: Object(value).id ?? randomUUID() });
+    const delivered = await deliver(
+      z.preprocess(stamp, z.object({ amount: amount.transform(String), id: z.string() })),
+    );
+    const [row] = await fixture.rows("select payload from queue_jobs");
+    expect(delivered).toEqual({ amount: "2", id: row?.["payload"].id });
   });
 
   test("if it rejects the payload, and migratePayload converts that", async () => {
