@@ -64,3 +64,19 @@ test.each([
   });
   expect(await drain.now()).toMatchObject({ done, cutOff: 0 });
 });
+
+test("a job that was claimed in time, but gets its slot too late, is left for the next call", async () => {
+  const clock = createSkippableClock(fixture.spy);
+  const { id } = await queue.enqueueNow(db, "post", 0);
+  const drain = createDrain({
+    ...options,
+    maxDuration: { minutes: 50 },
+    longestRun: { post: { minutes: 30 } },
+    instrumentation: [
+      fixture.spy.listener,
+      { event: ({ type }) => void (type === "job.claimed" && clock.skip(25 * 60_000)) },
+    ],
+  });
+  expect(await drain.now()).toMatchObject({ done: 0, cutOff: 0 });
+  expect(await fixture.job(id)).toMatchObject({ status: "queued", attempts: 0 });
+});
