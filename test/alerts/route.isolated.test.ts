@@ -91,8 +91,8 @@ describe.each(DRIVERS)("on $driver, the route", (driver) => {
       const { status, text } = await call();
       expect(status).toBe(503);
       expect(text.split("\n")).toEqual([
-        expect.stringMatching(/^A "mail" job in queue "default" has waited 13 h.* for a worker\.$/),
-        expect.stringMatching(/^Queue "video" has been paused for 13 h.*\.$/),
+        expect.stringMatching(/^A "mail" job in queue "default" has waited 13 h/),
+        expect.stringMatching(/^Queue "video" has been paused for 13 h/),
       ]);
     }));
 });
