@@ -31,6 +31,12 @@ interface ShutdownDeps {
 /** Makes `worker.stop`, which compares it by identity, release jobs whose handlers still run. */
 export const RELEASE_RUNNING_JOBS: StopOptions = { gracePeriod: { seconds: 1 } };
 
+export const listAbandoned = (ids: readonly number[]): string =>
+  `Abandoned until their leases expire: jobs ${ids.join(", ")}.`;
+
+export const adviseOnAbandoned = (ids: readonly number[]): string =>
+  `${listAbandoned(ids)} ${ids.length} ${ids.length === 1 ? "job was" : "jobs were"} still running at shutdown. The attempt counts, so a job on its last attempt fails. Pass the handler's signal on to what it awaits, or raise gracePeriod.`;
+
 const DISCONNECT_TIMEOUT_MS = 400;
 
 /**
