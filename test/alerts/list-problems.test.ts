@@ -7,6 +7,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test
 import { roleGrantsSql } from "../../src/db/grants/roles.js";
 import { openFixture } from "../support/fixture.js";
 import { dropRoles, runStatements } from "../support/roles.js";
+import { runDoctor } from "./doctor.js";
 import { EVERY_KIND, EVERY_KIND_SQL } from "./every-kind.js";
 import { admin, createScene, queue, SECRET } from "./scene.js";
 
@@ -86,6 +87,26 @@ describe("roles", () => {
   );
 });
 
+test("rejects if row-level security hides all jobs from the role", async () => {
+  await fixture.rows("alter table queue_jobs enable row level security");
+  onTestFinished(
+    async () => void (await fixture.rows("alter table queue_jobs disable row level security")),
+  );
+  await expect(admin.listProblems(connectAs("viewer"))).rejects.toMatchObject({
+    code: "TABLES_HIDDEN",
+  });
+});
+
+test("doctor prints the problems that a role without two of the grants can see", async () => {
+  await fixture.rows(`revoke all on queue_activity, queue_user_schedules from ${nameOf("viewer")}`);
+  onTestFinished(
+    async () =>
+      void (await fixture.pool.query(roleGrantsSql(queue.tables, "viewer", nameOf("viewer")))),
+  );
+  const findings = await runDoctor({ ...fixture, db: connectAs("viewer") });
+  expect(findings.filter(({ check }) => check === "problems")).toHaveLength(EVERY_KIND.length - 1);
+});
+
 test("rejects if a table is missing", async () => {
   await fixture.rows("alter table queue_activity rename to moved");
   onTestFinished(
@@ -128,6 +149,14 @@ describe("options", () => {
       { lateAfter: { days: 2 }, lateAfterByQueue: { default: { minutes: 30 } } },
       ["late", "paused", "blocked", "failing"],
     ],
+    [
+      { lateAfterByQueue: new Map([["default", { days: 2 }]]) as never },
+      ["paused", "blocked", "schedule", "failing"],
+    ],
+    [
+      { lateAfter: { days: 2 }, finishWithinByQueue: { default: { hours: 1 } } },
+      ["late", "paused", "blocked", "failing"],
+    ],
     [{ pausedAfter: { days: 2 } }, ["late", "blocked", "schedule", "failing"]],
   ])("%j leaves %j", async (options, kinds) => {
     expect(await listKinds(options)).toEqual(kinds);
@@ -141,6 +170,7 @@ describe("options", () => {
     [{ lateAfterByQueue: 5 }, "lateAfterByQueue"],
     [{ lateAfterByQueue: { llm: 5 } }, "lateAfterByQueue.llm"],
     [{ lateAfterByQueue: { hours: 2 } }, "lateAfterByQueue.hours"],
+    [{ finishWithinByQueue: { llm: 5 } }, "finishWithinByQueue.llm"],
     [{ timeout: { seconds: 0 } }, "timeout"],
     [{ timeout: { hours: 1 } }, "timeout"],
     [null, "listProblems()"],

@@ -1,4 +1,5 @@
 /** An app whose real worker or drain writes the rows of a situation, and a way to age those rows. */
+import { randomUUID } from "node:crypto";
 import { createQueue, defineJob, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
@@ -17,7 +18,7 @@ export type Runner = (typeof RUNNERS)[number];
 export const SECRET = "s3cret";
 
 const payload = z.object({
-  does: z.enum(["succeed", "throw", "snooze", "throttle", "sleep", "wait", "hang"]),
+  does: z.enum(["succeed", "throw", "snooze", "throttle", "429", "sleep", "wait", "hang"]),
   secret: z.string(),
 });
 type Behaviour = z.infer<typeof payload>["does"];
@@ -35,8 +36,19 @@ export const queue = createQueue({
     render: defineJob({ payload, queue: "video" }),
     importRow: defineJob({ payload, queue: "imports" }),
     callApi: defineJob({ payload, queue: "api" }),
+    onboard: defineJob({ payload, queue: "imports" }),
+    reindex: defineJob({
+      payload,
+      debounce: { key: () => "all", delay: { minutes: 50 }, maxDelay: { days: 1 } },
+    }),
+    perCustomer: defineJob({ payload, queue: "customers", limitKey: () => randomUUID() }),
+    convert: defineJob({ payload, queue: "files" }),
   },
-  limits: { imports: { starts: { count: 2, per: { minutes: 5 } } } },
+  limits: {
+    imports: { starts: { count: 2, per: { minutes: 5 } } },
+    customers: { perKey: { running: 3 } },
+    files: { running: 1 },
+  },
   context: {
     schema: z.object({ tenant: z.string() }).optional(),
     tenant: (context) => context?.tenant ?? null,
@@ -44,6 +56,8 @@ export const queue = createQueue({
   },
   messages: { approved: z.string() },
 });
+/** The same app after a deploy that has removed its limits. */
+export const unlimitedQueue = { ...queue, limits: {} };
 export const admin = createAdmin({ queue });
 type JobName = keyof typeof queue.jobs;
 
@@ -55,6 +69,7 @@ interface RunOptions {
     { job: "mail"; cron: string; payload: z.infer<typeof payload> }
   >;
   readonly userSchedules?: boolean;
+  readonly queue?: typeof queue;
   /** How many due jobs a worker cannot start. @default 0 */
   readonly leaves?: number;
   /** A query that returns a row once a worker has done its other work. */
@@ -66,6 +81,18 @@ const BACKDATE_SQL = `
   from information_schema.columns
   where table_schema = 'public' and table_name like 'queue%' and data_type = 'timestamp with time zone'
   group by table_name`;
+
+const ALL_JOBS_SQL = "select jsonb_agg(job)::text as jobs from queue_jobs as job";
+
+/** The times in the error history are JSON. */
+const BACKDATE_ERRORS_SQL = `
+  update queue_jobs set error_history = (
+    select jsonb_agg(error || jsonb_strip_nulls(jsonb_build_object(
+      'at', (error ->> 'at')::timestamptz - $1::interval,
+      'startedAt', (error ->> 'startedAt')::timestamptz - $1::interval,
+      'dueAt', (error ->> 'dueAt')::numeric - extract(epoch from $1::interval))) order by nth)
+    from jsonb_array_elements(error_history) with ordinality as entry (error, nth)
+  ) where error_history is not null`;
 
 const TAKE_ACTIVITY_SQL = `
   with taken as (delete from queue_activity returning *)
@@ -107,11 +134,23 @@ export function createScene(fixture: Fixture, runner: Runner) {
     render: plain,
     importRow: plain,
     callApi: plain,
+    onboard: ({ step }) => step.sleep("trial", { days: 14 }),
+    reindex: plain,
+    perCustomer: plain,
+    convert: plain,
   });
   const base = { queue, db, handlers, instrumentation: fixture.spy.listener };
 
   async function takeActivity(): Promise<void> {
     for (const row of await fixture.rows(TAKE_ACTIVITY_SQL)) activity.push({ ...row, minute });
+  }
+
+  async function restoreJobs(rows: string | undefined): Promise<void> {
+    await fixture.rows("delete from queue_jobs");
+    await fixture.rows(
+      "insert into queue_jobs overriding system value select * from jsonb_populate_recordset(null::queue_jobs, $1)",
+      [rows],
+    );
   }
 
   async function isIdle({ leaves = 0, until = "select" }: RunOptions): Promise<boolean> {
@@ -122,8 +161,9 @@ export function createScene(fixture: Fixture, runner: Runner) {
   }
 
   /** Runs every job that can start, and then stops the runner. */
-  async function run(options: RunOptions = {}): Promise<void> {
-    const { leaves: _leaves, until: _until, ...served } = options;
+  async function run(options: RunOptions = {}, used = handlers): Promise<void> {
+    const { leaves: _leaves, until: _until, ...rest } = options;
+    const served = { ...rest, handlers: used };
     if (runner === "drain") {
       await createDrain({ ...base, ...served, maxDuration: { seconds: 30 } }).now();
     } else {
@@ -157,6 +197,7 @@ export function createScene(fixture: Fixture, runner: Runner) {
       minute += minutes;
       const updates = await fixture.rows<{ sql: string }>(BACKDATE_SQL, [`${minutes} minutes`]);
       await fixture.pool.query(updates.map(({ sql }) => sql).join(";"));
+      await fixture.rows(BACKDATE_ERRORS_SQL, [`${minutes} minutes`]);
       if (minutes >= 5)
         await fixture.rows("update queue_limits set starts = '[]', pending_starts = '{}'");
     },
@@ -165,17 +206,37 @@ export function createScene(fixture: Fixture, runner: Runner) {
     async runAndDie(): Promise<void> {
       const running = run();
       await waitUntil("a job hangs", () => hanging > 0);
-      const [before] = await fixture.rows<{ jobs: string }>(
-        "select jsonb_agg(job)::text as jobs from queue_jobs as job",
-      );
+      const [before] = await fixture.rows<{ jobs: string }>(ALL_JOBS_SQL);
       release.open();
       await running;
       activity.length = 0;
-      await fixture.rows("delete from queue_jobs");
+      await restoreJobs(before?.jobs);
+    },
+
+    /** Leaves the due jobs as if a worker had claimed them, with a lease that ends in `minutes`. */
+    async claimAndVanish(minutes = 0): Promise<void> {
       await fixture.rows(
-        "insert into queue_jobs overriding system value select * from jsonb_populate_recordset(null::queue_jobs, $1)",
-        [before?.jobs],
+        `update queue_jobs set status = 'running', attempts = attempts + 1, lease_version = lease_version + 1,
+           locked_by = 'gone', started_at = now(), lease_until = now() + $1 * interval '1 minute'
+         where status = 'queued' and ${isDue()}`,
+        [minutes],
       );
+    },
+
+    /**
+     * Has a runner recover the expired leases, and leaves the jobs as they were when it called a
+     * handler, as if that had killed it.
+     */
+    async recoverAndDie(): Promise<void> {
+      let rows: string | undefined;
+      const die = async (): Promise<void> => {
+        const [found] = await fixture.rows(ALL_JOBS_SQL);
+        rows ??= found?.["jobs"];
+      };
+      await fixture.rows("update queue_jobs set lease_until = now() where status = 'running'");
+      await run({}, { ...handlers, mail: die });
+      activity.length = 0;
+      await restoreJobs(rows);
     },
 
     /** Starts a job that hangs, and lets a shutdown or the drain's deadline interrupt it. */
@@ -207,5 +268,6 @@ export function createScene(fixture: Fixture, runner: Runner) {
 function plain({ payload: { does, secret } }: { payload: z.infer<typeof payload> }): void {
   if (does === "throw") throw new Error(`The key ${secret} was revoked`);
   if (does === "snooze") throw new SnoozeJob({ delay: { hours: 2 } });
+  if (does === "429") throw new SnoozeJob({ delay: { minutes: 10 }, throttle: "queue" });
   if (does === "throttle") throw new SnoozeJob({ delay: { hours: 2 }, throttle: "queue" });
 }

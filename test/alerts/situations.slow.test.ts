@@ -1,7 +1,9 @@
+import { createQueue } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { runDoctor } from "./doctor.js";
-import { admin, RUNNERS, SECRET } from "./scene.js";
+import { queue, RUNNERS, SECRET } from "./scene.js";
 import { SITUATIONS } from "./situations.js";
 
 let fixture: Fixture;
@@ -11,20 +13,31 @@ beforeAll(async () => {
 beforeEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
+const withoutSeconds = (text: string): string => text.replaceAll(/ \d+ s\b/g, "");
+
 describe.each(RUNNERS)("with a %s", (runner) => {
-  for (const { title, problems: expected, arrange } of SITUATIONS)
+  for (const { title, problems: expected, arrange, ...route } of SITUATIONS)
     test(`${expected.length > 0 ? "alerts" : "stays quiet"}: ${title}`, async () => {
       await arrange(fixture, runner);
 
-      const problems = await admin.listProblems(fixture.db);
+      const admin = createAdmin({ queue: route.queue ?? queue });
+      const problems = await admin.listProblems(fixture.db, route.options);
 
-      expect(problems).toEqual(expected.map((each) => ({ ...each, text: expect.any(String) })));
+      const text = expect.stringMatching(route.says ?? /\. [A-Z]/);
+      expect(problems).toEqual(expected.map((each) => ({ ...each, text })));
       expect(JSON.stringify(problems)).not.toContain(SECRET);
-      const failures = (await runDoctor(fixture)).filter(({ fact }) =>
-        fact.endsWith("have all failed."),
+      // Like `doctor`, this admin has neither the app's definitions nor the route's options.
+      const byDefault = await createAdmin({ queue: createQueue({ jobs: {} }) }).listProblems(
+        fixture.db,
       );
-      expect(failures.map(({ fact }) => fact)).toEqual(
-        problems.filter(({ kind }) => kind === "failing").map(({ text }) => text),
+      const printed = (await runDoctor(fixture)).filter(
+        ({ check, fact }) => check === "problems" || /have all failed|keep dying/.test(fact),
       );
+      expect(printed.map(({ fact, remedy }) => withoutSeconds(`${fact} ${remedy}`)).sort()).toEqual(
+        byDefault.map((each) => withoutSeconds(each.text)).sort(),
+      );
+      expect(
+        printed.filter(({ check, level }) => check === "problems" && level !== "hint"),
+      ).toEqual([]);
     });
 });

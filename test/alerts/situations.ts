@@ -2,15 +2,31 @@
  * The situations in which an operator must be alerted, and those in which nobody may be. An
  * unreachable or locked database has no rows to arrange, so it is in `route.isolated.test.ts`.
  */
-import type { Problem } from "drizzle-queue/admin";
+import type { Problem, ProblemOptions } from "drizzle-queue/admin";
 import type { Fixture } from "../support/fixture.js";
-import { admin, createScene, queue, type Runner, type Scene, SECRET } from "./scene.js";
+import {
+  admin,
+  createScene,
+  queue,
+  type Runner,
+  type Scene,
+  SECRET,
+  unlimitedQueue,
+} from "./scene.js";
 
 export type ExpectedProblem = Omit<Problem, "text">;
 
-export interface Situation {
+/** How the route is set up, and what its first problem must say. */
+interface Route {
+  readonly options?: ProblemOptions;
+  /** The queue object of the route's admin. @default the app's */
+  readonly queue?: typeof queue;
+  readonly says?: RegExp;
+}
+
+export interface Situation extends Route {
   readonly title: string;
-  /** What `listProblems` returns with its default options. Empty if it must stay quiet. */
+  /** What `listProblems` returns. Empty if it must stay quiet. */
   readonly problems: readonly ExpectedProblem[];
   /** Expects empty tables, and leaves no runner behind. */
   arrange(fixture: Fixture, runner: Runner): Promise<void>;
@@ -20,7 +36,9 @@ const situation = (
   title: string,
   problems: readonly ExpectedProblem[],
   play: (scene: Scene) => Promise<void>,
+  route: Route = {},
 ): Situation => ({
+  ...route,
   title,
   problems,
   async arrange(fixture, runner) {
@@ -122,6 +140,7 @@ export const MUST_ALERT: readonly Situation[] = [
       await scene.run({ schedules: hourlySchedule(), until: "select from queue_schedules" });
       await scene.pass(60);
     },
+    { says: /drizzle-queue remove-schedule hourly$/ },
   ),
   situation("a stopped stored schedule", STORED_SCHEDULE, async (scene) => {
     await storeSchedule(scene);
@@ -256,4 +275,316 @@ export const MUST_STAY_QUIET: readonly Situation[] = [
   }),
 ];
 
-export const SITUATIONS: readonly Situation[] = [...MUST_ALERT, ...MUST_STAY_QUIET];
+/** A job loses `count` workers, `minutes` apart, and the next one has just recovered it. */
+async function crash(scene: Scene, count: number, minutes: number): Promise<void> {
+  await scene.enqueue("mail", "succeed");
+  await scene.claimAndVanish();
+  for (let crashes = 0; crashes < count; crashes += 1) {
+    await scene.pass(minutes);
+    await scene.recoverAndDie();
+  }
+}
+
+const DYING = { says: /^Workers keep dying .* drizzle-queue job \d+$/ };
+
+const CRASHES: readonly Situation[] = [
+  situation(
+    "a job that has killed five workers",
+    failing("mail"),
+    (scene) => crash(scene, 5, 1),
+    DYING,
+  ),
+  situation(
+    "jobs with one attempt kill a worker every minute",
+    failing("mail"),
+    async (scene) => {
+      for (let crashes = 0; crashes < 5; crashes += 1) {
+        await scene.enqueue("mail", "succeed", { maxAttempts: 1 });
+        await scene.claimAndVanish();
+        await scene.run();
+        await scene.pass(2);
+      }
+    },
+    { says: /^Workers keep dying/ },
+  ),
+  situation("one kill -9", [], (scene) => crash(scene, 1, 1)),
+  situation("a job that a rolling deploy passes along three workers", [], (scene) =>
+    crash(scene, 3, 1),
+  ),
+  situation("a job that has lost five workers in two hours", [], (scene) => crash(scene, 5, 24)),
+  ...[1, 10].map((maxAttempts) =>
+    situation(`a deploy that kills 50 jobs with maxAttempts ${maxAttempts}`, [], async (scene) => {
+      await scene.enqueue("mail", "succeed", { count: 50, maxAttempts });
+      await scene.claimAndVanish();
+      await scene.run();
+      await scene.pass(2);
+    }),
+  ),
+];
+
+/** One job of the name has just finished, and the others have waited for six hours. */
+async function fallBehind(
+  scene: Scene,
+  name: "perCustomer" | "convert" | "importRow" | "render",
+  app = queue,
+): Promise<void> {
+  await scene.enqueue(name, "succeed");
+  await scene.run();
+  await scene.pass(1);
+  await scene.enqueue(name, "succeed");
+  await scene.run({ queue: app });
+  await scene.enqueue(name, "succeed", { count: 5 });
+  await scene.fixture.rows(
+    `update queue_jobs set created_at = now() - interval '6 hours', available_at = now() - interval '6 hours'
+     where status = 'queued'`,
+  );
+}
+
+const WITHOUT_DEFINITIONS = { queue: { ...queue, jobs: {} as typeof queue.jobs } };
+const TOO_SLOW = /too slowly\. Add workers/;
+
+const LIMITS: readonly Situation[] = [
+  situation(
+    "a backlog without a limit",
+    late("render", "video"),
+    (scene) => fallBehind(scene, "render"),
+    {
+      says: TOO_SLOW,
+    },
+  ),
+  ...(["convert", "importRow"] as const).flatMap((name) => {
+    const problems = late(name, queue.jobs[name].queue);
+    const afterRemoval = (scene: Scene) => fallBehind(scene, name, unlimitedQueue);
+    return [
+      situation(`${name}'s limit was removed`, problems, afterRemoval, {
+        queue: unlimitedQueue,
+        says: TOO_SLOW,
+      }),
+      situation(
+        `${name}'s limit was removed, which only the tables tell`,
+        problems,
+        afterRemoval,
+        WITHOUT_DEFINITIONS,
+      ),
+      situation(
+        `${name}'s limit is in force, but the route's queue lacks it`,
+        [],
+        (scene) => fallBehind(scene, name),
+        {
+          queue: unlimitedQueue,
+        },
+      ),
+    ];
+  }),
+  situation(
+    "perKey is in force, but the route's queue lacks it",
+    [],
+    (scene) => fallBehind(scene, "perCustomer"),
+    {
+      queue: unlimitedQueue,
+    },
+  ),
+  ...[23, 27].map((hours) =>
+    situation(
+      `a daily quota that was last used ${hours} hours ago`,
+      hours > 24 ? late("importRow", "imports") : [],
+      async (scene) => {
+        await scene.enqueue("importRow", "succeed", { count: 8 });
+        await scene.run({ leaves: 6 });
+        await scene.pass(24 * 60);
+        await scene.run({ leaves: 4 });
+        await scene.pass(hours * 60);
+      },
+      { options: { lateAfterByQueue: { imports: { days: 1 } } }, says: /set lateAfterByQueue/ },
+    ),
+  ),
+  ...[4, 20].map((minutes) =>
+    situation(
+      `rate-limited functions that sleep, of which the last started ${minutes} minutes ago`,
+      minutes > 15 ? late("onboard", "imports") : [],
+      async (scene) => {
+        await scene.enqueue("onboard", "sleep", { count: 8 });
+        await scene.run({ leaves: 6 });
+        await scene.pass(30);
+        await scene.run({ leaves: 4 });
+        await scene.pass(minutes);
+      },
+    ),
+  ),
+  situation(
+    "hung handlers fill the slots",
+    late("render", "video"),
+    async (scene) => {
+      await scene.enqueue("render", "hang");
+      await scene.claimAndVanish(60);
+      await scene.enqueue("render", "succeed");
+      await scene.pass(20);
+    },
+    { says: /has been running for 20 min.* --status running --queue video$/ },
+  ),
+  situation(
+    "drains keep aborting a job",
+    late("render", "video"),
+    async (scene) => {
+      await scene.enqueue("render", "hang");
+      await scene.pass(20);
+      await scene.fixture.rows(
+        "update queue_jobs set unshifted_at = created_at, started_at = now()",
+      );
+    },
+    { says: /Drains keep aborting it/ },
+  ),
+];
+
+const within = (name: string, says?: RegExp): Route => ({
+  options: { lateAfter: { days: 9 }, finishWithinByQueue: { [name]: { hours: 1 } } },
+  ...(says && { says }),
+});
+
+/** Repeats a job's run `count` times, as soon as it is due. */
+async function rerun(scene: Scene, count: number, minutes: number): Promise<void> {
+  for (let runs = 0; runs < count; runs += 1) {
+    await scene.run();
+    await scene.pass(minutes);
+  }
+}
+
+const requeueAll = async ({ fixture: { db } }: Scene, does: "429" | "succeed") => {
+  for (const id of await admin.listJobIds(db, { status: "failed" }))
+    await admin.requeue(db, id, { payload: { ...GOOD, does }, fromStart: true });
+};
+
+const FINISH_WITHIN: readonly Situation[] = [
+  situation(
+    "too few workers for a queue with perKey",
+    late("perCustomer", "customers"),
+    (scene) => fallBehind(scene, "perCustomer"),
+    within("customers", /unfinished for at least 6 h/),
+  ),
+  situation("the same without finishWithinByQueue", [], (scene) =>
+    fallBehind(scene, "perCustomer"),
+  ),
+  situation(
+    "a provider keeps answering 429",
+    late("callApi", "api"),
+    async (scene) => {
+      await scene.enqueue("callApi", "429");
+      await rerun(scene, 7, 10);
+      await scene.run();
+    },
+    within("api", /keeps snoozing, .* an estimated 70 min/),
+  ),
+  situation(
+    "a provider has answered 429 three times",
+    [],
+    async (scene) => {
+      await scene.enqueue("callApi", "429", { delay: { hours: 5 } });
+      await scene.pass(5 * 60);
+      await rerun(scene, 3, 10);
+    },
+    within("api"),
+  ),
+  situation(
+    "a handler without a timeout hangs",
+    late("render", "video"),
+    async (scene) => {
+      await scene.enqueue("render", "hang");
+      await scene.claimAndVanish(120);
+      await scene.pass(90);
+    },
+    within("video", /unfinished for at least 90 min/),
+  ),
+  situation(
+    "no worker can read a payload",
+    late("render", "video"),
+    async (scene) => {
+      await scene.enqueue("render", "succeed");
+      await scene.fixture.rows("update queue_jobs set payload = '7'");
+      const until = "select from queue_jobs where last_error is not null";
+      await scene.run({ leaves: 1, until });
+      await scene.pass(90);
+      await scene.run({
+        leaves: 1,
+        until: `${until} and started_at > now() - interval '1 minute'`,
+      });
+    },
+    within("video"),
+  ),
+  situation(
+    "a job has been retrying for over an hour",
+    late("mail"),
+    async (scene) => {
+      await scene.enqueue("mail", "throw");
+      await rerun(scene, 2, 35);
+      await scene.run();
+    },
+    within("default"),
+  ),
+  situation(
+    "a delayed job after 11 retries",
+    [],
+    async (scene) => {
+      await scene.enqueue("stubborn", "throw", { delay: { hours: 5 } });
+      await scene.pass(5 * 60);
+      await rerun(scene, 3, 1);
+    },
+    within("default"),
+  ),
+  situation(
+    "a requeued job that snoozes for ten minutes",
+    [],
+    async (scene) => {
+      await scene.enqueue("report", "throw");
+      await rerun(scene, 1, 5 * 60);
+      await requeueAll(scene, "429");
+      await rerun(scene, 1, 5);
+    },
+    within("default"),
+  ),
+  situation(
+    "a job that was requeued just now",
+    [],
+    async (scene) => {
+      await scene.enqueue("report", "throw");
+      await rerun(scene, 1, 5 * 60);
+      await requeueAll(scene, "succeed");
+    },
+    within("default"),
+  ),
+  situation(
+    "delays, debounces, sleeps and waits",
+    [],
+    async (scene) => {
+      await scene.enqueue("mail", "succeed", { delay: { hours: 9 } });
+      for (const does of ["sleep", "wait"] as const) await scene.enqueue("mail", does);
+      await scene.run();
+      for (let edits = 0; edits < 4; edits += 1) {
+        await scene.enqueue("reindex", "succeed");
+        await scene.pass(40);
+      }
+    },
+    within("default"),
+  ),
+  situation(
+    "a function that snoozes once after many sleeps",
+    [],
+    async (scene) => {
+      await scene.enqueue("mail", "sleep");
+      await rerun(scene, 1, 14 * 24 * 60);
+      await scene.fixture.rows("update queue_steps set ended_at = now()");
+      await scene.fixture.rows(
+        `update queue_jobs set lease_version = 50, payload = payload || '{"does": "429"}'`,
+      );
+      await rerun(scene, 1, 5);
+    },
+    within("default"),
+  ),
+];
+
+export const SITUATIONS: readonly Situation[] = [
+  ...MUST_ALERT,
+  ...MUST_STAY_QUIET,
+  ...CRASHES,
+  ...LIMITS,
+  ...FINISH_WITHIN,
+];

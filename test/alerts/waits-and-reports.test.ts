@@ -86,11 +86,8 @@ describe("the report on a queue that is behind", () => {
     const worker = createWorker({ queue: limited, db, handlers: { job() {} } });
     await worker.start();
     await waitUntilRegistered(fixture);
-    await limited.enqueueNow(db, "job", null);
-    await waitUntil(
-      "the job is done",
-      async () => (await fixture.rows("select from queue_jobs where status = 'done'")).length > 0,
-    );
+    const { id } = await limited.enqueueNow(db, "job", null);
+    await waitUntil("the job is done", async () => (await fixture.job(id))?.status === "done");
     const [stored] = await fixture.rows<{ workers: string }>(
       "select jsonb_agg(worker)::text as workers from queue_workers as worker",
     );
@@ -111,6 +108,12 @@ describe("the report on a queue that is behind", () => {
 
   test("advises more workers if it has no limit", async () => {
     expect(await readRemedy({})).toMatch(/^Add workers, or raise their concurrency\./);
+  });
+
+  test("advises more workers if the app has removed its limit", async () => {
+    await readRemedy({ default: { running: 5 } });
+    await fixture.rows("delete from queue_jobs where status = 'queued'");
+    expect(await readRemedy({})).toMatch(/^Add workers/);
   });
 
   test.each<[string, QueueLimits, { running: number } | undefined]>([

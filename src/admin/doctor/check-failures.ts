@@ -1,25 +1,10 @@
-/** The `doctor` checks for high job failure rates. */
+/** The `doctor` check for high job failure rates. */
 
-import type { DoctorCheck, DoctorContext, Finding } from "../../admin-shared/finding.js";
+import type { DoctorContext, Finding } from "../../admin-shared/finding.js";
 import { shellQuote } from "../../admin-shared/format.js";
 import { statement } from "../../db/statements/statement.js";
-import { REPORT_PERIODS, readActivity } from "../../features/activity/admin.js";
-import { describeFailingName, findFailingNames } from "../../features/activity/failing-names.js";
 import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
-import { canReadTable } from "../../row/installed.js";
 import { hasOutcome, isFinished } from "../../row/states.js";
-
-/** Reports job names whose every attempt fails. The grants of `doctor` may omit the statistics. */
-export const checkFailingNames: DoctorCheck = async ({ executor, tables }) => {
-  if (!(await canReadTable(executor, tables, "activity"))) return [];
-  const lastHour = await readActivity(executor, tables, REPORT_PERIODS.hour);
-  return (await findFailingNames(executor, tables, lastHour)).map((failing) => ({
-    level: "warning",
-    check: "failures",
-    fact: describeFailingName(failing),
-    remedy: `Look for a cause that all of them share, such as a revoked key: drizzle-queue jobs --name ${shellQuote(failing.name)} --retrying, or --status failed`,
-  }));
-};
 
 /** A job name is reported only if at least this many of its jobs failed in the last day. */
 const MIN_FAILURES_TO_REPORT = 5;

@@ -8,6 +8,8 @@ export interface OverdueSchedule {
   /** For a user schedule, this is the name of its job. */
   readonly name: string;
   readonly isUserSchedule: boolean;
+  /** Whether a user schedule's last enqueue failed. */
+  readonly hasError: boolean;
   readonly overdueMs: number;
 }
 
@@ -19,6 +21,14 @@ interface ListedSchedule {
   readonly lastDueAt: number | string;
   readonly nextDueAt: number | string | null;
   readonly pausedAt: number | null;
+  readonly lastError?: string | null;
+}
+
+interface OverdueQuery {
+  readonly nowMs: number;
+  readonly minMs: number;
+  /** False if the role may not read them. */
+  readonly hasUserSchedules: boolean;
 }
 
 const MAX_USER_SCHEDULES = 100;
@@ -27,8 +37,7 @@ const MAX_USER_SCHEDULES = 100;
 export async function listOverdueSchedules(
   executor: Executor,
   tables: TableNames,
-  nowMs: number,
-  minMs: number,
+  { nowMs, minMs, hasUserSchedules }: OverdueQuery,
 ): Promise<readonly OverdueSchedule[]> {
   const parse = createCachedCronParser();
   // The stored due time is not enough: it may be missing, or be the retry of a failed enqueue.
@@ -42,12 +51,15 @@ export async function listOverdueSchedules(
     }
   };
   const inCode = await executor.run(LIST_SCHEDULES(tables));
-  const stored = await executor.run(listStuckUserSchedulesSql(tables, minMs, MAX_USER_SCHEDULES));
+  const stored = hasUserSchedules
+    ? await executor.run(listStuckUserSchedulesSql(tables, minMs, MAX_USER_SCHEDULES))
+    : [];
   return [...inCode, ...stored].flatMap((row, index) => {
     const schedule: ListedSchedule = JSON.parse(String(row["schedule"]));
     const dueMs = Math.min(Number(schedule.nextDueAt ?? Infinity), findFirstOwedMs(schedule));
     const overdueMs = nowMs - Math.max(0, dueMs);
     if (schedule.pausedAt !== null || overdueMs <= minMs) return [];
-    return { name: schedule.name, isUserSchedule: index >= inCode.length, overdueMs };
+    const hasError = typeof schedule.lastError === "string";
+    return { name: schedule.name, isUserSchedule: index >= inCode.length, hasError, overdueMs };
   });
 }
