@@ -432,7 +432,7 @@ const LIMITS: readonly Situation[] = [
         "update queue_jobs set unshifted_at = created_at, started_at = now()",
       );
     },
-    { says: /Drains keep aborting it/ },
+    { says: /Drains keep running out of time/ },
   ),
 ];
 

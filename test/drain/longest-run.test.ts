@@ -1,5 +1,7 @@
 /** The option's validation. `scenarios/` has what it does to a call. */
-import { createQueue, defineJob } from "drizzle-queue";
+
+import { createQueue, defineJob, type QueueEvent } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, expect, test } from "vitest";
@@ -80,3 +82,36 @@ test("a job that was claimed in time, but gets its slot too late, is left for th
   expect(await drain.now()).toMatchObject({ done: 0, cutOff: 0 });
   expect(await fixture.job(id)).toMatchObject({ status: "queued", attempts: 0 });
 });
+
+test.each(["job.claimed", "job.started"])(
+  "a job that runs out of time after %s in every call is late, without a word of an abort",
+  async (type) => {
+    const clock = createSkippableClock(fixture.spy);
+    await queue.enqueueNow(db, "post", 0);
+    let steps = 0;
+    const skip = (event: QueueEvent): void => {
+      if (event.type === type && "jobName" in event && event.jobName === "post")
+        clock.skip(25 * 60_000);
+    };
+    const drain = createDrain({
+      ...options,
+      // The urgent job uses up the first second of the call.
+      handlers: { other: () => clock.skip(60_000), post: ({ step }) => step("a", () => steps++) },
+      concurrency: 1,
+      maxDuration: { minutes: 50 },
+      longestRun: { post: { minutes: 30 } },
+      instrumentation: [fixture.spy.listener, { event: skip }],
+    });
+    for (let calls = 0; calls < 2; calls += 1) {
+      await queue.enqueueNow(db, "other", 0, { priority: 0 });
+      expect(await drain.now()).toEqual(expect.not.objectContaining({ advice: expect.anything() }));
+      const columns = ["created_at", "available_at", "started_at", "unshifted_at"];
+      const moved = columns.map((column) => `${column} = ${column} - interval '10 minutes'`);
+      await fixture.rows(`update queue_jobs set ${moved.join()}`);
+    }
+    expect(steps).toBe(0);
+    expect(await createAdmin({ queue }).listProblems(db)).toMatchObject([
+      { kind: "late", jobName: "post" },
+    ]);
+  },
+);
