@@ -1,6 +1,8 @@
 /** Chooses a schema and prefix for the queue's tables that `drizzle-kit push` can see. */
+
 import { type TableOptions, tableNames } from "../../db/table-names.js";
 import { UsageError } from "../command.js";
+import { isDeclared } from "../project/packages.js";
 import type { Sources } from "./app-files.js";
 import { type Filters, isSupabase, type KitConfig, passesFilter, toList } from "./kit-config.js";
 
@@ -61,6 +63,15 @@ function readTableOptions(options: string, { schema, prefix }: TableOptions): Re
   );
 }
 
+/** Version 4 can also be used through its core package. */
+const POSTGRAPHILE_PACKAGES = ["postgraphile", "postgraphile-core"];
+
+/** Names the product that serves the app's schema `public` over HTTP, if there is one. */
+export function findPublicApi(config: KitConfig): string | undefined {
+  if (isSupabase(config)) return "Supabase";
+  return POSTGRAPHILE_PACKAGES.some(isDeclared) ? "PostGraphile" : undefined;
+}
+
 /** Prefers a prefix that `tablesFilter` already matches: such apps may share their database. */
 export function chooseTableOptions(config: KitConfig, flags: TableOptions): ResolvedTableOptions {
   const filter = toList(config.tablesFilter);
@@ -70,7 +81,8 @@ export function chooseTableOptions(config: KitConfig, flags: TableOptions): Reso
   const prefix = [DEFAULTS.prefix, ...prefixes].find(
     (candidate) => candidate.length <= MAX_PREFIX_BYTES && passesAll(candidate, filter),
   );
-  const canUsePublic = !isSupabase(config) && passesFilter("public", toList(config.schemaFilter));
+  const canUsePublic =
+    findPublicApi(config) === undefined && passesFilter("public", toList(config.schemaFilter));
   return {
     schema: flags.schema ?? (canUsePublic ? "public" : OWN_SCHEMA),
     prefix: flags.prefix ?? prefix ?? DEFAULTS.prefix,

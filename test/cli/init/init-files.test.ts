@@ -283,3 +283,20 @@ test.each([
   expect((await init()).output.includes("prepareBehindProxy")).toBe(isNeon);
   expect(read("src/queue/index.ts")).not.toContain("prepareBehindProxy");
 });
+
+test.each([
+  [{ dependencies: { postgraphile: "^5" } }, [], "drizzle_queue", /because PostGraphile serves/],
+  [{ devDependencies: { postgraphile: "^4" } }, [], "drizzle_queue", /because PostGraphile serves/],
+  [
+    { dependencies: { postgraphile: "^5" } },
+    ["--schema", "public"],
+    "public",
+    /Warning: PostGraphile/,
+  ],
+  [{ dependencies: { graphql: "^16" } }, [], "public", /To give them their own schema/],
+])("with %j and the flags %j, init uses the schema %s", async (packages, flags, schema, note) => {
+  enterApp({ ...DB, "package.json": JSON.stringify({ type: "module", ...packages }) });
+  const { output } = await init(...flags);
+  expect(JSON.parse(read("package.json"))["drizzle-queue"].schema ?? "public").toBe(schema);
+  expect(output.replaceAll(/\s+/g, " ")).toMatch(note);
+});
