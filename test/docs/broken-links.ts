@@ -21,8 +21,8 @@ function resolves(page: Page, target: string): boolean {
   if (path.startsWith("..") || !existsSync(join(projectFolder, path))) return false;
   if (anchor === undefined) return true;
   if (!path.endsWith(".md") || !statSync(join(projectFolder, path)).isFile()) return false;
-  const page = readPage(path);
-  return headingAnchors(page).includes(anchor) || page.text.includes(`<a id="${anchor}"></a>`);
+  const linked = readPage(path);
+  return headingAnchors(linked).includes(anchor) || linked.text.includes(`<a id="${anchor}"></a>`);
 }
 
 /** Duplicate headings get a numeric suffix, as on GitHub. */
