@@ -1,5 +1,5 @@
 /** Checks that the settings and recipes for people who switch give the behaviour that they promise. */
-import { createQueue, defineJob, failedJob, isAttemptError } from "drizzle-queue";
+import { createQueue, defineJob, FailJob, failedJob, isAttemptError } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
 import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from "vitest";
@@ -16,9 +16,11 @@ const anyQueue = createQueue({
     welcome: defineJob({ payload: z.custom<object>() }),
     invite: defineJob({ payload: z.custom<object>() }),
     poll: defineJob({ payload: z.string() }),
+    refresh: defineJob({ payload: z.string() }),
   },
   messages: { rescheduled: z.void() },
 });
+const teamJob = defineJob({ payload: z.object({ teamId: z.string() }) });
 const ada = { email: "ada@example.com" };
 let fixture: Fixture;
 
@@ -152,6 +154,65 @@ test.for([
   await drain(queue, handlers, true);
 
   expect(mail.mock.calls).toEqual(each.sent.map((template) => [ada, template]));
+});
+
+test("the port of a stately queue keeps one job running and one waiting for each key", async () => {
+  const syncTeam = evaluateDocsBlock(GUIDE, "syncTeam", "syncTeam", {
+    defineJob,
+    z,
+  }) as typeof teamJob;
+  const queue = createQueue({ jobs: { syncTeam } });
+  const gate = createGate();
+  const started: string[] = [];
+  const handlers = defineHandlers(queue, fixture.db, {
+    async syncTeam({ payload: { teamId } }) {
+      started.push(teamId);
+      await gate.opened;
+    },
+  });
+  const enqueue = (teamId: string) => queue.enqueueNow(fixture.db, "syncTeam", { teamId });
+  const worker = createWorker({ queue, db: fixture.db, handlers });
+  await worker.start();
+  try {
+    await enqueue("a");
+    await waitUntil("the first job starts", () => started.length === 1);
+    const waiting = await enqueue("a");
+    expect(waiting.created).toBe(true);
+    expect(await enqueue("a")).toMatchObject({ id: waiting.id, created: false });
+    await enqueue("b");
+    await waitUntil("another team's job starts", () => started.includes("b"));
+    expect(started).toEqual(["a", "b"]);
+
+    gate.open();
+
+    await waitUntil("the waiting job starts", () => started.length === 3);
+  } finally {
+    gate.open();
+    await worker.stop();
+  }
+});
+
+test("the loop with a pause sleeps from the end of each run, and is not started twice", async () => {
+  let endedAt = 0;
+  const fetchFeed = vi.fn<() => Promise<void>>(async () => {
+    await fixture.rows("select pg_sleep(0.2)");
+    endedAt = Date.now();
+  });
+  const { queue, handlers } = load(GUIDE, "const refresh", { fetchFeed });
+  await queue.enqueueNow(fixture.db, "refresh", "news");
+
+  await drain(queue, handlers);
+
+  expect(fetchFeed).toHaveBeenCalledOnce();
+  const pausing = "select from queue_steps where due_at >= $1::timestamptz + interval '5 s'";
+  expect(await fixture.rows(pausing, [new Date(endedAt).toISOString()])).toHaveLength(1);
+  expect((await queue.enqueueNow(fixture.db, "refresh", "news")).created).toBe(false);
+
+  fetchFeed.mockResolvedValueOnce().mockRejectedValue(new FailJob("The feed is gone."));
+  await drain(queue, handlers, true);
+
+  expect(fetchFeed).toHaveBeenCalledTimes(3);
+  expect((await queue.enqueueNow(fixture.db, "refresh", "news")).created).toBe(true);
 });
 
 describe("a row with its own next run time", () => {
