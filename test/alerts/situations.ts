@@ -459,7 +459,7 @@ const FINISH_WITHIN: readonly Situation[] = [
     "too few workers for a queue with perKey",
     late("perCustomer", "customers"),
     (scene) => fallBehind(scene, "perCustomer"),
-    within("customers", /unfinished for at least 6 h/),
+    within("customers", /unfinished after 6 h/),
   ),
   situation("the same without finishWithinByQueue", [], (scene) =>
     fallBehind(scene, "perCustomer"),
@@ -492,7 +492,17 @@ const FINISH_WITHIN: readonly Situation[] = [
       await scene.claimAndVanish(120);
       await scene.pass(90);
     },
-    within("video", /unfinished for at least 90 min/),
+    within("video", /unfinished after 90 min\. It is running\./),
+  ),
+  situation(
+    "a pause outlasts finishWithinByQueue",
+    late("render", "video"),
+    async (scene) => {
+      await admin.pauseQueue(scene.fixture.db, "video");
+      await scene.enqueue("render", "succeed");
+      await scene.pass(90);
+    },
+    within("video", /Its queue is paused/),
   ),
   situation(
     "no worker can read a payload",
