@@ -35,7 +35,7 @@ export const listAbandoned = (ids: readonly number[]): string =>
   `Abandoned until their leases expire: jobs ${ids.join(", ")}.`;
 
 export const adviseOnAbandoned = (ids: readonly number[]): string =>
-  `${listAbandoned(ids)} ${ids.length} ${ids.length === 1 ? "job was" : "jobs were"} still running at shutdown. The attempt counts, so a job on its last attempt fails. Pass the handler's signal on to what it awaits, or raise gracePeriod.`;
+  `${ids.length} ${ids.length === 1 ? "job was" : "jobs were"} still running at shutdown. ${listAbandoned(ids)} The attempt counts, so a job on its last attempt fails. Pass the handler's signal on to what it awaits, or raise gracePeriod.`;
 
 const DISCONNECT_TIMEOUT_MS = 400;
 
