@@ -66,6 +66,16 @@ describe.each(hasPgBouncer() ? ["directly", "through PgBouncer"] : ["directly"])
       expect(await select(db, SESSION)).toEqual(HOOKED);
     });
 
+    test.each([
+      [[`${MEMORY}; begin; ${ROLE}; commit`]],
+      [[MEMORY, "/* app */ begin", ROLE, "commit"]],
+    ])("keeps what a hook commits with %j", async (texts) => {
+      const { db } = await open(async (client) => {
+        for (const text of texts) await client.query(text);
+      });
+      expect(await select(db, SESSION)).toEqual(HOOKED);
+    });
+
     test("does not read if a hook throws, or has undone its role with our transaction", async () => {
       const throwing = await open((client) => client.query("select 1 / 0"));
       await expect(select(throwing.db, SESSION)).rejects.toThrow("division by zero");
@@ -126,6 +136,22 @@ describe.each(DRIVERS)("concurrent reads on $driver", ({ open }: DriverUnderTest
     expect(first).toEqual(second);
     expect(first[0]).not.toBe(second[0]);
     expect(await failing).toContain("by zero");
+  });
+
+  test("do not wait for the reads of other keys", async () => {
+    const { db } = await openSite();
+    const gate = createGate();
+    let begun = 0;
+    const hold = async () => {
+      begun += 1;
+      await gate.opened;
+    };
+    const reads = ["a", "b", "c", "d"].map((key) =>
+      readWithTimeout(db, "reading", 20_000, hold, key),
+    );
+    await waitUntil("all have begun", () => begun === 4);
+    gate.open();
+    expect(await Promise.all(reads)).toHaveLength(4);
   });
 
   test("do not join a read that has begun, and time out while both connections are in use", async () => {

@@ -5,6 +5,7 @@
  * Invariant: the session ends up as one of the pool's would, or the hooks reject.
  */
 import { createMutex } from "../../base/mutex.js";
+import { isObject } from "../../base/options.js";
 import { sleep } from "../../base/time.js";
 import type { PgPool } from "../drivers/node-postgres.js";
 import { labelSql } from "../statements/statement.js";
@@ -39,10 +40,14 @@ async function runHooks(client: Client, pool: PgPool): Promise<void> {
     }
     if (!isInTransaction) return send(query, values);
     await control("savepoint hook");
-    return Promise.resolve(send(query, values)).catch(async (error: unknown) => {
+    const result = await Promise.resolve(send(query, values)).catch(async (error: unknown) => {
       await control("rollback to hook");
       throw error;
     });
+    // A transaction that began after a comment, or within a script, has committed ours too.
+    if ([result].flat().some((each) => isObject(each) && each["command"] === "COMMIT"))
+      isInTransaction = false;
+    return result;
   };
   Reflect.set(client, "query", (query: QueryArgument, ...rest: unknown[]): unknown => {
     if (isDone) return send(query, ...rest);
