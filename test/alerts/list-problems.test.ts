@@ -87,6 +87,37 @@ describe("roles", () => {
   );
 });
 
+test("a role whose column grants hide payloads and errors still sees the other problems", async () => {
+  const [{ columns } = {}] = await fixture.rows(
+    `select string_agg(column_name, ', ') as columns from information_schema.columns
+     where table_name = 'queue_jobs' and column_name not in ('payload', 'result', 'error_history')`,
+  );
+  await fixture.pool.query(
+    `revoke all on queue_jobs from ${nameOf("viewer")}; grant select (${columns}) on queue_jobs to ${nameOf("viewer")}`,
+  );
+  onTestFinished(
+    async () =>
+      void (await fixture.pool.query(roleGrantsSql(queue.tables, "viewer", nameOf("viewer")))),
+  );
+  expect(await admin.listProblems(connectAs("viewer"))).toMatchObject(EVERY_KIND);
+});
+
+test("sends as many statements for 30 late queues as for one", async () => {
+  const countStatements = async () => {
+    let count = 0;
+    const logged = drizzle({ client: fixture.pool, logger: { logQuery: () => void count++ } });
+    const problems = await logged.transaction((tx) => admin.listProblems(tx));
+    return { count, late: problems.filter(({ kind }) => kind === "late").length };
+  };
+  const { count } = await countStatements();
+  await fixture.rows(
+    `insert into queue_jobs (queue, name, payload, created_at, available_at)
+     select 'q' || n, 'mail', '{}', now() - interval '1 hour', now() - interval '1 hour' from generate_series(1, 29) as n`,
+  );
+  expect(count).toBeGreaterThan(4);
+  expect(await countStatements()).toEqual({ count, late: 30 });
+});
+
 test("rejects if row-level security hides all jobs from the role", async () => {
   await fixture.rows("alter table queue_jobs enable row level security");
   onTestFinished(

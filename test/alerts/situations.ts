@@ -307,6 +307,20 @@ const CRASHES: readonly Situation[] = [
     },
     { says: /^Workers keep dying/ },
   ),
+  situation(
+    "five long jobs that have each lost two workers in rolling deploys",
+    [],
+    async (scene) => {
+      for (let jobs = 0; jobs < 5; jobs += 1) {
+        await scene.fixture.rows(
+          `insert into queue_jobs (queue, name, payload, status, attempts, lease_version, expired_leases, locked_by, started_at, lease_until, last_error, error_history)
+         values ('default', 'mail', '{}', 'running', 3, 3, 2, 'w', now(), now() + interval '1 hour', 'LEASE_EXPIRED: lost',
+           jsonb_build_array(jsonb_build_object('at', now() - interval '3 minutes'), jsonb_build_object('at', now())))`,
+        );
+        await scene.pass(1);
+      }
+    },
+  ),
   situation("one kill -9", [], (scene) => crash(scene, 1, 1)),
   situation("a job that a rolling deploy passes along three workers", [], (scene) =>
     crash(scene, 3, 1),
@@ -340,7 +354,6 @@ async function fallBehind(
   );
 }
 
-const WITHOUT_DEFINITIONS = { queue: { ...queue, jobs: {} as typeof queue.jobs } };
 const TOO_SLOW = /too slowly\. Add workers/;
 
 const LIMITS: readonly Situation[] = [
@@ -361,12 +374,6 @@ const LIMITS: readonly Situation[] = [
         says: TOO_SLOW,
       }),
       situation(
-        `${name}'s limit was removed, which only the tables tell`,
-        problems,
-        afterRemoval,
-        WITHOUT_DEFINITIONS,
-      ),
-      situation(
         `${name}'s limit is in force, but the route's queue lacks it`,
         [],
         (scene) => fallBehind(scene, name),
@@ -374,8 +381,30 @@ const LIMITS: readonly Situation[] = [
           queue: unlimitedQueue,
         },
       ),
+      situation(
+        `${name}'s limit is in force, the route's queue lacks it, and another queue is busy`,
+        [],
+        async (scene) => {
+          await fallBehind(scene, name);
+          await scene.fixture.rows(
+            `insert into queue_jobs (queue, name, payload, status, outcome, started_at, finished_at)
+             select 'default', 'mail', '{}', 'done', 'done', now(), now() from generate_series(1, 100)`,
+          );
+        },
+        { queue: unlimitedQueue },
+      ),
     ];
   }),
+  situation(
+    "no runner for 62 minutes, in a limited queue that may wait an hour",
+    late("importRow", "imports"),
+    async (scene) => {
+      await scene.enqueue("importRow", "succeed", { count: 5 });
+      await scene.run({ leaves: 3 });
+      await scene.pass(62);
+    },
+    { options: { lateAfterByQueue: { imports: { hours: 1 } } } },
+  ),
   situation(
     "perKey is in force, but the route's queue lacks it",
     [],

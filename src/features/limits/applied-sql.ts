@@ -17,11 +17,11 @@ import { LIMIT_KEY_OR_EMPTY } from "./per-key/backlog-sql.js";
 const SAMPLE_SIZE = 100;
 
 /** The running jobs among those of the queue that have been due longest. */
-export const sampleRunningJobsSql = (queue: string): string => `
+export const sampleRunningJobsSql = (queue: string, limit = SAMPLE_SIZE): string => `
   select job.started_at from generate_series(0, 9) as level (priority) cross join lateral (
     select started_at, lease_until, locked_by from {jobs}
     where queue = ${queue} and priority = level.priority and ${isReady()} and ${isDue()}
-    order by available_at, id limit ${SAMPLE_SIZE}
+    order by available_at, id limit ${limit}
   ) as job where ${hasLiveLease("job.")} and job.locked_by is not null`;
 
 const LATEST_START_SQL = `
