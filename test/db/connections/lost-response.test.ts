@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
-import { awaitResponse } from "../../../src/db/connections/lost-response.js";
+import { awaitResponse, watchForLostResponse } from "../../../src/db/connections/lost-response.js";
 import type { Row, Statement } from "../../../src/db/executor.js";
 
 beforeEach(() => vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "performance"] }));
@@ -124,4 +124,15 @@ test("checks the server session for a lost response only while a response is ove
   late.settle("answer");
   await vi.advanceTimersByTimeAsync(60_000);
   expect(late.peerQueries).toHaveLength(2);
+});
+
+test("repeats a failed check after two seconds, however rare the checks are", async () => {
+  const isServerDone = vi.fn<() => Promise<boolean>>().mockResolvedValue(true);
+  isServerDone.mockRejectedValueOnce(new Error("Connection lost"));
+  const onLost = vi.fn<() => void>();
+  watchForLostResponse({ everyMs: 10_000, isServerDone, onLost });
+  await vi.advanceTimersByTimeAsync(12_900);
+  expect(onLost).not.toHaveBeenCalled();
+  await vi.advanceTimersByTimeAsync(200);
+  expect(onLost).toHaveBeenCalledOnce();
 });
