@@ -4,6 +4,7 @@ import type { FaultPlan } from "../../tools/crash/plan/fault.js";
 import { computeAvailability } from "../../tools/crash/report/availability.js";
 import { formatMarkdownReport } from "../../tools/crash/report/markdown.js";
 import { measureRecoveries } from "../../tools/crash/report/recoveries.js";
+import { judgeThroughput } from "../../tools/crash/report/throughput.js";
 
 /** A run of one worker, with 20 calm seconds and 10 seconds of faults. */
 function createLedger(fleet: readonly object[], audit: readonly object[]): Ledger {
@@ -85,4 +86,12 @@ describe("recovery", () => {
     expect(report).toContain("next turn | p50 8000 ms, p99 8000 ms, n = 2 |");
     expect(report).toContain("| fault phase | 10.0 s |");
   });
+});
+
+test.each([
+  [76, 70, "not judged"],
+  [240, 143, "misses"],
+  [240, 144, "meets"],
+])("the goal for %i jobs a second, and %i under faults: %s", (calm, faulty, verdict) => {
+  expect(judgeThroughput({ calm, faulty })).toContain(verdict);
 });
