@@ -55,6 +55,8 @@ export async function startVitest(
       test: {
         ...shared,
         ...quick,
+        // A cached module would not contain the mutants.
+        experimental: { fsModuleCache: false },
         // A snapshot of the source notices any change, so it does not count.
         exclude: ["test/source/**", "**/node_modules/**"],
         setupFiles: ["tools/mutation/setup.ts", quick?.setupFiles ?? []].flat(),
