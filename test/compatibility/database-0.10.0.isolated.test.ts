@@ -5,14 +5,14 @@ import { describe, expect, test, vi } from "vitest";
 import { createSeatApp, runBookings } from "./database-0.8.0.js";
 import { createDatabase0100, serveKeys } from "./database-0.10.0.js";
 import { upgradeTables } from "./released-tables.js";
-import { currentRelease, VERSIONS } from "./releases.js";
+import { currentRelease, listWriters } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
 const admin = createAdmin({ queue: createSeatApp(currentRelease) });
 const pairs = Object.entries({ "Retry-After": "7", "Set-Cookie": "id=1" });
 
-describe.for(VERSIONS.slice(9))("a database populated by %s", (version) => {
+describe.for(listWriters("0.10.0"))("a database populated by %s", (version) => {
   test("each `only` list continues its own round of limit keys", async () => {
     await using database = await createDatabase0100(version);
     await upgradeTables(database);

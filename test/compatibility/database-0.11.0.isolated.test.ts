@@ -5,13 +5,13 @@ import * as drain from "drizzle-queue/drain";
 import { describe, expect, test, vi } from "vitest";
 import { createDatabase0110, createReportApp, drainReports } from "./database-0.11.0.js";
 import { upgradeTables } from "./released-tables.js";
-import { currentRelease, VERSIONS } from "./releases.js";
+import { currentRelease, listWriters } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
 const admin = createAdmin({ queue: createReportApp(currentRelease) });
 
-describe.for(VERSIONS.slice(10))("a database populated by %s", (version) => {
+describe.for(listWriters("0.11.0"))("a database populated by %s", (version) => {
   test("an aborted job gets advice at its next abort, and resumes after its steps", async () => {
     await using database = await createDatabase0110(version);
     await upgradeTables(database);

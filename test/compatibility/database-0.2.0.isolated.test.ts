@@ -2,7 +2,7 @@ import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { createEventSpy } from "../support/events.js";
 import { createDatabase020, type Database020 } from "./database-0.2.0.js";
 import { dumpTables, upgradeTables } from "./released-tables.js";
-import { currentRelease, importRelease, type Release, VERSIONS } from "./releases.js";
+import { currentRelease, importRelease, listWriters, type Release } from "./releases.js";
 import { createShop, type Order, sequentialLog, startShop } from "./shop.js";
 
 vi.setConfig({ testTimeout: 120_000 });
@@ -35,7 +35,7 @@ async function readAdminState(release: Release) {
 }
 
 /** These tests share one database and must run in order. */
-describe.for(VERSIONS.slice(1))("upgrade of a database populated by %s", (version) => {
+describe.for(listWriters("0.2.0"))("upgrade of a database populated by %s", (version) => {
   beforeAll(async () => {
     database = await createDatabase020(version);
   });

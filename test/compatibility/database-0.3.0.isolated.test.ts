@@ -9,7 +9,7 @@ import {
   type Database030,
 } from "./database-0.3.0.js";
 import { upgradeTables } from "./released-tables.js";
-import { currentRelease, importRelease, type Release, VERSIONS } from "./releases.js";
+import { currentRelease, importRelease, listWriters, type Release } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
@@ -33,7 +33,7 @@ async function readAdminState(release: Release): Promise<Record<string, readonly
   };
 }
 
-describe.for(VERSIONS.slice(2))("a database populated by %s", (version) => {
+describe.for(listWriters("0.3.0"))("a database populated by %s", (version) => {
   beforeAll(async () => {
     database = await createDatabase030(version);
     await upgradeTables(database);

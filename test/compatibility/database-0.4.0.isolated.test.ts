@@ -4,14 +4,14 @@ import { createDrain } from "drizzle-queue/drain";
 import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { createBillingApp, createDatabase040, LARGE, startBilling } from "./database-0.4.0.js";
 import { upgradeTables } from "./released-tables.js";
-import { currentRelease, VERSIONS } from "./releases.js";
+import { currentRelease, listWriters } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
 const app = createBillingApp(currentRelease);
 const admin = currentRelease.admin.createAdmin({ queue: app });
 
-describe.for(VERSIONS.slice(3))("a database populated by %s", (version) => {
+describe.for(listWriters("0.4.0"))("a database populated by %s", (version) => {
   let database: Awaited<ReturnType<typeof createDatabase040>>;
   beforeAll(async () => {
     database = await createDatabase040(version);

@@ -11,14 +11,14 @@ import {
   sendMails,
 } from "./database-0.5.0.js";
 import { dumpTables, upgradeTables } from "./released-tables.js";
-import { currentRelease, VERSIONS } from "./releases.js";
+import { currentRelease, listWriters } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
 const app = createMailApp(currentRelease);
 const admin = currentRelease.admin.createAdmin({ queue: app });
 
-describe.for(VERSIONS.slice(4))("a database populated by %s", async (version) => {
+describe.for(listWriters("0.5.0"))("a database populated by %s", async (version) => {
   const database = await createDatabase050(version);
   afterAll(() => database.drop());
   const { db, ids, calls } = database;

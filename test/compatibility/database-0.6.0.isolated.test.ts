@@ -17,14 +17,14 @@ import {
   UPDATED,
 } from "./database-0.6.0.js";
 import { dumpTables, upgradeTables } from "./released-tables.js";
-import { currentRelease, VERSIONS } from "./releases.js";
+import { currentRelease, listWriters } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 120_000 });
 
 const queue = createPlanApp(currentRelease);
 const admin = createAdmin({ queue });
 
-describe.for(VERSIONS.slice(5))("a database populated by %s", (version) => {
+describe.for(listWriters("0.6.0"))("a database populated by %s", (version) => {
   let database: Awaited<ReturnType<typeof createDatabase060>>;
   beforeAll(async () => {
     database = await createDatabase060(version);

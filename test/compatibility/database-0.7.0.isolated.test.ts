@@ -5,14 +5,14 @@ import { createDrain } from "drizzle-queue/drain";
 import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { createCardApp, createDatabase070, runCharges } from "./database-0.7.0.js";
 import { upgradeTables } from "./released-tables.js";
-import { currentRelease, VERSIONS } from "./releases.js";
+import { currentRelease, listWriters } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 120_000 });
 
 const queue = createCardApp(currentRelease);
 const admin = createAdmin({ queue });
 
-describe.for(VERSIONS.slice(6))("a database populated by %s", (version) => {
+describe.for(listWriters("0.7.0"))("a database populated by %s", (version) => {
   let database: Awaited<ReturnType<typeof createDatabase070>>;
   beforeAll(async () => {
     database = await createDatabase070(version);

@@ -6,7 +6,7 @@ import { createDrain } from "drizzle-queue/drain";
 import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { createDatabase080, createSeatApp, handlers, runBookings } from "./database-0.8.0.js";
 import { upgradeTables } from "./released-tables.js";
-import { currentRelease, importRelease, VERSIONS } from "./releases.js";
+import { currentRelease, importRelease, listWriters } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 120_000 });
 
@@ -44,7 +44,7 @@ test.for([
   },
 );
 
-describe.for(VERSIONS.slice(7))("a database populated by %s", (version) => {
+describe.for(listWriters("0.8.0"))("a database populated by %s", (version) => {
   let database: Awaited<ReturnType<typeof createDatabase080>>;
   beforeAll(async () => {
     database = await createDatabase080(version);

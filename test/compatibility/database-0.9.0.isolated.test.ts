@@ -7,14 +7,14 @@ import { describe, expect, test, vi } from "vitest";
 import { createSeatApp, runBookings } from "./database-0.8.0.js";
 import { createDatabase090, TOKEN } from "./database-0.9.0.js";
 import { upgradeTables } from "./released-tables.js";
-import { currentRelease, VERSIONS } from "./releases.js";
+import { currentRelease, listWriters } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
 const admin = createAdmin({ queue: createSeatApp(currentRelease) });
 const rows = Array.from({ length: 30 }, (_, row) => ({ row }));
 
-describe.for(VERSIONS.slice(8))("a database populated by %s", (version) => {
+describe.for(listWriters("0.9.0"))("a database populated by %s", (version) => {
   test.for<readonly [kind: string, body: unknown, expected?: unknown]>([
     ["JSON, with its keys in order", { price: 90, seat: "12A", id: null, rows }],
     ["text that jsonb rejects", "taken\0\ud800"],

@@ -10,7 +10,7 @@ import * as scheduler from "drizzle-queue/scheduler";
 import * as testing from "drizzle-queue/testing";
 import * as worker from "drizzle-queue/worker";
 import { z } from "zod";
-import type { Version } from "./versions.js";
+import { isAtLeast, PREVIOUS_VERSION, VERSIONS, type Version } from "./versions.js";
 
 export { PREVIOUS_VERSION, VERSIONS, type Version } from "./versions.js";
 
@@ -26,6 +26,15 @@ export interface Release {
 
 /** The code in `src/`. */
 export const currentRelease: Release = { queue, worker, admin, scheduler, dashboard, testing };
+
+/**
+ * The releases that populate the database for a test of the data that `first` added: that release
+ * and the newest. `.ci/release` sets `ALL_RELEASES`, which adds those in between.
+ */
+export const listWriters = (first: Version): readonly Version[] =>
+  process.env["ALL_RELEASES"]
+    ? VERSIONS.filter((version) => isAtLeast(version, first))
+    : [...new Set([first, PREVIOUS_VERSION])];
 
 /** The folder into which npm has installed a release. */
 export const getReleaseFolder = (version: Version): string =>
