@@ -19,10 +19,14 @@ import {
   vi,
 } from "vitest";
 import { z } from "zod";
-import { stayAwakeWhileConnected } from "../../examples/apps/nextjs/src/server/db/stay-awake.js";
 import { countStatements, type StatementCounter } from "../support/count-statements.js";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
 import { waitUntil } from "../support/wait-until.js";
+
+// The app has its own compiler settings, so a static import would fail the type check.
+const RECIPE = "../../examples/apps/nextjs/src/server/db/stay-awake.js";
+const { stayAwakeWhileConnected }: { stayAwakeWhileConnected: (pool: pg.Pool) => void } =
+  await import(RECIPE);
 
 const IDLE_MS = 400;
 const REQUEST_CONTEXT = Symbol.for("@vercel/request-context");
