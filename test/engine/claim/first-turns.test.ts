@@ -162,3 +162,18 @@ test.each([
   };
   expect([allowedMs - 1, 2].map(hasNextAfter)).toEqual([true, false]);
 });
+
+test("claims that only learn of overrides do not use up the time of another queue's turn", () => {
+  const due = QUEUES.slice(0, 4).map((queue) => ({ queue, priority: 5, jobs: 20 }));
+  const turns = start({ due, unlimited: [], ownSlots: [], slots: 4, seed: 1 });
+  const asked = new Set<string>();
+  const taken: Turn[] = [];
+  while (turns.hasNext()) {
+    const claim = turns.take(4 - taken.length);
+    const found = claim.filter(({ queue }) => asked.has(queue));
+    for (const { queue } of claim) asked.add(queue);
+    turns.recordClaim(claim, resultOf(found), 120);
+    taken.push(...found);
+  }
+  expect(new Set(taken.map(({ queue }) => queue)).size).toBe(4);
+});
