@@ -80,7 +80,7 @@ async function runEvery(
   }
 }
 
-export const MUST_ALERT: readonly Situation[] = [
+const MUST_ALERT: readonly Situation[] = [
   situation("no runner, with due jobs", late("mail"), async (scene) => {
     await scene.enqueue("mail", "succeed");
     await scene.run();
@@ -181,7 +181,7 @@ export const MUST_ALERT: readonly Situation[] = [
   ]),
 ];
 
-export const MUST_STAY_QUIET: readonly Situation[] = [
+const MUST_STAY_QUIET: readonly Situation[] = [
   situation("an empty app", [], (scene) => scene.run()),
   situation("delays, sleeps, waits and snoozes", [], async (scene) => {
     await scene.enqueue("mail", "succeed", { delay: { hours: 2 } });
@@ -490,8 +490,11 @@ const FINISH_WITHIN: readonly Situation[] = [
     (scene) => fallBehind(scene, "perCustomer"),
     within("customers", /unfinished after 6 h/),
   ),
-  situation("the same without finishWithinByQueue", [], (scene) =>
-    fallBehind(scene, "perCustomer"),
+  situation(
+    "the same if finishWithinByQueue omits that queue",
+    [],
+    (scene) => fallBehind(scene, "perCustomer"),
+    { options: { finishWithinByQueue: { default: { hours: 1 } } } },
   ),
   situation(
     "a provider keeps answering 429",

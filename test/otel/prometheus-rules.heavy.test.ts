@@ -1,11 +1,11 @@
-/** Evaluates examples/prometheus/alerts.yaml in each situation of test/alerts. */
+/** Evaluates examples/prometheus/alerts.yaml in the situations of test/alerts. */
 import { createQueue, defineJob, fixed } from "drizzle-queue";
 import { createDrain } from "drizzle-queue/drain";
 import { observeBacklogs, observeSchedules, openTelemetry } from "drizzle-queue/otel";
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { admin, RUNNERS } from "../alerts/scene.js";
-import { type ExpectedProblem, MUST_ALERT, SITUATIONS } from "../alerts/situations.js";
+import { type ExpectedProblem, SITUATIONS } from "../alerts/situations.js";
 import { readPage } from "../docs/pages.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import {
@@ -24,7 +24,12 @@ const UNSEEN: Readonly<Record<string, string>> = {
   "a stored schedule that keeps failing": "A user schedule that keeps failing to enqueue",
   "a pause of a day": "A forgotten pause",
   "a key that a failed job blocks": "A failed job blocks its key",
+  "a job that has killed five workers": "A job keeps killing its worker",
+  "rate-limited functions that sleep, of which the last started 20 minutes ago":
+    "No worker for a queue that you left out of `JobsAreLate`",
 };
+/** The rules have no counterpart of the route's options, or of its queue object. */
+const DEFAULT_SITUATIONS = SITUATIONS.filter(({ options, queue }) => !options && !queue);
 
 const JOB_NAME = "messaging_drizzle_queue_job_name";
 const OUTCOME = "messaging_drizzle_queue_outcome";
@@ -113,7 +118,7 @@ function toAlert({ kind, queue = "", jobName = "" }: ExpectedProblem): Labels {
 }
 
 describe.skipIf(!hasPromtool).each(RUNNERS)("with a %s", (runner) => {
-  for (const { title, problems, arrange } of SITUATIONS) {
+  for (const { title, problems, arrange } of DEFAULT_SITUATIONS) {
     const expected = title in UNSEEN ? [] : problems;
     test(`${expected.length > 0 ? "alerts once" : "stays quiet"}: ${title}`, async () => {
       await arrange(fixture, runner);
@@ -238,7 +243,9 @@ test("the manual lists the situations that the route sees and Prometheus does no
   expect(new Set([...rows].map(([, incident]) => incident))).toEqual(
     new Set(Object.values(UNSEEN)),
   );
-  expect(MUST_ALERT.map(({ title }) => title)).toEqual(expect.arrayContaining(Object.keys(UNSEEN)));
+  expect(DEFAULT_SITUATIONS.map(({ title }) => title)).toEqual(
+    expect.arrayContaining(Object.keys(UNSEEN)),
+  );
 });
 
 test("the exporter has every metric and label that the rules use", async () => {
