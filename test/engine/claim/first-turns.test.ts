@@ -163,17 +163,31 @@ test.each([
   expect([allowedMs - 1, 2].map(hasNextAfter)).toEqual([true, false]);
 });
 
-test("claims that only learn of overrides do not use up the time of another queue's turn", () => {
-  const due = QUEUES.slice(0, 4).map((queue) => ({ queue, priority: 5, jobs: 20 }));
-  const turns = start({ due, unlimited: [], ownSlots: [], slots: 4, seed: 1 });
-  const asked = new Set<string>();
-  const taken: Turn[] = [];
-  while (turns.hasNext()) {
-    const claim = turns.take(4 - taken.length);
-    const found = claim.filter(({ queue }) => asked.has(queue));
-    for (const { queue } of claim) asked.add(queue);
-    turns.recordClaim(claim, resultOf(found), 120);
-    taken.push(...found);
+/** Plays a call in which the first claim from each queue finds nothing. Returns the claims' queues. */
+function playWithOverrides(call: Call, claimMs: number): readonly string[] {
+  const turns = start({ ...call, unlimited: [], ownSlots: [] });
+  const asked: string[] = [];
+  let free = call.slots;
+  while (turns.hasNext() && free > 0) {
+    const claim = turns.take(free);
+    const found = claim.filter(({ queue }) => asked.includes(queue));
+    asked.push(...claim.map(({ queue }) => queue));
+    turns.recordClaim(claim, resultOf(found), claimMs);
+    free -= countJobs(found);
   }
-  expect(new Set(taken.map(({ queue }) => queue)).size).toBe(4);
+  return asked;
+}
+
+test("retried claims take no time from another queue's turn, and at most as much as the turns", () => {
+  const due = Array.from({ length: 20 }, (_, i) => ({ queue: `q${i}`, priority: 5, jobs: 100 }));
+  fc.assert(
+    fc.property(anyCall, fc.integer({ min: 1, max: 600 }), (call, claimMs) => {
+      const asked = playWithOverrides({ ...call, due, slots: 60 }, claimMs);
+      const claimsInTime = Math.floor(500 / claimMs);
+      const turnsInTime = Math.min(claimsInTime + 1, due.length);
+      expect(new Set(asked).size).toBeGreaterThanOrEqual(turnsInTime);
+      expect(asked).toHaveLength(turnsInTime + Math.min(claimsInTime, due.length));
+    }),
+    RUNS,
+  );
 });
