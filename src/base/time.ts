@@ -247,6 +247,8 @@ export const timing = {
    * that a slow query during a database outage does not trigger the report.
    */
   wedgedMs: 120_000,
+  /** The longest grace period that a drain gives its running handlers. */
+  drainGraceMs: 2_000,
   /** How long shutdown waits for handlers to return after aborting them. */
   afterAbortMs: 1_000,
   /** How often a transaction that waits to begin checks for an abort. Less than `afterAbortMs`. */

@@ -36,7 +36,7 @@ type Run =
 /** Makes one call with a new drain for each run, and returns the advice of each. */
 async function listAdvice(runs: readonly Run[]): Promise<string[]> {
   const { db, spy } = fixture;
-  setTiming({ afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
+  setTiming({ drainGraceMs: 0, afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
   const clock = createSkippableClock(spy);
   await queue.enqueueNow(db, "report", null);
   const advice: string[] = [];
@@ -102,6 +102,7 @@ test.for<[readonly Run[], readonly string[]]>([
 
 test("a job that ignores its signal and holds the whole pool gets advice too", async () => {
   const pool = new pg.Pool({ connectionString: fixture.url, max: 1 });
+  setTiming({ drainGraceMs: 0 });
   const clock = createSkippableClock(fixture.spy);
   await queue.enqueueNow(fixture.db, "report", null);
   await fixture.rows("update queue_jobs set lease_version = 1, attempts = 1");

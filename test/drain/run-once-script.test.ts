@@ -37,7 +37,7 @@ test.for([
   onTestFinished(() => fixture.close());
   const jobs = minutes.map((payload) => ({ name: "job" as const, payload }));
   await fixture.db.transaction((tx) => queue.enqueueMany(tx, jobs));
-  setTiming({ afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
+  setTiming({ drainGraceMs: 0, afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
   const clock = createSkippableClock(fixture.spy);
   const handlers = defineHandlers(queue, {
     async job({ payload, signal, step }) {

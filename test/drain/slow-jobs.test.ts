@@ -45,7 +45,7 @@ const enqueue = (name: Name, minutes: readonly number[]) =>
   );
 
 function createScene(concurrency = 1) {
-  setTiming({ afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
+  setTiming({ drainGraceMs: 0, afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
   const clock = createSkippableClock(fixture.spy);
   const gate = createGate();
   const batchSizes: number[] = [];

@@ -74,6 +74,7 @@ test.for(DRIVERS)("a full disk uses no attempt, on $driver", async ({ open }) =>
   await app.enqueue(TRANSACTIONS);
   for (const _ of TRANSACTIONS) await spy.next("attempt.errored");
   isFull = false;
+  await app.fixture.rows("update queue_jobs set available_at = now() where status = 'queued'");
   expect(await app.outcome()).toMatchObject(eachDoneOnce(TRANSACTIONS.length));
 });
 

@@ -455,10 +455,10 @@ function fieldMatches(text: string, value: number, min: number, max: number): bo
 
 function matches([minute, hour, day, month, weekday]: Fields, wall: number): boolean {
   const date = new Date(wall);
+  if (!fieldMatches(minute, date.getUTCMinutes(), 0, 59)) return false;
   const byDay = fieldMatches(day, date.getUTCDate(), 1, 31);
   const byWeekday = fieldMatches(weekday, date.getUTCDay(), 0, 6);
   return (
-    fieldMatches(minute, date.getUTCMinutes(), 0, 59) &&
     fieldMatches(hour, date.getUTCHours(), 0, 23) &&
     fieldMatches(month, date.getUTCMonth() + 1, 1, 12) &&
     (day === "*" || weekday === "*" ? byDay && byWeekday : byDay || byWeekday)
