@@ -105,7 +105,7 @@ const MIN_ROUNDS_TO_WIN = 7;
 
 const EXPLANATION: string = `Each figure is the median of the rounds, with their range. More jobs per second are better, and fewer milliseconds or round trips. The database is 2 ms away, except for empty handlers and the row at 10 ms. A peer's handler writes through the same driver as ours, but peers always claim over ${NODE_POSTGRES.name}. Where handlers write nothing, a peer runs once for all drivers, and each table has its figure from the same rounds as ours.
 
-Each ratio compares the two libraries within a round, because the machine's speed drifts. A figure is bold only if it was the better one in each of at least ${MIN_ROUNDS_TO_WIN} rounds. CPU limits \`commit\` at 2 ms, so that ratio depends on the machine.
+Each ratio compares the two libraries within a round, because the machine's speed drifts. A figure is bold only if it was the better one in each of at least ${MIN_ROUNDS_TO_WIN} rounds. On slow cores, CPU limits \`commit\` at 2 ms, so that ratio depends on the machine.
 
 The tables below also have CPU time, latency, the cost of idle workers, and rates behind a proxy.`;
 
