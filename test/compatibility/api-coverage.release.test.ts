@@ -73,6 +73,7 @@ const EXPECTED_UNUSED: Readonly<Record<Version, readonly string[]>> = {
   "0.9.0": UNUSED_SINCE_0_8,
   "0.10.0": UNUSED_SINCE_0_8,
   "0.11.0": UNUSED_SINCE_0_8,
+  "0.12.0": UNUSED_SINCE_0_8,
 };
 
 describe.each(VERSIONS)("with %s installed", (version) => {

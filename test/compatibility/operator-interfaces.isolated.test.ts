@@ -89,6 +89,7 @@ const DASHBOARDS = {
   "0.9.0": { queueOn: createShop, fill: () => createDatabase060("0.9.0"), actions: ACTIONS_0_5 },
   "0.10.0": { queueOn: createShop, fill: () => createDatabase060("0.10.0"), actions: ACTIONS_0_5 },
   "0.11.0": { queueOn: createShop, fill: () => createDatabase060("0.11.0"), actions: ACTIONS_0_5 },
+  "0.12.0": { queueOn: createShop, fill: () => createDatabase060("0.12.0"), actions: ACTIONS_0_5 },
 };
 
 async function listReleasedOptions(version: Version): Promise<object> {

@@ -33,6 +33,7 @@ const DATABASE_FACTORIES = {
   "0.9.0": () => createDatabase060("0.9.0"),
   "0.10.0": () => createDatabase060("0.10.0"),
   "0.11.0": () => createDatabase060("0.11.0"),
+  "0.12.0": () => createDatabase060("0.12.0"),
 };
 
 let fresh: TestDatabase;
