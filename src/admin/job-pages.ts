@@ -7,11 +7,13 @@ import {
   resolveRenamedOption,
 } from "../base/options.js";
 import { fingerprint } from "../db/table-names.js";
+import type { FormerNamesByJob } from "../define/earlier-names.js";
 import type { JobKey, KeyInput } from "../define/job-definition.js";
 import { parseRequiredKey } from "../enqueue/options.js";
 import { usageError } from "../errors.js";
 import type { StoredJob } from "../row/read.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
+import { parseNameFilter } from "./name-filter.js";
 import type { FailuresRequest } from "./sql/list-failures.js";
 import type {
   ListJobsRequest,
@@ -31,7 +33,10 @@ import {
 export interface JobSelection<K extends KeyInput = JobKey> extends StateFilters {
   /** The state of the jobs. */
   readonly status: JobState;
-  /** Only jobs of this name, even if the app no longer defines it. @default any name */
+  /**
+   * Only jobs with this name or one of its `earlierNames`. The app need not still define it.
+   * @default any name
+   */
   readonly name?: string | undefined;
   /** Only jobs of this queue. @default any queue */
   readonly queue?: string | undefined;
@@ -63,7 +68,7 @@ export interface JobFilter<K extends KeyInput = JobKey> extends JobSelection<K> 
 
 /** Lets editors suggest the names of your jobs. Any other name is allowed too. */
 export interface NamedFilter<N extends string> {
-  /** Only jobs of this name. @default any name */
+  /** Only jobs with this name or one of its `earlierNames`. @default any name */
   readonly name?: N | (string & {}) | undefined;
 }
 
@@ -97,45 +102,66 @@ const JOB_FILTER_KEYS = [
 const LIST_JOBS_OPTION_NAMES = [...JOB_FILTER_KEYS, "limit", "after"] as const;
 
 /** @throws {QueueError} `INVALID_OPTION` if an option is unknown or invalid. */
-export function parseJobIdsFilter(selection: JobSelection<KeyInput>): ValidatedJobFilter {
+export function parseJobIdsFilter(
+  selection: JobSelection<KeyInput>,
+  jobs: FormerNamesByJob,
+): ValidatedJobFilter {
   assertKnownOptions("listJobIds()", selection, JOB_FILTER_KEYS);
-  return validateJobFilter("listJobIds()", selection);
+  return validateJobFilter("listJobIds()", selection, jobs);
 }
 
 /** @throws {QueueError} `INVALID_OPTION` if an option is unknown or invalid. */
-export function parseListJobsOptions(filter: JobFilter<KeyInput>): ListJobsRequest {
+export function parseListJobsOptions(
+  filter: JobFilter<KeyInput>,
+  jobs: FormerNamesByJob,
+): ListJobsRequest {
   assertKnownOptions("listJobs()", filter, LIST_JOBS_OPTION_NAMES, TAGS_UNSUPPORTED_HINT);
   const { limit = 100, after } = filter;
-  const request = validateJobFilter("listJobs()", filter);
+  const request = validateJobFilter("listJobs()", filter, jobs);
   checkInteger("listJobs(): limit", limit, 1, 1_000);
   const cursor = after === undefined ? null : parseCursor(after, cursorFilterValues(request));
   return { ...request, limit, after: cursor };
 }
 
-function validateJobFilter(caller: string, selection: JobSelection<KeyInput>): ValidatedJobFilter {
+function validateJobFilter(
+  caller: string,
+  selection: JobSelection<KeyInput>,
+  jobs: FormerNamesByJob,
+): ValidatedJobFilter {
   const { status } = selection;
   if (!JOB_STATES.includes(status))
     throw invalidOption(`${caller}: status`, `one of ${JOB_STATES.join(", ")}`, status);
-  return { ...validateOptionalFilters(caller, selection), status };
+  return { ...validateOptionalFilters(caller, selection, jobs), status };
 }
 
 /** The filters of the list of recent jobs, which needs no state. */
 type RecentSelection = { readonly [K in keyof JobSelection]?: JobSelection[K] | undefined };
 
 /** @throws {QueueError} `INVALID_OPTION` if a filter is invalid. */
-export const parseRecentFilter = ({ limitKey, ...rest }: RecentSelection): RecentJobsFilter =>
-  validateOptionalFilters("listJobs()", { ...rest, ...(limitKey !== undefined && { limitKey }) });
+export const parseRecentFilter = (
+  { limitKey, ...rest }: RecentSelection,
+  jobs: FormerNamesByJob,
+): RecentJobsFilter =>
+  validateOptionalFilters(
+    "listJobs()",
+    { ...rest, ...(limitKey !== undefined && { limitKey }) },
+    jobs,
+  );
 
 type OptionalFilters = Omit<JobSelection<KeyInput>, "status"> & Pick<RecentSelection, "status">;
 
-function validateOptionalFilters(caller: string, selection: OptionalFilters): RecentJobsFilter {
+function validateOptionalFilters(
+  caller: string,
+  selection: OptionalFilters,
+  jobs: FormerNamesByJob,
+): RecentJobsFilter {
   const { status = null, name, queue } = selection;
-  if (name !== undefined) checkString(`${caller}: name`, name);
+  const names = parseNameFilter(caller, name, jobs);
   if (queue !== undefined) checkString(`${caller}: queue`, queue);
   const narrowed = parseStateFilters(caller, selection, status === null ? JOB_STATES : [status]);
   const errorHash = parseErrorFilter(caller, selection);
   const limitKey = parseLimitKey(caller, selection);
-  return { status, name: name ?? null, queue: queue ?? null, errorHash, limitKey, ...narrowed };
+  return { status, ...names, queue: queue ?? null, errorHash, limitKey, ...narrowed };
 }
 
 function parseErrorFilter(
@@ -221,7 +247,7 @@ function isCursorTimestamp(at: unknown): boolean {
 
 /** The options of `listFailures`. */
 export interface FailuresFilter extends TimeRange {
-  /** Only jobs of this name. @default any name */
+  /** Only jobs with this name or one of its `earlierNames`. @default any name */
   readonly name?: string | undefined;
   /** Only jobs of this queue. @default any queue */
   readonly queue?: string | undefined;
@@ -243,7 +269,10 @@ export interface FailuresFilter extends TimeRange {
 }
 
 /** @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range. */
-export function checkFailuresFilter(filter: FailuresFilter = {}): FailuresRequest {
+export function checkFailuresFilter(
+  jobs: FormerNamesByJob,
+  filter: FailuresFilter = {},
+): FailuresRequest {
   assertKnownOptions("listFailures()", filter, [
     "name",
     "queue",
@@ -261,11 +290,11 @@ export function checkFailuresFilter(filter: FailuresFilter = {}): FailuresReques
     "scanLimit",
     "reach",
   );
-  if (name !== undefined) checkString("listFailures(): name", name);
+  const names = parseNameFilter("listFailures()", name, jobs);
   if (queue !== undefined) checkString("listFailures(): queue", queue);
   checkInteger("listFailures(): limit", limit, 1, 1_000);
   checkInteger("listFailures(): scanLimit", scanLimit, 1, 1_000_000);
   const errorHash = error === undefined ? null : parseErrorHash("listFailures(): error", error);
   const range = parseTimeRange("listFailures()", filter);
-  return { name: name ?? null, queue: queue ?? null, errorHash, limit, scanLimit, ...range };
+  return { ...names, queue: queue ?? null, errorHash, limit, scanLimit, ...range };
 }

@@ -56,7 +56,10 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   ),
   READ_EVIDENCE: BOOLEANS.map((hasSteps) => ({ hasSteps })),
   COUNT_MATCHING_JOBS: [{ scans: [UNBLOCKED_JOBS_SCAN], isSearch: true }],
-  COUNT_STATES: BOOLEANS.map((tags) => ({ tags, names: true, queue: true, limitKey: false })),
+  COUNT_STATES: [
+    ...BOOLEANS.map((tags) => ({ tags, names: 1, queue: true, limitKey: false })),
+    { tags: false, names: 2, queue: true, limitKey: false },
+  ],
   LIST_FAILED_JOBS: BOOLEANS,
   LIST_JOB_IDS: BOOLEANS.map((isSearch) => ({
     scans: [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN].map(restrictToQueue),
@@ -219,6 +222,7 @@ export const STATEMENT_CALLS: readonly Call[] = [
       payload: null,
       where: null,
       limitKey: null,
+      earlierNames: null,
       queue: null,
       name: null,
       limit: 1,

@@ -31,14 +31,17 @@ export type StateCounts = Partial<Record<JobState, Count>>;
 
 interface CountFilter extends ValidTimeRange {
   readonly tags: string | null;
-  /** A job's name. With `tags`, its earlier names too. */
+  /** A job's name, followed by its earlier names. */
   readonly names: readonly string[] | null;
   readonly queue: string | null;
   readonly limitKey: string | null;
 }
 
 /** Which filters are set. */
-type CountShape = Readonly<Record<"tags" | "names" | "queue" | "limitKey", boolean>>;
+interface CountShape extends Readonly<Record<"tags" | "queue" | "limitKey", boolean>> {
+  /** How many names there are. 2 stands for any greater number too. */
+  readonly names: number;
+}
 
 const IN_QUEUE_SQL = "queue = $queue::text";
 const HAS_LIMIT_KEY_SQL = `${displayLimitKeySql()} = $limitKey::text`;
@@ -74,9 +77,12 @@ function countOpenSql({ queue }: CountShape): string {
   return countSql(["queued", "running"], scans.join(" union all "), MAX_ROWS);
 }
 
+const nameSql = (names: number): string =>
+  names > 1 ? "wanted.job_name" : "(select ($names::text::text[])[1])";
+
 /** Picks the index that serves the most of the filter. If it serves all, the table is not read. */
 function countFinishedSql({ names, queue, limitKey }: CountShape, outcome: JobOutcome): string {
-  const name = "(select ($names::text::text[])[1])";
+  const name = nameSql(names);
   const hasQueueIndex = outcome === "failed" && queue;
   const kind = names
     ? `${jobKindSql()} = '${outcome} ' || ${name}`
@@ -87,8 +93,14 @@ function countFinishedSql({ names, queue, limitKey }: CountShape, outcome: JobOu
   const isServed = !limitKey && (hasQueueIndex || !queue);
   const rows = `select '${outcome}'::text as status, ${isServed ? "true" : MATCHES_SQL} as matches
     from {jobs} where ${isFinished()} and ${inTimeRangeSql("finished_at")} and ${scan}`;
-  return countSql([outcome], rows, isServed ? MAX_ROWS : MAX_SCATTERED_ROWS);
+  const limit = isServed ? MAX_ROWS : MAX_SCATTERED_ROWS;
+  return countSql([outcome], names > 1 ? forEachNameSql(rows, limit) : rows, limit);
 }
+
+/** Each of a renamed job's names has its own part of the index. */
+const forEachNameSql = (rows: string, limit: number): string => `
+    select job.* from unnest($names::text::text[]) as wanted (job_name)
+    cross join lateral (${rows} limit (select ${limit} + 1)) as job`;
 
 /** Counts nothing if the role cannot use the tag index, since that would scan the table. */
 function countTaggedSql(states: readonly JobState[], outcomes: string): string {
@@ -128,7 +140,7 @@ export async function countStates(
   };
   const shape = {
     tags: filter.tags !== null,
-    names: filter.names !== null,
+    names: Math.min(filter.names?.length ?? 0, 2),
     queue: filter.queue !== null,
     limitKey: filter.limitKey !== null,
   };

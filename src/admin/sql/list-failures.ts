@@ -13,6 +13,7 @@ import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
 import { epochMsToDate } from "../../row/read.js";
 import { hasOutcome, isFinished } from "../../row/states.js";
+import { HAS_NAME_SQL, type ValidNameFilter } from "../name-filter.js";
 import { hasTimeRange, inTimeRangeSql, type ValidTimeRange } from "../state-filters.js";
 import { type MainTenants, mainTenantsSql, TENANT_TAG_SQL } from "./main-tenants.js";
 
@@ -32,7 +33,7 @@ export const FAILED_JOB_NAMES_CTES = `
   ),
   source as (
     select queue, name from all_sources
-    where ($queue::text is null or queue = $queue::text) and ($name::text is null or name = $name::text)
+    where ($queue::text is null or queue = $queue::text) and ($name::text is null or ${HAS_NAME_SQL})
   )`;
 
 /** Matches the failed jobs with the queue and job name of the current `source` row. */
@@ -75,9 +76,8 @@ export interface TenantFailures extends FailureGroups {
 }
 
 /** The validated options of `listFailures`. */
-export interface FailuresRequest extends ValidTimeRange {
+export interface FailuresRequest extends ValidTimeRange, ValidNameFilter {
   readonly queue: string | null;
-  readonly name: string | null;
   /** Restricts the result to this error hash, given as a signed decimal integer. */
   readonly errorHash: string | null;
   /** Maximum number of groups to return. */
@@ -124,7 +124,7 @@ const sampleCtes = (filter: string, tenant: string): string => `
 
 /** Names its columns, because `*` would need a grant on the payload. */
 const FAILED_JOBS_SQL = `(select id, name, finished_at, last_error from {jobs} where ${hasOutcome("failed")} and ${isFinished()}
-          and coalesce(queue = $queue::text, true) and coalesce(name = $name::text, true))`;
+          and coalesce(queue = $queue::text, true) and coalesce(${HAS_NAME_SQL}, true))`;
 
 /** Groups the CTE `examined` by error hash, and finds each group's most recent job in `jobs`. */
 export const groupFailuresSql = (ctes: string, isSampled: string, jobs: string): string =>

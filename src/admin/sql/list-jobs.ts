@@ -19,6 +19,7 @@ import {
   isReady,
 } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
+import { HAS_NAME_SQL, type ValidNameFilter } from "../name-filter.js";
 import {
   hasSearchFilter,
   hasTimeRange,
@@ -44,11 +45,10 @@ export interface PageCursor {
 }
 
 /** A validated job filter. */
-export interface ValidatedJobFilter extends ValidStateFilters {
+export interface ValidatedJobFilter extends ValidStateFilters, ValidNameFilter {
   readonly status: JobState;
   /** The queue whose jobs to list, or null for all queues. */
   readonly queue: string | null;
-  readonly name: string | null;
   /** The error hash to match, as a signed decimal integer. Null matches any error. */
   readonly errorHash: string | null;
   /** Lists only jobs with this limit key. Null matches all jobs. */
@@ -59,7 +59,7 @@ export interface ValidatedJobFilter extends ValidStateFilters {
 const optionalFiltersSql = (
   fingerprint = ERROR_FINGERPRINT_SQL,
   isSearch = true,
-): string => `($name::text is null or name = $name::text)
+): string => `($name::text is null or ${HAS_NAME_SQL})
   and ${STATE_FILTERS_SQL} ${isSearch ? `and ${SEARCH_FILTERS_SQL}` : ""}
   and ($errorHash::bigint is null or ${fingerprint} = $errorHash::bigint)
   and ($limit_key::text is null or ${displayLimitKeySql()} = $limit_key::text)`;
@@ -272,11 +272,12 @@ async function listFinishedJobs(
   tables: TableNames,
   request: ListJobsRequest,
 ): Promise<ListJobsResult> {
-  const { status, queue, name } = request;
+  const { status, queue, name, earlierNames } = request;
   if (status !== "failed" || (queue ?? name) === null)
     return scanPage(executor, tables, FINISHED_JOBS_SCAN, request);
   if (filtersWithinName(request)) {
-    const scan = queue === null || name === null ? FINISHED_JOBS_SCAN : FAILED_JOBS_BY_NAME_SCAN;
+    const isOneSource = queue !== null && name !== null && earlierNames === null;
+    const scan = isOneSource ? FAILED_JOBS_BY_NAME_SCAN : FINISHED_JOBS_SCAN;
     return scanPage(executor, tables, scan, request);
   }
   const isFirst = request.after === null;

@@ -95,14 +95,15 @@ same options when the command starts. --status defaults to ${command.states[0]}.
     },
   });
 
-/** If the app is imported for `--payload`, its queue says where the tables are. */
+/** If the app is imported for `--payload`, its queue has the tables and the earlier names. */
 async function connect(
   context: CommandContext,
 ): Promise<Pick<JobCommandRequest, "admin" | "db" | "tables" | "correction">> {
   const correction = await loadCorrectedPayload(context);
   const { db } = await context.open();
   const { tables } = context.target;
-  return { admin: assembleAdmin(withAuditLog({ jobs: {}, tables })), db, tables, correction };
+  const jobs = correction?.queue.jobs ?? {};
+  return { admin: assembleAdmin(withAuditLog({ jobs, tables })), db, tables, correction };
 }
 
 const findSelectedIds = <A extends string>(

@@ -102,17 +102,14 @@ async function findRecentJobs(request: PageRequest, selection: JobsQuery): Promi
 }
 
 async function fillRecentPage(
-  { db, tables }: PageRequest,
+  { db, tables, appQueue }: PageRequest,
   selection: JobsQuery,
   before: number,
   deadlineMs: number,
 ): Promise<RecentPage> {
   const { status, name, queue, error, limitKey } = selection;
-  const request = {
-    ...parseRecentFilter({ status, name, queue, error, limitKey, ...toStateFilters(selection) }),
-    before,
-    limit: PAGE_SIZE,
-  };
+  const filter = { status, name, queue, error, limitKey, ...toStateFilters(selection) };
+  const request = { ...parseRecentFilter(filter, appQueue.jobs), before, limit: PAGE_SIZE };
   const jobs: TaggedJob[] = [];
   for (let scans = 1; ; scans += 1) {
     const page = await listRecentJobs(toExecutor("dashboard", db), tables, request);

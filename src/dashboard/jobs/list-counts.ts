@@ -6,6 +6,7 @@ import { countMatchingJobs } from "../../admin/sql/list-jobs.js";
 import { getImpliedStatus, hasSearchFilter } from "../../admin/state-filters.js";
 import { isTagSelector, parseTagSelector } from "../../admin/tag-lookup.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
+import { allJobNames } from "../../define/earlier-names.js";
 import type { JobState } from "../../row/types.js";
 import { type JobsQuery, type PageRequest, toJobSelection } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
@@ -77,16 +78,16 @@ function countCapped(
     const tagged = parseTagSelector("findJobs()", filter, { jobs: appQueue.jobs });
     return countStates(executor, tables, { ...tagged, limitKey: null });
   }
-  const { name, ...rest } = parseRecentFilter(filter);
+  const { name, ...rest } = parseRecentFilter(filter, appQueue.jobs);
   return countStates(executor, tables, {
     ...rest,
     tags: null,
-    names: name === null ? null : [name],
+    names: name === null ? null : allJobNames(appQueue.jobs, name),
   });
 }
 
 async function countExactly(
-  { admin, db, tables }: PageRequest,
+  { admin, db, tables, appQueue }: PageRequest,
   selection: JobsQuery,
 ): Promise<StateCounts> {
   const only = getImpliedStatus(selection.retrying === "true", selection.phase);
@@ -94,7 +95,8 @@ async function countExactly(
     if (status !== (only ?? status)) return 0;
     const filter = toJobSelection({ ...selection, status });
     if (isTagSelector(filter)) return (await admin.countTaggedJobs(db, filter))[status];
-    return countMatchingJobs(toExecutor("dashboard", db), tables, parseJobIdsFilter(filter));
+    const parsed = parseJobIdsFilter(filter, appQueue.jobs);
+    return countMatchingJobs(toExecutor("dashboard", db), tables, parsed);
   };
   const counts: StateCounts = {};
   for (const status of selection.status === undefined ? STATES : [selection.status])

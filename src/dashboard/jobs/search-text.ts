@@ -127,7 +127,7 @@ export async function readFilters(request: PageRequest): Promise<{ url?: string;
     if (!request.showPayloads && query.has("where")) return { error: "Payloads are hidden." };
     const filter = toJobSelection(parseJobsQuery(query));
     if ("tags" in filter) parseTagSelector("findJobs()", filter, request.appQueue);
-    else parseRecentFilter({ ...filter, ...(!query.has("status") && { status: undefined }) });
+    else parseRecentFilter({ ...filter, ...(!query.has("status") && { status: undefined }) }, {});
     return { url };
   } catch (error) {
     if (!isQueueError(error, "INVALID_OPTION")) throw error;

@@ -2,6 +2,7 @@
 import type { ActivityPeriod, ActivitySlice, JobActivity } from "../../admin/index.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
 import { formatPreciseDuration } from "../../admin-shared/format.js";
+import { allJobNames } from "../../define/earlier-names.js";
 import {
   ACTIVITY_PERIODS,
   parseActivityPeriod,
@@ -22,8 +23,9 @@ export async function activityPage(request: PageRequest): Promise<Page> {
   const period = parsePeriod(query);
   const queue = getQueryParam(query, "queue");
   const name = getQueryParam(query, "name");
-  const all = await loadActivity(request, period);
   const isSingleName = queue !== undefined && name !== undefined;
+  const names = isSingleName ? allJobNames(request.appQueue.jobs, name) : [];
+  const all = await loadActivity(request, period, names);
   const job = all.find((each) => each.queue === queue && each.name === name);
   const title = isSingleName ? `${name} in ${queue}` : "Activity";
   const statistics = job === undefined ? noActivityMessage(period) : renderStatistics(job, period);
@@ -39,7 +41,9 @@ ${isSingleName ? statistics : html`<h2 class="unseen">By job name</h2>${activity
 export const loadActivity = (
   { db, tables }: PageRequest,
   period: ActivityPeriod,
-): Promise<readonly JobActivity[]> => readLiveActivity(toExecutor("activity", db), tables, period);
+  mergedNames?: readonly string[],
+): Promise<readonly JobActivity[]> =>
+  readLiveActivity(toExecutor("activity", db), tables, period, mergedNames);
 
 function renderStatistics(job: JobActivity, period: ActivityPeriod): Markup {
   return html`<div class="large">${activityCharts(job, period)}</div>

@@ -59,7 +59,7 @@ const offerToCount = (
     : undefined;
 
 async function loadGroups(
-  { db, tables }: PageRequest,
+  { db, tables, appQueue }: PageRequest,
   query: JobsQuery,
   tagged: TagLookupRequest | false,
   scanLimit: number,
@@ -73,6 +73,13 @@ async function loadGroups(
   // Without a tag, the groups cannot apply these filters.
   if (query.limitKey !== undefined || hasSearchFilter(query)) return undefined;
   const { queue, name, error, since, until } = toJobSelection(query);
-  const filter = checkFailuresFilter({ queue, name, error, since, until, ...limits });
+  const filter = checkFailuresFilter(appQueue.jobs, {
+    queue,
+    name,
+    error,
+    since,
+    until,
+    ...limits,
+  });
   return listFailures(executor, tables, filter, true);
 }

@@ -3,6 +3,7 @@
 import type { FailureGroup } from "../../admin/index.js";
 import type { TenantFailures } from "../../admin/sql/list-failures.js";
 import { formatCommand, shellQuote } from "../../admin-shared/format.js";
+import { allJobNames } from "../../define/earlier-names.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
@@ -64,19 +65,22 @@ ${mayAct && html`<td class="end act">${isAtLeast ? renderCountAllOption(request,
  * its requeue button. If there are too many failed jobs even for "Count all", renders a CLI command
  * that requeues the group.
  */
-const renderCountAllOption = (
-  { paths, query, tables }: PageRequest,
+function renderCountAllOption(
+  { paths, query, tables, appQueue }: PageRequest,
   groupFilter: ErrorGroupFilter,
-): Markup =>
-  query.get("count") !== "all"
-    ? html`<a href="${paths.jobsUrl({ status: "failed", ...groupFilter, count: "all" })}">Count all</a>`
-    : html`<code>${formatCommand("requeue", tables)} ${Object.entries(groupFilter)
-        .flatMap(([flag, value]) =>
-          value === undefined
-            ? []
-            : `--${flag.replace(/[A-Z]/g, "-$&").toLowerCase()} ${shellQuote(value)}`,
-        )
-        .join(" ")}</code>`;
+): Markup {
+  if (query.get("count") !== "all")
+    return html`<a href="${paths.jobsUrl({ status: "failed", ...groupFilter, count: "all" })}">Count all</a>`;
+  const toFlag = ([flag, value]: [string, string | undefined]): string | never[] =>
+    value === undefined
+      ? []
+      : `--${flag.replace(/[A-Z]/g, "-$&").toLowerCase()} ${shellQuote(value)}`;
+  // The command does not know the definitions, so each of a renamed job's names needs its own.
+  const { name: current } = groupFilter;
+  const names = current === undefined ? [current] : allJobNames(appQueue.jobs, current);
+  const flags = names.map((name) => Object.entries({ ...groupFilter, name }).flatMap(toFlag));
+  return html`<code>${flags.map((each) => [formatCommand("requeue", tables), ...each].join(" ")).join("; ")}</code>`;
+}
 
 /**
  * A "Requeue N" button for all jobs that failed with one error. `jobs` must be an exact count.

@@ -85,7 +85,12 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
   });
   const limits = await limitTable(request, counts);
   const failureLimits = { limit: MAX_ERROR_GROUPS, scanLimit: MAX_FAILURES_TO_GROUP };
-  const failures = await listFailures(executor, tables, checkFailuresFilter(failureLimits), true);
+  const failures = await listFailures(
+    executor,
+    tables,
+    checkFailuresFilter({}, failureLimits),
+    true,
+  );
   const largestFirst = failures.groups.toSorted((a, b) => b.jobs - a.jobs);
   const [period, activity] = await loadChart(request, failures, survey);
   const activityHeading = html`<h2 id="activity">Activity <small>in the last ${period}</small></h2>`;

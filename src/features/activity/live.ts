@@ -53,11 +53,16 @@ const READ_FINISHED_JOBS = statement(
   ) as job`,
 );
 
-/** Like `admin.activity`, but includes the current minute and unreported jobs. Takes no locks. */
+/**
+ * Like `admin.activity`, but includes the current minute and unreported jobs. Takes no locks.
+ *
+ * @param mergedNames Names whose activity is added up under the first of them.
+ */
 export async function readLiveActivity(
   executor: Executor,
   tables: TableNames,
   period: ActivityPeriod,
+  mergedNames: readonly string[] = [],
 ): Promise<readonly JobActivity[]> {
   const read = (each: ActivityPeriod): Promise<readonly StoredActivity[]> =>
     readActivity(executor, tables, { ...REPORT_PERIODS[each], delayMs: 0 });
@@ -72,13 +77,18 @@ export async function readLiveActivity(
   const byMinute = period === "hour" || jobs.length === 0 ? stored : await read("hour");
   const { minutes } = REPORT_PERIODS[period];
   const lastMinute = Math.floor(Number(row["now"]) / 60 / minutes) * minutes;
-  const entries = new Map(
-    stored.map((each) => [toKey(each), { ...each, counts: [...each.counts] }]),
-  );
-  for (const job of findUnreported(jobs, byMinute)) {
-    const entry = entries.get(toKey(job)) ?? { ...job, lastMinute, counts: [] as ActivityRow[] };
-    entry.counts.push(toActivityRow(job));
-    entries.set(toKey(job), entry);
+  const unreported = findUnreported(jobs, byMinute).map((job) => ({
+    ...job,
+    lastMinute,
+    counts: [toActivityRow(job)],
+  }));
+  const entries = new Map<string, StoredActivity & { readonly counts: ActivityRow[] }>();
+  for (const each of [...stored, ...unreported]) {
+    const [name = each.name] = mergedNames.includes(each.name) ? mergedNames : [];
+    const key = toKey({ ...each, name });
+    const entry = entries.get(key) ?? { ...each, name, counts: [] as ActivityRow[] };
+    entry.counts.push(...each.counts);
+    entries.set(key, entry);
   }
   const total = ({ done, failed, retried }: JobActivity): number => done + failed + retried;
   return [...entries.values()]

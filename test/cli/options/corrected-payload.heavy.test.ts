@@ -60,3 +60,20 @@ test("delete --free-key frees the key of a job that is already deleted", {
   expect(await run(...args, "--free-key")).toMatchObject({ code: 0 });
   expect(await taken()).toHaveLength(0);
 });
+
+test.each([
+  ["requeue", "failed"],
+  ["update", "queued"],
+])("%s --payload finds a renamed job by its current name", async (command, status) => {
+  await fixture.rows("delete from queue_jobs");
+  await fixture.rows(
+    `insert into queue_jobs (queue, name, payload, idempotency_key, status, outcome, finished_at)
+     select 'default', name, '{}', 'k', $1, nullif($1, 'queued'), case $1 when 'failed' then now() end
+     from unnest(array['sendMail', 'fax']) as name`,
+    [status],
+  );
+  await run(command, "--name", "mail", "--key", "k", "--payload", '{"recipients": []}', ...APP);
+  expect(await fixture.rows("select name from queue_jobs where payload <> '{}'")).toEqual([
+    { name: "sendMail" },
+  ]);
+});
