@@ -1,0 +1,144 @@
+/** Apps with a database per tenant choose it by async context. */
+import { AsyncLocalStorage } from "node:async_hooks";
+import { createQueue, defineJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import pg from "pg";
+import { afterAll, describe, expect, onTestFinished, test } from "vitest";
+import { z } from "zod";
+import { readWithTimeout } from "../../src/db/connections/timed-reads.js";
+import type { PgExecutor } from "../../src/db/executor.js";
+import { DRIVERS } from "../support/drivers.js";
+import { type Fixture, openFixture } from "../support/fixture.js";
+import { drizzle } from "../support/matrix/node-postgres-drizzle.js";
+
+const queue = createQueue({ jobs: { mail: defineJob({ payload: z.null() }) } });
+const admin = createAdmin({ queue });
+const healthy = await openFixture();
+const stalled = await openFixture();
+afterAll(() => Promise.all([healthy.close(), stalled.close()]));
+await queue.enqueueNow(stalled.db, "mail", null);
+await stalled.rows(
+  "update queue_jobs set created_at = now() - interval '1 day', available_at = now() - interval '1 day'",
+);
+
+const tenants = new AsyncLocalStorage<Fixture>();
+const current = (): Fixture => tenants.getStore() ?? healthy;
+const forBoth = <T>(call: () => Promise<T>): Promise<T[]> =>
+  Promise.all([healthy, stalled, healthy, stalled].map((tenant) => tenants.run(tenant, call)));
+const ANSWERS = [[], ["late"], [], ["late"]];
+const listKinds = async (db: PgExecutor) =>
+  (await admin.listProblems(db)).map(({ kind }) => kind).filter((kind) => kind === "late");
+const select = (db: PgExecutor, text: string) =>
+  readWithTimeout(db, "reading", 5_000, ({ run }) => run({ name: "t", text, values: [] }));
+const countTransactions = async (db: PgExecutor): Promise<number> =>
+  new Set((await forBoth(() => select(db, "select random()"))).map((rows) => rows[0]?.["random"]))
+    .size;
+
+const route = <T extends object>(choose: () => T): T =>
+  new Proxy(choose(), {
+    get(_, key) {
+      const value: unknown = Reflect.get(choose(), key);
+      const isMethod = typeof value === "function" && !/^(Client|constructor|\$)/.test(String(key));
+      return isMethod ? value.bind(choose()) : value;
+    },
+  });
+
+function openPool(options: pg.PoolConfig = {}): pg.Pool {
+  const pool = new pg.Pool({ connectionString: healthy.url, ...options });
+  onTestFinished(() => pool.end());
+  return pool;
+}
+
+describe.each(DRIVERS)("on $driver", ({ open }) => {
+  test.each(["db", "pool"])(
+    "tenants behind a proxy of the %s share only their own reads",
+    async (part) => {
+      const [first, second] = [open(healthy.url), open(stalled.url)];
+      onTestFinished(async () => void (await Promise.all([first.close(), second.close()])));
+      const choose = () => (current() === healthy ? first : second).db;
+      const $client = route(() => choose().$client);
+      const db =
+        part === "db" ? route(choose) : Object.create(first.db, { $client: { value: $client } });
+      expect(await forBoth(() => listKinds(db))).toEqual(ANSWERS);
+      expect(await countTransactions(db)).toBeLessThanOrEqual(2);
+    },
+  );
+});
+
+test.each<[string, () => pg.Pool]>([
+  [
+    "a getter for its options",
+    () => Object.defineProperty(openPool(), "options", { get: () => current().pool.options }),
+  ],
+  [
+    "a getter among its options",
+    () => {
+      const pool = openPool();
+      Object.defineProperty(pool.options, "connectionString", { get: () => current().url });
+      return pool;
+    },
+  ],
+  [
+    "a proxy of its options",
+    () => Object.assign(openPool(), { options: route(() => current().pool.options) }),
+  ],
+  [
+    "its class of single-use clients",
+    () => {
+      class Client extends pg.Client {
+        constructor(options?: pg.ClientConfig) {
+          super({ ...options, connectionString: current().url });
+        }
+      }
+      return openPool({ Client, maxUses: 1 } as pg.PoolConfig);
+    },
+  ],
+])("each tenant gets its own problems if a pool chooses with %s", async (_, create) => {
+  const db = drizzle({ client: create() });
+  expect(await forBoth(() => listKinds(db))).toEqual(ANSWERS);
+});
+
+test.each(["hook", "listener"])(
+  "a %s may choose the role of single-use connections",
+  async (kind) => {
+    const roleOf = (tenant: Fixture) => (tenant === healthy ? "pg_monitor" : "pg_read_all_data");
+    const onConnect = (client: pg.ClientBase) => client.query(`set role ${roleOf(current())}`);
+    const client = openPool({
+      maxUses: 1,
+      ...(kind === "hook" && { onConnect: onConnect as never }),
+    });
+    if (kind === "listener") client.on("connect", (each) => void onConnect(each));
+    const db = drizzle({ client });
+    expect(await forBoth(() => select(db, "select current_user::text as role"))).toEqual(
+      [healthy, stalled, healthy, stalled].map((tenant) => [{ role: roleOf(tenant) }]),
+    );
+  },
+);
+
+test("an object with only query and connect is read through", async () => {
+  const client = {
+    query: (query: never, values: never) => current().pool.query(query, values),
+    connect: () => current().pool.connect(),
+  };
+  const db = drizzle({ client: client as never });
+  expect(await forBoth(() => listKinds(db))).toEqual(ANSWERS);
+});
+
+test("a transaction follows a subclass that chooses in connect", async () => {
+  class TenantPool extends pg.Pool {
+    override connect(): Promise<pg.PoolClient> {
+      return current().pool.connect();
+    }
+  }
+  const db = drizzle({ client: new TenantPool({ connectionString: healthy.url }) });
+  expect(await forBoth(() => db.transaction(listKinds))).toEqual(ANSWERS);
+});
+
+test.each<[string, () => pg.Pool]>([
+  ["is wrapped", () => new Proxy(openPool(), {})],
+  ["has a password function", () => openPool({ password: () => "token" })],
+  ["has a connect listener", () => openPool().on("connect", () => {})],
+  ["uses each connection once", () => openPool({ maxUses: 1 })],
+])("callers share their reads if the pool %s", async (_, create) => {
+  expect(await countTransactions(drizzle({ client: create() }))).toBeLessThanOrEqual(2);
+});
