@@ -4,47 +4,67 @@ import { ignoreRejections } from "../base/ignore-rejections.js";
 import { isObject, type UnknownRecord } from "../base/options.js";
 import { tryOrUndefined } from "../base/safe-read.js";
 
-const parsers = new WeakMap<$ZodType, $ZodType>();
+/** Which of the app's functions a schema may call. */
+type Calls = "none" | "refinements" | "any";
+
+const knownCalls = new WeakMap<$ZodType, Calls>();
+const parsedSchemas = new WeakSet<$ZodType>();
 
 /**
  * Returns what to pass to `safeParse` in place of `schema`.
  *
  * With `async: false`, zod drops the promise of a transform or a refinement. Without that flag it
  * returns the promise, but does not use its compiled parser. So only schemas that call a function
- * of the app go without it.
+ * of the app go without it. From 4.7, zod handles a refinement's promise, and more reliably with
+ * the flag. It still drops a transform's promise if a later field throws.
  */
 export function catchAsyncFunctions(schema: $ZodType): $ZodType {
-  const known = parsers.get(schema);
-  if (known !== undefined) return known;
+  const { major, minor } = schema._zod.version;
+  const handlesRefinements = major > 4 || (major === 4 && minor >= 7);
+  const calls = getCalls(schema);
+  if (calls === "none" || (calls === "refinements" && handlesRefinements)) return schema;
   const run: $ZodType["_zod"]["run"] = (payload, context) => {
+    // The first parse resolves getters, so look at the schema once more after it.
+    if (!parsedSchemas.has(schema)) knownCalls.delete(schema);
+    parsedSchemas.add(schema);
     const result = schema._zod.run(payload, Object.assign(context, { async: undefined }));
     ignoreRejections(result, 0);
     return result;
   };
-  // The getter of a recursive field may throw.
-  const parser = tryOrUndefined(() => hasOnlyBuiltIns(schema))
-    ? schema
-    : ({ _zod: { run } } as $ZodType);
-  parsers.set(schema, parser);
-  return parser;
+  return { _zod: { run } } as $ZodType;
 }
 
-/** Whether the schema has only zod's own types and checks. */
-export const isBuiltIn = (schema: $ZodType): boolean => catchAsyncFunctions(schema) === schema;
+/** Whether the schema is known to have only zod's own types and checks. */
+export const isBuiltIn = (schema: $ZodType): boolean => getCalls(schema) === "none";
 
-/** A recursive getter may generate new nodes indefinitely, and zod keeps those that were read. */
-const MAX_NODES = 500;
+function getCalls(schema: $ZodType): Calls {
+  const calls = knownCalls.get(schema) ?? tryOrUndefined(() => findCalls(schema)) ?? "any";
+  knownCalls.set(schema, calls);
+  return calls;
+}
 
-function hasOnlyBuiltIns(schema: $ZodType): boolean {
+function findCalls(schema: $ZodType): Calls {
+  let calls: Calls = "none";
   const nodes = new Set<UnknownRecord>([Object(schema)]);
   for (const node of nodes) {
     const { def } = node["_zod"] as { def: UnknownRecord };
-    const callsApp = def["transform"] || def["check"] === "custom" || def["type"] === "lazy";
-    if (callsApp || nodes.size > MAX_NODES) return false;
-    // The getter of a default would call the app's function.
-    const fields = Object.values(Object.getOwnPropertyDescriptors(def)).map(({ value }) => value);
-    for (const child of [fields, Object.values(def["shape"] ?? {})].flat(2))
-      if (isObject(child) && "_zod" in child) nodes.add(child);
+    const children = listChildren(def);
+    if (!children || def["transform"] || def["type"] === "lazy") return "any";
+    if (def["check"] === "custom") calls = "refinements";
+    for (const child of children) if (isObject(child) && "_zod" in child) nodes.add(child);
   }
-  return true;
+  return calls;
+}
+
+/**
+ * Returns undefined if a field is behind a getter. zod keeps a getter's first value, which is
+ * undefined while its target's module has not been loaded. A default's getter calls the app.
+ */
+function listChildren(def: UnknownRecord): readonly unknown[] | undefined {
+  const { shape = { value: {} }, ...others } = Object.getOwnPropertyDescriptors(def);
+  // Until its first use, a shape is a getter too. Recent versions show its fields in `raw`.
+  const raw: unknown = shape.get ? Reflect.get(shape.get, "raw") : shape.value;
+  const fields = Object.values(Object.getOwnPropertyDescriptors(raw ?? {}));
+  if (raw === undefined || fields.some(({ get }) => get)) return undefined;
+  return [...Object.values(others), ...fields].flatMap(({ value }): unknown => value);
 }

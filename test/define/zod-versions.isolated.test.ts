@@ -1,0 +1,94 @@
+import { describe, expect, test } from "vitest";
+import { z as installed } from "zod";
+import { z as zod47 } from "zod-4.7";
+import { catchAsyncFunctions, isBuiltIn } from "../../src/define/async-zod.js";
+import { isAsyncSchemaError, validateValue } from "../../src/define/schema.js";
+import { watchProcessErrors } from "../support/process-errors.js";
+
+const reject = (): Promise<never> => Promise.reject(new Error("No."));
+
+describe.each([
+  ["the installed zod", installed],
+  ["zod 4.7", zod47 as unknown as typeof installed],
+])("%s", (_, z) => {
+  test.each([
+    ["a refinement", z.string().refine(reject), "a"],
+    [
+      "a transform and a refinement",
+      z.tuple([z.string().transform(reject), z.string().refine(reject)]),
+      ["a", "b"],
+    ],
+    ["a transform", z.string().transform(reject), "a"],
+    ["a field's transform", z.object({ a: z.string().transform(reject) }), { a: "a" }],
+    ["the refinement of each item", z.array(z.string().refine(reject)), ["a", "b"]],
+    [
+      "a refinement behind a getter",
+      z.object({
+        get a() {
+          return z.string().refine(reject);
+        },
+      }),
+      { a: "a" },
+    ],
+  ])("the process survives async functions in %s", async (_title, schema, value) => {
+    const listErrors = watchProcessErrors();
+    for (let parses = 0; parses < 3; parses += 1) {
+      const result = validateValue(schema, value);
+      expect(!result.success && isAsyncSchemaError(result.cause)).toBe(true);
+    }
+    expect(await listErrors()).toEqual([]);
+  });
+
+  test("a getter is not read before a value needs it", () => {
+    // As in a circular import.
+    const late: { author?: installed.ZodType } = {};
+    const post = z.object({
+      get author() {
+        return late.author as installed.ZodType;
+      },
+    });
+    const schema = z.object({ post: post.optional(), posts: z.array(post) });
+    for (let parses = 0; parses < 2; parses += 1) {
+      isBuiltIn(schema);
+      expect(validateValue(schema, { posts: [] }).success).toBe(true);
+    }
+    late.author = z.string();
+    expect(post.parse({ author: "ann" })).toEqual({ author: "ann" });
+  });
+
+  test("plain and recursive schemas keep zod's compiled parser", () => {
+    const plain = z.object({ to: z.array(z.object({ name: z.string() })) });
+    const tree = z.object({
+      get children() {
+        return z.array(tree);
+      },
+    });
+    validateValue(plain, { to: [{ name: "ann" }] });
+    validateValue(tree, { children: [] });
+    for (const schema of [plain, tree]) expect(catchAsyncFunctions(schema)).toBe(schema);
+  });
+});
+
+const refined = zod47.string().refine(reject);
+const throwing = zod47.string().refine(() => JSON.parse("{"));
+
+test.each([
+  ["two refinements", refined.refine(reject), "a"],
+  ["two refinements of a record", zod47.record(refined, refined), { a: "a" }],
+  ["a union's option", zod47.union([refined, zod47.string()]), "a"],
+  ["a field before one that throws", zod47.object({ a: refined, b: throwing }), { a: "a", b: "b" }],
+])("on zod 4.7, the process survives async functions in %s", async (_, schema, value) => {
+  const listErrors = watchProcessErrors();
+  expect(validateValue(schema, value).success).toBe(false);
+  expect(await listErrors()).toEqual([]);
+});
+
+test.each([
+  [4, 6, false],
+  [4, 10, true],
+  [5, 0, true],
+])("zod %i.%i handles the promises of refinements: %s", (major, minor, isLeftAlone) => {
+  const schema = installed.string().refine(reject);
+  Object.assign(schema._zod, { version: { major, minor, patch: 0 } });
+  expect(catchAsyncFunctions(schema) === schema).toBe(isLeftAlone);
+});
