@@ -53,6 +53,17 @@ test("runUntilSignal warns if no listener has logged it", async () => {
   expect(await abandonJob({ event() {} }, "runUntilSignal")).toEqual([WARNING]);
 });
 
+const ignore = (): void => {};
+const errorsOnly = { debug: ignore, info: ignore, warn: ignore, error: ignore };
+
+test.each([
+  ["a logger", errorsOnly],
+  ["pino", { ...errorsOnly, bindings: () => ({}) }],
+  ["a copy of the console", { ...console, warn: ignore }],
+])("runUntilSignal warns if %s hides warnings", async (_, logger) => {
+  expect(await abandonJob(logEvents(logger), "runUntilSignal")).toEqual([WARNING]);
+});
+
 test.each(["drain", "test"] as const)("the worker of a %s does not warn", async (how) => {
   expect(await abandonJob(undefined, how)).toEqual([]);
 });
