@@ -60,7 +60,10 @@ export async function schedule(
 ): Promise<Scheduled> {
   const { jobs, executor, tables } = call;
   assertKnownOptions("schedule()", options, OPTION_NAMES, MISPLACED_OPTION_HINTS);
-  const { key, cron, every, timeZone, startAt, endAt, maxLate, ...others } = options;
+  // A rest element alone would omit inherited options.
+  const given = OPTION_NAMES.filter((option) => options[option] !== undefined);
+  const all = { ...options, ...Object.fromEntries(given.map((each) => [each, options[each]])) };
+  const { key, cron, every, timeZone, startAt, endAt, maxLate, ...others } = all;
   const { maxLateMs } = checkRules("schedule()", options);
   // Store `maxLate` in milliseconds, which schedulers of every version can read.
   const settings = { ...others, ...(maxLate && { maxLateMs }) };
