@@ -115,3 +115,49 @@ test.each(["job.claimed", "job.started"])(
     ]);
   },
 );
+
+class Declined extends Error {}
+
+/** Runs calls of 50 minutes until the job is done, and returns the steps that each one started. */
+async function runFallback(post: (step: (name: string) => Promise<void>) => Promise<void>) {
+  const clock = createSkippableClock(fixture.spy);
+  await queue.enqueueNow(db, "post", 0);
+  const calls: string[][] = [];
+  const call = async (name: string): Promise<void> => {
+    calls.at(-1)?.push(name);
+    if (name === "fallback") return;
+    clock.skip(25 * 60_000);
+    throw new Declined();
+  };
+  const drain = createDrain({
+    ...options,
+    handlers: {
+      ...options.handlers,
+      post: ({ step }) => post((name) => step(name, () => call(name))),
+    },
+    maxDuration: { minutes: 50 },
+    longestRun: { post: { minutes: 30 } },
+    instrumentation: fixture.spy.listener,
+  });
+  do calls.push([]);
+  while ((await drain.now()).done === 0 && calls.length < 4);
+  return calls;
+}
+
+test("the step after a failed one is left for the next call", async () => {
+  const calls = await runFallback((step) => step("primary").catch(() => step("fallback")));
+  expect(calls).toEqual([["primary"], ["fallback"]]);
+});
+
+test("a job that cannot continue from its stored error still finishes", async () => {
+  const calls = await runFallback(async (step) => {
+    try {
+      await step("primary");
+    } catch (error) {
+      // The class is missing from `errorClasses`, so the stored copy is not an instance.
+      if (!(error instanceof Declined)) throw error;
+      await step("fallback");
+    }
+  });
+  expect(calls).toEqual([["primary"], ["primary", "fallback"]]);
+});
