@@ -1,5 +1,6 @@
 /** The filters that narrow a job state: `retrying`, `phase`, time ranges and the payload. */
 import { checkBoolean, invalidOption } from "../base/options.js";
+import { toUtcString } from "../base/time.js";
 import { usageError } from "../errors.js";
 import { IS_PAYLOAD_INVALID_SQL } from "../features/unreadable/sql.js";
 import { displayStateSql, hasStatus, isBlocked, isRetrying, listedAtSql } from "../row/states.js";
@@ -137,7 +138,7 @@ export function parseTimeRange(
 function parseBound(option: string, time: Date | undefined): string | null {
   if (time === undefined) return null;
   const year = time instanceof Date ? time.getUTCFullYear() : 0;
-  if (year >= 1 && year <= 9999) return time.toISOString();
+  if (year >= 1 && year <= 9999) return toUtcString(time);
   throw invalidOption(option, "a valid Date in the years 1 to 9999", time);
 }
 

@@ -5,6 +5,9 @@ const MAX_TIMER_MS = 2_147_483_647;
 
 export const monotonicMs = (): number => performance.now();
 
+/** Formats a time in UTC. A subclass of `Date`, such as `TZDate`, may write an offset itself. */
+export const toUtcString = (time: Date): string => new Date(time.getTime()).toISOString();
+
 /**
  * Calls `action` once after `delayMs`. Splits a delay that is too long for one of Node's timers.
  *

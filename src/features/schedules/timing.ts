@@ -7,6 +7,7 @@
  */
 import { type Duration, readDuration } from "../../base/duration.js";
 import { invalidOption } from "../../base/options.js";
+import { toUtcString } from "../../base/time.js";
 import { usageError } from "../../errors.js";
 import { assertNotAwsOrQuartz, assertUnambiguousZone, parseCron } from "./cron-pattern.js";
 
@@ -122,7 +123,7 @@ function parseInterval(text: string): number | undefined {
 
 const formatBounds = (
   { startAt, endAt }: Pick<TimingOptions, "startAt" | "endAt">,
-  format: (time: Date) => string = (time) => time.toISOString(),
+  format: (time: Date) => string = toUtcString,
 ): string => (startAt ? ` from ${format(startAt)}` : "") + (endAt ? ` until ${format(endAt)}` : "");
 
 /** Splits a stored pattern. Malformed text stays in `cron`, where the cron parser rejects it. */
