@@ -1,4 +1,5 @@
 /** Merges definitions from several modules of an app (ADR 0058). */
+import { createNameMap } from "../base/name-map.js";
 import { invalidOption, isObject } from "../base/options.js";
 import { usageError } from "../errors.js";
 
@@ -46,8 +47,7 @@ export function combine<const Parts extends readonly object[]>(
   ...parts: WithoutDuplicateKeys<Parts>
 ): Combined<Parts>;
 export function combine(...parts: readonly unknown[]): unknown {
-  // No prototype, since a job may be called `constructor`.
-  const merged: Record<string, unknown> = Object.create(null);
+  const merged = createNameMap<unknown>();
   for (const [index, part] of parts.entries()) {
     const label = `combine(): argument ${index + 1}`;
     if (!isObject(part) || Array.isArray(part))

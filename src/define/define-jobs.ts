@@ -1,3 +1,4 @@
+import { createNameMap } from "../base/name-map.js";
 import { checkString, invalidOption, isObject } from "../base/options.js";
 import { QueueError, usageError } from "../errors.js";
 import { assertUniqueJobNames } from "./earlier-names.js";
@@ -11,7 +12,7 @@ export type { WithFollowUps };
  * Validates an object of job definitions, in which each key is the name of a job. `createQueue`
  * does this too, so you can pass it a plain object instead.
  *
- * The result is frozen and has no prototype, so a job may have any name, even `constructor`.
+ * The result is frozen and inherits nothing, so a job may have any name, even `constructor`.
  *
  * @throws {QueueError} `INVALID_OPTION` when a name or a definition is not valid.
  * @example
@@ -26,7 +27,7 @@ export function defineJobs<const M extends JobMap>(jobs: WithFollowUps<M>): M {
     // `{ __proto__: definition }` sets the prototype, and the job would be lost without an error.
     throw usageError('jobs must be a plain object. Write the job __proto__ as ["__proto__"].');
   }
-  const map: Record<string, JobDefinition> = Object.create(null);
+  const map = createNameMap<JobDefinition>();
   for (const [name, definition] of Object.entries(jobs)) {
     checkString("jobs: a job's name", name);
     if ((definition as JobDefinition | undefined)?.[DEFINITION] !== true) {

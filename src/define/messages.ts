@@ -1,5 +1,7 @@
 /** Types and validation for the `messages` and `errorClasses` options of `createQueue`. */
+
 import type { $ZodType, $ZodUndefined, $ZodVoid, input } from "zod/v4/core";
+import { createNameMap } from "../base/name-map.js";
 import { checkString, invalidOption, isObject } from "../base/options.js";
 import { usageError } from "../errors.js";
 import {
@@ -64,7 +66,7 @@ export type MessagesOf<Q> = Q extends { readonly messages: infer S extends Messa
 /** @throws {QueueError} `INVALID_OPTION` when a name or a schema is not valid. */
 export function checkMessages(messages: Schemas = {}): MessageMap {
   if (!isObject(messages)) throw invalidOption("createQueue(): messages", "an object", messages);
-  const checked: Record<string, Schema> = Object.create(null);
+  const checked = createNameMap<Schema>();
   for (const [name, schema] of Object.entries(messages)) {
     const label = `createQueue(): messages.${name}`;
     checkString(label, name);

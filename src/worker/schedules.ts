@@ -1,5 +1,6 @@
 /** Runs the `schedules` and `userSchedules` of a worker or a drain. */
 import type { Listeners } from "../base/instrumentation.js";
+import { isPlainObject } from "../base/name-map.js";
 import { withResolvers } from "../base/with-resolvers.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { JobMap } from "../define/job-definition.js";
@@ -8,7 +9,6 @@ import {
   type SchedulerQueue,
   type SchedulerRun,
 } from "../features/schedules/create-scheduler.js";
-import { isPlainObject } from "../features/schedules/define.js";
 import type { WorkerSettings } from "./options.js";
 import type { RunningWorker } from "./start.js";
 

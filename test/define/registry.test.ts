@@ -181,7 +181,9 @@ describe("defineJobs", () => {
     const jobs = defineJobs({ [name]: definition });
     expect(getDefinition(jobs, name)).toBe(definition);
     expect(Object.keys(jobs)).toEqual([name]);
-    expect(Object.getPrototypeOf(jobs)).toBeNull();
+    expect(Object.getOwnPropertyNames(Object.prototype).filter((key) => key in jobs)).toEqual(
+      name in Object.prototype ? [name] : [],
+    );
   });
 
   test.each(["constructor", "__proto__", "toString"])(

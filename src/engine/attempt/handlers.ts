@@ -1,3 +1,4 @@
+import { createNameMap } from "../../base/name-map.js";
 import {
   assertKnownOptions,
   checkFunction,
@@ -289,7 +290,7 @@ export type CheckedHandlers = Readonly<Record<string, HandlerFunction | CheckedB
 const MAX_BATCH_SIZE = 1_000;
 
 /**
- * Validates and copies the handlers for `names`. The copy has no prototype, so a job named
+ * Validates and copies the handlers for `names`. The copy inherits nothing, so a job named
  * `constructor` cannot resolve to an inherited property. Handlers for other jobs are omitted, so
  * workers can share one handlers object.
  *
@@ -302,7 +303,7 @@ export function checkHandlers(
   handlers: object,
 ): CheckedHandlers {
   const byName = new Map<string, unknown>(Object.entries(handlers));
-  const checked: Record<string, HandlerFunction | CheckedBatchHandler> = Object.create(null);
+  const checked = createNameMap<HandlerFunction | CheckedBatchHandler>();
   for (const name of names) {
     const handler = byName.get(name);
     if (typeof handler === "function") checked[name] = handler as HandlerFunction;
