@@ -5,18 +5,20 @@ import { parseArgs } from "node:util";
 import type { Vitest } from "vitest/node";
 import { createRandom } from "../crash/plan/random.js";
 import { describeMeasuredSource } from "../release/measured-version.js";
-import { describeMutant, instrumentSource, type Mutant } from "./mutants.js";
+import { describeMutant, instrumentSource, listGuaranteeFiles, type Mutant } from "./mutants.js";
 import { findFailure, recordCoverage, startVitest, type Test } from "./runner.js";
 import { createTestRanking, takeTests } from "./select-tests.js";
 
 /** More than there are cores, because many mutants make a test wait until it times out. */
 const CONCURRENCY = 5;
 
-const { values: options } = parseArgs({
+const { values: options, positionals: paths } = parseArgs({
+  allowPositionals: true,
   options: {
     seed: { type: "string", default: "1" },
     sample: { type: "string", default: "300" },
     seconds: { type: "string", default: "30" },
+    tests: { type: "string", multiple: true, default: [] },
   },
 });
 
@@ -27,7 +29,7 @@ process.setMaxListeners(0);
 
 const print = (line: string): void => void process.stdout.write(`${line}\n`);
 
-const { files, mutants } = await instrumentSource();
+const { files, mutants } = await instrumentSource(paths.length > 0 ? paths : listGuaranteeFiles());
 const sample = createRandom(Number(options.seed)).shuffle(mutants).slice(0, Number(options.sample));
 print(`Sampled ${sample.length} of ${mutants.length} mutants. Running the tests without them.`);
 const rankTests = createTestRanking(mutants, await findPassingTests());
@@ -41,7 +43,7 @@ process.exitCode = 0;
 
 async function findPassingTests(): Promise<readonly Test[]> {
   const vitest = await startVitest(files, 4);
-  const tests = await recordCoverage(vitest);
+  const tests = await recordCoverage(vitest, options.tests);
   await vitest.close();
   for (const { name, hasPassed, error } of tests)
     if (!hasPassed) print(`Fails without a mutant: ${name}: ${error}`);

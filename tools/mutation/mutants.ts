@@ -38,16 +38,20 @@ interface Stryker {
   ) => { instrument(files: readonly SourceFile[], options: object): Promise<Instrumented> };
 }
 
-export async function instrumentSource(): Promise<Instrumented> {
-  const require = createRequire(join(installFixture("tools/mutation"), "package.json"));
-  const entry = pathToFileURL(require.resolve("@stryker-mutator/instrumenter"));
-  const { Instrumenter } = (await import(entry.href)) as Stryker;
-  const files = readdirSync("src", { recursive: true, encoding: "utf8" })
+export function listGuaranteeFiles(): readonly string[] {
+  return readdirSync("src", { recursive: true, encoding: "utf8" })
     .map((path) => path.replaceAll("\\", "/"))
     .filter((path) => MUTATED.test(path))
     .toSorted()
-    .map((path) => `src/${path}`)
-    .map((name) => ({ name, content: readFileSync(name, "utf8"), mutate: true }));
+    .map((path) => `src/${path}`);
+}
+
+/** @param paths Relative to the project, such as `src/base/copy-data.ts`. */
+export async function instrumentSource(paths: readonly string[]): Promise<Instrumented> {
+  const require = createRequire(join(installFixture("tools/mutation"), "package.json"));
+  const entry = pathToFileURL(require.resolve("@stryker-mutator/instrumenter"));
+  const { Instrumenter } = (await import(entry.href)) as Stryker;
+  const files = paths.map((name) => ({ name, content: readFileSync(name, "utf8"), mutate: true }));
   const ignore = (): boolean => false;
   const logger = { debug: ignore, info: ignore, warn: ignore, isDebugEnabled: ignore };
   const options = { plugins: null, excludedMutations: [], ignorers: [] };

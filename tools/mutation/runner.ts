@@ -70,10 +70,12 @@ export async function startVitest(
   return vitest;
 }
 
-/** Runs every test without a mutant. */
-export async function recordCoverage(vitest: Vitest): Promise<readonly Test[]> {
+/** Runs, without a mutant, the files whose path contains one of `filters`, or all if it is empty. */
+export async function recordCoverage(vitest: Vitest, filters: string[]): Promise<readonly Test[]> {
   vitest.provide("mutantId", null);
-  const { testModules } = await vitest.runTestSpecifications(await vitest.globTestSpecifications());
+  const { testModules } = await vitest.runTestSpecifications(
+    await vitest.globTestSpecifications(filters),
+  );
   return testModules.flatMap(({ children }) => [...children.allTests()].map(toTest));
 }
 
