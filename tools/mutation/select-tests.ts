@@ -25,7 +25,9 @@ export function createTestRanking(
       for (const test of getTests(other)) scores.set(test, Math.max(scores.get(test) ?? 0, score));
     }
     const rank = (test: Test): number => (scores.get(test) ?? 0) * weighPath(test, mutant);
-    const reaching = staticIds.has(mutant.id) ? [...scores.keys()] : getTests(mutant);
+    // If all of a file's code runs while it loads, nothing tells which tests depend on it.
+    const usingFile = scores.size > 0 ? [...scores.keys()] : tests;
+    const reaching = staticIds.has(mutant.id) ? usingFile : getTests(mutant);
     return reaching.toSorted((a, b) => rank(b) - rank(a));
   };
 }
