@@ -21,6 +21,7 @@ import {
 import { z } from "zod";
 import { countStatements, type StatementCounter } from "../support/count-statements.js";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
+import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";
 
 // The app has its own compiler settings, so a static import would fail the type check.
@@ -76,6 +77,20 @@ function createPool(recipe: (pool: pg.Pool) => void, config: pg.PoolConfig = {})
   recipe(pool);
   onTestFinished(() => (pool.ending ? undefined : pool.end()));
   return pool;
+}
+
+/**
+ * Returns a mock that is called just before a request asks the pool for a connection. Of a drain's
+ * uses of the pool, only the one that restarts the idle wait is in the request.
+ */
+function watchConnectsInRequest(pool: pg.Pool) {
+  const onConnect = vi.fn<() => void>();
+  const connect = pool.connect.bind(pool);
+  vi.spyOn(pool, "connect").mockImplementation((callback) => {
+    if (requests.getStore() !== undefined) onConnect();
+    return connect(callback);
+  });
+  return onConnect;
 }
 
 /** Its handler uses the app's pool, both directly and through `commit`. */
@@ -162,8 +177,10 @@ describe.each([
   test("does not wait for a connection of a full pool", async () => {
     const pool = createPool(recipe, { max: 1 });
     const held = await pool.connect();
+    const onConnectInRequest = watchConnectsInRequest(pool);
     try {
       expect((await invoke(createApp(drizzle(pool)).get)).status).toBe(200);
+      expect(onConnectInRequest).not.toHaveBeenCalled();
     } finally {
       held.release();
     }
@@ -172,18 +189,17 @@ describe.each([
   test("returns its result if the pool ends as the call does", async () => {
     const pool = createPool(recipe);
     const { drain } = createApp(drizzle(pool));
-    await invoke(drain.now);
-    // This listener runs after the only statement of an idle call.
-    pool.once("release", () => queueMicrotask(() => void pool.end()));
+    // A pool that ended any earlier would have no idle connection, so the drain would not ask it.
+    watchConnectsInRequest(pool).mockImplementation(() => void pool.end());
     expect(await invoke(drain.now)).toMatchObject({ done: 0 });
     expect(pool.ending).toBe(true);
   });
 });
 
 describe("a drain on postgres.js", () => {
-  function createClient(options: { idle_timeout?: number }) {
-    const client = postgres(counter.url, options);
-    onTestFinished(() => client.end());
+  function createClient(options: { idle_timeout?: number }, url = counter.url) {
+    const client = postgres(url, options);
+    onTestFinished(() => client.end({ timeout: 0 }));
     return { client, app: createApp(drizzlePostgresJs(client) as never) };
   }
 
@@ -210,6 +226,25 @@ describe("a drain on postgres.js", () => {
     Reflect.deleteProperty(globalThis, REQUEST_CONTEXT);
     expect(await countIdleCall(app)).toBe(onVercel - 1);
   });
+
+  test.each(["cut", "silence"] as const)(
+    "returns its result if that statement meets a network fault: %s",
+    async (fault) => {
+      const proxy = await createTcpProxy(fixture.url);
+      onTestFinished(() => proxy.close());
+      let faults = 0;
+      proxy.intercept((chunk, _direction, connection) => {
+        if (!chunk.includes("drizzle-queue:idle_wait")) return "pass";
+        faults += 1;
+        connection[fault]();
+        return "drop";
+      });
+      const { app } = createClient({ idle_timeout: 60 }, proxy.url);
+      await enqueue();
+      expect(await invoke(app.drain.now)).toMatchObject({ done: 1 });
+      await waitUntil("the statement has met the fault", () => faults === 1);
+    },
+  );
 });
 
 test("an idle call outside Vercel takes one connection from the pool", async () => {
@@ -221,4 +256,11 @@ test("an idle call outside Vercel takes one connection from the pool", async () 
   pool.on("acquire", onAcquire);
   await drain.now();
   expect(onAcquire).toHaveBeenCalledOnce();
+});
+
+test("a drain on Vercel opens no connection for the wait if the pool has none left", async () => {
+  const pool = createPool(stayAwakeWhileConnected, { maxUses: 1 });
+  const onConnectInRequest = watchConnectsInRequest(pool);
+  expect((await invoke(createApp(drizzle(pool)).get)).status).toBe(200);
+  expect(onConnectInRequest).not.toHaveBeenCalled();
 });
