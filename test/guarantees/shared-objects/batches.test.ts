@@ -109,6 +109,7 @@ test.each<[string, Run]>([
 
 test.each<[string, Run, number]>([
   ["are from jobs.map", ({ jobs }) => jobs.sort(descending).map(double), 0],
+  ["are from jobs that nobody sorted", ({ jobs }) => Array.from(jobs, double), 0],
   ["may be in either order", ({ jobs }) => Array.from(jobs.sort(descending), double), 1],
 ])(
   "sorting in place warns only if the results' order is unknown: they %s",
@@ -119,3 +120,28 @@ test.each<[string, Run, number]>([
     );
   },
 );
+
+test.each<[string, (jobs: Job[]) => unknown]>([
+  ["adds one to jobs again", (jobs) => jobs.push(...jobs.slice(0, 1))],
+  ["overwrites one with another", (jobs) => jobs.copyWithin(0, 1, 2)],
+])("held has each job once if the handler %s", async (_, edit) => {
+  let seen: number[] = [];
+  const { results } = await inTestKit(({ jobs, commit }) => {
+    edit(jobs);
+    return commit((_tx, held) => {
+      seen = held.map(({ payload }) => payload);
+      return held.map(double);
+    });
+  });
+  expect({ seen, results }).toEqual({ seen: payloads, results: [2, 4, 6] });
+});
+
+test.each<[string, Run, unknown[]]>([
+  ["returns only undefined", ({ jobs }) => Array.from(jobs, () => undefined), [null, null, null]],
+  ["takes it off jobs", ({ jobs }) => jobs.splice(0, 1) && jobs.map(double), [null, 4, 6]],
+])("a job has no result if its handler %s", async (_, run, results) => {
+  const jobs = { double: defineJob({ payload: z.number(), result: z.unknown() }) };
+  const setup = { ...toSetup(run).setup, queue: createQueue({ jobs }) };
+  const ends = await runBatch({ ...setup, name: "double", payloads });
+  expect(ends).toMatchObject(results.map((result) => ({ kind: "done", result })));
+});
