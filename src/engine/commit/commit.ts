@@ -8,12 +8,8 @@
 
 import type { Executor } from "../../db/executor.js";
 import type { AttemptErrorCode } from "../../errors.js";
-import {
-  attemptError,
-  type LeasedJob,
-  runCommitCallback,
-  throwIfAborted,
-} from "../lease/leased-job.js";
+import { runCommitCallback } from "../lease/act-as-job.js";
+import { attemptError, type LeasedJob, throwIfAborted } from "../lease/leased-job.js";
 import { type CommitOptions, parseCommitOptions } from "./commit-callback.js";
 import type { CommitGuard } from "./commit-sql.js";
 import type { JobTransactions } from "./job-transaction.js";

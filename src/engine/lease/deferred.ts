@@ -9,6 +9,7 @@ import { invalidOption } from "../../base/options.js";
 import { monotonicMs } from "../../base/time.js";
 import { QueueError } from "../../errors.js";
 import type { Outcome } from "../attempt/outcome.js";
+import { actAsJob } from "./act-as-job.js";
 import { attemptEventFields, type LeasedJob } from "./leased-job.js";
 
 /**
@@ -30,7 +31,8 @@ export const hasCleanups = (leased: LeasedJob): boolean => cleanupsByJob.has(lea
 const pendingOutcomes = new WeakMap<LeasedJob, Readonly<{ outcome: Outcome; sinceMs: number }>>();
 
 /**
- * Registers a function to call when the run ends. It is called in the current async context.
+ * Registers a function to call when the run ends. It is called in the current async context, as
+ * its job.
  *
  * @param jobs The handler's job, or all jobs of a batch. Events refer to the first.
  * @throws {QueueError} `INVALID_OPTION` if `cleanUp` is not a function.
@@ -42,7 +44,7 @@ export function defer(jobs: NonEmptyJobs, cleanUp: () => unknown, emit: Emit): v
   const [first] = jobs;
   const deferred = cleanupsByJob.get(first) ?? new CleanupStack();
   for (const leased of jobs) cleanupsByJob.set(leased, deferred);
-  const inContext = captureContext();
+  const inContext = actAsJob(first, captureContext);
   deferred.add(async () => {
     try {
       await inContext(() => runningCleanupScope.run(deferred, async () => await cleanUp()));

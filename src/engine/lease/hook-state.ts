@@ -1,12 +1,15 @@
-type CommitWrapper = (tx: unknown, effect: () => unknown) => Promise<unknown>;
+import type { RunningJob } from "../../define/job-context.js";
 
 /**
  * The state of the app's hooks during one handler call, such as extra properties for the handler's
- * argument and a wrapper for `commit`. `attempt/run-with-hooks.ts` updates it.
+ * argument and the hook for `commit`. `attempt/run-with-hooks.ts` updates it.
  */
 export class HookState {
+  /** What the job's enqueues inherit. Undefined if the queue has no context. */
+  runningJob: RunningJob | undefined;
+  /** Calls the `beforeCommit` hook. Undefined if the app has none. */
+  beforeCommit: ((tx: unknown) => Promise<void>) | undefined;
   #handlerProps: { readonly context?: unknown } | undefined;
-  #commitWrapper: CommitWrapper | undefined;
   #isInAroundHook = false;
 
   /**
@@ -33,14 +36,5 @@ export class HookState {
 
   exitAroundHook(): void {
     this.#isInAroundHook = false;
-  }
-
-  /** Installs a wrapper that calls the `beforeCommit` hook before each `commit` callback. */
-  setCommitWrapper(wrapper: CommitWrapper): void {
-    this.#commitWrapper = wrapper;
-  }
-
-  runCommitCallback(tx: unknown, effect: () => unknown): unknown {
-    return this.#commitWrapper === undefined ? effect() : this.#commitWrapper(tx, effect);
   }
 }

@@ -5,7 +5,6 @@ import type { JobDefinition } from "../../define/job-definition.js";
 import { AttemptError, type AttemptErrorCode } from "../../errors.js";
 import type { StoredProgress } from "../../row/types.js";
 import type { ClaimedJob } from "../claim/result.js";
-import { awaitCallback } from "../commit/commit-callback.js";
 import { HookState } from "./hook-state.js";
 import type { RunOutput } from "./run-output.js";
 import { type ErrorStepFields, StepTracker } from "./step-tracker.js";
@@ -392,16 +391,6 @@ export class LeasedJob {
     return true;
   }
 }
-
-/** Calls the callback that the app passed to `commit` or `step.commit`, after any hook. */
-export const runCommitCallback = (
-  leased: LeasedJob,
-  tx: unknown,
-  effect: () => unknown,
-): Promise<unknown> =>
-  awaitCallback(() =>
-    leased.hooks === undefined ? effect() : leased.hooks.runCommitCallback(tx, effect),
-  );
 
 /** Whether an error now would fail the job. */
 export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>

@@ -3,7 +3,7 @@ import { originalJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
 import type { LeasedJob } from "../../engine/lease/leased-job.js";
 import type { RunJob } from "../../engine/lease/lifecycle.js";
-import { runningJobKeyMatcher } from "../../enqueue/own-key-guard.js";
+import { runWithOwnKeys } from "../../enqueue/own-key-guard.js";
 import type { NewJob } from "../../row/insert.js";
 
 /** Wraps `runJob` to track the running jobs' idempotency keys. A no-op if no job has `keepKey`. */
@@ -12,7 +12,8 @@ export function withRunningKeyTracking(jobs: JobMap, runJob: RunJob): RunJob {
   return (leased, batch, lifecycle) => {
     if (leased.definition.keepKeyMs === null) return runJob(leased, batch, lifecycle);
     const running = batch?.jobs ?? [leased];
-    return runningJobKeyMatcher.run(
+    return runWithOwnKeys(
+      running,
       (job) => running.some((each) => isRunningWithKey(each, job)),
       () => runJob(leased, batch, lifecycle),
     );

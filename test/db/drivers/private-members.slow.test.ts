@@ -80,6 +80,22 @@ describe.for(DRIVERS)("Drizzle on $driver", ({ open }) => {
     });
   });
 
+  test("tx.session.options reaches its savepoints alone, and nestedIndex never falls: transaction-owner.ts", async () => {
+    const db = openDb();
+    const read = async (tx: object) => [Object(tx).session.options, Object(tx).nestedIndex ?? 0];
+    const options = { ...Object(db).session.options };
+    await db.transaction(async (tx) => {
+      Object(tx).session.options = options;
+      expect(Object(tx).nestedIndex ?? 0).toBe(0);
+      const [inSavepoint, depth] = await tx.transaction(read);
+      expect(inSavepoint).toBe(options);
+      expect(depth).toBe(
+        getSession(tx) === (await tx.transaction(async (each) => getSession(each))) ? 1 : 0,
+      );
+      expect((await db.transaction(read))[0]).not.toBe(options);
+    });
+  });
+
   test("entityKind, session.transaction and session.prepareQuery look unwrapped, also with replicas: wrappers.ts", () => {
     const db = openDb();
     expect([db, withReplicas(db, [db])].map(isDatabaseWrapped)).toEqual([false, false]);

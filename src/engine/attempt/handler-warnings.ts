@@ -1,13 +1,13 @@
-/** Warns when an abort repeats or fails work that the handler may already have done. */
+/** Warns once of a handler's mistakes, such as work that an abort repeats or fails. */
 import type { Emit } from "../../base/events.js";
 import { attemptEventFields, type LeasedJob, mustNotRerun } from "../lease/leased-job.js";
 
-type AbortWarning = "handler.returned_after_abort" | "handler.repeated";
+type Warning = "handler.returned_after_abort" | "handler.repeated" | "handler.context_lost";
 
 /** Kept for the process, since a drain starts a new worker for each call. */
 const warned = new Set<string>();
 
-function warnOnce(emit: Emit, type: AbortWarning, leased: LeasedJob, advice: string): void {
+export function warnOnce(emit: Emit, type: Warning, leased: LeasedJob, advice: string): void {
   const key = `${type} ${leased.job.name}`;
   if (emit === undefined || warned.has(key)) return;
   warned.add(key);

@@ -1,0 +1,27 @@
+/**
+ * Lets the objects that belong to a run act as its job, wherever they are called. A limiter that
+ * jobs share, such as p-queue, starts each task in the async context of an earlier one (ADR 0041).
+ */
+import { type AsOwner, ownTransaction } from "../../db/transactions/transaction-owner.js";
+import { withOriginalDbRole } from "../../db/transactions/transaction-settings.js";
+import { returnToJob } from "../../define/job-context.js";
+import { returnToOwnKeys } from "../../enqueue/own-key-guard.js";
+import { awaitCallback } from "../commit/commit-callback.js";
+import type { LeasedJob } from "./leased-job.js";
+
+/** Calls a function in the queue's async context of this job. The app's stores stay as they are. */
+export const actAsJob = <T>(leased: LeasedJob, call: () => T): T =>
+  returnToJob(leased.hooks?.runningJob, () => returnToOwnKeys(leased, call));
+
+/** Calls the callback that the app passed to `commit` or `step.commit`, after any hook. */
+export function runCommitCallback(
+  leased: LeasedJob,
+  tx: unknown,
+  effect: () => unknown,
+): Promise<unknown> {
+  const beforeCommit = leased.hooks?.beforeCommit;
+  const asOwner: AsOwner = (call) =>
+    actAsJob(leased, beforeCommit ? () => withOriginalDbRole(tx, call) : call);
+  const callback = beforeCommit ? () => beforeCommit(tx).then(effect) : effect;
+  return awaitCallback(() => ownTransaction(tx, asOwner, callback));
+}
