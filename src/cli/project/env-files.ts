@@ -117,7 +117,7 @@ export function readEnvFile(file: string): EnvVariables {
 const SPACE_PATTERN = String.raw`[^\S\n]`;
 const ENV_NAME_PATTERN = String.raw`^${SPACE_PATTERN}*(?:export${SPACE_PATTERN}+)?([\w.-]+)(?:${SPACE_PATTERN}*=|:${SPACE_PATTERN})${SPACE_PATTERN}*`;
 /** A quoted value may span lines. Only a comment may follow its closing quote. */
-const QUOTED_VALUE_PATTERN = String.raw`(["'\x60])((?:\\\2|(?!\2)[^])*)\2(?=${SPACE_PATTERN}*(?:#|$))`;
+const QUOTED_VALUE_PATTERN = String.raw`\s*(["'\x60])((?:\\\2|(?!\2)[^])*)\2(?=${SPACE_PATTERN}*(?:#|$))`;
 const UNQUOTED_VALUE_PATTERN = String.raw`([^#\n]*)`;
 const ENV_ASSIGNMENT_PATTERN = new RegExp(
   `${ENV_NAME_PATTERN}(?:${QUOTED_VALUE_PATTERN}|${UNQUOTED_VALUE_PATTERN})`,
@@ -128,9 +128,15 @@ const ENV_ASSIGNMENT_PATTERN = new RegExp(
 export function parseEnvFile(bytes: Uint8Array): EnvVariables {
   const text = decodeText(bytes).replace(/\r\n?/g, "\n");
   return Object.fromEntries(
-    [...text.matchAll(ENV_ASSIGNMENT_PATTERN)].map(([, name = "", quote, quoted = "", bare]) => [
+    [...text.matchAll(ENV_ASSIGNMENT_PATTERN)].map(([, name = "", quote, quoted, bare]) => [
       name,
-      bare?.trim() ?? (quote === '"' ? quoted.replaceAll("\\n", "\n") : quoted),
+      unquote(bare?.trim() ?? `${quote}${quoted}${quote}`),
     ]),
   );
+}
+
+/** As in dotenv, quotes inside the value need no escape, and `\n` and `\r` are the only escapes. */
+function unquote(value: string): string {
+  const text = value.replace(/^(["'`])([^]*)\1$/, "$2");
+  return value.startsWith('"') ? text.replaceAll("\\n", "\n").replaceAll("\\r", "\r") : text;
 }

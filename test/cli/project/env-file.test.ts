@@ -54,6 +54,15 @@ test.each([
   [String.raw`A="one\ntwo"`, { A: "one\ntwo" }],
   [String.raw`A='one\ntwo'`, { A: String.raw`one\ntwo` }],
   ['A="open\nB="closed"', { A: '"open', B: "closed" }],
+  [String.raw`A="a\r\nb"`, { A: "a\r\nb" }],
+  [String.raw`A='a\r\nb'`, { A: String.raw`a\r\nb` }],
+  ["A=`a\\r\\nb`", { A: String.raw`a\r\nb` }],
+  [String.raw`A=a\r\nb`, { A: String.raw`a\r\nb` }],
+  [String.raw`A="\t\\\"\u0041"`, { A: String.raw`\t\\\"\u0041` }],
+  [String.raw`A="{"a": "b\n"}" # why`, { A: '{"a": "b\n"}' }],
+  ["A='it's'", { A: "it's" }],
+  ['A="', { A: '"' }],
+  ['A=\n  "b"', { A: "b" }],
   ["A: 1", { A: "1" }],
 ])("parses the env file %j into the variables %j", (text, expected) => {
   expect(parseEnvFile(Buffer.from(text))).toEqual(expected);
