@@ -89,7 +89,32 @@ async function respond(
   if (cookies.length > 0) outgoing.setHeader("set-cookie", cookies);
   const isEventStream = response.headers.get("content-type")?.startsWith("text/event-stream");
   if (isEventStream && response.body !== null) return streamBody(response.body, outgoing);
-  outgoing.end(new Uint8Array(await response.arrayBuffer()));
+  const body = new Uint8Array(await response.arrayBuffer());
+  if (response.status >= 400 && isUploading(request, incoming))
+    await refuseUpload(body, incoming, outgoing);
+  else outgoing.end(body);
+}
+
+const isUploading = ({ body }: Request, incoming: NodeRequest): boolean =>
+  body !== null && "complete" in incoming && !incoming.complete;
+
+/**
+ * Sends the whole response at once, but ends it only after discarding the rest of the request.
+ * Browsers read no response until they have sent everything, and would see a reset connection.
+ */
+async function refuseUpload(
+  body: Uint8Array,
+  incoming: NodeRequest,
+  outgoing: OutgoingResponse,
+): Promise<void> {
+  if (outgoing.write === undefined) return void outgoing.end(body);
+  outgoing.setHeader("content-length", String(body.length));
+  outgoing.write(body);
+  // Other clients stop sending once they have the response. The server's timeouts limit the wait.
+  await ReadableStream.from(incoming)
+    .pipeTo(new WritableStream())
+    .catch(() => undefined);
+  outgoing.end();
 }
 
 /**
@@ -129,15 +154,21 @@ function toRequest(incoming: NodeRequest): Request | undefined {
   const address = `${scheme}://${headers.get("host") ?? "localhost"}${originalUrl}`;
   if (!isValidRequestUrl(address) || /^(CONNECT|TRACE|TRACK)$/i.test(method)) return undefined;
   if (method === "GET" || method === "HEAD") return new Request(address, { method, headers });
-  return new Request(address, { method, headers, body: getBody(incoming), duplex: "half" });
+  const body = getBody(incoming, headers);
+  return new Request(address, { method, headers, body, duplex: "half" });
 }
 
 /** The body of the request, or the form that a body parser has already read. */
-function getBody(incoming: NodeRequest): URLSearchParams | ReadableStream<Uint8Array> {
+function getBody(
+  incoming: NodeRequest,
+  headers: Headers,
+): URLSearchParams | ReadableStream<Uint8Array> {
   const { body } = incoming;
   // The stream is read lazily, so a rejected request's body is never read. Express 4 sets `body` to
   // an empty object if no parser has read it.
   if (!isObject(body) || Object.keys(body).length === 0) return ReadableStream.from(incoming);
+  // The fields are encoded again, perhaps in fewer bytes.
+  headers.delete("content-length");
   const fields = new URLSearchParams();
   for (const [name, value] of Object.entries(body)) {
     // Body parsers return a repeated field as an array, or as an object with numeric keys if it

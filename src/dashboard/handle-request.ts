@@ -2,7 +2,7 @@
 import { userFacingMessage } from "../admin-shared/format.js";
 import { eventError } from "../base/event-error.js";
 import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
-import { isQueueError, usageError } from "../errors.js";
+import { isQueueError, QueueError, usageError } from "../errors.js";
 import { notEnabledPage, performAction, previewBulkAction } from "./actions/actions.js";
 import { withRescheduleForm } from "./actions/reschedule-form.js";
 import { addFormTokens, type Submission, submitOnce, takeToken } from "./actions/submit-once.js";
@@ -188,26 +188,35 @@ async function renderRoute(request: PageRequest, route: Route): Promise<Page | R
 /** Maximum size of the body of an action's form, which contains up to 100,000 encoded job ids. */
 const MAX_FORM_BYTES = 1_000_000;
 
+class FormTooLargeError extends QueueError {
+  constructor(maxBytes: number) {
+    super("INVALID_OPTION", `The form exceeds the size limit of ${maxBytes} bytes.`);
+  }
+}
+
 /**
  * Reads the form fields. Returns none if a body parser has already consumed the request.
  *
  * @throws {QueueError} `INVALID_OPTION` if the form is incomplete or too large.
  */
-async function readForm({ body, bodyUsed }: Request, maxBytes: number): Promise<URLSearchParams> {
+async function readForm(
+  { body, bodyUsed, headers }: Request,
+  maxBytes: number,
+): Promise<URLSearchParams> {
   if (body === null || bodyUsed) return new URLSearchParams();
+  if (Number(headers.get("content-length")) > maxBytes) throw new FormTooLargeError(maxBytes);
   const reader = body.getReader();
-  const decoder = new TextDecoder();
-  let text = "";
+  // Bytes are outside the heap, which the text of a form that will be refused could exhaust.
+  const chunks: Uint8Array[] = [];
   let bytes = 0;
   for (let chunk = await readChunk(reader); chunk !== undefined; chunk = await readChunk(reader)) {
     bytes += chunk.length;
     // Do not cancel the stream: that would close the connection before the response is sent.
-    if (bytes > maxBytes) {
-      const message = `The form exceeds the size limit of ${maxBytes} bytes.`;
-      throw usageError(message);
-    }
-    text += decoder.decode(chunk, { stream: true });
+    if (bytes > maxBytes) throw new FormTooLargeError(maxBytes);
+    chunks.push(chunk);
   }
+  const decoder = new TextDecoder();
+  const text = chunks.map((chunk) => decoder.decode(chunk, { stream: true })).join("");
   return new URLSearchParams(text + decoder.decode());
 }
 
@@ -280,6 +289,7 @@ const ERROR_EXPLANATIONS: readonly (readonly [RegExp, string])[] = [
 ];
 
 function errorPage(error: unknown): Page {
+  if (error instanceof FormTooLargeError) return messagePage(413, "Form too large", error.message);
   if (isQueueError(error, "INVALID_OPTION"))
     return messagePage(400, "Invalid request", userFacingMessage(error));
   if (isDefinitionError(error))

@@ -1,6 +1,3 @@
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 import { sql } from "drizzle-orm";
 import { createQueue, defineJob, migratePayload } from "drizzle-queue";
 import { createAdmin, type QueueAdmin } from "drizzle-queue/admin";
@@ -8,7 +5,7 @@ import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
 import { parseTypedJson } from "../../src/admin-shared/json-text.js";
 import { assertNothingLost } from "../../src/admin-shared/typed-input.js";
-import { readExactText } from "../../src/cli/project/text-files.js";
+import { decodeExactText } from "../../src/cli/project/text-files.js";
 import { runInProcess } from "../cli/in-process.js";
 import { browse } from "../dashboard/fixture.js";
 import { openFixture } from "../support/fixture.js";
@@ -132,13 +129,8 @@ test.for([
   expect(() => assertNothingLost("Payload", schema, parseTypedJson("Payload", text))).not.toThrow();
 });
 
-test("a file is read in UTF-8 or UTF-16, and a code page is refused", ({ onTestFinished }) => {
-  const folder = mkdtempSync(join(tmpdir(), "payload-"));
-  onTestFinished(() => rmSync(folder, { recursive: true }));
-  const read = (bytes: Buffer): string => {
-    writeFileSync(join(folder, "a.json"), bytes);
-    return readExactText(join(folder, "a.json"));
-  };
+test("a file is read in UTF-8 or UTF-16, and a code page is refused", () => {
+  const read = (bytes: Buffer): string => decodeExactText(bytes, "a.json");
   const json = '[\r\n"Köln"]';
   for (const text of [json, `\uFEFF${json}`]) {
     const files = [

@@ -8,6 +8,7 @@ import { Hono } from "hono";
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from "vitest";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
 import { BASE_PATH, insertFinished, queue } from "./fixture.js";
+import { TOO_LARGE_RESPONSE, UPLOADS, uploadThenRead } from "./upload.js";
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -144,13 +145,50 @@ describe("on node:http", () => {
     expect((await fixture.job(id ?? 0))?.status).toBe("queued");
   });
 
-  test("responds with 400 to a 20 MB form instead of dropping the connection", async () => {
+  test("responds with 413 to a 20 MB form instead of dropping the connection", async () => {
     await withServer(nodeListener(openDashboard()), async (origin) => {
       const body = `action=requeue&job=${"1".repeat(20_000_000)}`;
       const sent = { method: "POST", headers: { origin }, body };
       const response = await fetch(`${origin}${BASE_PATH}`, sent);
-      expect(response.status).toBe(400);
+      expect(response.status).toBe(413);
       expect(await response.text()).toContain("exceeds the size limit of 1000000 bytes");
+    });
+  });
+
+  test.each(UPLOADS)("a client that sends all of a 50 MB form first gets 413: %o", async (how) => {
+    await withServer(nodeListener(openDashboard()), async (origin) => {
+      expect(await uploadThenRead(origin + BASE_PATH, how)).toMatch(TOO_LARGE_RESPONSE);
+    });
+  });
+
+  test("a client that is denied access gets that response after a 50 MB form", async () => {
+    await withServer(nodeListener(openDashboard(() => false)), async (origin) => {
+      const how = { isChunked: false, connection: "close" };
+      expect(await uploadThenRead(origin + BASE_PATH, how)).toMatch(/^HTTP.1.1 403 .*<.html>/s);
+    });
+  });
+
+  test("a client that waits after its headers gets the whole 413 page", async () => {
+    await withServer(nodeListener(openDashboard()), async (origin) => {
+      const headers = { origin, "content-length": 50_000_000 };
+      const sent = request(origin + BASE_PATH, { method: "POST", headers });
+      sent.flushHeaders();
+      const [response] = await once(sent, "response");
+      expect(await text(response)).toContain("exceeds the size limit");
+      sent.destroy();
+    });
+  });
+
+  test("the size of a form that a body parser has read is that of its fields", async () => {
+    const [id] = await insertFinished(fixture, "failed", 1);
+    const listener = nodeListener(openDashboard());
+    const body = { action: "requeue", job: String(id) };
+    const parsed: RequestListener = (request, response) => {
+      request.resume().once("end", () => listener(Object.assign(request, { body }), response));
+    };
+    await withServer(parsed, async (origin) => {
+      const sent = { method: "POST", headers: { origin }, body: " ".repeat(1_000_001) };
+      expect((await fetch(origin + BASE_PATH, sent)).url).toContain("told=requeued-1");
     });
   });
 

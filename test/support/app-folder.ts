@@ -44,7 +44,10 @@ export async function installOwnPackage(folder: string): Promise<void> {
 }
 
 /** Writes files into an app, creating their folders. */
-export function writeAppFiles(folder: string, files: Readonly<Record<string, string>>): void {
+export function writeAppFiles(
+  folder: string,
+  files: Readonly<Record<string, string | Uint8Array>>,
+): void {
   for (const [name, text] of Object.entries(files)) {
     mkdirSync(dirname(join(folder, name)), { recursive: true });
     writeFileSync(join(folder, name), text);

@@ -8,7 +8,7 @@
 import { type ChildProcess, fork } from "node:child_process";
 import { type IncomingMessage, request, type ServerResponse } from "node:http";
 import process from "node:process";
-import { pipeline } from "node:stream";
+import { finished } from "node:stream";
 import { withResolvers } from "../../base/with-resolvers.js";
 import { createToken, listenLocally } from "../commands/studio-server.js";
 import { watchModule } from "../loader/watch.js";
@@ -135,7 +135,11 @@ function forward(
   const { method, url: path, headers } = incoming;
   const upstream = request(origin, { method, path, headers, agent: false }, (response) => {
     outgoing.writeHead(response.statusCode ?? 502, response.headers);
-    pipeline(response, outgoing, () => undefined);
+    // The child may refuse a form that is still arriving. Closing now would reset the connection.
+    incoming.unpipe(upstream).resume();
+    response.on("error", fail).pipe(outgoing, { end: false });
+    response.once("end", () => finished(incoming, () => outgoing.end()));
+    outgoing.once("close", () => upstream.destroy());
   });
   incoming.pipe(upstream.on("error", fail));
 }

@@ -1,6 +1,7 @@
 /** Decodes the text files that the CLI reads. */
 import { isUtf8 } from "node:buffer";
 import { readFileSync } from "node:fs";
+import { TextDecoder } from "node:util";
 
 /** `legacy` is a code page such as Windows-1252. The bytes do not tell which. */
 type Encoding = "utf-8" | "utf-16le" | "utf-16be" | "legacy";
@@ -14,21 +15,20 @@ export function detectEncoding(bytes: Uint8Array): Encoding {
 }
 
 /** Drops a byte order mark. Bytes that are not Unicode become U+FFFD, as they do in Node and dotenv. */
-export function decodeText(bytes: Uint8Array): string {
-  const encoding = detectEncoding(bytes);
-  return new TextDecoder(encoding === "legacy" ? "utf-8" : encoding).decode(bytes);
-}
+export const createDecoder = (start: Uint8Array): TextDecoder =>
+  new TextDecoder(detectEncoding(start).replace("legacy", "utf-8"));
+
+export const decodeText = (bytes: Uint8Array): string => createDecoder(bytes).decode(bytes);
 
 /** Reads a file in which to look something up. */
 export const readTextFile = (path: string): string => decodeText(readFileSync(path));
 
 /**
- * Reads a file whose text will be stored.
+ * Decodes a file whose text will be stored.
  *
  * @throws {Error} If it has a legacy encoding, since a wrong guess would store other letters.
  */
-export function readExactText(path: string): string {
-  const bytes = readFileSync(path);
+export function decodeExactText(bytes: Uint8Array, path: string): string {
   const text = decodeText(bytes);
   if (detectEncoding(bytes) !== "legacy") return text;
   const line = text.slice(0, text.indexOf("\uFFFD")).split("\n").length;
