@@ -1,7 +1,8 @@
 /** Makes generated code look like the app's own. */
 import { existsSync, readFileSync } from "node:fs";
 import { posix } from "node:path";
-import { lineEndingOf, readCode, SOURCE_EXTENSION, type Sources } from "./app-files.js";
+import { readTextFile } from "../project/text-files.js";
+import { blankComments, lineEndingOf, SOURCE_EXTENSION, type Sources } from "./app-files.js";
 
 export interface CodeStyle {
   /** The extension of new files. */
@@ -19,7 +20,8 @@ export function detectStyle(sources: Sources, model: string): CodeStyle {
   return { extension, specifier, restyle: (code) => restyleLike(model, code) };
 }
 
-const readTsconfig = (): string => (existsSync("tsconfig.json") ? readCode("tsconfig.json") : "");
+const readTsconfig = (): string =>
+  existsSync("tsconfig.json") ? blankComments(readTextFile("tsconfig.json")) : "";
 
 /** Whether tsconfig.json leaves the aliases, and the list of folders, to other files. */
 export const hasOnlyReferences = (): boolean =>

@@ -1,6 +1,7 @@
 /** Finds the app's `db`, if it exports one that can run a worker. */
 import { existsSync } from "node:fs";
 import { UsageError } from "../command.js";
+import { describeUtf16Configs } from "../loader/aliases.js";
 import { findFrameworkImport } from "../loader/analyze.js";
 import { findInstalled, isDeclared } from "../project/packages.js";
 import { readCode, type Sources, toAppPath } from "./app-files.js";
@@ -103,6 +104,9 @@ async function findObstacle(path: string): Promise<string | undefined> {
     .match(/(?<![.\w])use[A-Z]\w+(?=\()/g)
     ?.find((name) => !new RegExp(String.raw`function ${name}|\b${name}\b(?!\()`).test(code));
   const needed = autoImport ?? (await findFrameworkImport(path));
+  // The import may be an alias of that config, and the worker could then use the app's own db.
+  const [cause] = needed === autoImport ? [] : describeUtf16Configs([path]);
+  if (cause !== undefined) throw new UsageError(`${cause} Then run init again.`);
   return needed && `needs ${needed}, which a worker cannot load`;
 }
 

@@ -3,14 +3,17 @@
  * aliases in a referenced project, which esbuild does not read.
  */
 import { existsSync, readFileSync } from "node:fs";
-import { dirname, join, resolve } from "node:path";
+import { createRequire } from "node:module";
+import { dirname, join, relative, resolve } from "node:path";
 import { runInNewContext } from "node:vm";
 import {
   createFilesMatcher,
   createPathsMatcher,
   parseTsconfig,
+  type TsConfigJson,
   type TsConfigResult,
 } from "get-tsconfig";
+import { detectEncoding } from "../project/text-files.js";
 import { memoize } from "./memoize.js";
 import { orNone } from "./or-none.js";
 
@@ -21,6 +24,31 @@ export function expandAlias(specifier: string, file: string): readonly string[] 
     .filter(({ includes }, index) => index === 0 || includes(file))
     .flatMap(({ expand }) => expand?.(specifier) ?? [])
     .map((path) => resolve(path));
+}
+
+/** Names the configs that apply to these files, but that neither esbuild nor tsx can read. */
+export function describeUtf16Configs(files: readonly string[]): readonly string[] {
+  const configs = new Set(files.flatMap((file) => findConfig(dirname(resolve(file)))));
+  // The loop also visits the configs that it adds.
+  for (const config of configs)
+    for (const path of orNone(() => listLinkedConfigs(config)).flat()) configs.add(path);
+  return [...configs].flatMap(describeUtf16File);
+}
+
+export const describeUtf16File = (path: string): readonly string[] =>
+  orNone(() => detectEncoding(readFileSync(path)))[0]?.startsWith("utf-16")
+    ? [`${relative(".", path)} is in UTF-16, which cannot be loaded. Save it as UTF-8.`]
+    : [];
+
+/** The configs that a config extends or references. */
+function listLinkedConfigs(path: string): readonly string[] {
+  const { extends: bases = [], references = [] } = parseConfigText(path);
+  const projects = references.map((project) => resolve(dirname(path), project.path));
+  return [bases, projects]
+    .flat()
+    .flatMap((name) => [name, `${name}/tsconfig.json`])
+    .flatMap((name) => orNone(() => createRequire(path).resolve(name)))
+    .filter((found) => found.endsWith(".json"));
 }
 
 interface Project {
@@ -45,11 +73,13 @@ const readReferences = (from: TsConfigResult): readonly TsConfigResult[] =>
 /** The config that it extends may be generated, or be a development dependency. */
 function readConfig(path: string): TsConfigResult {
   const [resolved] = orNone(() => parseTsconfig(path));
-  // JSON with comments is a JavaScript expression.
-  const { extends: _, ...config } =
-    resolved ?? runInNewContext(`(${readFileSync(path, "utf8")}\n)`);
+  const { extends: _, ...config }: TsConfigJson = resolved ?? parseConfigText(path);
   return { path, config };
 }
+
+/** JSON with comments is a JavaScript expression. */
+const parseConfigText = (path: string): TsConfigJson =>
+  runInNewContext(`(${readFileSync(path, "utf8")}\n)`);
 
 function findConfig(folder: string): readonly string[] {
   const found = ["tsconfig.json", "jsconfig.json"]

@@ -7,6 +7,7 @@ import { pathToFileURL } from "node:url";
 import { inspect } from "node:util";
 import * as esbuild from "esbuild";
 import { UsageError } from "../command.js";
+import { describeUtf16Configs, describeUtf16File } from "./aliases.js";
 import { importBundle, type ModuleExports } from "./bundle.js";
 import { IS_NODE, warn } from "./runtime.js";
 
@@ -38,7 +39,7 @@ export async function importModules(
       ? `\nWith --no-bundle, TypeScript and path aliases need tsx. Install it in your app, and ${LIST_AS_DEPENDENCY}`
       : "";
     throw new UsageError(
-      `${files.join(", ")} could not be imported:\n${addAdvice(await describeLoadError(error))}${advice}`,
+      `${files.join(", ")} could not be imported:\n${addAdvice(await describeLoadError(error, files))}${advice}`,
     );
   }
 }
@@ -90,17 +91,34 @@ export function assertExists(file: string): void {
     throw new UsageError(`File not found: ${resolve(file)}.\n${DEPLOY_SOURCES}`);
 }
 
-export async function describeLoadError(error: unknown): Promise<string> {
+/** @param files The files that were imported, for an error that does not say where it arose. */
+export async function describeLoadError(
+  error: unknown,
+  files: readonly string[] = [],
+): Promise<string> {
   const { errors, warnings } = Object(error) as Partial<esbuild.BuildFailure>;
-  if (errors !== undefined && warnings !== undefined) {
-    // esbuild's notes advise changing its options, which the user cannot do.
-    const messages = errors.map((message) => ({ ...message, notes: [] }));
-    return (await esbuild.formatMessages(messages, { kind: "error" })).join("").trimEnd();
-  }
-  return inspect(error).replace(
+  if (errors !== undefined && warnings !== undefined) return describeBuildErrors(errors);
+  const text = inspect(error).replace(
     /\n\s+at .*(\bnode:|drizzle-queue-\w+[\\/]app\.mjs|[\\/]dist[\\/]cli[\\/]).*?( \{)?$/gm,
     "$2",
   );
+  return [text, ...(/MODULE_NOT_FOUND/.test(text) ? describeUtf16Configs(files) : [])].join("\n");
+}
+
+async function describeBuildErrors(errors: readonly esbuild.Message[]): Promise<string> {
+  const causes = errors.flatMap(({ text, location }) => {
+    const files = location === null ? [] : [location.file];
+    return text.startsWith("Could not resolve")
+      ? describeUtf16Configs(files)
+      : files.flatMap(describeUtf16File);
+  });
+  const messages = errors
+    // The quoted line of a file in UTF-16 is unreadable.
+    .filter(({ location }) => describeUtf16File(location?.file ?? "").length === 0)
+    // esbuild's notes advise changing its options, which the user cannot do.
+    .map((message) => ({ ...message, notes: [] }));
+  const formatted = await esbuild.formatMessages(messages, { kind: "error" });
+  return (formatted.join("") + [...new Set(causes)].join("\n")).trimEnd();
 }
 
 function addAdvice(text: string): string {
@@ -112,7 +130,8 @@ const LIST_AS_DEPENDENCY = 'list it under "dependencies" in package.json, not "d
 const DEPLOY_SOURCES =
   "If this fails only in production, deploy your source files and tsconfig.json too, or pass the compiled file, such as dist/queue/worker.js.";
 
-const ADVICE: readonly (readonly [RegExp, string])[] = [
+const ADVICE: readonly (readonly [RegExp, string?])[] = [
+  [/ is in UTF-16, /],
   [/\bBun is not defined|'bun'|'bun:/, "This app needs Bun. Run: bunx --bun drizzle-queue"],
   [
     /'server-only'|imported from a Client Component/,

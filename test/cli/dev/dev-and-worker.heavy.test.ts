@@ -1,13 +1,22 @@
-import { existsSync, rmSync } from "node:fs";
+import { existsSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { afterAll, beforeEach, describe, expect, test } from "vitest";
+import { afterAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
 import { freePort } from "../../../examples/support/postgres-server.js";
+import { TOO_LARGE_RESPONSE, UPLOADS, uploadThenRead } from "../../dashboard/upload.js";
 import { createAppFolder, installOwnPackage, writeAppFiles } from "../../support/app-folder.js";
 import { openFixture } from "../../support/fixture.js";
 import { type CliProcess, startCli } from "../studio-process.js";
 
 const fixture = await openFixture();
-const folder = createAppFolder(["drizzle-orm", "zod", "croner", "pg", "postgres", "esbuild"]);
+const folder = createAppFolder([
+  "drizzle-orm",
+  "zod",
+  "croner",
+  "pg",
+  "postgres",
+  "esbuild",
+  "@vercel/nft",
+]);
 afterAll(async () => {
   rmSync(folder, { recursive: true });
   await fixture.close();
@@ -370,3 +379,25 @@ test("check defaults to the worker's file, and uses its handlers", async () => {
   expect(await cli.exited).toBe(1);
   expect(cli.output()).toContain("invalid_type");
 });
+
+test.each([["dev"], ["studio", "worker.ts", "--url-variable", "APP_URL"]])(
+  "%s answers a form of 50 MB with 413",
+  SLOW,
+  async (...args) => {
+    const { url } = await startCli(folder, [...args, "--port", String(await freePort())]);
+    for (const how of UPLOADS) expect(await uploadThenRead(url, how)).toMatch(TOO_LARGE_RESPONSE);
+    expect((await fetch(url)).status).toBe(200);
+  },
+);
+
+test.each(["dev", "worker", "build", "check", "studio"])(
+  "%s names a tsconfig.json in UTF-16",
+  SLOW,
+  async (command) => {
+    const config = join(folder, "tsconfig.json");
+    writeFileSync(config, "\uFEFF{}", "utf16le");
+    onTestFinished(() => rmSync(config));
+    const cli = await startCli(folder, [command, "worker.ts"], { DATABASE_URL: fixture.url });
+    await expect.poll(cli.output, SLOW).toContain("tsconfig.json is in UTF-16, which cannot be");
+  },
+);

@@ -6,7 +6,7 @@ import { importModule } from "../../../src/cli/loader/import-modules.js";
 import { createAppFolder, writeAppFiles } from "../../support/app-folder.js";
 
 /** Writes an app, and imports its main.ts as the command line does. */
-export async function loadFiles(files: Readonly<Record<string, string>>) {
+export async function loadFiles(files: Readonly<Record<string, string | Uint8Array>>) {
   const folder = createAppFolder([]);
   onTestFinished(() => rmSync(folder, { recursive: true }));
   // Vitest leaves a bundle in node_modules to Node.
