@@ -9,6 +9,7 @@ import type { CodeStyle } from "./code-style.js";
 import { type Connection, fromVariable, planConnection } from "./connection.js";
 import { DRIZZLE_ADAPTERS, type Driver, findConnectingCode } from "./db-module.js";
 import type { KitConfig } from "./kit-config.js";
+import { copyDeclarations, readRelationsOption } from "./relations.js";
 import { listSchemaFiles } from "./schema-file.js";
 import { planTls, type Tls } from "./tls.js";
 
@@ -36,9 +37,10 @@ export async function planDbFile(request: DbFileRequest): Promise<DbFile> {
     throw new UsageError(
       `Found no db for the worker, and cannot write one for the driver "${config.driver}" of ${configFile}. Pass --db <file>, naming a module with: export const db = drizzle(…)`,
     );
-  const appCode = (
-    await Promise.all([...findConnectingCode(sources).values()].map(normalizeCode))
-  ).join("");
+  const modules = new Map<string, string>();
+  for (const [file, code] of findConnectingCode(sources))
+    modules.set(file, await normalizeCode(code));
+  const appCode = [...modules.values()].join("");
   const start = configFile.endsWith(".json") ? "export default " : "";
   const configCode = await normalizeCode(start + readCode(configFile));
   const found = { credentials: config.dbCredentials ?? {}, configCode, appCode };
@@ -46,9 +48,12 @@ export async function planDbFile(request: DbFileRequest): Promise<DbFile> {
     ? fromVariable(request.urlVariable)
     : planConnection(found);
   const tls = planTls(found, connection.urlVariable, request.driver);
+  const schema = isV1("drizzle-orm")
+    ? importRelations(request, modules)
+    : importSchema(request, appCode);
   return {
-    code: formatFile(request, connection, tls, appCode),
-    notes: [...describeVariables(connection), ...describeTls(tls, path)],
+    code: formatFile(request, { ...connection, schema, tls }, appCode),
+    notes: [...describeVariables(connection), ...describeTls(tls, path), ...(schema.notes ?? [])],
     urlVariable: connection.urlVariable,
   };
 }
@@ -93,12 +98,10 @@ pool.on("connect", (client: NodeJS.EventEmitter) => client.on("error", () => und
 
 function formatFile(
   request: DbFileRequest,
-  { options }: Connection,
-  tls: Tls | undefined,
+  { options, schema, tls }: Connection & { schema: SchemaCode; tls: Tls | undefined },
   appCode: string,
 ): string {
   const { driver, style } = request;
-  const schema = isV1("drizzle-orm") ? importRelations(request) : importSchema(request, appCode);
   const imports = [
     ...(tls?.code.includes("readFileSync") ? ['import { readFileSync } from "node:fs";'] : []),
     `import { drizzle } from "drizzle-orm/${DRIZZLE_ADAPTERS[driver]}";`,
@@ -138,16 +141,32 @@ const forExtension = (code: string, extension: string): string =>
 interface SchemaCode {
   readonly imports: readonly string[];
   readonly options: readonly (string | false | undefined)[];
+  readonly notes?: readonly string[];
 }
 
 /** Drizzle 1.0 takes relations instead of the schema, and its tables have their own casing. */
-function importRelations({ sources, style, path }: DbFileRequest): SchemaCode {
+function importRelations({ sources, style, path }: DbFileRequest, modules: Sources): SchemaCode {
+  for (const [file, code] of modules) {
+    const value = readRelationsOption(code);
+    const imports = value && copyDeclarations(value, { file, code, folder: posix.dirname(path) });
+    if (!imports) continue;
+    const notes = /defineRelations/.test(value + imports.join())
+      ? [
+          `It has a copy of the relations in ${file}. Move them to a module of their own, so that both files can import them.`,
+        ]
+      : [];
+    return { imports, options: [value === "relations" ? value : `relations: ${value}`], notes };
+  }
+  // The option may reach `drizzle()` through a parameter or a framework.
   const imports = [...sources].flatMap(([file, code]) => {
-    const name = /export const (\w+)\s*=\s*defineRelations\(/.exec(code)?.[1];
+    const name = /export const (\w+)[^=;]*=\s*defineRelations\b/.exec(code)?.[1];
     const clause = name === "relations" ? name : `${name} as relations`;
     return name ? `import { ${clause} } from "${style.specifier(posix.dirname(path), file)}";` : [];
   });
-  return imports.length === 1 ? { imports, options: ["relations"] } : { imports: [], options: [] };
+  if (imports.length === 1) return { imports, options: ["relations"] };
+  const hasRelations = imports.length > 0 || [...modules.values()].some(readRelationsOption);
+  const warning = `Warning: your relations could not be copied. Pass them to drizzle() in ${path}, or db.query will be empty.`;
+  return { imports: [], options: [], notes: hasRelations ? [warning] : [] };
 }
 
 function importSchema(

@@ -8,8 +8,11 @@ const TOKEN = new RegExp(String.raw`${STRING}|\x60[^\x60]*\x60|[^]`, "g");
 const IDENTIFIER = new RegExp(String.raw`${STRING}|(?<![.\w])[A-Za-z_]\w*\b(?![:(])`, "g");
 const MAX_INLINING_DEPTH = 4;
 
+const readAfter = (code: string, start: RegExp): string | undefined =>
+  readLinesAfter(code, start)?.replaceAll(/\s+/g, " ");
+
 /** Returns the expression that follows the first match of `start`. */
-function readAfter(code: string, start: RegExp): string | undefined {
+export function readLinesAfter(code: string, start: RegExp): string | undefined {
   const match = start.exec(code);
   if (match === null) return undefined;
   let [expression, depth] = ["", 0];
@@ -19,7 +22,7 @@ function readAfter(code: string, start: RegExp): string | undefined {
     if (")]}".includes(token)) depth--;
     expression += token;
   }
-  return expression.trim().replaceAll(/\s+/g, " ");
+  return expression.trim();
 }
 
 function inlineConstants(code: string, expression: string, depth: number): string {
@@ -47,6 +50,14 @@ export function readExpression(code: string, start: RegExp): string | undefined 
     expression &&
     inlineConstants(code, expression, MAX_INLINING_DEPTH).replaceAll(/env\["(\w+)"\]/g, "env.$1")
   );
+}
+
+/** The variables and functions that an expression uses, apart from its own parameters. */
+export function namesIn(expression: string): readonly string[] {
+  const code = expression.replaceAll(new RegExp(String.raw`${STRING}|\.{3}|/\*.*?\*/`, "g"), " ");
+  const own = `true false null return ${code.match(/\([^()]*\) =>/g)?.join()}`.split(/\W/);
+  const names = code.match(/(?<![.\w$])[a-z_$][\w$]*(?![\w$:])/gi) ?? [];
+  return names.filter((name) => !own.includes(name));
 }
 
 /** The names that look like environment variables, whether read directly or through a wrapper. */

@@ -1,5 +1,5 @@
 /** The `db` that `init` writes for an app that exports none. */
-import { existsSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test } from "vitest";
 import { findEnvFiles } from "../../../src/cli/project/env-files.js";
@@ -355,4 +355,72 @@ test.each<[string, Files, string]>([
   ],
 ])("passes the schema for { %s }", async (properties, files, expected) => {
   expect(await generate({ ...config(properties), ...files })).toContain(expected);
+});
+
+const V1 = installed({ "drizzle-orm": "1.0.0-rc.6" });
+const SCHEMA_IMPORTS = `import { defineRelations } from "drizzle-orm"; import * as schema from "./schema";`;
+const COPIED_IMPORTS = `import { defineRelations } from "drizzle-orm"; import * as schema from "../db/schema";`;
+
+test.each([
+  ['import { relations } from "./r";', "relations", 'import { relations } from "../db/r";'],
+  [
+    'import { x, all as relations } from "@acme/db";',
+    "relations",
+    'import { all as relations } from "@acme/db";',
+  ],
+  ['import all, { x } from "../r.js";', "relations: all", 'import all from "../r.js";'],
+  ['import * as all from ".";', "relations: all.relations", 'import * as all from "../db";'],
+  [
+    'import { a } from "@/a"; import { b } from "./b";',
+    "relations: { ...a, ...b }",
+    'import { a } from "@/a"; import { b } from "../db/b";',
+  ],
+  [SCHEMA_IMPORTS, "relations: defineRelations(schema)", COPIED_IMPORTS],
+  [
+    `${SCHEMA_IMPORTS} const tables = { ...schema };
+    export const relations: Relations = defineRelations(tables, (r) => ({ posts: { a: r.one.posts({ optional: false }) } }));`,
+    "relations",
+    `${COPIED_IMPORTS} const tables = { ...schema }; const relations = defineRelations(tables, (r) => ({ posts: { a: r.one.posts({ optional: false }) } }));`,
+  ],
+])("on Drizzle 1.0, passes the relations of: %s", async (before, option, expected) => {
+  const text = await generate({
+    ...V1,
+    ...dbModule(`${before}\nconst db = drizzle(process.env.APP_DB!, { ${option} }); use(db, x);`),
+    "src/other.ts": "export const other = defineRelations({});",
+  });
+  expect(text).toContain(`"drizzle-orm/node-postgres"; ${expected} function requireEnv`);
+  expect(text).toContain(`}, ${option}, });`);
+  expect(text.includes("a copy of the relations")).toBe(expected.includes("defineRelations"));
+});
+
+test("on Drizzle 1.0, finds the relations that a factory is given", async () => {
+  const factory = dbModule('export const connect = (relations) => drizzle("", { relations });');
+  const defined = { "src/r.ts": "export const all: All = defineRelations<S>({});" };
+  expect(await generate({ ...V1, ...factory, ...defined })).toContain("{ all as relations }");
+});
+
+test.each([
+  'export const connect = (relations) => drizzle("", { relations });',
+  'const relations = build("hunter2"); use(drizzle("", { relations }));',
+])("on Drizzle 1.0, warns if it cannot copy the relations of: %s", async (code) => {
+  const text = await generate({ ...V1, ...dbModule(code) });
+  expect(text).toContain("Warning: your relations could not be copied");
+});
+
+const REFERENCES = { "tsconfig.json": '{ "references": [{ "path": "./tsconfig.app.json" }] }' };
+
+test.each([
+  ["tsconfig.json", {}, 2],
+  ["tsconfig.app.json", REFERENCES, 0],
+  [
+    "tsconfig.app.json",
+    { ...REFERENCES, ...dbModule('import { url } from "@/env";\nexport const db = drizzle(url);') },
+    2,
+  ],
+])("names %s if it is in UTF-16 (%#)", async (file, files, code) => {
+  enterApp({ ...ENV, ...files });
+  writeFileSync(file, "\uFEFF{}", "utf16le");
+  const result = await init();
+  expect(result.errors + result.output).toContain(`${file} is in UTF-16`);
+  expect(result.code).toBe(code);
 });
