@@ -15,12 +15,8 @@ import type { StoredJob } from "../row/read.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import { parseNameFilter } from "./name-filter.js";
 import type { FailuresRequest } from "./sql/list-failures.js";
-import type {
-  ListJobsRequest,
-  PageCursor,
-  RecentJobsFilter,
-  ValidatedJobFilter,
-} from "./sql/list-jobs.js";
+import type { ListJobsRequest, PageCursor, ValidatedJobFilter } from "./sql/list-jobs.js";
+import type { RecentJobsFilter } from "./sql/recent-jobs.js";
 import {
   parseStateFilters,
   parseTimeRange,

@@ -27,3 +27,7 @@ export function parseNameFilter(
  */
 export const HAS_NAME_SQL = `(name = $name::text
   or ($earlierNames::text is not null and name = any((select $earlierNames::text::text[])::text[])))`;
+
+/** SQL for a table with one `job_name` for each name that a {@link ValidNameFilter} matches. */
+export const EACH_NAME_SQL =
+  "unnest(array_prepend($name::text, $earlierNames::text::text[])) as wanted (job_name)";

@@ -69,7 +69,7 @@ describe("admin.listJobs", () => {
   });
 
   test.each([
-    ["done", "paginates past", [0, 0, 2]],
+    ["done", "uses an index to skip", [2]],
     ["failed", "uses an index to skip", [2]],
   ] as const)(
     "a name filter finds the only two matches among 45,000 %s jobs, and %s the rest",

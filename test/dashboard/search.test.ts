@@ -165,7 +165,7 @@ describe("lists", () => {
     expect(listedIds(await recent("?queue=mails"))).toEqual([mail]);
     expect(listedIds(await recent(`?tag=customer%3Dacme&before=${mail}`))).toEqual([tagged]);
     await addNewerJobs(20_000);
-    const { body, text } = await browse(fixture).get("/recent?name=report");
+    const { body, text } = await browse(fixture).get("/recent?status=failed");
     expect(text).toContain("No matches among the 20,000 jobs searched. Search further");
     const next = /rel="next" href="([^"]*)"/.exec(body)?.[1]?.replaceAll(/&(amp|#38);/g, "&");
     expect(listedIds(await recent(String(next)))).toEqual([failed]);

@@ -70,6 +70,7 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   FIND_TAGGED_IDS: BOOLEANS,
   COUNT_TAGGED_JOBS: BOOLEANS,
   LIST_JOBS: PAGES,
+  LIST_NAMED_JOBS: BOOLEANS,
   LIST_READY_WAITS: BOOLEANS,
   SEARCH_KEYS: [idempotencyIndex("processedKeys"), ORDERING_INDEXES[0]],
   FIND_RECORDS_BY_ID: ["processedKeys", "journal"],
@@ -209,25 +210,28 @@ export const STATEMENT_CALLS: readonly Call[] = [
   ),
   ...INSERTS,
   (executor) => claimJobs(executor, tables, claimRequest({ hasBacklog: true, prefetch: 1_000 })),
-  (executor) =>
-    listJobs(executor, tables, {
-      status: "done",
-      errorHash: null,
-      retrying: null,
-      phase: null,
-      since: null,
-      until: null,
-      enqueuedSince: null,
-      enqueuedUntil: null,
-      payload: null,
-      where: null,
-      limitKey: null,
-      earlierNames: null,
-      queue: null,
-      name: null,
-      limit: 1,
-      after: null,
-    }),
+  ...[null, "a"].map(
+    (name): Call =>
+      (executor) =>
+        listJobs(executor, tables, {
+          status: "done",
+          errorHash: null,
+          retrying: null,
+          phase: null,
+          since: null,
+          until: null,
+          enqueuedSince: null,
+          enqueuedUntil: null,
+          payload: null,
+          where: null,
+          limitKey: null,
+          earlierNames: null,
+          queue: null,
+          name,
+          limit: 1,
+          after: null,
+        }),
+  ),
   ...SETTLE_ITEMS.map(
     (item): Call =>
       (executor) =>

@@ -2,6 +2,7 @@
  * Fills a page of jobs by calling `listJobs` repeatedly, since one call may return a short page.
  */
 import type { PgExecutor } from "../../db/executor.js";
+import { allJobNames, type FormerNamesByJob } from "../../define/earlier-names.js";
 import type { QueueAdmin } from "../admin.js";
 import type { JobFilter, JobPage } from "../job-pages.js";
 import type { JobCounts } from "../sql/count-jobs.js";
@@ -41,13 +42,14 @@ export function listFullJobPage(
   admin: QueueAdmin,
   db: PgExecutor,
   { fillMs = 0, ...filter }: PageScanOptions | TaggedPageOptions,
+  definitions: FormerNamesByJob = {},
 ): Promise<ScannedJobPage> {
   if (isTagSelector(filter)) return listTaggedPage(admin, db, filter);
   // Validate here, since `listJobs` is not called if no job is running.
   parseStateFilters("listJobs()", filter, [filter.status]);
   const deadlineMs = performance.now() + fillMs;
   if (filter.status === "running" && filter.queue === undefined)
-    return fillPageOfRunningJobs(admin, db, filter, deadlineMs);
+    return fillPageOfRunningJobs(admin, db, filter, deadlineMs, definitions);
   return scanUntilPageFull(admin, db, filter, deadlineMs);
 }
 
@@ -91,13 +93,16 @@ async function fillPageOfRunningJobs(
   db: PgExecutor,
   { after, limit, ...filter }: PageScanOptions,
   deadlineMs: number,
+  definitions: FormerNamesByJob,
 ): Promise<ScannedJobPage> {
   const cursorQueue = after === undefined ? "" : parseCursorQueue(after);
   // The cursor is invalid. Let `listJobs` throw the appropriate error.
   if (cursorQueue === undefined)
     return { ...(await admin.listJobs(db, { ...filter, after })), searched: 0 };
   const counts = await admin.countJobs(db, { limit: MAX_COUNTED_JOBS });
-  const running = countRunningByQueue(counts, filter);
+  const names = filter.name === undefined ? undefined : allJobNames(definitions, filter.name);
+  const named = counts.filter(({ name }) => names?.includes(name) ?? true);
+  const running = countRunningByQueue(named, filter);
   const jobs: TaggedJob[] = [];
   for (const queue of [...running.keys()].toSorted().filter((each) => each >= cursorQueue)) {
     const expectedCount = Math.min(limit - jobs.length, running.get(queue) ?? 0);
@@ -143,13 +148,12 @@ function parseCursorQueue(next: string): string | undefined {
 /** Counts running jobs per queue, including expired leases. Omits queues that have none. */
 function countRunningByQueue(
   counts: readonly JobCounts[],
-  { name: nameFilter, phase }: Pick<JobFilter, "name" | "phase">,
+  { phase }: Pick<JobFilter, "phase">,
 ): ReadonlyMap<string, number> {
   const running = new Map<string, number>();
-  for (const { queue, name, running: leased, lost } of counts) {
+  for (const { queue, running: leased, lost } of counts) {
     const count = (phase === "lost" ? 0 : leased) + (phase === "leased" ? 0 : lost);
-    if (count === 0 || (nameFilter !== undefined && nameFilter !== name)) continue;
-    running.set(queue, (running.get(queue) ?? 0) + count);
+    if (count > 0) running.set(queue, (running.get(queue) ?? 0) + count);
   }
   return running;
 }

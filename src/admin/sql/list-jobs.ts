@@ -1,13 +1,9 @@
 /** Lists jobs, either with keyset pagination or as a complete list of ids. */
 import type { Executor, Row } from "../../db/executor.js";
-import {
-  readIntegers,
-  statement,
-  statementByShape,
-  type Values,
-} from "../../db/statements/statement.js";
+import { readIntegers, statementByShape, type Values } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
+import { jobKindSql } from "../../engine/prune/stored-retention.js";
 import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
 import type { StoredJob } from "../../row/read.js";
 import {
@@ -19,7 +15,7 @@ import {
   isReady,
 } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
-import { HAS_NAME_SQL, type ValidNameFilter } from "../name-filter.js";
+import { EACH_NAME_SQL, HAS_NAME_SQL, type ValidNameFilter } from "../name-filter.js";
 import {
   hasSearchFilter,
   hasTimeRange,
@@ -56,7 +52,7 @@ export interface ValidatedJobFilter extends ValidStateFilters, ValidNameFilter {
 }
 
 /** The WHERE conditions on `scanned` for all job filters except the state and the queue. */
-const optionalFiltersSql = (
+export const optionalFiltersSql = (
   fingerprint = ERROR_FINGERPRINT_SQL,
   isSearch = true,
 ): string => `($name::text is null or ${HAS_NAME_SQL})
@@ -102,13 +98,13 @@ export const toCursorParams = ({ at, id, queue, priority, key }: PageCursor): Va
 });
 
 /**
- * Parses a page's rows. `job` contains a job and its cursor as JSON. One extra row has a null
- * `job`, and its `last` column contains the cursor at which the scan stopped.
+ * Parses a page's rows. `job` contains a job and its cursor as JSON. The page ends at the first row
+ * with a null `job`, whose `last` column contains the cursor at which the scan stopped.
  */
 function parsePage(rows: readonly Row[], limit: number): ListJobsResult {
-  const found = rows.filter((row) => row["job"] !== null);
-  const endRow = rows.find((row) => row["job"] === null);
-  const last = found.length < limit ? endRow?.["last"] : found.at(-1)?.["job"];
+  const end = rows.findIndex((row) => row["job"] === null);
+  const found = rows.slice(0, end < 0 ? limit : Math.min(end, limit));
+  const last = found.length < limit ? rows[end]?.["last"] : found.at(-1)?.["job"];
   const next = typeof last === "string" ? parseRowCursor(last) : null;
   return { jobs: found.map(readStoredJob), next };
 }
@@ -138,6 +134,8 @@ export interface IndexScan {
   /** SQL for the hash that the `error` filter compares. @default that of `last_error` */
   readonly fingerprint?: string;
   readonly at: string;
+  /** Set if the scan is repeated for each of a job's names, which `where` reads as `job_name`. */
+  readonly isPerName?: true;
 }
 
 /** Unfinished jobs that no ordering key blocks, by queue and then in claim order. */
@@ -194,6 +192,14 @@ const FINISHED_JOBS_SCAN: IndexScan = {
   at: "finished_at",
 };
 
+/** The finished jobs of one name, latest first, using the index for retention. */
+const FINISHED_JOBS_BY_NAME_SCAN: IndexScan = {
+  ...FINISHED_JOBS_SCAN,
+  name: "ended_named",
+  where: `${isFinished()} and ${jobKindSql()} = $status::text || ' ' || job_name`,
+  isPerName: true,
+};
+
 /** The failed jobs of one queue and job name, latest first, using their dedicated index. */
 const FAILED_JOBS_BY_NAME_SCAN: IndexScan = {
   ...FINISHED_JOBS_SCAN,
@@ -206,14 +212,24 @@ export interface PageQueryVariant extends IndexScan {
   readonly isFirst: boolean;
 }
 
+/**
+ * Merges the pages of a job's names, latest first. The row that marks where one scan stopped sorts
+ * among the jobs and ends the page, since that name may have unread jobs beyond it.
+ */
+const mergeNamesSql = (pageSql: string): string => `
+  select job, last from ${EACH_NAME_SQL} cross join lateral (${pageSql}) as part
+  cross join lateral json_to_record(coalesce(job, last)::json) as sort_key (at numeric, id bigint)
+  order by sort_key.at desc nulls last, sort_key.id desc, job is null`;
+
 const jobPageSql = (variant: PageQueryVariant): string => {
   const { where, orderBy, afterCursorSql, at, fingerprint, isFirst } = variant;
   // Select raw rows here, so that result columns are computed only for rows that pass the filter.
+  // With a constant limit, a planner that expects few rows may read and sort all of them.
   const scanSql = `
     select * from {jobs} where ${where} ${isFirst ? "" : `and ${afterCursorSql}`} order by ${orderBy}`;
   const text = `
     with page as materialized (
-      select ${STORED_JOB_COLUMNS}, ${epochMicrosTextSql(at)} as at from (${scanSql} limit ${MAX_SCANNED_ROWS}) as scanned
+      select ${STORED_JOB_COLUMNS}, ${epochMicrosTextSql(at)} as at from (${scanSql} limit (select ${MAX_SCANNED_ROWS})) as scanned
       where status = $status::text and ${optionalFiltersSql(fingerprint)} and ($queue::text is null or queue = $queue::text)
       limit $limit::int
     )
@@ -224,10 +240,10 @@ const jobPageSql = (variant: PageQueryVariant): string => {
       select to_json(last_scanned)::text
       from (
         select id, queue, priority, ordering_key, ${isBlocked()} as is_blocked, ${epochMicrosTextSql(at)} as at
-        from (${scanSql} offset ${MAX_SCANNED_ROWS} - 1 limit 1) as scanned
+        from (${scanSql} offset (select ${MAX_SCANNED_ROWS} - 1) limit 1) as scanned
       ) as last_scanned
     ) end`;
-  return withoutJit(text, "job", "last");
+  return withoutJit(variant.isPerName ? mergeNamesSql(text) : text, "job", "last");
 };
 
 const LIST_JOBS = statementByShape<PageQueryVariant>(
@@ -240,8 +256,8 @@ const LIST_JOBS = statementByShape<PageQueryVariant>(
  * Returns a page of the jobs in one state. Takes no locks.
  *
  * Reads at most {@link MAX_SCANNED_ROWS} rows of one index. Queued jobs span two indexes: those
- * that an ordering key blocks are listed after the others. Failed jobs filtered by queue or name
- * use a dedicated index.
+ * that an ordering key blocks are listed after the others. Finished jobs filtered by name, and
+ * failed jobs filtered by queue, use an index that skips the others.
  */
 export async function listJobs(
   executor: Executor,
@@ -273,17 +289,18 @@ async function listFinishedJobs(
   request: ListJobsRequest,
 ): Promise<ListJobsResult> {
   const { status, queue, name, earlierNames } = request;
+  const anyQueueScan = name === null ? FINISHED_JOBS_SCAN : FINISHED_JOBS_BY_NAME_SCAN;
   if (status !== "failed" || (queue ?? name) === null)
-    return scanPage(executor, tables, FINISHED_JOBS_SCAN, request);
+    return scanPage(executor, tables, anyQueueScan, request);
   if (filtersWithinName(request)) {
     const isOneSource = queue !== null && name !== null && earlierNames === null;
-    const scan = isOneSource ? FAILED_JOBS_BY_NAME_SCAN : FINISHED_JOBS_SCAN;
+    const scan = isOneSource ? FAILED_JOBS_BY_NAME_SCAN : anyQueueScan;
     return scanPage(executor, tables, scan, request);
   }
   const isFirst = request.after === null;
   const rows = await executor.run(LIST_FAILED_JOBS(tables, isFirst, toQueryParams(request)));
   const hasManySources = rows.some(({ overflow }) => overflow === true);
-  if (hasManySources) return scanPage(executor, tables, FINISHED_JOBS_SCAN, request);
+  if (hasManySources) return scanPage(executor, tables, anyQueueScan, request);
   return parsePage(rows, request.limit);
 }
 
@@ -337,49 +354,6 @@ const LIST_FAILED_JOBS = statementByShape<boolean>(
   (isFirst) => failedJobsPageSql(isFirst ? "" : `and ${FINISHED_JOBS_SCAN.afterCursorSql}`),
   "list_failed_jobs",
 );
-
-/** A validated job filter whose state is optional. */
-export interface RecentJobsFilter extends Omit<ValidatedJobFilter, "status"> {
-  readonly status: JobState | null;
-}
-
-const RECENT_JOBS_SQL = "select * from {jobs} where id < $before::bigint order by id desc";
-
-const LIST_RECENT_JOBS = statement(
-  "list_recent_jobs",
-  withoutJit(
-    `
-    with page as materialized (
-      select ${STORED_JOB_COLUMNS} from (${RECENT_JOBS_SQL} limit ${MAX_SCANNED_ROWS}) as scanned
-      where ($status::text is null or status = $status::text) and ($queue::text is null or queue = $queue::text) and ${optionalFiltersSql()}
-      limit $limit::int + 1
-    )
-    select to_json(page)::text as job, null as last from page
-    union all
-    select null, case when (select count(*) from page) <= $limit::int then (
-      select id::text from (${RECENT_JOBS_SQL} offset ${MAX_SCANNED_ROWS} - 1 limit 1) as scanned
-    ) end`,
-    "job",
-    "last",
-  ),
-);
-
-/**
- * Lists the matching jobs with an id below `before`, newest first. Reads at most
- * {@link MAX_SCANNED_ROWS} rows, and takes no locks. `nextId` is the next page's `before`.
- */
-export async function listRecentJobs(
-  executor: Executor,
-  tables: TableNames,
-  { limitKey, ...request }: RecentJobsFilter & Readonly<{ before: number; limit: number }>,
-): Promise<{ readonly jobs: readonly StoredJob[]; readonly nextId: number | null }> {
-  const rows = await executor.run(LIST_RECENT_JOBS(tables, { ...request, limit_key: limitKey }));
-  const found = rows.filter(({ job }) => job !== null);
-  const page = await addChildProgress(executor, tables, found.slice(0, request.limit));
-  const jobs = page.map(readStoredJob);
-  const [lastScanned] = readIntegers(rows.find(({ job }) => job === null)?.["last"]);
-  return { jobs, nextId: (found.length > jobs.length ? jobs.at(-1)?.id : lastScanned) ?? null };
-}
 
 /** A search has its own variant, so that only it needs a grant on the payload. */
 interface MatchShape {

@@ -5,7 +5,8 @@ import { suggestPayloadConditions } from "../../admin/payload-filters.js";
 import type { ScannedJobPage } from "../../admin/report/fill-page.js";
 import { listFullJobPage } from "../../admin/report/fill-page.js";
 import type { Count } from "../../admin/sql/count-states.js";
-import { listRecentJobs, MAX_SCANNED_ROWS } from "../../admin/sql/list-jobs.js";
+import { MAX_SCANNED_ROWS } from "../../admin/sql/list-jobs.js";
+import { listRecentJobs, listRecentJobsByName } from "../../admin/sql/recent-jobs.js";
 import { hasSearchFilter } from "../../admin/state-filters.js";
 import type { TaggedJob } from "../../admin/tag-lookup.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
@@ -102,7 +103,7 @@ async function findRecentJobs(request: PageRequest, selection: JobsQuery): Promi
 }
 
 async function fillRecentPage(
-  { db, tables, appQueue }: PageRequest,
+  { db, tables, appQueue, isRefresh }: PageRequest,
   selection: JobsQuery,
   before: number,
   deadlineMs: number,
@@ -111,13 +112,20 @@ async function fillRecentPage(
   const filter = { status, name, queue, error, limitKey, ...toStateFilters(selection) };
   const request = { ...parseRecentFilter(filter, appQueue.jobs), before, limit: PAGE_SIZE };
   const jobs: TaggedJob[] = [];
+  const executor = toExecutor("dashboard", db);
   for (let scans = 1; ; scans += 1) {
-    const page = await listRecentJobs(toExecutor("dashboard", db), tables, request);
+    const page = await listRecentJobs(executor, tables, request);
     jobs.push(...page.jobs);
     const searched = page.nextId !== null && jobs.length < PAGE_SIZE ? scans * MAX_SCANNED_ROWS : 0;
+    Object.assign(request, { before: page.nextId, limit: PAGE_SIZE - jobs.length });
+    const mayBeRare = searched > 0 && scans === 1 && !isRefresh;
+    const rest = mayBeRare && (await listRecentJobsByName(executor, tables, request));
+    if (rest) {
+      const next = rest.nextId?.toString() ?? null;
+      return { jobs: [...jobs, ...rest.jobs], next, searched: 0, isLong: true };
+    }
     if (searched === 0 || performance.now() >= deadlineMs)
       return { jobs, next: page.nextId?.toString() ?? null, searched, isLong: scans > 1 };
-    Object.assign(request, { before: page.nextId, limit: PAGE_SIZE - jobs.length });
   }
 }
 
@@ -145,7 +153,7 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
   const after = query.get("after") || undefined;
   const fillMs = getSearchBudgetMs(selection, after);
   const filter = { ...toJobSelection(selection), after, limit: PAGE_SIZE, fillMs };
-  const { jobs, next, searched } = await listFullJobPage(admin, db, filter);
+  const { jobs, next, searched } = await listFullJobPage(admin, db, filter, request.appQueue.jobs);
   const failures = after === undefined && (await foldedGroups(request, selection));
   const listed = await loadListDetails(request, jobs);
   const counts = await loadListCounts(request, selection, { jobs, next, searched });
