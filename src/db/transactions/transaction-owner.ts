@@ -4,6 +4,8 @@
  * A transaction is identified by the `options` object of its session. That is the only object that
  * every Drizzle driver passes on to a savepoint, and an app's proxy of `tx` has it too.
  */
+import { isObject } from "../../base/options.js";
+import { tryOrUndefined } from "../../base/safe-read.js";
 import { getSession } from "../drivers/wrappers.js";
 import { isTransaction } from "../executor.js";
 
@@ -12,8 +14,7 @@ export type AsOwner = <T>(call: () => T) => T;
 
 interface Owner {
   readonly asOwner: AsOwner;
-  /** In a test, a commit can be a savepoint. The transaction around it is not the job's. */
-  readonly depth: number;
+  readonly tx: object;
 }
 
 const KEY = Symbol.for("drizzle-queue.transaction-owners");
@@ -21,50 +22,56 @@ const KEY = Symbol.for("drizzle-queue.transaction-owners");
 const globals = globalThis as { [KEY]?: WeakMap<object, Set<Owner>> };
 
 const getOptions = (tx: object): object => Reflect.get(getSession(tx), "options");
-const getDepth = (tx: object): number => Number(Reflect.get(tx, "nestedIndex")) || 0;
+const getDepth = (tx: object): number => Reflect.get(tx, "nestedIndex") ?? 0;
 
-/** Calls a commit's callback as its job. Until it ends, {@link asOwnerOf} finds that job by `tx`. */
+/** Calls a commit's callback as its job. Until it ends, {@link findOwner} finds that job by `tx`. */
 export async function ownTransaction(
   tx: unknown,
   asOwner: AsOwner,
   callback: () => unknown,
 ): Promise<unknown> {
-  if (!isTransaction(tx)) return asOwner(callback);
-  const owners = getOwners(tx as object);
-  const owner = { asOwner, depth: getDepth(tx as object) };
-  owners.add(owner);
+  // The app's wrapper or mock may throw for Drizzle's private members.
+  const owners = tryOrUndefined(() => (isTransaction(tx) ? getOwners(tx as object) : undefined));
+  const owner = { asOwner, tx: tx as object };
+  owners?.add(owner);
   try {
     return await asOwner(callback);
   } finally {
-    owners.delete(owner);
+    owners?.delete(owner);
   }
 }
 
-function getOwners(tx: object): Set<Owner> {
+function getOwners(tx: object): Set<Owner> | undefined {
   const ownersByOptions = (globals[KEY] ??= new WeakMap());
-  const known = ownersByOptions.get(getOptions(tx));
-  if (known !== undefined) return known;
+  const shared = getOptions(tx);
+  if (!isObject(shared) || ownersByOptions.has(shared)) return ownersByOptions.get(shared);
   // All transactions of a database start with the same options, so this one gets a copy.
-  const options = { ...getOptions(tx) };
+  const options = { ...shared };
   Reflect.set(getSession(tx), "options", options);
-  const owners = new Set<Owner>();
-  ownersByOptions.set(options, owners);
-  return owners;
+  return ownersByOptions.set(options, new Set()).get(options);
 }
 
-/** Calls a function as the job whose commit `target` belongs to. Otherwise just calls it. */
-export function asOwnerOf<T>(target: unknown, call: () => T): T {
-  if (!isTransaction(target)) return call();
-  const owners = globals[KEY]?.get(getOptions(target as object));
-  // A transaction that several commits share, as in some tests, identifies none of them.
-  const [owner] = owners?.size === 1 ? owners : [];
-  return owner && getDepth(target as object) >= owner.depth ? owner.asOwner(call) : call();
-}
+/** Returns undefined unless `target` is the transaction of an open commit, or a savepoint of it. */
+export const findOwner = (target: unknown): AsOwner | undefined =>
+  // If the app's proxy throws, the method that was called should reject with that error.
+  tryOrUndefined(() => {
+    if (!isTransaction(target)) return undefined;
+    const owners = globals[KEY]?.get(getOptions(target as object));
+    // A transaction that several commits share, as in some tests, identifies none of them.
+    if (owners?.size !== 1) return undefined;
+    const [{ tx, asOwner }] = [...owners] as [Owner];
+    // In a test, a commit can be a savepoint, whose session also serves the test's other savepoints.
+    const depth = getDepth(tx);
+    return depth === 0 || target === tx || getDepth(target as object) > depth ? asOwner : undefined;
+  });
 
 /** Wraps methods whose first argument can be a commit's `tx`. They keep their name and length. */
 export function followTransactionOwner<T extends object>(methods: T): T {
-  const apply = (method: (...args: unknown[]) => unknown, _: unknown, args: unknown[]): unknown =>
-    asOwnerOf(args[0], () => method(...args));
+  // This adds only one frame outside a commit, so that an error's stack still reaches the app.
+  const apply = (method: (...args: unknown[]) => unknown, _: unknown, args: unknown[]): unknown => {
+    const asOwner = findOwner(args[0]);
+    return asOwner ? asOwner(() => method(...args)) : method(...args);
+  };
   const wrapped = Object.entries(methods).map(([name, each]) => [name, new Proxy(each, { apply })]);
   return Object.fromEntries(wrapped) as T;
 }

@@ -1,5 +1,6 @@
 import { AsyncResource } from "node:async_hooks";
 import { createQueue, defineJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -182,15 +183,46 @@ describe("in the async context of a request", () => {
     expect(await listAdded(fixture.db)).toEqual(FOR_VISITOR);
   });
 
+  test("a job of an app without tenants passes on the request's context", async () => {
+    await fixture.clear();
+    const context = { schema: z.object({ tenant: z.string() }), tenant: false } as const;
+    const current = () => requests.getStore() as { tenant: string };
+    const jobs = { work: defineJob({ payload: z.null() }), mail: queue.jobs.mail };
+    const plain = createQueue({ jobs, context: { ...context, current } });
+    await runHandler({
+      queue: plain,
+      db: fixture.db,
+      name: "work",
+      payload: null,
+      context: { tenant: "own" },
+      handlers: {
+        work: ({ commit }) => inRequest(() => commit((tx) => plain.enqueue(tx, "mail", "sent"))),
+      },
+    });
+    expect(await listAdded(fixture.db)).toEqual(["sent as visitor"]);
+  });
+
   test("a test's transaction does not belong to the job whose commit is a savepoint of it", async () => {
     await fixture.clear();
     await fixture.db.transaction(async (outer) => {
       const work = ({ commit }: Args) =>
-        commit((tx: Tx) => inRequest(() => mail("inner")(tx).then(() => mail("outer")(outer))));
+        commit((tx: Tx) =>
+          inRequest(async () => {
+            await mail("inner")(tx);
+            await tx.transaction(mail("nested"));
+            await mail("outer")(outer);
+            await outer.transaction(mail("sibling"));
+          }),
+        );
       const job = { name: "work", payload: "", context: { tenant: "acme" } } as const;
       await runHandler({ queue, db: outer, handlers: { work } as never, ...job });
     });
-    expect(await listAdded(fixture.db)).toEqual(["inner as acme", "outer as visitor"]);
+    expect(await listAdded(fixture.db)).toEqual([
+      "inner as acme",
+      "nested as acme",
+      "outer as visitor",
+      "sibling as visitor",
+    ]);
   });
 });
 
@@ -204,4 +236,35 @@ test("an enqueue that outlives its handler inherits the job's context", async ()
   await Promise.all(enqueues);
   expect(await listAdded(fixture.db)).toEqual(EACH_AS_ITSELF);
   expect(spy.all("handler.context_lost")).toEqual([]);
+});
+
+const throwing = (message: string) =>
+  new Proxy({} as never, {
+    get(_, key) {
+      if (key === "then") return undefined;
+      throw new Error(message);
+    },
+  });
+
+test("a call with a db that throws rejects instead of throwing", async () => {
+  const db = throwing("no database in this context");
+  const calls = [queue.enqueueNow(db, "mail", "a"), createAdmin({ queue }).getJob(db, 1)];
+  for (const call of await Promise.allSettled(calls))
+    expect(call).toMatchObject({ reason: { message: "no database in this context" } });
+});
+
+test("a commit accepts a chainable mock as its tx", async () => {
+  const tx: unknown = new Proxy(() => {}, {
+    get: (_, key) => (key === "then" ? undefined : tx),
+    apply: () => tx,
+  });
+  const db = { transaction: (run: (tx: unknown) => unknown) => run(tx) } as never;
+  const handlers = { work: ({ commit }: Args) => commit(async () => {}) } as never;
+  const job = { name: "work", payload: "", context: { tenant: "acme" } } as const;
+  expect(await runHandler({ queue, db, handlers, ...job })).toMatchObject({ kind: "done" });
+});
+
+test("the stack of an invalid payload reaches the app's call", async () => {
+  const error = await queue.enqueueNow(fixture.db, "mail", 7 as never).catch((thrown) => thrown);
+  expect(error.stack).toContain("identity.test.ts");
 });
