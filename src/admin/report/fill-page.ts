@@ -48,8 +48,9 @@ export function listFullJobPage(
   // Validate here, since `listJobs` is not called if no job is running.
   parseStateFilters("listJobs()", filter, [filter.status]);
   const deadlineMs = performance.now() + fillMs;
+  const names = filter.name === undefined ? undefined : allJobNames(definitions, filter.name);
   if (filter.status === "running" && filter.queue === undefined)
-    return fillPageOfRunningJobs(admin, db, filter, deadlineMs, definitions);
+    return fillPageOfRunningJobs(admin, db, { ...filter, names }, deadlineMs);
   return scanUntilPageFull(admin, db, filter, deadlineMs);
 }
 
@@ -91,16 +92,14 @@ const MAX_COUNTED_JOBS = 10_000;
 async function fillPageOfRunningJobs(
   admin: QueueAdmin,
   db: PgExecutor,
-  { after, limit, ...filter }: PageScanOptions,
+  { after, limit, names, ...filter }: PageScanOptions & { names: readonly string[] | undefined },
   deadlineMs: number,
-  definitions: FormerNamesByJob,
 ): Promise<ScannedJobPage> {
   const cursorQueue = after === undefined ? "" : parseCursorQueue(after);
   // The cursor is invalid. Let `listJobs` throw the appropriate error.
   if (cursorQueue === undefined)
     return { ...(await admin.listJobs(db, { ...filter, after })), searched: 0 };
   const counts = await admin.countJobs(db, { limit: MAX_COUNTED_JOBS });
-  const names = filter.name === undefined ? undefined : allJobNames(definitions, filter.name);
   const named = counts.filter(({ name }) => names?.includes(name) ?? true);
   const running = countRunningByQueue(named, filter);
   const jobs: TaggedJob[] = [];

@@ -102,6 +102,9 @@ async function findRecentJobs(request: PageRequest, selection: JobsQuery): Promi
   return fillRecentPage(request, selection, before, deadlineMs);
 }
 
+const toCursor = ({ nextId }: { nextId: number | null }): string | null =>
+  nextId?.toString() ?? null;
+
 async function fillRecentPage(
   { db, tables, appQueue, isRefresh }: PageRequest,
   selection: JobsQuery,
@@ -118,14 +121,12 @@ async function fillRecentPage(
     jobs.push(...page.jobs);
     const searched = page.nextId !== null && jobs.length < PAGE_SIZE ? scans * MAX_SCANNED_ROWS : 0;
     Object.assign(request, { before: page.nextId, limit: PAGE_SIZE - jobs.length });
-    const mayBeRare = searched > 0 && scans === 1 && !isRefresh;
+    const mayBeRare = searched === MAX_SCANNED_ROWS && !isRefresh;
     const rest = mayBeRare && (await listRecentJobsByName(executor, tables, request));
-    if (rest) {
-      const next = rest.nextId?.toString() ?? null;
-      return { jobs: [...jobs, ...rest.jobs], next, searched: 0, isLong: true };
-    }
+    if (rest)
+      return { jobs: [...jobs, ...rest.jobs], next: toCursor(rest), searched: 0, isLong: true };
     if (searched === 0 || performance.now() >= deadlineMs)
-      return { jobs, next: page.nextId?.toString() ?? null, searched, isLong: scans > 1 };
+      return { jobs, next: toCursor(page), searched, isLong: scans > 1 };
   }
 }
 
