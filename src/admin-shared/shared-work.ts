@@ -19,7 +19,8 @@ const READ_CONTEXT_SOURCES = statement(
   "read_context_sources",
   `
   with recursive chain (id, source_id) as (
-    select id, id from unnest($ids::text::bigint[]) as requested(id)
+    -- The subquery hides the number of ids. From about 100, JIT would compile this on every call.
+    select id, id from unnest((select $ids::text::bigint[])) as requested(id)
     union
     select chain.id, parent.id from chain
     cross join lateral (select parent_id, context from {jobs} where id = source_id and context <> 'null' limit 1) as child

@@ -131,7 +131,7 @@ export const FIND_RUNNING_JOBS = statement(
   `select string_agg(id::text, ',') as ids from {jobs} where id = any($ids::text::bigint[]) and ${hasStatus("running")}`,
 );
 
-const ROWS_PER_PAGE = 2_000;
+export const ROWS_PER_PAGE = 2_000;
 
 const keyType = (key: string): string => (key === "id" ? "bigint" : "text");
 

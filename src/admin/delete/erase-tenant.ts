@@ -31,6 +31,7 @@ import {
   FIND_RUNNING_JOBS,
   FIND_TENANT_ROWS,
   LIMIT_KEY_SCAN,
+  ROWS_PER_PAGE,
   TENANT_SCANS,
   type TenantScan,
   type TenantTable,
@@ -61,9 +62,14 @@ export interface EraseReport {
   readonly isComplete: boolean;
 }
 
+/** Is called after each full page of a scan, with its name and the rows that it has read. */
+export type EraseProgress = (scan: string, scannedRows: number) => void;
+
+type EraseConfig = AdminQueueConfig & { readonly onProgress?: EraseProgress | undefined };
+
 /** The state of one pass. `rows` accumulates over all passes. */
 interface Erasure extends DeleteContext {
-  readonly queue: AdminQueueConfig;
+  readonly queue: EraseConfig;
   readonly tenant: string;
   readonly dryRun: boolean;
   readonly changes: ActionChanges;
@@ -109,7 +115,7 @@ const NO_ROWS: EraseReport["rows"] = {
 };
 
 export async function eraseTenant(
-  queue: AdminQueueConfig,
+  queue: EraseConfig,
   db: PgExecutor,
   tenantId: string | number,
   options: EraseOptions = {},
@@ -233,12 +239,15 @@ const tenantValues = ({ tenant, queue, limitQueues }: Search): Values => ({
 async function* scanPages(search: Search, scan: TenantScan): AsyncGenerator<readonly Candidate[]> {
   const { executor, tables } = search;
   let after: string | null = null;
+  let scannedRows = 0;
   do {
     const values: Values = { ...tenantValues(search), after };
     const [page] = await executor.run(FIND_TENANT_ROWS(tables, scan, values));
     const candidates = readJson<readonly Candidate[]>(page?.["candidates"]);
     if (candidates !== null) yield candidates;
     after = page?.["next"] as string | null;
+    scannedRows += ROWS_PER_PAGE;
+    if (after !== null) search.queue.onProgress?.(scan.name, scannedRows);
   } while (after !== null);
 }
 

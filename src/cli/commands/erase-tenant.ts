@@ -1,5 +1,10 @@
 /** The `erase-tenant` command. */
-import { type EraseReport, eraseTenant as erase } from "../../admin/delete/erase-tenant.js";
+import process from "node:process";
+import {
+  type EraseProgress,
+  type EraseReport,
+  eraseTenant as erase,
+} from "../../admin/delete/erase-tenant.js";
 import { formatList } from "../../admin-shared/finding.js";
 import { withAuditLog } from "../audit-log.js";
 import { defineCommand, UsageError } from "../command.js";
@@ -18,7 +23,7 @@ Untagged jobs whose context mentions the tenant are only reported: use admin.era
     yes: { type: "boolean", about: "Do not ask for confirmation. Required outside a terminal" },
   },
   examples: ["erase-tenant acme --dry-run", "erase-tenant acme --yes"],
-  async run({ args, options, target: { tables }, open }) {
+  async run({ args, options, target, open }) {
     const [tenant] = args;
     if (!tenant || args.length > 1)
       throw new UsageError(
@@ -29,7 +34,11 @@ Untagged jobs whose context mentions the tenant are only reported: use admin.era
     const { db } = await open();
     if (!dryRun && !options.yes)
       await confirmDeletion(`all data of tenant "${toPrintable(tenant)}"`);
-    const report = await erase(withAuditLog({ tables, jobs: {} }), db, tenant, { dryRun });
+    // A script may parse stdout and stderr together.
+    const isQuiet = target.options.isJson === true && !process.stderr.isTTY;
+    const onProgress = isQuiet ? undefined : showProgress();
+    const queue = { ...withAuditLog({ tables: target.tables, jobs: {} }), onProgress };
+    const report = await erase(queue, db, tenant, { dryRun });
     return {
       data: { tenant, dryRun, ...report },
       text: (output) => formatReport(output, report, dryRun),
@@ -37,6 +46,18 @@ Untagged jobs whose context mentions the tenant are only reported: use admin.era
     };
   },
 });
+
+const PROGRESS_INTERVAL_MS = 2_000;
+
+function showProgress(): EraseProgress {
+  let shownAtMs = performance.now();
+  return (scan, rows) => {
+    if (performance.now() - shownAtMs < PROGRESS_INTERVAL_MS) return;
+    shownAtMs = performance.now();
+    const what = scan.replaceAll("_", " ");
+    process.stderr.write(`Looking for ${what}: ${rows.toLocaleString("en")} rows read…\n`);
+  };
+}
 
 const MAX_LISTED_JOBS = 20;
 const REPEAT_HINT = "Jobs are running, locked or still being enqueued. Run this command again.";

@@ -1,6 +1,6 @@
 /** The commands whose prompts and rare cases are tested in a child process, by slower files. */
 import { createQueue, defineJob } from "drizzle-queue";
-import { afterAll, afterEach, expect, test } from "vitest";
+import { afterAll, afterEach, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { COMMANDS } from "../../../src/cli/command-list.js";
 import { openFixture } from "../../support/fixture.js";
@@ -57,6 +57,22 @@ test("erase-tenant changes nothing without --yes, and then erases only that tena
   expect(await readPayloads()).toEqual(["acme", "acme2"]);
   expect(await run("erase-tenant acme --yes")).toMatchObject({ code: 0 });
   expect(await readPayloads()).toEqual(["acme2"]);
+});
+
+test.each([
+  ["a slow", "", 2_000, "Looking for jobs: 2,000 rows read…\nLooking for jobs: 4,000 rows read…\n"],
+  ["a quick", "", 0, ""],
+  ["a script's", " --json", 2_000, ""],
+])("%s erase-tenant shows progress only if it is of use", async (_, flag, stepMs, expected) => {
+  await fixture.rows(
+    "insert into queue_jobs (queue, name, payload) select 'default', 'pay', '{}' from generate_series(1, 4001)",
+  );
+  let nowMs = Math.ceil(performance.now());
+  const clock = vi.spyOn(performance, "now").mockImplementation(() => (nowMs += stepMs));
+  onTestFinished(() => clock.mockRestore());
+  const { errors, output } = await run(`erase-tenant acme --dry-run${flag}`);
+  expect(errors.replaceAll(/^Looking for (?:limit keys|blocked jobs).*\n/gm, "")).toBe(expected);
+  expect(output).not.toContain("Looking");
 });
 
 test("delete needs --yes with a filter, and keeps unfinished jobs and other tags", async () => {
