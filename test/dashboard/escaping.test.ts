@@ -95,3 +95,11 @@ test("does not echo a NUL byte from the URL", async () => {
   expect(status).toBe(400);
   expect(body).not.toContain("\0");
 });
+
+test("keeps the joiners of Persian words and emoji", async () => {
+  const name = "\u0645\u06CC\u200C\u062E\u0648\u0627\u0647\u0645 👩\u200D💻";
+  await fixture.rows("insert into queue_jobs (queue, name, payload) values ('default', $1, '{}')", [
+    name,
+  ]);
+  expect((await browse(fixture).get("/recent")).text).toContain(name);
+});

@@ -1,5 +1,6 @@
 /** Terminal formatting: colours, paragraphs and tables. */
 import { inspect } from "node:util";
+import { displayWidth, replaceControls, truncate } from "./characters.js";
 
 /** The width and colour support of an output stream. */
 export interface Terminal {
@@ -43,15 +44,17 @@ export const widen = (output: Terminal, minWidth = 0): Terminal => ({
  * `isOneLine` is true.
  */
 export const toPrintable = (text: string, isOneLine = true): string =>
-  text.replaceAll(isOneLine ? /\s+/g : /[^\S\n]/g, " ").replaceAll(/[^\P{C}\n]/gu, "\uFFFD");
+  replaceControls(text.replaceAll(isOneLine ? /\s+/g : /[^\S\n]/g, " "));
 
 /** The Unicode ranges of right-to-left scripts, such as Hebrew and Arabic. */
 const RTL_CHARACTERS =
   "\\u0590-\\u08FF\\uFB1D-\\uFDFF\\uFE70-\\uFEFC\\u{10800}-\\u{10FFF}\\u{1E800}-\\u{1EFFF}";
-const RTL_WORD_PATTERN = `[${RTL_CHARACTERS}][${RTL_CHARACTERS}\\d_-]*`;
+/** Includes the joiners, since the halves of a word would change places if each were isolated. */
+const RTL_WORD_CHARACTERS = `${RTL_CHARACTERS}\\u200C-\\u200D\\d_\\-`;
+const RTL_WORD_PATTERN = `[${RTL_CHARACTERS}][${RTL_WORD_CHARACTERS}]*`;
 /** Matches runs of right-to-left words, except in quoted shell arguments, which users may copy. */
 const RTL_PHRASE_PATTERN = new RegExp(
-  `(?<!'[${RTL_CHARACTERS}\\d_ -]*)${RTL_WORD_PATTERN}(?: ${RTL_WORD_PATTERN})*`,
+  `(?<!'[${RTL_WORD_CHARACTERS} ]*)${RTL_WORD_PATTERN}(?: ${RTL_WORD_PATTERN})*`,
   "gu",
 );
 
@@ -100,7 +103,7 @@ export function formatTable<R>(
   const cells = rows.map((row) => columns.map(({ value }) => value(row)));
   const texts = cells.map((line) => line.map(formatCell));
   const widths = columns.map(({ header }, index) =>
-    Math.max(header.length, ...texts.map((line) => line[index]?.length ?? 0)),
+    Math.max(header.length, ...texts.map((line) => displayWidth(line[index] ?? ""))),
   );
   fitColumns(widths, columns, output.width);
   const isNumber = (index: number): boolean =>
@@ -109,8 +112,9 @@ export function formatTable<R>(
     line
       .map((text, index) => {
         const width = widths[index] ?? 0;
-        const fitting = text.length > width ? `${text.slice(0, width - 1)}…` : text;
-        return isNumber(index) ? fitting.padStart(width) : fitting.padEnd(width);
+        const fitting = truncate(text, width);
+        const padding = " ".repeat(width - displayWidth(fitting));
+        return isNumber(index) ? padding + fitting : fitting + padding;
       })
       .join(COLUMN_GAP)
       .trimEnd();

@@ -56,6 +56,60 @@ test("CLI output replaces terminal control characters so the terminal cannot int
   expect(toPrintable("größer 🦉")).toBe("größer 🦉");
 });
 
+const PERSIAN = "\u0645\u06CC\u200C\u062E\u0648\u0627\u0647\u0645";
+const FAMILY = "👨\u200D👩\u200D👧";
+const toTags = (text: string): string =>
+  text.replaceAll(/./gs, (letter) => String.fromCodePoint(0xe0000 + letter.charCodeAt(0)));
+
+test.each([
+  ["Persian", PERSIAN, 7],
+  ["a Persian suffix on a Latin word", "PDF\u200C\u0647\u0627", 5],
+  ["a Devanagari half form", "\u0915\u094D\u200D\u0937", 2],
+  ["a family", FAMILY, 2],
+  ["an emoji with a skin tone and a joiner", "👩🏽\u200D💻", 2],
+  ["an emoji with a selector and a joiner", "🏳\uFE0F\u200D🌈", 2],
+  ["a symbol as an emoji", "\u2764\uFE0F", 2],
+  ["a symbol as text", "\u2764\uFE0E", 1],
+  ["a keycap", "1\uFE0F\u20E3", 2],
+  ["a country's flag", "🇩🇪", 2],
+  ["Scotland's flag", `🏴${toTags("gbsct\x7F")}`, 2],
+  ["a variant of a kanji", "葛\u{E0100}城", 4],
+  ["a combining accent", "e\u0301", 1],
+])("a table prints %s unchanged, and stays aligned", (_, name, width) => {
+  const [, row] = formatTable(
+    output(100),
+    [
+      { name, count: 1 },
+      { name: "x".repeat(10), count: 1 },
+    ],
+    columns,
+  ).split("\n");
+  expect(row).toBe(`${name}${" ".repeat(10 - width)}      1`);
+});
+
+test.each([
+  ["joiners in a Latin word", "ad\u200Cm\u200Din", "ad\uFFFDm\uFFFDin"],
+  ["a joiner after an emoji", "👨\u200Dx", "👨\uFFFDx"],
+  ["a zero-width space", "\u0645\u200B\u0645", "\u0645\uFFFD\u0645"],
+  ["bidi controls in Persian", "\u0645\u202E\u2067\u061C", "\u0645\uFFFD\uFFFD\uFFFD"],
+  ["tags without a flag", `a${toTags("gbsct\x7F")}`, `a${"\uFFFD".repeat(6)}`],
+  ["a text hidden in a flag", `🏴${toTags("password\x7F")}`, `🏴${"\uFFFD".repeat(9)}`],
+])("CLI output replaces %s", (_, text, expected) => {
+  expect(toPrintable(text)).toBe(expected);
+});
+
+test.each([
+  [FAMILY.repeat(9), `${FAMILY.repeat(3)}… `],
+  ["e\u0301".repeat(9), `${"e\u0301".repeat(7)}…`],
+])("a table cuts %s between whole characters", (name, expected) => {
+  const [, row] = formatTable(output(3), [{ name, count: 1 }], columns).split("\n");
+  expect(row).toBe(`${expected}      1`);
+});
+
+test("a word with a joiner is isolated as a whole, unless it is quoted", () => {
+  expect(isolateRtlText(`${PERSIAN} '${PERSIAN}'`)).toBe(`\u2068${PERSIAN}\u2069 '${PERSIAN}'`);
+});
+
 test("CLI output wraps right-to-left names in bidi isolates, so they cannot reorder the surrounding text", () => {
   const [letter, queue] = ["\u05DE\u05DB\u05EA\u05D1 7", "\u0628\u0631\u064A\u062F"];
   expect(isolateRtlText(`a-1  ${letter}  12, ${queue}, b`)).toBe(
