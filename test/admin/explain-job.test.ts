@@ -83,7 +83,23 @@ const waiting = (...steps: StoredStep[]) => ({ steps, parent: null });
 
 test.each<[Partial<StoredJob>, Partial<JobDiagnostics>, string[]]>([
   [{}, {}, ["due: .* it is next for its queue"]],
-  [{}, { ahead: 10_000 }, ["due: .* ahead of it for its queue: 10,000 or more"]],
+  [{}, { ahead: 23_564 }, ["due: .* ahead of it for its queue: 23,564.$"]],
+  [{}, { ahead: 100_000 }, ["due: .* ahead of it for its queue: at least 100,000.$"]],
+  [
+    {},
+    { ahead: 3, throttledUntil: secondsFromNow(9), limit: { ...limit, running: 5 } },
+    ["held: .* snoozed job.$", "limited: .* running. Due jobs ahead of it for its queue: 3.$"],
+  ],
+  [
+    { availableAt: secondsFromNow(5) },
+    { ahead: 3, throttledUntil: secondsFromNow(9) },
+    ["scheduled: ", "held: .* snoozed job.$"],
+  ],
+  [
+    { isBlocked: true },
+    { ahead: 3, limit: { ...limit, running: 5 } },
+    ["blocked: ", "limited: .* running.$"],
+  ],
   [
     { availableAt: secondsFromNow(600) },
     {},

@@ -69,10 +69,10 @@ test("explainJob ignores delayed jobs of higher priority when it counts the jobs
   await insert(1, 5, "-1 hour");
   await insert(1, 5, "0 hours");
   const [last] = await insert(1, 5, "-1 minute");
-  expect(await describeJobsAhead(last?.id)).toBe("due jobs ahead of it for its queue: 3.");
+  expect(await describeJobsAhead(last?.id)).toBe("due jobs ahead of it for its queue: at least 3.");
   await insert(10_001, 3, "-1 minute");
   expect(await describeJobsAhead(last?.id)).toBe(
-    "due jobs ahead of it for its queue: 10,000 or more.",
+    "due jobs ahead of it for its queue: at least 10,004.",
   );
 });
 

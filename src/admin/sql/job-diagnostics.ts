@@ -9,6 +9,7 @@ import {
   LIMIT_STATE_SQL,
   type LimitKeyState,
   type LimitState,
+  MAX_COUNTED_JOBS_AHEAD,
   readLimitKeyStates,
 } from "../../features/limits/state-sql.js";
 import {
@@ -81,22 +82,32 @@ export interface JobDiagnostics {
    * Jobs under a per-key limit are not counted.
    */
   readonly ahead: number;
+  /**
+   * Whether jobs that are not counted as ahead are likely to start first: the queue has a more
+   * urgent priority in use, or the job has no limit key and takes turns with those that have one.
+   */
+  readonly mayBeOvertaken?: boolean;
   /** The job's pending steps, and its parent job. */
   readonly waits: StoredSteps;
   /** Whether the job is debounced and has ended, and a later job has newer data. */
   readonly isOutdated?: boolean;
 }
 
-export const MAX_COUNTED_JOBS_AHEAD = 10_000;
-
 const LATELY_RUN_SQL = `
-        select queue, name from (
-          select queue, name, started_at from {jobs}
+        select queue, name, priority from (
+          select queue, name, priority, started_at from {jobs}
           where ${isFinished()} and ${hasOutcome("done")} and finished_at > statement_timestamp() - interval '2 minutes'
           order by finished_at desc, id desc limit 200
         ) as latest where started_at is not null`;
 
+const MAY_BE_OVERTAKEN_SQL = `(
+        (select priority from {jobs} where queue = job.queue and ${isReady()} order by priority limit 1) < job.priority
+        or exists (select from lately_run where queue = job.queue and priority < job.priority)
+        or (job.fair_key is null and exists (select from {limits} where queue = job.queue and max_per_key is not null))
+      )`;
+
 const JOB_DIAGNOSTICS_SQL = `
+  with lately_run as materialized (${LATELY_RUN_SQL})
   select to_json(found)::text as job from (
     select ${STORED_JOB_COLUMNS}, error_history -> -1 ->> 'step' as error_step, ${START_DEADLINE_SQL} as start_by,
       date_part('epoch', statement_timestamp()) * 1000::float8 as now,
@@ -107,7 +118,7 @@ const JOB_DIAGNOSTICS_SQL = `
           -- A worker removes paused queues from its row.
           and (job.queue = any(queues) or job.queue in (${PAUSED_QUEUES_SQL}))
       ) as is_served,
-      ${isUnfinished("job.")} and (job.queue, job.name) in (${LATELY_RUN_SQL}) as has_run_lately,
+      ${isUnfinished("job.")} and (job.queue, job.name) in (select queue, name from lately_run) as has_run_lately,
       (select json_build_object('id', head.id, 'status', head.status)
         from (${firstJobOfKeySql("job.queue", "job.ordering_key", 0, "id, status")}) as head
         where ${isBlocked("job.")}) as head,
@@ -126,9 +137,10 @@ const JOB_DIAGNOSTICS_SQL = `
           select from {jobs}
           where queue = job.queue and priority = level.priority and ${isReady()}
             and (available_at, id) < (bound.at, bound.id) and ${hasNoLease()} and fair_key is null
-          order by available_at, id limit ${MAX_COUNTED_JOBS_AHEAD}
+          order by available_at, id limit (select ${MAX_COUNTED_JOBS_AHEAD})
         ) as earlier limit ${MAX_COUNTED_JOBS_AHEAD}
       ) as earlier where $is_detailed::boolean) as ahead,
+      $is_detailed::boolean and ${MAY_BE_OVERTAKEN_SQL} as may_be_overtaken,
       $is_detailed::boolean and ${HAS_STEPS_SQL} as has_steps, fair_key is not null as has_fair_key
     from {jobs} as job where id = any($ids::text::bigint[])
   ) as found`;
@@ -150,6 +162,7 @@ interface JobDiagnosticsRow extends Pick<JobDiagnostics, "head" | "ahead"> {
     | (Omit<LimitState, "nextStartAt"> & { readonly nextStartAt: number | null })
     | null;
   readonly unreadable: { readonly since: number; readonly workers: number } | null;
+  readonly may_be_overtaken: boolean | null;
   readonly has_steps: boolean;
   readonly has_fair_key: boolean;
 }
@@ -207,5 +220,6 @@ function parseDiagnostics(
     limit: limit && { ...limit, nextStartAt: epochMsToDateOrNull(limit.nextStartAt) },
     unreadable: unreadable && { ...unreadable, since: epochMsToDate(unreadable.since) },
     ahead: json.ahead,
+    mayBeOvertaken: json.may_be_overtaken === true,
   };
 }
