@@ -1,6 +1,5 @@
 import { backlogBenchmark } from "./backlog-benchmark.js";
 import type { Benchmark } from "./benchmark.js";
-import { dashboardBenchmark } from "./dashboard-benchmark.js";
 import { drainNoOp } from "./drain-benchmarks.js";
 import { endToEnd } from "./end-to-end-benchmark.js";
 import { quietFleet } from "./fleet-benchmark.js";
@@ -63,5 +62,4 @@ export const BENCHMARKS: readonly Benchmark[] = [
   lateCommits,
   idleBehindPooler,
   backlogBenchmark,
-  dashboardBenchmark,
 ];
