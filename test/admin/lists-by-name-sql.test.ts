@@ -1,7 +1,7 @@
 /** The lists of one job name, in a table whose statistics predate nearly all of its rows. */
 import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin, type JobFilter } from "drizzle-queue/admin";
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { runInProcess } from "../cli/in-process.js";
 import { browse, type PageResponse, resolveLink } from "../dashboard/fixture.js";
@@ -134,9 +134,17 @@ describe("the list of all states", () => {
     expect(rest).toEqual(expected.slice(50));
   });
 
-  test("says where it stopped if the name has too many jobs to sort", async () => {
-    const { text } = await browser.get("/recent?name=mail&queue=old");
-    expect(text).toContain("No matches among the 20,000 jobs searched. Search further");
+  test.each([
+    ["goes on", 0, 30],
+    ["says where its time ran out", 501, 0],
+  ])("%s if the name has too many jobs to sort", async (_, stepMs, count) => {
+    let nowMs = performance.now();
+    const clock = vi.spyOn(performance, "now").mockImplementation(() => (nowMs += stepMs));
+    const page = await browser
+      .get("/recent?name=mail&queue=old")
+      .finally(() => clock.mockRestore());
+    expect(listedIds(page)).toHaveLength(count);
+    expect(page.text.includes("20,000 jobs searched. Search further")).toBe(count === 0);
   });
 
   test("the jobs command needs no further search", async () => {

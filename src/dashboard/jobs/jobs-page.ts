@@ -40,6 +40,8 @@ const SEARCH_BUDGET_MS = 100;
  * A search by payload or enqueue time gets it too.
  */
 const LONG_SEARCH_BUDGET_MS = 2_000;
+/** Lets the recent jobs of a common name be found behind a burst of other jobs. */
+const NAME_BUDGET_MS = 500;
 
 const getSearchBudgetMs = (
   { status, error, phase, retrying, ...rest }: JobsQuery,
@@ -98,7 +100,9 @@ async function findRecentJobs(request: PageRequest, selection: JobsQuery): Promi
     return { ...found, isLong: hasSearchFilter(selection) };
   }
   const isSearch = hasSearchFilter(selection) || query.has("typed") || query.has("before");
-  const deadlineMs = isSearch && !isRefresh ? performance.now() + LONG_SEARCH_BUDGET_MS : 0;
+  const briefMs = selection.name === undefined ? 0 : NAME_BUDGET_MS;
+  const budgetMs = isSearch ? LONG_SEARCH_BUDGET_MS : briefMs;
+  const deadlineMs = isRefresh ? 0 : performance.now() + budgetMs;
   return fillRecentPage(request, selection, before, deadlineMs);
 }
 
