@@ -22,7 +22,7 @@ import type { TagFilter } from "../define/job-definition.js";
 import { PAUSED_QUEUES_SQL } from "../engine/claim/request.js";
 import { isLimitedOrThrottled } from "../features/limits/state-sql.js";
 import { allTaggedJobsSql, newestTaggedIdsSql, tagQueryParams } from "../features/tags/sql.js";
-import { ERROR_FINGERPRINT_SQL } from "../row/error-fingerprint.js";
+import { hasErrorSql } from "../row/error-fingerprint.js";
 import type { StoredJob } from "../row/read.js";
 import {
   displayLimitKeySql,
@@ -33,7 +33,7 @@ import {
 import { JOB_STATES, type JobOutcome, type JobState, type WaitsFor } from "../row/types.js";
 import { type JobSelection, parseErrorHash } from "./job-pages.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./sql/stored-job.js";
-import { retryFingerprintSql } from "./sql/survey-waiting.js";
+import { hasRetryErrorSql } from "./sql/survey-waiting.js";
 import {
   parseStateFilters,
   SEARCH_FILTERS_SQL,
@@ -161,7 +161,7 @@ export const jobFilterSql = (
   byRetryError: boolean,
 ): string => `(status = ${STATES_PARAM_SQL} or ('blocking' = ${STATES_PARAM_SQL} and ${isFailedAndBlocksKey()}))
   and ($names::text is null or name = ${anyOfArraySql("$names")}) and ($queue::text is null or queue = $queue::text)
-  and ($errorHash::bigint is null or (${byRetryError ? retryFingerprintSql("job") : `${hasStatus("failed")} and ${ERROR_FINGERPRINT_SQL}`} = $errorHash::bigint))
+  and ($errorHash::bigint is null or (${byRetryError ? hasRetryErrorSql("job") : `${hasStatus("failed")} and ${hasErrorSql()}`}))
   and ${STATE_FILTERS_SQL} and ${SEARCH_FILTERS_SQL}`;
 
 const findTaggedJobsSql = (filter: string): string => `

@@ -125,6 +125,8 @@ export interface JobsQuery {
   readonly error?: string | undefined;
   /** Whether to count every matching job, which may take a second. */
   readonly count?: "all" | undefined;
+  /** The number of error groups to skip. Without it, a list has only a summary of them. */
+  readonly groups?: string | undefined;
   readonly after?: string | undefined;
 }
 

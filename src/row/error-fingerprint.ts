@@ -14,14 +14,58 @@ const HTTP_STATUS_KEYWORDS = ["status", "code", "HTTP"];
 const HTTP_STATUS_SQL = `case when ${HTTP_STATUS_KEYWORDS.map((word) => `last_error like '%${word}%'`).join(" or ")}
       then coalesce(substring(last_error, '(?:${HTTP_STATUS_KEYWORDS.join("|")})[ :=]+([1-5][0-9][0-9])'), substring(last_error, ' ([45][0-9][0-9]) status'), '') else '' end`;
 
+const MESSAGE_SQL = `split_part(coalesce(last_error, ''), '${STEP_NAME_MARKER}', 1)`;
+
 /**
- * SQL for a 64-bit fingerprint of `last_error`. It ignores words that contain a digit, slash,
- * backslash or "@", which are usually ids, times, paths and addresses. It also ignores the step
- * name, which often identifies an item in a loop.
+ * The message without the words that contain a digit, slash, backslash or "@", which are usually
+ * ids, times, paths and addresses, and without the step name, which often identifies an item in a
+ * loop. Scripts and bookmarks hold hashes of this text, so it must never change.
+ */
+const OUTLINE_SQL = `left(regexp_replace(${MESSAGE_SQL}, '${WORD_CHAR_PATTERN}*[0-9/@\\\\]${WORD_CHAR_PATTERN}*', '', 'g'), 200)
+      || ${HTTP_STATUS_SQL}`;
+
+/** SQL condition that `word` is in a list. A regular expression would double the cost of a row. */
+const isOneOfSql = (word: string, words: readonly string[]): string =>
+  `${word} = any('{${words.map((each) => `"${each}"`).join()}}'::text[])`;
+
+const WORDS_BEFORE_STATUS = "failed Failed error Error status Status response returned responded"
+  .split(" ")
+  .flatMap((word) => [word, `${word}:`]);
+const WORD_BEFORE_GAP_SQL = "split_part(replace(outline, ' with ', ' '), ' ', -2)";
+
+/** Whether the outline ends in a gap where a status may have been, as in "Webhook failed: 410". */
+const MAY_END_IN_STATUS_SQL = `split_part(outline, ' ', -1) in ('', '()')
+      and (${isOneOfSql(WORD_BEFORE_GAP_SQL, WORDS_BEFORE_STATUS)} or outline like '%Error: ')`;
+
+/** Only the common statuses, since other numbers are more likely to be ids. */
+const STATUS_WORDS = [
+  400, 401, 402, 403, 404, 405, 408, 409, 410, 413, 422, 429, 500, 501, 502, 503, 504, 529,
+].flatMap((status) => [`${status}`, `${status}.`, `(${status})`]);
+const LAST_WORD_SQL = `split_part(${MESSAGE_SQL}, ' ', -1)`;
+const LAST_STATUS_SQL = `case when ${isOneOfSql(LAST_WORD_SQL, STATUS_WORDS)} then ${LAST_WORD_SQL} else '' end`;
+
+const OUTLINE_ID_SQL = "hashtextextended(outline, 0)";
+const STATUS_ID_SQL = `hashtextextended(${LAST_STATUS_SQL}, ${OUTLINE_ID_SQL})`;
+
+/**
+ * An outline that may end in a status has one group for each status, and one for all other endings.
+ * None of them has the outline's id, which selects them all. Whether it splits depends only on the
+ * outline, so the id of a group that does not split cannot select a job of another.
+ */
+const GROUP_ID_SQL = `case when ${MAY_END_IN_STATUS_SQL} then ${STATUS_ID_SQL} else ${OUTLINE_ID_SQL} end`;
+
+/** `offset 0` keeps the planner from computing the outline again for each use. */
+const fromOutlineSql = (result: string): string =>
+  `(select ${result} from (select ${OUTLINE_SQL} as outline offset 0) as outlined)`;
+
+/**
+ * SQL for the 64-bit id of the group that `last_error` belongs to.
  *
- * Costs about 2 µs per row. It cannot be indexed: recovering an expired lease changes `last_error`,
+ * Costs about 3 µs per row. It cannot be indexed: recovering an expired lease changes `last_error`,
  * and claims must not touch indexed columns (ADR 0009).
  */
-export const ERROR_FINGERPRINT_SQL = `hashtextextended(
-    left(regexp_replace(split_part(coalesce(last_error, ''), '${STEP_NAME_MARKER}', 1), '${WORD_CHAR_PATTERN}*[0-9/@\\\\]${WORD_CHAR_PATTERN}*', '', 'g'), 200)
-      || ${HTTP_STATUS_SQL}, 0)`;
+export const ERROR_FINGERPRINT_SQL = fromOutlineSql(GROUP_ID_SQL);
+
+/** SQL condition: `id` selects `last_error`, as the id of its group or of its outline. */
+export const hasErrorSql = (id = "$errorHash::bigint"): string =>
+  fromOutlineSql(`${id} in (${OUTLINE_ID_SQL}, ${STATUS_ID_SQL})`);

@@ -217,6 +217,7 @@ describe("a filtered group", () => {
       paths: createPaths("/")(url),
       query: url.searchParams,
       tables: queue.tables,
+      appQueue: { jobs: {} },
       mayAct: true,
       now: new Date(),
     } as PageRequest;
@@ -224,7 +225,7 @@ describe("a filtered group", () => {
     const groups = found.groups.map((group) => ({ ...group, isAtLeast: true, tenants: [] }));
     const table = failureTable(
       request,
-      { ...found, groups },
+      { ...found, groups, omitted: [] },
       "errors",
       parseJobsQuery(url.searchParams),
     );

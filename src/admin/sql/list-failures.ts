@@ -10,11 +10,18 @@ import type { Executor } from "../../db/executor.js";
 import { statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
-import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
+import { ERROR_FINGERPRINT_SQL, hasErrorSql } from "../../row/error-fingerprint.js";
 import { epochMsToDate } from "../../row/read.js";
 import { hasOutcome, isFinished } from "../../row/states.js";
 import { HAS_NAME_SQL, type ValidNameFilter } from "../name-filter.js";
 import { hasTimeRange, inTimeRangeSql, type ValidTimeRange } from "../state-filters.js";
+import {
+  type GroupPage,
+  groupPageCtes,
+  type OmittedGroups,
+  omittedGroupsSql,
+  SUMMARY_PAGE,
+} from "./group-pages.js";
 import { type MainTenants, mainTenantsSql, TENANT_TAG_SQL } from "./main-tenants.js";
 
 /**
@@ -71,7 +78,7 @@ export interface FailureGroups {
   readonly isAtLeast: boolean;
 }
 
-export interface TenantFailures extends FailureGroups {
+export interface TenantFailures extends FailureGroups, OmittedGroups {
   readonly groups: readonly (FailureGroup & MainTenants)[];
 }
 
@@ -119,7 +126,7 @@ const sampleCtes = (filter: string, tenant: string): string => `
   examined as (
     select job.* from source cross join lateral (
       select queue, name, finished_at, last_error, ${tenant} as tenant from {jobs} where ${filter} ${ORDER_BY_LATEST_SQL} limit (select max_rows::int from share)
-    ) as job
+    ) as job where $errorHash::bigint is null or ${hasErrorSql()}
   )`;
 
 /** Names its columns, because `*` would need a grant on the payload. */
@@ -132,7 +139,7 @@ export const groupFailuresSql = (ctes: string, isSampled: string, jobs: string):
     `
   with recursive ${ctes},
   tenant_group as materialized (
-    select ${ERROR_FINGERPRINT_SQL} as error_hash, queue, name, tenant,
+    select coalesce($mergedHash::bigint, ${ERROR_FINGERPRINT_SQL}) as error_hash, queue, name, tenant,
       count(*) as jobs, min(finished_at) as first_at, max(finished_at) as last_at
     from examined group by 1, 2, 3, 4
   ),
@@ -140,13 +147,14 @@ export const groupFailuresSql = (ctes: string, isSampled: string, jobs: string):
     select error_hash, queue, name, sum(jobs) as jobs, min(first_at) as first_at, max(last_at) as last_at
     from tenant_group group by error_hash, queue, name
   ),
-  found as materialized (
-    select error_hash, sum(jobs) as jobs, min(first_at) as first_at, max(last_at) as last_at
-    from source_group where $errorHash::bigint is null or error_hash = $errorHash::bigint
-    group by error_hash order by last_at desc, error_hash limit $limit::int
-  )
+  error_group as materialized (
+    select error_hash, min(name) as name, sum(jobs)::bigint as jobs, min(first_at) as first_at, max(last_at) as last_at
+    from source_group group by error_hash
+  ),
+  ${groupPageCtes("error_group", "error_hash")}
   select json_build_object(
-    'count', (select count(distinct error_hash) from source_group where $errorHash::bigint is null or error_hash = $errorHash::bigint),
+    'count', (select count(*) from error_group),
+    'omitted', ${omittedGroupsSql("source_group where error_hash in (select error_hash from omitted)")},
     'isAtLeast', ${isSampled},
     'groups', (select coalesce(json_agg(json_build_object(
       'error', to_hex(error_hash), 'jobs', jobs, 'firstMs', date_part('epoch', first_at) * 1000::float8,
@@ -155,9 +163,9 @@ export const groupFailuresSql = (ctes: string, isSampled: string, jobs: string):
       'tenants', ${mainTenantsSql("tenant_group where error_hash = found.error_hash", "sum(jobs)")},
       'latest', (select json_build_object('id', id, 'name', name, 'ms', date_part('epoch', finished_at) * 1000::float8,
           'lastError', coalesce(last_error, ''))
-        from ${jobs} as job where finished_at = found.last_at and ${ERROR_FINGERPRINT_SQL} = found.error_hash
+        from ${jobs} as job where finished_at = found.last_at and ${hasErrorSql("found.error_hash")}
         order by id desc limit 1)
-    ) order by last_at desc, error_hash), '[]') from found)
+    ) order by last_at desc, error_hash), '[]') from shown as found)
   )::text as failures`,
     "failures",
   );
@@ -174,7 +182,7 @@ const LIST_FAILURES = statementByShape<Readonly<Record<"hasRange" | "withTenants
   "list_failures",
 );
 
-type FailuresJson = Omit<FailureGroups, "groups"> & {
+type FailuresJson = Omit<TenantFailures, "groups"> & {
   readonly groups: readonly FailureGroupJson[];
 };
 
@@ -188,18 +196,26 @@ interface FailureGroupJson extends Pick<FailureGroup, "error" | "jobs" | "of">, 
 export async function listFailures(
   executor: Executor,
   tables: TableNames,
-  { scanLimit, ...request }: FailuresRequest,
+  { scanLimit, limit, ...request }: FailuresRequest & Partial<GroupPage>,
   withTenants: boolean,
 ): Promise<TenantFailures> {
-  const values = { ...request, scan_limit: scanLimit };
+  // A script that asks for one id gets one group, even if that id selects several statuses.
+  const mergedHash = request.groupOrder === "latest" ? request.errorHash : null;
+  const values = {
+    ...SUMMARY_PAGE,
+    ...request,
+    mergedHash,
+    groupLimit: limit,
+    scan_limit: scanLimit,
+  };
   const shape = { hasRange: hasTimeRange(request), withTenants };
   return readFailures(await executor.run(LIST_FAILURES(tables, shape, values)));
 }
 
 export function readFailures([row]: readonly UnknownRecord[]): TenantFailures {
-  const { groups, count, isAtLeast }: FailuresJson = JSON.parse(String(row?.["failures"]));
+  const { groups, ...totals }: FailuresJson = JSON.parse(String(row?.["failures"]));
   // Unexamined jobs could belong to any group, so truncation makes every count a lower bound.
-  return { groups: groups.flatMap((group) => toFailureGroup(group, isAtLeast)), count, isAtLeast };
+  return { groups: groups.flatMap((group) => toFailureGroup(group, totals.isAtLeast)), ...totals };
 }
 
 function toFailureGroup(json: FailureGroupJson, isAtLeast: boolean): TenantFailures["groups"] {

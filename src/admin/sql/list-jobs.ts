@@ -4,7 +4,7 @@ import { readIntegers, statementByShape, type Values } from "../../db/statements
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { jobKindSql } from "../../engine/prune/stored-retention.js";
-import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
+import { hasErrorSql } from "../../row/error-fingerprint.js";
 import type { StoredJob } from "../../row/read.js";
 import {
   displayLimitKeySql,
@@ -26,7 +26,7 @@ import {
 } from "../state-filters.js";
 import { FAILED_JOB_FILTER, FAILED_JOB_NAMES_CTES, ORDER_BY_LATEST_SQL } from "./list-failures.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./stored-job.js";
-import { retryFingerprintSql } from "./survey-waiting.js";
+import { hasRetryErrorSql } from "./survey-waiting.js";
 
 /** A keyset pagination cursor: the sort key of the last job scanned. */
 export interface PageCursor {
@@ -53,11 +53,11 @@ export interface ValidatedJobFilter extends ValidStateFilters, ValidNameFilter {
 
 /** The WHERE conditions on `scanned` for all job filters except the state and the queue. */
 export const optionalFiltersSql = (
-  fingerprint = ERROR_FINGERPRINT_SQL,
+  hasError = hasErrorSql(),
   isSearch = true,
 ): string => `($name::text is null or ${HAS_NAME_SQL})
   and ${STATE_FILTERS_SQL} ${isSearch ? `and ${SEARCH_FILTERS_SQL}` : ""}
-  and ($errorHash::bigint is null or ${fingerprint} = $errorHash::bigint)
+  and ($errorHash::bigint is null or ${hasError})
   and ($limit_key::text is null or ${displayLimitKeySql()} = $limit_key::text)`;
 
 export interface ListJobsRequest extends ValidatedJobFilter {
@@ -131,8 +131,8 @@ export interface IndexScan {
   readonly where: string;
   readonly orderBy: string;
   readonly afterCursorSql: string;
-  /** SQL for the hash that the `error` filter compares. @default that of `last_error` */
-  readonly fingerprint?: string;
+  /** The condition of the `error` filter. @default one on `last_error` */
+  readonly hasError?: string;
   readonly at: string;
   /** Set if the scan is repeated for each of a job's names, which `where` reads as `job_name`. */
   readonly isPerName?: true;
@@ -179,7 +179,7 @@ function narrowScan(scan: IndexScan, filter: ValidatedJobFilter): IndexScan {
   }
   // Only this variant needs a grant on the steps table.
   return filter.retrying === true && filter.errorHash !== null
-    ? { ...scan, name: `${name}_retry`, where, fingerprint: retryFingerprintSql("scanned") }
+    ? { ...scan, name: `${name}_retry`, where, hasError: hasRetryErrorSql("scanned") }
     : { ...scan, name, where };
 }
 
@@ -222,7 +222,7 @@ const mergeNamesSql = (pageSql: string): string => `
   order by sort_key.at desc nulls last, sort_key.id desc, job is null`;
 
 const jobPageSql = (variant: PageQueryVariant): string => {
-  const { where, orderBy, afterCursorSql, at, fingerprint, isFirst } = variant;
+  const { where, orderBy, afterCursorSql, at, hasError, isFirst } = variant;
   // Select raw rows here, so that result columns are computed only for rows that pass the filter.
   // With a constant limit, a planner that expects few rows may read and sort all of them.
   const scanSql = `
@@ -230,7 +230,7 @@ const jobPageSql = (variant: PageQueryVariant): string => {
   const text = `
     with page as materialized (
       select ${STORED_JOB_COLUMNS}, ${epochMicrosTextSql(at)} as at from (${scanSql} limit (select ${MAX_SCANNED_ROWS})) as scanned
-      where status = $status::text and ${optionalFiltersSql(fingerprint)} and ($queue::text is null or queue = $queue::text)
+      where status = $status::text and ${optionalFiltersSql(hasError)} and ($queue::text is null or queue = $queue::text)
       limit $limit::int
     )
     select to_json(page)::text as job, null as last from page
@@ -364,9 +364,9 @@ interface MatchShape {
 const allMatchesSql = ({ scans, isSearch }: MatchShape): string =>
   scans
     .map(
-      ({ where, fingerprint }) => `
+      ({ where, hasError }) => `
       select id from {jobs} as scanned
-      where ${where} and status = $status::text and ${optionalFiltersSql(fingerprint, isSearch)}`,
+      where ${where} and status = $status::text and ${optionalFiltersSql(hasError, isSearch)}`,
     )
     .join(" union all ");
 

@@ -9,7 +9,11 @@ import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
-import { ERROR_FINGERPRINT_SQL, STEP_NAME_MARKER } from "../../row/error-fingerprint.js";
+import {
+  ERROR_FINGERPRINT_SQL,
+  hasErrorSql,
+  STEP_NAME_MARKER,
+} from "../../row/error-fingerprint.js";
 import { epochMsToDate } from "../../row/read.js";
 import {
   displayStateSql,
@@ -19,6 +23,13 @@ import {
   isRetrying,
   READY_PAIRS_CTE,
 } from "../../row/states.js";
+import {
+  type GroupPage,
+  groupPageCtes,
+  type OmittedGroups,
+  omittedGroupsSql,
+  SUMMARY_PAGE,
+} from "./group-pages.js";
 import { type MainTenants, mainTenantsSql, TENANT_TAG_SQL } from "./main-tenants.js";
 
 /** Counts of the examined jobs of one queue and job name. */
@@ -54,9 +65,9 @@ export interface RetryGroup extends MainTenants {
 }
 
 /** The result of {@link surveyWaitingJobs}. */
-export interface WaitingSurvey {
+export interface WaitingSurvey extends OmittedGroups {
   readonly counts: readonly WaitingCounts[];
-  /** The largest groups, largest first. */
+  /** A page of the groups, largest first. */
   readonly groups: readonly RetryGroup[];
   /** The number of groups, including those not listed. */
   readonly groupCount: number;
@@ -87,9 +98,9 @@ const retryErrorSql = (job: string): string => `coalesce((
       from {steps} where job_id = ${job}.id and ended_at is null and kind = 'retry' order by due_at, id limit 1
     ), ${job}.last_error, '')`;
 
-/** SQL for the fingerprint of a retrying job's error. */
-export const retryFingerprintSql = (job: string): string =>
-  `(select ${ERROR_FINGERPRINT_SQL} from (select ${retryErrorSql(job)} as last_error offset 0) as retry)`;
+/** SQL condition: `$errorHash` selects the error of a retrying job. */
+export const hasRetryErrorSql = (job: string): string =>
+  `(select ${hasErrorSql()} from (select ${retryErrorSql(job)} as last_error offset 0) as retry)`;
 
 /** Scans each queue and priority in both directions from the present. */
 const NEAREST_JOBS_CTES = `${READY_PAIRS_CTE},
@@ -122,12 +133,13 @@ export const surveySql = (ctes: string, isSampled: string): string =>
     ) as job
   ),
   retry_group as materialized (
-    select distinct on (queue, name, error_hash) queue, name, error_hash, id, attempts, max_attempts, last_error,
+    select distinct on (queue, name, error_hash) queue, name, error_hash, id, attempts, max_attempts, last_error, started_at as last_at,
       count(*) over alike as jobs, min(available_at) over alike as next_due_at, min(started_at) over alike as first_at, min(id) over alike as oldest_id
     from retry
     window alike as (partition by queue, name, error_hash)
     order by queue, name, error_hash, started_at desc nulls last, id desc
-  )
+  ),
+  ${groupPageCtes("retry_group", "id desc")}
   select json_build_object(
     'counts', (select coalesce(json_agg(counts), '[]') from (
       select queue, name, count(*) filter (where state = 'scheduled') as scheduled,
@@ -139,7 +151,8 @@ export const surveySql = (ctes: string, isSampled: string): string =>
       'tenants', ${mainTenantsSql("retry where (error_hash, queue, name) = (largest.error_hash, largest.queue, largest.name)", "count(*)")},
       'failureTimes', json_build_array(first_at, ${FIRST_FAILURE_SQL}),
       'latest', json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
-    ) order by jobs desc, id desc), '[]') from (select * from retry_group order by jobs desc, id desc limit ${MAX_GROUPS}) as largest),
+    ) order by jobs desc, id desc), '[]') from shown as largest),
+    'omitted', ${omittedGroupsSql("omitted")},
     'groupCount', (select count(*) from retry_group),
     'isAtLeast', ${isSampled}
   )::text as survey`,
@@ -167,8 +180,10 @@ export async function surveyWaitingJobs(
   executor: Executor,
   tables: TableNames,
   limit: number,
+  page: GroupPage = SUMMARY_PAGE,
 ): Promise<WaitingSurvey> {
-  return readSurvey(await executor.run(SURVEY_WAITING(tables, { limit })));
+  const values = { limit, groupLimit: MAX_GROUPS, ...page };
+  return readSurvey(await executor.run(SURVEY_WAITING(tables, values)));
 }
 
 export function readSurvey([row]: readonly UnknownRecord[]): WaitingSurvey {

@@ -5,6 +5,7 @@ import type { TableNames } from "../../db/table-names.js";
 import { newestTaggedIdsSql } from "../../features/tags/sql.js";
 import { hasStatus, isRetrying } from "../../row/states.js";
 import { jobFilterSql, type TagLookupRequest, toQueryParams } from "../tag-lookup.js";
+import type { GroupLimits } from "./group-pages.js";
 import { groupFailuresSql, readFailures, type TenantFailures } from "./list-failures.js";
 import { TENANT_TAG_SQL } from "./main-tenants.js";
 import { readSurvey, SURVEYED_COLUMNS, surveySql, type WaitingSurvey } from "./survey-waiting.js";
@@ -42,9 +43,9 @@ export async function groupTaggedFailures(
   executor: Executor,
   tables: TableNames,
   request: TagLookupRequest,
-  limits: Readonly<Record<"limit" | "scanLimit", number>>,
+  limits: GroupLimits,
 ): Promise<TenantFailures> {
-  const values = { ...toQueryParams(request), ...limits };
+  const values = { ...toQueryParams(request), ...limits, mergedHash: null };
   return readFailures(await executor.run(GROUP_TAGGED_FAILURES(tables, values)));
 }
 
@@ -52,8 +53,8 @@ export async function groupTaggedRetries(
   executor: Executor,
   tables: TableNames,
   request: TagLookupRequest,
-  scanLimit: number,
+  limits: GroupLimits,
 ): Promise<WaitingSurvey> {
-  const values = { ...toQueryParams(request), scanLimit };
+  const values = { ...toQueryParams(request), ...limits };
   return readSurvey(await executor.run(GROUP_TAGGED_RETRIES(tables, values)));
 }

@@ -1,52 +1,88 @@
-/** The `failures` command, which groups failed jobs by error. */
-import type { FailureGroup } from "../../admin/index.js";
+/** The `failures` command, which groups failed or retrying jobs by error. */
+import { checkFailuresFilter, parseJobIdsFilter } from "../../admin/job-pages.js";
+import type { GroupPage } from "../../admin/sql/group-pages.js";
+import { type FailureGroup, listFailures } from "../../admin/sql/list-failures.js";
+import { listRetries } from "../../admin/sql/list-retries.js";
+import type { RetryGroup } from "../../admin/sql/survey-waiting.js";
 import { formatRelativeTime } from "../../admin-shared/format.js";
 import { parseTimeFilters } from "../../admin-shared/time-filters.js";
+import { drizzleExecutor } from "../../db/executor.js";
 import { parseIntegerOption, stringOption } from "../command.js";
 import { timeRangeOptions } from "../options/job-options.js";
-import { defineFilterCommand } from "../options/time-options.js";
+import { defineFilterCommand, formatTimeOptions } from "../options/time-options.js";
+import { formatOmittedGroups } from "../terminal/omitted-groups.js";
 import { formatTable, joinParagraphs, type Terminal, widen } from "../terminal/output.js";
 
-const MAX_SCANNED_FAILURES = 1_000_000;
+const MAX_SCANNED_JOBS = 1_000_000;
+
+type Group = FailureGroup | Omit<RetryGroup, "tenants">;
 
 export const failures = defineFilterCommand({
   usage: "",
   about: `Group failed jobs by error, most recent first. Errors are grouped together if they differ only
-in words that contain a digit, a slash or an "@", such as ids, timestamps and paths.
+in words that contain a digit, a slash or an "@", such as ids, timestamps and paths, unless that
+word is an HTTP status. Shows the largest and the latest groups, or with --json only the latest.
+Without --limit or --offset, shows only a few of a job name's many small groups.
 Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to requeue them.`,
   options: {
     name: stringOption("name", "Filter by job name"),
     queue: stringOption("queue", "Filter by queue"),
     ...timeRangeOptions("failed"),
+    retrying: { type: "boolean", about: "Group retrying jobs instead. Times are then due times" },
     limit: stringOption("n", "Maximum number of groups, 1 to 1000 (default: 20)"),
+    offset: stringOption("n", "Skip this many groups"),
   },
-  examples: ["failures", "requeue --error 3b1f09c2d4e5a687"],
-  async run({ options, open }) {
+  examples: ["failures", "failures --retrying", "requeue --error 3b1f09c2d4e5a687"],
+  async run({ options, open, target: { tables } }) {
     const filter = { name: options.name, queue: options.queue, ...parseTimeFilters(options) };
     const limit = parseIntegerOption("--limit", options.limit);
-    const { admin, readTransaction } = await open();
-    const { found, now } = await readTransaction(async (tx, session) => ({
-      found: await admin.listFailures(tx, { ...filter, limit, scanLimit: MAX_SCANNED_FAILURES }),
-      now: session.now,
-    }));
-    const { groups, count, isAtLeast } = found;
-    const omitted = count - groups.length;
-    if (groups.length === 0) return { data: found, text: () => "No failed jobs found." };
-    const text = (output: Terminal): string =>
-      joinParagraphs([
-        formatTable(widen(output, 120), groups, [
-          { header: "error", value: ({ error }) => error },
-          { header: "jobs", value: ({ jobs }) => jobs },
-          { header: "last", value: ({ latest }) => formatRelativeTime(latest.finishedAt, now) },
-          { header: "names", value: formatJobNames, mayShrink: true },
-          { header: "latest message", value: ({ latest }) => latest.lastError, mayShrink: true },
-        ]),
-        omitted > 0 &&
-          `Groups not shown: ${omitted}${isAtLeast ? " or more" : ""}. Raise --limit to see them.`,
-      ]);
-    return { data: found, text };
+    const offset = parseIntegerOption("--offset", options.offset);
+    const request = checkFailuresFilter({}, { ...filter, limit, scanLimit: MAX_SCANNED_JOBS });
+    const page: GroupPage = {
+      groupOrder: "json" in options ? "latest" : "both",
+      groupOffset: offset ?? (limit === undefined ? null : 0),
+    };
+    const { readTransaction } = await open();
+    return readTransaction(async (tx, { now }) => {
+      const executor = drizzleExecutor(tx);
+      const listRetrying = async () => {
+        const selection = parseJobIdsFilter({ ...filter, status: "queued", retrying: true }, {});
+        const limits = { ...page, groupLimit: request.limit, scanLimit: MAX_SCANNED_JOBS };
+        const survey = await listRetries(executor, tables, selection, limits);
+        return { ...survey, count: survey.groupCount };
+      };
+      const { groups, count, isAtLeast, omitted } = options.retrying
+        ? await listRetrying()
+        : await listFailures(executor, tables, { ...request, ...page }, false);
+      const listed = groups.map(({ tenants: _tenants, ...group }) => group);
+      const data = { groups: listed, count, isAtLeast, omitted };
+      const next = (offset ?? 0) + groups.length;
+      const advice = `Groups not shown: ${count - next}${isAtLeast ? " or more" : ""}. For the next page, add ${formatTimeOptions(options)}--offset ${next}`;
+      const state = options.retrying ? "retrying" : "failed";
+      const none = count > 0 ? "No more errors found." : `No ${state} jobs found.`;
+      const text = (output: Terminal): string =>
+        joinParagraphs([
+          groups.length === 0 ? none : formatGroups(output, listed, now),
+          formatOmittedGroups(omitted, advice),
+        ]);
+      return { data, text };
+    });
   },
 });
 
-const formatJobNames = ({ of }: FailureGroup): string =>
-  [...new Set(of.map(({ name }) => name))].join(", ");
+function formatGroups(output: Terminal, groups: readonly Group[], now: Date): string {
+  const getTime = (group: Group): Date =>
+    "of" in group ? group.latest.finishedAt : group.nextDueAt;
+  const formatNames = (group: Group): string =>
+    "of" in group ? [...new Set(group.of.map(({ name }) => name))].join(", ") : group.name;
+  return formatTable(widen(output, 120), groups, [
+    { header: "error", value: ({ error }) => error },
+    { header: "jobs", value: ({ jobs }) => jobs },
+    {
+      header: groups.some((group) => "of" in group) ? "last" : "next",
+      value: (group) => formatRelativeTime(getTime(group), now),
+    },
+    { header: "names", value: formatNames, mayShrink: true },
+    { header: "latest message", value: ({ latest }) => latest.lastError, mayShrink: true },
+  ]);
+}

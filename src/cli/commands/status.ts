@@ -15,6 +15,7 @@ import {
   findJobsWithoutWorker,
   readUnregisteredRuns,
 } from "../../admin/report/worker-coverage.js";
+import { type OmittedGroups, SUMMARY_PAGE } from "../../admin/sql/group-pages.js";
 import {
   type RetryGroup,
   surveyWaitingJobs,
@@ -38,6 +39,7 @@ import {
   stringOption,
   UsageError,
 } from "../command.js";
+import { formatOmittedGroups } from "../terminal/omitted-groups.js";
 import {
   formatTable,
   joinParagraphs,
@@ -66,6 +68,7 @@ interface StatusReport extends SessionInfo {
   readonly holds: readonly StoredHold[];
   readonly workers: readonly StoredWorker[];
   readonly retrying: readonly RetryGroup[];
+  readonly omittedRetries: OmittedGroups["omitted"];
 }
 
 export const status = defineCommand({
@@ -80,7 +83,8 @@ export const status = defineCommand({
              unserved: no worker is registered for these jobs, or has run jobs lately
              at least: counting stopped at the limit
 
-Jobs that are retrying are also listed with their most common errors.
+Jobs that are retrying are also listed with their most common and their latest errors.
+"failures --retrying" lists the others.
 
 A queue's backlog is all its queued jobs, shown with their total payload size.
 
@@ -112,10 +116,11 @@ percentile (p99) of the wait time and run time of an attempt.`,
       const unregisteredRuns = await readUnregisteredRuns(executor, tables, { counts, workers });
       const evidence = { now, counts, workers, unregisteredRuns };
       const unserved = findJobsWithoutWorker(evidence);
-      const { groups, counts: surveyed } = await surveyWaitingJobs(
+      const survey = await surveyWaitingJobs(
         executor,
         tables,
         limit ?? DEFAULT_LIMIT,
+        "json" in options ? { groupOrder: "largest", groupOffset: 0 } : SUMMARY_PAGE,
       );
       const activity = (await admin.activity(tx, { period })).map(toActivityTotals);
       const found: StatusReport = {
@@ -130,11 +135,12 @@ percentile (p99) of the wait time and run time of an attempt.`,
         period,
         activity,
         workers,
-        retrying: groups,
+        retrying: survey.groups,
+        omittedRetries: survey.omitted,
       };
       return {
         report: found,
-        waiting: surveyed,
+        waiting: survey.counts,
         workerNote: describeUnregisteredWorkers(evidence),
       };
     });
@@ -216,7 +222,8 @@ function formatCountsTable(
   ]);
 }
 
-function formatRetryTable(output: Terminal, { retrying, now }: StatusReport): string {
+function formatRetryTable(output: Terminal, report: StatusReport): string {
+  const { retrying, omittedRetries, now } = report;
   const table = formatTable(output, retrying, [
     { header: "name", value: ({ name }) => name, mayShrink: true },
     { header: "jobs", value: ({ jobs }) => jobs },
@@ -227,7 +234,8 @@ function formatRetryTable(output: Terminal, { retrying, now }: StatusReport): st
     { header: "latest", value: ({ latest }) => String(latest.id) },
     { header: "error", value: ({ latest }) => latest.lastError, mayShrink: true },
   ]);
-  return `Retrying:\n\n${table}`;
+  const advice = 'List them with "failures --retrying --limit 1000".';
+  return joinParagraphs(["Retrying:", table, formatOmittedGroups(omittedRetries, advice)]);
 }
 
 const MAX_LISTED_WORKERS = 20;

@@ -5,7 +5,7 @@ import { html, type Markup } from "../ui/html.js";
 import { timeHeading } from "./job-table.js";
 import { lookupUrl } from "./search-text.js";
 
-export type FilterName = Exclude<keyof JobsQuery, "status" | "count" | "after">;
+export type FilterName = Exclude<keyof JobsQuery, "status" | "count" | "groups" | "after">;
 
 export const filterLabels = ({ status }: JobsQuery): Readonly<Record<FilterName, string>> => ({
   name: "Name",

@@ -183,13 +183,19 @@ async function foldedGroups(
   request: PageRequest,
   selection: JobsQuery,
 ): Promise<Markup | undefined> {
-  // Grouping a tag's jobs is too costly to repeat with each refresh.
-  if (request.isRefresh && selection.tag !== undefined)
+  const { query, paths, isRefresh } = request;
+  // Without a tag, no index finds the retrying jobs, so they are grouped only on request.
+  const isOnRequest = selection.retrying === "true" && selection.tag === undefined;
+  if (isOnRequest && !query.has("groups"))
+    return html`<p class="none"><a href="${paths.jobsUrl({ ...selection, groups: "0" })}">Group by error</a></p>`;
+  // These groups are too costly to repeat with each refresh.
+  if (isRefresh && (isOnRequest || selection.tag !== undefined))
     return html`<div id="groups" data-keep></div>`;
   const groups = await errorGroupsSection(request, selection);
   if (groups === undefined) return undefined;
   if (selection.error !== undefined) return html`<div id="groups">${groups}</div>`;
-  return html`<div id="groups"><details class="groups"${request.query.has("count") && html` open`}>
+  const isOpen = ["count", "groups"].some((name) => query.has(name));
+  return html`<div id="groups"><details class="groups"${isOpen && html` open`}>
 <summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details></div>`;
 }
 

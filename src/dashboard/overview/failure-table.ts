@@ -8,6 +8,7 @@ import type { JobsQuery, PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
 import { hasTenants, SAMPLE_CAPTION, sinceCell, tenantsCell } from "./group-cells.js";
+import { moreGroups } from "./more-groups.js";
 
 /** Maximum number of additional job names listed per error group. */
 const MAX_NAMES_PER_ERROR = 3;
@@ -22,19 +23,18 @@ type ErrorGroupFilter = Omit<JobsQuery, "status" | "retrying" | "after">;
  */
 export function failureTable(
   request: PageRequest,
-  { groups, count, isAtLeast }: TenantFailures,
+  found: TenantFailures,
   headingId: string,
   filter: ErrorGroupFilter = {},
 ): Markup {
-  const omitted = count - groups.length;
-  const listUrl = request.paths.jobsUrl({ status: "failed", ...filter });
+  const { groups, isAtLeast } = found;
   return html`<table class="failures" aria-labelledby="${headingId}">${isAtLeast && SAMPLE_CAPTION}
 <thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}
 <th scope="col">Since</th><th scope="col">Last</th><th scope="col" class="end">Jobs</th>
 ${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
 <tbody>${groups.map((group) => failureRow(request, group, filter, hasTenants(groups, filter)))}</tbody>
 </table>
-${omitted > 0 && html`<p class="none"><a href="${listUrl}">And ${formatCount(omitted, isAtLeast)} older ${omitted === 1 ? "error" : "errors"}</a>.</p>`}`;
+${moreGroups(request, found, { status: "failed", ...filter })}`;
 }
 
 function failureRow(

@@ -4,6 +4,7 @@ import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount, relativeTime } from "../ui/widgets.js";
 import { hasTenants, SAMPLE_CAPTION, sinceCell, tenantsCell } from "./group-cells.js";
+import { moreGroups } from "./more-groups.js";
 
 /** Has no "Since" column, because an error's first jobs may have failed or succeeded by now. */
 export function retryTable(
@@ -12,15 +13,15 @@ export function retryTable(
   filter: JobsQuery = COUNTED_JOBS.retrying,
 ): Markup {
   const { groups, groupCount, isAtLeast } = survey;
+  const more = moreGroups(request, { ...survey, count: groupCount }, filter);
   if (groups.length === 0)
-    return html`<p class="none">No retrying jobs${isAtLeast && " among those examined"}.</p>`;
-  const omitted = groupCount - groups.length;
+    return html`<p class="none">No retrying jobs${isAtLeast && " among those examined"}.</p>${more}`;
   return html`<table class="failures" aria-labelledby="retrying">${isAtLeast && SAMPLE_CAPTION}
 <thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}
 <th scope="col">Oldest</th><th scope="col">Next attempt</th><th scope="col" class="end">Jobs</th></tr></thead>
 <tbody>${groups.map((group) => retryRow(request, group, survey, filter))}</tbody>
 </table>
-${omitted > 0 && html`<p class="none">And ${formatCount(omitted, isAtLeast)} less common ${omitted === 1 ? "error" : "errors"}.</p>`}`;
+${more}`;
 }
 
 function retryRow(

@@ -29,6 +29,8 @@ export const OVERVIEW_CSS = `
 #more-stuck:not([open]) + h2 { margin-top: 8px; }
 .failures caption { padding: 6px 10px 0; background: var(--card); color: var(--soft); font-size: 12px; text-align: left; }
 .failures :is(th, .since) small { display: block; }
+.omitted p { margin: 6px 0 0; color: var(--soft); overflow-wrap: anywhere; }
+.omitted .pager { flex-wrap: wrap; row-gap: 4px; }
 .failures .whose { width: 24%; }
 .failures .who { margin-bottom: 3px; padding: 3px 8px; background: var(--tint); }
 .failures a.who { color: var(--link); }
