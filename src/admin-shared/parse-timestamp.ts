@@ -3,14 +3,14 @@ import { usageError } from "../errors.js";
 
 const DATE_PATTERN = String.raw`(\d{4})-(\d\d?)-(\d\d?)`;
 const TIME_OF_DAY_PATTERN = String.raw`(\d\d?)(?::(\d\d)(?::(\d\d)(?:[.,](\d+))?)?)?`;
-const UTC_OFFSET_PATTERN = String.raw`([+-])([01]\d)(?::?([0-5]\d))?`;
+export const UTC_OFFSET_PATTERN = String.raw`([+-])([01]\d)(?::?([0-5]\d))?`;
 const TIMESTAMP_PATTERN = new RegExp(
   String.raw`^${DATE_PATTERN}(?:(?:T|\s+)${TIME_OF_DAY_PATTERN}(?:\s*${UTC_OFFSET_PATTERN})?)?(?:\s*(?:Z|UTC|GMT))?$`,
   "i",
 );
 
 /** The offsets of the time zones west of UTC. */
-const WESTERN_OFFSET_PATTERN = /^(?:(?:0\d|1[0-2]):00|0[2349]:30)$/;
+export const WESTERN_OFFSET_PATTERN = /^(?:(?:0\d|1[0-2]):00|0[2349]:30)$/;
 
 /**
  * Parses a timestamp in the formats printed by the CLI, psql and logs. Trailing time components

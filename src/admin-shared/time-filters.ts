@@ -1,27 +1,46 @@
 /** Parses time filters. Unlike a due time, a filter may be relative, and then lies in the past. */
 import { usageError } from "../errors.js";
-import { parseTimestamp } from "./parse-timestamp.js";
+import { parseTimestamp, UTC_OFFSET_PATTERN, WESTERN_OFFSET_PATTERN } from "./parse-timestamp.js";
 
 export const TIME_FILTER_KEYS = ["since", "until", "enqueuedSince", "enqueuedUntil"] as const;
 export type TimeFilterKey = (typeof TIME_FILTER_KEYS)[number];
 
 const UNIT_MS = { s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 } as const;
 const AGO_PATTERN = /^(\d{1,5}) ?([smhd])(?: ago)?$/;
-const TIME_OF_DAY_PATTERN = /^([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?(?: ?(?:Z|UTC))?$/i;
+const TIME_OF_DAY_PATTERN = new RegExp(
+  String.raw`^([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?(?: ?(?:Z|UTC|GMT|${UTC_OFFSET_PATTERN}))?$`,
+  "i",
+);
 
 /**
- * Reads `40m` as that long ago, and `02:00` as the latest such time in UTC. The result is a whole
- * second, so that it can be shown exactly. Undefined for any other text.
+ * Reads `40m` as that long ago, and `02:00` as the latest such time, in UTC unless it has an
+ * offset. The result is a whole second, so that it can be shown exactly. Undefined for other text.
  */
 export function parseRelativeTime(text: string, now: Date): Date | undefined {
   const nowMs = Number(now) - now.getUTCMilliseconds();
   const [, amount, unit] = AGO_PATTERN.exec(text.trim()) ?? [];
   if (unit !== undefined)
     return new Date(nowMs - Number(amount) * UNIT_MS[unit as keyof typeof UNIT_MS]);
-  const [, hour, minute, second = "0"] = TIME_OF_DAY_PATTERN.exec(text.trim()) ?? [];
+  const seconds = parseTimeOfDay(text.trim());
+  if (seconds === undefined) return undefined;
+  // Start from a day that is past in every time zone.
+  const earlierMs = new Date(nowMs).setUTCHours(-48, 0, seconds);
+  return new Date(nowMs - ((nowMs - earlierMs) % UNIT_MS.d));
+}
+
+/** Returns the seconds since midnight in UTC, which an offset can move into another day. */
+function parseTimeOfDay(text: string): number | undefined {
+  const [, hour, minute, second = "0", sign, hours = "00", minutes = "00"] =
+    TIME_OF_DAY_PATTERN.exec(text) ?? [];
   if (hour === undefined) return undefined;
-  const todayMs = new Date(nowMs).setUTCHours(Number(hour), Number(minute), Number(second));
-  return new Date(todayMs > nowMs ? todayMs - UNIT_MS.d : todayMs);
+  const typed = Number(hour) * 3_600 + Number(minute) * 60 + Number(second);
+  const offset = Number(hours) * 3_600 + Number(minutes) * 60;
+  if (sign !== "-") return typed - offset;
+  // "02:00-03:00" is more likely a range than a time in Brazil, which can be written "02:00-0300".
+  const isRange = /-\d\d:/.test(text) && offset > typed;
+  return isRange || !WESTERN_OFFSET_PATTERN.test(`${hours}:${minutes}`)
+    ? undefined
+    : typed + offset;
 }
 
 /** @throws {QueueError} `INVALID_OPTION` unless the text is a relative time or a timestamp. */
@@ -30,7 +49,7 @@ export function parseTimeFilter(label: string, text: string, now: Date = new Dat
   const time = parseRelativeTime(text, now);
   if (time !== undefined) return time;
   throw usageError(
-    `${label} must be an ISO 8601 date or timestamp such as "2026-11-01 15:00", a time of day in UTC such as 02:00, or an age such as 40m, 2h or 7d, got "${text}".`,
+    `${label} must be an ISO 8601 date or timestamp such as "2026-11-01 15:00", a time of day such as 02:00 (UTC), 02:00+01:00 or 02:00-0500, or an age such as 40m, 2h or 7d, got "${text}".`,
   );
 }
 

@@ -102,6 +102,7 @@ test.each([
   ["/search?q=status=done", [REPORT]],
   ["/search?q=status=paid", []],
   ["/search?q=since=launch", []],
+  ["/jobs?status=failed&q=until:14:10%2B01:00", [REPORT, MAIL]],
   ["/search?q=state:running", []],
   ["/jobs?status=failed&q=retrying", [RETRY]],
   ["/jobs?status=failed&error=ab&q=retrying:true", [RETRY]],

@@ -84,3 +84,23 @@ test.each(["", "40", "-40m", "1.5h", "2M", "24:00", "02:60", "02:00-02:40", "999
     expect(() => parseTimeFilter("since", text)).toThrow(/^since must be .*02:00.*40m/);
   },
 );
+
+test.each([
+  ["14:10+01:00", "2026-11-01T13:10Z"],
+  ["14:10 +01", "2026-11-01T13:10Z"],
+  ["14:10:30+0545", "2026-11-01T08:25:30Z"],
+  ["14:10Z", "2026-10-31T14:10Z"],
+  ["14:10-05:00", "2026-10-31T19:10Z"],
+  ["02:00-0300", "2026-11-01T05:00Z"],
+  ["00:30+14:00", "2026-11-01T10:30Z"],
+  ["23:59-12:00", "2026-11-01T11:59Z"],
+])("at 14:00 UTC, a filter reads %s as %s", (text, expected) => {
+  expect(parseTimeFilter("since", text, new Date("2026-11-01T14:00Z"))).toEqual(new Date(expected));
+});
+
+test.each(["02:00-03:00", "14:10-14:30", "14:10+25:00", "14:10+01:00Z"])(
+  "a filter does not read %s as a time with an offset",
+  (text) => {
+    expect(() => parseTimeFilter("since", text)).toThrow("02:00-0500");
+  },
+);
