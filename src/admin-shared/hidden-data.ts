@@ -7,6 +7,7 @@
 const HIDDEN_PROPERTIES = [
   "payload",
   "payloadPreview",
+  "mention",
   "context",
   "result",
   "value",

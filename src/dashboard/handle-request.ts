@@ -14,6 +14,7 @@ import { type JsonForm, maxJsonFormBytes, showForm, submitForm } from "./forms/j
 import { sendForm } from "./forms/send-form.js";
 import { isJobList, pinRelativeTimes, withFilterForm } from "./jobs/filter-form.js";
 import { jobsPage, recentJobsPage } from "./jobs/jobs-page.js";
+import { isMentionsPage, mentionsPage } from "./jobs/mentions-section.js";
 import { searchPage } from "./jobs/search-page.js";
 import { activityPage } from "./overview/activity-page.js";
 import { overviewPage } from "./overview/overview-page.js";
@@ -139,16 +140,20 @@ async function postJsonForm(
 /** Returns an error page if the user may not open this form, or submit this request. */
 function checkAccess(
   request: Request,
-  { mayAct, allow, showPayloads, query }: PageRequest,
+  pageRequest: PageRequest,
   { page }: Route,
 ): Page | undefined {
+  const { mayAct, allow, showPayloads } = pageRequest;
   const isPost = request.method === "POST";
   if (!mayAct && (isPost || isFormName(page))) return READ_ONLY_ERROR_PAGE;
   if (isPost && !isFromSameOrigin(request)) return CSRF_ERROR_PAGE;
-  // Which jobs match would reveal their payloads, one guess at a time.
-  if (!showPayloads && getQueryParam(query, "where") !== undefined) return HIDDEN_PAYLOADS_PAGE;
+  if (!showPayloads && searchesPayloads(pageRequest)) return HIDDEN_PAYLOADS_PAGE;
   return isFormName(page) && !allow.has(page) ? notEnabledPage(page) : undefined;
 }
+
+/** Which jobs match would reveal their payloads, one guess at a time. */
+const searchesPayloads = (request: PageRequest): boolean =>
+  isMentionsPage(request) || getQueryParam(request.query, "where") !== undefined;
 
 const INVALID_JOB_ID_PAGE = messagePage(404, "Job not found", "A job id is a positive integer.");
 
@@ -180,6 +185,7 @@ async function renderRoute(request: PageRequest, route: Route): Promise<Page | R
   const isSearch = isJobList(request) && request.query.has("q");
   if (!isSearch && pinRelativeTimes(request)) return redirect(`?${request.query.toString()}`);
   if (route.page === "job") return jobPage(request, parseJobId(route.id));
+  if (isMentionsPage(request)) return mentionsPage(request);
   if (isFormName(route.page)) return showForm(FORMS[route.page](request));
   const page = await PAGES[isSearch ? "search" : route.page](request);
   return typeof page === "string" ? redirect(page) : page;

@@ -18,6 +18,7 @@ import {
   type TagLookupRequest,
 } from "../tag-lookup.js";
 import { type KeyForms, listKeyForms } from "./key-forms.js";
+import { escapePattern } from "./mention-matcher.js";
 import {
   COUNT_KEYS_IN_USE,
   FIND_PROCESSED_KEY,
@@ -32,7 +33,7 @@ import {
   SEARCH_KEYS,
 } from "./sql.js";
 
-const MAX_SEARCH_BYTES = 2_000;
+export const MAX_SEARCH_BYTES = 2_000;
 
 /** What a processed key or a journal entry records of a job whose row is gone. */
 export interface PrunedJob {
@@ -159,8 +160,6 @@ type RecordTable = (typeof RECORD_TABLES)[number];
 const JSON_STRING_END = String.raw`(?:[^"\\]|\\.)*"`;
 const ANY_TENANT = `${TENANT_PREFIX}${JSON_STRING_END}:`;
 
-const escapePattern = (text: string): string => text.replaceAll(/[$()*+.?[\\\]^{|}]/g, "\\$&");
-
 interface KeyMatches {
   readonly ids: number[];
   readonly records: KeyUse[];
@@ -241,7 +240,7 @@ async function findRecordsById(
   return records;
 }
 
-async function getJobs(
+export async function getJobs(
   { executor, tables }: SearchContext,
   ids: readonly number[],
 ): Promise<readonly TaggedJob[]> {

@@ -20,6 +20,7 @@ import {
   isReady,
 } from "../../row/states.js";
 import { type KeyTable, keyUsesSql } from "../key-match.js";
+import { HAS_NAME_SQL } from "../name-filter.js";
 import { STORED_JOB_COLUMNS } from "../sql/stored-job.js";
 
 /** The maximum number of results of each kind. */
@@ -177,6 +178,44 @@ export const SCAN_FOR_VALUE = statement(
     ) as scanned
     where fair_key = $text::text or jsonb_path_query_array(tags, '$.*') @> to_jsonb($text::text)
     group by id order by id desc limit ${MAX_RESULTS} + 1`,
+    "found",
+  ),
+);
+
+const PAYLOAD_SCAN = { rows: 10_000, bytes: 4_000_000 };
+
+/**
+ * Returns the payloads before an id that may mention a text, and the row at which it stopped.
+ *
+ * 1. Turn the payloads into text, newest first, and add up their lengths. The stored size would
+ *    not do: a compressed payload can be a hundred times as long.
+ * 2. Find the row that reaches a limit. PostgreSQL computes only as much of a CTE as is read.
+ * 3. Return the candidates up to that row, or all of them if the table ended first.
+ */
+export const SCAN_PAYLOADS = statement(
+  "scan_payloads",
+  withoutJit(
+    `
+    with scanned as materialized (
+      select id, created_at, row_number() over so_far as nth, sum(octet_length(body)) over so_far as bytes,
+        case when body ~ (select case current_setting('server_encoding') when 'UTF8' then $utf8_pattern::text else $ascii_pattern::text end)
+          then body end as candidate
+      from (
+        select id, created_at, case when $name::text is null or ${HAS_NAME_SQL} then payload::text end as body
+        -- With a constant limit, a planner that expects few rows may read and sort all of them.
+        from (select id, created_at, name, payload from {jobs} where id < $before::bigint order by id desc limit (select ${PAYLOAD_SCAN.rows})) as newest
+        offset 0
+      ) as bodies
+      -- An ORDER BY here could add a sort, which would read every payload first.
+      window so_far as (rows unbounded preceding)
+    ),
+    stop as materialized (select nth from scanned where nth = ${PAYLOAD_SCAN.rows} or bytes >= ${PAYLOAD_SCAN.bytes} limit 1)
+    select to_json(found)::text as found from (
+      select id, date_part('epoch', created_at) * 1000::float8 as created_ms, candidate, nth in (select nth from stop) as is_last
+      from (select * from scanned limit (select nth from stop)) as searched
+      where candidate is not null or nth = (select nth from stop)
+      order by id desc
+    ) as found`,
     "found",
   ),
 );

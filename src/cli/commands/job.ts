@@ -33,7 +33,8 @@ export const job = defineCommand({
   usage: "<id> | --name <name> --key <key>",
   about: `Show a job's details and explain why it is or is not running.
 The payload, context, result, output, step values and log fields may contain secrets, so they
-are only shown with --payload.`,
+are only shown with --payload.
+To find a job by an order number or an address in its payload, use "jobs --mentions".`,
   options: {
     name: stringOption("name", "Job name, for use with --key"),
     key: keyOptions.key,
@@ -64,7 +65,11 @@ are only shown with --payload.`,
       return { details, reasons, now, ...steps, jobOutput };
     });
     if (report === undefined) {
-      const text = `Job ${typeof selector === "number" ? selector : "with this name and key"} not found. It may have been pruned, or its transaction was rolled back or has not committed yet.${tenantKeyHint(options.key)}`;
+      const hint =
+        typeof selector === "number"
+          ? ` To search payloads for it, run: drizzle-queue jobs --mentions ${selector}`
+          : tenantKeyHint(options.key);
+      const text = `Job ${typeof selector === "number" ? selector : "with this name and key"} not found. It may have been pruned, or its transaction was rolled back or has not committed yet.${hint}`;
       const remains = await readTransaction(
         async (tx) =>
           (await describeJournalEntry(admin, tx, selector)) ??

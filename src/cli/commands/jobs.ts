@@ -10,6 +10,8 @@ import type {
   TaggedJob,
 } from "../../admin/index.js";
 import { listFullJobPage, type ScannedJobPage } from "../../admin/report/fill-page.js";
+import type { Mention } from "../../admin/search/mention-matcher.js";
+import { findMentions, parseMentionQuery } from "../../admin/search/mentions.js";
 import { readPayloadPreviews } from "../../admin/sql/payload-previews.js";
 import {
   formatDuration,
@@ -20,6 +22,7 @@ import {
 } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
+import { checkInteger } from "../../base/options.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
@@ -47,7 +50,14 @@ import {
   withTenantKeyHint,
 } from "../options/job-options.js";
 import { defineFilterCommand, formatTimeOptions } from "../options/time-options.js";
-import { formatTable, type TableColumn, type Terminal, widen } from "../terminal/output.js";
+import {
+  formatTable,
+  joinParagraphs,
+  type TableColumn,
+  type Terminal,
+  toPrintable,
+  widen,
+} from "../terminal/output.js";
 
 /** The number of jobs shown per state when `--status` is omitted. */
 const PREVIEW_JOBS_PER_STATE = 5;
@@ -67,21 +77,32 @@ const PAYLOAD_OPTION = {
   payload: { type: "boolean", about: "Show the start of each payload, which may contain secrets" },
 } as const;
 
+/** Only `jobs` has it: a loose match must never select the jobs that a command changes. */
+const MENTIONS_OPTION = {
+  mentions: stringOption("text", "Search payloads for these whole words, ignoring case"),
+};
+const MENTIONS_BUDGET_MS = 10_000;
+const SELECTING_OPTIONS = { ...FILTER_OPTIONS, ...keyOptions, ...tagOption };
+
 export const jobs = defineFilterCommand({
   usage: "",
   about: `List jobs. Queued and running jobs are listed in claim order, finished jobs newest first.
 Without --status, shows the first ${PREVIEW_JOBS_PER_STATE} jobs in each state.
 Jobs waiting for an earlier job with the same ordering key are listed last, as "blocked".
 --ordering-key lists oldest first, and defaults to queued, running and failed jobs.
---tag lists newest first, and defaults to all states.`,
-  options: { ...FILTER_OPTIONS, ...keyOptions, ...tagOption, ...PAGE_OPTIONS, ...PAYLOAD_OPTION },
+--tag lists newest first, and defaults to all states.
+--mentions lists all states, newest first. With --payload, it shows the matching field.`,
+  options: { ...SELECTING_OPTIONS, ...MENTIONS_OPTION, ...PAGE_OPTIONS, ...PAYLOAD_OPTION },
   examples: [
     "jobs --status failed --name report --payload",
     "jobs --tag tenant=acme",
+    "jobs --mentions pat@example.com --payload",
     "jobs --where customer.id=42 --enqueued-since 40m",
     "jobs --status failed --json | jq '.jobs[].lastError'",
   ],
   async run({ options, open, target: { tables } }) {
+    if (options.mentions !== undefined)
+      return listMentions(open, tables, options.mentions, options);
     const filters = parseFilterOptions(options);
     const status = parseStatusOption(options, JOB_STATES);
     const key = parseKeyOptions(options, status);
@@ -92,7 +113,7 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
     if (status === undefined && options.after !== undefined)
       throw new UsageError("--after requires the same --status and filters as the previous page.");
     const limit = parseIntegerOption("--limit", options.limit);
-    const after = options.after === undefined ? undefined : decodeCursor(options.after);
+    const after = decodeCursor(options.after);
     const { admin, readTransaction } = await open();
     const { pages, now } = await readTransaction(async (tx, session) => {
       const filter = { ...filters, after, fillMs: PAGE_SCAN_BUDGET_MS };
@@ -152,7 +173,44 @@ async function listJobsByKeyOrTags(
   });
 }
 
+async function listMentions(
+  open: () => Promise<QueueConnection>,
+  tables: TableNames,
+  typed: string,
+  options: OptionValues<typeof SELECTING_OPTIONS & typeof PAGE_OPTIONS & typeof PAYLOAD_OPTION>,
+): Promise<CommandResult> {
+  const other = Object.keys(SELECTING_OPTIONS).find((flag) => flag !== "name" && flag in options);
+  if (other !== undefined)
+    throw new UsageError(`--mentions cannot be combined with --${other}, only with --name.`);
+  const { text, name = options.name } = parseMentionQuery(typed, {});
+  const limit = parseIntegerOption("--limit", options.limit) ?? 20;
+  checkInteger("--limit", limit, 1, 1_000);
+  const before = parseIntegerOption("--after", options.after) ?? Number.MAX_SAFE_INTEGER;
+  const request = { text, name, before, limit, budgetMs: MENTIONS_BUDGET_MS };
+  return (await open()).readTransaction(async (tx, { now }) => {
+    const { jobs, reached } = await findMentions(
+      drizzleExecutor(tx),
+      { tables, jobs: {} },
+      request,
+    );
+    const found = jobs.map((job) => hidePayloads(job, options.payload === true));
+    const reach = reached
+      ? `jobs enqueued ${formatUtc(reached.createdAt)}. To search further, add --after ${reached.id}`
+      : "the oldest job.";
+    return {
+      data: { jobs: found, next: reached?.id.toString() ?? null },
+      text: (output) =>
+        joinParagraphs([
+          formatJobsTable(output, found, now),
+          `Searched for "${toPrintable(text)}" back to ${reach}`,
+          found.length > 0 && !options.payload && "To see the matching fields, add --payload.",
+        ]),
+    };
+  });
+}
+
 interface ListedJob extends TaggedJob {
+  readonly mention?: Mention;
   readonly payloadPreview?: string | undefined;
 }
 
@@ -228,7 +286,8 @@ const getMoreJobsHint = ({ status, next, searched }: JobStatePage): readonly str
 
 /** Encodes a cursor as base64url, since a shell would interpret its quotes and braces. */
 const encodeCursor = (next: string): string => Buffer.from(next).toString("base64url");
-const decodeCursor = (cursor: string): string => Buffer.from(cursor, "base64url").toString();
+const decodeCursor = (cursor: string | undefined): string | undefined =>
+  cursor && Buffer.from(cursor, "base64url").toString();
 
 const formatRowTags = ({ tags = {} }: Pick<JournalEntry, "tags">): string =>
   formatTags(tags).join(" ");
@@ -248,7 +307,7 @@ const WAIT_REASON_COLUMN: TableColumn<TaggedJob> = {
 
 function formatJobsTable(output: Terminal, found: readonly ListedJob[], now: Date): string {
   if (found.length === 0) return "No jobs found.";
-  const hasPayloads = found.some(({ payloadPreview }) => payloadPreview !== undefined);
+  const hasPayloads = found.some((job) => (job.payloadPreview ?? job.mention) !== undefined);
   return formatTable(hasPayloads ? widen(output, 180) : output, found, [
     { header: "id", value: ({ id }) => String(id) },
     { header: "state", value: (job) => formatJobState(job, now) },
@@ -256,6 +315,8 @@ function formatJobsTable(output: Terminal, found: readonly ListedJob[], now: Dat
     { header: "name", value: ({ name }) => name, mayShrink: true },
     ...optionalColumn(found, "key", ({ idempotencyKey }) => idempotencyKey ?? ""),
     ...optionalColumn(found, "payload", ({ payloadPreview }) => payloadPreview ?? ""),
+    ...optionalColumn(found, "field", ({ mention }) => mention?.path ?? ""),
+    ...optionalColumn(found, "value", ({ mention }) => mention?.value ?? ""),
     ...optionalColumn(found, "tags", formatRowTags),
     { header: "attempts", value: ({ attempts, maxAttempts }) => `${attempts} of ${maxAttempts}` },
     { header: "time", value: (job) => formatJobTime(job, now) },

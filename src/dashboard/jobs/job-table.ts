@@ -1,6 +1,7 @@
 /** The table of jobs that the lists and the search show. */
 import type { TaggedJob } from "../../admin/index.js";
 import { summarizeWait } from "../../admin/report/explain-job.js";
+import type { Mention } from "../../admin/search/mention-matcher.js";
 import { readJobDiagnostics } from "../../admin/sql/job-diagnostics.js";
 import { readPayloadPreviews } from "../../admin/sql/payload-previews.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
@@ -28,6 +29,8 @@ export interface ListedJob extends TaggedJob {
   readonly waitReason: string | undefined;
   /** The start of the payload. Undefined if payloads are hidden. */
   readonly payloadPreview?: string | undefined;
+  /** The field in which a search found its text. */
+  readonly mention?: Mention | undefined;
 }
 
 export async function loadListDetails(
@@ -69,7 +72,7 @@ function jobCells(paths: Paths, selection: JobsQuery, job: ListedJob, hasTenants
     ? html`<a href="${paths.jobsUrl({ ...selection, limitKey: undefined, tag: `tenant=${tagged}` })}">${tagged}</a>`
     : job.tenant;
   return html`<td class="about"><div>${jobSummary(paths, isTagged ? { ...job, tags } : job)} ${keyLine(job.idempotencyKey, job.tenant)}</div>
-${secondLine(job)}</td>${hasTenants && html`<td class="short">${tenant}</td>`}`;
+${secondLine(job)}${mentionLine(job)}</td>${hasTenants && html`<td class="short">${tenant}</td>`}`;
 }
 
 /** What does not fit on the line is cut off. The job's page has all of it. */
@@ -81,6 +84,10 @@ const secondLine = ({ status, lastError, waitReason, payloadPreview }: ListedJob
     payloadPreview !== undefined && html`<code class="preview">${payloadPreview}</code>`,
   ]}</div>`;
 
+const mentionLine = ({ mention }: ListedJob): Markup | undefined =>
+  mention &&
+  html`<div class="mention"><code><bdi>${mention.path}</bdi>: <bdi>${mention.value}</bdi></code></div>`;
+
 export function jobsTable(
   { paths, now }: PageRequest,
   selection: JobsQuery,
@@ -89,14 +96,16 @@ export function jobsTable(
 ): Markup {
   const { status } = selection;
   const heading = timeHeading(status);
-  const hasTenants = jobs.some(({ tenant }) => tenant !== undefined);
-  return html`<table class="job-rows" aria-labelledby="title">
+  // The script joins several pages of mentions into one table, so they need the same columns.
+  const isMentions = jobs.some(({ mention }) => mention !== undefined);
+  const hasTenants = isMentions || jobs.some(({ tenant }) => tenant !== undefined);
+  return html`<table class="job-rows" aria-labelledby="${isMentions ? "mentions-title" : "title"}">
 <thead><tr>${isSelectable && html`<th scope="col" class="choice"><span class="unseen">Select</span></th>`}
 <th scope="col">Job</th>${hasTenants && html`<th scope="col">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}
 <th scope="col">Queue</th><th scope="col" class="end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
 <tbody>${jobs.map((job) => {
     const at = job[TIME_COLUMN_BY_STATUS[job.status][1]];
-    return html`<tr id="job-${job.id}">
+    return html`<tr id="${isMentions ? "mention" : "job"}-${job.id}">
 ${isSelectable && html`<td class="choice"><input type="checkbox" name="job" value="${job.id}" aria-label="Select job ${job.id}"></td>`}
 ${jobCells(paths, selection, job, hasTenants)}${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
 <td class="short">${job.queue}</td>

@@ -52,6 +52,11 @@ export const LIST_CSS = `
 .gist .error { display: block; }
 .gist .bad { color: var(--bad); }
 .gist .preview { flex: 1 0 15%; font-size: 12px; }
+.mention { font-size: 12px; white-space: normal; overflow-wrap: anywhere; }
+.mention bdi:first-child { color: var(--soft); }
+#mentions table:not(:has(td:nth-child(2):not(:empty))) tr > :nth-child(2) { display: none; }
+.reach { max-width: none; margin-top: 10px; }
+.reach [aria-disabled] { color: var(--ink); pointer-events: none; }
 .job-rows + .actions { align-items: baseline; justify-content: end; gap: 6px 24px; border-top: 1px solid var(--line); }
 .job-rows + .actions span { margin: 0; }
 .job-rows + .actions span:first-child { margin-right: auto; }

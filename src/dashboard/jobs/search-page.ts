@@ -6,6 +6,7 @@ import { html, type Markup } from "../ui/html.js";
 import { hiddenInput, messagePage } from "../ui/widgets.js";
 import { isJobList, typedFilterForm } from "./filter-form.js";
 import { jobsTable, loadListDetails } from "./job-table.js";
+import { mentionsSection } from "./mentions-section.js";
 import { otherReadings } from "./other-readings.js";
 import { prunedTable } from "./removed-jobs.js";
 import { findListUrl, readFilters } from "./search-text.js";
@@ -32,16 +33,20 @@ export async function searchPage(request: PageRequest): Promise<Page | string> {
 const blankSearch = async (request: PageRequest): Promise<Page | string> =>
   (isJobList(request) && (await findListUrl(request))) || messagePage(200, "Search", SEARCH_HINT);
 
-/** No index serves payloads or error messages, so bare text is never looked for in them. */
 function missAdvice({ paths, showPayloads }: PageRequest, text: string): Markup {
   const value = /^[\w@.+-]+$/.test(text) ? text : "value";
-  const payloads = html`To search payloads, name the field: <code><var>field</var>=${value}</code>.`;
-  return html`<p>${showPayloads ? payloads : "Payloads are hidden."}</p>
+  const payloads = html`To filter a list by payload, name the field: <code><var>field</var>=${value}</code>.`;
+  return html`<h2>Other ways to search</h2>
+<p>${showPayloads ? payloads : "Payloads are hidden."}</p>
 <p>To find an error, see the error groups of
 <a href="${paths.jobsUrl({ status: "failed", count: "all" })}">failed jobs</a> or
 <a href="${paths.jobsUrl({ ...COUNTED_JOBS.retrying, count: "all" })}">retrying jobs</a>.</p>
-<p class="none">${SEARCH_HINT} Case matters.</p>`;
+<p class="none">${SEARCH_HINT} Case matters in keys and filters.</p>`;
 }
+
+const describeLookup = ({ showPayloads }: PageRequest, isMiss: boolean): Markup =>
+  html`<p class="none">${isMiss && html`<b>${showPayloads ? "No exact match." : "No jobs found."}</b> `}Looked up as an id, a key, a tenant and a tag, in all states.
+${showPayloads ? "Error" : "Payloads and error"} messages were not searched.</p>`;
 
 async function resultsPage(
   request: PageRequest,
@@ -52,21 +57,24 @@ async function resultsPage(
   const { jobs, pruned, hasMore, tag } = found;
   const listed = await loadListDetails(request, jobs);
   const isMiss = jobs.length + pruned.length === 0;
+  const [readings, advice] = isMiss
+    ? [await otherReadings(request, text.trim()), missAdvice(request, text.trim())]
+    : [];
   const title = `Search for ${text.trim()}`;
   return {
     status: 200,
     title,
     content: html`<h1 id="title">${title}</h1>
 ${isJobList(request) && typedFilterForm(request, filterError !== undefined)}
-<p class="none">${isMiss && html`<b>No jobs found.</b> `}Looked up as an id, a key, a tenant and a tag, in all states.
-Payloads and error messages were not searched.</p>
+${describeLookup(request, isMiss)}
 ${filterError && html`<p class="remark">It cannot be used as a filter: ${filterError}</p>`}
-${isMiss && [await otherReadings(request, text.trim()), missAdvice(request, text.trim())]}
+${readings}
 ${jobs.length > 0 && jobsTable(request, {}, listed, false)}
 ${hasMore && html`<p class="none">More jobs match than are shown.</p>`}
 ${tag && html`<nav class="pager" aria-label="Pagination"><a href="${request.paths.jobsUrl({ tag })}">All jobs with this tag</a></nav>`}
 ${pruned.length > 0 && prunedTable(request, pruned)}
 ${!found.hasSearchedPruned && html`<p class="none">Pruned jobs were not searched, because this database role may not read the processed keys.</p>`}
+${mentionsSection(request, text.trim(), isMiss)}${advice}
 ${tenantForm(request, found, text, getQueryParam(request.query, "tenant"))}`,
   };
 }

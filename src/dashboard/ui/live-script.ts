@@ -1,3 +1,5 @@
+import { MENTIONS_SCRIPT } from "./mentions-script.js";
+
 /**
  * The auto-refresh script. While "Live" is checked, it refetches the page every ten seconds and
  * patches the DOM, preserving expanded sections, focus and scroll positions. A button or checkbox
@@ -113,4 +115,4 @@ checkbox.onchange = () => {
 document.addEventListener("visibilitychange", schedulePoll);
 updateCheckbox();
 schedulePoll();
-`;
+${MENTIONS_SCRIPT}`;

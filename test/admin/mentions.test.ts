@@ -1,0 +1,165 @@
+/** Which payloads mention a text, and how much one scan reads. */
+import { drizzle } from "drizzle-orm/node-postgres";
+import { migrate } from "drizzle-orm/node-postgres/migrator";
+import fc from "fast-check";
+import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
+import { createMatcher } from "../../src/admin/search/mention-matcher.js";
+import {
+  findMentions,
+  type MentionRequest,
+  parseMentionQuery,
+} from "../../src/admin/search/mentions.js";
+import { drizzleExecutor, type PgExecutor } from "../../src/db/executor.js";
+import { queue } from "../dashboard/fixture.js";
+import { DRIVERS } from "../support/drivers.js";
+import { openFixture } from "../support/fixture.js";
+import { migrationsFolder } from "../support/migrations.js";
+import { openPageCountingSession } from "../support/pages-read.js";
+
+const fixture = await openFixture();
+afterEach(() => fixture.clear());
+afterAll(() => fixture.close());
+
+const INSERT = `insert into queue_jobs (queue, name, payload)
+  select 'default', 'report', unnest($1::jsonb[]) returning id::int`;
+const ALL = { name: undefined, before: Number.MAX_SAFE_INTEGER, limit: 1_000, budgetMs: Infinity };
+const find = (text: string, more: Partial<MentionRequest> = {}, db: PgExecutor = fixture.db) =>
+  findMentions(drizzleExecutor(db), queue, { ...ALL, text, ...more });
+
+test.each([
+  ["8812", '{"order":{"id":8812}}', "order.id: 8812"],
+  ["8812", '{"items":[{},{"ref":"ORD-8812"}]}', "items[1].ref: ORD-8812"],
+  ["8812", '"ord_8812"', "payload: ord_8812"],
+  ["8812", '["a\\n8812"]', "[0]: a\n8812"],
+  ["8812", '["\\u00018812"]', "[0]: \u00018812"],
+  ["8812", '["注文8812番"]', "[0]: 注文8812番"],
+  ["8812", '[88120, 18812, "a8812", "8812é", {"8812": 1}]', undefined],
+  ["9007199254740993", "[9007199254740992, 9007199254740993]", "[1]: 9007199254740993"],
+  ["PAT@example.com", '{"to":"Pat <pat@Example.com>"}', "to: Pat <pat@Example.com>"],
+  ["pat@example.com", '["spat@example.com", "pat@exampleXcom"]', undefined],
+  ["@example.com", '["pat@example.com"]', "[0]: pat@example.com"],
+  ["müller", '["MÜLLER"]', "[0]: MÜLLER"],
+  ["ΟΔΟΣ", '["οδος"]', "[0]: οδος"],
+  ["田中", '["田中太郎"]', "[0]: 田中太郎"],
+  ["n", '["a\\n"]', undefined],
+  ['a"b\\c', '["A\\"B\\\\C"]', '[0]: A"B\\C'],
+  ["a%_(.*", '["ab_(.*", "a%x(.*", "a%_(x", "a%_(.*"]', "[3]: a%_(.*"],
+  [
+    "x",
+    `["${"😀".repeat(50)} x  ${"😀".repeat(50)}"]`,
+    `[0]: …${"😀".repeat(9)} x  ${"😀".repeat(28)}…`,
+  ],
+  ["é".repeat(1_000), `"${"É".repeat(1_000)}"`, `payload: ${"É".repeat(80)}…`],
+])("case %#: finds a whole word, and reports its field", async (text, json, expected) => {
+  await fixture.rows(INSERT, [[json]]);
+  const [job] = (await find(text)).jobs;
+  expect(job && `${job.mention.path}: ${job.mention.value}`).toBe(expected);
+});
+
+test("searches a payload that is nested more deeply than calls can be", () => {
+  expect(createMatcher("7")(`${"[".repeat(50_000)}7${"]".repeat(50_000)}`)?.value).toBe("7");
+});
+
+test("finds the same jobs as a plain search of their values", async () => {
+  const letters = Array.from("aAnéÉяЯ𐐀𐐨18");
+  const unit = fc.constantFrom(...letters, ...Array.from(" -_.%*[\\\"'\n\u0001😀田"));
+  const word = (maxLength: number) => fc.string({ unit, minLength: 1, maxLength });
+  const isJoined = (a = "", b = ""): boolean =>
+    [a, b].every((each) => letters.includes(each) || /\d/.test(each));
+  const mentions = (value: string, text: string): boolean => {
+    const [all, part] = [Array.from(value.toLowerCase()), Array.from(text.toLowerCase())];
+    return all.some(
+      (_, at) =>
+        part.every((each, nth) => each === all[at + nth]) &&
+        !isJoined(all[at - 1], part[0]) &&
+        !isJoined(part.at(-1), all[at + part.length]),
+    );
+  };
+  const values = fc.sample(fc.tuple(word(9), word(9), fc.integer({ min: -20, max: 200 })), 900);
+  const payloads = values.map(([a, b, n]) => JSON.stringify({ a, [b]: { list: [b, n] }, aa: a }));
+  const rows = await fixture.rows<{ id: number }>(INSERT, [payloads]);
+  const property = fc.asyncProperty(word(3), async (text) => {
+    const expected = rows.filter((_, nth) => values[nth]?.some((v) => mentions(String(v), text)));
+    expect((await find(text)).jobs.map(({ id }) => ({ id }))).toEqual(expected.toReversed());
+  });
+  await fc.assert(property, { numRuns: 150 });
+});
+
+test.each([
+  ["8812", "8812", undefined],
+  ["#8812", "8812", undefined],
+  ["order 8812", "8812", undefined],
+  ["Order: #8812", "8812", undefined],
+  ["customer pat@example.com", "pat@example.com", undefined],
+  ["sendReceipt 8812", "8812", "sendReceipt"],
+  ["8812 sendReceipt", "8812", "sendReceipt"],
+  ["mailReceipt order 8812", "8812", "sendReceipt"],
+  ["name:other Ivo Park", "Ivo Park", "other"],
+  ['sendReceipt "order 8812"', "order 8812", "sendReceipt"],
+  ['"sendReceipt 8812"', "sendReceipt 8812", undefined],
+  ["sendReceipt", "sendReceipt", undefined],
+  ["Ivo Park", "Ivo Park", undefined],
+  ["Baker Street 221", "Baker Street 221", undefined],
+  ['""', '""', undefined],
+])("reads %s as %s in jobs named %s", (typed, text, name) => {
+  const jobs = { sendReceipt: { earlierNames: ["mailReceipt"] } };
+  expect(parseMentionQuery(typed, jobs)).toEqual({ text, name });
+});
+
+test.each(DRIVERS)("on $driver, pages list each match once, newest first", async ({ open }) => {
+  const app = open(fixture.url);
+  onTestFinished(() => app.close());
+  // Some matches are the last row of a scan, and the table ends with one.
+  const rows = await fixture.rows<{ id: number; payload: number }>(
+    `insert into queue_jobs (queue, name, payload)
+     select 'default', 'report', to_jsonb(n % 2500) from generate_series(1, 20000) as n returning id::int, payload`,
+  );
+  const expected = rows.filter(({ payload }) => payload === 1).map(({ id }) => id);
+  for (const limit of [3, 50]) {
+    const ids: number[] = [];
+    for (let before: number | undefined = ALL.before; before !== undefined; ) {
+      const page = await find("1", { before, limit, budgetMs: 0 }, app.db);
+      expect(page.jobs.length).toBeLessThanOrEqual(Math.min(limit, 4));
+      ids.push(...page.jobs.map(({ id }) => id));
+      before = page.reached?.id;
+    }
+    expect(ids).toEqual(expected.toReversed());
+  }
+});
+
+test("a scan stops after 4 MB of compressed payloads, even with stale statistics", async () => {
+  await fixture.rows("analyze queue_jobs");
+  const rows = await fixture.rows<{ id: number }>(
+    `insert into queue_jobs (queue, name, payload)
+     select 'default', 'report', to_jsonb(repeat('a', 100000)) from generate_series(1, 600) returning id::int`,
+  );
+  const session = openPageCountingSession(fixture);
+  onTestFinished(() => session.close());
+  const scan = () => find("b", { budgetMs: 0 }, session.db);
+  expect((await scan()).reached?.id).toBe(rows.at(-40)?.id);
+  // The planner reads a page of each index, even for a scan of no rows. The table has 100 pages.
+  const planning = await session.countPagesRead(() => find("b", { before: 1 }, session.db));
+  expect((await session.countPagesRead(scan)) - planning).toBeLessThan(20);
+});
+
+test.each(["UTF8", "LATIN1", "WIN1252", "SQL_ASCII"])(
+  "ignores case outside ASCII in a database with %s and the C locale",
+  async (encoding) => {
+    const name = `${fixture.name}_${encoding.toLowerCase()}`;
+    await fixture.rows(
+      `create database ${name} template template0 encoding '${encoding}' locale 'C'`,
+    );
+    const db = drizzle(fixture.url.replace(fixture.name, name));
+    onTestFinished(async () => {
+      await db.$client.end();
+      await fixture.rows(`drop database ${name}`);
+    });
+    await migrate(db, { migrationsFolder });
+    await db.$client.query(INSERT, [['"MÜLLER"', '"Möller"', '"ÿ"']]);
+    const values = async (text: string) =>
+      (await find(text, {}, db)).jobs.map(({ mention }) => mention.value);
+    expect(await values("müller")).toEqual(["MÜLLER"]);
+    expect(await values("Ÿ")).toEqual(["ÿ"]);
+    expect(await values("→")).toEqual([]);
+  },
+);
