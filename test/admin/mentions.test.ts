@@ -14,7 +14,7 @@ import { queue } from "../dashboard/fixture.js";
 import { DRIVERS } from "../support/drivers.js";
 import { openFixture } from "../support/fixture.js";
 import { migrationsFolder } from "../support/migrations.js";
-import { openPageCountingSession } from "../support/pages-read.js";
+import { queryRows } from "../support/roles.js";
 
 const fixture = await openFixture();
 afterEach(() => fixture.clear());
@@ -133,13 +133,19 @@ test("a scan stops after 4 MB of compressed payloads, even with stale statistics
     `insert into queue_jobs (queue, name, payload)
      select 'default', 'report', to_jsonb(repeat('a', 100000)) from generate_series(1, 600) returning id::int`,
   );
-  const session = openPageCountingSession(fixture);
-  onTestFinished(() => session.close());
-  const scan = () => find("b", { budgetMs: 0 }, session.db);
-  expect((await scan()).reached?.id).toBe(rows.at(-40)?.id);
-  // The planner reads a page of each index, even for a scan of no rows. The table has 100 pages.
-  const planning = await session.countPagesRead(() => find("b", { before: 1 }, session.db));
-  expect((await session.countPagesRead(scan)) - planning).toBeLessThan(20);
+  await fixture.db.transaction(async (tx) => {
+    const countRowsRead = async (): Promise<number> => {
+      const [row] = await queryRows(
+        tx,
+        "select seq_tup_read + idx_tup_fetch as read from pg_stat_xact_user_tables where relname = 'queue_jobs'",
+      );
+      return Number(row?.["read"]);
+    };
+    const earlier = await countRowsRead();
+    expect((await find("b", { budgetMs: 0 }, tx)).reached?.id).toBe(rows.at(-40)?.id);
+    // The window function reads one row ahead.
+    expect((await countRowsRead()) - earlier).toBeLessThanOrEqual(41);
+  });
 });
 
 test.each(["UTF8", "LATIN1", "WIN1252", "SQL_ASCII"])(
