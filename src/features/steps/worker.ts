@@ -67,7 +67,6 @@ export function stepsWorker(context: WorkerContext & Pick<StepsDeps, "watchStep"
     pollIntervalMs: settings.pollIntervalMs,
     warnedErrorClasses: new Set(),
     warnedErrorFields,
-    rerunStartsMs: context.drain && new Map(),
     statements: {
       ...statements,
       // Activate the task that wakes waiting jobs when a handler first loads its steps. Activating

@@ -219,6 +219,21 @@ function serializeCauses(
   };
 }
 
+/** Whether the copy has all that a handler can read from `thrown`, except its stack. */
+export function isExactCopy(thrown: unknown, copy: SerializedError): boolean {
+  const { primitive, name, message, fields, cause, errors = [] } = copy;
+  if (primitive !== undefined) return primitive[0] === thrown;
+  if (copy.lostClass !== undefined || copy.lostFields !== undefined) return false;
+  // A string may have been shortened or redacted.
+  const isIntact = ([key, value]: [string, unknown]): boolean =>
+    tryOrUndefined(() => JSON.stringify(tryGetProperty(thrown, key))) === JSON.stringify(value);
+  return (
+    Object.entries({ name, message, ...fields }).every(isIntact) &&
+    (cause === undefined || isExactCopy(tryGetProperty(thrown, "cause"), cause)) &&
+    errors.every((member, index) => isExactCopy(getMembers(thrown)?.[index], member))
+  );
+}
+
 /**
  * Returns the name of the first class, among the error and its causes, that is in neither
  * `errorClasses` nor `KNOWN_CLASSES`. Ignores errors from the database driver and from Node's own

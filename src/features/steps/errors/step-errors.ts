@@ -20,8 +20,13 @@ import {
   type StoredFailure,
   toErrorRow,
 } from "./error-record.js";
-import { findUnknownClass, type SerializedError, serializeError } from "./serialize.js";
-import { collectErrorChain } from "./untracked-reads.js";
+import {
+  findUnknownClass,
+  isExactCopy,
+  type SerializedError,
+  serializeError,
+} from "./serialize.js";
+import { collectErrorChain, readUntracked } from "./untracked-reads.js";
 import { STEP_NOT_RETRIED_ADVICE, STEP_RETRY_ADVICE, StepErrorWarnings } from "./warnings.js";
 
 const UNTRANSLATABLE_CHARACTER = "22P05";
@@ -47,6 +52,7 @@ export class StepErrors {
   /** Step errors that the handler has received, but that are not in the database yet. */
   readonly #unsavedErrors = new Set<ErrorRecord>();
   #totalBytes = 0;
+  #startedCallbacks = 0;
   #errorsSinceLastStep: ErrorRecord[] = [];
   /**
    * What the handler did next after it read a class or field that a replayed error had lost in JSON
@@ -119,6 +125,27 @@ export class StepErrors {
     this.#errorsSinceLastStep = [];
   }
 
+  onCallbackStarted(): void {
+    this.#startedCallbacks += 1;
+  }
+
+  /**
+   * Prepares to leave the step `id` for a later run, if every callback that this run started has
+   * thrown. The errors must be stored afterwards.
+   *
+   * @returns False if that run could differ from this one. A callback that is still running might
+   * throw, and be repeated. And the handler may read anything from an error, in or after the step.
+   */
+  tryPostpone(id: string): boolean {
+    const fresh = this.#thrown.filter(({ ranMs }) => ranMs !== undefined);
+    if (!this.hasUnsavedErrors || fresh.length !== this.#startedCallbacks) return false;
+    const isReplayable = (each: ErrorRecord): boolean | undefined =>
+      isFinal(each) || readUntracked(() => isExactCopy(each.error, each.copy));
+    if (this.count > MAX_STORED_ERRORS || !fresh.every(isReplayable)) return false;
+    for (const thrown of this.#unsavedErrors) thrown.postponed = id;
+    return true;
+  }
+
   /** Called just before the handler receives a step's value or error. */
   onStepSettled(failure: { readonly error: unknown } | undefined): void {
     this.#recordHandlerAction("awaited other things");
@@ -155,6 +182,7 @@ export class StepErrors {
       escaped,
       attempts,
       next,
+      postponed,
       isOfLastAttempt: isFromLastAttempt = false,
     } = stored.value as StoredFailure;
     const copy: SerializedError = escaped === undefined ? plain : JSON.parse(escaped);
@@ -176,6 +204,7 @@ export class StepErrors {
       attempts,
       priorErrorCount,
       next,
+      postponed: postponed && this.#steps.ended(postponed) ? undefined : postponed,
       ranMs: undefined,
       unknownClass: undefined,
       isFromLastAttempt,
@@ -207,6 +236,7 @@ export class StepErrors {
       tries,
       priorErrorCount,
       next: undefined,
+      postponed: undefined,
       ranMs: [startedAtMs, monotonicMs()],
       unknownClass: findUnknownClass(copy),
       isFromLastAttempt: false,
@@ -272,7 +302,7 @@ export class StepErrors {
       (each) =>
         each.isStored && !mustStoreError(each) && !this.#steps.ended(toStepId("step", each.step)),
     );
-    const areAllReplayed = this.#thrown.every(({ ranMs }) => ranMs === undefined);
+    const areAllReplayed = this.#thrown.every(({ ranMs, postponed }) => !ranMs && !postponed);
     const none: FailureAnalysis = {
       mayBeUnrelated: false,
       areAllReplayed: false,
@@ -442,7 +472,7 @@ export interface FailureAnalysis {
   readonly mayBeUnrelated: boolean;
   /**
    * True if all step errors in this run were copies stored by earlier runs. No step was actually
-   * retried, so the attempt does not count.
+   * retried, so the attempt does not count. False if this run took over a postponed step.
    */
   readonly areAllReplayed: boolean;
   /** Deletes the stored errors that caused the failure, so that their steps run again. */
