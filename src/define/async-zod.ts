@@ -4,7 +4,7 @@ import { ignoreRejections } from "../base/ignore-rejections.js";
 import { isObject, type UnknownRecord } from "../base/options.js";
 import { tryOrUndefined } from "../base/safe-read.js";
 
-/** Which of the app's functions a schema may call. */
+/** Which of the app's functions a schema may call. A refinement beside a union counts as `any`. */
 type Calls = "none" | "refinements" | "any";
 
 const knownCalls = new WeakMap<$ZodType, Calls>();
@@ -16,7 +16,8 @@ const parsedSchemas = new WeakSet<$ZodType>();
  * With `async: false`, zod drops the promise of a transform or a refinement. Without that flag it
  * returns the promise, but does not use its compiled parser. So only schemas that call a function
  * of the app go without it. From 4.7, zod handles a refinement's promise, and more reliably with
- * the flag. It still drops a transform's promise if a later field throws.
+ * the flag. It still drops a transform's promise if a later field throws, and only without the flag
+ * does a union go on from an async option to the next.
  */
 export function catchAsyncFunctions(schema: $ZodType): $ZodType {
   const { major, minor } = schema._zod.version;
@@ -24,11 +25,12 @@ export function catchAsyncFunctions(schema: $ZodType): $ZodType {
   const calls = getCalls(schema);
   if (calls === "none" || (calls === "refinements" && handlesRefinements)) return schema;
   const run: $ZodType["_zod"]["run"] = (payload, context) => {
-    // The first parse resolves getters, so look at the schema once more after it.
-    if (!parsedSchemas.has(schema)) knownCalls.delete(schema);
-    parsedSchemas.add(schema);
     const result = schema._zod.run(payload, Object.assign(context, { async: undefined }));
     ignoreRejections(result, 0);
+    // The first parse resolves getters. The flag may follow only where it changes no answer.
+    if (!parsedSchemas.has(schema) && tryOrUndefined(() => findCalls(schema)) === "none")
+      knownCalls.set(schema, "none");
+    parsedSchemas.add(schema);
     return result;
   };
   return { _zod: { run } } as $ZodType;
@@ -44,16 +46,17 @@ function getCalls(schema: $ZodType): Calls {
 }
 
 function findCalls(schema: $ZodType): Calls {
-  let calls: Calls = "none";
+  const kinds = new Set<unknown>();
   const nodes = new Set<UnknownRecord>([Object(schema)]);
   for (const node of nodes) {
     const { def } = node["_zod"] as { def: UnknownRecord };
     const children = listChildren(def);
     if (!children || def["transform"] || def["type"] === "lazy") return "any";
-    if (def["check"] === "custom") calls = "refinements";
+    kinds.add(def["check"]).add(def["type"]);
     for (const child of children) if (isObject(child) && "_zod" in child) nodes.add(child);
   }
-  return calls;
+  if (!kinds.has("custom")) return "none";
+  return kinds.has("union") ? "any" : "refinements";
 }
 
 /**

@@ -75,12 +75,38 @@ const throwing = zod47.string().refine(() => JSON.parse("{"));
 test.each([
   ["two refinements", refined.refine(reject), "a"],
   ["two refinements of a record", zod47.record(refined, refined), { a: "a" }],
-  ["a union's option", zod47.union([refined, zod47.string()]), "a"],
   ["a field before one that throws", zod47.object({ a: refined, b: throwing }), { a: "a", b: "b" }],
 ])("on zod 4.7, the process survives async functions in %s", async (_, schema, value) => {
   const listErrors = watchProcessErrors();
   expect(validateValue(schema, value).success).toBe(false);
   expect(await listErrors()).toEqual([]);
+});
+
+const behindGetter = (field: zod47.ZodType) =>
+  zod47.object({
+    get field() {
+      return field;
+    },
+  });
+
+const union = zod47.union([refined, zod47.string()]);
+
+test.each([
+  ["alone", union, "a"],
+  ["behind a getter", behindGetter(union), { field: "a" }],
+])("on zod 4.7, a union %s always goes on from an async option", async (_, schema, value) => {
+  const listErrors = watchProcessErrors();
+  for (let parses = 0; parses < 3; parses += 1)
+    expect(validateValue(schema, value)).toMatchObject({ success: true });
+  expect(await listErrors()).toEqual([]);
+});
+
+test("on zod 4.7, a schema with a getter fails in the same way every time", () => {
+  const key = zod47.string().refine(() => Promise.resolve(true));
+  const schema = behindGetter(zod47.record(key, zod47.string()));
+  const validate = () => validateValue(schema, { field: { a: "a" } });
+  const first = validate();
+  expect([validate(), validate()]).toEqual([first, first]);
 });
 
 test.each([
