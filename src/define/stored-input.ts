@@ -217,7 +217,7 @@ function fillDefaults(input: unknown, output: unknown, keepsAllKeys: boolean): u
   if (input === undefined) return output;
   if (Array.isArray(input) && Array.isArray(output) && input.length === output.length)
     return input.map((item, at) => fillDefaults(item, output[at], keepsAllKeys));
-  if (!isPlainObject(input) || !isPlainObject(output)) return input;
+  if (!isObjectLiteral(input) || !isObjectLiteral(output)) return input;
   const inputFields = new Map(Object.entries(input));
   const parts = Object.entries(output).map(
     ([key, part]) => [key, fillDefaults(inputFields.get(key), part, keepsAllKeys)] as const,
@@ -225,5 +225,5 @@ function fillDefaults(input: unknown, output: unknown, keepsAllKeys: boolean): u
   return Object.fromEntries(keepsAllKeys ? [...inputFields, ...parts] : parts);
 }
 
-const isPlainObject = (value: unknown): value is UnknownRecord =>
+const isObjectLiteral = (value: unknown): value is UnknownRecord =>
   isObject(value) && getConstructor(value) === Object;

@@ -62,8 +62,7 @@ export const isUnblocked = (job = ""): string => `${job}blockers = 0`;
  */
 export const isReady = (job = ""): string => `${isUnfinished(job)} and ${isUnblocked(job)}`;
 
-/** A recursive CTE of the (queue, priority) pairs that have unblocked, unfinished jobs. */
-export const READY_PAIRS_CTE = `pair as (
+const readyPairsCte = (): string => `pair as (
     (select queue, priority from {jobs} where ${isReady()} order by queue, priority limit 1)
     union all
     select next.queue, next.priority
@@ -73,6 +72,9 @@ export const READY_PAIRS_CTE = `pair as (
       order by queue, priority limit 1
     ) as next
   )`;
+
+/** A recursive CTE of the (queue, priority) pairs that have unblocked, unfinished jobs. */
+export const READY_PAIRS_CTE: string = /* @__PURE__ */ readyPairsCte();
 
 /** The job waits for an earlier job with its ordering key. Matches the index of blocked jobs. */
 export const isBlocked = (job = ""): string =>
