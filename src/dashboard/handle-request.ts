@@ -74,7 +74,8 @@ export async function handleRequest(
 
   if (route.page === "job" && route.id === 0) return send(INVALID_JOB_ID_PAGE);
   const isRefresh = request.headers.has("x-live-refresh");
-  const page = { ...deps, paths, query, mayAct, isRefresh, now: new Date() };
+  const shownAtMs = Number(request.headers.get("x-live-refresh"));
+  const page = { ...deps, paths, query, mayAct, isRefresh, shownAtMs, now: new Date() };
   let form = new URLSearchParams();
   try {
     const denied = checkAccess(request, page, route);

@@ -81,6 +81,8 @@ export interface PageRequest extends DashboardDeps {
   readonly mayAct: boolean;
   /** Whether a live page is refreshing itself. */
   readonly isRefresh: boolean;
+  /** In a refresh, when the page's current figures were read, in epoch milliseconds. */
+  readonly shownAtMs: number;
   /**
    * The process's current time, for displaying ages. The database clock decides which jobs are due.
    */

@@ -214,10 +214,12 @@ export async function canReadTable(
     | "activity"
     | "controls"
     | "journal"
+    | "limits"
     | "messages"
     | "processedKeys"
     | "steps"
-    | "userSchedules",
+    | "userSchedules"
+    | "workers",
 ): Promise<boolean> {
   const [row] = await executor.run(MAY_READ(tables, { table: tables[table] }));
   return row?.["can_read"] === true;

@@ -3,6 +3,9 @@ import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { listFullJobPage } from "../../src/admin/report/fill-page.js";
+import { readQueueCounts } from "../../src/admin/report/queue-counts.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 
 const queue = createQueue({ jobs: defineJobs({ work: defineJob({ payload: z.object({}) }) }) });
@@ -31,7 +34,12 @@ test("pages through the running jobs of every queue, even among many queued jobs
   let pages = 0;
   let after: string | undefined;
   do {
-    const page = await listFullJobPage(admin, fixture.db, { status: "running", limit: 10, after });
+    const page = await listFullJobPage(
+      admin,
+      fixture.db,
+      { status: "running", limit: 10, after },
+      { readCounts: () => readQueueCounts(drizzleExecutor(fixture.db), tableNames()) },
+    );
     found.push(...page.jobs.map((job) => job.queue));
     after = page.next ?? undefined;
     pages += 1;

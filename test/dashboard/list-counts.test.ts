@@ -151,7 +151,7 @@ test.each([
   for (const path of ["/search", "/recent"])
     expect(await open(`${path}?q=${text}`)).toMatchObject({
       status: 200,
-      text: expect.stringMatching(/No jobs found.*cannot be used as a filter/),
+      text: expect.stringMatching(/No exact match.*cannot be used as a filter/),
     });
 });
 

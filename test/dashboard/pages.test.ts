@@ -47,25 +47,15 @@ describe("the overview", () => {
     expect(text).toContain("&lt;b&gt;acme sync sync 2 at once 2 of 2 3");
   });
 
-  test("appends a plus sign to a job count that is only a lower bound", async () => {
-    await fixture.rows(
-      "insert into queue_jobs (queue, name, payload) select 'default', 'report', '{}' from generate_series(1, 10001)",
-    );
-    await queue.enqueueNow(fixture.db, "mail", {});
-    const { text } = await browse(fixture).get();
-    expect(text).toContain("Due 10,001+");
-    expect(text).toContain("default report no worker 10,000+");
-    expect(text).toContain("mails mail no worker 1 ");
-  });
-
-  test("adds a plus sign to each job name's count if its queue has too many jobs to count", async () => {
+  test("counts a backlog and its job names exactly", async () => {
     await fixture.rows(
       `insert into queue_jobs (queue, name, payload)
        select 'default', case when nth <= 4000 then 'early' else 'late' end, '{}' from generate_series(1, 10001) as nth`,
     );
+    await queue.enqueueNow(fixture.db, "mail", {});
     const { text } = await browse(fixture).get();
-    expect(text).toContain("early 4,000+");
-    expect(text).toContain("late 6,000+");
+    expect(text).toContain("Due 10,002 ");
+    expect(text).toMatch(/early 4,000 .* late 6,001 .* mails mail no worker 1 /);
   });
 });
 
@@ -252,7 +242,7 @@ test("responds with 404 for a job that does not exist", async () => {
 });
 
 test.each<[path: string, statements: number]>([
-  ["", 12],
+  ["", 13],
   ["/jobs?status=failed", 3],
   ["/jobs/1", 2],
   ["/schedules", 3],

@@ -9,6 +9,7 @@ import type { JobCounts } from "../sql/count-jobs.js";
 import { MAX_SCANNED_ROWS } from "../sql/list-jobs.js";
 import { parseStateFilters } from "../state-filters.js";
 import { type ByTags, isTagSelector, type TaggedJob } from "../tag-lookup.js";
+import type { QueueCounts } from "./queue-counts.js";
 
 export interface PageScanOptions extends JobFilter {
   readonly limit: number;
@@ -17,6 +18,12 @@ export interface PageScanOptions extends JobFilter {
    * @default 0, a single `listJobs` call
    */
   readonly fillMs?: number;
+}
+
+export interface ListContext {
+  readonly definitions?: FormerNamesByJob;
+  /** Tells which queues have running jobs. */
+  readonly readCounts: () => Promise<QueueCounts>;
 }
 
 type TaggedPageOptions = ByTags & Pick<PageScanOptions, "limit" | "after" | "fillMs">;
@@ -42,7 +49,7 @@ export function listFullJobPage(
   admin: QueueAdmin,
   db: PgExecutor,
   { fillMs = 0, ...filter }: PageScanOptions | TaggedPageOptions,
-  definitions: FormerNamesByJob = {},
+  { definitions = {}, readCounts }: ListContext,
 ): Promise<ScannedJobPage> {
   if (isTagSelector(filter)) return listTaggedPage(admin, db, filter);
   // Validate here, since `listJobs` is not called if no job is running.
@@ -50,7 +57,7 @@ export function listFullJobPage(
   const deadlineMs = performance.now() + fillMs;
   const names = filter.name === undefined ? undefined : allJobNames(definitions, filter.name);
   if (filter.status === "running" && filter.queue === undefined)
-    return fillPageOfRunningJobs(admin, db, { ...filter, names }, deadlineMs);
+    return fillPageOfRunningJobs(admin, db, { ...filter, names }, deadlineMs, readCounts);
   return scanUntilPageFull(admin, db, filter, deadlineMs);
 }
 
@@ -82,9 +89,6 @@ async function scanUntilPageFull(
   return { jobs, next: cursor ?? null, searched: isScanIncomplete ? calls * MAX_SCANNED_ROWS : 0 };
 }
 
-/** Maximum rows scanned per queue and priority when counting running jobs. */
-const MAX_COUNTED_JOBS = 10_000;
-
 /**
  * Fills a page of running jobs, reading only the queues that have some. It leaves each queue once
  * all its running jobs are found, since a million queued jobs may follow them in the index.
@@ -94,12 +98,13 @@ async function fillPageOfRunningJobs(
   db: PgExecutor,
   { after, limit, names, ...filter }: PageScanOptions & { names: readonly string[] | undefined },
   deadlineMs: number,
+  readCounts: ListContext["readCounts"],
 ): Promise<ScannedJobPage> {
   const cursorQueue = after === undefined ? "" : parseCursorQueue(after);
   // The cursor is invalid. Let `listJobs` throw the appropriate error.
   if (cursorQueue === undefined)
     return { ...(await admin.listJobs(db, { ...filter, after })), searched: 0 };
-  const counts = await admin.countJobs(db, { limit: MAX_COUNTED_JOBS });
+  const { counts, queues, limit: rowsRead } = await readCounts();
   const named = counts.filter(({ name }) => names?.includes(name) ?? true);
   const running = countRunningByQueue(named, filter);
   const jobs: TaggedJob[] = [];
@@ -112,15 +117,8 @@ async function fillPageOfRunningJobs(
     if (jobs.length === limit || isScanIncomplete(page, expectedCount, from))
       return { ...page, jobs };
   }
-  return { jobs, next: null, searched: reachedCountLimit(counts) ? MAX_COUNTED_JOBS : 0 };
-}
-
-/** Whether `countJobs` stopped at its row limit in any queue, and may have missed running jobs. */
-function reachedCountLimit(counts: readonly JobCounts[]): boolean {
-  const unfinished = new Map<string, number>();
-  for (const { queue, due, scheduled, running, lost } of counts)
-    unfinished.set(queue, (unfinished.get(queue) ?? 0) + due + scheduled + running + lost);
-  return [...unfinished.values()].some((count) => count >= MAX_COUNTED_JOBS);
+  const mayHaveMore = queues.some((each) => each.running.isAtLeast);
+  return { jobs, next: null, searched: mayHaveMore ? rowsRead : 0 };
 }
 
 /**

@@ -1,5 +1,6 @@
 /** Detects stuck and late jobs, and describes them for both the dashboard and `doctor`. */
 
+import { addCounts, type Count, describeCount, exactly } from "../../admin-shared/count.js";
 import {
   type DoctorCheckName,
   type Finding,
@@ -28,6 +29,7 @@ import {
 } from "../../features/schedules/admin.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import type { PausedQueue } from "../sql/queue-controls.js";
+import type { QueueCount } from "./queue-counts.js";
 import {
   describeUnregisteredWorkers,
   findJobsWithoutWorker,
@@ -41,6 +43,8 @@ export interface QueueSnapshot extends WorkerEvidence {
   readonly blockedKeys: readonly HeldUpKey[];
   /** The result of {@link readLimitsOfLateQueues}. */
   readonly limits?: ReadonlyMap<string, StoredLimit>;
+  /** Counts that go further than `counts`. */
+  readonly queues?: readonly QueueCount[];
 }
 
 /** A report of stuck or late work, with its cause and remedy. */
@@ -175,12 +179,31 @@ const formatJobCount = (count: number, isLowerBound = false): string =>
 
 const pluralizeIsWaiting = (count: number): string => (count === 1 ? "is waiting" : "are waiting");
 
+/** Counts the due jobs of these names, or of their whole queues if the names are not all counted. */
+function countDue(
+  counts: readonly JobCounts[],
+  { queues }: QueueSnapshot,
+  scope: "name" | "queue",
+): Count {
+  const totals = counts.map(({ queue, name, due, isAtLeast }): Count => {
+    const total = queues?.find((each) => each.queue === queue);
+    const named = total?.names.find((each) => each.name === name)?.due ?? { jobs: due, isAtLeast };
+    return total && scope === "queue" && named.isAtLeast ? total.due : named;
+  });
+  return addCounts([...new Set(totals)]);
+}
+
 /** Returns a phrase such as "37 jobs are waiting, the oldest for 7 min". */
-function describeWaitingJobs(counts: readonly JobCounts[], now: Date): string {
-  const jobs = sum(counts, "due") + sum(counts, "lost");
-  const isLowerBound = counts.some(({ isAtLeast }) => isAtLeast);
+function describeWaitingJobs(
+  counts: readonly JobCounts[],
+  snapshot: QueueSnapshot,
+  scope: "name" | "queue" = "queue",
+): string {
+  const { now } = snapshot;
+  const count = addCounts([countDue(counts, snapshot, scope), exactly(sum(counts, "lost"))]);
   const times = counts.flatMap(({ oldestDueAt }) => (oldestDueAt ? [Number(oldestDueAt)] : []));
-  const waiting = `${formatJobCount(jobs, isLowerBound)} ${pluralizeIsWaiting(jobs)}`;
+  const jobs = `${describeCount(count).replace(/^a/, "A")} ${count.jobs === 1 ? "job" : "jobs"}`;
+  const waiting = `${jobs} ${pluralizeIsWaiting(count.jobs)}`;
   if (times.length === 0) return waiting;
   return `${waiting}, the oldest for ${formatDuration(Number(now) - Math.min(...times))}`;
 }
@@ -199,7 +222,6 @@ function reportMissingWorkers(
   counts: readonly JobCounts[],
   snapshot: QueueSnapshot,
 ): readonly StuckWorkIssue[] {
-  const { now } = snapshot;
   const stuck = (description: StuckWorkIssue["description"], remedy: string): StuckWorkIssue => ({
     level: "error",
     check: "workers",
@@ -209,13 +231,13 @@ function reportMissingWorkers(
   if (counts.length > 0 && !hasWorkers(snapshot))
     return [
       stuck(
-        richText`No workers are running. ${describeWaitingJobs(counts, now)}.`,
+        richText`No workers are running. ${describeWaitingJobs(counts, snapshot)}.`,
         "Start a worker. Drains and workers behind a pooler are not visible.",
       ),
     ];
   return counts.map((count) =>
     stuck(
-      richText`No worker serves ${jobAndQueueLabel(count)}. ${describeWaitingJobs([count], now)}.`,
+      richText`No worker serves ${jobAndQueueLabel(count)}. ${describeWaitingJobs([count], snapshot, "name")}.`,
       adviseOnMissingWorker(count, snapshot),
     ),
   );
@@ -223,15 +245,16 @@ function reportMissingWorkers(
 
 function reportPausedQueue(
   { queue, pausedAt }: PausedQueue,
-  { counts, now }: QueueSnapshot,
+  snapshot: QueueSnapshot,
 ): StuckWorkIssue | readonly [] {
+  const { counts, now } = snapshot;
   const waiting = counts.filter((count) => count.queue === queue && hasWaitingJobs(count));
   if (waiting.length === 0) return [];
   const actions = [["resume-queue", "Resume", `Resume ${queue}`]] as const;
   return {
     level: "hint",
     check: "paused_queues",
-    description: richText`Queue ${highlightName(queue)} was paused ${formatRelativeTime(pausedAt, now)}. ${describeWaitingJobs(waiting, now)}.`,
+    description: richText`Queue ${highlightName(queue)} was paused ${formatRelativeTime(pausedAt, now)}. ${describeWaitingJobs(waiting, snapshot)}.`,
     remedy: richText`Resume the queue to start them.`,
     suggestion: { field: "name", value: queue, actions },
   };
@@ -306,10 +329,12 @@ const reportBadPayloads = (count: JobCounts): StuckWorkIssue => ({
 function reportQueueLag(
   queue: string,
   late: readonly JobCounts[],
-  { counts: all, now, limits }: QueueSnapshot,
+  snapshot: QueueSnapshot,
 ): StuckWorkIssue {
+  const { counts: all, limits, queues } = snapshot;
   const counts = late.filter((count) => count.queue === queue);
-  const only = counts.length === 1 ? counts[0] : undefined;
+  const hasUnreadNames = queues?.find((each) => each.queue === queue)?.names[0]?.due.isAtLeast;
+  const only = counts.length === 1 && !hasUnreadNames ? counts[0] : undefined;
   const running = sum(only ? counts : all.filter((count) => count.queue === queue), "running");
   const limit = limits?.get(queue);
   const remedy = limit
@@ -318,7 +343,7 @@ function reportQueueLag(
   return {
     level: "hint",
     check: "backlog",
-    description: richText`${only ? jobAndQueueLabel(only) : richText`Queue ${highlightName(queue)}`} is behind. ${describeWaitingJobs(counts, now)}, and ${running.toLocaleString("en")} ${running === 1 ? "is running" : "are running"}.`,
+    description: richText`${only ? jobAndQueueLabel(only) : richText`Queue ${highlightName(queue)}`} is behind. ${describeWaitingJobs(counts, snapshot)}, and ${running.toLocaleString("en")} ${running === 1 ? "is running" : "are running"}.`,
     remedy: richText`${remedy} ${viewJobsLink({ status: "running", queue, name: only?.name, phase: "leased" })}.`,
   };
 }

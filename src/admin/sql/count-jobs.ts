@@ -61,7 +61,7 @@ export interface JobCounts {
 
 /** Counts the first `$limit` jobs of one queue and priority, by name and state. */
 const COUNT_PER_PRIORITY_SQL = `
-      select name, state, count(*) as jobs, sum(count(*)) over () as scanned, min(since) as oldest_at,
+      select name, state, count(*) as jobs, sum(count(*)) over ()::bigint >= $limit::int as is_capped, min(since) as oldest_at,
         count(*) filter (where is_unreadable) as unreadable, count(*) filter (where is_limited) as limited
       from (
         select name, ${displayStateSql()} as state, coalesce(lease_until, greatest(${displayDueAtSql()}, started_at)) as since,
@@ -102,20 +102,20 @@ const COUNT_JOBS_SQL = `
     select pair.queue, job.*
     from pair cross join lateral (${COUNT_PER_PRIORITY_SQL}) as job
     union all
-    select blocked_queue.queue, job.name, 'blocked', job.jobs, job.scanned, null, 0, 0
+    select blocked_queue.queue, job.name, 'blocked', job.jobs, job.is_capped, null, 0, 0
     from blocked_queue cross join lateral (
-      select name, count(*) as jobs, sum(count(*)) over () as scanned
+      select name, count(*) as jobs, sum(count(*)) over ()::bigint >= $blocked_limit::int as is_capped
       from (
         select name from {jobs}
         where queue = blocked_queue.queue and ${isBlocked()}
-        order by ordering_key, id limit $limit::int
+        order by ordering_key, id limit $blocked_limit::int
       ) as first group by name
     ) as job
     union all
-    select queue, name, 'failed', count(*), 0, null, 0, 0 from (
+    select queue, name, 'failed', count(*), false, null, 0, 0 from (
       select queue, name from {jobs}
-      -- With a constant instead of a subquery, the planner may read and sort all failed jobs.
-      where ${isFinished()} and outcome = (select 'failed'::text) order by finished_at desc, id desc limit $failed_limit::int
+      -- With constants instead of the two subqueries, the planner may read and sort the whole table.
+      where ${isFinished()} and outcome = (select 'failed'::text) order by finished_at desc, id desc limit (select $failed_limit::int)
     ) as latest group by queue, name
   )
   select to_json(counts)::text as counts
@@ -131,7 +131,7 @@ const COUNT_JOBS_SQL = `
       ${sumByStateSql("failed")} as failed,
       ${sumByStateSql("due", "unreadable")} as unreadable,
       ${sumByStateSql("due", "limited")} as limited,
-      bool_or(max(scanned)::bigint >= $limit::int) over (partition by queue)
+      bool_or(bool_or(is_capped)) over (partition by queue)
         or sum(${sumByStateSql("failed")}) over () >= $failed_limit::int::numeric as is_at_least,
       exists (select from {controls} as control where control.queue = counted.queue and paused_at is not null) as is_paused
     from counted group by queue, name
@@ -151,17 +151,19 @@ interface JobCountsJson
 /**
  * Counts jobs up to the given row limits. Takes no locks.
  *
- * @param limit Maximum unfinished jobs counted per queue and priority. Jobs that an ordering key
- * blocks are counted separately, up to this many per queue.
+ * @param limit Maximum unfinished jobs counted per queue and priority.
  * @param failedLimit Maximum failed jobs counted across all queues, latest first.
+ * @param blockedLimit Maximum jobs counted per queue among those that an ordering key blocks.
  */
 export async function countJobs(
   executor: Executor,
   tables: TableNames,
   limit: number,
   failedLimit: number,
+  blockedLimit: number = limit,
 ): Promise<readonly JobCounts[]> {
-  const rows = await executor.run(COUNT_JOBS(tables, { limit, failed_limit: failedLimit }));
+  const limits = { limit, failed_limit: failedLimit, blocked_limit: blockedLimit };
+  const rows = await executor.run(COUNT_JOBS(tables, limits));
   return rows.map((row) => {
     const counts: JobCountsJson = JSON.parse(String(row["counts"]));
     const { oldest_due_at, oldest_lost_at, is_at_least, is_paused, ...numbers } = counts;

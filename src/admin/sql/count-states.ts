@@ -1,4 +1,5 @@
 /** Counts the jobs in each state for a list's filter, reading a bounded number of rows. */
+import type { Count } from "../../admin-shared/count.js";
 import type { Executor } from "../../db/executor.js";
 import { pgTextArray, readJson, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -20,12 +21,6 @@ import { BLOCKED_JOBS_SCAN, restrictToQueue, UNBLOCKED_JOBS_SCAN } from "./list-
 const MAX_ROWS = 10_000;
 /** The same for rows that are scattered over the table, which cost ten times as much. */
 const MAX_SCATTERED_ROWS = 2_000;
-
-export interface Count {
-  readonly jobs: number;
-  /** True if some rows were not read, so that more jobs may match. */
-  readonly isAtLeast: boolean;
-}
 
 export type StateCounts = Partial<Record<JobState, Count>>;
 

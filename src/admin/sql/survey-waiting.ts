@@ -32,6 +32,9 @@ import {
 } from "./group-pages.js";
 import { type MainTenants, mainTenantsSql, TENANT_TAG_SQL } from "./main-tenants.js";
 
+/** The most jobs to examine on each side of the present, per queue and priority. */
+export type SurveyLimits = Readonly<Record<"due" | "later", number>>;
+
 /** Counts of the examined jobs of one queue and job name. */
 export interface WaitingCounts {
   readonly queue: string;
@@ -78,7 +81,7 @@ export interface WaitingSurvey extends OmittedGroups {
 const MAX_GROUPS = 8;
 
 /** `countJobs` counts the due jobs, so they are read here only to find retries. */
-const DUE_LIMIT_SQL = "least($limit::int, 2000)";
+const DUE_LIMIT_SQL = "least($dueLimit::int, 2000)";
 
 export const SURVEYED_COLUMNS = `id, name, attempts, max_attempts, available_at, started_at, last_error,
           case when ${isRetrying()} then ${TENANT_TAG_SQL} end as tenant, ${isRetrying()} as is_retrying, ${displayStateSql()} as state`;
@@ -171,18 +174,15 @@ interface SurveyJson extends Omit<WaitingSurvey, "groups"> {
   })[];
 }
 
-/**
- * Takes no locks.
- *
- * @param limit The most jobs to examine on each side of the present, per queue and priority.
- */
+/** Takes no locks. A single number limits both sides of the present. */
 export async function surveyWaitingJobs(
   executor: Executor,
   tables: TableNames,
-  limit: number,
+  limits: number | SurveyLimits,
   page: GroupPage = SUMMARY_PAGE,
 ): Promise<WaitingSurvey> {
-  const values = { limit, groupLimit: MAX_GROUPS, ...page };
+  const { due, later } = typeof limits === "number" ? { due: limits, later: limits } : limits;
+  const values = { limit: later, dueLimit: due, groupLimit: MAX_GROUPS, ...page };
   return readSurvey(await executor.run(SURVEY_WAITING(tables, values)));
 }
 

@@ -10,6 +10,7 @@ import type {
   TaggedJob,
 } from "../../admin/index.js";
 import { listFullJobPage, type ScannedJobPage } from "../../admin/report/fill-page.js";
+import { type QueueCounts, readQueueCounts } from "../../admin/report/queue-counts.js";
 import type { Mention } from "../../admin/search/mention-matcher.js";
 import { findMentions, parseMentionQuery } from "../../admin/search/mentions.js";
 import { readPayloadPreviews } from "../../admin/sql/payload-previews.js";
@@ -117,10 +118,16 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
     const { admin, readTransaction } = await open();
     const { pages, now } = await readTransaction(async (tx, session) => {
       const filter = { ...filters, after, fillMs: PAGE_SCAN_BUDGET_MS };
+      const readCounts = (): Promise<QueueCounts> => readQueueCounts(drizzleExecutor(tx), tables);
       const found: JobStatePage[] = [];
       for (const each of status === undefined ? JOB_STATES : [status]) {
         const pageSize = limit ?? (status === undefined ? PREVIEW_JOBS_PER_STATE : 20);
-        const page = await listFullJobPage(admin, tx, { ...filter, status: each, limit: pageSize });
+        const page = await listFullJobPage(
+          admin,
+          tx,
+          { ...filter, status: each, limit: pageSize },
+          { readCounts },
+        );
         const next = page.next === null ? null : encodeCursor(page.next);
         const listed = await addPreviews(tx, tables, page.jobs, options);
         found.push({ ...page, jobs: listed, status: each, next });

@@ -10,6 +10,7 @@ import type {
   StoredHold,
   StoredWorker,
 } from "../../admin/index.js";
+import { type QueueCount, readQueueCounts } from "../../admin/report/queue-counts.js";
 import {
   describeUnregisteredWorkers,
   findJobsWithoutWorker,
@@ -21,6 +22,7 @@ import {
   surveyWaitingJobs,
   type WaitingCounts,
 } from "../../admin/sql/survey-waiting.js";
+import { describeCount } from "../../admin-shared/count.js";
 import {
   formatDuration,
   formatPreciseDuration,
@@ -28,6 +30,7 @@ import {
   formatTime,
   formatUtc,
 } from "../../admin-shared/format.js";
+import { checkInteger } from "../../base/options.js";
 import { drizzleExecutor } from "../../db/executor.js";
 import { parseActivityPeriod, REPORT_DELAY_NOTICE } from "../../features/activity/admin.js";
 import { formatBacklog } from "../../features/backlog/admin.js";
@@ -59,6 +62,7 @@ type ActivityTotals = Omit<JobActivity, "slices">;
 
 interface StatusReport extends SessionInfo {
   readonly counts: readonly JobCounts[];
+  readonly queues: readonly QueueCount[];
   readonly backlogs: readonly Backlog[];
   readonly unserved: readonly JobCounts[];
   readonly pausedQueues: readonly PausedQueue[];
@@ -83,6 +87,9 @@ export const status = defineCommand({
              unserved: no worker is registered for these jobs, or has run jobs lately
              at least: counting stopped at the limit
 
+If counting stopped, the queue's total follows the table. It is exact up to about 300,000 due
+jobs in all queues, and beyond that an estimate or a lower bound.
+
 Jobs that are retrying are also listed with their most common and their latest errors.
 "failures --retrying" lists the others.
 
@@ -93,7 +100,7 @@ percentile (p99) of the wait time and run time of an attempt.`,
   options: {
     limit: stringOption(
       "n",
-      "Maximum number of jobs to count per queue and priority (default: 10000)",
+      "Maximum number of jobs to count by name, per queue and priority (default: 10000 to 30000)",
     ),
     period: stringOption("period", "Activity period: hour, day or week (default: hour)"),
   },
@@ -104,15 +111,20 @@ percentile (p99) of the wait time and run time of an attempt.`,
       throw new UsageError(`--period must be hour, day or week, got "${options.period}".`);
     const { admin, readTransaction } = await open();
     const limit = parseIntegerOption("--limit", options.limit);
+    if (limit !== undefined) checkInteger("countJobs(): limit", limit, 1, 1_000_000);
     const { report, waiting, workerNote } = await readTransaction(async (tx, { database, now }) => {
-      const counts = await admin.countJobs(tx, { limit, failedLimit: MAX_COUNTED_FAILED_JOBS });
-      const backlogs = (await admin.listBacklogs(tx, { limit })).filter(({ jobs }) => jobs > 0);
+      const executor = drizzleExecutor(tx);
+      const workers = await admin.listWorkers(tx);
+      const { counts, queues, ...counted } = await readQueueCounts(executor, tables, {
+        failedLimit: MAX_COUNTED_FAILED_JOBS,
+        chooseLimit: (allowed) => limit ?? Math.max(DEFAULT_LIMIT, allowed),
+      });
+      const measured = await admin.listBacklogs(tx, { limit: counted.limit });
+      const backlogs = measured.filter(({ jobs }) => jobs > 0);
       const pausedQueues = await admin.listPausedQueues(tx);
       const hasLimitKeys = counts.some(({ limited }) => limited > 0);
       const saturatedKeys = hasLimitKeys ? await admin.listSaturatedKeys(tx) : [];
       const throttles = await admin.listThrottles(tx, { limit: MAX_LISTED_THROTTLES });
-      const workers = await admin.listWorkers(tx);
-      const executor = drizzleExecutor(tx);
       const unregisteredRuns = await readUnregisteredRuns(executor, tables, { counts, workers });
       const evidence = { now, counts, workers, unregisteredRuns };
       const unserved = findJobsWithoutWorker(evidence);
@@ -127,6 +139,7 @@ percentile (p99) of the wait time and run time of an attempt.`,
         database,
         now,
         counts,
+        queues,
         backlogs,
         unserved,
         pausedQueues,
@@ -167,6 +180,7 @@ function formatStatus(
   return joinParagraphs([
     output.applyStyle("dim", `Database ${toPrintable(database)}, ${formatUtc(now)}`),
     formatCountsTable(output, report, waiting),
+    formatLargeQueues(report),
     report.retrying.length > 0 && formatRetryTable(output, report),
     backlogs.length > 0 && backlogs.join("\n"),
     paused.length > 0 && `Paused queues: ${paused.join("; ")}`,
@@ -220,6 +234,23 @@ function formatCountsTable(
     { header: "failed", value: ({ failed }) => failed },
     { header: "note", value: note },
   ]);
+}
+
+/** Gives the totals of the queues whose job names were not counted to the end. */
+function formatLargeQueues({ queues }: StatusReport): string | false {
+  const lines = queues
+    .filter(({ names }) => names.some(({ due }) => due.isAtLeast))
+    .map(({ queue, due, running, names }) => {
+      const estimates = names
+        .filter((each) => each.due.estimate !== undefined)
+        .map((each) => `${each.name}: ${describeCount(each.due)}`);
+      const byName = estimates.length > 0 ? ` (${estimates.join("; ")})` : "";
+      const leased = `${running.isAtLeast ? "at least " : ""}${running.jobs}`;
+      return toPrintable(
+        `Queue "${queue}" has ${describeCount(due)} due${byName}, and ${leased} running.`,
+      );
+    });
+  return lines.length > 0 && lines.join("\n");
 }
 
 function formatRetryTable(output: Terminal, report: StatusReport): string {

@@ -2,14 +2,14 @@
 
 import { parseRecentFilter } from "../../admin/job-pages.js";
 import { suggestPayloadConditions } from "../../admin/payload-filters.js";
-import type { ScannedJobPage } from "../../admin/report/fill-page.js";
+import type { ListContext, ScannedJobPage } from "../../admin/report/fill-page.js";
 import { listFullJobPage } from "../../admin/report/fill-page.js";
-import type { Count } from "../../admin/sql/count-states.js";
 import { MAX_SCANNED_ROWS } from "../../admin/sql/list-jobs.js";
 import { listRecentJobs, listRecentJobsByName } from "../../admin/sql/recent-jobs.js";
 import { hasSearchFilter } from "../../admin/state-filters.js";
 import type { TaggedJob } from "../../admin/tag-lookup.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
+import type { Count } from "../../admin-shared/count.js";
 import { checkInteger } from "../../base/options.js";
 import { errorGroupsSection } from "../overview/error-groups.js";
 import {
@@ -27,7 +27,7 @@ import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "../ui/widget
 import { filterChips } from "./filter-chips.js";
 import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
 import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
-import { loadListCounts, stateLinks, totalLabel } from "./list-counts.js";
+import { loadListCounts, readCountsOnce, stateLinks, totalLabel } from "./list-counts.js";
 import { otherReadings } from "./other-readings.js";
 
 const PAGE_SIZE = 50;
@@ -96,7 +96,12 @@ async function findRecentJobs(request: PageRequest, selection: JobsQuery): Promi
   checkInteger("before", before, 1, Number.MAX_SAFE_INTEGER);
   if (selection.tag !== undefined) {
     const page = { after: query.has("before") ? String(before) : undefined, limit: PAGE_SIZE };
-    const found = await listFullJobPage(admin, db, { ...toJobSelection(selection), ...page });
+    const found = await listFullJobPage(
+      admin,
+      db,
+      { ...toJobSelection(selection), ...page },
+      toListContext(request),
+    );
     return { ...found, isLong: hasSearchFilter(selection) };
   }
   const isSearch = hasSearchFilter(selection) || query.has("typed") || query.has("before");
@@ -158,7 +163,7 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
   const after = query.get("after") || undefined;
   const fillMs = getSearchBudgetMs(selection, after);
   const filter = { ...toJobSelection(selection), after, limit: PAGE_SIZE, fillMs };
-  const { jobs, next, searched } = await listFullJobPage(admin, db, filter, request.appQueue.jobs);
+  const { jobs, next, searched } = await listFullJobPage(admin, db, filter, toListContext(request));
   const failures = after === undefined && (await foldedGroups(request, selection));
   const listed = await loadListDetails(request, jobs);
   const counts = await loadListCounts(request, selection, { jobs, next, searched });
@@ -261,3 +266,8 @@ ${table}
 ${jobs.some(({ isBlocked }) => isBlocked) && html`<p class="none">Cancelling a job lets the next job with the same ordering key start.</p>`}
 </form>`;
 }
+
+const toListContext = (request: PageRequest): ListContext => ({
+  definitions: request.appQueue.jobs,
+  readCounts: () => readCountsOnce(request),
+});

@@ -1,16 +1,18 @@
 /** The total of a list, and the links to the other states with their counts. */
 import { parseJobIdsFilter, parseRecentFilter } from "../../admin/job-pages.js";
 import type { ScannedJobPage } from "../../admin/report/fill-page.js";
-import { type Count, countStates, type StateCounts } from "../../admin/sql/count-states.js";
+import { type QueueCounts, readQueueCounts } from "../../admin/report/queue-counts.js";
+import { countStates, type StateCounts } from "../../admin/sql/count-states.js";
 import { countMatchingJobs } from "../../admin/sql/list-jobs.js";
 import { getImpliedStatus, hasSearchFilter } from "../../admin/state-filters.js";
 import { isTagSelector, parseTagSelector } from "../../admin/tag-lookup.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
+import { addCounts, type Count, describeCount, exactly } from "../../admin-shared/count.js";
 import { allJobNames } from "../../define/earlier-names.js";
 import type { JobState } from "../../row/types.js";
 import { type JobsQuery, type PageRequest, toJobSelection } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { capitalize, formatCount } from "../ui/widgets.js";
+import { capitalize } from "../ui/widgets.js";
 
 const STATES: readonly JobState[] = ["queued", "running", "failed", "done", "cancelled"];
 
@@ -39,10 +41,15 @@ export async function loadListCounts(
 ): Promise<ListCounts> {
   if (request.isRefresh) return { total: chooseTotal(request, page), states: {} };
   const { status, error, phase, retrying } = selection;
-  const capped = hasSearchFilter(selection) ? {} : await countCapped(request, selection);
+  const head = hasSearchFilter(selection) ? {} : await countCapped(request, selection);
+  const { due, ...backlog } = await countBacklog(request, selection, head);
+  const capped = { ...head, ...backlog };
   const exact = request.query.get("count") === "all" ? await countExactly(request, selection) : {};
-  if ((error ?? phase ?? retrying) !== undefined)
-    return { total: chooseTotal(request, page, sumCounts(exact, status)), states: capped };
+  if ((error ?? phase ?? retrying) !== undefined) {
+    const isDueList = phase === "due" && (error ?? retrying ?? exact.queued) === undefined;
+    const counted = (isDueList && due) || sumCounts(exact, status);
+    return { total: chooseTotal(request, page, counted), states: capped };
+  }
   const states = { ...capped, ...exact, ...(status === undefined && countPage(request, page)) };
   const total = chooseTotal(request, page, sumCounts(states, status));
   return { total, states: { ...states, ...(status && { [status]: total }) } };
@@ -86,6 +93,46 @@ function countCapped(
   });
 }
 
+const countsByRequest = new WeakMap<PageRequest, Promise<QueueCounts>>();
+
+/** A list of running jobs needs the same counts as the links beside it. */
+export function readCountsOnce(request: PageRequest): Promise<QueueCounts> {
+  const { db, tables } = request;
+  const counts =
+    countsByRequest.get(request) ?? readQueueCounts(toExecutor("dashboard", db), tables);
+  countsByRequest.set(request, counts);
+  return counts;
+}
+
+/** If a backlog has stopped the count of unfinished jobs, counts further as the overview does. */
+async function countBacklog(
+  request: PageRequest,
+  { queue, name, tag, limitKey, since, until }: JobsQuery,
+  { queued }: StateCounts,
+): Promise<StateCounts & { readonly due?: Count }> {
+  if (!queued?.isAtLeast || (tag ?? limitKey ?? since ?? until) !== undefined) return {};
+  const counted = await readCountsOnce(request);
+  const queues = counted.queues.filter((each) => each.queue === (queue ?? each.queue));
+  const names = name === undefined ? undefined : allJobNames(request.appQueue.jobs, name);
+  const add = (figure: "due" | "running"): Count =>
+    addCounts(
+      queues.flatMap((total) => {
+        if (names === undefined) return total[figure];
+        const named = total.names.filter((each) => names.includes(each.name));
+        // A name that was not seen may still be behind the rows that were read.
+        const isAtLeast = total.names.some((each) => each[figure].isAtLeast);
+        return named.length > 0 ? named.map((each) => each[figure]) : { jobs: 0, isAtLeast };
+      }),
+    );
+  // A job whose lease has expired still has the status "running".
+  const lost = counted.counts.filter(
+    (each) => each.queue === (queue ?? each.queue) && (names?.includes(each.name) ?? true),
+  );
+  const running = addCounts([add("running"), ...lost.map((each) => exactly(each.lost))]);
+  const due = add("due");
+  return { due, running, queued: { jobs: Math.max(queued.jobs, due.jobs), isAtLeast: true } };
+}
+
 async function countExactly(
   { admin, db, tables, appQueue }: PageRequest,
   selection: JobsQuery,
@@ -105,8 +152,8 @@ async function countExactly(
 }
 
 /** "At least 0" says nothing, so it is left out. */
-const countText = ({ jobs, isAtLeast }: Count): string =>
-  isAtLeast && jobs === 0 ? "" : formatCount(jobs, isAtLeast);
+const countText = (count: Count): string =>
+  count.isAtLeast && count.jobs === 0 ? "" : describeCount(count);
 
 export const totalLabel = ({ paths }: PageRequest, selection: JobsQuery, total: Count): Markup =>
   html`<p class="total">${countText(total) && `${countText(total)} in total`}

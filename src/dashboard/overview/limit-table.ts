@@ -3,14 +3,16 @@
  * concurrency limit, temporary throttles, and limits that an operator has overridden.
  */
 
-import type { FullKey, JobCounts, StoredHold, StoredOverride } from "../../admin/index.js";
+import type { FullKey, StoredHold, StoredOverride } from "../../admin/index.js";
+import type { QueueCounts } from "../../admin/report/queue-counts.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
+import { type Count, describeCount, exactly } from "../../admin-shared/count.js";
 import { formatCommand } from "../../admin-shared/format.js";
 import { formatLimit, formatLimitTarget } from "../../features/limits/admin.js";
 import { countWaitingJobs, MAX_COUNTED_JOBS } from "../../features/limits/state-sql.js";
 import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
-import { button, formatCount, relativeTime } from "../ui/widgets.js";
+import { button, relativeTime } from "../ui/widgets.js";
 
 /**
  * Maximum rows shown for each kind of entry in the limits table: keys at their concurrency limit,
@@ -25,11 +27,15 @@ interface LimitRow extends Partial<Omit<StoredHold & StoredOverride, "queue" | "
   readonly saturated?: FullKey;
 }
 
-/** Loads and renders the limits table. Returns false if it would be empty. */
-export async function limitTable(
+export interface LimitRows {
+  readonly rows: readonly (LimitRow & { readonly waiting: Count })[];
+  readonly hasMore: boolean;
+}
+
+export async function readLimitRows(
   request: PageRequest,
-  counts: readonly JobCounts[],
-): Promise<HtmlValue> {
+  { counts, queues }: QueueCounts,
+): Promise<LimitRows> {
   const { admin, db, tables } = request;
   const hasLimitKeys = counts.some(({ limited }) => limited > 0);
   const listOptions = { limit: MAX_ROWS_PER_QUERY + 1 };
@@ -48,22 +54,31 @@ export async function limitTable(
     const target = JSON.stringify([each.queue, each.limitKey]);
     rows.set(target, { ...rows.get(target), ...each });
   }
-  if (rows.size === 0) return false;
   const entries = [...rows.values()];
-  const dueByKey = await countWaitingJobs(toExecutor("dashboard", db), tables, entries);
-  const countDue = ({ queue, limitKey }: LimitRow, index: number): number =>
+  const executor = toExecutor("dashboard", db);
+  const dueByKey = entries.length > 0 ? await countWaitingJobs(executor, tables, entries) : [];
+  const countDue = ({ queue, limitKey }: LimitRow, jobs = 0): Count =>
     limitKey === null
-      ? counts.reduce((sum, each) => sum + (each.queue === queue ? each.due : 0), 0)
-      : (dueByKey[index] ?? 0);
+      ? (queues.find((each) => each.queue === queue)?.due ?? exactly(0))
+      : { jobs, isAtLeast: jobs >= MAX_COUNTED_JOBS };
+  return {
+    rows: entries.map((each, index) => ({ ...each, waiting: countDue(each, dueByKey[index]) })),
+    hasMore: lists.some((list) => list.length > MAX_ROWS_PER_QUERY),
+  };
+}
+
+/** Returns false if the table would be empty. */
+export function limitTable(request: PageRequest, { rows, hasMore }: LimitRows): HtmlValue {
+  if (rows.length === 0) return false;
   return html`<h2 id="limits">Limits</h2>
 <table class="limits" aria-labelledby="limits">
 <thead><tr><th scope="col">Limit key</th><th scope="col" class="wide">Queue</th><th scope="col">Limit</th><th scope="col" class="end">Running</th><th scope="col" class="end">Waiting</th></tr></thead>
-<tbody>${entries.map((each, index) => renderLimitRow(request, each, countDue(each, index)))}</tbody>
+<tbody>${rows.map((each) => renderLimitRow(request, each, each.waiting))}</tbody>
 </table>
-${lists.some((list) => list.length > MAX_ROWS_PER_QUERY) && html`<p class="none">More entries exist: <code>${formatCommand("limits", tables)}</code> lists all throttles and overrides.</p>`}`;
+${hasMore && html`<p class="none">More entries exist: <code>${formatCommand("limits", request.tables)}</code> lists all throttles and overrides.</p>`}`;
 }
 
-function renderLimitRow(request: PageRequest, entry: LimitRow, waiting: number): Markup {
+function renderLimitRow(request: PageRequest, entry: LimitRow, waiting: Count): Markup {
   const { queue, limitKey, saturated } = entry;
   const link = (jobs: JobsQuery, text: string): Markup =>
     html`<a href="${request.paths.jobsUrl({ ...jobs, queue, limitKey: limitKey ?? undefined })}">${text}</a>`;
@@ -72,7 +87,7 @@ function renderLimitRow(request: PageRequest, entry: LimitRow, waiting: number):
 <td class="wide">${queue}</td>
 <td>${renderOverrideAndThrottle(request, entry)}</td>
 <td class="end">${saturated && link(COUNTED_JOBS.running, `${saturated.running} of ${saturated.maxRunning}`)}</td>
-<td class="end">${link(COUNTED_JOBS.due, formatCount(waiting, waiting >= MAX_COUNTED_JOBS))}</td>
+<td class="end">${link(COUNTED_JOBS.due, describeCount(waiting))}</td>
 </tr>`;
 }
 

@@ -1,140 +1,56 @@
-import type {
-  ActivityPeriod,
-  FailureGroups,
-  JobActivity,
-  StoredWorker,
-} from "../../admin/index.js";
-import { checkFailuresFilter } from "../../admin/job-pages.js";
-import {
-  findStuckWork,
-  readLimitsOfLateQueues,
-  type StuckWorkIssue,
-} from "../../admin/report/stuck-work.js";
-import {
-  describeUnregisteredWorkers,
-  findJobsWithoutWorker,
-  readUnregisteredRuns,
-} from "../../admin/report/worker-coverage.js";
-import { listFailures } from "../../admin/sql/list-failures.js";
-import { surveyWaitingJobs, type WaitingSurvey } from "../../admin/sql/survey-waiting.js";
+/** The dashboard's home page: totals, stuck work, errors, queues, activity and workers. */
+import type { StoredWorker } from "../../admin/index.js";
+import type { StuckWorkIssue } from "../../admin/report/stuck-work.js";
+import { type Count, describeCount } from "../../admin-shared/count.js";
 import { formatCommand, formatDuration } from "../../admin-shared/format.js";
-import { drizzleExecutor } from "../../db/executor.js";
 import { COUNTED_JOBS, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { button, capitalize, formatCount, relativeTime, renderTextSegment } from "../ui/widgets.js";
-import {
-  activityList,
-  loadActivity,
-  noActivityMessage,
-  parsePeriod,
-  periodLinks,
-} from "./activity-page.js";
+import { activityList, noActivityMessage, periodLinks } from "./activity-page.js";
 import { totalsChart } from "./charts.js";
 import { failureTable } from "./failure-table.js";
 import { limitTable } from "./limit-table.js";
-import { type JobTotals, queueTable, summarizeQueues } from "./queue-table.js";
+import { queueTable } from "./queue-table.js";
+import type { JobTotals } from "./queue-totals.js";
+import { MAX_FAILURES_COUNTED, type Overview } from "./read-overview.js";
 import { retryTable } from "./retry-table.js";
-import { countErrors, describeSurge, sumActivity } from "./throughput.js";
+import { readOrShareOverview } from "./shared-reading.js";
 
-/** Counting stops at this many jobs per queue and priority, and at this many failed jobs. */
-const JOB_COUNT_CAP = 10_000;
-/** The cap on the count of failed jobs after the user clicks "Count more". */
-const MAX_FAILURES_COUNTED = 1_000_000;
-/** Maximum number of failed jobs grouped by error. Grouping is ten times slower than counting. */
-const MAX_FAILURES_TO_GROUP = 2_000;
-const MAX_ERROR_GROUPS = 8;
-const MAX_BLOCKED_KEYS = 5;
 const MAX_ISSUES_OF_A_KIND = 2;
 const MAX_ISSUES_FOLDED = 12;
 const MAX_CHARTED_JOB_NAMES = 8;
 const MAX_WORKERS_SHOWN = 50;
-const HOUR_MS = 3_600_000;
 
-/** The dashboard's home page: totals, stuck work, errors, queues, activity and workers. */
 export async function overviewPage(request: PageRequest): Promise<Page> {
-  const { admin, db, tables, defined, query, now } = request;
-  const failedLimit = query.get("failed") === "all" ? MAX_FAILURES_COUNTED : JOB_COUNT_CAP;
-  // Run the queries sequentially, so that a page uses only one connection.
-  const counts = await admin.countJobs(db, { limit: JOB_COUNT_CAP, failedLimit });
-  const paused = await admin.listPausedQueues(db);
-  const executor = drizzleExecutor(db);
-  const survey = await surveyWaitingJobs(executor, tables, JOB_COUNT_CAP);
-  const registered = { counts, workers: await admin.listWorkers(db) };
-  const unregisteredRuns = await readUnregisteredRuns(executor, tables, registered);
-  const evidence = { ...registered, now, unregisteredRuns };
-  const workers = registered.workers.filter(({ isAlive }) => isAlive);
-  const workerNote = workers.length === 0 ? describeUnregisteredWorkers(evidence) : undefined;
-  const schedules = await admin.listSchedules(db);
-  const mayHaveBlockedKeys = counts.some(({ blocked, failed }) => blocked + failed > 0);
-  const blockedKeys = mayHaveBlockedKeys
-    ? await admin.listBlockedKeys(db, { limit: MAX_BLOCKED_KEYS })
-    : [];
-  const snapshot = {
-    ...evidence,
-    schedules,
-    pausedQueues: paused,
-    blockedKeys,
-    limits: await readLimitsOfLateQueues(executor, tables, evidence),
-  };
-  const input = { counts, waiting: survey.counts, paused, workers, failedLimit };
-  const unserved = findJobsWithoutWorker(evidence);
-  const { total, queues } = summarizeQueues(defined.queues, {
-    ...input,
-    unserved,
-    limit: JOB_COUNT_CAP,
-  });
-  const limits = await limitTable(request, counts);
-  const failureLimits = { limit: MAX_ERROR_GROUPS, scanLimit: MAX_FAILURES_TO_GROUP };
-  const failures = await listFailures(
-    executor,
-    tables,
-    checkFailuresFilter({}, failureLimits),
-    true,
-  );
+  const overview = await readOrShareOverview(request);
+  return renderOverview({ ...request, now: overview.now }, overview);
+}
+
+function renderOverview(request: PageRequest, reading: Overview): Page {
+  const { total, queues, failures, survey, period, activity, workers, workerNote } = reading;
   const largestFirst = failures.groups.toSorted((a, b) => b.jobs - a.jobs);
-  const [period, activity] = await loadChart(request, failures, survey);
   const activityHeading = html`<h2 id="activity">Activity <small>in the last ${period}</small></h2>`;
   const overview = request.paths.to({ page: "overview" });
   return {
     status: 200,
     title: "Overview",
-    content: html`<h1 class="unseen">Overview</h1>
+    content: html`<h1 class="unseen" data-read-at="${Number(reading.now)}">Overview</h1>
 ${renderTotals(request, total, { mayRetryMore: survey.isAtLeast, hasUnregistered: workerNote !== undefined })}
 <div class="large trend">${periodLinks(period, (each) => `${overview}?period=${each}`)}
 ${activity.length === 0 ? noActivityMessage(period) : totalsChart(activity, period)}</div>
-${stuckWorkList(request, findStuckWork(snapshot))}
+${stuckWorkList(request, reading.stuckWork)}
 <h2 id="failed">Failed</h2>
 ${failures.groups.length === 0 ? html`<p class="none">No failed jobs.</p>` : failureTable(request, { ...failures, groups: largestFirst }, "failed")}
 <h2 id="retrying">Retrying</h2>
 ${retryTable(request, survey)}
 <h2 id="queues">Queues</h2>
 ${queueTable(request, queues)}
-${total.isCapped.failed && partialCountNotice(request, failedLimit)}
-${limits}
+${total.failed.isAtLeast && partialCountNotice(request, total.failed.jobs)}
+${limitTable(request, reading.limits)}
 ${activity.length > 0 && [activityHeading, activityList(request, activity, period, MAX_CHARTED_JOB_NAMES)]}
 <h2 id="workers">Workers</h2>
 ${workerNote === undefined ? workerTable(request, workers) : html`<p class="none">${workerNote}</p>`}`,
   };
-}
-
-/** Defaults to the day if the hour has no surge, and would hide when a current error began. */
-async function loadChart(
-  request: PageRequest,
-  failures: FailureGroups,
-  survey: WaitingSurvey,
-): Promise<readonly [ActivityPeriod, readonly JobActivity[]]> {
-  const { query, now } = request;
-  const period = parsePeriod(query);
-  const activity = await loadActivity(request, period);
-  const slices = sumActivity(activity);
-  if (query.has("period") || describeSurge(slices) !== undefined) return [period, activity];
-  const isOld = (at: Date | null): boolean => at !== null && Number(now) - Number(at) > HOUR_MS;
-  const current = failures.groups.filter(({ latest }) => !isOld(latest.finishedAt));
-  const beganEarlier =
-    [...current, ...survey.groups].some(({ firstAt }) => isOld(firstAt)) ||
-    // A sample of a long outage has only its last minutes.
-    (failures.isAtLeast && countErrors(slices.slice(0, 1)) > 0);
-  return beganEarlier ? ["day", await loadActivity(request, "day")] : [period, activity];
 }
 
 /** Tells the user that only the latest failed jobs were counted, with a link to count more. */
@@ -147,27 +63,27 @@ function renderTotals(
   total: JobTotals,
   { mayRetryMore, hasUnregistered }: Readonly<Record<"mayRetryMore" | "hasUnregistered", boolean>>,
 ): Markup {
-  const { oldestDueAt, lost, isCapped } = total;
+  const { oldestDueAt, lost } = total;
   const renderTile = (name: string, value: string, href: string, note?: string | false): Markup =>
     html`<div><dt>${name}</dt><dd><a href="${href}">${value}</a>${note && html` <small>${note}</small>`}</dd></div>`;
   const renderCount = (
     figure: keyof typeof COUNTED_JOBS,
-    [count, isAtLeast]: readonly [number, boolean],
+    count: Count,
     note?: string | false,
   ): Markup =>
     renderTile(
       capitalize(figure),
-      formatCount(count, isAtLeast),
+      describeCount(count),
       paths.jobsUrl(COUNTED_JOBS[figure]),
-      note || (count === 0 && isAtLeast && "of those counted"),
+      note || (count.jobs === 0 && count.isAtLeast && "of those counted"),
     );
   return html`<dl class="figures">
-${renderCount("due", [total.due, isCapped.due], oldestDueAt !== null && `oldest ${formatDuration(Number(now) - Number(oldestDueAt))}`)}
-${renderCount("running", [total.running, isCapped.due], lost > 0 && `${lost} lost`)}
-${renderCount("scheduled", [total.scheduled, isCapped.scheduled])}
-${renderCount("retrying", [total.retrying, mayRetryMore])}
-${renderCount("blocked", [total.blocked, isCapped.blocked])}
-${renderCount("failed", [total.failed, isCapped.failed])}
+${renderCount("due", total.due, oldestDueAt !== null && `oldest ${formatDuration(Number(now) - Number(oldestDueAt))}`)}
+${renderCount("running", total.running, lost > 0 && `${lost} lost`)}
+${renderCount("scheduled", total.scheduled)}
+${renderCount("retrying", { jobs: total.retrying, isAtLeast: mayRetryMore })}
+${renderCount("blocked", total.blocked)}
+${renderCount("failed", total.failed)}
 ${renderTile("Workers", hasUnregistered ? "Active" : formatCount(total.workers), "#workers", hasUnregistered && "not registered")}
 </dl>`;
 }

@@ -75,7 +75,8 @@ const refresh = async () => {
   const rows = [...main.querySelectorAll("li[id^=row]")];
   const kept = new Set([...rows.filter(isInViewport), ...rows.filter((row) => row.firstChild.open)]);
   if (kept.size > 0) url.searchParams.set("keep", [...kept].slice(0, 100).map(({ id }) => id));
-  const response = await fetch(url, { redirect: "manual", headers: { "x-live-refresh": "1" } });
+  const shownAt = main.querySelector("[data-read-at]")?.dataset.readAt ?? "1";
+  const response = await fetch(url, { redirect: "manual", headers: { "x-live-refresh": shownAt } });
   if (response.status >= 500) throw new Error();
   const next = new DOMParser().parseFromString(await response.text(), "text/html");
   if (!next.querySelector("#live")) return location.reload();

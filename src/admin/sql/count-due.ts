@@ -1,0 +1,135 @@
+/** Counts a backlog that is too large for `countJobs`, which reads every row. Takes no locks. */
+import type { Executor } from "../../db/executor.js";
+import { pgTextArray, serverStatement, statement } from "../../db/statements/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
+import { fromRunningJobs } from "../../features/limits/queue-row-sql.js";
+import {
+  hasLiveLease,
+  hasNoLease,
+  isDue,
+  isDueLater,
+  isReady,
+  READY_PAIRS_CTE,
+} from "../../row/states.js";
+
+/** The index entries of one queue and priority. A number above its limit means "more". */
+export interface IndexedJobs {
+  readonly queue: string;
+  /** Includes running jobs, since a claim changes no indexed column. */
+  readonly due: number;
+  readonly later: number;
+  readonly isAtLeast: boolean;
+}
+
+/** With a constant limit, a planner that expects few rows may read and sort all of them. */
+const scanPairSql = (columns: string, condition: string, limit: string): string => `
+      select ${columns} from {jobs} where queue = pair.queue and priority = pair.priority and ${isReady()} and ${condition}
+      order by available_at, id limit (select ${limit}::int + 1)`;
+
+const COUNT_INDEXED_JOBS = statement(
+  "count_indexed_jobs",
+  withoutJit(
+    `
+  with recursive ${READY_PAIRS_CTE}
+  select json_build_object('queue', queue, 'due', due, 'later', later, 'isAtLeast', due > $due_limit::int)::text as counts
+  from pair,
+    lateral (select count(*) as due from (${scanPairSql("", isDue(), "$due_limit")}) as entry) as due_jobs,
+    lateral (select count(*) as later from (${scanPairSql("", isDueLater(), "$later_limit")}) as entry) as later_jobs
+  where $queues::text is null or queue = any($queues::text::text[])`,
+    "counts",
+  ),
+);
+
+/** Reads only the index, which costs a tenth as much as reading the rows. */
+export async function countIndexedJobs(
+  executor: Executor,
+  tables: TableNames,
+  limits: Readonly<Record<"due_limit" | "later_limit", number>>,
+  queues?: readonly string[],
+): Promise<readonly IndexedJobs[]> {
+  const values = { ...limits, queues: queues === undefined ? null : pgTextArray(queues) };
+  const rows = await executor.run(COUNT_INDEXED_JOBS(tables, values));
+  return rows.map(({ counts }) => JSON.parse(String(counts)));
+}
+
+/** The running jobs of one queue. */
+export interface RunningJobs {
+  readonly queue: string;
+  /** Whether the queue has `perKey`, whose claims list every running job in its row. */
+  readonly isListed: boolean;
+  readonly names: readonly { readonly name: string; readonly running: number }[];
+}
+
+const COUNT_RUNNING_JOBS = statement(
+  "count_running_jobs",
+  withoutJit(
+    `
+  with recursive ${READY_PAIRS_CTE}
+  select json_build_object('queue', wanted.queue, 'isListed', queue_row.max_per_key is not null, 'names', array(
+    select json_build_object('name', name, 'running', count(*)) from (
+      select id, name ${fromRunningJobs("queue_row")}
+      union
+      select id, name from pair cross join lateral (${scanPairSql("id, name, lease_until", isDue(), "$limit")}) as job
+      where pair.queue = wanted.queue and $limit::int > 0 and ${hasLiveLease()}
+    ) as running group by name
+  ))::text as counts
+  from unnest($queues::text::text[]) as wanted(queue) left join {limits} as queue_row on queue_row.queue = wanted.queue`,
+    "counts",
+  ),
+);
+
+/** Counts the jobs that a limit lists as running, and those among the first `limit` due jobs. */
+export async function countRunningJobs(
+  executor: Executor,
+  tables: TableNames,
+  queues: readonly string[],
+  limit: number,
+): Promise<readonly RunningJobs[]> {
+  const values = { queues: pgTextArray(queues), limit };
+  const rows = await executor.run(COUNT_RUNNING_JOBS(tables, values));
+  return rows.map(({ counts }) => JSON.parse(String(counts)));
+}
+
+/** The estimated number of due jobs of one name, or of the whole queue if `name` is null. */
+export interface DueEstimate {
+  readonly queue: string;
+  readonly name: string | null;
+  readonly jobs: number;
+}
+
+const SAMPLED_PAGES = 2_000;
+/** Jobs that were enqueued together share pages, so the error depends on pages, not rows. */
+const MIN_MATCHING_PAGES = 100;
+
+const COUNT_PAGES = serverStatement(
+  "count_pages",
+  "select (pg_relation_size(to_regclass($table::text)) / current_setting('block_size')::bigint)::text as pages",
+);
+
+/** The fixed seed keeps the estimate of an unchanged backlog from jumping at each refresh. */
+const SAMPLE_DUE_JOBS = statement(
+  "sample_due_jobs",
+  `
+  select json_build_object('queue', queue, 'name', name, 'jobs', count(*))::text as sampled
+  from {jobs} tablesample pg_catalog.system ($percent::float4) repeatable (0)
+  where ${isReady()} and ${isDue()} and ${hasNoLease()}
+  group by queue, rollup (name)
+  having count(distinct split_part(ctid::text, ',', 1)) >= ${MIN_MATCHING_PAGES}`,
+);
+
+/** Estimates from a sample of the table's pages. Omits whatever the sample cannot support. */
+export async function estimateDueJobs(
+  executor: Executor,
+  tables: TableNames,
+): Promise<readonly DueEstimate[]> {
+  const [size] = await executor.run(COUNT_PAGES({ table: tables.jobs }));
+  const pages = Number(size?.["pages"]);
+  // On Citus the rows are in a shard, whose size is not known here.
+  if (!(pages > 0)) return [];
+  const share = Math.min(1, SAMPLED_PAGES / pages);
+  const rows = await executor.run(SAMPLE_DUE_JOBS(tables, { percent: 100 * share }));
+  return rows
+    .map(({ sampled }): DueEstimate => JSON.parse(String(sampled)))
+    .map((each) => ({ ...each, jobs: each.jobs / share }));
+}

@@ -1,0 +1,119 @@
+/** Reads everything that the overview shows. The result is the same for viewers and operators. */
+import type {
+  ActivityPeriod,
+  FailureGroups,
+  JobActivity,
+  StoredWorker,
+} from "../../admin/index.js";
+import { checkFailuresFilter } from "../../admin/job-pages.js";
+import { readQueueCounts } from "../../admin/report/queue-counts.js";
+import {
+  findStuckWork,
+  readLimitsOfLateQueues,
+  type StuckWorkIssue,
+} from "../../admin/report/stuck-work.js";
+import {
+  describeUnregisteredWorkers,
+  findJobsWithoutWorker,
+  readUnregisteredRuns,
+} from "../../admin/report/worker-coverage.js";
+import { listFailures } from "../../admin/sql/list-failures.js";
+import { surveyWaitingJobs, type WaitingSurvey } from "../../admin/sql/survey-waiting.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
+import type { PageRequest } from "../request.js";
+import { loadActivity, parsePeriod } from "./activity-page.js";
+import { type LimitRows, readLimitRows } from "./limit-table.js";
+import { type JobTotals, type QueueSummary, summarizeQueues } from "./queue-totals.js";
+import { countErrors, describeSurge, sumActivity } from "./throughput.js";
+
+const FAILURES_COUNTED = 10_000;
+/** The cap on the count of failed jobs after the user clicks "Count more". */
+export const MAX_FAILURES_COUNTED = 1_000_000;
+/** Maximum number of failed jobs grouped by error. Grouping is ten times slower than counting. */
+const MAX_FAILURES_TO_GROUP = 2_000;
+const MAX_ERROR_GROUPS = 8;
+const MAX_BLOCKED_KEYS = 5;
+const HOUR_MS = 3_600_000;
+
+export interface Overview {
+  /** When the reading began. */
+  readonly now: Date;
+  readonly total: JobTotals;
+  readonly queues: readonly QueueSummary[];
+  readonly stuckWork: readonly StuckWorkIssue[];
+  readonly failures: Awaited<ReturnType<typeof listFailures>>;
+  readonly survey: WaitingSurvey;
+  readonly limits: LimitRows;
+  readonly period: ActivityPeriod;
+  readonly activity: readonly JobActivity[];
+  readonly workers: readonly StoredWorker[];
+  /** Set if no worker is registered, but jobs have run lately. */
+  readonly workerNote: string | undefined;
+}
+
+/** Runs its queries sequentially, so that a page uses only one connection. */
+export async function readOverview(request: PageRequest): Promise<Overview> {
+  const { admin, db, tables, defined, query, now } = request;
+  const executor = toExecutor("dashboard", db);
+  const failedLimit = query.get("failed") === "all" ? MAX_FAILURES_COUNTED : FAILURES_COUNTED;
+  const registered = await admin.listWorkers(db);
+  const counted = await readQueueCounts(executor, tables, { failedLimit });
+  const { counts } = counted;
+  const paused = await admin.listPausedQueues(db);
+  const survey = await surveyWaitingJobs(executor, tables, counted.surveyLimits);
+  const known = { counts, workers: registered };
+  const unregisteredRuns = await readUnregisteredRuns(executor, tables, known);
+  const evidence = { ...known, now, unregisteredRuns };
+  const workers = registered.filter(({ isAlive }) => isAlive);
+  const workerNote = workers.length === 0 ? describeUnregisteredWorkers(evidence) : undefined;
+  const mayHaveBlockedKeys = counts.some(({ blocked, failed }) => blocked + failed > 0);
+  const stuckWork = findStuckWork({
+    ...evidence,
+    queues: counted.queues,
+    schedules: await admin.listSchedules(db),
+    pausedQueues: paused,
+    blockedKeys: mayHaveBlockedKeys
+      ? await admin.listBlockedKeys(db, { limit: MAX_BLOCKED_KEYS })
+      : [],
+    limits: await readLimitsOfLateQueues(executor, tables, evidence),
+  });
+  const unserved = findJobsWithoutWorker(evidence);
+  const input = { ...counted, waiting: survey.counts, paused, workers, unserved, failedLimit };
+  const totals = summarizeQueues(defined.queues, input);
+  const limits = await readLimitRows(request, counted);
+  const filter = { limit: MAX_ERROR_GROUPS, scanLimit: MAX_FAILURES_TO_GROUP };
+  const failures = await listFailures(executor, tables, checkFailuresFilter({}, filter), true);
+  const [period, activity] = await loadChart(request, failures, survey);
+  return {
+    now,
+    ...totals,
+    stuckWork,
+    failures,
+    survey,
+    limits,
+    period,
+    activity,
+    workers,
+    workerNote,
+  };
+}
+
+/** Defaults to the day if the hour has no surge, and would hide when a current error began. */
+async function loadChart(
+  request: PageRequest,
+  failures: FailureGroups,
+  survey: WaitingSurvey,
+): Promise<readonly [ActivityPeriod, readonly JobActivity[]]> {
+  const { query, now } = request;
+  const period = parsePeriod(query);
+  const activity = await loadActivity(request, period);
+  const slices = sumActivity(activity);
+  if (query.has("period") || describeSurge(slices) !== undefined) return [period, activity];
+  const isOld = (at: Date | null): boolean => at !== null && Number(now) - Number(at) > HOUR_MS;
+  const current = failures.groups.filter(({ latest }) => !isOld(latest.finishedAt));
+  const beganEarlier =
+    [...current, ...survey.groups].some(({ firstAt }) => isOld(firstAt)) ||
+    // A sample of a long outage has only its last minutes.
+    (failures.isAtLeast && countErrors(slices.slice(0, 1)) > 0);
+  return beganEarlier ? ["day", await loadActivity(request, "day")] : [period, activity];
+}
