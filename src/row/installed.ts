@@ -200,7 +200,7 @@ export async function requireInstalled(
 
 const MAY_READ = statement(
   "may_read",
-  "select has_table_privilege($table::text, 'select') as can_read",
+  "select has_table_privilege($table::text, 'select') as allowed",
 );
 
 /**
@@ -222,5 +222,5 @@ export async function canReadTable(
     | "workers",
 ): Promise<boolean> {
   const [row] = await executor.run(MAY_READ(tables, { table: tables[table] }));
-  return row?.["can_read"] === true;
+  return row?.["allowed"] === true;
 }

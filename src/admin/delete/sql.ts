@@ -14,7 +14,7 @@ export interface DeleteContext extends CallContext {
 
 const PREPARE_DELETE = statement(
   "prepare_delete",
-  `select to_regclass($output::text) is not null as has_output, ${CALL_MARK_COLUMN}`,
+  `select to_regclass($output::text) is not null as installed, ${CALL_MARK_COLUMN}`,
 );
 
 /** Must be a call's first statement, so that it marks the caller's transaction. */
@@ -25,7 +25,7 @@ export async function prepareDelete(
 ): Promise<DeleteContext> {
   const values = { output: tables.output };
   const [row] = await executor.run(PREPARE_DELETE(tables, values));
-  return { executor, tables, isInTransaction, hasOutput: row?.["has_output"] === true };
+  return { executor, tables, isInTransaction, hasOutput: row?.["installed"] === true };
 }
 
 /** SQL for the jobs in `$ids`, as of the snapshot. `version` is null if a job has no row. */

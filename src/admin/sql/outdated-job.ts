@@ -17,7 +17,7 @@ const HAS_LATER_DEBOUNCED_JOB = statementByShape<boolean>(
   (readsJournal) => `
   select case when superseded_at is not null then true
     when ${isDebounced()} then ${hasLaterJobSql("jobs")} ${readsJournal ? `or ${hasLaterJobSql("journal")}` : ""}
-  end as is_outdated
+  end as outdated
   from {jobs} as job where id = $id::bigint`,
   "has_later_debounced_job",
 );
@@ -30,5 +30,5 @@ export async function isOutdatedJob(
   if (orderingKey === null || (status !== "failed" && status !== "cancelled")) return false;
   const readsJournal = await canReadTable(executor, tables, "journal");
   const [row] = await executor.run(HAS_LATER_DEBOUNCED_JOB(tables, readsJournal, { id }));
-  return row?.["is_outdated"] === true;
+  return row?.["outdated"] === true;
 }

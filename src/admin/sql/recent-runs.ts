@@ -72,7 +72,7 @@ const READ_RECENT_RUNS = statementByShape<boolean>(
 
 const MAY_READ_TABLE = serverStatement(
   "may_read_table",
-  "select has_table_privilege(to_regclass($table::text), 'select')::text as may_read",
+  "select has_table_privilege(to_regclass($table::text), 'select')::text as allowed",
 );
 
 /** Summarizes the latest runs of the last day, from a bounded number of rows. Takes no locks. */
@@ -82,6 +82,6 @@ export async function readRecentRuns(
 ): Promise<readonly RecentRuns[]> {
   // The grants that `doctor` requires do not include the statistics.
   const [access] = await executor.run(MAY_READ_TABLE({ table: tables.activity }));
-  const rows = await executor.run(READ_RECENT_RUNS(tables, access?.["may_read"] === "true", {}));
+  const rows = await executor.run(READ_RECENT_RUNS(tables, access?.["allowed"] === "true", {}));
   return rows.map((row): RecentRuns => JSON.parse(String(row["runs"])));
 }
