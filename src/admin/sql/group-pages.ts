@@ -13,7 +13,7 @@ export type GroupLimits = GroupPage & Readonly<Record<"groupLimit" | "scanLimit"
 export const SUMMARY_PAGE: GroupPage = { groupOrder: "both", groupOffset: null };
 
 export interface OmittedGroups {
-  /** The groups after this page, added up for the five job names that have the most jobs in them. */
+  /** The groups after this page, added up for the five job names that have the most of them. */
   readonly omitted: readonly {
     readonly name: string;
     readonly errors: number;
@@ -62,6 +62,6 @@ export const groupPageCtes = (groups: string, key: string): string => {
 
 /** SQL for {@link OmittedGroups}. `rows` has the columns `name`, `error_hash` and `jobs`. */
 export const omittedGroupsSql = (rows: string): string => `(
-      select coalesce(json_agg(rest order by jobs desc, name), '[]')
-      from (select name, count(distinct error_hash) as errors, sum(jobs) as jobs from ${rows} group by name order by 3 desc, name limit 5) as rest
+      select coalesce(json_agg(rest order by errors desc, jobs desc, name), '[]')
+      from (select name, count(distinct error_hash) as errors, sum(jobs) as jobs from ${rows} group by name order by 2 desc, 3 desc, name limit 5) as rest
     )`;

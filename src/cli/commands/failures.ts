@@ -28,7 +28,7 @@ Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to
     name: stringOption("name", "Filter by job name"),
     queue: stringOption("queue", "Filter by queue"),
     ...timeRangeOptions("failed"),
-    retrying: { type: "boolean", about: "Group retrying jobs instead. Times are then due times" },
+    retrying: { type: "boolean", about: "Group retrying jobs, largest first. Times are due times" },
     limit: stringOption("n", "Maximum number of groups, 1 to 1000 (default: 20)"),
     offset: stringOption("n", "Skip this many groups"),
   },
