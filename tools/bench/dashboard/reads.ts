@@ -80,15 +80,13 @@ const COMMANDS = [
   "schedules",
   "user-schedules",
   "check app.ts",
-  "erase-tenant shop-7 --dry-run",
-  "erase-tenant acme --dry-run",
 ];
 
-export const listInputs = (isViewer: boolean): readonly string[] => [
-  ...PAGES,
-  ...(isViewer ? [] : FORMS),
-  ...COMMANDS,
-];
+/** Even a dry run reads tables that the `viewer` role may not. */
+const ERASURES = ["erase-tenant shop-7 --dry-run", "erase-tenant acme --dry-run"];
+
+export const listInputs = (isViewer: boolean): readonly string[] =>
+  isViewer ? [...PAGES, ...COMMANDS] : [...PAGES, ...FORMS, ...COMMANDS, ...ERASURES];
 
 /** @throws If the input names a landmark that the shop lacks. */
 export function toRead(label: string, landmarks: ReadonlyMap<Landmark, number>): Read {

@@ -11,7 +11,7 @@ import { roleGrantsSql } from "../../../src/db/grants/roles.js";
 import { queue } from "../../shop/app.js";
 import { findLandmarks, type Landmark, withShop } from "../../shop/database.js";
 import { type FillOptions, fillShop } from "../../shop/fill.js";
-import { childrenCpuMs, readPostmasterPid } from "../cpu-time.js";
+import { childrenCpuMs, readPostmasterPid, readProcFile } from "../cpu-time.js";
 import { connectTo } from "../server.js";
 
 /** A filled shop, which is kept in the database `template`. */
@@ -140,6 +140,19 @@ async function createViewer(monitor: pg.Client, url: string, role: string): Prom
   return Object.assign(new URL(url), { username: role, password }).href;
 }
 
+/** Returns a function that reads the CPU time that the server has used since, except in `unrelated`. */
+function startCpuClock(postmaster: number, unrelated: readonly number[]): () => number {
+  const usedMs = (pid: number) => Number.parseInt(readProcFile(pid, "schedstat") ?? "0", 10) / 1e6;
+  const others = unrelated.map((pid) => ({ pid, ms: usedMs(pid) }));
+  const beforeMs = childrenCpuMs(postmaster, unrelated);
+  return () => {
+    const afterMs = childrenCpuMs(postmaster, unrelated);
+    // When a process exits, the time of its whole life is credited to the postmaster.
+    const exited = others.filter(({ pid }) => usedMs(pid) === 0);
+    return Math.max(0, afterMs - beforeMs - exited.reduce((sum, { ms }) => sum + ms, 0));
+  };
+}
+
 async function prepareCopy(monitor: pg.Client, url: string, { isStale }: SceneOptions) {
   const readNumbers = async (text: string): Promise<number[]> =>
     (await monitor.query({ text, rowMode: "array" })).rows.map(([value]) => Number(value));
@@ -167,9 +180,9 @@ async function prepareCopy(monitor: pg.Client, url: string, { isStale }: SceneOp
       const unrelated = await readNumbers(
         `select pid from pg_stat_activity except select pid ${otherSessions}`,
       );
-      const beforeMs = childrenCpuMs(postmaster, unrelated);
+      const stopClock = startCpuClock(postmaster, unrelated);
       const result = await read();
-      const cpuMs = childrenCpuMs(postmaster, unrelated) - beforeMs;
+      const cpuMs = stopClock();
       const [buffers = 0] = await readNumbers(
         `select sum(shared_blks_hit + shared_blks_read) from pg_stat_statements where dbid = ${THIS_DATABASE}`,
       );
