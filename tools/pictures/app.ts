@@ -1,25 +1,13 @@
 /**
- * The demo app for the screenshots. It writes reports on customer documents; timers stand in for
+ * The app for the screenshots of a run. It writes reports on customer documents; timers stand in for
  * external services.
  */
 import process from "node:process";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
-import {
-  cancelledJob,
-  createQueue,
-  defineJob,
-  defineJobs,
-  FailJob,
-  SnoozeJob,
-} from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, FailJob } from "drizzle-queue";
 import { defineHandlers } from "drizzle-queue/worker";
 import { z } from "zod";
-
-export const TENANTS = ["acme", "globex", "initech", "umbrella", "hooli", "stark"] as const;
-
-const accountSchema = z.object({ tenant: z.string(), plan: z.string() });
-const numberSchema = z.object({ n: z.int() });
 
 /** The state that a report is in when the screenshots are taken. */
 const targetState = z.enum(["done", "failed", "waiting", "running"]);
@@ -31,9 +19,6 @@ export const REPORTS: Readonly<Record<string, TargetState>> = {
   "Prices for next year": "waiting",
   "What customers ask for": "running",
 };
-
-/** False while the jobs run that are later backdated. */
-export const clock = { isPresent: false };
 
 export const queue = createQueue({
   jobs: defineJobs({
@@ -49,34 +34,8 @@ export const queue = createQueue({
       result: z.object({ words: z.int() }),
       queue: "reports",
     }),
-    "send-email": defineJob({
-      payload: numberSchema,
-      queue: "mail",
-      backoff: () => 200,
-      tags: ({ n }) => ({ order: 48_200 + n }),
-    }),
-    "sync-contacts": defineJob({
-      payload: numberSchema,
-      queue: "sync",
-      limitKey: (_, { tenant }) => tenant,
-    }),
-    "deliver-webhook": defineJob({
-      payload: z.object({ n: z.int(), event: z.string(), url: z.string() }),
-      queue: "webhooks",
-      maxAttempts: 3,
-      // Long enough to be seen, except while the history is written.
-      backoff: () => (clock.isPresent ? 2_400_000 : 1),
-    }),
-    "nightly-billing": defineJob({ payload: z.object({ plans: z.string() }), queue: "billing" }),
-    "bill-tenant": defineJob({
-      payload: accountSchema,
-      queue: "billing",
-      whenCancelled: "void-invoice",
-    }),
-    "void-invoice": defineJob({ payload: cancelledJob(accountSchema), queue: "billing" }),
   }),
   messages: { approved: z.object({ by: z.string() }) },
-  limits: { sync: { perKey: { running: 2 } } },
   context: { schema: z.object({ tenant: z.string() }).optional(), tenant: ({ tenant }) => tenant },
 });
 
@@ -139,39 +98,10 @@ export const createHandlers = (
         resolveAfter(300, { url: `https://example.com/reports/${job.id}` }),
       );
     },
-    "deliver-webhook": async ({ payload: { n, url }, context }) => {
-      await sleep(20 + ((n * 29) % 90));
-      // A few of the other tenants' webhooks have the same error as globex's outage.
-      if (context?.tenant === "globex" || [41, 85, 87].includes(n))
-        throw anonymizeStack(new Error(`POST ${url} failed with status 503`));
-    },
-    "nightly-billing": async ({ step }) => {
-      const accounts = TENANTS.map((tenant, nth) => ({ tenant, plan: nth % 2 ? "pro" : "team" }));
-      await step.jobs("bill-tenant", accounts, { context: ({ tenant }) => ({ tenant }) });
-    },
-    "bill-tenant": async ({ payload: { tenant }, step }) => {
-      await step("draft the invoice", () => resolveAfter(200, { lines: tenant.length }));
-      if (tenant !== "stark") await step.sleep("allow corrections", { hours: 6 });
-    },
-    "void-invoice": () => sleep(100),
     summarize: async ({ payload: { file } }) => {
       await sleep(file.length * 90);
       if (file.startsWith("scan")) throw anonymizeStack(new FailJob(`${file} has no text`));
       return { words: file.length * 17 };
-    },
-    "send-email": async ({ payload: { n } }) => {
-      await sleep(40 + ((n * 37) % 160));
-      if (n % 97 === 5)
-        throw anonymizeStack(new FailJob(`550 Mailbox ${7_000 + n} does not exist`));
-      if (n % 23 === 3 && isFirstTry(`email ${n}`))
-        throw anonymizeStack(new Error("421 Try again later"));
-    },
-    "sync-contacts": async ({ payload: { n }, context }) => {
-      await sleep(150 + ((n * 53) % 400));
-      if (n < 1_000) return;
-      if (context?.tenant === "initech")
-        throw new SnoozeJob({ delay: { minutes: 10 }, throttle: "limitKey" });
-      await screenshotsDone;
     },
   });
 };
