@@ -62,7 +62,7 @@ export interface DashboardOptions<Scheduled = CronSchedules> {
    * The app's database, or one with a small dedicated pool, such as
    * `{ max: 2, statement_timeout: 5_000 }`.
    *
-   * A page uses one connection and runs up to about 15 queries. Live pages refresh every ten
+   * A page uses one connection and runs up to about 25 queries. Live pages refresh every ten
    * seconds, the recent jobs every two, and a running job every second. If refreshes keep taking
    * longer than 0.2 s, the interval grows in proportion. Hidden tabs do not refresh.
    */
