@@ -16,8 +16,9 @@ import { isJobList, pinRelativeTimes, withFilterForm } from "./jobs/filter-form.
 import { jobsPage, recentJobsPage } from "./jobs/jobs-page.js";
 import { isMentionsPage, mentionsPage } from "./jobs/mentions-section.js";
 import { searchPage } from "./jobs/search-page.js";
+import { limitsPage } from "./limits/limits-page.js";
 import { activityPage } from "./overview/activity-page.js";
-import { overviewPage } from "./overview/overview-page.js";
+import { overviewPage, queuesPage } from "./overview/overview-page.js";
 import {
   type DashboardDeps,
   type FormName,
@@ -33,6 +34,7 @@ import { encodeResults, layout } from "./ui/layout.js";
 import { REFRESH_SCRIPT } from "./ui/live-script.js";
 import { STYLE } from "./ui/style.js";
 import { messagePage } from "./ui/widgets.js";
+import { workersPage } from "./workers/workers-page.js";
 
 /**
  * Handles an authorized request.
@@ -179,6 +181,9 @@ const PAGES = {
   jobs: jobsPage,
   definitions: definitionsPage,
   activity: activityPage,
+  queues: queuesPage,
+  workers: workersPage,
+  limits: limitsPage,
   schedules: schedulesPage,
 } as const;
 

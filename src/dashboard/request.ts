@@ -102,7 +102,7 @@ export type FormName = "enqueue" | "send" | "edit-payload";
 
 export type Route =
   | { readonly page: "overview" | "recent" | "jobs" | "schedules" | "activity" | "search" }
-  | { readonly page: "definitions" | FormName }
+  | { readonly page: "queues" | "workers" | "limits" | "definitions" | FormName }
   | { readonly page: "job"; readonly id: number };
 
 /** The query parameters of the job list. */
@@ -222,6 +222,9 @@ const NAMED_PAGES = [
   "search",
   "schedules",
   "activity",
+  "queues",
+  "workers",
+  "limits",
   "definitions",
   "enqueue",
   "send",

@@ -1,15 +1,13 @@
 /** The dashboard's home page: totals, stuck work, errors, queues, activity and workers. */
-import type { StoredWorker } from "../../admin/index.js";
 import type { StuckWorkIssue } from "../../admin/report/stuck-work.js";
 import { type Count, describeCount } from "../../admin-shared/count.js";
 import { formatCommand, formatDuration } from "../../admin-shared/format.js";
 import { COUNTED_JOBS, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { button, capitalize, formatCount, relativeTime, renderTextSegment } from "../ui/widgets.js";
-import { activityList, noActivityMessage, periodLinks } from "./activity-page.js";
+import { button, capitalize, formatCount, renderTextSegment } from "../ui/widgets.js";
+import { noActivityMessage, periodLinks } from "./activity-page.js";
 import { totalsChart } from "./charts.js";
 import { failureTable } from "./failure-table.js";
-import { limitTable } from "./limit-table.js";
 import { queueTable } from "./queue-table.js";
 import type { JobTotals } from "./queue-totals.js";
 import { MAX_FAILURES_COUNTED, type Overview } from "./read-overview.js";
@@ -18,18 +16,21 @@ import { readOrShareOverview } from "./shared-reading.js";
 
 const MAX_ISSUES_OF_A_KIND = 2;
 const MAX_ISSUES_FOLDED = 12;
-const MAX_CHARTED_JOB_NAMES = 8;
-const MAX_WORKERS_SHOWN = 50;
 
 export async function overviewPage(request: PageRequest): Promise<Page> {
   const overview = await readOrShareOverview(request);
   return renderOverview({ ...request, now: overview.now }, overview);
 }
 
+export async function queuesPage(request: PageRequest): Promise<Page> {
+  const { queues, now } = await readOrShareOverview(request);
+  const content = html`<h1 id="queues">Queues</h1>${queueTable({ ...request, now }, queues)}`;
+  return { status: 200, title: "Queues", content };
+}
+
 function renderOverview(request: PageRequest, reading: Overview): Page {
-  const { total, queues, failures, survey, period, activity, workers, workerNote } = reading;
+  const { total, queues, failures, survey, period, activity, workerNote } = reading;
   const largestFirst = failures.groups.toSorted((a, b) => b.jobs - a.jobs);
-  const activityHeading = html`<h2 id="activity">Activity <small>in the last ${period}</small></h2>`;
   const overview = request.paths.to({ page: "overview" });
   return {
     status: 200,
@@ -45,11 +46,7 @@ ${failures.groups.length === 0 ? html`<p class="none">No failed jobs.</p>` : fai
 ${retryTable(request, survey)}
 <h2 id="queues">Queues</h2>
 ${queueTable(request, queues)}
-${total.failed.isAtLeast && partialCountNotice(request, total.failed.jobs)}
-${limitTable(request, reading.limits)}
-${activity.length > 0 && [activityHeading, activityList(request, activity, period, MAX_CHARTED_JOB_NAMES)]}
-<h2 id="workers">Workers</h2>
-${workerNote === undefined ? workerTable(request, workers) : html`<p class="none">${workerNote}</p>`}`,
+${total.failed.isAtLeast && partialCountNotice(request, total.failed.jobs)}`,
   };
 }
 
@@ -84,30 +81,8 @@ ${renderCount("scheduled", total.scheduled)}
 ${renderCount("retrying", { jobs: total.retrying, isAtLeast: mayRetryMore })}
 ${renderCount("blocked", total.blocked)}
 ${renderCount("failed", total.failed)}
-${renderTile("Workers", hasUnregistered ? "Active" : formatCount(total.workers), "#workers", hasUnregistered && "not registered")}
+${renderTile("Workers", hasUnregistered ? "Active" : formatCount(total.workers), paths.to({ page: "workers" }), hasUnregistered && "not registered")}
 </dl>`;
-}
-
-/** Wraps each name in `<bdi>`, so that a right-to-left name does not reorder the others. */
-const renderNameList = (names: readonly string[]): readonly Markup[] =>
-  names.map((name, index) => html`${index > 0 && ", "}<bdi>${name}</bdi>`);
-
-function workerTable({ now }: PageRequest, workers: readonly StoredWorker[]): Markup {
-  if (workers.length === 0)
-    return html`<p class="none">No workers seen in the last 30 seconds. Drains and workers behind a pooler are not visible.</p>`;
-  const omitted = workers.length - MAX_WORKERS_SHOWN;
-  return html`<table class="workers" aria-labelledby="workers">
-<thead><tr><th scope="col">Worker</th><th scope="col">Queues</th><th scope="col" class="wide">Jobs</th><th scope="col" class="end">Started</th></tr></thead>
-<tbody>${workers.slice(0, MAX_WORKERS_SHOWN).map(
-    ({ id, queues, names, startedAt }) => html`<tr>
-<td><code>${id}</code></td>
-<td>${renderNameList(queues)}</td>
-<td class="wide">${renderNameList(names)}</td>
-<td class="end">${relativeTime(startedAt, now)}</td>
-</tr>`,
-  )}</tbody>
-</table>
-${omitted > 0 && html`<p class="none">And ${omitted} more.</p>`}`;
 }
 
 /** Lists stuck work with causes and remedies. Repeats are folded, to keep the errors in view. */

@@ -22,7 +22,6 @@ import { surveyWaitingJobs, type WaitingSurvey } from "../../admin/sql/survey-wa
 import { toExecutor } from "../../admin-shared/arguments.js";
 import type { PageRequest } from "../request.js";
 import { loadActivity, parsePeriod } from "./activity-page.js";
-import { type LimitRows, readLimitRows } from "./limit-table.js";
 import { type JobTotals, type QueueSummary, summarizeQueues } from "./queue-totals.js";
 import { countErrors, describeSurge, sumActivity } from "./throughput.js";
 
@@ -43,7 +42,6 @@ export interface Overview {
   readonly stuckWork: readonly StuckWorkIssue[];
   readonly failures: Awaited<ReturnType<typeof listFailures>>;
   readonly survey: WaitingSurvey;
-  readonly limits: LimitRows;
   readonly period: ActivityPeriod;
   readonly activity: readonly JobActivity[];
   readonly workers: readonly StoredWorker[];
@@ -80,7 +78,6 @@ export async function readOverview(request: PageRequest): Promise<Overview> {
   const unserved = findJobsWithoutWorker(evidence);
   const input = { ...counted, waiting: survey.counts, paused, workers, unserved, failedLimit };
   const totals = summarizeQueues(defined.queues, input);
-  const limits = await readLimitRows(request, counted);
   const filter = { limit: MAX_ERROR_GROUPS, scanLimit: MAX_FAILURES_TO_GROUP };
   const failures = await listFailures(executor, tables, checkFailuresFilter({}, filter), true);
   const [period, activity] = await loadChart(request, failures, survey);
@@ -90,7 +87,6 @@ export async function readOverview(request: PageRequest): Promise<Overview> {
     stuckWork,
     failures,
     survey,
-    limits,
     period,
     activity,
     workers,

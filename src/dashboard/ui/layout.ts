@@ -66,6 +66,10 @@ function header(
   const links: readonly (readonly [string, string])[] = [
     ["Overview", paths.to({ page: "overview" })],
     ["Jobs", paths.to({ page: "recent" })],
+    ["Queues", paths.to({ page: "queues" })],
+    ["Activity", paths.to({ page: "activity" })],
+    ["Workers", paths.to({ page: "workers" })],
+    ["Limits", paths.to({ page: "limits" })],
     ["Schedules", paths.to({ page: "schedules" })],
     ...(hasDefinitions ? [["Definitions", paths.to({ page: "definitions" })] as const] : []),
   ];

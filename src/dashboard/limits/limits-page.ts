@@ -1,16 +1,16 @@
 /**
- * The overview's table of limits. It lists limit keys (such as tenants) that are at their
+ * The page of limits. It lists limit keys (such as tenants) that are at their
  * concurrency limit, temporary throttles, and limits that an operator has overridden.
  */
 
 import type { FullKey, StoredHold, StoredOverride } from "../../admin/index.js";
-import type { QueueCounts } from "../../admin/report/queue-counts.js";
+import { type QueueCounts, readQueueCounts } from "../../admin/report/queue-counts.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
 import { type Count, describeCount, exactly } from "../../admin-shared/count.js";
 import { formatCommand } from "../../admin-shared/format.js";
 import { formatLimit, formatLimitTarget } from "../../features/limits/admin.js";
 import { countWaitingJobs, MAX_COUNTED_JOBS } from "../../features/limits/state-sql.js";
-import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "../request.js";
+import { COUNTED_JOBS, type JobsQuery, type Page, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, relativeTime } from "../ui/widgets.js";
 
@@ -27,12 +27,20 @@ interface LimitRow extends Partial<Omit<StoredHold & StoredOverride, "queue" | "
   readonly saturated?: FullKey;
 }
 
-export interface LimitRows {
+interface LimitRows {
   readonly rows: readonly (LimitRow & { readonly waiting: Count })[];
   readonly hasMore: boolean;
 }
 
-export async function readLimitRows(
+export async function limitsPage(request: PageRequest): Promise<Page> {
+  const counts = await readQueueCounts(toExecutor("dashboard", request.db), request.tables);
+  const table = limitTable(request, await readLimitRows(request, counts));
+  const content = html`<h1 id="limits">Limits</h1>
+${table || html`<p class="none">No limit key is at its limit, throttled or overridden.</p>`}`;
+  return { status: 200, title: "Limits", content };
+}
+
+async function readLimitRows(
   request: PageRequest,
   { counts, queues }: QueueCounts,
 ): Promise<LimitRows> {
@@ -68,10 +76,9 @@ export async function readLimitRows(
 }
 
 /** Returns false if the table would be empty. */
-export function limitTable(request: PageRequest, { rows, hasMore }: LimitRows): HtmlValue {
+function limitTable(request: PageRequest, { rows, hasMore }: LimitRows): HtmlValue {
   if (rows.length === 0) return false;
-  return html`<h2 id="limits">Limits</h2>
-<table class="limits" aria-labelledby="limits">
+  return html`<table class="limits" aria-labelledby="limits">
 <thead><tr><th scope="col">Limit key</th><th scope="col" class="wide">Queue</th><th scope="col">Limit</th><th scope="col" class="end">Running</th><th scope="col" class="end">Waiting</th></tr></thead>
 <tbody>${rows.map((each) => renderLimitRow(request, each, each.waiting))}</tbody>
 </table>
