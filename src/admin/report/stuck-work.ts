@@ -51,6 +51,8 @@ export interface QueueSnapshot extends WorkerEvidence {
 export interface StuckWorkIssue {
   /** The issue's severity. `hint` means that it resolves itself or is intentional. */
   readonly level: FindingLevel;
+  /** Whether `listProblems` reports this incident. Otherwise the overview shows it as a note. */
+  readonly isProblem: boolean;
   /** The `doctor` check that reports this issue. Omitted if `doctor` should not report it. */
   readonly check?: DoctorCheckName;
   readonly description: readonly TextSegment[];
@@ -66,6 +68,8 @@ export interface StuckWorkIssue {
     readonly actions: readonly (readonly [action: string, text: string, label: string])[];
   };
 }
+
+type Report = Omit<StuckWorkIssue, "isProblem">;
 
 /**
  * Leases that expired longer ago than this are reported. A worker with a free slot normally
@@ -114,7 +118,7 @@ export function findStuckWork(snapshot: QueueSnapshot): readonly StuckWorkIssue[
     ...schedules
       .filter((schedule) => isOverdue(schedule, now))
       .map((schedule) => reportOverdueSchedule(schedule, snapshot)),
-  ];
+  ].map((report) => ({ ...report, isProblem: report.level !== "hint" }));
 }
 
 /**
@@ -221,8 +225,8 @@ function adviseOnMissingWorker({ queue, name }: JobCounts, { workers }: QueueSna
 function reportMissingWorkers(
   counts: readonly JobCounts[],
   snapshot: QueueSnapshot,
-): readonly StuckWorkIssue[] {
-  const stuck = (description: StuckWorkIssue["description"], remedy: string): StuckWorkIssue => ({
+): readonly Report[] {
+  const stuck = (description: Report["description"], remedy: string): Report => ({
     level: "error",
     check: "workers",
     description,
@@ -246,7 +250,7 @@ function reportMissingWorkers(
 function reportPausedQueue(
   { queue, pausedAt }: PausedQueue,
   snapshot: QueueSnapshot,
-): StuckWorkIssue | readonly [] {
+): Report | readonly [] {
   const { counts, now } = snapshot;
   const waiting = counts.filter((count) => count.queue === queue && hasWaitingJobs(count));
   if (waiting.length === 0) return [];
@@ -268,7 +272,7 @@ const reportBlockingFailure = ({
   orderingKey,
   waiting,
   head: { id, name, lastError },
-}: HeldUpKey): StuckWorkIssue => ({
+}: HeldUpKey): Report => ({
   level: "warning",
   check: "held_keys",
   description: richText`${{ kind: "job", id, name }} has failed${lastError === null ? "" : ` (${lastError})`} and blocks key ${highlightName(orderingKey)} in ${highlightName(queue)}. ${formatJobCount(waiting, waiting >= 1_000)} ${pluralizeIsWaiting(waiting)} for it.`,
@@ -283,10 +287,10 @@ const reportBlockingFailure = ({
   },
 });
 
-function reportSlowOrderingKey(key: HeldUpKey, now: Date): StuckWorkIssue {
+function reportSlowOrderingKey(key: HeldUpKey, now: Date): Report {
   const { queue, orderingKey, waiting, head } = key;
   const { id, name, status, attempts, availableAt, startedAt, lastError } = head;
-  const buildIssue = (state: string): StuckWorkIssue => ({
+  const buildIssue = (state: string): Report => ({
     level: "hint",
     description: richText`${formatJobCount(waiting, waiting >= 1_000)} with key ${highlightName(orderingKey)} in ${highlightName(queue)} ${pluralizeIsWaiting(waiting)} for ${{ kind: "job", id, name }}, which ${state}.`,
     remedy: richText`They will continue when it finishes.`,
@@ -311,14 +315,14 @@ function reportSlowOrderingKey(key: HeldUpKey, now: Date): StuckWorkIssue {
   };
 }
 
-const reportExpiredLeases = (count: JobCounts, now: Date): StuckWorkIssue => ({
+const reportExpiredLeases = (count: JobCounts, now: Date): Report => ({
   level: "warning",
   check: "lost_jobs",
   description: richText`${formatJobCount(count.lost)} ${jobAndQueueLabel(count)} lost ${count.lost === 1 ? "its" : "their"} worker ${formatRelativeTime(count.oldestLostAt ?? now, now)}.`,
   remedy: richText`Either no other worker has a free slot, or these jobs crash their workers. ${viewJobsLink({ status: "running", queue: count.queue, name: count.name, phase: "lost" })}.`,
 });
 
-const reportBadPayloads = (count: JobCounts): StuckWorkIssue => ({
+const reportBadPayloads = (count: JobCounts): Report => ({
   level: "warning",
   check: "payloads",
   description: richText`No worker can read the payload of ${formatJobCount(count.unreadable)} ${jobAndQueueLabel(count)}.`,
@@ -330,7 +334,7 @@ function reportQueueLag(
   queue: string,
   late: readonly JobCounts[],
   snapshot: QueueSnapshot,
-): StuckWorkIssue {
+): Report {
   const { counts: all, limits, queues } = snapshot;
   const counts = late.filter((count) => count.queue === queue);
   const hasUnreadNames = queues?.find((each) => each.queue === queue)?.names[0]?.due.isAtLeast;
@@ -354,7 +358,7 @@ function reportQueueLag(
  */
 const ASSUME_REMOVED_AFTER_MS = 7 * 86_400_000;
 
-function reportOverdueSchedule(schedule: StoredSchedule, snapshot: QueueSnapshot): StuckWorkIssue {
+function reportOverdueSchedule(schedule: StoredSchedule, snapshot: QueueSnapshot): Report {
   const { now, schedules } = snapshot;
   const { name } = schedule;
   const dueAt = schedule.nextDueAt ?? now;
