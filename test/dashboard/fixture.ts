@@ -17,7 +17,7 @@ export interface PageResponse {
   readonly status: number;
   readonly headers: Headers;
   readonly body: string;
-  /** The text of the `<main>` element, without tags and with whitespace collapsed. */
+  /** The text of the `<main>` element, without tags or tooltips, and with whitespace collapsed. */
   readonly text: string;
 }
 
@@ -77,6 +77,7 @@ export async function readResponse(response: Response): Promise<PageResponse> {
     headers: response.headers,
     body,
     text: main
+      .replaceAll(/<title>.*?<\/title>/g, "")
       .replaceAll(/<[^>]*>/g, " ")
       .replaceAll(/\s+/g, " ")
       .trim(),

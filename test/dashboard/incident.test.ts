@@ -1,7 +1,10 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { describeSurge } from "../../src/dashboard/overview/throughput.js";
+import { markupToString } from "../../src/dashboard/ui/html.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { browse, insertFinished } from "./fixture.js";
+
+const withoutTimeTags = (markup: string): string => markup.replaceAll(/<\/?time[^>]*>/g, "");
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -28,7 +31,8 @@ test.each<[string, (minute: number) => number, string | undefined]>([
   const minutes = Array.from({ length: 60 }, (_each, n) => {
     return { at: new Date(Date.UTC(2020, 0, 1, 10, n)), done: 9, failed: errorsAt(n), retried: 0 };
   });
-  expect(describeSurge(minutes)).toBe(expected && `Surge: ${expected}`);
+  const surge = describeSurge(minutes);
+  expect(surge && withoutTimeTags(markupToString(surge))).toBe(expected && `Surge: ${expected}`);
 });
 
 test("the few retries of a large batch are no surge", () => {
@@ -55,7 +59,9 @@ async function insertErrors(
 }
 
 const getCaption = async (path = "") =>
-  /<figcaption>.*?<\/figcaption>/s.exec((await browse(fixture).get(path)).body)?.[0];
+  /<figcaption>.*?<\/figcaption>/s.exec(
+    withoutTimeTags((await browse(fixture).get(path)).body),
+  )?.[0];
 
 test.each([
   ["failures", 300, 0],

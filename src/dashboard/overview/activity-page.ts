@@ -13,7 +13,7 @@ import { getQueryParam, invalidParamError, type Page, type PageRequest } from ".
 import { html, type Markup } from "../ui/html.js";
 import { capitalize, DIMMED_ZERO, formatCount } from "../ui/widgets.js";
 import { activityCharts } from "./charts.js";
-import { timeSliceLabel } from "./throughput.js";
+import { timeSliceLabel, zoneLabel } from "./throughput.js";
 
 const MAX_JOB_NAMES_SHOWN = 200;
 
@@ -49,7 +49,7 @@ function renderStatistics(job: JobActivity, period: ActivityPeriod): Markup {
   return html`<div class="large">${activityCharts(job, period)}</div>
 <h2 id="numbers">Statistics</h2>
 <table class="numbers" aria-labelledby="numbers">
-<thead><tr><th scope="col">Time (UTC)</th><th scope="col">Done</th><th scope="col">Failed</th><th scope="col">Retried</th><th scope="col">Wait time</th><th scope="col" class="wide">p99</th><th scope="col">Run time</th><th scope="col" class="wide">p99</th></tr></thead>
+<thead><tr><th scope="col">Time (${zoneLabel(period)})</th><th scope="col">Done</th><th scope="col">Failed</th><th scope="col">Retried</th><th scope="col">Wait time</th><th scope="col" class="wide">p99</th><th scope="col">Run time</th><th scope="col" class="wide">p99</th></tr></thead>
 <tbody>${job.slices.toReversed().map((slice) => statisticsRow(slice, period))}</tbody>
 </table>`;
 }
@@ -57,7 +57,7 @@ function renderStatistics(job: JobActivity, period: ActivityPeriod): Markup {
 function statisticsRow(slice: ActivitySlice, period: ActivityPeriod): Markup {
   const { done, failed, retried, waitedMs, tookMs } = slice;
   return html`<tr>
-<th scope="row">${timeSliceLabel(slice, period)}</th>
+<th scope="row">${timeSliceLabel(slice, period, period === "week")}</th>
 ${[done, failed, retried].map((count) => html`<td>${count === 0 ? DIMMED_ZERO : formatCount(count)}</td>`)}
 ${[waitedMs, tookMs].map((times) => html`<td>${times && formatPreciseDuration(times.median)}</td><td class="wide">${times && formatPreciseDuration(times.p99)}</td>`)}
 </tr>`;

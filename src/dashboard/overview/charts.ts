@@ -15,6 +15,7 @@ import {
   sumOf,
   type Throughput,
   timeSliceLabel,
+  zoneLabel,
 } from "./throughput.js";
 
 /** The three charts for a job name: throughput, wait time and run time. */
@@ -33,23 +34,11 @@ export function totalsChart(activity: readonly JobActivity[], period: ActivityPe
   return renderChart(slices, period, {
     ...chart,
     totals: [chart.totals, surge && html`<strong class="bad">${surge}</strong>`],
-    title: `All jobs per ${BAR_UNIT_BY_PERIOD[period]} (UTC)`,
-    ticks: slices.map((slice, index) =>
-      (slices.length - 1 - index) % step === 0
-        ? timeSliceLabel(slice, period).replace(/ .*/, "")
-        : "",
+    title: html`All jobs per ${BAR_UNIT_BY_PERIOD[period]} (${zoneLabel(period)})`,
+    ticks: slices.map(
+      (slice, index) => (slices.length - 1 - index) % step === 0 && timeSliceLabel(slice, period),
     ),
   });
-}
-
-/**
- * Formats an x-axis label. A 24-hour axis includes the weekday, because "06:00" (yesterday)
- * followed by "05:00" (today) would look out of order.
- */
-function axisLabel(slice: Throughput, period: ActivityPeriod): string {
-  const weekday = slice.at.toUTCString().slice(0, 3);
-  const time = timeSliceLabel(slice, "hour");
-  return { hour: time, day: `${weekday} ${time}`, week: weekday }[period];
 }
 
 const BAR_UNIT_BY_PERIOD = { hour: "minute", day: "hour", week: "day" } as const;
@@ -69,15 +58,17 @@ interface Bar {
 }
 
 interface Chart {
-  readonly title: string;
+  readonly title: HtmlValue;
   /** The unit of a bar, such as "per minute", if the scale labels do not include it. */
   readonly unit?: string;
   readonly totals: HtmlValue;
   /** Y-axis labels, evenly spaced from top to bottom. Each gets a grid line. */
   readonly scale: readonly string[];
   readonly bars: HtmlValue;
+  /** The values of each time slice, in words. */
+  readonly tooltips: readonly string[];
   /** An x-axis label for each bar. By default, only the two ends have one. */
-  readonly ticks?: readonly string[];
+  readonly ticks?: readonly HtmlValue[];
 }
 
 /**
@@ -87,16 +78,21 @@ interface Chart {
 function renderChart(
   slices: readonly Throughput[],
   period: ActivityPeriod,
-  { title, unit, totals, scale, bars, ticks }: Chart,
+  { title, unit, totals, scale, bars, tooltips, ticks }: Chart,
 ): Markup {
   const width = slices.length * COLUMN_WIDTH;
   const gaps = scale.length - 1;
   const lines = scale.map((_, index) => `M0 ${(index * CHART_HEIGHT) / gaps}h${width}`);
-  const [first, last] = [slices[0], slices.at(-1)].map((edge) => edge && axisLabel(edge, period));
-  const labels = ticks ?? [first, unit, html`${last} <span class="zone">UTC</span>`];
+  // Without weekdays, "06:00" (yesterday) followed by "05:00" (today) would look out of order.
+  const times = slices.map((slice) => timeSliceLabel(slice, period, period !== "hour"));
+  const labels = ticks ?? [times[0], unit, html`${times.at(-1)} ${zoneLabel(period)}`];
+  const columns = tooltips.map(
+    (text, index) =>
+      html`<rect x="${index * COLUMN_WIDTH}" width="${COLUMN_WIDTH}" height="${CHART_HEIGHT}"><title>${times[index]}: ${text}</title></rect>`,
+  );
   return html`<figure><figcaption><span class="title">${title}</span> ${totals}</figcaption>
 <div class="plot" aria-hidden="true"><div class="scale">${scale.map((label) => html`<span>${label}</span>`)}</div>
-<svg class="chart" viewbox="0 0 ${width} ${CHART_HEIGHT}" preserveaspectratio="none"><path class="rule" d="${lines.join("")}"></path>${bars}</svg>
+<svg class="chart" viewbox="0 0 ${width} ${CHART_HEIGHT}" preserveaspectratio="none"><path class="rule" d="${lines.join("")}"></path>${bars}${columns}</svg>
 <div class="ends${ticks && " each"}">${labels.map((label) => html`<span>${label}</span>`)}</div></div></figure>`;
 }
 
@@ -123,6 +119,7 @@ function roundUpForAxis(value: number): number {
   return steps.find((step) => step >= value && Number.isInteger(step)) ?? 10 * power;
 }
 
+const KINDS = ["done", "failed", "retried"] as const;
 const compactNumberFormat = new Intl.NumberFormat("en", { notation: "compact" });
 
 /**
@@ -150,10 +147,13 @@ function throughputChart(
   return {
     title: "Jobs",
     unit: `per ${BAR_UNIT_BY_PERIOD[period]}`,
-    totals: (["done", "failed", "retried"] as const).map(
+    totals: KINDS.map(
       (kind) =>
         (kind === "done" || sumOf(slices, kind) > 0) &&
         html`<span class="mark ${kind}"><b>${formatCount(sumOf(slices, kind))}</b> ${kind}</span> `,
+    ),
+    tooltips: slices.map((slice) =>
+      KINDS.map((kind) => `${formatCount(slice[kind])} ${kind}`).join(", "),
     ),
     scale: [2 * half, half, 0, depth].map((count) => compactNumberFormat.format(count)),
     bars: [
@@ -196,6 +196,11 @@ function durationChart(
         ? html`<span class="zero">unknown</span>`
         : html`<span class="mark median"><b>${formatPreciseDuration(times.median)}</b> median</span>
 <span class="mark longest"><b>${formatPreciseDuration(times.p99)}</b> p99</span>`,
+    tooltips: slices.map(({ [metric]: each }) =>
+      each
+        ? `${formatPreciseDuration(each.median)} median, ${formatPreciseDuration(each.p99)} p99`
+        : "not timed",
+    ),
     scale: [`${2 * half} ${unit}`, `${half} ${unit}`, "0"],
     bars: [renderBars("longest", bars("p99")), renderBars("median", bars("median"), BAR_WIDTH / 2)],
   });

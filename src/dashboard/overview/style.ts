@@ -60,6 +60,8 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .plot .ends { grid-column: 2; display: flex; justify-content: space-between; }
 .chart { display: block; width: 100%; height: 54px; overflow: visible; }
 .chart path { fill: var(--mark); }
+.chart rect { fill: var(--ink); opacity: 0; }
+.chart rect:hover { opacity: .1; }
 .chart .rule { stroke: var(--line); vector-effect: non-scaling-stroke; }
 .large { display: grid; gap: 12px; }
 .large figure { background: var(--card); border: 1px solid var(--line); border-radius: 6px; padding: 12px; }

@@ -1,5 +1,6 @@
 /** Sums activity over time slices, and finds a surge of errors in them. */
 import type { ActivityPeriod, ActivitySlice, JobActivity } from "../../admin/index.js";
+import { html, type Markup } from "../ui/html.js";
 import { formatCount } from "../ui/widgets.js";
 
 export type Throughput = Pick<ActivitySlice, "at" | "done" | "failed" | "retried">;
@@ -21,7 +22,7 @@ export const countErrors = (slices: readonly Throughput[]): number =>
   sumOf(slices, "failed") + sumOf(slices, "retried");
 
 /** Dates the latest minutes with far more errors than usual, unless they began before the chart. */
-export function describeSurge(minutes: readonly Throughput[]): string | undefined {
+export function describeSurge(minutes: readonly Throughput[]): Markup | undefined {
   const errors = minutes.map((minute) => countErrors([minute]));
   const usual = errors.toSorted((a, b) => a - b)[Math.floor(errors.length / 4)] ?? 0;
   // Neither noise, a much smaller burst nor the few errors of a large batch count.
@@ -34,11 +35,20 @@ export function describeSurge(minutes: readonly Throughput[]): string | undefine
   const span = [start ?? 0, Math.max(...high) + 1] as const;
   if (span[0] <= 0) return undefined;
   const [from, to = "now"] = span.map((at) => minutes[at] && timeSliceLabel(minutes[at], "hour"));
-  return `Surge: ${formatCount(countErrors(minutes.slice(...span)))} errors from ${from} to ${to}`;
+  return html`Surge: ${formatCount(countErrors(minutes.slice(...span)))} errors from ${from} to ${to}`;
 }
 
-/** Formats the start of a time slice: "14:05", or "Mon 21 Dec" for a day. */
-export function timeSliceLabel({ at }: Throughput, period: ActivityPeriod): string {
-  const [weekday = "", day, month] = at.toUTCString().split(/,? /);
-  return period === "week" ? `${weekday} ${Number(day)} ${month}` : at.toISOString().slice(11, 16);
+/** Labels the zone of the slices. Days stay in UTC, whichever zone the page shows. */
+export const zoneLabel = (period: ActivityPeriod): Markup =>
+  html`<span${period !== "week" && html` data-zone`}>UTC</span>`;
+
+/** The start of a time slice: "14:05" or "Mon", and with `hasDay`, "Mon 14:05" or "Mon 21 Dec". */
+export function timeSliceLabel({ at }: Throughput, period: ActivityPeriod, hasDay = false): Markup {
+  const [weekday, day, month] = at.toUTCString().split(/,? /);
+  const time = at.toISOString().slice(11, 16);
+  const [short, long] =
+    period === "week"
+      ? [weekday, `${weekday} ${Number(day)} ${month}`]
+      : [time, `${weekday} ${time}`];
+  return html`<time datetime="${at.toISOString()}">${hasDay ? long : short}</time>`;
 }
