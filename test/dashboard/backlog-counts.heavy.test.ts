@@ -1,10 +1,14 @@
 /** The counts of backlogs that are larger than the overview may read. */
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
+import { readQueueCounts } from "../../src/admin/report/queue-counts.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
 import { runInProcess } from "../cli/in-process.js";
 import { DRIVERS } from "../support/drivers.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { openPageCountingSession } from "../support/pages-read.js";
+import { runStatements, uniqueRole } from "../support/roles.js";
 import { browse, queue } from "./fixture.js";
 
 let fixture: Fixture;
@@ -84,7 +88,36 @@ describe("with 300,000 due jobs in queues of different sizes", () => {
     expect(due.jobs).toBeLessThan(55_000);
     expect(Math.abs(due.estimate / 55_000 - 1)).toBeLessThan(0.1);
     const { output } = await runInProcess(["status"], fixture.url);
-    expect(output).toMatch(/Queue "default" has 219,995 due \(.*about .*\), and 5 running\./);
+    expect(output).toMatch(/Queue "default" has 219,995 due and 5 running\./);
+    expect(output).toMatch(/default +mail +about \d\d,000 /);
+  });
+
+  test("a lost job behind the backlog is not counted as due", async () => {
+    const [id] = await lease("middle", 1, "desc");
+    const set = (lease: string) =>
+      fixture.rows(`update queue_jobs set lease_until = ${lease} where id = ${id}`);
+    await set("now() - interval '5 minutes'");
+    const [text, list] = [await getText(), await getText("/jobs?status=running&phase=lost")];
+    await set("null, status = 'queued'");
+    expect(text).toMatch(/Due 299,994 .* Running 5 1 lost/);
+    expect(list).toContain(`#${id}`);
+  });
+
+  test("a role with grants on single columns gets the counts, without estimates", async () => {
+    const role = uniqueRole("columns");
+    const [{ names } = {}] = await fixture.rows(
+      "select string_agg(quote_ident(attname), ', ') as names from pg_attribute where attrelid = 'queue_jobs'::regclass and attnum > 0 and not attisdropped",
+    );
+    await fixture.rows(`
+      create role ${role}; grant select on all tables in schema public to ${role};
+      revoke select on queue_jobs from ${role}; grant select (${names}) on queue_jobs to ${role}`);
+    const { text } = await fixture.db.transaction(async (db) => {
+      await runStatements(db, `set local role ${role}`);
+      return browse(fixture, { db }).get();
+    });
+    await fixture.rows(`drop owned by ${role}; drop role ${role}`);
+    expect(text).toMatch(/Due 299,995 .* Running 5 /);
+    expect(text).not.toContain("about");
   });
 
   test("status --limit still limits the counts by name", async () => {
@@ -170,10 +203,28 @@ test("a sample of too few pages supports no estimate", async () => {
   );
 });
 
+test("20 queues of 4,000 jobs are read whole, so that an unserved name shows", async () => {
+  await fixture.clear();
+  await insertDue(80_000, "case when n % 20 = 0 then 'default' else 'q' || n % 20 end");
+  await insertDue(9, "'default'", "'orphan'");
+  await register("{report}");
+  expect(await getText()).toMatch(/Due 80,009 /);
+  const { counts } = await readQueueCounts(drizzleExecutor(fixture.db), tableNames());
+  expect(counts).toContainEqual(expect.objectContaining({ name: "orphan", due: 9 }));
+});
+
+test("due jobs that release 0.2.0 hid from the index are a lower bound", async () => {
+  await fixture.clear();
+  await fixture.rows(`
+    insert into queue_jobs (queue, name, payload, limit_key, available_at)
+    select 'default', 'report', '{}', 'acme', now() - interval '1 hour' + interval '${5 * 876_576} hours' from generate_series(1, 31000)`);
+  expect((await getStatus()).default.due).toMatchObject({ isAtLeast: true });
+});
+
 test("100 queues have exact totals, although only a part of their rows is read", async () => {
   await fixture.clear();
   await insertDue(400_000, "'q' || n % 100");
-  await insertDue(100_000, "'q' || n % 100", "'report'", "1 day");
+  await insertDue(400_000, "'q' || n % 100", "'report'", "1 day");
   // Vacuum marks a page as visible only once its commits are on disk.
   await fixture.rows("checkpoint");
   await fixture.rows("vacuum queue_jobs");
@@ -183,7 +234,7 @@ test("100 queues have exact totals, although only a part of their rows is read",
     ({ text } = await browse(fixture, { db: session.db }).get());
   });
   await session.close();
-  expect(text).toMatch(/Due 400,000 .* Running 0 Scheduled about 100,000 /);
+  expect(text).toMatch(/Due 400,000 .* Running 0 Scheduled about 400,000 /);
   // The queues are interleaved, so each row is on another page than the one before it.
   expect(pages).toBeLessThan(250_000);
 });

@@ -63,11 +63,11 @@ test("a failure group links to its jobs, and its requeue button respects the nam
   expect(await listFailedNames()).toEqual(["report"]);
 });
 
-test("the Count all link replaces an error's approximate job count (2,000+) with the exact number", async () => {
+test("the Count all link replaces an error's approximate job count (10,000+) with the exact number", async () => {
   await insertFailed(10_050, "Error: no paper for order ");
   const browser = browse(fixture);
   const { body, text } = await browser.get();
-  expect(text).toMatch(/2,000\+ Count all/);
+  expect(text).toMatch(/10,000\+ Count all/);
   const path = /href="[^"]*(\/jobs[^"]*)">Count all</.exec(body)?.[1] ?? "";
   expect((await browser.get(path.replaceAll("&amp;", "&"))).text).toContain("Requeue 10,050");
 });

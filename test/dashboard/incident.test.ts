@@ -68,8 +68,8 @@ test.each([
 });
 
 test("the overview shows the day if a sample has only the end of a long outage", async () => {
-  await insertFinished(fixture, "failed", 2_001);
+  await insertFinished(fixture, "failed", 10_001);
   await fixture.rows("update queue_jobs set finished_at = now()");
-  await insertErrors(90, 2_001, 0);
+  await insertErrors(90, 10_001, 0);
   expect(await getCaption()).toContain("per hour");
 });

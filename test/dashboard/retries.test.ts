@@ -61,7 +61,7 @@ test("a backlog hides neither retries nor scheduled jobs, and no count reads 0+"
   await insertJobs(1, RETRY);
   await insertJobs(4, LATER);
   expect((await browse(fixture).get()).text).toContain(
-    "Running 0 Scheduled 4 Retrying 3+ Blocked 0",
+    "Running 0 Scheduled 4 Retrying 3 Blocked 0",
   );
 });
 

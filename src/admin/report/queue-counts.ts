@@ -68,10 +68,13 @@ interface Context {
 
 /** Returns the highest limit at which scans of these sizes stay within the budget of rows. */
 function shareRows(sizes: readonly number[]): number {
+  const headRows = sizes.reduce((rows, size) => rows + Math.min(size, SMALL_QUEUE_JOBS), 0);
+  // Problems such as an unserved name show only in the rows, so read small queues whole if possible.
+  const least = headRows <= INDEX_BUDGET ? SMALL_QUEUE_JOBS : MIN_ROWS;
   let left = ROW_BUDGET;
   for (const [index, size] of sizes.toSorted((a, b) => a - b).entries()) {
     const share = Math.floor(left / (sizes.length - index));
-    if (size > share) return Math.max(MIN_ROWS, Math.min(MAX_ROWS, share + 1));
+    if (size > share) return Math.max(least, Math.min(MAX_ROWS, share + 1));
     left -= size;
   }
   return MAX_ROWS;
@@ -87,10 +90,10 @@ export async function readQueueCounts(
   const sizes = indexed.map(
     ({ due, later }) => due + (later > SMALL_QUEUE_JOBS ? MAX_ROWS : later),
   );
-  const share = (side: "due" | "later"): number =>
-    Math.min(SMALL_QUEUE_JOBS, shareRows(indexed.map((each) => each[side])));
-  // The survey reads due jobs a second time, only to find retries among the latest.
-  const surveyLimits = { due: Math.ceil(share("due") / 3), later: share("later") };
+  const share = (side: "due" | "later"): number => shareRows(indexed.map((each) => each[side]));
+  // The survey reads the due jobs a second time, so it gets less if the budget is short.
+  const due = share("due") === MAX_ROWS ? MAX_ROWS : Math.ceil(share("due") / 4);
+  const surveyLimits = { due, later: Math.min(SMALL_QUEUE_JOBS, share("later")) };
   const limit = chooseLimit(shareRows(sizes));
   const read = await countJobs(executor, tables, limit, failedLimit, chooseLimit(SMALL_QUEUE_JOBS));
   const byQueue = [...new Set(read.map(({ queue }) => queue))].map((queue) => {
@@ -205,8 +208,10 @@ function summarizeBacklog(
   const counts = [...allNames].map((name): JobCounts => {
     const isPaused = head.some((each) => each.isPaused);
     const known = head.find((each) => each.name === name) ?? { ...NO_JOBS, queue, name, isPaused };
-    const running = found.names.find((each) => each.name === name)?.running ?? 0;
-    return { ...known, running: Math.max(known.running, running) };
+    const leased = found.names.find((each) => each.name === name);
+    if (!leased || leased.running + leased.lost <= known.running + known.lost) return known;
+    const { running, lost, firstLeaseEndMs } = leased;
+    return { ...known, running, lost, oldestLostAt: lost > 0 ? new Date(firstLeaseEndMs) : null };
   });
   const atLeast = (jobs: number, name: string | null, most = Infinity): Count => {
     const estimate = estimates.find((each) => each.name === name)?.jobs;
@@ -220,7 +225,9 @@ function summarizeBacklog(
   const runningCount = (jobs: number): Count => ({ jobs, isAtLeast: found.isAtLeast });
   const leased = sum(counts, "running") + sum(counts, "lost");
   const dueJobs = Math.max(sum(counts, "due"), entries.jobs - leased);
-  const due = entries.isAtLeast ? atLeast(dueJobs, null) : exactly(dueJobs);
+  // The index does not show the due jobs of release 0.2.0 as due, until a worker converts them.
+  const isAtLeast = entries.isAtLeast || sum(head, "due") > entries.jobs;
+  const due = isAtLeast ? atLeast(dueJobs, null) : exactly(dueJobs);
   const names = counts.map(({ name, ...count }) => ({
     name,
     due: atLeast(count.due, name, due.isAtLeast ? due.estimate : due.jobs),

@@ -3,8 +3,8 @@ import type { Executor } from "../../db/executor.js";
 import { pgTextArray, serverStatement, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
-import { fromRunningJobs } from "../../features/limits/queue-row-sql.js";
 import {
+  hasLease,
   hasLiveLease,
   hasNoLease,
   isDue,
@@ -58,7 +58,12 @@ export interface RunningJobs {
   readonly queue: string;
   /** Whether the queue has `perKey`, whose claims list every running job in its row. */
   readonly isListed: boolean;
-  readonly names: readonly { readonly name: string; readonly running: number }[];
+  readonly names: readonly {
+    readonly name: string;
+    readonly running: number;
+    readonly lost: number;
+    readonly firstLeaseEndMs: number;
+  }[];
 }
 
 const COUNT_RUNNING_JOBS = statement(
@@ -67,11 +72,14 @@ const COUNT_RUNNING_JOBS = statement(
     `
   with recursive ${READY_PAIRS_CTE}
   select json_build_object('queue', wanted.queue, 'isListed', queue_row.max_per_key is not null, 'names', array(
-    select json_build_object('name', name, 'running', count(*)) from (
-      select id, name ${fromRunningJobs("queue_row")}
+    select json_build_object('name', name, 'firstLeaseEndMs', date_part('epoch', min(lease_until)) * 1000::float8,
+      'running', count(*) filter (where ${hasLiveLease()}), 'lost', count(*) filter (where not ${hasLiveLease()})
+    ) from (
+      select id, name, lease_until from {jobs}
+      where id = any(array(select jsonb_array_elements_text(queue_row.running)::bigint)) and ${hasLease()}
       union
-      select id, name from pair cross join lateral (${scanPairSql("id, name, lease_until", isDue(), "$limit")}) as job
-      where pair.queue = wanted.queue and $limit::int > 0 and ${hasLiveLease()}
+      select id, name, lease_until from pair cross join lateral (${scanPairSql("id, name, lease_until", isDue(), "$limit")}) as job
+      where pair.queue = wanted.queue and $limit::int > 0 and ${hasLease()}
     ) as running group by name
   ))::text as counts
   from unnest($queues::text::text[]) as wanted(queue) left join {limits} as queue_row on queue_row.queue = wanted.queue`,
@@ -104,7 +112,9 @@ const MIN_MATCHING_PAGES = 100;
 
 const COUNT_PAGES = serverStatement(
   "count_pages",
-  "select (pg_relation_size(to_regclass($table::text)) / current_setting('block_size')::bigint)::text as pages",
+  `select (pg_relation_size(to_regclass($table::text)) / current_setting('block_size')::bigint)::text as pages
+  -- Grants on single columns do not cover ctid.
+  where has_table_privilege($table::text, 'select')`,
 );
 
 /** The fixed seed keeps the estimate of an unchanged backlog from jumping at each refresh. */

@@ -80,19 +80,20 @@ export interface WaitingSurvey extends OmittedGroups {
 
 const MAX_GROUPS = 8;
 
-/** `countJobs` counts the due jobs, so they are read here only to find retries. */
-const DUE_LIMIT_SQL = "least($dueLimit::int, 2000)";
-
 export const SURVEYED_COLUMNS = `id, name, attempts, max_attempts, available_at, started_at, last_error,
           case when ${isRetrying()} then ${TENANT_TAG_SQL} end as tenant, ${isRetrying()} as is_retrying, ${displayStateSql()} as state`;
 
 /** Reads up to `limit` jobs of one queue and priority, on one side of the present. */
-const scanSql = (condition: string, direction: string, limit: string): string => `
-      select *, row_number() over () = ${limit} as is_at_limit from (
-        select ${SURVEYED_COLUMNS}
-        from {jobs} where queue = pair.queue and priority = pair.priority and ${isReady()} and ${condition}
-        order by available_at ${direction}, id ${direction} limit ${limit}
-      ) as nearest`;
+const scanSql = (condition: string, direction: string, limit: string, wanted = "true"): string => `
+      select ${SURVEYED_COLUMNS}, nth = ${limit} as is_at_limit from (
+        select *, row_number() over () as nth from (
+          select * from {jobs} where queue = pair.queue and priority = pair.priority and ${isReady()} and ${condition}
+          order by available_at ${direction}, id ${direction} limit (select ${limit})
+        ) as nearest
+      ) as nearest where nth = ${limit} or ${wanted}`;
+
+/** `countJobs` counts the due jobs, so they are read here only for retries and the latest names. */
+const DUE_JOBS_SQL = scanSql(isDue(), "desc", "$dueLimit::int", `nth <= 20 or ${isRetrying()}`);
 
 /** SQL for the error of a retrying job. A step with its own retries keeps it in the step's row. */
 const retryErrorSql = (job: string): string => `coalesce((
@@ -109,7 +110,7 @@ export const hasRetryErrorSql = (job: string): string =>
 const NEAREST_JOBS_CTES = `${READY_PAIRS_CTE},
   examined as materialized (
     select pair.queue, job.*
-    from pair cross join lateral ((${scanSql(isDueLater(), "asc", "$limit::int")}) union all (${scanSql(isDue(), "desc", DUE_LIMIT_SQL)})) as job
+    from pair cross join lateral ((${scanSql(isDueLater(), "asc", "$limit::int")}) union all (${DUE_JOBS_SQL})) as job
   )`;
 
 const messageFingerprintSql = (error: string): string =>

@@ -131,7 +131,7 @@ percentile (p99) of the wait time and run time of an attempt.`,
       const survey = await surveyWaitingJobs(
         executor,
         tables,
-        limit ?? DEFAULT_LIMIT,
+        { due: counted.limit, later: limit ?? DEFAULT_LIMIT },
         "json" in options ? { groupOrder: "largest", groupOffset: 0 } : SUMMARY_PAGE,
       );
       const activity = (await admin.activity(tx, { period })).map(toActivityTotals);
@@ -196,7 +196,7 @@ function formatStatus(
 
 function formatCountsTable(
   output: Terminal,
-  { counts, unserved, now }: StatusReport,
+  { counts, queues, unserved, now }: StatusReport,
   waiting: readonly WaitingCounts[],
 ): string {
   if (counts.length === 0) return "No queued, running or failed jobs.";
@@ -212,6 +212,11 @@ function formatCountsTable(
       .join(", ");
   const countRetries = ({ queue, name }: JobCounts, field: "backingOff" | "retrying"): number =>
     waiting.find((each) => each.queue === queue && each.name === name)?.[field] ?? 0;
+  const describeDue = ({ queue, name, due }: JobCounts): string | number => {
+    const { names = [] } = queues.find((each) => each.queue === queue) ?? {};
+    const count = names.find((each) => each.name === name)?.due;
+    return count?.isAtLeast ? describeCount(count) : due;
+  };
   const retryColumn: TableColumn<JobCounts> = {
     header: "retrying",
     value: (count) => countRetries(count, "retrying"),
@@ -219,7 +224,7 @@ function formatCountsTable(
   return formatTable(output, counts, [
     { header: "queue", value: ({ queue }) => queue, mayShrink: true },
     { header: "name", value: ({ name }) => name, mayShrink: true },
-    { header: "due", value: ({ due }) => due },
+    { header: "due", value: describeDue },
     {
       header: "oldest",
       value: ({ oldestDueAt: at }) => (at === null ? "" : formatDuration(Number(now) - Number(at))),
@@ -240,15 +245,9 @@ function formatCountsTable(
 function formatLargeQueues({ queues }: StatusReport): string | false {
   const lines = queues
     .filter(({ names }) => names.some(({ due }) => due.isAtLeast))
-    .map(({ queue, due, running, names }) => {
-      const estimates = names
-        .filter((each) => each.due.estimate !== undefined)
-        .map((each) => `${each.name}: ${describeCount(each.due)}`);
-      const byName = estimates.length > 0 ? ` (${estimates.join("; ")})` : "";
+    .map(({ queue, due, running }) => {
       const leased = `${running.isAtLeast ? "at least " : ""}${running.jobs}`;
-      return toPrintable(
-        `Queue "${queue}" has ${describeCount(due)} due${byName}, and ${leased} running.`,
-      );
+      return toPrintable(`Queue "${queue}" has ${describeCount(due)} due and ${leased} running.`);
     });
   return lines.length > 0 && lines.join("\n");
 }

@@ -30,7 +30,7 @@ const FAILURES_COUNTED = 10_000;
 /** The cap on the count of failed jobs after the user clicks "Count more". */
 export const MAX_FAILURES_COUNTED = 1_000_000;
 /** Maximum number of failed jobs grouped by error. Grouping is ten times slower than counting. */
-const MAX_FAILURES_TO_GROUP = 2_000;
+const MAX_FAILURES_TO_GROUP = 10_000;
 const MAX_ERROR_GROUPS = 8;
 const MAX_BLOCKED_KEYS = 5;
 const HOUR_MS = 3_600_000;

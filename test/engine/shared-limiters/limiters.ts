@@ -73,8 +73,6 @@ export const LIBRARIES = {
   "node-postgres's callbacks": (pool) => (task) => pool.query("select", () => void task()),
 } satisfies Record<string, (pool: pg.Pool) => Submit>;
 
-export type Library = keyof typeof LIBRARIES;
-
 /** No task starts until each tenant has submitted one, so they always meet in the limiter. */
 export function createLimiter(submit: Submit): Limiter {
   const allSubmitted = createGate();
