@@ -43,6 +43,7 @@ test.each([
   ["/search?q=8812", [3, 2, 1]],
   ["/search?q=order 8812", [3, 2, 1]],
   ["/search?q=ord-8812", [2]],
+  ["/search?q=ord-8812,", [2]],
   ["/search?q=sendReceipt 8812", [3, 1]],
   ["/search?q=mailReceipt 8812", [3, 1]],
   ["/jobs?status=failed&q=charge 8812", [2]],
@@ -106,4 +107,11 @@ test.each([
 test("job points to the search if a number is not an id", async () => {
   const { output, errors } = await run("job 88120");
   expect(output + errors).toMatch(/drizzle-queue jobs .*--mentions 88120/);
+});
+
+test.each([
+  ["acme 8812", "The word acme was taken as a label, and does not narrow the search"],
+  ["8812 acme", "must occur together, in this order. You can also search for 8812 or acme alone"],
+])("the search for %s says how it read the words", async (text, note) => {
+  expect((await browser.get(`/search?q=${text}`)).text).toContain(note);
 });

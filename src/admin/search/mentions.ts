@@ -32,7 +32,9 @@ export function parseMentionQuery(typed: string, jobs: FormerNamesByJob): Mentio
   const name = findName(first) ?? findName(last);
   const rest = name === undefined ? typed.trim() : findName(first) ? tail : head;
   const unlabelled = rest.replace(/^\p{L}+:?\s+(?=\S*[\d@]\S*$)/u, "").replace(/^#(?=\d+$)/, "");
-  return { text: /^"(.+)"$/s.exec(unlabelled)?.[1] ?? unlabelled, name };
+  // A text that was copied from a sentence may end in its punctuation.
+  const text = /^"(.+)"$/s.exec(unlabelled)?.[1] ?? unlabelled.replace(/(?<=\w)[,;.]$/, "");
+  return { text, name };
 }
 
 export interface MentionRequest extends MentionQuery {

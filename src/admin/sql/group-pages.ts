@@ -47,7 +47,9 @@ export const groupPageCtes = (groups: string, key: string): string => {
     from sized
   ),
   placed as (
-    select *, row_number() over (order by is_folded, ${latest}) as by_time, row_number() over (order by is_folded, jobs desc, ${latest}) as by_size
+    select *, row_number() over (order by is_folded, ${latest}) as by_time, row_number() over (
+      order by is_folded, jobs desc, case when $groupOrder::text = 'both' then last_at end desc nulls last, ${key}
+    ) as by_size
     from folded
   ),
   ranked as materialized (

@@ -40,7 +40,7 @@ Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to
     const request = checkFailuresFilter({}, { ...filter, limit, scanLimit: MAX_SCANNED_JOBS });
     const page: GroupPage = {
       groupOrder: "json" in options ? "latest" : "both",
-      groupOffset: offset ?? (limit === undefined ? null : 0),
+      groupOffset: offset ?? ((limit ?? options.name) === undefined ? null : 0),
     };
     const { readTransaction } = await open();
     return readTransaction(async (tx, { now }) => {

@@ -138,5 +138,8 @@ export function parseEnvFile(bytes: Uint8Array): EnvVariables {
 /** As in dotenv, quotes inside the value need no escape, and `\n` and `\r` are the only escapes. */
 function unquote(value: string): string {
   const text = value.replace(/^(["'`])([^]*)\1$/, "$2");
-  return value.startsWith('"') ? text.replaceAll("\\n", "\n").replaceAll("\\r", "\r") : text;
+  if (!value.startsWith('"')) return text;
+  const unescaped = text.replaceAll("\\n", "\n");
+  // Node's own parser keeps "C:\certs\root.crt" whole, so apps rely on that.
+  return /^([a-z]:|\.\.?)\\/i.test(text) ? unescaped : unescaped.replaceAll("\\r", "\r");
 }

@@ -21,10 +21,21 @@ const nextLink = ({ paths }: PageRequest, q: string, mentions: string, label: st
 /** Says how the text was read, and links to its other readings. */
 function heading(request: PageRequest, typed: string): Markup {
   const { text, name } = parseMentionQuery(typed, request.appQueue.jobs);
-  const isPart = text !== typed && /\s/.test(typed) && !typed.includes('"');
   const link = (q: string): Markup => html`<a href="${lookupUrl(request, q)}">${q}</a>`;
+  const [first = "", ...others] = typed.includes('"') ? [] : typed.split(/\s+/);
+  const words = text.split(/\s+/);
+  const label =
+    name === undefined &&
+    others.length >= words.length &&
+    html`The word <bdi>${first}</bdi> was taken as a label, and does not narrow the search.
+You can also search for ${link(text)} alone, or for the phrase ${link(`"${typed}"`)}.`;
+  const parts = words.slice(0, 5).map((word, index) => html`${index > 0 && " or "}${link(word)}`);
+  const phrase =
+    others.length > 0 &&
+    words.length > 1 &&
+    html`These words must occur together, in this order. You can also search for ${parts} alone.`;
   return html`<h2 id="mentions-title">${name === undefined ? "Jobs" : html`<bdi>${name}</bdi> jobs`} that mention <bdi>${text}</bdi></h2>
-${isPart && html`<p class="none">Or search for ${link(text)} alone, or for the phrase ${link(`"${typed}"`)}.</p>`}`;
+${(label || phrase) && html`<p class="none">${label || phrase}</p>`}`;
 }
 
 /** After an exact match, the script reads only the newest jobs, unless the user asks for more. */

@@ -55,6 +55,7 @@ test.each([
   [String.raw`A='one\ntwo'`, { A: String.raw`one\ntwo` }],
   ['A="open\nB="closed"', { A: '"open', B: "closed" }],
   [String.raw`A="a\r\nb"`, { A: "a\r\nb" }],
+  [String.raw`A="C:\certs\root.crt"`, { A: String.raw`C:\certs\root.crt` }],
   [String.raw`A='a\r\nb'`, { A: String.raw`a\r\nb` }],
   ["A=`a\\r\\nb`", { A: String.raw`a\r\nb` }],
   [String.raw`A=a\r\nb`, { A: String.raw`a\r\nb` }],
