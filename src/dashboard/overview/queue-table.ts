@@ -1,23 +1,58 @@
-/** The overview's table of queues. */
+/** The table of queues, with their counts and the trend of their backlogs. */
 import { type Count, describeCount } from "../../admin-shared/count.js";
 import { formatDuration } from "../../admin-shared/format.js";
 import { COUNTED_JOBS, type PageRequest } from "../request.js";
-import { html, type Markup } from "../ui/html.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, DIMMED_ZERO, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
+import { addCount, formatHistory, parseHistory, toHistoryKey } from "./due-history.js";
 import type { JobTotals, QueueSummary } from "./queue-totals.js";
+import type { Overview } from "./read-overview.js";
+import { renderTrend } from "./trend-cell.js";
 
-/** The table of queues, with the job names in each. */
-export function queueTable(request: PageRequest, queues: readonly QueueSummary[]): Markup {
-  return html`<table class="queues" aria-labelledby="queues">
+interface TableOptions extends Pick<Overview, "queues" | "reader" | "finished" | "throttles"> {
+  /** Whether each job name gets a row below its queue. */
+  readonly showsNames: boolean;
+}
+
+export function queueTable(request: PageRequest, options: TableOptions): Markup {
+  const { query, now, isRefresh, mayAct } = request;
+  const toKey = ({ queue }: QueueSummary): string => toHistoryKey(options.reader, queue);
+  const earlier = parseHistory(query.get("counts"));
+  const largestFirst = options.queues.toSorted((a, b) => b.due.jobs - a.due.jobs);
+  const history = new Map(
+    largestFirst.map((each) => [
+      toKey(each),
+      addCount(earlier.get(toKey(each)) ?? [], each.due, now),
+    ]),
+  );
+  const counts = formatHistory(history);
+  const carried = parseHistory(counts);
+  const next = new URLSearchParams([...query].filter(([name]) => name !== "told"));
+  next.set("counts", counts);
+  const measure = isRefresh
+    ? html`<span class="none">measuring…</span>`
+    : html`<a class="measure" href="?${next.toString()}">${query.has("counts") ? "Count again in a minute" : "Measure"}</a>`;
+  const rows = options.queues.map((summary) => {
+    const points = carried.has(toKey(summary)) ? history.get(toKey(summary)) : undefined;
+    return queueRows(request, summary, options, points && renderTrend(points, measure));
+  });
+  return html`<table class="queues" aria-labelledby="queues" data-counts="${counts}">
 <thead><tr><th scope="col">Queue</th><th scope="col">Due</th><th scope="col">Oldest</th>\
 <th scope="col" class="wide">Running</th><th scope="col" class="wide">Scheduled</th><th scope="col" class="wide">Blocked</th>\
 <th scope="col">Failed</th><th scope="col" class="wide">Workers</th>\
-${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
-${queues.map((summary) => queueRows(request, summary))}
+<th scope="col" class="wide" title="Jobs that were done or failed in the last full minute">Finished/min</th>\
+<th scope="col" class="change">Trend</th>${mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
+${rows}
 </table>`;
 }
 
-function queueRows(request: PageRequest, summary: QueueSummary): Markup {
+function queueRows(
+  request: PageRequest,
+  summary: QueueSummary,
+  { showsNames, finished, throttles }: TableOptions,
+  trend: HtmlValue,
+): Markup {
+  const { paths, now, mayAct } = request;
   const { queue, pausedAt, names } = summary;
   const isPaused = pausedAt !== null;
   // Unless all due jobs were read, the queue may have other names too.
@@ -25,27 +60,33 @@ function queueRows(request: PageRequest, summary: QueueSummary): Markup {
   // The job name's own workers show, since the queue's workers may lack its handler.
   const { workers, hasNoWorker } = only ?? summary;
   const [action, label] = isPaused ? ["resume-queue", "Resume"] : ["pause-queue", "Pause"];
-  const pause =
-    isPaused &&
-    html` <span class="badge paused">paused</span> <small>${relativeTime(pausedAt, request.now)}</small>`;
+  const held = throttles.filter((each) => each.queue === queue);
+  const throttle = held.some(({ limitKey }) => limitKey === null) ? "throttled" : "keys throttled";
   const form = html`<form method="post">${hiddenInput("name", queue)}${button(action, label, `${label} ${queue}`)}</form>`;
-  return html`<tbody>
-<tr>
-<th scope="row">${queue}${only && html` <small class="only">${only.name}</small>`}${pause}\
-${hasNoWorker && html`<small class="bad narrow">no worker</small>`}</th>
-${jobCountCells(request, { ...summary, workers, hasNoWorker }, { queue, isPaused })}
-${request.mayAct && html`<td>${form}</td>`}
-</tr>
-${
-  !only &&
-  names.map(
+  const countFinished = (name?: string): HtmlValue => {
+    const matching = finished.filter(
+      (each) => each.queue === queue && (name ?? each.name) === each.name,
+    );
+    const jobs = matching.reduce((sum, each) => sum + each.jobs, 0);
+    return jobs === 0 ? DIMMED_ZERO : formatCount(jobs);
+  };
+  const nameRows = (showsNames && !only ? names : []).map(
     (tally) => html`<tr class="part">
 <th scope="row">${tally.name}</th>
 ${jobCountCells(request, tally, { queue, name: tally.name, isPaused })}
-${request.mayAct && html`<td></td>`}
+<td class="wide">${countFinished(tally.name)}</td><td class="change"></td>${mayAct && html`<td></td>`}
 </tr>`,
-  )
-}
+  );
+  return html`<tbody>
+<tr>
+<th scope="row">${queue}${only && html` <small class="only">${only.name}</small>`}\
+${isPaused && html` <span class="badge paused">paused</span> <small>${relativeTime(pausedAt, now)}</small>`}\
+${held.length > 0 && html` <a class="badge paused" href="${paths.to({ page: "limits" })}">${throttle}</a>`}\
+${hasNoWorker && html`<small class="bad narrow">no worker</small>`}</th>
+${jobCountCells(request, { ...summary, workers, hasNoWorker }, { queue, isPaused })}
+<td class="wide">${countFinished()}</td><td class="change">${trend}</td>${mayAct && html`<td>${form}</td>`}
+</tr>
+${nameRows}
 </tbody>`;
 }
 

@@ -3,6 +3,7 @@ import type {
   ActivityPeriod,
   FailureGroups,
   JobActivity,
+  StoredHold,
   StoredWorker,
 } from "../../admin/index.js";
 import { checkFailuresFilter } from "../../admin/job-pages.js";
@@ -33,10 +34,17 @@ const MAX_FAILURES_TO_GROUP = 10_000;
 const MAX_ERROR_GROUPS = 8;
 const MAX_BLOCKED_KEYS = 5;
 const HOUR_MS = 3_600_000;
+/** Workers have reported a minute ten seconds after its end. */
+const REPORTED_AFTER_MS = 70_000;
 
 export interface Overview {
   /** When the reading began. */
   readonly now: Date;
+  /** Identifies the database and the role. Undefined if a row-level policy may apply. */
+  readonly reader: string | undefined;
+  /** The jobs of each name that finished in the last minute that workers have reported. */
+  readonly finished: readonly { queue: string; name: string; jobs: number }[];
+  readonly throttles: readonly StoredHold[];
   readonly total: JobTotals;
   readonly queues: readonly QueueSummary[];
   readonly stuckWork: readonly StuckWorkIssue[];
@@ -50,7 +58,10 @@ export interface Overview {
 }
 
 /** Runs its queries sequentially, so that a page uses only one connection. */
-export async function readOverview(request: PageRequest): Promise<Overview> {
+export async function readOverview(
+  request: PageRequest,
+  reader: string | undefined,
+): Promise<Overview> {
   const { admin, db, tables, defined, query, now } = request;
   const executor = toExecutor("dashboard", db);
   const failedLimit = query.get("failed") === "all" ? MAX_FAILURES_COUNTED : FAILURES_COUNTED;
@@ -80,9 +91,13 @@ export async function readOverview(request: PageRequest): Promise<Overview> {
   const totals = summarizeQueues(defined.queues, input);
   const filter = { limit: MAX_ERROR_GROUPS, scanLimit: MAX_FAILURES_TO_GROUP };
   const failures = await listFailures(executor, tables, checkFailuresFilter({}, filter), true);
-  const [period, activity] = await loadChart(request, failures, survey);
+  const lastHour = await loadActivity(request, "hour");
+  const [period, activity] = await loadChart(request, lastHour, failures, survey);
   return {
     now,
+    reader,
+    finished: countFinished(lastHour, now),
+    throttles: await admin.listThrottles(db),
     ...totals,
     stuckWork,
     failures,
@@ -94,15 +109,23 @@ export async function readOverview(request: PageRequest): Promise<Overview> {
   };
 }
 
+function countFinished(lastHour: readonly JobActivity[], now: Date): Overview["finished"] {
+  return lastHour.map(({ queue, name, slices }) => {
+    const minute = slices.findLast(({ at }) => Number(now) - Number(at) >= REPORTED_AFTER_MS);
+    return { queue, name, jobs: minute ? minute.done + minute.failed : 0 };
+  });
+}
+
 /** Defaults to the day if the hour has no surge, and would hide when a current error began. */
 async function loadChart(
   request: PageRequest,
+  lastHour: readonly JobActivity[],
   failures: FailureGroups,
   survey: WaitingSurvey,
 ): Promise<readonly [ActivityPeriod, readonly JobActivity[]]> {
   const { query, now } = request;
   const period = parsePeriod(query);
-  const activity = await loadActivity(request, period);
+  const activity = period === "hour" ? lastHour : await loadActivity(request, period);
   const slices = sumActivity(activity);
   if (query.has("period") || describeSurge(slices) !== undefined) return [period, activity];
   const isOld = (at: Date | null): boolean => at !== null && Number(now) - Number(at) > HOUR_MS;

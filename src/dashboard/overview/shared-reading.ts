@@ -32,8 +32,8 @@ const hasExpired = ({ startedMs, tookMs }: Reading): boolean =>
 
 export async function readOrShareOverview(request: PageRequest): Promise<Overview> {
   const { defined, query, now, shownAtMs } = request;
-  const reader = request.isRefresh && canCallersShareIo() && (await identify(request));
-  if (!reader) return readOverview(request);
+  const reader = await identify(request);
+  if (!reader || !request.isRefresh || !canCallersShareIo()) return readOverview(request, reader);
   const readings = readingsByDashboard.get(defined) ?? new Map<string, Reading>();
   readingsByDashboard.set(defined, readings);
   for (const [key, each] of readings) if (hasExpired(each)) readings.delete(key);
@@ -42,7 +42,7 @@ export async function readOrShareOverview(request: PageRequest): Promise<Overvie
   // The first tab that already shows the latest reading makes the next one, for all of them.
   if (latest && (latest.atMs > shownAtMs || (latest.atMs === shownAtMs && latest.tookMs > SLOW_MS)))
     return latest.overview;
-  const overview = readOverview(request);
+  const overview = readOverview(request, reader);
   const reading = { atMs: Number(now), startedMs: monotonicMs(), overview, tookMs: Infinity };
   readings.set(key, reading);
   try {

@@ -1,8 +1,8 @@
 /** The styles of the overview, the error groups and the charts. */
 export const OVERVIEW_CSS = `
 .workers th:first-child { width: min(16em, 35vw); }
-.figures { display: grid; grid-template-columns: repeat(7, 1fr); margin: 0; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
-.figures div { padding: 10px 14px; border-left: 1px solid var(--line); }
+.figures { display: grid; grid-template-columns: repeat(7, auto); margin: 12px 0 0; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+.figures div { padding: 7px 14px; border-left: 1px solid var(--line); }
 .figures div:first-child { border-left: 0; }
 .figures dd { font-size: 20px; line-height: 1.3; }
 .figures small { display: inline-block; }
@@ -15,18 +15,24 @@ export const OVERVIEW_CSS = `
 .limits div { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 10px; }
 .limits div + div { margin-top: 8px; }
 .limits .of-queue { font-style: italic; font-weight: 400; }
-.fine { margin: 16px 0 0; }
+main:has(.queues) { max-width: 1392px; }
+.queues { margin-top: 12px; }
+.queues tbody th { min-width: 9em; }
+.queues :is(th, td).change { width: 35%; padding-left: 24px; text-align: left; white-space: normal; }
+.spark { width: 62px; height: 16px; margin-right: 8px; vertical-align: -3px; fill: none; stroke: var(--bar-ink); stroke-width: 1.5; stroke-linejoin: round; }
+#stuck { margin: -6px 0 6px; font-size: 15px; }
 .fine::before { content: "\\2713"; color: var(--good); font-weight: 700; margin-right: 8px; }
 .stuck, .activity { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
-.stuck li { display: flex; align-items: center; gap: 12px; padding: 9px 12px; }
+.stuck li { display: flex; align-items: center; gap: 12px; padding: 6px 12px; }
 .stuck li + li, .activity li + li { border-top: 1px solid var(--line); }
 .stuck li::before { content: "\\2013"; flex: none; width: 20px; height: 20px; border: 1px solid var(--warn); border-radius: 50%; color: var(--warn); font-weight: 700; line-height: 18px; text-align: center; }
 .stuck .bad::before { content: "!"; border-color: var(--bad); background: var(--bad); color: var(--card); }
 .stuck .bad { color: inherit; }
 .stuck div { flex: 1; min-width: 0; overflow-wrap: anywhere; }
 .stuck p { margin: 0; max-width: none; }
+.stuck div > small { display: block; }
 #more-stuck summary { width: fit-content; padding: 4px 0; color: var(--link); }
-#more-stuck:not([open]) + h2 { margin-top: 8px; }
+#more-stuck:not([open]) + .figures { margin-top: 2px; }
 .failures caption { padding: 6px 10px 0; background: var(--card); color: var(--soft); font-size: 12px; text-align: left; }
 .failures :is(th, .since) small { display: block; }
 .omitted p { margin: 6px 0 0; color: var(--soft); overflow-wrap: anywhere; }
@@ -71,7 +77,7 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .trend .periods:has(+ figure) { position: absolute; top: 10px; right: 14px; font-size: 13px; }
 .trend figcaption { padding-right: 150px; gap: 0 14px; }
 .trend figcaption .title { margin-right: 4px; }
-.trend .chart { height: 108px; }
+.trend .chart { height: 84px; }
 .trend ~ h2 { margin-top: 20px; }
 .plot .each span { display: flex; flex: 1; justify-content: center; min-width: 0; }
 .numbers :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
@@ -94,6 +100,11 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
   .stuck li { align-items: start; flex-wrap: wrap; row-gap: 6px; }
   .stuck form { width: 100%; padding-left: 32px; }
   .queues .only { display: block; margin: 0; }
+  .queues tr { display: grid; grid-template-columns: minmax(0, 1fr) repeat(4, 58px); }
+  .queues :is(th, td).change { grid-area: 2 / 1 / 3 / -1; width: auto; padding: 0 6px 7px; }
+  .queues :is(th.change, td.change:empty) { display: none; }
+  .queues tbody th { min-width: 0; }
+  .queues td button { padding: 2px 4px; }
   .trend figcaption { padding: 0; gap: 6px 10px; }
   .failures :is(thead, td:empty) { display: none; }
   .failures tr { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 12px; padding: 10px; }

@@ -14,6 +14,8 @@ import { MENTIONS_SCRIPT } from "./mentions-script.js";
  * s, the interval grows in proportion. Output or a log that is scrolled to the bottom follows new
  * content.
  *
+ * A refresh sends back the queues' earlier counts, for their trend. "Measure" turns "Live" on.
+ *
  * A submitted form's token is kept in the history entry, since "Back" fetches a page with a new
  * one. The second click of a double click is ignored: it would hide the first one's result, or hit
  * a button of the next page.
@@ -75,6 +77,8 @@ const refresh = async () => {
   const rows = [...main.querySelectorAll("li[id^=row]")];
   const kept = new Set([...rows.filter(isInViewport), ...rows.filter((row) => row.firstChild.open)]);
   if (kept.size > 0) url.searchParams.set("keep", [...kept].slice(0, 100).map(({ id }) => id));
+  const counts = main.querySelector("[data-counts]")?.dataset.counts;
+  if (counts) url.searchParams.set("counts", counts);
   const shownAt = main.querySelector("[data-read-at]")?.dataset.readAt ?? "1";
   const response = await fetch(url, { redirect: "manual", headers: { "x-live-refresh": shownAt } });
   if (response.status >= 500) throw new Error();
@@ -113,6 +117,14 @@ checkbox.onchange = () => {
   sessionStorage.setItem("live", checkbox.checked ? "on" : "off");
   schedulePoll();
 };
+main.addEventListener("click", (event) => {
+  if (!event.target.matches(".measure")) return;
+  event.preventDefault();
+  event.target.blur();
+  dueMs = 0;
+  checkbox.checked = true;
+  checkbox.onchange();
+});
 document.addEventListener("visibilitychange", schedulePoll);
 updateCheckbox();
 schedulePoll();
