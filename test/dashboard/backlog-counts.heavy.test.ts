@@ -76,7 +76,7 @@ describe("with 300,000 due jobs in queues of different sizes", () => {
       /tiny .*?10 /,
     ])
       expect(text).toMatch(row);
-    expect(text).toMatch(/ late – 2 /);
+    expect(await getText("/queues")).toMatch(/ late – 2 /);
     expect(text).toContain("299,995 jobs are waiting");
   });
 

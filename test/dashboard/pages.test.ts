@@ -27,8 +27,8 @@ describe("the overview", () => {
     expect(text).toContain(
       "Due 1 oldest 6 min Running 0 Scheduled 1 Retrying 0 Blocked 0 Failed 2 Workers 1",
     );
-    expect(text).toContain("default report 0 0 0 0 2 1 Pause mails");
-    expect(text).toContain("mails mail no worker 1 6 min 0 1 0 0 none Pause Activity");
+    expect(text).toContain("default report 0 0 0 0 2 1 0 Pause mails");
+    expect(text).toContain("mails mail no worker 1 6 min 0 1 0 0 none 0 Measure Pause Failed");
     expect(text).toContain("report #");
     expect(text).toContain("Error: no paper");
     expect(text).toContain("host:1:a default report");
@@ -53,8 +53,8 @@ describe("the overview", () => {
        select 'default', case when nth <= 4000 then 'early' else 'late' end, '{}' from generate_series(1, 10001) as nth`,
     );
     await queue.enqueueNow(fixture.db, "mail", {});
-    const { text } = await browse(fixture).get();
-    expect(text).toContain("Due 10,002 ");
+    expect((await browse(fixture).get()).text).toContain("Due 10,002 ");
+    const { text } = await browse(fixture).get("/queues");
     expect(text).toMatch(/early 4,000 .* late 6,001 .* mails mail no worker 1 /);
   });
 });

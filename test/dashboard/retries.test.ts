@@ -32,7 +32,7 @@ test("the overview groups retrying jobs by error, and does not count them as sch
   const { text } = await browse(fixture).get();
   expect(text).toContain("Scheduled 2 Retrying 3 Blocked");
   expect(text).toMatch(
-    /Error: no paper in tray 3 report #\d+ in default , after attempt 2 of 10 in 3 days 3 Queues/,
+    /Error: no paper in tray 3 report #\d+ in default , after attempt 2 of 10 in 3 days 3$/,
   );
 });
 

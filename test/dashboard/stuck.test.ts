@@ -27,7 +27,10 @@ const dueFor = (minutes: number) => ({
 /** Returns the text of the overview's "Stuck" section. */
 async function getStuckSection(): Promise<string> {
   const { text } = await browse(fixture).get();
-  return /Stuck (.*?) Failed (?:No failed|Error)/.exec(text)?.[1] ?? text;
+  return (
+    /^Overview (?:\d+ problems? ?,? )?(?:\d+ things? to watch )?(.*?) Due \d/.exec(text)?.[1] ??
+    text
+  );
 }
 
 test("reports nothing stuck for an idle queue", async () => {
@@ -121,8 +124,8 @@ test("warns only once that a queue is behind, even if its waiting jobs have diff
 
 test.each([
   [2, 0, undefined],
-  [5, 3, "3 more like these"],
-  [20, 12, "18 more like these"],
+  [5, 3, "3 more"],
+  [30, 17, "28 more"],
 ])(
   "of %i alike rows, two are shown beside another kind, and %i are folded",
   async (count, folded, summary) => {

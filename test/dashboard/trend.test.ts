@@ -41,7 +41,7 @@ test.for([
 ] as const)("from %i to %i due jobs in %i s reads: %s", async ([from, to, seconds, text]) => {
   await setDue(from);
   const first = await browse(fixture).get();
-  expect(first.text).not.toContain("a minute ");
+  expect(first.text).not.toMatch(/\d a minute/);
   await setDue(to);
   wait(seconds);
   const second = await refresh(first);

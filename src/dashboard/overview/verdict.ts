@@ -15,8 +15,13 @@ const pluralize = (count: number, noun: string): string =>
 
 export function renderVerdict(request: PageRequest, all: readonly StuckWorkIssue[]): Markup {
   if (all.length === 0) return html`<h2 id="stuck" class="fine">Nothing is stuck.</h2>`;
-  const problems = all.filter(({ isProblem }) => isProblem);
-  const notes = all.filter(({ isProblem }) => !isProblem);
+  // Repeats come last, so that many issues of one kind do not push another into the fold.
+  const rank = (issue: StuckWorkIssue): number =>
+    all.filter(({ check }) => check === issue.check).indexOf(issue);
+  const ranks = new Map(all.map((issue) => [issue, rank(issue)]));
+  const varied = all.toSorted((a, b) => Number(ranks.get(a)) - Number(ranks.get(b)));
+  const problems = varied.filter(({ isProblem }) => isProblem);
+  const notes = varied.filter(({ isProblem }) => !isProblem);
   const listed = [...problems, ...notes.slice(0, MAX_NOTES_LISTED)];
   const headline = [
     problems.length > 0 && html`<span class="bad">${pluralize(problems.length, "problem")}</span>`,
