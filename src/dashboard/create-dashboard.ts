@@ -1,5 +1,6 @@
 /** `createDashboard`: option validation and authorization. */
 import { assembleAdmin, createAdmin } from "../admin/create-admin.js";
+import { type ProblemOptions, readProblemOptions } from "../admin/problems/admin.js";
 import { getJobTenants } from "../admin-shared/job-tenants.js";
 import { eventError } from "../base/event-error.js";
 import type { Emit } from "../base/events.js";
@@ -62,7 +63,7 @@ export interface DashboardOptions<Scheduled = CronSchedules> {
    * The app's database, or one with a small dedicated pool, such as
    * `{ max: 2, statement_timeout: 5_000 }`.
    *
-   * A page uses one connection and runs up to about 25 queries. Live pages refresh every ten
+   * A page uses one connection and runs up to about 40 queries. Live pages refresh every ten
    * seconds, the recent jobs every two, and a running job every second. If refreshes keep taking
    * longer than 0.2 s, the interval grows in proportion. Hidden tabs do not refresh.
    */
@@ -111,6 +112,12 @@ export interface DashboardOptions<Scheduled = CronSchedules> {
    */
   readonly showPayloads?: boolean | undefined;
   /**
+   * The options that your health route passes to `listProblems`. The overview then raises an alarm
+   * for the same problems as the route. `timeout` has no effect here.
+   * @default the defaults of `listProblems`
+   */
+  readonly problems?: ProblemOptions | undefined;
+  /**
    * The name of your app, for the header and the title of each page. Up to 128 bytes. @default none
    */
   readonly name?: string | undefined;
@@ -153,6 +160,7 @@ export function createDashboard<
     "allow",
     "schedules",
     "showPayloads",
+    "problems",
     "name",
     "environment",
   ]);
@@ -180,6 +188,7 @@ export function createDashboard<
   const formDeps = {
     ...createFormDeps(options, allow),
     schedules: checkRunnableSchedules(options, allow),
+    problemRules: readProblemOptions("createDashboard(): problems", queue, options.problems),
   };
   const emit = createEmitter(queue.instrumentation);
   const getActionDeps = createActionDeps(options, emit);

@@ -7,6 +7,7 @@ import type {
   QueueAdmin,
   StateFilters,
 } from "../admin/index.js";
+import type { ProblemRules } from "../admin/problems/diagnosis.js";
 import { getImpliedStatus } from "../admin/state-filters.js";
 import { formatUtc, parseTagPairs } from "../admin-shared/format.js";
 import type { ActionReporter } from "../admin-shared/report-action.js";
@@ -64,6 +65,7 @@ export interface DashboardDeps {
   /** The enabled {@link OPT_IN_ACTIONS}. */
   readonly allow: ReadonlySet<string>;
   readonly app: AppLabels;
+  readonly problemRules: ProblemRules;
   readonly appQueue: AppQueue;
   /** The job definitions, sorted by name. Empty unless `allow` has `enqueue`. */
   readonly definitions: ReadonlyMap<string, JobDefinition>;

@@ -2,6 +2,12 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
+import {
+  DEFAULT_RULES,
+  findProblems,
+  findUnreadableTables,
+} from "../../src/admin/problems/find-problems.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
 import { roleGrantsSql } from "../../src/db/grants/roles.js";
 import { openFixture } from "../support/fixture.js";
 import { dropRoles, runStatements } from "../support/roles.js";
@@ -63,10 +69,11 @@ describe("a late job", () => {
     const pool = new pg.Pool({ connectionString: fixture.url, options: `-c role=${role}` });
     onTestFinished(() => pool.end());
     await addWaitingJob();
-    const findings = await runDoctor({ ...fixture, db: drizzle({ client: pool }) });
-    expect(findings.filter(({ check }) => check === "problems")).toMatchObject([
-      { remedy: expect.stringContaining(NO_WORKER) },
-    ]);
+    const executor = drizzleExecutor(drizzle({ client: pool }));
+    const unreadable = await findUnreadableTables(executor, queue.tables);
+    expect(
+      await findProblems(executor, queue.tables, { ...DEFAULT_RULES, unreadable }),
+    ).toMatchObject([{ remedy: expect.stringContaining(NO_WORKER) }]);
   });
 
   test("is not blamed on a job that has only just started", async () => {

@@ -1,8 +1,10 @@
 import { createQueue } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
+import type { Finding } from "../../src/admin-shared/finding.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { runDoctor } from "./doctor.js";
+import { readIncidents } from "./overview.js";
 import { queue, RUNNERS, SECRET } from "./scene.js";
 import { SITUATIONS } from "./situations.js";
 
@@ -26,15 +28,22 @@ describe.each(RUNNERS)("with a %s", (runner) => {
       const text = expect.stringMatching(route.says ?? /\. [A-Z]/);
       expect(problems).toEqual(expected.map((each) => ({ ...each, text })));
       expect(JSON.stringify(problems)).not.toContain(SECRET);
+      const incidents = await readIncidents(fixture.db, route.options, route.queue);
+      expect(incidents.filter(({ isProblem }) => isProblem)).toHaveLength(expected.length);
       // Like `doctor`, this admin has neither the app's definitions nor the route's options.
       const byDefault = await createAdmin({ queue: createQueue({ jobs: {} }) }).listProblems(
         fixture.db,
       );
-      const printed = (await runDoctor(fixture)).filter(
+      const findings = await runDoctor(fixture);
+      const printed = findings.filter(
         ({ check, fact }) => check === "problems" || /have all failed|keep dying/.test(fact),
       );
-      expect(printed.map(({ fact, remedy }) => withoutSeconds(`${fact} ${remedy}`)).sort()).toEqual(
-        byDefault.map((each) => withoutSeconds(each.text)).sort(),
+      // A problem that another check also found shares that check's remedy.
+      const shared = (finding: Finding): boolean =>
+        findings.some((other) => other !== finding && other.remedy === finding.remedy);
+      const starts = printed.map((each) => `${each.fact} ${shared(each) ? "" : each.remedy}`);
+      expect(byDefault.map((each) => withoutSeconds(each.text))).toEqual(
+        [...new Set(starts)].map((start) => expect.stringContaining(withoutSeconds(start))),
       );
       expect(
         printed.filter(({ check, level }) => check === "problems" && level !== "hint"),

@@ -1,6 +1,6 @@
 /** The `doctor` check for high job failure rates. */
 
-import type { DoctorContext, Finding } from "../../admin-shared/finding.js";
+import { type DoctorContext, type Finding, problemKey } from "../../admin-shared/finding.js";
 import { shellQuote } from "../../admin-shared/format.js";
 import { statement } from "../../db/statements/statement.js";
 import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
@@ -35,6 +35,7 @@ function toFailureFinding(stats: FailureStats): Finding {
   return {
     level: isShareKnown ? "warning" : "hint",
     check: "failures",
+    covers: [problemKey("failing", queue, name)],
     fact: `Failed: ${share} named "${name}" in queue "${queue}".${errorDetail}`,
     remedy: `See drizzle-queue jobs --status failed ${filter}. After fixing the cause: drizzle-queue requeue --status failed ${filter}`,
   };

@@ -6,6 +6,7 @@ import {
   type Finding,
   type FindingLevel,
   formatList,
+  problemKey,
 } from "../../admin-shared/finding.js";
 import {
   formatDuration,
@@ -19,7 +20,8 @@ import {
 import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { StoredLimit } from "../../define/queue-limits.js";
-import { formatLimit } from "../../features/limits/admin.js";
+import { formatLimit, formatThrottle } from "../../features/limits/admin.js";
+import type { StoredHold } from "../../features/limits/overrides-sql.js";
 import { readQueueLimits } from "../../features/limits/state-sql.js";
 import type { HeldUpKey } from "../../features/ordering/admin.js";
 import {
@@ -43,16 +45,17 @@ export interface QueueSnapshot extends WorkerEvidence {
   readonly blockedKeys: readonly HeldUpKey[];
   /** The result of {@link readLimitsOfLateQueues}. */
   readonly limits?: ReadonlyMap<string, StoredLimit>;
+  readonly throttles?: readonly StoredHold[];
   /** Counts that go further than `counts`. */
   readonly queues?: readonly QueueCount[];
 }
 
 /** A report of stuck or late work, with its cause and remedy. */
-export interface StuckWorkIssue {
-  /** The issue's severity. `hint` means that it resolves itself or is intentional. */
-  readonly level: FindingLevel;
+export interface StuckWorkIssue extends Pick<Finding, "covers"> {
   /** Whether `listProblems` reports this incident. Otherwise the overview shows it as a note. */
   readonly isProblem: boolean;
+  /** The issue's severity. `hint` means that it resolves itself or is intentional. */
+  readonly level: FindingLevel;
   /** The `doctor` check that reports this issue. Omitted if `doctor` should not report it. */
   readonly check?: DoctorCheckName;
   readonly description: readonly TextSegment[];
@@ -69,7 +72,7 @@ export interface StuckWorkIssue {
   };
 }
 
-type Report = Omit<StuckWorkIssue, "isProblem">;
+export type Report = Omit<StuckWorkIssue, "isProblem">;
 
 /**
  * Leases that expired longer ago than this are reported. A worker with a free slot normally
@@ -92,7 +95,7 @@ export function readLimitsOfLateQueues(
 const isLate = ({ oldestDueAt }: JobCounts, now: Date): boolean =>
   oldestDueAt !== null && Number(now) - Number(oldestDueAt) > LATE_JOB_AGE_MS;
 
-export function findStuckWork(snapshot: QueueSnapshot): readonly StuckWorkIssue[] {
+export function findStuckWork(snapshot: QueueSnapshot): readonly Report[] {
   const { now, counts, schedules, pausedQueues, blockedKeys } = snapshot;
   const unserved = findJobsWithoutWorker(snapshot);
   const served = counts.filter((count) => !unserved.includes(count) && !count.isPaused);
@@ -118,7 +121,7 @@ export function findStuckWork(snapshot: QueueSnapshot): readonly StuckWorkIssue[
     ...schedules
       .filter((schedule) => isOverdue(schedule, now))
       .map((schedule) => reportOverdueSchedule(schedule, snapshot)),
-  ].map((report) => ({ ...report, isProblem: report.level !== "hint" }));
+  ];
 }
 
 /**
@@ -142,14 +145,15 @@ export function checkStuckWork(snapshot: QueueSnapshot, isPooled = false): reado
 /**
  * Converts an issue to a `doctor` finding, with a CLI command in place of each dashboard button.
  */
-function toFindings(issue: StuckWorkIssue): readonly Finding[] {
-  const { level, check, description, remedy, suggestion } = issue;
+export function toFindings(issue: Report): readonly Finding[] {
+  const { level, check, description, remedy, suggestion, covers } = issue;
   if (check === undefined) return [];
   const commands = suggestion?.actions.map(
     ([action]) => `drizzle-queue ${action} ${shellQuote(String(suggestion.value))}`,
   );
   const run = commands === undefined ? "" : ` Run: ${commands.join(" or ")}`;
-  return [{ level, check, fact: toPlainText(description), remedy: toPlainText(remedy) + run }];
+  const fact = toPlainText(description);
+  return [{ level, check, fact, remedy: toPlainText(remedy) + run, ...(covers && { covers }) }];
 }
 
 /** Renders text segments for a terminal: names are quoted, and links become CLI commands. */
@@ -172,6 +176,8 @@ const jobAndQueueLabel = ({ queue, name }: JobCounts): readonly TextSegment[] =>
 function viewJobsLink(filter: JobLinkFilter): TextSegment {
   return { kind: "jobs", text: "View jobs", filter };
 }
+
+const lateKey = ({ queue, name }: JobCounts): string => problemKey("late", queue, name);
 
 const hasWaitingJobs = ({ due, lost }: JobCounts): boolean => due + lost > 0;
 
@@ -226,25 +232,18 @@ function reportMissingWorkers(
   counts: readonly JobCounts[],
   snapshot: QueueSnapshot,
 ): readonly Report[] {
-  const stuck = (description: Report["description"], remedy: string): Report => ({
-    level: "error",
-    check: "workers",
-    description,
-    remedy: [remedy],
-  });
-  if (counts.length > 0 && !hasWorkers(snapshot))
-    return [
-      stuck(
-        richText`No workers are running. ${describeWaitingJobs(counts, snapshot)}.`,
-        "Start a worker. Drains and workers behind a pooler are not visible.",
-      ),
-    ];
-  return counts.map((count) =>
-    stuck(
-      richText`No worker serves ${jobAndQueueLabel(count)}. ${describeWaitingJobs([count], snapshot, "name")}.`,
-      adviseOnMissingWorker(count, snapshot),
-    ),
-  );
+  const stuck = { level: "error", check: "workers" } as const;
+  if (counts.length > 0 && !hasWorkers(snapshot)) {
+    const description = richText`No workers are running. ${describeWaitingJobs(counts, snapshot)}.`;
+    const remedy = ["Start a worker. Drains and workers behind a pooler are not visible."];
+    return [{ ...stuck, covers: counts.map(lateKey), description, remedy }];
+  }
+  return counts.map((count) => ({
+    ...stuck,
+    covers: [lateKey(count)],
+    description: richText`No worker serves ${jobAndQueueLabel(count)}. ${describeWaitingJobs([count], snapshot, "name")}.`,
+    remedy: [adviseOnMissingWorker(count, snapshot)],
+  }));
 }
 
 function reportPausedQueue(
@@ -258,6 +257,7 @@ function reportPausedQueue(
   return {
     level: "hint",
     check: "paused_queues",
+    covers: [problemKey("paused", queue), problemKey("late", queue)],
     description: richText`Queue ${highlightName(queue)} was paused ${formatRelativeTime(pausedAt, now)}. ${describeWaitingJobs(waiting, snapshot)}.`,
     remedy: richText`Resume the queue to start them.`,
     suggestion: { field: "name", value: queue, actions },
@@ -275,6 +275,7 @@ const reportBlockingFailure = ({
 }: HeldUpKey): Report => ({
   level: "warning",
   check: "held_keys",
+  covers: [problemKey("blocked", queue, name)],
   description: richText`${{ kind: "job", id, name }} has failed${lastError === null ? "" : ` (${lastError})`} and blocks key ${highlightName(orderingKey)} in ${highlightName(queue)}. ${formatJobCount(waiting, waiting >= 1_000)} ${pluralizeIsWaiting(waiting)} for it.`,
   remedy: richText`Requeue it to try again, or skip it to unblock the other jobs.`,
   suggestion: {
@@ -318,6 +319,7 @@ function reportSlowOrderingKey(key: HeldUpKey, now: Date): Report {
 const reportExpiredLeases = (count: JobCounts, now: Date): Report => ({
   level: "warning",
   check: "lost_jobs",
+  covers: [lateKey(count), problemKey("crashing", count.queue, count.name)],
   description: richText`${formatJobCount(count.lost)} ${jobAndQueueLabel(count)} lost ${count.lost === 1 ? "its" : "their"} worker ${formatRelativeTime(count.oldestLostAt ?? now, now)}.`,
   remedy: richText`Either no other worker has a free slot, or these jobs crash their workers. ${viewJobsLink({ status: "running", queue: count.queue, name: count.name, phase: "lost" })}.`,
 });
@@ -325,6 +327,7 @@ const reportExpiredLeases = (count: JobCounts, now: Date): Report => ({
 const reportBadPayloads = (count: JobCounts): Report => ({
   level: "warning",
   check: "payloads",
+  covers: [lateKey(count)],
   description: richText`No worker can read the payload of ${formatJobCount(count.unreadable)} ${jobAndQueueLabel(count)}.`,
   remedy: richText`Deploy a worker whose schema accepts them, or they will fail after a day. Follow-ups run with a null payload within an hour. ${viewJobsLink({ status: "queued", queue: count.queue, name: count.name, phase: "unreadable" })}.`,
 });
@@ -335,20 +338,26 @@ function reportQueueLag(
   late: readonly JobCounts[],
   snapshot: QueueSnapshot,
 ): Report {
-  const { counts: all, limits, queues } = snapshot;
+  const { counts: all, limits, queues, throttles = [], now } = snapshot;
   const counts = late.filter((count) => count.queue === queue);
   const hasUnreadNames = queues?.find((each) => each.queue === queue)?.names[0]?.due.isAtLeast;
   const only = counts.length === 1 && !hasUnreadNames ? counts[0] : undefined;
   const running = sum(only ? counts : all.filter((count) => count.queue === queue), "running");
   const limit = limits?.get(queue);
+  const own = throttles.filter((each) => each.queue === queue);
+  const throttle = own.find(({ limitKey }) => limitKey === null) ?? own[0];
+  const isStopped = throttle?.limitKey === null;
+  const held = throttle && `Jobs must wait while ${formatThrottle(throttle, now)}. `;
   const remedy = limit
     ? `Its limit is ${formatLimit(limit)}. If it is at that limit, more workers do not help: raise it with set-limit.`
     : "Add workers, or raise their concurrency.";
   return {
     level: "hint",
-    check: "backlog",
-    description: richText`${only ? jobAndQueueLabel(only) : richText`Queue ${highlightName(queue)}`} is behind. ${describeWaitingJobs(counts, snapshot)}, and ${running.toLocaleString("en")} ${running === 1 ? "is running" : "are running"}.`,
-    remedy: richText`${remedy} ${viewJobsLink({ status: "running", queue, name: only?.name, phase: "leased" })}.`,
+    // `doctor` lists throttles under a check of their own.
+    ...(!isStopped && { check: "backlog" }),
+    covers: [problemKey("late", queue)],
+    description: richText`${only ? jobAndQueueLabel(only) : richText`Queue ${highlightName(queue)}`} is ${isStopped ? "throttled" : "behind"}. ${describeWaitingJobs(counts, snapshot)}, and ${running.toLocaleString("en")} ${running === 1 ? "is running" : "are running"}.`,
+    remedy: richText`${held ?? ""}${isStopped ? "To end that now, use clear-throttle." : remedy} ${viewJobsLink({ status: "running", queue, name: only?.name, phase: "leased" })}.`,
   };
 }
 
@@ -374,6 +383,7 @@ function reportOverdueSchedule(schedule: StoredSchedule, snapshot: QueueSnapshot
   return {
     level: isPassedOver || isAbandoned ? "hint" : "warning",
     check: "schedules",
+    covers: [problemKey("schedule", name)],
     description: richText`Schedule ${highlightName(name)} was due ${formatRelativeTime(dueAt, now)}, but no job was enqueued.${isPassedOver ? " Other schedules have run since." : ""}`,
     remedy: richText`If it should run, start the worker or scheduler that has it, or look for schedule.errored in its log: ${{ kind: "schedules", text: "schedules" }}. If it was removed from the code, pause it.`,
     suggestion: {

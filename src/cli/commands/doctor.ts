@@ -21,10 +21,11 @@ export const doctor = defineCommand({
     const executor = drizzleExecutor(queue.db);
     const isPooled = await detectSharedBackends(executor, drizzleExecutor(other.db));
     const { admin } = queue;
-    const { server, findings: found } = await queue.readTransaction((tx) =>
+    const { server, ...found } = await queue.readTransaction((tx) =>
       runDoctorChecks(tx, { admin, tables, isPooled }),
     );
-    const findings = found.map((each) => ({ ...each, remedy: addTarget(each.remedy) }));
+    const withTarget = (each: Finding): Finding => ({ ...each, remedy: addTarget(each.remedy) });
+    const findings = found.findings.map(withTarget);
     const { database, version } = server;
     return {
       data: { database, version, findings },
@@ -32,7 +33,7 @@ export const doctor = defineCommand({
       text: (output) =>
         [
           output.applyStyle("dim", `Database ${toPrintable(database)}, PostgreSQL ${version}`),
-          ...findings.map((finding) => formatFinding(output, finding)),
+          ...found.incidents.map((finding) => formatFinding(output, withTarget(finding))),
           ...(findings.length === 0 ? ["No problems found."] : []),
         ].join("\n\n"),
     };

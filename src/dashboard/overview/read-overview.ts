@@ -7,6 +7,8 @@ import type {
   StoredWorker,
 } from "../../admin/index.js";
 import { checkFailuresFilter } from "../../admin/job-pages.js";
+import { findProblems, findUnreadableTables } from "../../admin/problems/find-problems.js";
+import { bySeverity, fromFinding, mergeProblems } from "../../admin/problems/merge-problems.js";
 import { readQueueCounts } from "../../admin/report/queue-counts.js";
 import {
   findStuckWork,
@@ -21,6 +23,7 @@ import {
 import { listFailures } from "../../admin/sql/list-failures.js";
 import { surveyWaitingJobs, type WaitingSurvey } from "../../admin/sql/survey-waiting.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
+import { findHiddenRows } from "../../db/grants/row-security.js";
 import type { PageRequest } from "../request.js";
 import { loadActivity, parsePeriod } from "./activity-page.js";
 import { type JobTotals, type QueueSummary, summarizeQueues } from "./queue-totals.js";
@@ -47,6 +50,7 @@ export interface Overview {
   readonly throttles: readonly StoredHold[];
   readonly total: JobTotals;
   readonly queues: readonly QueueSummary[];
+  /** The alarms and then the notes, each most severe first. */
   readonly stuckWork: readonly StuckWorkIssue[];
   readonly failures: Awaited<ReturnType<typeof listFailures>>;
   readonly survey: WaitingSurvey;
@@ -76,30 +80,40 @@ export async function readOverview(
   const workers = registered.filter(({ isAlive }) => isAlive);
   const workerNote = workers.length === 0 ? describeUnregisteredWorkers(evidence) : undefined;
   const mayHaveBlockedKeys = counts.some(({ blocked, failed }) => blocked + failed > 0);
-  const stuckWork = findStuckWork({
+  const throttles = await admin.listThrottles(db);
+  const reports = findStuckWork({
     ...evidence,
     queues: counted.queues,
     schedules: await admin.listSchedules(db),
     pausedQueues: paused,
+    throttles,
     blockedKeys: mayHaveBlockedKeys
       ? await admin.listBlockedKeys(db, { limit: MAX_BLOCKED_KEYS })
       : [],
     limits: await readLimitsOfLateQueues(executor, tables, evidence),
   });
+  const unreadable = await findUnreadableTables(executor, tables);
+  const { incidents } = mergeProblems(
+    [...(await noteHiddenTables(request, unreadable)), ...reports],
+    await findProblems(executor, tables, { ...request.problemRules, unreadable }),
+  );
   const unserved = findJobsWithoutWorker(evidence);
   const input = { ...counted, waiting: survey.counts, paused, workers, unserved, failedLimit };
   const totals = summarizeQueues(defined.queues, input);
   const filter = { limit: MAX_ERROR_GROUPS, scanLimit: MAX_FAILURES_TO_GROUP };
   const failures = await listFailures(executor, tables, checkFailuresFilter({}, filter), true);
-  const lastHour = await loadActivity(request, "hour");
-  const [period, activity] = await loadChart(request, lastHour, failures, survey);
+  const hasActivity = !unreadable.includes("activity");
+  const lastHour = hasActivity ? await loadActivity(request, "hour") : [];
+  const [period, activity] = hasActivity
+    ? await loadChart(request, lastHour, failures, survey)
+    : [parsePeriod(query), []];
   return {
     now,
     reader,
     finished: countFinished(lastHour, now),
-    throttles: await admin.listThrottles(db),
+    throttles,
     ...totals,
-    stuckWork,
+    stuckWork: incidents.toSorted((a, b) => +b.isProblem - +a.isProblem || bySeverity(a, b)),
     failures,
     survey,
     period,
@@ -114,6 +128,17 @@ function countFinished(lastHour: readonly JobActivity[], now: Date): Overview["f
     const minute = slices.findLast(({ at }) => Number(now) - Number(at) >= REPORTED_AFTER_MS);
     return { queue, name, jobs: minute ? minute.done + minute.failed : 0 };
   });
+}
+
+/** Returns a note if grants or row-level security hide a table in which problems would show. */
+async function noteHiddenTables({ db, tables }: PageRequest, unreadable: readonly string[]) {
+  const hidden = (await findHiddenRows(toExecutor("dashboard", db), tables))?.unreadable ?? [];
+  const names = (["jobs", "controls", "schedules", "userSchedules", "activity"] as const)
+    .filter((table) => hidden.includes(tables[table]) || unreadable.includes(table))
+    .map((table) => tables[table]);
+  const fact = `Problems may be missing: the database role cannot read ${names.join(", ")}.`;
+  const remedy = "Give it the grants of the viewer role. Row-level security also needs a policy.";
+  return names.length ? [fromFinding({ level: "warning", check: "privileges", fact, remedy })] : [];
 }
 
 /** Defaults to the day if the hour has no surge, and would hide when a current error began. */

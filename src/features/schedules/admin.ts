@@ -7,7 +7,12 @@ import {
   toStoredKey,
   toWriteExecutor,
 } from "../../admin-shared/arguments.js";
-import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
+import {
+  type DoctorContext,
+  type Finding,
+  formatList,
+  problemKey,
+} from "../../admin-shared/finding.js";
 import { assertKnownOptions, checkBoolean, checkInteger, checkString } from "../../base/options.js";
 import type { PgExecutor, Row, Statement } from "../../db/executor.js";
 import {
@@ -466,6 +471,7 @@ export async function checkUserSchedules(context: DoctorContext): Promise<readon
     const matching = stuck.filter(({ lastError }) => (lastError !== null) === hasError);
     if (matching.length === 0) return [];
     const names = formatList([...new Set(matching.map(({ name }) => name))]);
-    return [{ level: "warning", check: "schedules", fact: `${fact}: ${names}.`, remedy }];
+    const covers = matching.map(({ name }) => problemKey("schedule", "", name));
+    return [{ level: "warning", check: "schedules", fact: `${fact}: ${names}.`, remedy, covers }];
   });
 }

@@ -83,10 +83,15 @@ export const setPendingKeyStarts = (started?: string): string => `
     ) as start
   )`;
 
-/** Expired throttles, and key rows whose last start is outside the rate window. */
+/**
+ * Expired throttles, and key rows whose last start is outside the rate window. A queue's last
+ * throttle stays for a while, since it tells `listProblems` why the queue has a backlog.
+ */
 const EXPIRED_LIMIT_ROWS_SQL = `
-  select ctid from {limits} where limit_key is not null
-    and coalesce(held_until, ${toTimestampSql("key_starts[cardinality(key_starts)] + per_ms::bigint * 1000")}) < statement_timestamp()`;
+  select ctid from {limits} as expired where limit_key is not null
+    and coalesce(held_until, ${toTimestampSql("key_starts[cardinality(key_starts)] + per_ms::bigint * 1000")}) < statement_timestamp()
+    and (limit_key <> '' or held_until < statement_timestamp() - interval '15 minutes' or exists (
+      select from {limits} where limit_key = '' and held_until > expired.held_until and of_queue = expired.of_queue))`;
 
 export const HAS_EXPIRED_ROWS_SQL = `exists (${EXPIRED_LIMIT_ROWS_SQL})`;
 
