@@ -1,69 +1,83 @@
-/** Replays the rows that rare jobs with the default retries leave, and asks the route as time passes. */
-import { afterAll, expect, test } from "vitest";
+/**
+ * Replays what rare jobs with the default retries leave behind. The replay has a clock of its own,
+ * since the daily statistics depend on where in the hour an incident begins.
+ */
+import { afterAll, describe, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
-import { rollUpActivity } from "../../src/features/activity/sql.js";
+import type { ActivityRow } from "../../src/features/activity/admin.js";
+import { findFailingNames } from "../../src/features/activity/failing-names.js";
 import { openFixture } from "../support/fixture.js";
-import { admin, queue } from "./scene.js";
+import { queue } from "./scene.js";
 
 const fixture = await openFixture();
 afterAll(() => fixture.close());
 
 /** When each of ten attempts runs, in minutes after the first. */
 const ATTEMPTS = Array.from({ length: 10 }, (_, nth) => (5 * (2 ** nth - 1) * 0.875) / 60);
+const MIDNIGHT = Date.UTC(2020, 0, 1) / 60_000;
 
-/** @param broken When each job that always throws is enqueued, in minutes. */
+const REPLACE_JOBS_SQL = `
+  with cleared as (delete from queue_jobs)
+  insert into queue_jobs (queue, name, payload, attempts, created_at, status, outcome, finished_at)
+  select 'default', 'mail', '{}', cardinality(runs), to_timestamp(runs[1] * 60),
+    case when runs[10] is null then 'queued' else 'failed' end,
+    case when runs[10] is not null then 'failed' end, to_timestamp(runs[10] * 60)
+  from jsonb_to_recordset($1) as (runs float8[])`;
+
+/** Times are in epoch minutes. `broken` has the enqueues of the jobs that always throw. */
 async function isFailingAt(now: number, broken: number[], done: number[]): Promise<boolean> {
   const jobs = broken
     .filter((at) => at <= now)
-    .map((at) => {
-      const runs = ATTEMPTS.map((after) => now - at - after);
-      return { runs: runs.filter((ago) => ago >= 0), next: runs.find((ago) => ago < 0) };
-    });
-  const activity = [
-    ...jobs.flatMap(({ runs }) => runs.map((ago, nth) => [ago, nth === 9 ? "failed" : "retried"])),
-    ...done.filter((at) => at <= now).map((at) => [now - at, "done"]),
+    .map((at) => ({ runs: ATTEMPTS.map((after) => at + after).filter((run) => run <= now) }));
+  const rows = [
+    ...jobs.flatMap(({ runs }) =>
+      runs.map((at, nth): ActivityRow => [Math.floor(at), 0, +(nth === 9), +(nth < 9), [], []]),
+    ),
+    ...done.filter((at) => at <= now).map((at): ActivityRow => [Math.floor(at), 1, 0, 0, [], []]),
   ];
-  const ago = (minutes: string) => `now() - (${minutes})::float8 * interval '1 minute'`;
-  await fixture.pool.query("delete from queue_jobs; delete from queue_activity");
-  await fixture.rows(
-    `insert into queue_jobs (queue, name, payload, attempts, created_at, available_at, status, outcome, finished_at)
-     select 'default', 'mail', '{}', cardinality(runs), ${ago("runs[1]")}, ${ago("coalesce(next, runs[10])")},
-       case when next is null then 'failed' else 'queued' end, case when next is null then 'failed' end, ${ago("runs[10]")}
-     from jsonb_to_recordset($1) as (runs float8[], next float8)`,
-    [JSON.stringify(jobs)],
+  const toActivity = (counts: ActivityRow[]) => [
+    { queue: "default", name: "mail", lastMinute: now, counts },
+  ];
+  await fixture.rows(REPLACE_JOBS_SQL, [JSON.stringify(jobs)]);
+  const failing = await findFailingNames(
+    drizzleExecutor(fixture.db),
+    queue.tables,
+    toActivity(rows.filter(([at]) => at >= now - 60)),
+    toActivity(rows.map(([at, ...counts]) => [at - (at % 60), ...counts])),
   );
-  await fixture.rows(
-    `insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
-     select 1, date_trunc('minute', ${ago("run ->> 0")}), 'default', 'mail', count(*) filter (where run ->> 1 = 'done'),
-       count(*) filter (where run ->> 1 = 'failed'), count(*) filter (where run ->> 1 = 'retried'), '{}', '{}'
-     from jsonb_array_elements($1) as run group by 2`,
-    [JSON.stringify(activity)],
-  );
-  // The first call only creates the watermark.
-  await rollUpActivity(drizzleExecutor(fixture.db), queue.tables);
-  await rollUpActivity(drizzleExecutor(fixture.db), queue.tables);
-  return (await admin.listProblems(fixture.db)).some(({ kind }) => kind === "failing");
+  return failing.length > 0;
 }
 
-/** Returns one character for every third minute of four hours: `!` for an alarm. */
-async function watch(broken: number[], done: number[]): Promise<string> {
-  let seen = "";
-  for (let now = 1; now < 240; now += 3) seen += (await isFailingAt(now, broken, done)) ? "!" : ".";
-  return seen;
-}
+describe.each([0, 25, 50])("from %i minutes past the hour", (offset) => {
+  const toEpoch = (minutes: number): number => MIDNIGHT + offset + minutes;
 
-test.each([20, 30, 45, 60])(
-  "the alarm stays on once a deploy has broken a job that runs every %i minutes",
-  async (minutes) => {
-    const broken = Array.from({ length: 12 }, (_, nth) => nth * minutes);
-    expect(await watch(broken, [-minutes])).toMatch(/^\.+!+$/);
-  },
-);
+  /** Returns one character for every third minute of four hours: `!` for an alarm. */
+  async function watch(broken: number[], done: number[]): Promise<string> {
+    let seen = "";
+    for (let now = 1; now < 240; now += 3)
+      seen += (await isFailingAt(toEpoch(now), broken.map(toEpoch), done.map(toEpoch))) ? "!" : ".";
+    return seen;
+  }
 
-test("three webhooks to a dead endpoint, then successes and a quiet night, raise no alarm", async () => {
-  expect(await watch([0, 0.2, 0.4], [0.5, 2, 3])).toMatch(/^\.+$/);
-});
+  test.each([20, 30, 60])(
+    "the alarm stays on once a deploy has broken a job that runs every %i minutes",
+    async (minutes) => {
+      const broken = Array.from({ length: 12 }, (_, nth) => nth * minutes);
+      expect(await watch(broken, [-minutes])).toMatch(/^\.+!+$/);
+    },
+  );
 
-test("two bad jobs raise no alarm", async () => {
-  expect(await watch([0, 30], [-5])).toMatch(/^\.+$/);
+  test("a job that runs every 45 minutes pauses it only when an hour has too few errors", async () => {
+    const broken = Array.from({ length: 12 }, (_, nth) => nth * 45);
+    expect(await watch(broken, [-45])).toMatch(/^\.+!{10,}\.{0,2}!+$/);
+  });
+
+  test.each([
+    ["three webhooks to a dead endpoint, then successes and a quiet night", [0, 0.2, 0.4], [2, 3]],
+    ["two bad jobs", [0, 30], [-5]],
+    ["two bad jobs after a success that followed two others", [0, 1, 70, 80], [65]],
+    ["bad jobs that alternate with good ones", [0, 40, 80, 120, 160], [20, 60, 100, 140, 200]],
+  ])("no alarm is raised by %s", async (_, broken, done) => {
+    expect(await watch(broken, done)).toMatch(/^\.+$/);
+  });
 });

@@ -8,15 +8,18 @@ import { admin, queue } from "./scene.js";
 
 /** The overview's alarms and notes as plain text, whatever the page's layout. */
 export async function readIncidents(db: PgExecutor, options?: ProblemOptions, app = queue) {
-  const { stuckWork } = await readOverview({
-    admin,
-    db,
-    tables: app.tables,
-    defined: { queues: [], names: [] },
-    query: new URLSearchParams(),
-    now: new Date(),
-    problemRules: readProblemOptions("test", app, options),
-  } as unknown as PageRequest);
+  const { stuckWork } = await readOverview(
+    {
+      admin,
+      db,
+      tables: app.tables,
+      defined: { queues: [], names: [] },
+      query: new URLSearchParams(),
+      now: new Date(),
+      problemRules: readProblemOptions("test", app, options),
+    } as unknown as PageRequest,
+    undefined,
+  );
   return stuckWork.map((issue) => ({
     ...toFindings({ ...issue, check: "problems" })[0],
     isProblem: issue.isProblem,
