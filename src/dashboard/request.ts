@@ -137,6 +137,7 @@ export interface JobsQuery {
 /** The query parameters of the activity page. `queue` and `name` together select one job name. */
 export interface ActivityQuery {
   readonly period: ActivityPeriod;
+  readonly sort?: string | undefined;
   readonly queue?: string | undefined;
   readonly name?: string | undefined;
 }

@@ -39,10 +39,13 @@ const SEED_SQL = `
   from (values (1, 'failed', 'failed', '0', null), (2, 'queued', null, '1 hour', 'retry'), (3, 'queued', null, '-1 hour', null),
     (4, 'running', null, '0', null), (5, 'done', 'done', '0', null)) as job(n, status, outcome, due, waits_for) order by n;
   insert into queue_workers (id, queues, names, poll_interval_ms) values ('host:1:a', '{default}', '{report}', 1000);
-  insert into queue_schedules (name, last_due_at, next_due_at) values ('nightly', now(), now() + interval '1 hour');
+  insert into queue_schedules (name, last_due_at, next_due_at, last_job_id)
+  select name, now(), now() + interval '1 hour', id from (values ('nightly', 1), ('hourly', 2), ('weekly', 999)) as schedule(name, id);
+  update queue_jobs set locked_by = 'host:1:a', started_at = now() where id = 4;
   insert into queue_controls (queue, paused_at) values ('mails', now());
   insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
-  values (1, date_trunc('minute', now()) - interval '2 minutes', 'default', 'report', 9, 1, 2, '{0,4,8}', '{0,0,12}')`;
+  values (1, date_trunc('minute', now()) - interval '2 minutes', 'default', 'report', 29, 1, 2, '{0,4,8}', '{0,0,12}'),
+    (1440, date_bin('1 day', now(), 'epoch') - interval '72 hours', 'default', 'report', 20, 20, 0, '{0,4,8}', '{0,0,12}')`;
 
 const PATHS = [
   "/",
@@ -55,6 +58,10 @@ const PATHS = [
   "/jobs/6",
   "/jobs/999",
   "/activity?period=hour&queue=default&name=report",
+  "/activity",
+  "/workers",
+  "/queues",
+  "/limits",
   "/schedules",
   "/definitions",
   "/enqueue?name=report",

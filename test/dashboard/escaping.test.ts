@@ -29,6 +29,12 @@ beforeAll(async () => {
     "insert into queue_workers (id, queues, names, poll_interval_ms) values ($1, array[$1], array[$1], 1000)",
     [HOSTILE],
   );
+  await fixture.rows(
+    `insert into queue_jobs (queue, name, payload, status, locked_by, started_at, lease_until, tags)
+     select $1, $1, '{}', 'running', worker, now(), now(), jsonb_build_object($1::text, $1::text)
+     from unnest(array[$1::text, $1 || 'drain']) as worker`,
+    [HOSTILE],
+  );
   await fixture.rows("insert into queue_controls values ($1, now())", [HOSTILE]);
   await fixture.rows(
     `insert into queue_steps (job_id, kind, name, message, key, ended_at, value, children)
@@ -43,9 +49,10 @@ beforeAll(async () => {
      values (1, date_trunc('minute', now() - interval '5 minutes'), $1, $1, 7, 1, 2, '{7}', '{0, 7}')`,
     [HOSTILE],
   );
-  await fixture.rows("insert into queue_schedules (name, last_due_at) values ($1, now())", [
-    HOSTILE,
-  ]);
+  await fixture.rows(
+    "insert into queue_schedules (name, last_due_at, last_job_id) values ($1, now(), 3)",
+    [HOSTILE],
+  );
 });
 afterAll(() => fixture.close());
 
@@ -57,7 +64,10 @@ const extractBody = (body: string): string => /<body>(.*)<script>/s.exec(body)?.
 test.each<[path: string, isShown: boolean]>([
   ["", true],
   ["/schedules", true],
+  ["/workers", true],
+  ["/queues", true],
   ["/activity", true],
+  [`/activity?sort=${query}`, true],
   [`/activity?period=hour&name=${query}&queue=${query}`, true],
   [`/activity?period=${query}&name=${query}`, true],
   ["/jobs/1", true],

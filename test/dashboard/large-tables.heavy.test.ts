@@ -34,6 +34,8 @@ test.each<[path: string, most: number]>([
   ["/recent", 120],
   ["/recent?before=150000", 100],
   ["/activity", 200],
+  // Counts the queues, which reads the backlog up to its budget.
+  ["/workers", 8_000],
   ["/jobs?status=done&name=report&queue=default", 100],
   // Includes the first page of each empty index, which the planner reads for every statement.
   ["/jobs/1", 30],

@@ -46,7 +46,9 @@ test("jobs that have just finished are charted once, before and after a worker r
   await finish(2, atMs, "failed");
   await finish(5, atMs, "cancelled");
   expect(await readTotals()).toEqual(["63 done 2 failed"]);
-  expect((await browse(fixture).get()).text).toMatch(/Wait time 1 ms median .* Run time 99 ms/);
+  expect((await browse(fixture).get("/activity?queue=default&name=report")).text).toMatch(
+    /Wait time 1 ms median .* Run time 99 ms/,
+  );
   expect(await createAdmin({ queue }).activity(fixture.db, { period: "hour" })).toEqual([]);
   await report(63, atMs);
   expect(await readTotals()).toEqual(["63 done 2 failed"]);

@@ -31,14 +31,12 @@ describe("the overview", () => {
     expect(text).toContain("mails mail no worker 1 6 min 0 1 0 0 none 0 Measure Pause Failed");
     expect(text).toContain("report #");
     expect(text).toContain("Error: no paper");
-    expect(text).toContain("host:1:a default report");
   });
 
   test("lists defined and paused queues even if they have no jobs", async () => {
     await fixture.rows("insert into queue_controls values ('other', now())");
     const { text } = await browse(fixture).get("/");
-    for (const part of ["default 0", "mails 0", "other paused", "No workers seen"])
-      expect(text).toContain(part);
+    for (const part of ["default 0", "mails 0", "other paused"]) expect(text).toContain(part);
   });
 
   test("shows limit keys at their concurrency limit, with the number of waiting jobs", async () => {
@@ -194,8 +192,8 @@ test("the schedules page shows last and next occurrences, and flags overdue sche
   );
   const { text } = await browse(fixture).get("/schedules");
   expect(text).toContain("gone Overdue");
-  expect(text).toMatch(/nightly in 10 min 5 h ago #8 Pause/);
-  expect(text).toMatch(/resting paused (now|0 s ago) Resume/);
+  expect(text).toMatch(/nightly in 10 min 5 h ago #8 no longer stored, outcome unknown Pause/);
+  expect(text).toMatch(/resting paused (now|0 s ago) None yet Resume/);
   await fixture.clear();
   expect((await browse(fixture).get("/schedules")).text).toContain(
     "No schedules. They appear here once",

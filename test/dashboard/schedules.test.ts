@@ -171,3 +171,41 @@ test.each(["plain", "report ada"])(
     expect(await storedJobs()).toEqual([]);
   },
 );
+
+test.for([
+  ["status = 'queued'", /#\d+ queued enqueued /],
+  [
+    "available_at = now() + interval '1 hour', waits_for = 'retry', last_error = 'Error: no paper'",
+    /#\d+ retrying .* Error: no paper All/,
+  ],
+  [
+    "status = 'failed', outcome = 'failed', finished_at = now() - interval '5 minutes', last_error = 'Error: no paper'",
+    /#\d+ failed 5 min ago Error: no paper All/,
+  ],
+  [
+    "status = 'done', outcome = 'done', finished_at = now() - interval '5 minutes', last_error = 'Error: no paper'",
+    /#\d+ done 5 min ago All/,
+  ],
+] as const)("shows the outcome of a latest job with %s", async ([change, expected]) => {
+  await storeUserSchedule();
+  await run("plain");
+  await run("report", { key: "ada" });
+  await rows(`update queue_jobs set ${change}`);
+  // Without the schedules' code, the job's row has its name.
+  const { text, body } = await browse(fixture).get("/schedules");
+  for (const part of text.split("User schedules")) expect(part).toMatch(expected);
+  expect(body.split('<a href="./recent?name=report">All report jobs</a>')).toHaveLength(3);
+});
+
+test("shows what is still known of latest jobs that were pruned", async () => {
+  await rows(`
+    update queue_schedules set last_job_id = case name when 'keyed' then 901 when 'open' then 902 when 'plain' then 903 end;
+    insert into queue_processed_keys (job_id, name, idempotency_key, processed_at) values (901, 'yearly', 'k', now() - interval '5 minutes');
+    insert into queue_journal (id, queue, name, outcome, attempts, created_at, finished_at)
+    values (902, 'default', 'single', 'failed', 1, now(), now() - interval '7 minutes')`);
+  const { text } = await browse(fixture).get("/schedules");
+  expect(text).toContain("#901 done 5 min ago , pruned All yearly jobs");
+  expect(text).toContain("#902 failed 7 min ago , pruned All single jobs");
+  expect(text).toContain("#903 no longer stored, outcome unknown Pause");
+  expect((await browser.get("/schedules")).text).toContain("outcome unknown All report jobs");
+});

@@ -68,6 +68,9 @@ const REPORT_PAGES = {
 /** `{waiting}` stands for the id of a mail that waits behind a rate limit. */
 const SHOP_PAGES: Pages = {
   overview: "",
+  queues: "queues",
+  workers: "workers",
+  limits: "limits",
   "activity-all": "activity?period=day",
   recent: "recent",
   queued: "jobs?status=queued",

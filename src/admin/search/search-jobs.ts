@@ -85,9 +85,7 @@ export async function searchJobs(
 ): Promise<SearchResult> {
   checkString("The search text", text, MAX_SEARCH_BYTES);
   const context = { executor, tables };
-  const recordTables: RecordTable[] = [];
-  for (const table of RECORD_TABLES)
-    if (await canReadTable(executor, tables, table)) recordTables.push(table);
+  const recordTables = await listReadableTables(context);
   const forms = listKeyForms(text, definitions);
   const byKey = await findKey(context, recordTables, forms, checkTenant("The tenant", tenant));
   const id = parseId(text);
@@ -134,6 +132,25 @@ export async function findPrunedJobs(
 ): Promise<readonly PrunedJob[]> {
   if (!(await canReadTable(executor, tables, "processedKeys"))) return [];
   return toPrunedJobs(await findRecordsById({ executor, tables }, ["processedKeys"], [id]));
+}
+
+/** Finds each job, or else what a processed key or the journal records of it. */
+export async function findJobsOrRecords(
+  context: SearchContext,
+  ids: readonly number[],
+): Promise<ReadonlyMap<number, TaggedJob | PrunedJob>> {
+  const jobs = ids.length === 0 ? [] : await getJobs(context, ids);
+  const gone = ids.filter((id) => !jobs.some((job) => job.id === id));
+  const recordTables = gone.length === 0 ? [] : await listReadableTables(context);
+  const pruned = toPrunedJobs(await findRecordsById(context, recordTables, gone));
+  return new Map([...jobs, ...pruned.toReversed()].map((job) => [job.id, job]));
+}
+
+async function listReadableTables({ executor, tables }: SearchContext): Promise<RecordTable[]> {
+  const readable: RecordTable[] = [];
+  for (const table of RECORD_TABLES)
+    if (await canReadTable(executor, tables, table)) readable.push(table);
+  return readable;
 }
 
 /** Counts the idempotency keys that these deleted jobs still hold. */
@@ -230,12 +247,13 @@ function parseId(text: string): readonly number[] {
 async function findRecordsById(
   { executor, tables }: SearchContext,
   recordTables: readonly RecordTable[],
-  [id]: readonly number[],
+  ids: readonly number[],
 ): Promise<readonly KeyUse[]> {
-  if (id === undefined) return [];
+  if (ids.length === 0) return [];
   const records: KeyUse[] = [];
+  const values = { ids: pgIntArray(ids) };
   for (const table of recordTables)
-    for (const { found } of await executor.run(FIND_RECORDS_BY_ID(tables, table, { id })))
+    for (const { found } of await executor.run(FIND_RECORDS_BY_ID(tables, table, values)))
       records.push(JSON.parse(String(found)));
   return records;
 }

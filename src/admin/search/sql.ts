@@ -223,10 +223,10 @@ export const SCAN_PAYLOADS = statement(
 export const FIND_RECORDS_BY_ID = statementByShape<Exclude<KeyTable, "jobs">>(
   (table) => `find_${table}_by_id`,
   (table) => `
-  select to_json(found)::text as found from (
-    select $id::bigint as used_by, ${RECORD_COLUMNS[table]} from {${table}}
+  select to_json(found)::text as found from unnest((select $ids::text::bigint[])) as wanted cross join lateral (
+    select wanted as used_by, ${RECORD_COLUMNS[table]} from {${table}}
     -- The empty key is not a job's: it records that a job name has the whenCancelled option.
-    where ${table === "journal" ? "id" : "job_id"} = $id::bigint and idempotency_key is distinct from '' limit ${MAX_RESULTS}
+    where ${table === "journal" ? "id" : "job_id"} = wanted and idempotency_key is distinct from '' limit ${MAX_RESULTS}
   ) as found`,
   "find_records_by_id",
 );

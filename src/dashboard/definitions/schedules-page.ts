@@ -1,13 +1,19 @@
 /** The page that lists schedules: those defined in code, and those created at run time. */
-import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
+import type { StoredSchedule, StoredUserSchedule, TaggedJob } from "../../admin/index.js";
+import { findJobsOrRecords, type PrunedJob } from "../../admin/search/search-jobs.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
 import { emptyIfNotGranted, getLastOccurrence, isOverdue } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
+import { epochMsToDate } from "../../row/read.js";
 import { findRunnableSchedule } from "../actions/run-schedule.js";
 import { getQueryParam, mayUse, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { button, formatKey, hiddenInput, relativeTime } from "../ui/widgets.js";
 
-/** Lists each schedule with its pattern and its last and next due time. */
+type Schedule = StoredSchedule | StoredUserSchedule;
+type LatestJob = TaggedJob | PrunedJob | undefined;
+
+/** Lists each schedule with its pattern, its due times and the outcome of its latest job. */
 export async function schedulesPage(request: PageRequest): Promise<Page> {
   const schedules = await request.admin.listSchedules(request.db);
   const userSchedules = await userScheduleList(request);
@@ -15,18 +21,31 @@ export async function schedulesPage(request: PageRequest): Promise<Page> {
     status: 200,
     title: "Schedules",
     content: html`<h1 id="title">Schedules</h1>
-${schedules.length === 0 ? !userSchedules && html`<p class="none">No schedules. They appear here once a scheduler has registered them.</p>` : scheduleTable(request, schedules)}
+${schedules.length === 0 ? !userSchedules && html`<p class="none">No schedules. They appear here once a scheduler has registered them.</p>` : await scheduleTable(request, schedules)}
 ${userSchedules}`,
   };
 }
 
-const scheduleTable = (
-  request: PageRequest,
-  schedules: readonly StoredSchedule[],
-): Markup => html`<table aria-labelledby="title">
-<thead><tr><th scope="col">Schedule</th><th scope="col">Next</th><th scope="col" class="wide">Pattern</th><th scope="col" class="wide">Last due</th><th scope="col" class="wide">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
-<tbody>${schedules.map((schedule) => scheduleRow(request, schedule))}</tbody>
+async function scheduleTable(request: PageRequest, all: readonly Schedule[]): Promise<Markup> {
+  const context = { executor: toExecutor("dashboard", request.db), tables: request.tables };
+  const ids = all.flatMap(({ lastJobId }) => lastJobId ?? []);
+  const jobs = await findJobsOrRecords(context, ids);
+  const isUsers = all.some((schedule) => "key" in schedule);
+  return html`<table class="schedules" aria-labelledby="${isUsers ? "users" : "title"}">
+<thead><tr><th scope="col">${isUsers ? "Job and key" : "Schedule"}</th><th scope="col">Next</th><th scope="col" class="wide">Pattern</th><th scope="col" class="wide">Last due</th><th scope="col">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
+<tbody>${all.map((schedule) => scheduleRow(request, schedule, jobs.get(schedule.lastJobId ?? 0)))}</tbody>
 </table>`;
+}
+
+function describeOutcome(job: LatestJob, now: Date): Markup {
+  if (job === undefined) return html`<small>no longer stored, outcome unknown</small>`;
+  if ("outcome" in job)
+    return html`<span class="badge ${job.outcome}">${job.outcome}</span> <small>${relativeTime(epochMsToDate(job.finishedMs), now)}, ${job.isDeleted ? "deleted" : "pruned"}</small>`;
+  const { status, finishedAt, createdAt, lastError } = job;
+  const state = status === "queued" && job.waitsFor === "retry" ? "retrying" : status;
+  return html`<span class="badge ${state}">${state}</span> <small>${finishedAt === null && "enqueued "}${relativeTime(finishedAt ?? createdAt, now)}</small>
+${status !== "done" && lastError !== null && html`<span class="error">${lastError}</span>`}`;
+}
 
 const pausedBadge = (pausedAt: Date | null, now: Date): Markup | null =>
   pausedAt &&
@@ -51,21 +70,26 @@ function actionsCell(
   return html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${keyField}${runButton}${button(action, label, `${label} ${scheduleLabel}`)}</form></td>`;
 }
 
-const patternCell = (schedule: StoredSchedule | StoredUserSchedule): Markup =>
-  html`<td class="wide">${schedule.cron && html`<code>${schedule.cron}</code> <small>${describeZoneAndBounds(schedule)}</small>`}</td>`;
-
-function scheduleRow(request: PageRequest, schedule: StoredSchedule): Markup {
+function scheduleRow(request: PageRequest, schedule: Schedule, job: LatestJob): Markup {
   const { now, paths, mayAct } = request;
-  const { name, nextDueAt, lastJobId, pausedAt } = schedule;
-  const lastDueAt = getLastOccurrence(schedule);
+  const { name, nextDueAt, lastJobId: id, pausedAt = null } = schedule;
+  const user = "key" in schedule ? schedule : undefined;
+  const overdue = user
+    ? "Overdue: no scheduler with userSchedules: true is running for this job."
+    : "Overdue: no scheduler is running, or the schedule was removed from the code.";
+  const problem = isOverdue({ pausedAt, nextDueAt }, now) ? overdue : user?.lastError;
+  const lastDueAt = getLastOccurrence({ ...schedule, pausedAt });
+  // Only the latest job is stored, so the link to the others says that it selects them by name.
+  const jobName = user?.name ?? request.schedules.get(name)?.job ?? job?.name;
   return html`<tr>
-<th scope="row">${name}${pausedBadge(pausedAt, now)}
-${isOverdue(schedule, now) && html`<span class="error">Overdue: no scheduler is running, or the schedule was removed from the code.</span>`}</th>
+<th scope="row">${name}${user && html` <small>${formatKey(user.key)}</small>`}${pausedBadge(pausedAt, now)}
+${problem && html`<span class="error">${problem}</span>`}</th>
 <td>${pausedAt === null && nextDueAt && relativeTime(nextDueAt, now)}</td>
-${patternCell(schedule)}
+<td class="wide">${schedule.cron && html`<code>${schedule.cron}</code> <small>${describeZoneAndBounds(schedule)}</small>`}</td>
 <td class="wide">${lastDueAt && relativeTime(lastDueAt, now)}</td>
-<td class="wide">${lastJobId !== null && html`<a href="${paths.to({ page: "job", id: lastJobId })}">#${lastJobId}</a>`}</td>
-${mayAct && actionsCell(request, pausedAt, name)}
+<td>${id === null ? "None yet" : html`<a href="${paths.to({ page: "job", id })}">#${id}</a> ${describeOutcome(job, now)}`}
+${jobName && html`<small class="reason"><a href="${paths.listUrl({ name: jobName })}">All ${jobName} jobs</a></small>`}</td>
+${mayAct && actionsCell(request, pausedAt, name, user?.key)}
 </tr>`;
 }
 
@@ -91,30 +115,6 @@ async function userScheduleList(request: PageRequest): Promise<Markup | undefine
   const shown = [...stuck, ...first.filter(({ id }) => !stuck.some((other) => other.id === id))];
   return html`<h2 id="users">User schedules</h2>
 <form class="filter"><label>Key <input name="key" value="${key}"></label><button>Find</button></form>
-${shown.length === 0 ? html`<p class="none">No user schedules found with this key.</p>` : userScheduleTable(request, shown)}
+${shown.length === 0 ? html`<p class="none">No user schedules found with this key.</p>` : await scheduleTable(request, shown)}
 ${first.length === PAGE_SIZE && html`<p class="none">Only the first schedules are shown. Search by key to find others.</p>`}`;
-}
-
-const userScheduleTable = (
-  request: PageRequest,
-  schedules: readonly StoredUserSchedule[],
-): Markup => html`<table aria-labelledby="users">
-<thead><tr><th scope="col">Job and key</th><th scope="col">Next</th><th scope="col" class="wide">Pattern</th><th scope="col" class="wide">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
-<tbody>${schedules.map((schedule) => userScheduleRow(request, schedule))}</tbody>
-</table>`;
-
-function userScheduleRow(request: PageRequest, schedule: StoredUserSchedule): Markup {
-  const { now, paths, mayAct } = request;
-  const { name, key, nextDueAt, lastJobId, lastError, pausedAt = null } = schedule;
-  const problem = isOverdue({ pausedAt, nextDueAt }, now)
-    ? "Overdue: no scheduler with userSchedules: true is running for this job."
-    : lastError;
-  return html`<tr>
-<th scope="row">${name} <small>${formatKey(key)}</small>${pausedBadge(pausedAt, now)}
-${problem !== null && html`<span class="error">${problem}</span>`}</th>
-<td>${pausedAt === null && nextDueAt && relativeTime(nextDueAt, now)}</td>
-${patternCell(schedule)}
-<td class="wide">${lastJobId !== null && html`<a href="${paths.to({ page: "job", id: lastJobId })}">#${lastJobId}</a>`}</td>
-${mayAct && actionsCell(request, pausedAt, name, key)}
-</tr>`;
 }

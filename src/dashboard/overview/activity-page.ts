@@ -12,12 +12,11 @@ import { readLiveActivity } from "../../features/activity/live.js";
 import { getQueryParam, invalidParamError, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { capitalize, DIMMED_ZERO, formatCount } from "../ui/widgets.js";
-import { activityCharts } from "./charts.js";
+import { activityTable } from "./activity-table.js";
+import { activityCharts, totalsChart } from "./charts.js";
 import { timeSliceLabel, zoneLabel } from "./throughput.js";
 
-const MAX_JOB_NAMES_SHOWN = 200;
-
-/** Shows activity for all job names, or large charts and a table for a single queue and name. */
+/** Compares all job names, or shows the charts and statistics of a single queue and name. */
 export async function activityPage(request: PageRequest): Promise<Page> {
   const { query, paths } = request;
   const period = parsePeriod(query);
@@ -28,13 +27,17 @@ export async function activityPage(request: PageRequest): Promise<Page> {
   const all = await loadActivity(request, period, names);
   const job = all.find((each) => each.queue === queue && each.name === name);
   const title = isSingleName ? `${name} in ${queue}` : "Activity";
-  const statistics = job === undefined ? noActivityMessage(period) : renderStatistics(job, period);
+  const sort = getQueryParam(query, "sort");
+  const statistics = isSingleName
+    ? job && renderStatistics(job, period)
+    : all[0] &&
+      html`<div class="large">${totalsChart(all, period)}</div>${await activityTable(request, period, all)}`;
   return {
     status: 200,
     title,
     content: html`<h1 id="activity">${isSingleName ? html`${name} <small>${queue}</small>` : title}</h1>
-${periodLinks(period, (each) => paths.activityUrl({ period: each, queue, name }))}
-${isSingleName ? statistics : html`<h2 class="unseen">By job name</h2>${activityList(request, all, period, MAX_JOB_NAMES_SHOWN)}`}`,
+${periodLinks(period, (each) => paths.activityUrl({ period: each, queue, name, sort }))}
+${statistics ?? noActivityMessage(period)}`,
   };
 }
 
@@ -86,25 +89,3 @@ export const periodLinks = (
     (period) =>
       html`<a href="${linkTo(period)}"${period === current && html` aria-current="true"`}>${capitalize(period)}</a>`,
   )}</nav>`;
-
-/** Renders one row per job name, with its throughput, wait time and run time charts. */
-export function activityList(
-  request: PageRequest,
-  activity: readonly JobActivity[],
-  period: ActivityPeriod,
-  maxNames: number,
-): Markup {
-  if (activity.length === 0) return noActivityMessage(period);
-  const shown = activity.slice(0, maxNames);
-  const omitted = activity.length - shown.length;
-  return html`<ul class="activity" aria-labelledby="activity">${shown.map((job) => activityRow(request, job, period))}</ul>
-${omitted > 0 && html`<p class="none"><a href="${request.paths.activityUrl({ period })}">And ${formatCount(omitted)} more</a> with less activity.</p>`}`;
-}
-
-function activityRow({ paths }: PageRequest, job: JobActivity, period: ActivityPeriod): Markup {
-  const { queue, name } = job;
-  return html`<li>
-<h3><a href="${paths.activityUrl({ period, queue, name })}">${name}</a> <small>${queue}</small></h3>
-${activityCharts(job, period)}
-</li>`;
-}

@@ -1,6 +1,5 @@
 /** The styles of the overview, the error groups and the charts. */
 export const OVERVIEW_CSS = `
-.workers th:first-child { width: min(16em, 35vw); }
 .figures { display: grid; grid-template-columns: repeat(7, auto); margin: 12px 0 0; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
 .figures div { padding: 7px 14px; border-left: 1px solid var(--line); }
 .figures div:first-child { border-left: 0; }
@@ -22,9 +21,9 @@ main:has(.queues) { max-width: 1392px; }
 .spark { width: 62px; height: 16px; margin-right: 8px; vertical-align: -3px; fill: none; stroke: var(--bar-ink); stroke-width: 1.5; stroke-linejoin: round; }
 #stuck { margin: -6px 0 6px; font-size: 15px; }
 .fine::before { content: "\\2713"; color: var(--good); font-weight: 700; margin-right: 8px; }
-.stuck, .activity { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+.stuck { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
 .stuck li { display: flex; align-items: center; gap: 12px; padding: 6px 12px; }
-.stuck li + li, .activity li + li { border-top: 1px solid var(--line); }
+.stuck li + li { border-top: 1px solid var(--line); }
 .stuck li::before { content: "\\2013"; flex: none; width: 20px; height: 20px; border: 1px solid var(--warn); border-radius: 50%; color: var(--warn); font-weight: 700; line-height: 18px; text-align: center; }
 .stuck .bad::before { content: "!"; border-color: var(--bad); background: var(--bad); color: var(--card); }
 .stuck .bad { color: inherit; }
@@ -50,9 +49,6 @@ main:has(.queues) { max-width: 1392px; }
 .periods { display: flex; gap: 16px; margin-bottom: 8px; }
 .periods a { color: var(--soft); border-bottom: 2px solid transparent; }
 .periods [aria-current] { color: var(--ink); border-color: var(--link); font-weight: 600; }
-.activity li { display: grid; grid-template-columns: 132px 1.2fr 1fr 1fr; gap: 8px 20px; padding: 12px; }
-.activity h3 { font-size: 14px; margin: 0; overflow-wrap: anywhere; }
-.activity h3 small { display: block; }
 figure { display: flex; flex-direction: column; justify-content: space-between; min-width: 0; margin: 0; }
 figcaption { display: flex; flex-wrap: wrap; gap: 0 10px; color: var(--soft); font-size: 12px; }
 figcaption .title { margin-right: auto; color: var(--ink); font-weight: 500; }
@@ -91,11 +87,7 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
   .figures div:nth-child(n + 5) { border-top: 1px solid var(--line); }
   .figures small, .queues td small { display: block; }
   .part th { padding-left: 14px; }
-  .activity li { grid-template-columns: 1fr 1fr; gap: 10px 12px; }
-  .activity h3, .activity h3 + figure { grid-column: 1 / -1; }
-  .activity h3 small { display: inline; }
   figcaption .title { width: 100%; }
-  .activity figure + figure .zone { display: none; }
   .numbers :is(th, td) { padding: 7px 4px; font-size: 12px; }
   .stuck li { align-items: start; flex-wrap: wrap; row-gap: 6px; }
   .stuck form { width: 100%; padding-left: 32px; }

@@ -96,6 +96,18 @@ export async function readLiveActivity(
     .sort((a, b) => total(b) - total(a));
 }
 
+/** The stored activity of the week's days that ended by `start`. Takes no locks. */
+export async function readEarlierDays(
+  executor: Executor,
+  tables: TableNames,
+  start: Date,
+): Promise<readonly JobActivity[]> {
+  const endMinute = toMinute(new Date(start).setUTCHours(0, 0, 0, 0));
+  const isEarlier = ([minute]: ActivityRow): boolean => minute < endMinute;
+  const week = await readActivity(executor, tables, REPORT_PERIODS.week);
+  return week.map((job) => toJobActivity("week", { ...job, counts: job.counts.filter(isEarlier) }));
+}
+
 const toKey = (
   { queue, name }: FinishedJob | StoredActivity,
   ...parts: readonly (string | number)[]
