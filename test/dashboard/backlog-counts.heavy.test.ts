@@ -47,10 +47,8 @@ const getText = async (path = "") => (await browse(fixture).get(path)).text;
 async function getStatus(...flags: string[]) {
   const { output } = await runInProcess(["status", "--json", ...flags], fixture.url);
   const { queues, counts } = JSON.parse(output);
-  return {
-    counts,
-    ...Object.fromEntries(queues.map((each: { queue: string }) => [each.queue, each])),
-  };
+  const byQueue = queues.map((each: { queue: string }) => [each.queue, each]);
+  return Object.fromEntries([["counts", counts], ...byQueue]);
 }
 
 const exactly = (jobs: number) => ({ jobs, isAtLeast: false });

@@ -1,15 +1,12 @@
 /** Live tabs share a reading of the overview, but never across databases or rights. */
-import { AsyncLocalStorage } from "node:async_hooks";
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test, vi } from "vitest";
-import { DATABASES } from "../support/drivers.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { dropRoles, uniqueRole } from "../support/roles.js";
-import { type Browser, browse, type PageResponse, queue } from "./fixture.js";
-
-type Db = Fixture["db"];
+import { browse, type PageResponse, queue } from "./fixture.js";
+import { browseRouted, type Db, enqueue, getDue, refresh } from "./live-tabs.js";
 
 const [reader, stranger] = [uniqueRole("reader"), uniqueRole("stranger")];
 let fixture: Fixture;
@@ -24,25 +21,6 @@ afterAll(async () => {
   await fixture.close();
   await dropRoles(reader, stranger);
 });
-
-const enqueue = async (db: Db, jobs: number, payload = "acme") => {
-  for (let count = 0; count < jobs; count++) await queue.enqueueNow(db, "report", payload);
-};
-const getDue = ({ text }: PageResponse) => Number(/Due (\d+)/.exec(text)?.[1]);
-
-/** Refreshes as the page's script does, in a tab that shows `page`. */
-const refresh = (browser: Browser, page?: PageResponse, path = "") =>
-  browser.get(path, {
-    "x-live-refresh": /data-read-at="(\d+)"/.exec(page?.body ?? "")?.[1] ?? "1",
-  });
-
-/** One dashboard whose `db` leads wherever the current request says. */
-function browseRouted() {
-  const routes = new AsyncLocalStorage<Pick<Db, "execute">>();
-  const execute = (query: never) => routes.getStore()?.execute(query) as Promise<unknown>;
-  const browser = browse(fixture, { db: { execute, selectDistinctOn() {} } });
-  return (db: Pick<Db, "execute">) => routes.run(db, () => refresh(browser));
-}
 
 const withSettings = (settings: string) => ({
   execute: ((query: never) =>
@@ -98,20 +76,9 @@ test("a read-only viewer shares an operator's reading, but not its buttons or it
   expect(getDue(await refresh(browser, undefined, "?period=week"))).toBe(1);
 });
 
-test.for(DATABASES)("two databases on $driver get their own readings", async ({ open }) => {
-  const apps = [await open(), await open()];
-  for (const [index, app] of apps.entries()) {
-    onTestFinished(() => app.close());
-    await enqueue(app.db as unknown as Db, index + 1);
-  }
-  const refreshOn = browseRouted();
-  const pages = await Promise.all([...apps, ...apps].map(({ db }) => refreshOn(db)));
-  expect(pages.map(getDue)).toEqual([1, 2, 1, 2]);
-});
-
 test("a role without grants does not get the reading of a role that has them", async () => {
   await enqueue(fixture.db, 1);
-  const refreshOn = browseRouted();
+  const refreshOn = browseRouted(fixture);
   expect(getDue(await refreshOn(withSettings(`set local role ${reader}`)))).toBe(1);
   expect((await refreshOn(withSettings(`set local role ${stranger}`))).status).toBe(503);
 });
@@ -125,7 +92,7 @@ test("one role under a row-level policy shares nothing", async () => {
   onTestFinished(async () => {
     await fixture.rows("alter table queue_jobs disable row level security");
   });
-  const refreshOn = browseRouted();
+  const refreshOn = browseRouted(fixture);
   const dueOf = async (tenant: string) =>
     getDue(
       await refreshOn(withSettings(`set local role ${reader}; set local app.tenant = ${tenant}`)),
@@ -135,7 +102,7 @@ test("one role under a row-level policy shares nothing", async () => {
 });
 
 test("a transaction's own writes reach no other tab", async () => {
-  const refreshOn = browseRouted();
+  const refreshOn = browseRouted(fixture);
   await fixture.db.transaction(async (tx) => {
     await queue.enqueue(tx, "report", "acme");
     expect(getDue(await refreshOn(tx))).toBe(1);
