@@ -3,7 +3,7 @@ import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import { createDashboard, nodeListener } from "drizzle-queue/dashboard";
 import type { Browser, Page } from "playwright-core";
-import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from "vitest";
 import { tagColumns } from "../../src/row/insert.js";
 import { insertFinished, queue } from "../dashboard/fixture.js";
 import { chromiumPath, openBrowser } from "../support/browser.js";
@@ -350,5 +350,23 @@ test.skipIf(chromiumPath === undefined)(
     await page.locator(`#job-${id}`).waitFor();
     expect(await page.getByLabel("States").textContent()).toContain("Failed 2");
     await page.close();
+  },
+);
+
+test.skipIf(chromiumPath === undefined)(
+  "in Chromium, Measure turns Live on, and a refresh a minute later shows the trend",
+  async () => {
+    vi.useFakeTimers({ toFake: ["Date"], shouldAdvanceTime: true });
+    onTestFinished(() => void vi.useRealTimers());
+    await fixture.rows(
+      "insert into queue_jobs (queue, name, payload) select 'mails', 'mail', '{}' from generate_series(1, 600)",
+    );
+    const page = await openPage("/", { viewport: { width: 1_366, height: 768 } });
+    await fixture.rows("delete from queue_jobs where id in (select id from queue_jobs limit 300)");
+    vi.setSystemTime(Date.now() + 120_000);
+    await page.getByRole("link", { name: "Measure" }).click();
+    await page.getByText(/−\d+ a minute empty in about \d+ min at this rate/).waitFor();
+    expect(await page.getByLabel("Live").isChecked()).toBe(true);
+    expect(page.url()).toBe(`${origin}/`);
   },
 );

@@ -38,7 +38,7 @@ const DISPLAY_MODES = {
 const MANUAL_SCREENSHOTS: Readonly<Record<string, number>> = {
   "run-light": 846,
   "run-dark": 846,
-  "overview-light": 1_200,
+  "overview-light": 768,
 };
 
 const { values, positionals } = parseArgs({
