@@ -22,7 +22,7 @@ export function parseTimestamp(label: string, text: string): Date {
   const match = TIMESTAMP_PATTERN.exec(text.trim());
   if (match === null)
     throw usageError(
-      `${label} must be an ISO 8601 date or timestamp, such as 2026-11-01, "2026-11-01 15:00" in UTC or 2026-11-01T15:00+01:00, got "${text}".`,
+      `${label} must be an ISO 8601 date or timestamp, such as 2026-11-01, "2026-11-01 15:00 UTC" or 2026-11-01T15:00+01:00, got "${text}".`,
     );
   const parts: readonly (string | undefined)[] = match;
   const padded = parts.slice(1, 7).map((digits = "") => digits.padStart(2, "0"));
@@ -40,4 +40,13 @@ export function parseTimestamp(label: string, text: string): Date {
     throw usageError(`${label} must be a valid date and time, got "${text}".`);
   const offsetMs = (Number(hours) * 60 + Number(minutes)) * 60_000;
   return new Date(time.getTime() + (sign === "-" ? offsetMs : -offsetMs));
+}
+
+/** Returns the instant at which a zone's clocks show a time, given as if it were in UTC. */
+export type ReadClock = (clockMs: number) => number;
+
+/** Like {@link parseTimestamp}, but reads a time without an offset on `clock`. */
+export function parseLocalTimestamp(label: string, text: string, clock: ReadClock = Number): Date {
+  const time = parseTimestamp(label, text);
+  return /\d[T\s].*[+-]|Z|UTC|GMT/is.test(text) ? time : new Date(clock(Number(time)));
 }

@@ -1,6 +1,11 @@
 /** Parses time filters. Unlike a due time, a filter may be relative, and then lies in the past. */
 import { usageError } from "../errors.js";
-import { parseTimestamp, UTC_OFFSET_PATTERN, WESTERN_OFFSET_PATTERN } from "./parse-timestamp.js";
+import {
+  parseLocalTimestamp,
+  type ReadClock,
+  UTC_OFFSET_PATTERN,
+  WESTERN_OFFSET_PATTERN,
+} from "./parse-timestamp.js";
 
 export const TIME_FILTER_KEYS = ["since", "until", "enqueuedSince", "enqueuedUntil"] as const;
 export type TimeFilterKey = (typeof TIME_FILTER_KEYS)[number];
@@ -13,19 +18,24 @@ const TIME_OF_DAY_PATTERN = new RegExp(
 );
 
 /**
- * Reads `40m` as that long ago, and `02:00` as the latest such time, in UTC unless it has an
- * offset. The result is a whole second, so that it can be shown exactly. Undefined for other text.
+ * Reads `40m` as that long ago, and `02:00` as the latest such time, at its offset, on `clock` or
+ * in UTC. The result is a whole second, so that it can be shown exactly. Undefined for other text.
  */
-export function parseRelativeTime(text: string, now: Date): Date | undefined {
+export function parseRelativeTime(
+  text: string,
+  now: Date,
+  clock: ReadClock = Number,
+): Date | undefined {
   const nowMs = Number(now) - now.getUTCMilliseconds();
   const [, amount, unit] = AGO_PATTERN.exec(text.trim()) ?? [];
   if (unit !== undefined)
     return new Date(nowMs - Number(amount) * UNIT_MS[unit as keyof typeof UNIT_MS]);
   const seconds = parseTimeOfDay(text.trim());
   if (seconds === undefined) return undefined;
-  // Start from a day that is past in every time zone.
-  const earlierMs = new Date(nowMs).setUTCHours(-48, 0, seconds);
-  return new Date(nowMs - ((nowMs - earlierMs) % UNIT_MS.d));
+  const read = /^[\d:\s]+$/.test(text) ? clock : Number;
+  // In any time zone, the latest such time is on one of these days of UTC.
+  const days = [-2, -1, 0, 1].map((day) => new Date(nowMs).setUTCHours(day * 24, 0, seconds));
+  return new Date(Math.max(...days.map((ms) => read(ms)).filter((ms) => ms <= nowMs)));
 }
 
 /** Returns the seconds since midnight in UTC, which an offset can move into another day. */
@@ -44,12 +54,17 @@ function parseTimeOfDay(text: string): number | undefined {
 }
 
 /** @throws {QueueError} `INVALID_OPTION` unless the text is a relative time or a timestamp. */
-export function parseTimeFilter(label: string, text: string, now: Date = new Date()): Date {
-  if (/^\s*\d{4}-/.test(text)) return parseTimestamp(label, text);
-  const time = parseRelativeTime(text, now);
+export function parseTimeFilter(
+  label: string,
+  text: string,
+  now = new Date(),
+  clock?: ReadClock,
+): Date {
+  if (/^\s*\d{4}-/.test(text)) return parseLocalTimestamp(label, text, clock);
+  const time = parseRelativeTime(text, now, clock);
   if (time !== undefined) return time;
   throw usageError(
-    `${label} must be an ISO 8601 date or timestamp such as "2026-11-01 15:00", a time of day such as 02:00 (UTC), 02:00+01:00 or 02:00-0500, or an age such as 40m, 2h or 7d, got "${text}".`,
+    `${label} must be an ISO 8601 date or timestamp such as "2026-11-01 15:00", a time of day such as 02:00${clock ? "" : " (UTC)"}, 02:00+01:00 or 02:00-0500, or an age such as 40m, 2h or 7d, got "${text}".`,
   );
 }
 

@@ -1,7 +1,9 @@
 /** Shows a list's active filters, and how a search was understood. */
 import { splitPayloadConditions } from "../../admin/payload-filters.js";
+import { parseTimeFilters, type TimeFilterKey } from "../../admin-shared/time-filters.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
+import { timeElement } from "../ui/widgets.js";
 import { timeHeading } from "./job-table.js";
 import { lookupUrl } from "./search-text.js";
 
@@ -28,11 +30,12 @@ export function filterChips(request: PageRequest, selection: JobsQuery): Markup 
   const chips = Object.entries(filterLabels(selection)).flatMap(([field, label]) => {
     const text = selection[field as FilterName];
     if (text === undefined) return [];
+    const at = parseTimeFilters({ [field]: text })[field as TimeFilterKey];
     return (field === "where" ? splitPayloadConditions(text) : [text]).map((value, index, all) => {
       const rest = { ...selection, [field]: all.toSpliced(index, 1).join(" ") || undefined };
       // Of the queued jobs, only retrying ones can be filtered by error.
       if (field === "retrying" && text === "true") rest.error = undefined;
-      return html`<a class="chip" href="${paths.listUrl(rest)}"><span class="unseen">Remove filter: </span>${label} <bdi>${value}</bdi></a>`;
+      return html`<a class="chip" href="${paths.listUrl(rest)}"><span class="unseen">Remove filter: </span>${label} <bdi>${at ? timeElement(at) : value}</bdi></a>`;
     });
   });
   const typed = query.get("typed");

@@ -1,7 +1,6 @@
 /** The form that filters a list of jobs, above the list and again below an error. */
 import { parseStateFilters, STATUS_BY_PHASE } from "../../admin/state-filters.js";
-import { formatUtc } from "../../admin-shared/format.js";
-import { parseRelativeTime, TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
+import { parseTimeFilter, TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
 import { isQueryCanceled } from "../../db/errors/sql-errors.js";
 import { isQueueError } from "../../errors.js";
 import { JOB_STATES } from "../../row/types.js";
@@ -15,6 +14,7 @@ import {
   toStateFilters,
 } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
+import { clockOf, timeAttribute, timeLabel } from "../ui/typed-time.js";
 import { hiddenInput } from "../ui/widgets.js";
 import { type FilterName, filterLabels } from "./filter-chips.js";
 import { lookupUrl, STATE_WORDS } from "./search-text.js";
@@ -40,11 +40,12 @@ export function filterForm(
 ): Markup {
   const { status, error, limitKey, phase } = selection;
   const labels = filterLabels(selection);
-  const field = (name: FilterName, attributes?: Markup, unit = ""): Markup =>
-    html`<label>${labels[name]}${unit} <input name="${name}" value="${selection[name]}" ${attributes}></label>`;
-  // Text fields, because users would read a `datetime-local` picker as their local time.
+  const field = (name: FilterName, attributes?: Markup, label?: Markup): Markup =>
+    html`<label>${label ?? labels[name]} <input name="${name}" value="${selection[name]}" ${attributes}></label>`;
+  const placeholder = html`placeholder="40m, 02:00 or YYYY-MM-DD"`;
+  // Text fields, because a `datetime-local` picker takes neither an age nor an offset.
   const times = TIME_FILTER_KEYS.map((key) =>
-    field(key, html`placeholder="40m, 02:00 or YYYY-MM-DD"`, " (UTC)"),
+    field(key, html`${placeholder}${timeAttribute(query, key)}`, timeLabel(labels[key])),
   );
   return html`<form class="finder" role="search" aria-label="This list" \
 action="${paths.to({ page: status === undefined ? "recent" : "jobs" })}" autocomplete="off">
@@ -72,20 +73,27 @@ export const isJobList = ({ paths: { route } }: PageRequest): boolean =>
   route?.page === "jobs" || route?.page === "recent";
 
 /**
- * Replaces times such as `40m` in a list's query with their instants, and returns whether it had
- * any. Later pages, refreshes and confirmations then mean the same jobs.
+ * Replaces times such as `40m`, and those typed in a `zone`, with their instants, and returns
+ * whether the list's query changed. Later pages, confirmations and links then mean the same jobs.
  *
  * @throws {QueueError} `INVALID_OPTION` if a filter is invalid. The query then stays as typed.
  */
 export function pinRelativeTimes(request: PageRequest): boolean {
   if (!isJobList(request)) return false;
   const { query, now } = request;
-  parseStateFilters("listJobs()", toStateFilters(parseJobsQuery(query)), JOB_STATES);
+  const clock = clockOf(query);
+  const pinned = TIME_FILTER_KEYS.flatMap((key) => {
+    const text = getQueryParam(query, key);
+    if (text === undefined || (!clock && /^\s*\d{4}-/.test(text))) return [];
+    const time = parseTimeFilter(key, text, now, clock).toISOString();
+    return [[key, time.replace("T", " ").replace(/(\.000)?Z/, " UTC")] as const];
+  });
+  const selection = { ...parseJobsQuery(query), ...Object.fromEntries(pinned) };
+  parseStateFilters("listJobs()", toStateFilters(selection), JOB_STATES);
   const typed = query.toString();
-  for (const key of TIME_FILTER_KEYS) {
-    const time = parseRelativeTime(query.get(key) ?? "", now);
-    if (time !== undefined) query.set(key, formatUtc(time));
-  }
+  for (const [key, time] of pinned) query.set(key, time);
+  // "Did you mean" reads the words of a search again.
+  if (!/since|until/i.test(query.get("typed") ?? "")) query.delete("zone");
   return query.toString() !== typed;
 }
 

@@ -12,7 +12,7 @@ import { allJobNames } from "../../define/earlier-names.js";
 import type { JobState } from "../../row/types.js";
 import { type JobsQuery, type PageRequest, toJobSelection } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { capitalize } from "../ui/widgets.js";
+import { capitalize, timeElement } from "../ui/widgets.js";
 
 const STATES: readonly JobState[] = ["queued", "running", "failed", "done", "cancelled"];
 
@@ -172,5 +172,5 @@ export function stateLinks(
 <i class="${status}"></i>${capitalize(status ?? "all")} <span>${isCounted && countText(sumCounts(states, status))}</span></a>`;
   });
   return html`<nav class="states" aria-label="States">${links}<div>${footer}
-<small>Counted at ${now.toISOString().slice(11, 19)} UTC${selection.error !== undefined && ", with any error"}</small></div></nav>`;
+<small>Counted at ${timeElement(now, `${now.toISOString().slice(11, 19)} UTC`)}${selection.error !== undefined && ", with any error"}</small></div></nav>`;
 }

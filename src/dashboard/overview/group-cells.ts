@@ -2,7 +2,7 @@
 import type { MainTenants } from "../../admin/sql/main-tenants.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { formatCount, relativeTime } from "../ui/widgets.js";
+import { formatCount, relativeTime, timeElement } from "../ui/widgets.js";
 
 /** A list of one tenant's jobs needs no column of tenants. */
 export const hasTenants = (groups: readonly MainTenants[], { tag }: JobsQuery): boolean =>
@@ -32,5 +32,5 @@ export const SAMPLE_CAPTION = html`<caption>Counted in a sample. Errors may have
 export function sinceCell({ now }: PageRequest, at: Date | null, isSample: boolean): Markup {
   const time = at?.toUTCString().replace(/^\w+, 0?(\d+ \w+) \d+ (\d+:\d+).*/, "$1 $2 UTC");
   const age = at && (isSample ? "unknown" : relativeTime(at, now));
-  return html`<td class="moment since">${age && html`${age} <small>${time}${isSample && " or earlier"}</small>`}</td>`;
+  return html`<td class="moment since">${age && html`${age} <small>${timeElement(at, time)}${isSample && " or earlier"}</small>`}</td>`;
 }

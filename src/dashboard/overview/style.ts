@@ -88,6 +88,7 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
   .figures small, .queues td small { display: block; }
   .part th { padding-left: 14px; }
   figcaption .title { width: 100%; }
+  .trend figcaption .title { padding-right: 140px; }
   .numbers :is(th, td) { padding: 7px 4px; font-size: 12px; }
   .stuck li { align-items: start; flex-wrap: wrap; row-gap: 6px; }
   .stuck form { width: 100%; padding-left: 32px; }

@@ -231,7 +231,8 @@ function optInForm(
   if (finishedAt !== null)
     return allow.has("delete") && jobActionForm(id, button("delete", "Delete"));
   if (hasStarted(job, steps) || !allow.has("reschedule")) return undefined;
-  return html`<details class="asks" id="reschedule"><summary>Reschedule</summary>${rescheduleForm(String(id), formatUtc(availableAt), String(availableAt.getTime()))}</details>`;
+  const fields = { job: `${id}`, runAt: formatUtc(availableAt), shown: `${Number(availableAt)}` };
+  return html`<details class="asks" id="reschedule"><summary>Reschedule</summary>${rescheduleForm(new URLSearchParams(fields))}</details>`;
 }
 
 /** A form that repeats steps, in a collapsed section that warns about duplicate side effects. */

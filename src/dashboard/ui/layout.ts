@@ -86,6 +86,7 @@ ${name && html`<b>${name}</b>`} ${environment && html`<span class="badge">${envi
       html`<a href="${href}"${href === currentLink && html` aria-current="page"`}>${text}</a>`,
   )}</nav>
 ${hasSearch && search}${searchSuggestions(defined)}
+<select id="zone" aria-label="Time zone" autocomplete="off" hidden><option>UTC</option></select>
 <label id="live" hidden><input type="checkbox"> Live</label>
 </header>`;
 }

@@ -1,4 +1,5 @@
 import { MENTIONS_SCRIPT } from "./mentions-script.js";
+import { ZONE_SCRIPT } from "./zone-script.js";
 
 /**
  * The auto-refresh script. While "Live" is checked, it refetches the page every ten seconds and
@@ -85,6 +86,7 @@ const refresh = async () => {
   const next = new DOMParser().parseFromString(await response.text(), "text/html");
   if (!next.querySelector("#live")) return location.reload();
   if (isInUse()) return;
+  showZone(next);
   document.title = next.title;
   const notice = pageIntervalSeconds() && main.querySelector(".notice[role=status]");
   if (notice) next.querySelector("main").prepend(notice.cloneNode(true));
@@ -128,4 +130,4 @@ main.addEventListener("click", (event) => {
 document.addEventListener("visibilitychange", schedulePoll);
 updateCheckbox();
 schedulePoll();
-${MENTIONS_SCRIPT}`;
+${ZONE_SCRIPT}${MENTIONS_SCRIPT}`;

@@ -11,6 +11,7 @@ const addMentions = async (link) => {
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   const reach = page.querySelector(".reach");
   if (!reach) throw new Error(page.querySelector("#live") ? page.querySelector("main p").textContent : "Reload the page.");
+  showZone(page);
   const rows = mentions.querySelector("tbody");
   if (rows) rows.append(...page.querySelectorAll("tbody tr"));
   else link.parentNode.before(...page.querySelectorAll("table"));

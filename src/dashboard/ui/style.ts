@@ -33,13 +33,14 @@ h1, th, td, dd, code, pre, .error, a, bdi, small, time { unicode-bidi: isolate; 
 .skip:focus { clip-path: none; width: auto; height: auto; padding: 8px; background: var(--card); z-index: 1; }
 
 header { display: flex; align-items: center; gap: 8px; background: var(--card); border-bottom: 1px solid var(--line); padding: 0 max(16px, 50vw - 680px); }
-.app { display: flex; align-items: center; gap: 8px; min-width: 0; margin: 0 16px 0 0; overflow-wrap: anywhere; }
+.app { display: flex; flex: none; align-items: center; gap: 8px; min-width: 0; max-width: 30%; margin: 0 16px 0 0; overflow-wrap: anywhere; }
 .app img { flex: none; }
 .app .badge { color: var(--ink); background: var(--tint); border-color: var(--line); white-space: normal; }
 header nav { display: flex; flex: 1 1 auto; flex-wrap: wrap; gap: 0 14px; }
 header a { padding: 12px 0 10px; border-bottom: 2px solid transparent; color: var(--soft); white-space: nowrap; }
 header a:hover { color: var(--ink); text-decoration: none; }
 header a[aria-current] { color: var(--ink); border-color: var(--link); font-weight: 600; }
+#zone { flex: none; max-width: 110px; font: inherit; color: var(--soft); background: var(--card); border: 0; padding: 4px 0; text-overflow: ellipsis; }
 #live { white-space: nowrap; color: var(--soft); }
 #live input { vertical-align: -2px; margin: 0; }
 #live.lost { color: var(--bad); }
@@ -123,7 +124,7 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
   .job-head:has(.button) h1 { flex-basis: 100%; }
   .narrow { display: block; }
   header { flex-wrap: wrap; gap: 0 8px; padding-top: 10px; }
-  .app { flex: 1; }
+  .app { flex: 1; max-width: none; }
   header nav { order: 1; flex: 1 0 100%; gap: 0 18px; padding: 4px 0; }
   header a { padding: 6px 0 4px; }
   th, td { padding: 7px 6px; }

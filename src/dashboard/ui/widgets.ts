@@ -60,13 +60,17 @@ export const button = (action: string, text: string, label?: string): Markup =>
 export const hiddenInput = (name: string, value: string): Markup =>
   html`<input type="hidden" name="${name}" value="${value}">`;
 
+/** Renders a time that the script shows in the chosen zone. `text` must be that time in UTC. */
+export const timeElement = (at: Date, text = formatUtc(at)): Markup =>
+  html`<time datetime="${at.toISOString()}">${text}</time>`;
+
 /** Renders a relative time, with the absolute time as a tooltip. */
 export const relativeTime = (at: Date, now: Date): Markup =>
   html`<time datetime="${at.toISOString()}" title="${formatUtc(at)}">${formatRelativeTime(at, now)}</time>`;
 
 /** Renders an absolute time followed by the relative time. */
 export const absoluteTime = (at: Date, now: Date): Markup =>
-  html`<time datetime="${at.toISOString()}">${formatUtc(at)}</time> <small>${formatRelativeTime(at, now)}</small>`;
+  html`${timeElement(at)} <small>${formatRelativeTime(at, now)}</small>`;
 
 /** Renders a job's progress as text, with a bar if the total is known. */
 const progressBar = (progress: Progress | null): Markup | null =>
@@ -100,7 +104,7 @@ export const ACTIONS_BY_STATUS: Readonly<Record<JobState, readonly ActionButton[
 };
 
 /** A page with only a message. */
-export const messagePage = (status: number, title: string, text: string): Page => ({
+export const messagePage = (status: number, title: string, text: HtmlValue): Page => ({
   status,
   title,
   content: html`<h1>${title}</h1><p>${text}</p>`,

@@ -1,0 +1,52 @@
+/**
+ * Shows times in the browser's zone, or in UTC. It rewrites only marked elements, never users' text.
+ * Each part of a `<time>` is replaced from `datetime`, which keeps the server's format and can be
+ * repeated. A text without a time of day is an age or a day in UTC, and stays.
+ *
+ * A field shows no offset, which would be stale once its date is edited, except in the second pass
+ * of an hour that daylight saving time repeats.
+ */
+export const ZONE_SCRIPT = String.raw`
+const zoneSwitch = document.querySelector("#zone");
+const localZone = (window.FormDataEvent && Intl.DateTimeFormat().resolvedOptions().timeZone) || "UTC";
+let zone = localStorage.getItem("drizzle-queue-zone") === "UTC" ? "UTC" : localZone;
+const inZone = (text, at) => {
+  if (!/\d\d:\d\d/.test(text)) return text;
+  const minutes = zone === "UTC" ? 0 : -Math.round(at.getTimezoneOffset());
+  const clock = new Date(Number(at) + minutes * 60000);
+  const [weekday, day, month, , time] = clock.toUTCString().split(/,? /);
+  const offset = (minutes < 0 ? "-" : "+") + new Date(Math.abs(minutes) * 60000).toJSON().slice(11, 16);
+  return text
+    .replace(/[+-]?\d{4,}-\d\d-\d\d/, clock.toJSON().split("T")[0])
+    .replace(/\b(Mon|Tue|Wed|Thu|Fri|Sat|Sun)\b/, weekday)
+    .replace(/\b\d\d? (Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)\b/, Number(day) + " " + month)
+    .replace(/\d\d:\d\d/, time.slice(0, 5))
+    .replace(/UTC|(?<= )[+-]\d\d:\d\d/, zone === "UTC" ? zone : offset);
+};
+const showZone = (root) => {
+  for (const time of root.querySelectorAll("time[datetime]")) {
+    const at = new Date(time.dateTime);
+    time.textContent = inZone(time.textContent, at);
+    if (time.title) time.title = inZone(time.title, at);
+  }
+  for (const name of root.querySelectorAll("[data-zone]")) name.textContent = name.textContent.replace(/[^()]+/, zoneSwitch.selectedOptions[0].text);
+  for (const field of root.querySelectorAll("input[data-time]")) {
+    const at = new Date(field.dataset.time);
+    const text = inZone(field.dataset.time.replace("T", " ").replace(/(\.000)?Z/, " UTC"), at);
+    const [date, time] = text.split(" ");
+    field.defaultValue = zone !== "UTC" && new Date(date + "T" + time) - at === 0 ? date + " " + time : text;
+  }
+};
+document.addEventListener("formdata", ({ target, formData }) => {
+  const takesTime = target.querySelector("[data-zone]") || /since|until/i.test(formData.get("q"));
+  if (takesTime && zone !== "UTC") formData.set("zone", zone);
+}, true);
+zoneSwitch.add(new Option(localZone.split("/").pop().replaceAll("_", " "), localZone), 0);
+zoneSwitch.value = zone;
+zoneSwitch.hidden = localZone === "UTC";
+zoneSwitch.onchange = () => {
+  localStorage.setItem("drizzle-queue-zone", (zone = zoneSwitch.value));
+  showZone(document);
+};
+showZone(document);
+`;
