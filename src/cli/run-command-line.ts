@@ -18,7 +18,7 @@ import { getBuiltApp } from "./loader/built-app.js";
 import { unloadBunEnvFiles } from "./project/env-files.js";
 import { readSettings } from "./project/settings.js";
 import { addFlagsToAdvice } from "./terminal/advice.js";
-import { detectTerminal, isolateRtlText } from "./terminal/output.js";
+import { detectTerminal, isolateRtlText, toPrintable } from "./terminal/output.js";
 
 /** 0: success. 1: the command found a problem. 2: the command could not run or finish. */
 type ExitCode = 0 | 1 | 2;
@@ -168,6 +168,13 @@ async function executeCommand(
     result = await command.run(context);
     return result;
   } finally {
+    const queues = command.usage.startsWith("<queue>") ? args : [values["queue"] ?? []].flat();
+    const app = { jobs: {}, tables: target.tables };
+    for (const name of queues) {
+      const { explainJobAsQueue } = await import("../admin-shared/job-as-queue.js");
+      const hint = opened[0] && (await explainJobAsQueue(opened[0].db, app, String(name)));
+      if (hint) process.stderr.write(`${toPrintable(hint)}\n`);
+    }
     if (result?.keepsRunning !== true) await Promise.all(opened.map((queue) => queue.close()));
   }
 }

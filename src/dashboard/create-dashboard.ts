@@ -95,10 +95,19 @@ export interface DashboardOptions<Scheduled = CronSchedules> {
    * - `delete`: permanently delete a finished job.
    * - `edit-payload`: requeue a job with a corrected payload. Requires `showPayloads`.
    * - `run-schedule`: enqueue a schedule's job now. `db` must support transactions.
+   * - `set-limit`: change a limit, and throttle a queue or limit key. Undoing either needs no entry.
    * @default []
    */
   readonly allow?:
-    | readonly ("enqueue" | "send" | "reschedule" | "delete" | "edit-payload" | "run-schedule")[]
+    | readonly (
+        | "enqueue"
+        | "send"
+        | "reschedule"
+        | "delete"
+        | "edit-payload"
+        | "run-schedule"
+        | "set-limit"
+      )[]
     | undefined;
   /**
    * The worker's `schedules`, which `run-schedule` needs for schedules defined in code.
@@ -247,9 +256,7 @@ function createFormDeps(
 function parseAllow(allow: readonly string[] = []): ReadonlySet<string> {
   if (Array.isArray(allow) && allow.every((action) => OPT_IN_ACTIONS.includes(action)))
     return new Set(allow);
-  throw usageError(
-    'createDashboard(): allow must be an array of "enqueue", "send", "reschedule", "delete", "edit-payload" or "run-schedule".',
-  );
+  throw usageError(`createDashboard(): allow must be an array of ${OPT_IN_ACTIONS.join(", ")}.`);
 }
 
 const ACCESS_DENIED_TEXT = "You do not have permission to view this dashboard.";

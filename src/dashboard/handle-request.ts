@@ -1,5 +1,6 @@
 /** Routes a request to a page or an action, with CSRF checks and security headers. */
 import { userFacingMessage } from "../admin-shared/format.js";
+import { explainJobAsQueue } from "../admin-shared/job-as-queue.js";
 import { eventError } from "../base/event-error.js";
 import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
 import { isQueueError, QueueError, usageError } from "../errors.js";
@@ -16,6 +17,7 @@ import { isJobList, pinRelativeTimes, withFilterForm } from "./jobs/filter-form.
 import { jobsPage, recentJobsPage } from "./jobs/jobs-page.js";
 import { isMentionsPage, mentionsPage } from "./jobs/mentions-section.js";
 import { searchPage } from "./jobs/search-page.js";
+import { addLimitForm } from "./limits/limit-forms.js";
 import { limitsPage } from "./limits/limits-page.js";
 import { activityPage } from "./overview/activity-page.js";
 import { overviewPage, queuesPage } from "./overview/overview-page.js";
@@ -29,7 +31,7 @@ import {
   type Route,
 } from "./request.js";
 import { jobPage } from "./run/job-page.js";
-import { type Markup, markupToString } from "./ui/html.js";
+import { html, type Markup, markupToString } from "./ui/html.js";
 import { encodeResults, layout } from "./ui/layout.js";
 import { REFRESH_SCRIPT } from "./ui/live-script.js";
 import { STYLE } from "./ui/style.js";
@@ -82,7 +84,8 @@ export async function handleRequest(
   try {
     const denied = checkAccess(request, page, route);
     if (denied !== undefined) return await send(denied);
-    if (request.method !== "POST") return await send(await renderRoute(page, route));
+    const shown = request.method !== "POST" && (await renderRoute(page, route));
+    if (shown) return await send(await addQueueHint(page, shown));
     if (isFormName(route.page))
       return await send(await postJsonForm(request, page, route.page, onError));
     query.delete("told");
@@ -93,8 +96,23 @@ export async function handleRequest(
     return await send(await postAction(page, route, { form, token, onError }), token);
   } catch (error) {
     onError(error);
-    return send(withRescheduleForm(withFilterForm(errorPage(error), page, error), page, form));
+    const failure = addLimitForm(withFilterForm(errorPage(error), page, error), page, form, error);
+    const posted = failure.status === 400 && getPostedQueue(form);
+    if (posted) return send(await addQueueHint(page, failure, posted));
+    return send(withRescheduleForm(failure, page, form));
   }
+}
+
+const getPostedQueue = (form: URLSearchParams) =>
+  /-(queue|throttle|limit)$/.test(String(form.get("action"))) && form.get("name");
+
+/** Names a job's queue, if the filter or the last form gave the job's name as a queue. */
+async function addQueueHint(from: PageRequest, page: Page | Response, posted?: string) {
+  const told = /\.queue-(.+)/s.exec(from.query.get("told") ?? "")?.[1];
+  const name = posted ?? told ?? getQueryParam(from.query, "queue");
+  const hint = name && (await explainJobAsQueue(from.db, from.appQueue, name));
+  if (!hint || page instanceof Response) return page;
+  return { ...page, content: html`<p class="remark">${hint}</p>${page.content}` };
 }
 
 const redirect = (location: string): Response =>
@@ -113,7 +131,8 @@ async function postAction(
   const result =
     preview ?? (await submitOnce(page, submission, () => performAction(page, form, route)));
   if (typeof result === "object") return result;
-  page.query.set("told", result ?? REPEATED);
+  const job = page.defined.names.find((name) => name === getPostedQueue(form));
+  page.query.set("told", `${result ?? REPEATED}${job === undefined ? "" : `.queue-${job}`}`);
   return redirect(`?${page.query.toString()}`);
 }
 

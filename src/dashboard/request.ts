@@ -18,6 +18,7 @@ import type { TableNames } from "../db/table-names.js";
 import type { JobContext } from "../define/job-context.js";
 import type { JobDefinition, JobMap } from "../define/job-definition.js";
 import type { Schemas } from "../define/messages.js";
+import type { CheckedLimits } from "../define/queue-limits.js";
 import type { Enqueued } from "../enqueue/types.js";
 import { type QueueError, usageError } from "../errors.js";
 import type { ValidSchedule } from "../features/schedules/define.js";
@@ -38,6 +39,7 @@ export const OPT_IN_ACTIONS: readonly string[] = [
   "delete",
   "edit-payload",
   "run-schedule",
+  "set-limit",
 ];
 
 /** Whether the user may perform one of the {@link OPT_IN_ACTIONS}. */
@@ -48,6 +50,7 @@ export const mayUse = ({ mayAct, allow }: PageRequest, action: string): boolean 
 export interface AppQueue extends ActionReporter {
   readonly jobs: JobMap;
   readonly tables: TableNames;
+  readonly limits?: CheckedLimits | undefined;
   readonly messages?: Schemas;
   readonly jobContext?: JobContext | undefined;
   readonly maxPayloadBytes?: number;

@@ -88,12 +88,15 @@ test.each<[Partial<StoredJob>, Partial<JobDiagnostics>, string[]]>([
   [
     {},
     { ahead: 3, throttledUntil: secondsFromNow(9), limit: { ...limit, running: 5 } },
-    ["held: .* snoozed job.$", "limited: .* running. Due jobs ahead of it for its queue: 3.$"],
+    [
+      "held: .* is throttled until [^.]*.$",
+      "limited: .* running. Due jobs ahead of it for its queue: 3.$",
+    ],
   ],
   [
     { availableAt: secondsFromNow(5) },
     { ahead: 3, throttledUntil: secondsFromNow(9) },
-    ["scheduled: ", "held: .* snoozed job.$"],
+    ["scheduled: ", "held: .* is throttled until [^.]*.$"],
   ],
   [
     { isBlocked: true },

@@ -13,6 +13,7 @@ import { insertRun } from "../support/long-run.js";
 
 const queue = createQueue({
   jobs: { report: defineJob({ payload: z.object({ month: z.number() }) }) },
+  limits: { default: { running: 5 } },
   messages: { approved: z.object({ by: z.string() }) },
 });
 
@@ -42,6 +43,7 @@ const SEED_SQL = `
   insert into queue_schedules (name, last_due_at, next_due_at, last_job_id)
   select name, now(), now() + interval '1 hour', id from (values ('nightly', 1), ('hourly', 2), ('weekly', 999)) as schedule(name, id);
   update queue_jobs set locked_by = 'host:1:a', started_at = now() where id = 4;
+  insert into queue_limits (queue, of_queue, limit_key, held_until) values ('x', 'default', 'acme', now() + interval '1 hour');
   insert into queue_controls (queue, paused_at) values ('mails', now());
   insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
   values (1, date_trunc('minute', now()) - interval '2 minutes', 'default', 'report', 29, 1, 2, '{0,4,8}', '{0,0,12}'),
@@ -63,6 +65,7 @@ const PATHS = [
   "/queues",
   "/limits",
   "/schedules",
+  "/limits?told=throttled-1.until-1900000000000.idle",
   "/definitions",
   "/enqueue?name=report",
   "/edit-payload?job=1&name=report",
@@ -83,7 +86,7 @@ beforeAll(async () => {
     basePath: "/",
     authorize: () => true,
     showPayloads: true,
-    allow: ["enqueue", "send", "reschedule", "delete", "edit-payload", "run-schedule"],
+    allow: ["enqueue", "send", "reschedule", "delete", "edit-payload", "run-schedule", "set-limit"],
     schedules: { nightly: { job: "report", cron: "0 3 * * *", payload: { month: 1 } } },
   });
   server = createServer(nodeListener(dashboard)).listen(0, "127.0.0.1");

@@ -78,7 +78,7 @@ test("a limit key links to a paginated job list whose bulk actions affect only t
   const extractLink = (body: string, link: RegExp): string =>
     `/jobs${link.exec(body)?.[1]?.replaceAll("&amp;", "&")}`;
   const count = async (path: string) => (await browser.get(path)).text.match(/sync #/g)?.length;
-  const { body } = await browser.get();
+  const { body } = await browser.get("/limits");
   const waiting = extractLink(body, /(\?[^"]*limitKey[^"]*)">51</);
   expect(await count(extractLink(body, /(\?[^"]*)">2 of 2</))).toBe(2);
   expect(await count(waiting)).toBe(50);

@@ -35,6 +35,11 @@ beforeAll(async () => {
      from unnest(array[$1::text, $1 || 'drain']) as worker`,
     [HOSTILE],
   );
+  await fixture.rows(
+    `insert into queue_limits (queue, of_queue, limit_key, held_until, max_running)
+     values ('throttle', $1, $1, now() + interval '1 hour', null), ($1, null, null, null, 3)`,
+    [HOSTILE],
+  );
   await fixture.rows("insert into queue_controls values ($1, now())", [HOSTILE]);
   await fixture.rows(
     `insert into queue_steps (job_id, kind, name, message, key, ended_at, value, children)
@@ -66,6 +71,11 @@ test.each<[path: string, isShown: boolean]>([
   ["/schedules", true],
   ["/workers", true],
   ["/queues", true],
+  ["/limits", true],
+  [
+    `/limits?name=${query}&key=${query}&unit=${query}&told=throttled-1.until-1900000000000.${query}`,
+    true,
+  ],
   ["/activity", true],
   [`/activity?sort=${query}`, true],
   [`/activity?period=hour&name=${query}&queue=${query}`, true],
@@ -80,14 +90,30 @@ test.each<[path: string, isShown: boolean]>([
   [`/jobs?status=failed&after=${query}`, false],
   [`/${query}`, false],
 ])("escapes job data, worker data and URL parameters at %s", async (path, isShown) => {
-  const page = extractBody((await browse(fixture, { showPayloads: true }).get(path)).body);
+  const browser = browse(fixture, { showPayloads: true, allow: ["set-limit"] });
+  expectEscaped((await browser.get(path)).body, isShown);
+});
+
+test.each(["set-throttle", "set-limit"])(
+  "escapes what was typed into a refused %s",
+  async (action) => {
+    const fields = ["name", "key", "for", "unit", "running", "keystarts"];
+    const form = { action, ...Object.fromEntries(fields.map((field) => [field, HOSTILE])) };
+    const { status, body } = await browse(fixture, { allow: ["set-limit"] }).post("/limits", form);
+    expect(status).toBe(400);
+    expectEscaped(body, true);
+  },
+);
+
+function expectEscaped(body: string, isShown: boolean): void {
+  const page = extractBody(body);
   expect(page.length).toBeGreaterThan(500);
   expect(page.includes("&quot;&#39;&gt;&lt;/script&gt;")).toBe(isShown);
   // After removing well-formed tags, no angle brackets may remain.
   const tag = /<\/?[a-z][a-z0-9]*(?: [a-z-]+(?:="[^"<>]*")?)*>/g;
   expect(page.replaceAll(tag, "").match(/.{0,40}[<>].{0,40}/)).toBeNull();
   expect(page).not.toContain('onclick="');
-});
+}
 
 test("replaces bidi control characters in visible text, but keeps them in form values", async () => {
   const { body } = await browse(fixture, { showPayloads: true }).get();

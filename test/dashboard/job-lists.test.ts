@@ -108,6 +108,8 @@ test.each([
   // The count is the same whether or not a worker has parked the jobs.
   for (const checkedAt of ["now()", "'infinity'"]) {
     await fixture.rows(`update queue_jobs set line_checked_at = ${checkedAt}`);
-    expect((await browse(fixture).get()).text).toContain("Clear throttle 3 ");
+    expect(`${(await browse(fixture).get("/limits")).text} `).toContain(
+      throttle === "queue" ? "Clear throttle 0 3 " : "Clear throttle 3 ",
+    );
   }
 });

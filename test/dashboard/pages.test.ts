@@ -41,7 +41,7 @@ describe("the overview", () => {
 
   test("shows limit keys at their concurrency limit, with the number of waiting jobs", async () => {
     await fixture.rows(keyAtLimitSql("<b>acme", 3));
-    const { text } = await browse(fixture).get();
+    const { text } = await browse(fixture).get("/limits");
     expect(text).toContain("&lt;b&gt;acme sync sync 2 at once 2 of 2 3");
   });
 

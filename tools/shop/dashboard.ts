@@ -9,7 +9,7 @@ export const DASHBOARD_OPTIONS = {
   basePath: "/",
   authorize: () => true,
   showPayloads: true,
-  allow: ["enqueue", "send", "reschedule", "delete", "edit-payload", "run-schedule"],
+  allow: ["enqueue", "send", "reschedule", "delete", "edit-payload", "run-schedule", "set-limit"],
   name: "Shop",
   environment: "production",
 } as const satisfies Omit<DashboardOptions, "db">;

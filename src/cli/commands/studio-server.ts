@@ -75,7 +75,7 @@ export const createStudio = (
       },
       actor: getOsUser,
       showPayloads: true,
-      allow: ["reschedule", "delete", ...(hasApp ? APP_ACTIONS : [])],
+      allow: ["reschedule", "delete", "set-limit", ...(hasApp ? APP_ACTIONS : [])],
       basePath: `/${token}`,
       authorize: (request) => findRejection(request, token) ?? access,
     }),

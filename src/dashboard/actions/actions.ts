@@ -8,6 +8,7 @@ import { toExecutor } from "../../admin-shared/arguments.js";
 import { checkJobRefs } from "../../admin-shared/job-tenants.js";
 import { usageError } from "../../errors.js";
 import { freeKey } from "../jobs/removed-jobs.js";
+import { submitLimitForm } from "../limits/limit-forms.js";
 import {
   describeFilter,
   type JobsQuery,
@@ -150,15 +151,16 @@ async function deleteJob(
   return encodeResults([answer === "deleted" && form.has("freeKey") ? "key_freed" : answer]);
 }
 
-/** Reschedules or deletes a single job, or runs a schedule, if the app has enabled that action. */
+/** Performs an action that the app must enable in `allow`. */
 async function performOptInAction(
   request: PageRequest,
   form: URLSearchParams,
   action: string,
 ): Promise<string | Page> {
   const { allow } = request;
-  const permission = action === "free-key" ? "delete" : action;
+  const permission = { "free-key": "delete", "set-throttle": "set-limit" }[action] ?? action;
   if (!allow.has(permission)) return notEnabledPage(permission);
+  if (permission === "set-limit") return submitLimitForm(request, form);
   if (action === "run-schedule") return runSchedule(request, form);
   const id = Number(form.get("job"));
   if (action === "free-key") return freeKey(request, form, id);
@@ -221,7 +223,7 @@ export async function performAction(
 ): Promise<string | Page> {
   const [submitted = "", scope] = (form.get("action") ?? "").split(":");
   const action = RENAMED_ACTIONS.get(submitted) ?? submitted;
-  if (["reschedule", "delete", "free-key", "run-schedule"].includes(action))
+  if (/^(reschedule|delete|free-key|run-schedule|set-limit|set-throttle)$/.test(action))
     return performOptInAction(request, form, action);
   const jobAction = JOB_ACTIONS.get(action);
   if (jobAction !== undefined) {

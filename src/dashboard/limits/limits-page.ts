@@ -1,18 +1,21 @@
-/**
- * The page of limits. It lists limit keys (such as tenants) that are at their
- * concurrency limit, temporary throttles, and limits that an operator has overridden.
- */
+/** The page of limits: each queue's limit, saturated limit keys, throttles and overrides. */
 
 import type { FullKey, StoredHold, StoredOverride } from "../../admin/index.js";
 import { type QueueCounts, readQueueCounts } from "../../admin/report/queue-counts.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
 import { type Count, describeCount, exactly } from "../../admin-shared/count.js";
 import { formatCommand } from "../../admin-shared/format.js";
-import { formatLimit, formatLimitTarget } from "../../features/limits/admin.js";
-import { countWaitingJobs, MAX_COUNTED_JOBS } from "../../features/limits/state-sql.js";
-import { COUNTED_JOBS, type JobsQuery, type Page, type PageRequest } from "../request.js";
+import { hasClaimLimit } from "../../define/queue-limits.js";
+import { formatLimit, formatLimitTarget, THROTTLE_NOTES } from "../../features/limits/admin.js";
+import {
+  countWaitingJobs,
+  MAX_COUNTED_JOBS,
+  readQueueLimits,
+} from "../../features/limits/state-sql.js";
+import { COUNTED_JOBS, type JobsQuery, mayUse, type Page, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
-import { button, relativeTime } from "../ui/widgets.js";
+import { absoluteTime, button, relativeTime } from "../ui/widgets.js";
+import { limitForm } from "./limit-forms.js";
 
 /**
  * Maximum rows shown for each kind of entry in the limits table: keys at their concurrency limit,
@@ -25,6 +28,8 @@ interface LimitRow extends Partial<Omit<StoredHold & StoredOverride, "queue" | "
   readonly queue: string;
   readonly limitKey: string | null;
   readonly saturated?: FullKey;
+  readonly running?: Count;
+  readonly current?: StoredOverride["limit"];
 }
 
 interface LimitRows {
@@ -33,16 +38,39 @@ interface LimitRows {
 }
 
 export async function limitsPage(request: PageRequest): Promise<Page> {
-  const counts = await readQueueCounts(toExecutor("dashboard", request.db), request.tables);
-  const table = limitTable(request, await readLimitRows(request, counts));
-  const content = html`<h1 id="limits">Limits</h1>
-${table || html`<p class="none">No limit key is at its limit, throttled or overridden.</p>`}`;
+  const { db, defined, query, now } = request;
+  const counts = await readQueueCounts(toExecutor("dashboard", db), request.tables);
+  const queues = [...new Set([...defined.queues, ...counts.queues.map(({ queue }) => queue)])];
+  const limits = await readCurrentLimits(request, queues);
+  const table = limitTable(request, await readLimitRows(request, counts, limits));
+  const [, untilMs, told = ""] = /\.until-(\d{13})(.*)/.exec(query.get("told") ?? "") ?? [];
+  const notes = Object.entries(THROTTLE_NOTES).filter(([note]) => told.split(".").includes(note));
+  const limited = limits.map(({ queue }) => queue);
+  const content = html`${untilMs && html`<p class="remark">The hold ends at ${absoluteTime(new Date(Number(untilMs)), now)}.${notes.map(([, text]) => ` ${text}`)}</p>`}<h1 id="limits">Limits</h1>
+${table || html`<p class="none">No queue is limited or throttled.</p>`}
+${mayUse(request, "set-limit") && [limitForm("set-throttle", queues, query), limited.length > 0 && limitForm("set-limit", limited, query)]}`;
   return { status: 200, title: "Limits", content };
+}
+
+/** Prefers the app's limits to the stored ones, which workers write only when they claim. */
+async function readCurrentLimits({ admin, appQueue, db }: PageRequest, queues: readonly string[]) {
+  const inApp = Object.values(appQueue.limits ? appQueue.jobs : {}).map(({ queue }) => queue);
+  const others = queues.filter((queue) => !inApp.includes(queue));
+  const stored = await readQueueLimits(toExecutor("dashboard", db), appQueue.tables, others);
+  const overrides = await admin.listOverrides(db);
+  return queues.flatMap((queue): LimitRow[] => {
+    const code = appQueue.limits?.[queue];
+    const set = overrides.find((each) => each.queue === queue && each.limitKey === null)?.limit;
+    const perKey = code?.perKey && { ...code.perKey, ...set?.perKey };
+    const current = code && hasClaimLimit(code) ? { ...code, ...set, perKey } : stored.get(queue);
+    return current ? [{ queue, limitKey: null, current }] : [];
+  });
 }
 
 async function readLimitRows(
   request: PageRequest,
   { counts, queues }: QueueCounts,
+  limits: readonly LimitRow[],
 ): Promise<LimitRows> {
   const { admin, db, tables } = request;
   const hasLimitKeys = counts.some(({ limited }) => limited > 0);
@@ -58,11 +86,12 @@ async function readLimitRows(
     await admin.listOverrides(db, listOptions),
   ];
   const rows = new Map<string, LimitRow>();
-  for (const each of lists.flatMap((list) => list.slice(0, MAX_ROWS_PER_QUERY))) {
+  for (const each of limits.concat(...lists.map((list) => list.slice(0, MAX_ROWS_PER_QUERY)))) {
     const target = JSON.stringify([each.queue, each.limitKey]);
-    rows.set(target, { ...rows.get(target), ...each });
+    const running = queues.find(({ queue }) => queue === each.queue)?.running ?? exactly(0);
+    rows.set(target, { ...rows.get(target), ...each, ...(each.limitKey === null && { running }) });
   }
-  const entries = [...rows.values()];
+  const entries = [...rows.values()].sort((a, b) => a.queue.localeCompare(b.queue));
   const executor = toExecutor("dashboard", db);
   const dueByKey = entries.length > 0 ? await countWaitingJobs(executor, tables, entries) : [];
   const countDue = ({ queue, limitKey }: LimitRow, jobs = 0): Count =>
@@ -93,16 +122,16 @@ function renderLimitRow(request: PageRequest, entry: LimitRow, waiting: Count): 
 <th scope="row"${limitKey === null && html` class="of-queue"`}>${link({ status: "queued" }, limitKey ?? "whole queue")}<small class="narrow">${queue}</small></th>
 <td class="wide">${queue}</td>
 <td>${renderOverrideAndThrottle(request, entry)}</td>
-<td class="end">${saturated && link(COUNTED_JOBS.running, `${saturated.running} of ${saturated.maxRunning}`)}</td>
+<td class="end">${saturated && link(COUNTED_JOBS.running, `${saturated.running} of ${saturated.maxRunning}`)}${entry.running && link(COUNTED_JOBS.running, describeCount(entry.running))}</td>
 <td class="end">${link(COUNTED_JOBS.due, describeCount(waiting))}</td>
 </tr>`;
 }
 
 /** Renders a row's limit override and throttle, each with a button that removes it. */
 function renderOverrideAndThrottle({ mayAct, now }: PageRequest, entry: LimitRow): Markup {
-  const { queue, limitKey, saturated, until, limit } = entry;
+  const { queue, limitKey, saturated, until, limit, current } = entry;
   const undoable = (text: Markup, action: string, label: string): Markup =>
     html`<div>${text} ${mayAct && html`<form method="post"><input type="hidden" name="name" value="${queue}">${limitKey !== null && html`<input type="hidden" name="key" value="${limitKey}">`}${button(action, label, `${label}: ${formatLimitTarget(entry)}`)}</form>`}</div>`;
-  return html`${limit ? undoable(html`<span>override: ${formatLimit(limit)}</span>`, "reset-limit", "Reset") : saturated && html`<div>${saturated.maxRunning} at once</div>`}
+  return html`${current && html`<div>${formatLimit(current)}</div>`}${limit ? undoable(html`<span>override: ${formatLimit(limit)}</span>`, "reset-limit", "Reset") : saturated && html`<div>${saturated.maxRunning} at once</div>`}
 ${until && undoable(html`<span><span class="badge paused">throttled</span> ends ${relativeTime(until, now)}</span>`, "clear-throttle", "Clear throttle")}`;
 }

@@ -10,10 +10,6 @@ export const OVERVIEW_CSS = `
 .part { border-top: 0; }
 .part > * { padding-top: 0; color: var(--soft); font-weight: 400; }
 .part th { padding-left: 24px; }
-.limits th:first-child { min-width: 6em; }
-.limits div { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 10px; }
-.limits div + div { margin-top: 8px; }
-.limits .of-queue { font-style: italic; font-weight: 400; }
 main:has(.queues) { max-width: 1392px; }
 .queues { margin-top: 12px; }
 .queues tbody th { min-width: 9em; }

@@ -121,6 +121,8 @@ const RESULT_MESSAGES: ReadonlyMap<string, string> = new Map([
   ["paused_unknown", "paused, but no job or worker uses this queue"],
   ["resumed", "resumed"],
   ["hold_ended", "no longer throttled"],
+  ["throttled", "throttled"],
+  ["limit_set", "limit changed"],
   ["limit_reset", "limit override removed"],
   ["unchanged", "already in that state: nothing was changed"],
 ]);

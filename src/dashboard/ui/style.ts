@@ -1,5 +1,6 @@
 import { SCHEDULES_CSS } from "../definitions/style.js";
 import { LIST_CSS } from "../jobs/list-style.js";
+import { LIMITS_CSS } from "../limits/style.js";
 import { ACTIVITY_CSS } from "../overview/activity-style.js";
 import { OVERVIEW_CSS } from "../overview/style.js";
 import { JOB_PAGE_CSS } from "../run/style.js";
@@ -135,4 +136,4 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
   .filter label { flex: 1 0 40%; flex-direction: column; align-items: stretch; gap: 2px; font-size: 12px; }
   .filter label input[name] { width: 100%; font-size: 16px; }
 }
-${OVERVIEW_CSS}${ACTIVITY_CSS}${WORKERS_CSS}${SCHEDULES_CSS}${JOB_PAGE_CSS}${LIST_CSS}`;
+${OVERVIEW_CSS}${ACTIVITY_CSS}${WORKERS_CSS}${SCHEDULES_CSS}${JOB_PAGE_CSS}${LIST_CSS}${LIMITS_CSS}`;

@@ -19,6 +19,7 @@ export const GRANTS = {
     ["activity", ALL_PRIVILEGES],
   ],
   "remove limit keys and throttles": [["limits", "select, delete"]],
+  "set throttles": [["limits", "select, insert"]],
   "write the journal": [["journal", ALL_PRIVILEGES]],
   "read the journal": [["journal", "select"]],
   "write output": [["output", "select, insert, delete"]],

@@ -49,6 +49,7 @@ export const ROLES: Readonly<Record<Role, Operations>> = {
     "remove schedules",
     "pause queues or change limits",
     "remove limit keys and throttles",
+    "set throttles",
     "delete jobs",
     "erase tenants",
   ],

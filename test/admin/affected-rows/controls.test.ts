@@ -46,6 +46,11 @@ test.each([
   },
 );
 
+test("setThrottle changes no other throttle, not even the same queue's", () =>
+  expectRows(() => admin.setThrottle(db, { queue: "api" }, { duration: { hours: 1 } }), {
+    unchanged: [throttle("api", ""), throttle("other", ""), throttle("api", "acme"), pause("api")],
+  }));
+
 test("deleting a form's receipt also deletes old ones, but no recent one and no message", () => {
   const message = (name: string, key: string) =>
     row("messages", { name, key: "", value: 1, idempotency_key: key });

@@ -99,6 +99,7 @@ const ARGUMENTS: Readonly<Record<string, readonly string[]>> = {
   "resume-queue": ["paused"],
   "set-limit": ["llm --running 2"],
   "reset-limit": ["llm"],
+  "set-throttle": ["llm --for 1h"],
   "clear-throttle": ["llm"],
   "pause-schedule": ["nightly"],
   "resume-schedule": ["paused"],

@@ -273,6 +273,8 @@ test("the operator role pauses, changes limits, runs a schedule, deletes and era
   expect(await admin.pauseSchedule(db, "yearly")).toBe("paused");
   await admin.setLimit(db, { queue: "fair", limitKey: "acme" }, { running: 2 });
   expect(await admin.listOverrides(db)).toHaveLength(1);
+  await admin.setThrottle(db, { queue: "fair", limitKey: "acme" }, { duration: { hours: 1 } });
+  expect(await admin.clearThrottle(db, { queue: "fair", limitKey: "acme" })).toBe(true);
   expect(await admin.clearThrottle(db, { queue: "limited", limitKey: "throttled" })).toBe(true);
 
   const browser = browse({ ...fixture, db }, { queue, schedules, allow: ["run-schedule"] });

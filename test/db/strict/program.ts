@@ -255,6 +255,9 @@ async function operate(app: App): Promise<void> {
   expect(await admin.pauseQueue(db, "default")).toBe("paused");
   expect(await admin.resumeQueue(db, "default")).toBe(true);
   await admin.setLimit(db, { queue: "limited", limitKey: tenant }, { running: 2 });
+  const held = { queue: "limited", limitKey: text };
+  const { until } = await admin.setThrottle(db, held, { duration: { days: 30 } });
+  expect(await admin.listThrottles(db, held)).toEqual([{ ...held, until }]);
   expect(await admin.clearThrottle(db, { queue: "limited", limitKey: text })).toBe(true);
 }
 

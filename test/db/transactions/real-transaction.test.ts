@@ -53,6 +53,7 @@ const WRITES: Readonly<Record<string, (tx: Tx) => Promise<unknown>>> = {
   resumeSchedule: (tx) => admin.resumeSchedule(tx, "a"),
   pauseUserSchedule: (tx) => admin.pauseUserSchedule(tx, { name: "plain", key: "a" }),
   setLimit: (tx) => admin.setLimit(tx, { queue: "default" }, null),
+  setThrottle: (tx) => admin.setThrottle(tx, { queue: "default" }, { duration: { hours: 1 } }),
   clearThrottle: (tx) => admin.clearThrottle(tx, { queue: "default" }),
 };
 

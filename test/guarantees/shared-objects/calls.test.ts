@@ -140,6 +140,7 @@ const ADMIN_ROWS: Record<string, (() => unknown[])[]> = {
   runSchedule: [() => ["daily", { schedules: schedules() }]],
   runUserSchedule: [() => [scheduleKey("on")]],
   setLimit: [() => [{ queue: "default" }, { running: 2 }]],
+  setThrottle: [() => [{ queue: "other" }, { duration: { hours: 1 } }]],
   skip: [() => [ref(blocking)]],
   skipMany: [() => [[ref(blocking)]]],
   updateJob: [

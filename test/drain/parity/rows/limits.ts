@@ -3,6 +3,7 @@ import {
   type Action,
   ALL_RUNNERS,
   addSecond,
+  addWitness,
   deploy,
   done,
   hangElsewhere,
@@ -10,6 +11,7 @@ import {
   type Row,
   runUntil,
   secondDone,
+  someJob,
   WAITING,
 } from "./row.js";
 
@@ -79,6 +81,26 @@ export const LIMIT_ROWS: readonly Row[] = [
     before: addSecond("rated"),
     change: (op) => op.admin.setLimit(op.db, { queue: "rated" }, { running: 2 }),
     effect: secondDone("rated"),
+    slowOn: ALL_RUNNERS,
+  },
+  {
+    name: "throttle a queue",
+    app: { jobs: ["plain", "witness"] },
+    change: inTurn(
+      (op) => op.admin.setThrottle(op.db, { queue: "default" }, { duration: HOUR }),
+      (op) => op.add("plain"),
+      addWitness(3),
+    ),
+    effect: `${done("witness")} and ${someJob("name = 'plain' and lease_version = 0")}`,
+  },
+  {
+    name: "throttle a key until a time that passes",
+    app: keyedFreely,
+    change: inTurn(
+      (op) => op.admin.setThrottle(op.db, KEY, { duration: { seconds: 3 } }),
+      (op) => op.add("keyed"),
+    ),
+    effect: done("keyed", "started_at > created_at + interval '1 second'"),
     slowOn: ALL_RUNNERS,
   },
   {
