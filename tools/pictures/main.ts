@@ -65,9 +65,9 @@ const REPORT_PAGES = {
   "run-done": "done",
 } as const;
 
-/** `{waiting}` stands for the id of a mail that waits behind a rate limit. */
+/** `{waiting}` stands for the id of a mail that waits behind a rate limit, `{counts}` for earlier counts. */
 const SHOP_PAGES: Pages = {
-  overview: "",
+  overview: "?counts={counts}",
   queues: "queues",
   workers: "workers",
   limits: "limits",
@@ -116,13 +116,19 @@ async function showShop(): Promise<void> {
   await fillShop(db, { jobs: 300_000 });
   const waiting = String((await findLandmarks(db)).get("mail behind a rate limit"));
   await using _workers = await runLive(db);
-  // Let the workers reach their limits, and the first order arrive.
-  await sleep(5_000);
+  const dashboard = createDashboard({ ...DASHBOARD_OPTIONS, db });
+  // Count the backlogs as a live tab does, until the workers have reported a whole minute.
+  let counts = "";
+  for (let reading = 0; reading < 5; reading++) {
+    const response = await dashboard(new Request(`http://127.0.0.1/?counts=${counts}`));
+    counts = /data-counts="([^"]*)"/.exec(await response.text())?.[1] ?? "";
+    await sleep(30_000);
+  }
   const pages = Object.entries(SHOP_PAGES).map(([name, address]) => [
     name,
-    address.replace("{waiting}", waiting),
+    address.replace("{waiting}", waiting).replace("{counts}", counts),
   ]);
-  await show(createDashboard({ ...DASHBOARD_OPTIONS, db }), Object.fromEntries(pages));
+  await show(dashboard, Object.fromEntries(pages));
 }
 
 /** Takes the wanted screenshots of the pages, or serves them if `--serve` is given. */
