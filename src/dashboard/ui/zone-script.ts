@@ -3,8 +3,7 @@
  * Each part of a `<time>` is replaced from `datetime`, which keeps the server's format and can be
  * repeated. A text without a time of day is an age or a day in UTC, and stays.
  *
- * A field shows no offset, which would be stale once its date is edited, except in the second pass
- * of an hour that daylight saving time repeats.
+ * A field has an offset only if it is ambiguous without one, since a new date may need another.
  */
 export const ZONE_SCRIPT = String.raw`
 const zoneSwitch = document.querySelector("#zone");
