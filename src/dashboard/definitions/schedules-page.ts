@@ -70,26 +70,37 @@ function actionsCell(
   return html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${keyField}${runButton}${button(action, label, `${label} ${scheduleLabel}`)}</form></td>`;
 }
 
-function scheduleRow(request: PageRequest, schedule: Schedule, job: LatestJob): Markup {
-  const { now, paths, mayAct } = request;
-  const { name, nextDueAt, lastJobId: id, pausedAt = null } = schedule;
+function nameCell(schedule: Schedule, now: Date): Markup {
+  const { name, nextDueAt, pausedAt = null } = schedule;
   const user = "key" in schedule ? schedule : undefined;
   const overdue = user
     ? "Overdue: no scheduler with userSchedules: true is running for this job."
     : "Overdue: no scheduler is running, or the schedule was removed from the code.";
   const problem = isOverdue({ pausedAt, nextDueAt }, now) ? overdue : user?.lastError;
+  return html`<th scope="row">${name}${user && html` <small>${formatKey(user.key)}</small>`}${pausedBadge(pausedAt, now)}
+${problem && html`<span class="error">${problem}</span>`}</th>`;
+}
+
+/** Only the latest job is stored, so the link to the others says that it selects them by name. */
+function latestJobCell(request: PageRequest, schedule: Schedule, job: LatestJob): Markup {
+  const { now, paths, schedules } = request;
+  const id = schedule.lastJobId;
+  const name = "key" in schedule ? schedule.name : (schedules.get(schedule.name)?.job ?? job?.name);
+  return html`<td>${id === null ? "None yet" : html`<a href="${paths.to({ page: "job", id })}">#${id}</a> ${describeOutcome(job, now)}`}
+${name && html`<small class="reason"><a href="${paths.listUrl({ name })}">All ${name} jobs</a></small>`}</td>`;
+}
+
+function scheduleRow(request: PageRequest, schedule: Schedule, job: LatestJob): Markup {
+  const { now, mayAct } = request;
+  const { name, nextDueAt, pausedAt = null } = schedule;
   const lastDueAt = getLastOccurrence({ ...schedule, pausedAt });
-  // Only the latest job is stored, so the link to the others says that it selects them by name.
-  const jobName = user?.name ?? request.schedules.get(name)?.job ?? job?.name;
   return html`<tr>
-<th scope="row">${name}${user && html` <small>${formatKey(user.key)}</small>`}${pausedBadge(pausedAt, now)}
-${problem && html`<span class="error">${problem}</span>`}</th>
+${nameCell(schedule, now)}
 <td>${pausedAt === null && nextDueAt && relativeTime(nextDueAt, now)}</td>
 <td class="wide">${schedule.cron && html`<code>${schedule.cron}</code> <small>${describeZoneAndBounds(schedule)}</small>`}</td>
 <td class="wide">${lastDueAt && relativeTime(lastDueAt, now)}</td>
-<td>${id === null ? "None yet" : html`<a href="${paths.to({ page: "job", id })}">#${id}</a> ${describeOutcome(job, now)}`}
-${jobName && html`<small class="reason"><a href="${paths.listUrl({ name: jobName })}">All ${jobName} jobs</a></small>`}</td>
-${mayAct && actionsCell(request, pausedAt, name, user?.key)}
+${latestJobCell(request, schedule, job)}
+${mayAct && actionsCell(request, pausedAt, name, "key" in schedule ? schedule.key : undefined)}
 </tr>`;
 }
 
