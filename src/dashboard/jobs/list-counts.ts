@@ -46,14 +46,16 @@ export async function loadListCounts(
   const capped = { ...head, ...backlog };
   const exact = request.query.get("count") === "all" ? await countExactly(request, selection) : {};
   if ((error ?? phase ?? retrying) !== undefined) {
-    const isDueList = phase === "due" && (error ?? retrying ?? exact.queued) === undefined;
-    const counted = (isDueList && due) || sumCounts(exact, status);
+    const counted = (isPlainDueList(selection) && !exact.queued && due) || sumCounts(exact, status);
     return { total: chooseTotal(request, page, counted), states: capped };
   }
   const states = { ...capped, ...exact, ...(status === undefined && countPage(request, page)) };
   const total = chooseTotal(request, page, sumCounts(states, status));
   return { total, states: { ...states, ...(status && { [status]: total }) } };
 }
+
+const isPlainDueList = ({ phase, error, retrying }: JobsQuery): boolean =>
+  phase === "due" && (error ?? retrying) === undefined;
 
 /** Counts nothing unless the page is the whole list. */
 function countPage(request: PageRequest, page: ScannedJobPage): StateCounts {

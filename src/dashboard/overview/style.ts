@@ -74,6 +74,9 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .plot .each span { display: flex; flex: 1; justify-content: center; min-width: 0; }
 .numbers :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
 
+@media (max-width: 900px) {
+  .queues .wide { display: none; }
+}
 @media (max-width: 640px) {
   .figures { grid-template-columns: repeat(4, auto); }
   .figures div { padding: 8px; }
