@@ -122,8 +122,7 @@ export interface DashboardOptions<Scheduled = CronSchedules> {
   readonly showPayloads?: boolean | undefined;
   /**
    * The options that your health route passes to `listProblems`. The overview then raises an alarm
-   * for the same problems as the route. `timeout` has no effect here.
-   * @default the defaults of `listProblems`
+   * for the same problems as the route. `timeout` has no effect here. @default {}
    */
   readonly problems?: ProblemOptions | undefined;
   /**

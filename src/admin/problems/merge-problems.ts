@@ -11,6 +11,21 @@ export function fromFinding({ fact, remedy, ...rest }: Finding): Report {
   return { ...rest, description: [fact], remedy: [remedy] };
 }
 
+/** The route may have other thresholds than `doctor`, but none excuses a name that only fails. */
+const fromProblem = ({ hasOnlyErrors, fact, remedy }: Diagnosis): Report =>
+  hasOnlyErrors
+    ? fromFinding({ level: "warning", check: "failures", fact, remedy })
+    : fromFinding({ level: "hint", check: "problems", fact, remedy });
+
+function findCovering<T extends Report>(reports: readonly T[], problem: Diagnosis): readonly T[] {
+  const { kind, queue, jobName, schedule, hasCause } = problem;
+  const keys = [problemKey(kind, queue, jobName), problemKey(kind, queue ?? schedule)];
+  if (kind === "failing" && hasCause) keys.push(problemKey("crashing", queue, jobName));
+  const covering = reports.filter(({ covers }) => keys.some((key) => covers?.includes(key)));
+  // A pause explains why a job waits, but not why one hangs.
+  return covering.filter(({ check }) => !(hasCause && check === "paused_queues"));
+}
+
 /**
  * A report has more details than a problem, such as the error and a button, so it is the one shown.
  * It takes the problem's words only if they name a cause that it would otherwise guess.
@@ -23,21 +38,14 @@ export function mergeProblems(
 ): { readonly incidents: readonly StuckWorkIssue[]; readonly repeats: readonly Finding[] } {
   const incidents = reports.map((report) => ({ ...report, isProblem: false }));
   const repeats: Finding[] = [];
-  for (const { kind, queue, jobName, schedule, hasOnlyErrors, hasCause, ...text } of problems) {
-    // The route may have other thresholds than `doctor`, but none excuses a name that only fails.
-    const level = hasOnlyErrors ? "warning" : "hint";
-    const own = fromFinding({ level, check: hasOnlyErrors ? "failures" : "problems", ...text });
-    const keys = [problemKey(kind, queue, jobName), problemKey(kind, queue ?? schedule)];
-    if (kind === "failing" && hasCause) keys.push(problemKey("crashing", queue, jobName));
-    const [same] = incidents
-      // A pause explains why a job waits, but not why one hangs.
-      .filter(({ check }) => !(hasCause && check === "paused_queues"))
-      .filter(({ covers }) => keys.some((key) => covers?.includes(key)))
-      .map((each) => Object.assign(each, { isProblem: true }));
+  for (const problem of problems) {
+    const own = fromProblem(problem);
+    const covering = findCovering(incidents, problem);
+    const [same] = covering.map((each) => Object.assign(each, { isProblem: true }));
     if (same === undefined) incidents.push({ ...own, isProblem: true });
     else {
-      if (bySeverity(own, same) < 0) same.level = level;
-      if (hasCause && same.check !== "workers" && same.check !== "payloads")
+      if (bySeverity(own, same) < 0) same.level = own.level;
+      if (problem.hasCause && same.check !== "workers" && same.check !== "payloads")
         Object.assign(same, { description: own.description, remedy: own.remedy });
       repeats.push(...toFindings({ ...own, remedy: same.remedy }));
     }

@@ -332,32 +332,38 @@ const reportBadPayloads = (count: JobCounts): Report => ({
   remedy: richText`Deploy a worker whose schema accepts them, or they will fail after a day. Follow-ups run with a null payload within an hour. ${viewJobsLink({ status: "queued", queue: count.queue, name: count.name, phase: "unreadable" })}.`,
 });
 
+function explainLag(queue: string, { limits, throttles = [], now }: QueueSnapshot) {
+  const own = throttles.filter((each) => each.queue === queue);
+  const throttle = own.find(({ limitKey }) => limitKey === null) ?? own[0];
+  const held = throttle ? `Jobs must wait while ${formatThrottle(throttle, now)}. ` : "";
+  // This has no `check`, because `doctor` lists throttles under a check of their own.
+  if (throttle?.limitKey === null)
+    return { state: "throttled", remedy: `${held}To end that now, use clear-throttle.` };
+  const limit = limits?.get(queue);
+  const advice = limit
+    ? `Its limit is ${formatLimit(limit)}. If it is at that limit, more workers do not help: raise it with set-limit.`
+    : "Add workers, or raise their concurrency.";
+  return { state: "behind", remedy: held + advice, check: "backlog" as const };
+}
+
 /** Reports a queue whose due jobs have waited too long, as one issue for all its job names. */
 function reportQueueLag(
   queue: string,
   late: readonly JobCounts[],
   snapshot: QueueSnapshot,
 ): Report {
-  const { counts: all, limits, queues, throttles = [], now } = snapshot;
+  const { counts: all, queues } = snapshot;
   const counts = late.filter((count) => count.queue === queue);
   const hasUnreadNames = queues?.find((each) => each.queue === queue)?.names[0]?.due.isAtLeast;
   const only = counts.length === 1 && !hasUnreadNames ? counts[0] : undefined;
   const running = sum(only ? counts : all.filter((count) => count.queue === queue), "running");
-  const limit = limits?.get(queue);
-  const own = throttles.filter((each) => each.queue === queue);
-  const throttle = own.find(({ limitKey }) => limitKey === null) ?? own[0];
-  const isStopped = throttle?.limitKey === null;
-  const held = throttle && `Jobs must wait while ${formatThrottle(throttle, now)}. `;
-  const remedy = limit
-    ? `Its limit is ${formatLimit(limit)}. If it is at that limit, more workers do not help: raise it with set-limit.`
-    : "Add workers, or raise their concurrency.";
+  const { state, remedy, ...check } = explainLag(queue, snapshot);
   return {
     level: "hint",
-    // `doctor` lists throttles under a check of their own.
-    ...(!isStopped && { check: "backlog" }),
+    ...check,
     covers: [problemKey("late", queue)],
-    description: richText`${only ? jobAndQueueLabel(only) : richText`Queue ${highlightName(queue)}`} is ${isStopped ? "throttled" : "behind"}. ${describeWaitingJobs(counts, snapshot)}, and ${running.toLocaleString("en")} ${running === 1 ? "is running" : "are running"}.`,
-    remedy: richText`${held ?? ""}${isStopped ? "To end that now, use clear-throttle." : remedy} ${viewJobsLink({ status: "running", queue, name: only?.name, phase: "leased" })}.`,
+    description: richText`${only ? jobAndQueueLabel(only) : richText`Queue ${highlightName(queue)}`} is ${state}. ${describeWaitingJobs(counts, snapshot)}, and ${running.toLocaleString("en")} ${running === 1 ? "is running" : "are running"}.`,
+    remedy: richText`${remedy} ${viewJobsLink({ status: "running", queue, name: only?.name, phase: "leased" })}.`,
   };
 }
 
