@@ -84,8 +84,8 @@ export async function handleRequest(
   try {
     const denied = checkAccess(request, page, route);
     if (denied !== undefined) return await send(denied);
-    const shown = request.method !== "POST" && (await renderRoute(page, route));
-    if (shown) return await send(await addQueueHint(page, shown));
+    if (request.method !== "POST")
+      return await send(await addQueueHint(page, await renderRoute(page, route), getQueue(query)));
     if (isFormName(route.page))
       return await send(await postJsonForm(request, page, route.page, onError));
     query.delete("told");
@@ -97,22 +97,21 @@ export async function handleRequest(
   } catch (error) {
     onError(error);
     const failure = addLimitForm(withFilterForm(errorPage(error), page, error), page, form, error);
-    const posted = failure.status === 400 && getPostedQueue(form);
-    if (posted) return send(await addQueueHint(page, failure, posted));
-    return send(withRescheduleForm(failure, page, form));
+    const shown = withRescheduleForm(failure, page, form);
+    return send(await addQueueHint(page, shown, getPostedQueue(form)));
   }
 }
 
 const getPostedQueue = (form: URLSearchParams) =>
-  /-(queue|throttle|limit)$/.test(String(form.get("action"))) && form.get("name");
+  /-(queue|throttle|limit)$/.test(String(form.get("action"))) ? form.get("name") : null;
+const getQueue = (query: URLSearchParams) =>
+  /\.queue-(.+)/s.exec(query.get("told") ?? "")?.[1] ?? getQueryParam(query, "queue");
 
 /** Names a job's queue, if the filter or the last form gave the job's name as a queue. */
-async function addQueueHint(from: PageRequest, page: Page | Response, posted?: string) {
-  const told = /\.queue-(.+)/s.exec(from.query.get("told") ?? "")?.[1];
-  const name = posted ?? told ?? getQueryParam(from.query, "queue");
-  const hint = name && (await explainJobAsQueue(from.db, from.appQueue, name));
-  if (!hint || page instanceof Response) return page;
-  return { ...page, content: html`<p class="remark">${hint}</p>${page.content}` };
+async function addQueueHint(from: PageRequest, page: Page | Response, name?: string | null) {
+  if (!name || page instanceof Response || page.status >= 500) return page;
+  const hint = await explainJobAsQueue(from.db, from.appQueue, name);
+  return hint ? { ...page, content: html`<p class="remark">${hint}</p>${page.content}` } : page;
 }
 
 const redirect = (location: string): Response =>

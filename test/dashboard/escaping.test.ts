@@ -91,7 +91,9 @@ test.each<[path: string, isShown: boolean]>([
   [`/${query}`, false],
 ])("escapes job data, worker data and URL parameters at %s", async (path, isShown) => {
   const browser = browse(fixture, { showPayloads: true, allow: ["set-limit"] });
-  expectEscaped((await browser.get(path)).body, isShown);
+  const { body } = await browser.get(path);
+  expect(extractBody(body).length).toBeGreaterThan(500);
+  expectEscaped(body, isShown);
 });
 
 test.each(["set-throttle", "set-limit"])(
@@ -107,7 +109,6 @@ test.each(["set-throttle", "set-limit"])(
 
 function expectEscaped(body: string, isShown: boolean): void {
   const page = extractBody(body);
-  expect(page.length).toBeGreaterThan(500);
   expect(page.includes("&quot;&#39;&gt;&lt;/script&gt;")).toBe(isShown);
   // After removing well-formed tags, no angle brackets may remain.
   const tag = /<\/?[a-z][a-z0-9]*(?: [a-z-]+(?:="[^"<>]*")?)*>/g;

@@ -43,7 +43,7 @@ function parseLimit(form: URLSearchParams, prefix: "" | "key") {
 export async function submitLimitForm({ admin, db }: PageRequest, form: URLSearchParams) {
   const limitKey = form.get("key") || null;
   const target = { queue: form.get("name") ?? "", ...(limitKey !== null && { limitKey }) };
-  if (form.get("action")?.startsWith("set-throttle")) {
+  if (String(form.get("action")).startsWith("set-throttle")) {
     const duration = { [form.get("unit") ?? "minutes"]: Number(form.get("for")) };
     const { until, notes } = await admin.setThrottle(db, target, { duration });
     return [`throttled-1.until-${Number(until)}`, ...notes].join(".");

@@ -5,4 +5,4 @@ export const LIMITS_CSS = `
 .limits .of-queue { font-style: italic; font-weight: 400; }
 .limit-form { display: grid; grid-template-columns: repeat(auto-fill, minmax(max(140px, 23%), 1fr)); align-items: end; gap: 10px 12px; padding: 12px; margin-bottom: 12px; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
 .limit-form p { grid-column: 1 / -1; margin: 0; max-width: none; }
-.limit-form :is(input, select) { display: block; width: 100%; height: 32px; padding: 0 8px; font: 16px system-ui; color: var(--ink); background: var(--card); border: 1px solid var(--faint); border-radius: 5px; }`;
+.limit-form label > * { display: block; width: 100%; height: 32px; padding: 0 8px; font: 16px system-ui; color: var(--ink); background: var(--card); border: 1px solid var(--faint); border-radius: 5px; }`;
