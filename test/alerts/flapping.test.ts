@@ -63,7 +63,10 @@ describe.each([0, 25, 50])("from %i minutes past the hour", (offset) => {
     "the alarm stays on once a deploy has broken a job that runs every %i minutes",
     async (minutes) => {
       const broken = Array.from({ length: 12 }, (_, nth) => nth * minutes);
-      expect(await watch(broken, [-minutes])).toMatch(/^\.+!+$/);
+      const seen = await watch(broken, [-minutes]);
+      expect(seen).toMatch(/^\.+!+$/);
+      // It begins with the third job, and not only once the errors span three hours.
+      expect(1 + 3 * seen.indexOf("!")).toBeLessThanOrEqual(2 * minutes + 4);
     },
   );
 
