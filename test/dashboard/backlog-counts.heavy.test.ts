@@ -170,6 +170,13 @@ describe("with more due jobs than are counted", () => {
     expect((await getStatus()).default.running).toEqual(exactly(7));
   });
 
+  test("a list of other jobs has the running ones beside it", async () => {
+    await lease("default", 7, "asc");
+    expect((await browse(fixture).get("/jobs?status=failed")).body).toMatch(
+      /Running <span>7<\/span>/,
+    );
+  });
+
   test("running jobs are a lower bound if a worker skips the names that lead", async () => {
     await Promise.all([register("{report}"), register("{late}")]);
     await lease("default", 7, "asc");

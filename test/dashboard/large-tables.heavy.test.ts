@@ -26,16 +26,17 @@ afterAll(async () => {
 });
 
 test.each<[path: string, most: number]>([
-  // These two routes scan 10,000 failed jobs to group them by error.
-  ["", 1_550],
+  // Counts the whole backlog, whose pages no vacuum has marked, and finds the running jobs in it.
+  ["", 8_000],
+  // Scans 10,000 failed jobs to group them by error.
   ["/jobs?status=failed", 1_000],
   // These two also read payload previews, and the latest done jobs for signs of a worker.
   ["/jobs?status=queued", 120],
   ["/recent", 120],
   ["/recent?before=150000", 100],
   ["/activity", 200],
-  // Counts the queues, which reads the backlog up to its budget.
-  ["/workers", 8_000],
+  // Finds the running jobs in the whole backlog.
+  ["/workers", 6_000],
   ["/jobs?status=done&name=report&queue=default", 100],
   // Includes the first page of each empty index, which the planner reads for every statement.
   ["/jobs/1", 30],
@@ -61,7 +62,7 @@ test("no statement's estimated cost is high enough to trigger JIT compilation", 
   const sent = new Map<string, unknown[]>();
   const logQuery = (text: string, values: unknown[]): void => void sent.set(text, values);
   const browser = browse(fixture, { db: drizzle(fixture.pool, { logger: { logQuery } }) });
-  for (const path of ["", "/jobs?status=failed", "/recent"])
+  for (const path of ["", "/queues", "/workers", "/jobs?status=failed", "/recent"])
     expect((await browser.get(path)).status).toBe(200);
   expect(sent.size).toBeGreaterThan(5);
   for (const [text, values] of sent) {
@@ -90,7 +91,7 @@ describe("five old failed payments behind 100,000 newer failures", () => {
     expect(body).toMatch(/status=failed&amp;queue=mails" title="None among the jobs counted"/);
     expect(text).not.toContain(" 0+");
     const all = await browser.get("?failed=all");
-    expect(all.text).toMatch(/payments charge 0 0 0 0 5 0 Pause/);
+    expect(all.text).toMatch(/payments charge 0 0 0 0 5 0 0 Pause/);
     expect(all.text).toMatch(/mails 0 0 0 0 0 0/);
   });
 

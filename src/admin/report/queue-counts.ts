@@ -59,6 +59,11 @@ interface CountOptions {
   readonly failedLimit?: number;
   /** Chooses how many rows to read of each queue and priority, given what the budget allows. */
   readonly chooseLimit?: (allowed: number) => number;
+  /**
+   * `front` reads only the first rows of each queue, which usually have all its running jobs. `names`
+   * also estimates the job names of a backlog whose total is exact. @default "totals"
+   */
+  readonly depth?: "front" | "totals" | "names";
 }
 
 interface Context {
@@ -83,10 +88,12 @@ function shareRows(sizes: readonly number[]): number {
 export async function readQueueCounts(
   executor: Executor,
   tables: TableNames,
-  { failedLimit = 1, chooseLimit = (allowed) => allowed }: CountOptions = {},
+  { failedLimit = 1, chooseLimit = (allowed) => allowed, depth = "totals" }: CountOptions = {},
 ): Promise<QueueCounts> {
   const context = { executor, tables };
-  const indexed = await countInIndex(context);
+  const indexed = await (depth === "front"
+    ? countIndexedJobs(executor, tables, { due_limit: MIN_ROWS, later_limit: 0 })
+    : countInIndex(context));
   const sizes = indexed.map(
     ({ due, later }) => due + (later > SMALL_QUEUE_JOBS ? MAX_ROWS : later),
   );
@@ -94,8 +101,11 @@ export async function readQueueCounts(
   // The survey reads the due jobs a second time, so it gets less if the budget is short.
   const due = share("due") === MAX_ROWS ? MAX_ROWS : Math.ceil(share("due") / 4);
   const surveyLimits = { due, later: Math.min(SMALL_QUEUE_JOBS, share("later")) };
-  const limit = chooseLimit(shareRows(sizes));
-  const read = await countJobs(executor, tables, limit, failedLimit, chooseLimit(SMALL_QUEUE_JOBS));
+  const [limit, blockedLimit] =
+    depth === "front"
+      ? [MIN_ROWS, 1]
+      : [chooseLimit(shareRows(sizes)), chooseLimit(SMALL_QUEUE_JOBS)];
+  const read = await countJobs(executor, tables, limit, failedLimit, blockedLimit);
   const byQueue = [...new Set(read.map(({ queue }) => queue))].map((queue) => {
     const counts = read.filter((each) => each.queue === queue);
     const pairs = indexed.filter((each) => each.queue === queue);
@@ -106,7 +116,9 @@ export async function readQueueCounts(
   });
   const cut = byQueue.filter(({ isCut }) => isCut);
   const running = cut.length > 0 ? await countRunning(context, cut) : [];
-  const estimates = cut.length > 0 ? await estimateDueJobs(executor, tables) : [];
+  const needsSample =
+    depth !== "front" && cut.some(({ entries }) => depth === "names" || entries.isAtLeast);
+  const estimates = needsSample ? await estimateDueJobs(executor, tables) : [];
   const summaries = byQueue.map((each) => {
     const found = running.find(({ queue }) => queue === each.queue);
     return found ? summarizeBacklog(each, found, estimates) : summarizeWhole(each);

@@ -117,6 +117,7 @@ percentile (p99) of the wait time and run time of an attempt.`,
       const workers = await admin.listWorkers(tx);
       const { counts, queues, ...counted } = await readQueueCounts(executor, tables, {
         failedLimit: MAX_COUNTED_FAILED_JOBS,
+        depth: "names",
         chooseLimit: (allowed) => limit ?? Math.max(DEFAULT_LIMIT, allowed),
       });
       const measured = await admin.listBacklogs(tx, { limit: counted.limit });

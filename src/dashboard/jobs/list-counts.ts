@@ -97,11 +97,16 @@ function countCapped(
 
 const countsByRequest = new WeakMap<PageRequest, Promise<QueueCounts>>();
 
-/** A list of running jobs needs the same counts as the links beside it. */
+/**
+ * A list of running jobs needs the same counts as the links beside it. Lists of other jobs need only
+ * the figure for one link, which is not worth reading a backlog for.
+ */
 export function readCountsOnce(request: PageRequest): Promise<QueueCounts> {
-  const { db, tables } = request;
+  const { db, tables, query } = request;
+  const isDueList = query.get("phase") === "due";
+  const depth = isDueList ? "names" : query.get("status") === "running" ? "totals" : "front";
   const counts =
-    countsByRequest.get(request) ?? readQueueCounts(toExecutor("dashboard", db), tables);
+    countsByRequest.get(request) ?? readQueueCounts(toExecutor("dashboard", db), tables, { depth });
   countsByRequest.set(request, counts);
   return counts;
 }
@@ -110,7 +115,7 @@ export function readCountsOnce(request: PageRequest): Promise<QueueCounts> {
 async function countBacklog(
   request: PageRequest,
   { queue, name, tag, limitKey, since, until }: JobsQuery,
-  { queued }: StateCounts,
+  { queued, running: seen }: StateCounts,
 ): Promise<StateCounts & { readonly due?: Count }> {
   if (!queued?.isAtLeast || (tag ?? limitKey ?? since ?? until) !== undefined) return {};
   const counted = await readCountsOnce(request);
@@ -132,7 +137,9 @@ async function countBacklog(
   );
   const running = addCounts([add("running"), ...lost.map((each) => exactly(each.lost))]);
   const due = add("due");
-  return { due, running, queued: { jobs: Math.max(queued.jobs, due.jobs), isAtLeast: true } };
+  const jobs = Math.max(queued.jobs, due.jobs);
+  const hasSeenMore = seen !== undefined && seen.jobs > running.jobs;
+  return { due, running: hasSeenMore ? seen : running, queued: { jobs, isAtLeast: true } };
 }
 
 async function countExactly(

@@ -37,7 +37,12 @@ export async function readOrShareOverview(request: PageRequest): Promise<Overvie
   const readings = readingsByDashboard.get(defined) ?? new Map<string, Reading>();
   readingsByDashboard.set(defined, readings);
   for (const [key, each] of readings) if (hasExpired(each)) readings.delete(key);
-  const key = JSON.stringify([reader, query.get("period"), query.get("failed")]);
+  const key = JSON.stringify([
+    reader,
+    request.paths.route,
+    query.get("period"),
+    query.get("failed"),
+  ]);
   const latest = readings.get(key);
   // The first tab that already shows the latest reading makes the next one, for all of them.
   if (latest && (latest.atMs > shownAtMs || (latest.atMs === shownAtMs && latest.tookMs > SLOW_MS)))
