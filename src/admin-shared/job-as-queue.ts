@@ -17,12 +17,17 @@ const FIND_QUEUE_OF_JOB = statement(
   where not exists (select from pair where queue = $name::text) and not exists (select from {workers} where $name::text = any(queues))`,
 );
 
-const isQueue = (app: App, name: string) => Object.values(app.jobs).some((j) => j.queue === name);
+const isQueue = (app: App, name: string): boolean =>
+  Object.values(app.jobs).some((j) => j.queue === name);
 const formatHint = (name: string, queue: unknown): string | false =>
   typeof queue === "string" && queue !== name && `"${name}" is a job, in the queue "${queue}".`;
 
 /** Returns a hint if nothing uses this queue, but a job has its name. A hint never fails a call. */
-export async function explainJobAsQueue(db: PgExecutor, app: App, name: string) {
+export async function explainJobAsQueue(
+  db: PgExecutor,
+  app: App,
+  name: string,
+): Promise<string | false> {
   if (isQueue(app, name)) return false;
   const find = FIND_QUEUE_OF_JOB(app.tables, { name, defined: app.jobs[name]?.queue ?? null });
   const [found] = await Promise.allSettled([drizzleExecutor(db).run(find)]);
@@ -32,15 +37,17 @@ export async function explainJobAsQueue(db: PgExecutor, app: App, name: string) 
 const warned = new Set<string>();
 
 /** Warns once if an admin call named a job as its queue, unless the result lists something. */
-export function warnOfJobAsQueue(app: App, method: string, target: unknown, call: unknown) {
+export function warnOfJobAsQueue(app: App, method: string, target: unknown, call: unknown): void {
   const name = isObject(target) ? target["queue"] : method.endsWith("Queue") && target;
   if (typeof name !== "string" || !app.jobs[name]?.queue || isQueue(app, name)) return;
   const text = `drizzle-queue: ${method}(): ${formatHint(name, app.jobs[name].queue)}`;
   const warn = (result: unknown): void => {
     const lists = [result, ...Object.values(Object(result))].filter(Array.isArray);
     const hasMatch = result === "paused" || (method !== "setThrottle" && lists.flat().length > 0);
+    if (hasMatch || warned.has(text)) return;
+    warned.add(text);
     // oxlint-disable-next-line no-console -- an admin's listeners receive only its actions
-    if (!hasMatch && warned.size < warned.add(text).size) console.warn(text);
+    console.warn(text);
   };
   Promise.resolve(call).then(warn, warn);
 }

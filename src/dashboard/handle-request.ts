@@ -102,14 +102,18 @@ export async function handleRequest(
   }
 }
 
-const getPostedQueue = (form: URLSearchParams) =>
+const getPostedQueue = (form: URLSearchParams): string | null =>
   /-(queue|throttle|limit)$/.test(String(form.get("action"))) ? form.get("name") : null;
-const getQueue = (query: URLSearchParams) =>
+const getQueue = (query: URLSearchParams): string | undefined =>
   /\.queue-(.+)/s.exec(query.get("told") ?? "")?.[1] ?? getQueryParam(query, "queue");
 
 /** Names a job's queue, if the filter or the last form gave the job's name as a queue. */
-async function addQueueHint(from: PageRequest, page: Page | Response, name?: string | null) {
-  if (!name || page instanceof Response || page.status >= 500) return page;
+async function addQueueHint(
+  from: PageRequest,
+  page: Page | Response,
+  name?: string | null,
+): Promise<Page | Response> {
+  if (!name || page instanceof Response || page.hasJobs || page.status >= 500) return page;
   const hint = await explainJobAsQueue(from.db, from.appQueue, name);
   return hint ? { ...page, content: html`<p class="remark">${hint}</p>${page.content}` } : page;
 }

@@ -101,6 +101,8 @@ export interface Page {
   readonly content: Markup;
   /** The navigation beside a list. A live refresh leaves it as it is. */
   readonly sidebar?: Markup;
+  /** Set by a list whose filter matches something. */
+  readonly hasJobs?: boolean;
 }
 
 export type FormName = "enqueue" | "send" | "edit-payload";

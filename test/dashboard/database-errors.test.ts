@@ -22,7 +22,9 @@ test("shows an error page for an unreachable database, without its address or pa
     expect(status).toBe(503);
     expect(text).toMatch(/^Database error The database could not be reached\./);
     expect(text).toContain("ECONNREFUSED");
-    expect(body).not.toMatch(/s3cret|127\.0|operator|select/);
+    expect(body).not.toMatch(/s3cret|127\.0|operator/);
+    // The word is also in the time zone's menu and script, which hold no SQL.
+    expect(body.replaceAll(/<(script|select)\b.*?<\/\1>/gs, "")).not.toContain("select");
   }
   expect(spy.all("statement.errored")).toMatchObject([
     { statement: "dashboard", error: { code: "ECONNREFUSED" } },

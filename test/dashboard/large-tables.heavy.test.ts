@@ -54,7 +54,8 @@ test.each<[path: string, most: number]>([
     // Opening a list also counts 10,000 jobs of each state.
     expect(pagesRead).toBeLessThan(maxPages + (/^\/(jobs\?|recent)/.test(path) ? 1_400 : 0));
     expect(page.status).toBe(200);
-    expect(page.body.length).toBeLessThan(70_000);
+    // The style sheet and the script are the same whatever the tables hold.
+    expect(page.body.replaceAll(/<(style|script)>.*?<\/\1>/gs, "").length).toBeLessThan(40_000);
   },
 );
 

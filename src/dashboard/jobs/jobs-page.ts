@@ -77,6 +77,7 @@ export async function recentJobsPage(request: PageRequest): Promise<Page> {
     title: `Recent ${describeFilter(selection)}`,
     // This page is live from the start, so its total goes where a refresh leaves it.
     sidebar: stateLinks(request, selection, counts, totalLabel(request, selection, counts.total)),
+    hasJobs: jobs.length > 0,
     content: html`<div class="list-head"><h1 id="title"${live}>Recent ${describeFilter({ status: selection.status })}</h1></div>
 ${filterForm(request, selection)}${filterChips(request, selection)}
 ${listed.length > 0 && jobsTable(request, selection, listed, false)}
@@ -172,6 +173,7 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
     status: 200,
     title: capitalize(describeFilter(selection)),
     sidebar: stateLinks(request, selection, counts),
+    hasJobs: jobs.length > 0,
     content: html`<div class="list-head">
 <h1 id="title"${hasSearchFilter(selection) && NEVER_LIVE}>${capitalize(describeFilter({ status, phase, retrying }))}</h1>
 ${totalLabel(request, selection, counts.total)}</div>

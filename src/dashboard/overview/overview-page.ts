@@ -41,14 +41,15 @@ function renderOverview(request: PageRequest, reading: Overview): Page {
   const queues = reading.queues.filter((each) => longest.includes(each));
   const allQueues = html`<p class="none">These queues have the most due jobs.
 <a href="${paths.to({ page: "queues" })}">All ${formatCount(reading.queues.length)} queues</a></p>`;
+  const chart = html`<div class="large trend">${periodLinks(period, (each) => `${paths.to({ page: "overview" })}?period=${each}`)}
+${activity.length === 0 ? noActivityMessage(period) : totalsChart(activity, period)}</div>`;
   return {
     status: 200,
     title: "Overview",
     content: html`<h1 class="unseen" data-read-at="${Number(reading.now)}">Overview</h1>
 ${renderVerdict(request, reading.stuckWork)}
 ${renderTotals(request, total, { mayRetryMore: survey.isAtLeast, hasUnregistered: workerNote !== undefined })}
-<div class="large trend">${periodLinks(period, (each) => `${paths.to({ page: "overview" })}?period=${each}`)}
-${activity.length === 0 ? noActivityMessage(period) : totalsChart(activity, period)}</div>
+${reading.hasActivity && chart}
 <h2 id="queues" class="unseen">Queues</h2>
 ${queueTable(request, { ...reading, queues, showsNames: false })}
 ${queues.length < reading.queues.length && allQueues}

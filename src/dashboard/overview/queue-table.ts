@@ -9,7 +9,8 @@ import type { JobTotals, QueueSummary } from "./queue-totals.js";
 import type { Overview } from "./read-overview.js";
 import { renderTrend } from "./trend-cell.js";
 
-interface TableOptions extends Pick<Overview, "queues" | "reader" | "finished" | "throttles"> {
+interface TableOptions
+  extends Pick<Overview, "queues" | "reader" | "finished" | "throttles" | "hasActivity"> {
   /** Whether each job name gets a row below its queue. */
   readonly showsNames: boolean;
 }
@@ -49,7 +50,7 @@ ${rows}
 function queueRows(
   request: PageRequest,
   summary: QueueSummary,
-  { showsNames, finished, throttles }: TableOptions,
+  { showsNames, finished, throttles, hasActivity }: TableOptions,
   trend: HtmlValue,
 ): Markup {
   const { paths, now, mayAct } = request;
@@ -68,7 +69,7 @@ function queueRows(
       (each) => each.queue === queue && (name ?? each.name) === each.name,
     );
     const jobs = matching.reduce((sum, each) => sum + each.jobs, 0);
-    return jobs === 0 ? DIMMED_ZERO : formatCount(jobs);
+    return hasActivity && (jobs === 0 ? DIMMED_ZERO : formatCount(jobs));
   };
   const nameRows = (showsNames && !only ? names : []).map(
     (tally) => html`<tr class="part">

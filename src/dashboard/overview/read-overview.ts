@@ -55,6 +55,8 @@ export interface Overview {
   readonly failures: Awaited<ReturnType<typeof listFailures>>;
   readonly survey: WaitingSurvey;
   readonly period: ActivityPeriod;
+  /** False if the role cannot read the statistics. `activity` and `finished` are then empty. */
+  readonly hasActivity: boolean;
   readonly activity: readonly JobActivity[];
   readonly workers: readonly StoredWorker[];
   /** Set if no worker is registered, but jobs have run lately. */
@@ -118,6 +120,7 @@ export async function readOverview(
     failures,
     survey,
     period,
+    hasActivity,
     activity,
     workers,
     workerNote,

@@ -22,7 +22,7 @@ export const SCHEDULE_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a schedule advances only to its first missed occurrence",
-    changes: [["times.at(-1)", "times.at(0)"]],
+    changes: [["times.at(-1) ??", "times.at(0) ??"]],
     expects: ["S2"],
   },
   {
