@@ -70,6 +70,7 @@ test.each([
   await insertFinished(fixture, "failed", 1_500);
   const start = await insertErrors(12, failed, retried);
   expect(await getCaption()).toContain(`errors from ${start} to`);
+  expect(await getCaption()).toContain('href="#failed">Surge');
   expect(await getCaption("?period=day")).toContain("per hour");
 });
 

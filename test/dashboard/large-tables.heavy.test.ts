@@ -59,6 +59,12 @@ test.each<[path: string, most: number]>([
   },
 );
 
+test("the tenants of a large backlog are counted in a sample, and the list says so", async () => {
+  await fixture.rows(`update queue_jobs set tags = '{"tenant":"acme"}' where id = 200001`);
+  const { text } = await browse(fixture).get("/jobs?status=queued&phase=due");
+  expect(text).toMatch(/acme 1\+ .*counted among the first 50,001 /);
+});
+
 test("no statement's estimated cost is high enough to trigger JIT compilation", async () => {
   const sent = new Map<string, unknown[]>();
   const logQuery = (text: string, values: unknown[]): void => void sent.set(text, values);

@@ -16,6 +16,7 @@ import {
   formRequest,
   hiddenFields,
   queue,
+  REFRESH_HEADERS,
   readResponse,
   resolveLink,
 } from "./fixture.js";
@@ -91,6 +92,17 @@ describe.each([
     expect(groupsOf(await get(link))).toContain(">3</a>");
   });
 
+  test("comes before a smaller and later one", async () => {
+    const time = "finished_at" in state ? "finished_at" : "started_at";
+    for (const [n, error] of ["no ink", "no toner", "no paper"].entries())
+      await insert("acme", 3 - n, {
+        ...state,
+        last_error: `'${error}'`,
+        [time]: `'2020-02-0${n + 1}Z'`,
+      });
+    expect(groupsOf(await get(`/jobs?${query}&groups=0`))).toMatch(/no ink.*no toner.*no paper/s);
+  });
+
   test("takes no room on an empty list", async () => {
     expect((await get(`/jobs?${query}&tag=region=eu`)).text).not.toContain("Error groups");
   });
@@ -118,6 +130,44 @@ describe.each([
     expect(page.text.match(/in a sample/g)).toHaveLength(1);
     expect((await get(`${path}&name=mail`)).text).toContain("Group by error");
     expect(cellOf(await get(`${path}&name=mail&count=all`), "whose")).toBe("acme 1");
+  });
+});
+
+test("the overview links to the open groups of the last hour", async () => {
+  await insert("acme", 1, { ...FAILED, last_error: "'Error: no ink'" });
+  await insert("acme", 1, { ...FAILED, finished_at: "now() - interval '1 minute'" });
+  const [, href = ""] = /href="([^"]*)">Last hour</.exec((await get("/")).body) ?? [];
+  const { body } = await get(resolveLink("/", href));
+  expect(body).toMatch(/<details class="groups" open>.*no paper/s);
+  expect(body).not.toContain("no ink");
+});
+
+describe("the list of due jobs", () => {
+  const path = "/jobs?status=queued&phase=due";
+  const lineOf = async (filter: string) =>
+    /most due jobs: (.*?) \(counted at/.exec((await get(path + filter)).text)?.[1];
+
+  test("names its main tenants, and links to each one's jobs", async () => {
+    const ids = await insert("<a&b>", 3, {});
+    await insert("b", 2, { name: "'mail'" });
+    await insert("c", 4, { queue: "'mails'" });
+    await insert("later", 5, RETRYING);
+    await insert("busy", 5, { status: "'running'", lease_until: "now() + interval '1 hour'" });
+    expect(await lineOf("")).toMatch(/^c 4 \S+ 3 b 2$/);
+    expect(await lineOf("&queue=mails")).toBe("c 4");
+    expect(await lineOf("&name=mail")).toBe("b 2");
+    const { body } = await get(`${path}&queue=default`);
+    const [link = ""] = listLinks(path, body.slice(body.indexOf('id="tenants"')));
+    expect(link).toContain("queue=default");
+    expect(await shownIds(link)).toEqual(new Set(ids));
+  });
+
+  test("counts no tenants under another filter, or in a refresh", async () => {
+    await insert("acme", 1, {});
+    for (const filter of ["&tag=region=eu", "&where=plan=pro", "&since=2020-01-01"])
+      expect(await lineOf(filter)).toBeUndefined();
+    const { body } = await browse(fixture).get(path, REFRESH_HEADERS);
+    expect(body).toContain('<div id="tenants" data-keep></div>');
   });
 });
 
@@ -240,7 +290,7 @@ test("the overview's chart adds up all jobs, and shows the day if an error has l
   await insert("acme", 2, failed);
   await insert("globex", 1, { ...failed, name: "'mail'" });
   await insert("globex", 4, { ...failed, status: "'done'", outcome: "'done'" });
-  expect((await get("/")).text).toContain("All jobs per minute (UTC) 4 done 3 failed");
+  expect((await get("/")).text).toContain("All jobs per minute ( UTC ) 4 done 3 failed");
   await insert("acme", 1, FAILED);
   expect((await get("/")).text).toContain("All jobs per hour");
   expect((await get("/?period=hour")).text).toContain("All jobs per minute");

@@ -1,4 +1,5 @@
 /** Counts a backlog that is too large for `countJobs`, which reads every row. Takes no locks. */
+import type { Count } from "../../admin-shared/count.js";
 import type { Executor } from "../../db/executor.js";
 import { pgTextArray, serverStatement, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -12,6 +13,9 @@ import {
   isReady,
   READY_PAIRS_CTE,
 } from "../../row/states.js";
+import { HAS_NAME_SQL } from "../name-filter.js";
+import type { ValidatedJobFilter } from "./list-jobs.js";
+import { type MainTenants, mainTenantsSql, TENANT_TAG_SQL } from "./main-tenants.js";
 
 /** The index entries of one queue and priority. A number above its limit means "more". */
 export interface IndexedJobs {
@@ -97,6 +101,35 @@ export async function countRunningJobs(
   const values = { queues: pgTextArray(queues), limit };
   const rows = await executor.run(COUNT_RUNNING_JOBS(tables, values));
   return rows.map(({ counts }) => JSON.parse(String(counts)));
+}
+
+const MAX_JOBS_FOR_TENANTS = 50_000;
+
+const COUNT_DUE_TENANTS = statement(
+  "count_due_tenants",
+  withoutJit(
+    `
+  with recursive ${READY_PAIRS_CTE},
+  scanned as materialized (
+    select ${TENANT_TAG_SQL} as tenant, ${hasNoLease()} and ($name::text is null or ${HAS_NAME_SQL}) as matches
+    from pair cross join lateral (${scanPairSql("name, tags, lease_until", isDue(), "$limit")}) as job
+    where $queue::text is null or pair.queue = $queue::text limit (select $limit::int + 1)
+  )
+  select json_build_object('jobs', count(*) filter (where matches), 'isAtLeast', count(*) > $limit::int,
+    'tenants', ${mainTenantsSql("scanned where matches", "count(*)")})::text as counts from scanned`,
+    "counts",
+  ),
+);
+
+/** Finds the main tenants among the first due jobs. Applies only the filter's queue and name. */
+export async function countDueTenants(
+  executor: Executor,
+  tables: TableNames,
+  { queue, name, earlierNames }: ValidatedJobFilter,
+): Promise<MainTenants & Count> {
+  const values = { queue, name, earlierNames, limit: MAX_JOBS_FOR_TENANTS };
+  const [row] = await executor.run(COUNT_DUE_TENANTS(tables, values));
+  return JSON.parse(String(row?.["counts"]));
 }
 
 /** The estimated number of due jobs of one name, or of the whole queue if `name` is null. */

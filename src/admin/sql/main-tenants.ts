@@ -1,4 +1,4 @@
-/** Names the tenants that have the most jobs in an error group. */
+/** Names the tenants that have the most jobs in an error group or a backlog. */
 
 export interface MainTenants {
   /** Up to three tenants and their examined jobs, largest first. */

@@ -24,6 +24,7 @@ import {
 } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "../ui/widgets.js";
+import { dueTenants } from "./due-tenants.js";
 import { filterChips } from "./filter-chips.js";
 import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
 import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
@@ -178,7 +179,7 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
 <h1 id="title"${hasSearchFilter(selection) && NEVER_LIVE}>${capitalize(describeFilter({ status, phase, retrying }))}</h1>
 ${totalLabel(request, selection, counts.total)}</div>
 ${filterForm(request, selection)}${filterChips(request, selection)}
-${failures}
+${failures}${after === undefined && (await dueTenants(request, selection))}
 ${jobs.length > 0 && bulkActionsForm(request, selection, listed, counts.total)}
 ${await scanNote(request, selection, { jobs, next, searched })}
 ${paginationLinks(request, { ...selection, after }, next, searched)}`,

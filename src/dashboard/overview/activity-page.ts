@@ -31,7 +31,7 @@ export async function activityPage(request: PageRequest): Promise<Page> {
   const statistics = isSingleName
     ? job && renderStatistics(job, period)
     : all[0] &&
-      html`<div class="large">${totalsChart(all, period)}</div>${await activityTable(request, period, all)}`;
+      html`<div class="large">${totalsChart(all, period, `${paths.to({ page: "overview" })}#failed`)}</div>${await activityTable(request, period, all)}`;
   return {
     status: 200,
     title,

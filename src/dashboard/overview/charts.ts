@@ -26,14 +26,21 @@ export const activityCharts = (job: JobActivity, period: ActivityPeriod): readon
 ];
 
 /** The throughput of all jobs. Failures get their own scale, or one tenant's would not show. */
-export function totalsChart(activity: readonly JobActivity[], period: ActivityPeriod): Markup {
+export function totalsChart(
+  activity: readonly JobActivity[],
+  period: ActivityPeriod,
+  errorsUrl: string,
+): Markup {
   const slices = sumActivity(activity);
   const chart = throughputChart(slices, period, false);
   const surge = period === "hour" && describeSurge(slices);
   const step = Math.floor(slices.length / 6);
   return renderChart(slices, period, {
     ...chart,
-    totals: [chart.totals, surge && html`<strong class="bad">${surge}</strong>`],
+    totals: [
+      chart.totals,
+      surge && html`<strong><a class="bad surge" href="${errorsUrl}">${surge}</a></strong>`,
+    ],
     title: html`All jobs per ${BAR_UNIT_BY_PERIOD[period]} (${zoneLabel(period)})`,
     ticks: slices.map(
       (slice, index) => (slices.length - 1 - index) % step === 0 && timeSliceLabel(slice, period),

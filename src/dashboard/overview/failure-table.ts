@@ -7,7 +7,7 @@ import { allJobNames } from "../../define/earlier-names.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
-import { hasTenants, SAMPLE_CAPTION, sinceCell, tenantsCell } from "./group-cells.js";
+import { hasTenants, SAMPLE_CAPTION, sinceCell, tenantLinks } from "./group-cells.js";
 import { moreGroups } from "./more-groups.js";
 
 /** Maximum number of additional job names listed per error group. */
@@ -27,7 +27,8 @@ export function failureTable(
   headingId: string,
   filter: ErrorGroupFilter = {},
 ): Markup {
-  const { groups, isAtLeast } = found;
+  const { isAtLeast } = found;
+  const groups = found.groups.toSorted((a, b) => b.jobs - a.jobs);
   return html`<table class="failures" aria-labelledby="${headingId}">${isAtLeast && SAMPLE_CAPTION}
 <thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}
 <th scope="col">Since</th><th scope="col">Last</th><th scope="col" class="end">Jobs</th>
@@ -52,7 +53,7 @@ function failureRow(
   return html`<tr>
 <th scope="row"><a class="error" href="${groupLink}">${latest.lastError || "No error recorded"}</a>
 <small><a href="${paths.to({ page: "job", id: latest.id })}">${latest.name} #${latest.id}</a>${otherJobNames(group)}</small></th>
-${showsTenants && tenantsCell(request, group, { status: "failed", ...groupFilter }, isAtLeast)}
+${showsTenants && html`<td class="whose">${tenantLinks(request, group, { status: "failed", ...groupFilter }, isAtLeast)}</td>`}
 ${sinceCell(request, firstAt, isAtLeast)}
 <td class="moment last">${relativeTime(latest.finishedAt, now)}</td>
 <td class="end size"><a href="${groupLink}">${formatCount(jobs, isAtLeast)}</a></td>

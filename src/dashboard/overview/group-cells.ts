@@ -9,7 +9,7 @@ export const hasTenants = (groups: readonly MainTenants[], { tag }: JobsQuery): 
   !tag?.startsWith("tenant=") && groups.some(({ tenants }) => tenants.length > 0);
 
 /** Each tenant links to its jobs in the group, unless that would replace the list's own tag. */
-export function tenantsCell(
+export function tenantLinks(
   { paths }: PageRequest,
   { tenants, jobs: total }: MainTenants & { readonly jobs: number },
   filter: JobsQuery,
@@ -23,7 +23,7 @@ export function tenantsCell(
       : html`<span class="tag who">${label}</span> `;
   });
   const rest = `and ${formatCount(others, isSample)} other ${others === 1 ? "job" : "jobs"}`;
-  return html`<td class="whose">${chips}${chips.length > 0 && others > 0 && html`<small>${rest}</small>`}</td>`;
+  return html`${chips}${chips.length > 0 && others > 0 && html`<small>${rest}</small>`}`;
 }
 
 export const SAMPLE_CAPTION = html`<caption>Counted in a sample. Errors may have begun earlier.</caption>`;

@@ -1,6 +1,6 @@
 /** The dashboard's home page: what is wrong, the totals, the chart, the queues and the errors. */
 import { type Count, describeCount } from "../../admin-shared/count.js";
-import { formatDuration } from "../../admin-shared/format.js";
+import { formatDuration, formatUtc } from "../../admin-shared/format.js";
 import { COUNTED_JOBS, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { capitalize, formatCount } from "../ui/widgets.js";
@@ -34,7 +34,8 @@ ${total.failed.isAtLeast && partialCountNotice(total.failed.jobs)}`;
 function renderOverview(request: PageRequest, reading: Overview): Page {
   const { total, failures, survey, period, activity, workerNote } = reading;
   const { paths } = request;
-  const largestFirst = failures.groups.toSorted((a, b) => b.jobs - a.jobs);
+  const since = formatUtc(new Date(Number(reading.now) - 3_600_000));
+  const lastHour = paths.jobsUrl({ status: "failed", since, groups: "0" });
   const longest = reading.queues
     .toSorted((a, b) => b.due.jobs - a.due.jobs)
     .slice(0, MAX_QUEUES_SHOWN);
@@ -42,7 +43,7 @@ function renderOverview(request: PageRequest, reading: Overview): Page {
   const allQueues = html`<p class="none">These queues have the most due jobs.
 <a href="${paths.to({ page: "queues" })}">All ${formatCount(reading.queues.length)} queues</a></p>`;
   const chart = html`<div class="large trend">${periodLinks(period, (each) => `${paths.to({ page: "overview" })}?period=${each}`)}
-${activity.length === 0 ? noActivityMessage(period) : totalsChart(activity, period)}</div>`;
+${activity.length === 0 ? noActivityMessage(period) : totalsChart(activity, period, "#failed")}</div>`;
   return {
     status: 200,
     title: "Overview",
@@ -54,8 +55,8 @@ ${reading.hasActivity && chart}
 ${queueTable(request, { ...reading, queues, showsNames: false })}
 ${queues.length < reading.queues.length && allQueues}
 ${total.failed.isAtLeast && partialCountNotice(total.failed.jobs)}
-<h2 id="failed">Failed</h2>
-${failures.groups.length === 0 ? html`<p class="none">No failed jobs.</p>` : failureTable(request, { ...failures, groups: largestFirst }, "failed")}
+<div class="section-head"><h2 id="failed">Failed</h2> ${failures.groups.length > 0 && html`<a href="${lastHour}">Last hour</a>`}</div>
+${failures.groups.length === 0 ? html`<p class="none">No failed jobs.</p>` : failureTable(request, failures, "failed")}
 <h2 id="retrying">Retrying</h2>
 ${retryTable(request, survey)}`,
   };

@@ -3,7 +3,7 @@ import type { RetryGroup, WaitingSurvey } from "../../admin/sql/survey-waiting.j
 import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount, relativeTime } from "../ui/widgets.js";
-import { hasTenants, SAMPLE_CAPTION, sinceCell, tenantsCell } from "./group-cells.js";
+import { hasTenants, SAMPLE_CAPTION, sinceCell, tenantLinks } from "./group-cells.js";
 import { moreGroups } from "./more-groups.js";
 
 /** Has no "Since" column, because an error's first jobs may have failed or succeeded by now. */
@@ -12,7 +12,8 @@ export function retryTable(
   survey: WaitingSurvey,
   filter: JobsQuery = COUNTED_JOBS.retrying,
 ): Markup {
-  const { groups, groupCount, isAtLeast } = survey;
+  const { groupCount, isAtLeast } = survey;
+  const groups = survey.groups.toSorted((a, b) => b.jobs - a.jobs);
   const more = moreGroups(request, { ...survey, count: groupCount }, filter);
   if (groups.length === 0)
     return html`<p class="none">No retrying jobs${isAtLeast && " among those examined"}.</p>${more}`;
@@ -39,7 +40,7 @@ function retryRow(
   return html`<tr>
 <th scope="row"><a class="error" href="${href}">${lastError || "No error recorded"}</a>
 <small><a href="${href}">${name} #${id}</a> in <bdi>${queue}</bdi>${attempts > 0 && `, after attempt ${attempts} of ${maxAttempts}`}</small></th>
-${hasTenants(groups, filter) && tenantsCell(request, group, groupFilter, isAtLeast)}
+${hasTenants(groups, filter) && html`<td class="whose">${tenantLinks(request, group, groupFilter, isAtLeast)}</td>`}
 ${sinceCell(request, group.firstAt, isAtLeast)}
 <td class="moment next">${next}</td>
 <td class="end size"><a href="${paths.jobsUrl(groupFilter)}">${formatCount(jobs, isAtLeast)}</a></td>

@@ -33,8 +33,8 @@ main:has(.queues) { max-width: 1392px; }
 .omitted p { margin: 6px 0 0; color: var(--soft); overflow-wrap: anywhere; }
 .omitted .pager { flex-wrap: wrap; row-gap: 4px; }
 .failures .whose { width: 24%; }
-.failures .who { margin-bottom: 3px; padding: 3px 8px; background: var(--tint); }
-.failures a.who { color: var(--link); }
+.who { margin-bottom: 3px; padding: 3px 8px; background: var(--tint); }
+a.who { color: var(--link); }
 .failures .moment { width: 128px; white-space: nowrap; }
 .failures .size { width: 64px; font-weight: 600; }
 .failures .act { width: 132px; }
@@ -70,7 +70,9 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .trend figcaption { padding-right: 150px; gap: 0 14px; }
 .trend figcaption .title { margin-right: 4px; }
 .trend .chart { height: 84px; }
-.trend ~ h2 { margin-top: 20px; }
+.trend ~ h2, .trend ~ .section-head h2 { margin-top: 20px; }
+.section-head { display: flex; align-items: baseline; gap: 12px; }
+.surge { text-decoration: underline; }
 .plot .each span { display: flex; flex: 1; justify-content: center; min-width: 0; }
 .numbers :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
 
