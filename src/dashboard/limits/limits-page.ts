@@ -5,17 +5,12 @@ import { type QueueCounts, readQueueCounts } from "../../admin/report/queue-coun
 import { toExecutor } from "../../admin-shared/arguments.js";
 import { type Count, describeCount, exactly } from "../../admin-shared/count.js";
 import { formatCommand } from "../../admin-shared/format.js";
-import { hasClaimLimit } from "../../define/queue-limits.js";
 import { formatLimit, formatLimitTarget, THROTTLE_NOTES } from "../../features/limits/admin.js";
-import {
-  countWaitingJobs,
-  MAX_COUNTED_JOBS,
-  readQueueLimits,
-} from "../../features/limits/state-sql.js";
+import { countWaitingJobs, MAX_COUNTED_JOBS } from "../../features/limits/state-sql.js";
 import { COUNTED_JOBS, type JobsQuery, mayUse, type Page, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { absoluteTime, button, relativeTime } from "../ui/widgets.js";
-import { limitForm } from "./limit-forms.js";
+import { changeLimitLink, limitForm, readCurrentLimits } from "./limit-forms.js";
 
 /**
  * Maximum rows shown for each kind of entry in the limits table: keys at their concurrency limit,
@@ -50,21 +45,6 @@ export async function limitsPage(request: PageRequest): Promise<Page> {
 ${table || html`<p class="none">No queue is limited or throttled.</p>`}
 ${mayUse(request, "set-limit") && [limitForm("set-throttle", queues, query), limited.length > 0 && limitForm("set-limit", limited, query)]}`;
   return { status: 200, title: "Limits", content };
-}
-
-/** Prefers the app's limits to the stored ones, which workers write only when they claim. */
-async function readCurrentLimits({ admin, appQueue, db }: PageRequest, queues: readonly string[]) {
-  const inApp = Object.values(appQueue.limits ? appQueue.jobs : {}).map(({ queue }) => queue);
-  const others = queues.filter((queue) => !inApp.includes(queue));
-  const stored = await readQueueLimits(toExecutor("dashboard", db), appQueue.tables, others);
-  const overrides = await admin.listOverrides(db);
-  return queues.flatMap((queue): LimitRow[] => {
-    const code = appQueue.limits?.[queue];
-    const set = overrides.find((each) => each.queue === queue && each.limitKey === null)?.limit;
-    const perKey = code?.perKey && { ...code.perKey, ...set?.perKey };
-    const current = code && hasClaimLimit(code) ? { ...code, ...set, perKey } : stored.get(queue);
-    return current ? [{ queue, limitKey: null, current }] : [];
-  });
 }
 
 async function readLimitRows(
@@ -128,10 +108,11 @@ function renderLimitRow(request: PageRequest, entry: LimitRow, waiting: Count): 
 }
 
 /** Renders a row's limit override and throttle, each with a button that removes it. */
-function renderOverrideAndThrottle({ mayAct, now }: PageRequest, entry: LimitRow): Markup {
+function renderOverrideAndThrottle(request: PageRequest, entry: LimitRow): Markup {
+  const { mayAct, now } = request;
   const { queue, limitKey, saturated, until, limit, current } = entry;
   const undoable = (text: Markup, action: string, label: string): Markup =>
     html`<div>${text} ${mayAct && html`<form method="post"><input type="hidden" name="name" value="${queue}">${limitKey !== null && html`<input type="hidden" name="key" value="${limitKey}">`}${button(action, label, `${label}: ${formatLimitTarget(entry)}`)}</form>`}</div>`;
-  return html`${current && html`<div>${formatLimit(current)}</div>`}${limit ? undoable(html`<span>override: ${formatLimit(limit)}</span>`, "reset-limit", "Reset") : saturated && html`<div>${saturated.maxRunning} at once</div>`}
+  return html`${current && html`<div><span>${formatLimit(current)}</span> ${mayUse(request, "set-limit") && changeLimitLink(queue, current)}</div>`}${limit ? undoable(html`<span>override: ${formatLimit(limit)}</span>`, "reset-limit", "Reset") : saturated && html`<div>${saturated.maxRunning} at once</div>`}
 ${until && undoable(html`<span><span class="badge paused">throttled</span> ends ${relativeTime(until, now)}</span>`, "clear-throttle", "Clear throttle")}`;
 }

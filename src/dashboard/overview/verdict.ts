@@ -37,12 +37,14 @@ ${omitted > 0 && html`<p class="none">And ${omitted} more: <code>${formatCommand
 }
 
 function renderIssue(request: PageRequest, issue: StuckWorkIssue): Markup {
-  const { mayAct } = request;
+  const { mayAct, paths } = request;
   const { isProblem, description, remedy, suggestion } = issue;
   const whyText = description.map((segment) => renderTextSegment(request, segment));
   const remedyText = remedy.map((segment) => renderTextSegment(request, segment));
+  const isLimited = remedy.some((each) => typeof each === "string" && each.includes("set-limit"));
+  const limitsLink = isLimited && html` <a href="${paths.to({ page: "limits" })}">View limits</a>.`;
   return html`<li${isProblem && html` class="bad"`}><div><p>${whyText}</p>
-${(suggestion === undefined || mayAct) && html`<small>${remedyText}</small>`}</div>
+${(suggestion === undefined || mayAct) && html`<small>${remedyText}${limitsLink}</small>`}</div>
 ${mayAct && suggestion && suggestedFixForm(suggestion)}</li>`;
 }
 

@@ -5,7 +5,7 @@ import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { runInProcess } from "../../cli/in-process.js";
-import { browse, formRequest, readResponse } from "../../dashboard/fixture.js";
+import { browse, formRequest, readResponse, resolveLink } from "../../dashboard/fixture.js";
 import { openFixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";
 
@@ -160,6 +160,57 @@ test("changing one field of a limit keeps the others", async () => {
   expect(await admin.listOverrides(db, acme)).toEqual([
     { ...acme, limit: { running: 1, starts: { count: 5, perMs: 1_000 } } },
   ]);
+});
+
+const rated = createQueue({
+  jobs: { ...queue.jobs, other: defineJob({ payload }) },
+  limits: {
+    pay: {
+      starts: { count: 10, perMs: 1_100 },
+      perKey: { running: 2, starts: { count: 3, per: { minutes: 1 } } },
+    },
+  },
+});
+const ratedBrowser = browse(fixture, { queue: rated, allow: ["set-limit"] });
+
+test.for<[Record<string, string>, object]>([
+  [{ starts: "20" }, { starts: { count: 20, perMs: 1_100 } }],
+  [{ seconds: "2.2" }, { starts: { count: 10, perMs: 2_200 } }],
+  [{ keystarts: "4" }, { perKey: { starts: { count: 4, perMs: 60_000 } } }],
+  [{ key: "acme", starts: "4" }, { starts: { count: 4, perMs: 60_000 } }],
+])("half of a rate keeps the other half: %j", async ([fields, limit]) => {
+  await ratedBrowser.post("/limits", { action: "set-limit", name: "pay", ...fields });
+  expect((await admin.listOverrides(db)).map((each) => each.limit)).toEqual([limit]);
+});
+
+test("a queue's Change link fills in the form, if changes are allowed", async () => {
+  const link = /href="([^"]*)#change"/;
+  const href = link.exec((await ratedBrowser.get("/limits")).body)?.[1] ?? "";
+  const { body } = await ratedBrowser.get(resolveLink("/limits", href));
+  const form = body.slice(body.indexOf('id="change"'));
+  expect(form).toContain('<option value="pay" selected>');
+  const values = { starts: 10, seconds: 1.1, keyrunning: 2, keyseconds: 60 };
+  for (const [name, value] of Object.entries(values))
+    expect(form).toContain(`name="${name}" value="${value}"`);
+  expect((await browse(fixture, { queue: rated }).get("/limits")).body).not.toMatch(link);
+});
+
+test("a refused form offers the same queues as before", async () => {
+  const queuesOf = (body: string) => body.split('id="change"')[1]?.match(/<option value="\w+"/g);
+  const { body } = await ratedBrowser.get("/limits");
+  expect(body.split('id="change"')[1]).toContain('name="offered" value="pay"');
+  const refused = await ratedBrowser.post("/limits", { ...CHANGE, running: "0", offered: "pay" });
+  expect(queuesOf(refused.body)).toEqual(queuesOf(body));
+});
+
+test("the overview links to the limits where it advises raising one", async () => {
+  await runJob(queue);
+  await queue.enqueueNow(db, "charge", "acme", { runAt: new Date(Date.now() - 3_600_000) });
+  await fixture.rows(
+    "insert into queue_workers (id, queues, names, poll_interval_ms) values ('w', '{pay}', '{charge}', 1000)",
+  );
+  const { body } = await browse(fixture, { queue }).get();
+  expect(body).toMatch(/raise it with set-limit.*<a href="[^"]*limits">View limits</);
 });
 
 test.for<[Record<string, string>, string]>([
