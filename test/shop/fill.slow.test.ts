@@ -60,6 +60,16 @@ test("has the errors that are hard to group, worded as a worker stores them", as
   expect(await count("last_error = 'Error: Webhook failed: 503' and outcome is null")).toBe(41);
 });
 
+test("stores the last nightly job with its schedule, as a scheduler does", async () => {
+  const schedules = await createAdmin({ queue }).listSchedules(db);
+  const billing = schedules.find(({ name }) => name === "billing");
+  const text =
+    "select id::int from queue_jobs where name = 'nightlyBilling' order by created_at desc";
+  const lastJobId = (await db.$client.query(text)).rows[0].id;
+  expect(billing).toMatchObject({ lastJobId, cron: "30 2 * * *" });
+  expect(billing?.lastDueAt.toISOString()).toContain("T02:30:00.000Z");
+});
+
 test("scopes the keys of its history as an enqueue does", async () => {
   const receipt = { name: "sendReceipt", idempotencyKey: "receipt-8812" } as const;
   const job = await createAdmin({ queue }).findJob(db, { ...receipt, tenant: "acme" });

@@ -81,6 +81,12 @@ const NIGHTLY_JOBS_SQL = `
   select date_bin('24 hours', now() - interval '1 minute', '2000-01-01 02:30Z') - ago * interval '24 hours', 'nightlyBilling', ago / 10.0
   from generate_series(0, ${NIGHTS - 1}) as ago`;
 
+/** What a scheduler stores when it enqueues the last of them. The shop's worker adds the pattern. */
+const NIGHTLY_SCHEDULE_SQL = `
+  insert into queue_schedules (name, last_due_at, next_due_at, last_job_id)
+  select 'billing', max(at), max(at) + interval '24 hours', (select max(id) from queue_jobs where name = 'nightlyBilling')
+  from plan where name = 'nightlyBilling'`;
+
 /** The error of each fault. `{order}`, `{email}` and `{person}` stand for the job's values. */
 const FAULTS_SQL = `(values
   ('declined', 1, 'FailJob', null, 'Your card was declined.'),
@@ -206,6 +212,7 @@ export async function writeHistory(db: ShopDatabase, jobs: number, seed: number)
     await client.query(STORY_JOBS_SQL, [JSON.stringify(STORIES), seed]);
     await client.query(`${NIGHTLY_JOBS_SQL}; analyze plan`);
     await client.query(INSERT_JOBS_SQL, [JSON.stringify(definitions)]);
+    await client.query(NIGHTLY_SCHEDULE_SQL);
     await client.query(`analyze queue_jobs; ${PROCESSED_KEYS_SQL}; ${ACTIVITY_SQL}; commit`);
   } finally {
     // Closing the connection drops the plan, and rolls back after an error.
