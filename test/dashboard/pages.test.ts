@@ -183,6 +183,21 @@ describe("the job page", () => {
   });
 });
 
+test("a result's count has a thousands separator", async () => {
+  expect((await browse(fixture).get("?told=cancelled-4868")).text).toContain("4,868 cancelled");
+});
+
+test("an explanation marks its own times, but not one in a name", async () => {
+  const name = "<b> 2020-01-04 20:00:00 UTC (in 5 min)";
+  const [job] = await fixture.rows<{ id: number }>(
+    "insert into queue_jobs (queue, name, payload, available_at) values ($1, $1, '{}', '2090-01-01Z') returning id",
+    [name],
+  );
+  const { body } = await browse(fixture).get(`/jobs/${job?.id}`);
+  expect(body).toMatch(/class="remark">[^<]*<time datetime="2090-01-01T00:00:00.000Z">/);
+  expect(body).toMatch(/class="remark">[^<]*&lt;b&gt; 2020-01-04 20:00:00 UTC/);
+});
+
 test("the schedules page shows last and next occurrences, and flags overdue schedules", async () => {
   await fixture.rows(
     `insert into queue_schedules (name, last_due_at, next_due_at, last_job_id, paused_at) values

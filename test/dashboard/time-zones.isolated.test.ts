@@ -68,6 +68,21 @@ describe.skipIf(chromiumPath === undefined)("in Chromium", () => {
     expect(await text()).toContain(`Enqueued\n${long}`);
   });
 
+  test("the explanation of a wait is shown in the zone", async () => {
+    const { page } = await open("America/Chicago", "/jobs/2");
+    expect(await page.locator(".remark time").innerText()).toBe("2090-10-28 20:30:00 -05:00");
+  });
+
+  test.for([undefined, "Etc/Unknown"])("a browser whose zone is %s gets UTC", async (timeZone) => {
+    const { page, text } = await open("Asia/Kolkata", "/");
+    await page.addInitScript(
+      `Intl.DateTimeFormat.prototype.resolvedOptions = () => (${JSON.stringify({ timeZone })})`,
+    );
+    await page.goto("/jobs/1");
+    expect(await text()).toContain("Enqueued\n2020-01-04 20:00:00 UTC");
+    expect(await page.getByLabel("Time zone").isVisible()).toBe(false);
+  });
+
   test("without JavaScript, times are shown and read in UTC", async () => {
     const { page, text } = await open("Asia/Kolkata", "/jobs?status=failed", false);
     expect(await page.getByLabel("Time zone").isVisible()).toBe(false);

@@ -1,7 +1,6 @@
 /** The "Run now" action of the schedules page. */
 import { SCHEDULE_RUN_MESSAGES } from "../../admin/report/schedule-run.js";
 import { runAndReport } from "../../admin/schedule-actions.js";
-import { formatUtc } from "../../admin-shared/format.js";
 import { checkFunction } from "../../base/options.js";
 import type { PgDatabase } from "../../db/executor.js";
 import { currentJobName } from "../../define/earlier-names.js";
@@ -12,7 +11,7 @@ import { type RunScheduleResult, type ScheduleToRun } from "../../features/sched
 import type { Page, PageRequest } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";
-import { confirmationPage, formatKey } from "../ui/widgets.js";
+import { confirmationPage, formatKey, timeElement } from "../ui/widgets.js";
 
 /**
  * Validates what "Run now" needs of the dashboard's options.
@@ -75,7 +74,7 @@ function confirmRun(request: PageRequest, schedule: ScheduleToRun): Page {
   const form = new URLSearchParams({ action: "run-schedule", name, dueAt });
   if ("key" in schedule) form.set("key", schedule.key);
   const label = "key" in schedule ? `${name} ${formatKey(schedule.key)}` : name;
-  const text = `Enqueue one extra job of the schedule ${label}, due at ${formatUtc(request.now)}? Its regular runs do not change.`;
+  const text = html`Enqueue one extra job of the schedule ${label}, due at ${timeElement(request.now)}? Its regular runs do not change.`;
   return confirmationPage(request, form, "run", text);
 }
 

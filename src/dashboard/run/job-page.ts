@@ -26,6 +26,7 @@ import {
   capitalize,
   formatCount,
   hiddenInput,
+  markTimes,
   renderTextSegment,
 } from "../ui/widgets.js";
 import { logList, textBlock } from "./row-details.js";
@@ -69,7 +70,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     title: `${name} #${id}`,
     content: html`<div class="job-head" data-live="${refreshIntervalSeconds(job, now)}">
 <h1>${name} <small>#${id}</small> <span class="badge ${status}">${status}</span></h1>
-${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${text}</p>`)}
+${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${markTimes(text)}</p>`)}
 ${editPayloadHint(request, job, hasStarted(job, steps), parent?.id)}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
 ${request.mayAct && actionButtons(job, steps, reasons, mayRerun && editPayloadLink(request, job, hasStarted(job, steps)))}${optInForm(request, job, steps)}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>

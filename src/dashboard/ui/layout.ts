@@ -7,7 +7,7 @@ import type { AppLabels, Page, PageRequest, Paths } from "../request.js";
 import { html, type Markup, rawHtml } from "./html.js";
 import { REFRESH_SCRIPT } from "./live-script.js";
 import { STYLE } from "./style.js";
-import { capitalize } from "./widgets.js";
+import { capitalize, formatCount } from "./widgets.js";
 
 interface LayoutContext extends Pick<PageRequest, "defined"> {
   readonly searchText: string | null;
@@ -148,5 +148,5 @@ function actionResultText(encodedResults: string | null): string | undefined {
   const [first] = parts;
   if (first === undefined) return undefined;
   if (parts.length === 1 && first.count === "1") return `${capitalize(first.message)}.`;
-  return `${parts.map(({ count, message }) => `${count} ${message}`).join("; ")}.`;
+  return `${parts.map(({ count, message }) => `${formatCount(Number(count))} ${message}`).join("; ")}.`;
 }

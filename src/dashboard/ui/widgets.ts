@@ -64,6 +64,16 @@ export const hiddenInput = (name: string, value: string): Markup =>
 export const timeElement = (at: Date, text = formatUtc(at)): Markup =>
   html`<time datetime="${at.toISOString()}">${text}</time>`;
 
+/** A time as `formatTime` writes it, or a quoted name, which may contain anything. */
+const TIME_OR_NAME = /("[^"]*"|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC(?= \((?:in )?\d))/;
+
+/** Marks the times in a sentence of the admin API, so that they are shown in the chosen zone. */
+export const markTimes = (sentence: string): HtmlValue =>
+  sentence.split(TIME_OR_NAME).map((part, index) => {
+    const ms = index % 2 === 1 && part.endsWith("UTC") ? Date.parse(part) : Number.NaN;
+    return Number.isNaN(ms) ? part : timeElement(new Date(ms), part);
+  });
+
 /** Renders a relative time, with the absolute time as a tooltip. */
 export const relativeTime = (at: Date, now: Date): Markup =>
   html`<time datetime="${at.toISOString()}" title="${formatUtc(at)}">${formatRelativeTime(at, now)}</time>`;
@@ -115,7 +125,7 @@ export function confirmationPage(
   request: PageRequest,
   form: URLSearchParams,
   verb: string,
-  text: string,
+  text: HtmlValue,
 ): Page {
   const fields = [...form].map(([name, value]) => hiddenInput(name, value));
   const title = `Confirm ${verb}`;

@@ -7,7 +7,8 @@
  */
 export const ZONE_SCRIPT = String.raw`
 const zoneSwitch = document.querySelector("#zone");
-const localZone = (window.FormDataEvent && Intl.DateTimeFormat().resolvedOptions().timeZone) || "UTC";
+const browserZone = window.FormDataEvent && Intl.DateTimeFormat().resolvedOptions().timeZone;
+const localZone = browserZone && browserZone !== "Etc/Unknown" ? browserZone : "UTC";
 let zone = localStorage.getItem("drizzle-queue-zone") === "UTC" ? "UTC" : localZone;
 const inZone = (text, at) => {
   if (!/\d\d:\d\d/.test(text)) return text;
