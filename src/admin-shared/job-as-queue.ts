@@ -2,7 +2,7 @@
 import { isObject } from "../base/options.js";
 import { drizzleExecutor, type PgExecutor } from "../db/executor.js";
 import { statement } from "../db/statements/statement.js";
-import { isFinished, isReady, READY_PAIRS_CTE } from "../row/states.js";
+import { hasOutcome, isFinished, isReady, READY_PAIRS_CTE } from "../row/states.js";
 import type { AdminQueueConfig as App } from "./arguments.js";
 
 const FIND_QUEUE_OF_JOB = statement(
@@ -14,7 +14,9 @@ const FIND_QUEUE_OF_JOB = statement(
     (select job.queue from unnest(array['done ', 'failed ']) as kind cross join lateral (
       select queue from {jobs} where outcome || ' ' || name = kind || $name::text and ${isFinished()} order by finished_at desc limit 1
     ) as job limit 1)) as queue
-  where not exists (select from pair where queue = $name::text) and not exists (select from {workers} where $name::text = any(queues))`,
+  where not exists (select from pair where queue = $name::text)
+    and not exists (select from {jobs} where queue = $name::text and ${hasOutcome("failed")})
+    and not exists (select from {workers} where $name::text = any(queues))`,
 );
 
 const isQueue = (app: App, name: string): boolean =>
@@ -36,18 +38,29 @@ export async function explainJobAsQueue(
 
 const warned = new Set<string>();
 
-/** Warns once if an admin call named a job as its queue, unless the result lists something. */
+/** Whether an admin call's result shows that the queue exists. A limit can be set on any name. */
+function hasMatch(method: string, result: unknown): boolean {
+  const parts = [result, ...Object.values(Object(result))];
+  const listed = parts.filter(Array.isArray).flat();
+  if (method === "setThrottle") return !listed.includes("idle");
+  if (method === "setLimit") return false;
+  return result === true || result === "paused" || result === "unchanged" || listed.length > 0;
+}
+
+/** Warns once if an admin call named a job as its queue, and matched nothing. */
 export function warnOfJobAsQueue(app: App, method: string, target: unknown, call: unknown): void {
   const name = isObject(target) ? target["queue"] : method.endsWith("Queue") && target;
   if (typeof name !== "string" || !app.jobs[name]?.queue || isQueue(app, name)) return;
   const text = `drizzle-queue: ${method}(): ${formatHint(name, app.jobs[name].queue)}`;
-  const warn = (result: unknown): void => {
-    const lists = [result, ...Object.values(Object(result))].filter(Array.isArray);
-    const hasMatch = result === "paused" || (method !== "setThrottle" && lists.flat().length > 0);
-    if (hasMatch || warned.has(text)) return;
+  const warn = (): void => {
+    if (warned.has(text)) return;
     warned.add(text);
     // oxlint-disable-next-line no-console -- an admin's listeners receive only its actions
     console.warn(text);
   };
-  Promise.resolve(call).then(warn, warn);
+  Promise.resolve(call).then(
+    (result) => hasMatch(method, result) || warn(),
+    // Only these methods refuse a queue that they do not know.
+    () => (method === "setLimit" || method === "setThrottle") && warn(),
+  );
 }

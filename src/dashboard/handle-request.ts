@@ -203,7 +203,7 @@ const PAGES = {
   jobs: jobsPage,
   definitions: definitionsPage,
   activity: activityPage,
-  queues: queuesPage,
+  "all-queues": queuesPage,
   workers: workersPage,
   limits: limitsPage,
   schedules: schedulesPage,

@@ -109,7 +109,7 @@ export type FormName = "enqueue" | "send" | "edit-payload";
 
 export type Route =
   | { readonly page: "overview" | "recent" | "jobs" | "schedules" | "activity" | "search" }
-  | { readonly page: "queues" | "workers" | "limits" | "definitions" | FormName }
+  | { readonly page: "all-queues" | "workers" | "limits" | "definitions" | FormName }
   | { readonly page: "job"; readonly id: number };
 
 /** The query parameters of the job list. */
@@ -230,7 +230,8 @@ const NAMED_PAGES = [
   "search",
   "schedules",
   "activity",
-  "queues",
+  // "/queues" would be the root of the base path "/admin/queues", if a proxy strips "/admin".
+  "all-queues",
   "workers",
   "limits",
   "definitions",

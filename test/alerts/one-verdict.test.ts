@@ -146,6 +146,22 @@ describe("doctor", () => {
     expect(await listPrinted()).toMatchObject([{ check: "backlog", remedy }]);
     expect(await readIncidents(db)).toMatchObject([{ isProblem: true, remedy }]);
   });
+
+  test("still reports lost jobs if another job hangs in their queue", async () => {
+    await runStatements(
+      db,
+      WORKER,
+      `insert into queue_jobs (queue, name, payload, status, attempts, lease_version, locked_by, available_at, started_at, lease_until)
+       select 'default', 'mail', '{}', 'running', 1, 1, 'w', now() + lease, now() - interval '45 minutes', now() + lease
+       from unnest(array['-40 minutes', '-40 minutes', '1 hour']::interval[]) as lease`,
+    );
+    expect(await listPrinted()).toContainEqual(
+      expect.objectContaining({
+        check: "lost_jobs",
+        fact: expect.stringContaining("lost their worker"),
+      }),
+    );
+  });
 });
 
 describe("a throttle", () => {

@@ -14,6 +14,7 @@ export async function readIncidents(db: PgExecutor, options?: ProblemOptions, ap
       db,
       tables: app.tables,
       defined: { queues: [], names: [] },
+      paths: {},
       query: new URLSearchParams(),
       now: new Date(),
       problemRules: readProblemOptions("test", app, options),

@@ -62,7 +62,7 @@ const PATHS = [
   "/activity?period=hour&queue=default&name=report",
   "/activity",
   "/workers",
-  "/queues",
+  "/all-queues",
   "/limits",
   "/schedules",
   "/limits?told=throttled-1.until-1900000000000.idle",

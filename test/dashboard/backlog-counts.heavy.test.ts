@@ -74,7 +74,7 @@ describe("with 300,000 due jobs in queues of different sizes", () => {
       /tiny .*?10 /,
     ])
       expect(text).toMatch(row);
-    expect(await getText("/queues")).toMatch(/ late – 2 /);
+    expect(await getText("/all-queues")).toMatch(/ late – 2 /);
     expect(text).toContain("299,995 jobs are waiting");
   });
 
@@ -101,10 +101,10 @@ describe("with 300,000 due jobs in queues of different sizes", () => {
     expect(list).toContain(`#${id}`);
   });
 
-  test("a role with grants on single columns gets the counts, without estimates", async () => {
+  test("a role that is denied the payloads gets the counts, without estimates", async () => {
     const role = uniqueRole("columns");
     const [{ names } = {}] = await fixture.rows(
-      "select string_agg(quote_ident(attname), ', ') as names from pg_attribute where attrelid = 'queue_jobs'::regclass and attnum > 0 and not attisdropped",
+      "select string_agg(quote_ident(attname), ', ') as names from pg_attribute where attrelid = 'queue_jobs'::regclass and attnum > 0 and not attisdropped and attname not in ('payload', 'result', 'context')",
     );
     await fixture.rows(`
       create role ${role}; grant select on all tables in schema public to ${role};

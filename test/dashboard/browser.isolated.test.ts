@@ -98,7 +98,7 @@ test.skipIf(chromiumPath === undefined)(
     await page.clock.pauseAt(60_000);
     await page.goto(origin);
     await page.getByLabel("Live").check();
-    const refreshed = () => page.waitForResponse((response) => response.url() === `${origin}/`);
+    const refreshed = () => page.waitForResponse((each) => new URL(each.url()).pathname === "/");
     const before = statementCount;
     for (let passed = 0; passed < 60; passed += 10) {
       // Add a marker element. Its removal shows that the page has refreshed.

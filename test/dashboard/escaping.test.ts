@@ -70,7 +70,7 @@ test.each<[path: string, isShown: boolean]>([
   ["", true],
   ["/schedules", true],
   ["/workers", true],
-  ["/queues", true],
+  ["/all-queues", true],
   ["/limits", true],
   [
     `/limits?name=${query}&key=${query}&unit=${query}&told=throttled-1.until-1900000000000.${query}`,

@@ -69,7 +69,7 @@ test("no statement's estimated cost is high enough to trigger JIT compilation", 
   const sent = new Map<string, unknown[]>();
   const logQuery = (text: string, values: unknown[]): void => void sent.set(text, values);
   const browser = browse(fixture, { db: drizzle(fixture.pool, { logger: { logQuery } }) });
-  for (const path of ["", "/queues", "/workers", "/jobs?status=failed", "/recent"])
+  for (const path of ["", "/all-queues", "/workers", "/jobs?status=failed", "/recent"])
     expect((await browser.get(path)).status).toBe(200);
   expect(sent.size).toBeGreaterThan(5);
   for (const [text, values] of sent) {

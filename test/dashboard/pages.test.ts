@@ -52,7 +52,7 @@ describe("the overview", () => {
     );
     await queue.enqueueNow(fixture.db, "mail", {});
     expect((await browse(fixture).get()).text).toContain("Due 10,002 ");
-    const { text } = await browse(fixture).get("/queues");
+    const { text } = await browse(fixture).get("/all-queues");
     expect(text).toMatch(/early 4,000 .* late 6,001 .* mails mail no worker 1 /);
   });
 });

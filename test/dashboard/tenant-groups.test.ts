@@ -300,6 +300,6 @@ test("a queue with one kind of job takes one row", async () => {
   await insert("acme", 1, FAILED);
   expect((await get("/")).text).toContain("default report 0");
   await insert("acme", 1, { ...FAILED, name: "'mail'" });
-  expect((await get("/queues")).body.match(/<tr class="part">/g)).toHaveLength(2);
+  expect((await get("/all-queues")).body.match(/<tr class="part">/g)).toHaveLength(2);
   expect((await get("/")).body).not.toContain('<tr class="part">');
 });

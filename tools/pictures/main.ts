@@ -68,7 +68,7 @@ const REPORT_PAGES = {
 /** `{waiting}` stands for the id of a mail that waits behind a rate limit, `{counts}` for earlier counts. */
 const SHOP_PAGES: Pages = {
   overview: "?counts={counts}",
-  queues: "queues",
+  queues: "all-queues",
   workers: "workers",
   limits: "limits",
   "activity-all": "activity?period=day",

@@ -26,6 +26,13 @@ function findCovering<T extends Report>(reports: readonly T[], problem: Diagnosi
   return covering.filter(({ check }) => !(hasCause && check === "paused_queues"));
 }
 
+/** Lost jobs are late for a reason of their own, whatever else hangs in their queue. */
+const explainsBetter = ({ hasCause, kind }: Diagnosis, { check }: Report): boolean =>
+  hasCause &&
+  check !== "workers" &&
+  check !== "payloads" &&
+  !(check === "lost_jobs" && kind === "late");
+
 /**
  * A report has more details than a problem, such as the error and a button, so it is the one shown.
  * It takes the problem's words only if they name a cause that it would otherwise guess.
@@ -45,7 +52,7 @@ export function mergeProblems(
     if (same === undefined) incidents.push({ ...own, isProblem: true });
     else {
       if (bySeverity(own, same) < 0) same.level = own.level;
-      if (problem.hasCause && same.check !== "workers" && same.check !== "payloads")
+      if (explainsBetter(problem, same))
         Object.assign(same, { description: own.description, remedy: own.remedy });
       repeats.push(...toFindings({ ...own, remedy: same.remedy }));
     }

@@ -83,11 +83,15 @@ const MAX_GROUPS = 8;
 export const SURVEYED_COLUMNS = `id, name, attempts, max_attempts, available_at, started_at, last_error,
           case when ${isRetrying()} then ${TENANT_TAG_SQL} end as tenant, ${isRetrying()} as is_retrying, ${displayStateSql()} as state`;
 
+/** Listed, because a role may be denied other columns, such as the payload. */
+const SCANNED_COLUMNS = `id, name, status, attempts, max_attempts, available_at, started_at,
+          unshifted_at, line_checked_at, limit_key, parent_id, lease_version, lease_until, blockers, waits_for, last_error, tags`;
+
 /** Reads up to `limit` jobs of one queue and priority, on one side of the present. */
 const scanSql = (condition: string, direction: string, limit: string, wanted = "true"): string => `
       select ${SURVEYED_COLUMNS}, nth = ${limit} as is_at_limit from (
         select *, row_number() over () as nth from (
-          select * from {jobs} where queue = pair.queue and priority = pair.priority and ${isReady()} and ${condition}
+          select ${SCANNED_COLUMNS} from {jobs} where queue = pair.queue and priority = pair.priority and ${isReady()} and ${condition}
           order by available_at ${direction}, id ${direction} limit (select ${limit})
         ) as nearest
       ) as nearest where nth = ${limit} or ${wanted}`;

@@ -41,7 +41,7 @@ function renderOverview(request: PageRequest, reading: Overview): Page {
     .slice(0, MAX_QUEUES_SHOWN);
   const queues = reading.queues.filter((each) => longest.includes(each));
   const allQueues = html`<p class="none">These queues have the most due jobs.
-<a href="${paths.to({ page: "queues" })}">All ${formatCount(reading.queues.length)} queues</a></p>`;
+<a href="${paths.to({ page: "all-queues" })}">All ${formatCount(reading.queues.length)} queues</a></p>`;
   const chart = html`<div class="large trend">${periodLinks(period, (each) => `${paths.to({ page: "overview" })}?period=${each}`)}
 ${activity.length === 0 ? noActivityMessage(period) : totalsChart(activity, period, "#failed")}</div>`;
   return {

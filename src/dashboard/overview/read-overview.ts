@@ -72,7 +72,7 @@ export async function readOverview(
   const executor = toExecutor("dashboard", db);
   const failedLimit = query.get("failed") === "all" ? MAX_FAILURES_COUNTED : FAILURES_COUNTED;
   const registered = await admin.listWorkers(db);
-  const depth = request.paths.route?.page === "queues" ? "names" : "totals";
+  const depth = request.paths.route?.page === "all-queues" ? "names" : "totals";
   const counted = await readQueueCounts(executor, tables, { failedLimit, depth });
   const { counts } = counted;
   const paused = await admin.listPausedQueues(db);

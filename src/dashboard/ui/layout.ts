@@ -66,7 +66,7 @@ function header(
   const links: readonly (readonly [string, string])[] = [
     ["Overview", paths.to({ page: "overview" })],
     ["Jobs", paths.to({ page: "recent" })],
-    ["Queues", paths.to({ page: "queues" })],
+    ["Queues", paths.to({ page: "all-queues" })],
     ["Activity", paths.to({ page: "activity" })],
     ["Workers", paths.to({ page: "workers" })],
     ["Limits", paths.to({ page: "limits" })],

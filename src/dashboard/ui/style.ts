@@ -22,7 +22,7 @@ export const STYLE = `
 * { box-sizing: border-box; }
 body { margin: 0; background: var(--paper); color: var(--ink); font: 14px/1.45 system-ui, sans-serif; font-variant-numeric: tabular-nums; }
 a { color: var(--link); text-decoration: none; }
-a:hover, :is(p, small, dd:not(.figures dd), .others) a:not(.button, .tag) { text-decoration: underline; }
+a:hover, :is(p, small, td:has(> a + small), dd:not(.figures dd), .others) a:not(.button, .tag) { text-decoration: underline; }
 :focus-visible { outline: 2px solid var(--link); outline-offset: 2px; }
 small { color: var(--soft); font-size: 12px; font-weight: 400; }
 time { white-space: nowrap; }

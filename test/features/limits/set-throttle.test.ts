@@ -66,6 +66,12 @@ test.for<[string, object, unknown]>([
   expect(await admin.listThrottles(db)).toEqual([]);
 });
 
+test("asks the database about perKey if another app defines the queue", async () => {
+  await runJob(queue as never);
+  const other = createAdmin({ queue: createQueue({ jobs: { mail: defineJob({ payload }) } }) });
+  expect((await other.setThrottle(db, acme, HOUR)).notes).toEqual(["idle"]);
+});
+
 test("set-throttle accepts an idle customer, prints the real end, and notices a removed perKey", async () => {
   const hold = (time: string) => run(`set-throttle pay --limit-key acme --for ${time}`);
   expect((await hold("2d")).code).toBe(2);
@@ -103,6 +109,10 @@ test("the command line names a finished job's queue, unless a queue of that name
   expect((await run("pause-queue charge")).errors).toContain(HINT);
   await fixture.rows("insert into queue_jobs (queue, name, payload) values ('charge', 'old', '1')");
   expect((await run("pause-queue charge")).errors).not.toContain("is a job");
+  await fixture.rows(
+    "update queue_jobs set status = 'failed', outcome = 'failed', finished_at = now() where queue = 'charge'",
+  );
+  expect((await run("jobs --status failed --queue charge")).errors).not.toContain("is a job");
 });
 
 test("the API warns once of a job's name as a queue, unless something matches", async () => {
@@ -115,6 +125,9 @@ test("the API warns once of a job's name as a queue, unless something matches", 
   await expect(admin.setLimit(db, { queue: "charge" }, { running: 1 })).rejects.toThrow("no limit");
   await fixture.rows("insert into queue_jobs (queue, name, payload) values ('charge', 'old', '1')");
   await admin.listJobs(db, { status: "queued", queue: "charge" });
+  expect(await admin.resumeQueue(db, "charge")).toBe(true);
+  await admin.setThrottle(db, { queue: "charge" }, HOUR);
+  await expect(admin.listJobs(db, { queue: "charge" } as never)).rejects.toThrow("status");
   expect(warn.mock.calls.flat()).toEqual(
     ["pauseQueue", "listJobIds", "setLimit"].map((method) => `drizzle-queue: ${method}(): ${HINT}`),
   );

@@ -45,7 +45,7 @@ const PAGES = [
   "/jobs/{order that awaits approval}",
   "/jobs/{run with 24 children}",
   "/jobs/{long export}",
-  "/queues",
+  "/all-queues",
   "/workers",
   "/limits",
   "/activity",
