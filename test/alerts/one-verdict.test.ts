@@ -110,7 +110,7 @@ describe("the overview", () => {
     );
     const { status, text } = await browse(fixture, { db: restricted }).get();
     expect([status, text.includes("Problems may be missing")]).toEqual([200, table !== undefined]);
-    if (table === "queue_activity") expect(text).not.toContain("No jobs ran");
+    expect(text.includes("No jobs ran")).toBe(table !== "queue_activity");
   });
 });
 

@@ -80,8 +80,8 @@ describe("with 300,000 due jobs in queues of different sizes", () => {
 
   test("status has the same totals, and estimates the names in a field of their own", async () => {
     const status = await getStatus();
-    expect(status.default).toMatchObject({ due: exactly(219_995), running: exactly(5) });
-    const { due } = status.default.names.find(({ name }: { name: string }) => name === "mail");
+    expect(status["default"]).toMatchObject({ due: exactly(219_995), running: exactly(5) });
+    const { due } = status["default"].names.find(({ name }: { name: string }) => name === "mail");
     expect(due.isAtLeast).toBe(true);
     expect(due.jobs).toBeLessThan(55_000);
     expect(Math.abs(due.estimate / 55_000 - 1)).toBeLessThan(0.1);
@@ -149,11 +149,11 @@ describe("with more due jobs than are counted", () => {
 
   test("a large queue has an estimate and a true lower bound, and a small one is exact", async () => {
     const status = await getStatus();
-    expect(status.small.due).toEqual(exactly(9_000));
-    expect(status.default.due).toMatchObject({ isAtLeast: true });
-    expect(status.default.due.jobs).toBeGreaterThan(290_000);
-    expect(status.default.due.jobs).toBeLessThan(420_000);
-    expect(Math.abs(status.default.due.estimate / 420_000 - 1)).toBeLessThan(0.1);
+    expect(status["small"].due).toEqual(exactly(9_000));
+    expect(status["default"].due).toMatchObject({ isAtLeast: true });
+    expect(status["default"].due.jobs).toBeGreaterThan(290_000);
+    expect(status["default"].due.jobs).toBeLessThan(420_000);
+    expect(Math.abs(status["default"].due.estimate / 420_000 - 1)).toBeLessThan(0.1);
   });
 
   test.for(DRIVERS)("the overview says 'about' on $driver", async ({ open }) => {
@@ -167,7 +167,7 @@ describe("with more due jobs than are counted", () => {
   test("running jobs that lead their queue are exact", async () => {
     await register("{report}");
     await lease("default", 7, "asc");
-    expect((await getStatus()).default.running).toEqual(exactly(7));
+    expect((await getStatus())["default"].running).toEqual(exactly(7));
   });
 
   test("a list of other jobs has the running ones beside it", async () => {
@@ -181,7 +181,7 @@ describe("with more due jobs than are counted", () => {
     await Promise.all([register("{report}"), register("{late}")]);
     await lease("default", 7, "asc");
     await lease("default", 2, "desc", "late");
-    expect((await getStatus()).default.running).toEqual({ jobs: 7, isAtLeast: true });
+    expect((await getStatus())["default"].running).toEqual({ jobs: 7, isAtLeast: true });
   });
 
   test("running jobs under perKey are exact, wherever they are", async () => {
@@ -191,7 +191,7 @@ describe("with more due jobs than are counted", () => {
       "insert into queue_limits (queue, max_per_key, running) values ('default', 2, $1)",
       [JSON.stringify([...ids, 1])],
     );
-    expect((await getStatus()).default.running).toEqual(exactly(4));
+    expect((await getStatus())["default"].running).toEqual(exactly(4));
   });
 });
 
@@ -202,7 +202,7 @@ test("a sample of too few pages supports no estimate", async () => {
     "'default'",
     "case when n between 29000 and 31000 then 'rare' else 'report' end",
   );
-  const { names } = (await getStatus()).default;
+  const { names } = (await getStatus())["default"];
   expect(names).toContainEqual(
     expect.objectContaining({ name: "rare", due: { jobs: 1_002, isAtLeast: true } }),
   );
@@ -223,7 +223,7 @@ test("due jobs that release 0.2.0 hid from the index are a lower bound", async (
   await fixture.rows(`
     insert into queue_jobs (queue, name, payload, limit_key, available_at)
     select 'default', 'report', '{}', 'acme', now() - interval '1 hour' + interval '${5 * 876_576} hours' from generate_series(1, 31000)`);
-  expect((await getStatus()).default.due).toMatchObject({ isAtLeast: true });
+  expect((await getStatus())["default"].due).toMatchObject({ isAtLeast: true });
 });
 
 test("100 queues have exact totals, although only a part of their rows is read", async () => {

@@ -27,7 +27,7 @@ describe("the overview", () => {
     expect(text).toContain(
       "Due 1 oldest 6 min Running 0 Scheduled 1 Retrying 0 Blocked 0 Failed 2 Workers 1",
     );
-    expect(text).toContain("default report 0 0 0 0 2 1 0 Pause mails");
+    expect(text).toContain("default report 0 0 0 0 2 1 1 Pause mails");
     expect(text).toContain("mails mail no worker 1 6 min 0 1 0 0 none 0 Measure Pause Failed");
     expect(text).toContain("report #");
     expect(text).toContain("Error: no paper");
@@ -255,7 +255,8 @@ test("responds with 404 for a job that does not exist", async () => {
 });
 
 test.each<[path: string, statements: number]>([
-  ["", 13],
+  // Half of them are those of `listProblems`.
+  ["", 26],
   ["/jobs?status=failed", 3],
   ["/jobs/1", 2],
   ["/schedules", 3],

@@ -57,7 +57,7 @@ export function listFullJobPage(
   const deadlineMs = performance.now() + fillMs;
   const names = filter.name === undefined ? undefined : allJobNames(definitions, filter.name);
   if (filter.status === "running" && filter.queue === undefined)
-    return fillPageOfRunningJobs(admin, db, { ...filter, names }, deadlineMs, readCounts);
+    return fillPageOfRunningJobs(admin, db, filter, { names, deadlineMs, readCounts });
   return scanUntilPageFull(admin, db, filter, deadlineMs);
 }
 
@@ -89,6 +89,12 @@ async function scanUntilPageFull(
   return { jobs, next: cursor ?? null, searched: isScanIncomplete ? calls * MAX_SCANNED_ROWS : 0 };
 }
 
+interface RunningScan extends Pick<ListContext, "readCounts"> {
+  /** The filter's job name, and its earlier names. */
+  readonly names: readonly string[] | undefined;
+  readonly deadlineMs: number;
+}
+
 /**
  * Fills a page of running jobs, reading only the queues that have some. It leaves each queue once
  * all its running jobs are found, since a million queued jobs may follow them in the index.
@@ -96,9 +102,8 @@ async function scanUntilPageFull(
 async function fillPageOfRunningJobs(
   admin: QueueAdmin,
   db: PgExecutor,
-  { after, limit, names, ...filter }: PageScanOptions & { names: readonly string[] | undefined },
-  deadlineMs: number,
-  readCounts: ListContext["readCounts"],
+  { after, limit, ...filter }: PageScanOptions,
+  { names, deadlineMs, readCounts }: RunningScan,
 ): Promise<ScannedJobPage> {
   const cursorQueue = after === undefined ? "" : parseCursorQueue(after);
   // The cursor is invalid. Let `listJobs` throw the appropriate error.

@@ -85,6 +85,13 @@ function shareRows(sizes: readonly number[]): number {
   return MAX_ROWS;
 }
 
+/** The survey reads the due jobs a second time, so it gets less if the budget is short. */
+function chooseSurveyLimits(indexed: QueueCounts["indexed"]): QueueCounts["surveyLimits"] {
+  const share = (side: "due" | "later"): number => shareRows(indexed.map((each) => each[side]));
+  const due = share("due") === MAX_ROWS ? MAX_ROWS : Math.ceil(share("due") / 4);
+  return { due, later: Math.min(SMALL_QUEUE_JOBS, share("later")) };
+}
+
 export async function readQueueCounts(
   executor: Executor,
   tables: TableNames,
@@ -97,15 +104,12 @@ export async function readQueueCounts(
   const sizes = indexed.map(
     ({ due, later }) => due + (later > SMALL_QUEUE_JOBS ? MAX_ROWS : later),
   );
-  const share = (side: "due" | "later"): number => shareRows(indexed.map((each) => each[side]));
-  // The survey reads the due jobs a second time, so it gets less if the budget is short.
-  const due = share("due") === MAX_ROWS ? MAX_ROWS : Math.ceil(share("due") / 4);
-  const surveyLimits = { due, later: Math.min(SMALL_QUEUE_JOBS, share("later")) };
+  const surveyLimits = chooseSurveyLimits(indexed);
   const [limit, blockedLimit] =
     depth === "front"
       ? [MIN_ROWS, 1]
       : [chooseLimit(shareRows(sizes)), chooseLimit(SMALL_QUEUE_JOBS)];
-  const read = await countJobs(executor, tables, limit, failedLimit, blockedLimit);
+  const read = await countJobs(executor, tables, { limit, failedLimit, blockedLimit });
   const byQueue = [...new Set(read.map(({ queue }) => queue))].map((queue) => {
     const counts = read.filter((each) => each.queue === queue);
     const pairs = indexed.filter((each) => each.queue === queue);

@@ -148,19 +148,20 @@ interface JobCountsJson
   readonly is_paused: boolean;
 }
 
-/**
- * Counts jobs up to the given row limits. Takes no locks.
- *
- * @param limit Maximum unfinished jobs counted per queue and priority.
- * @param failedLimit Maximum failed jobs counted across all queues, latest first.
- * @param blockedLimit Maximum jobs counted per queue among those that an ordering key blocks.
- */
+interface CountLimits {
+  /** Maximum unfinished jobs counted per queue and priority. */
+  readonly limit: number;
+  /** Maximum failed jobs counted across all queues, latest first. */
+  readonly failedLimit: number;
+  /** Maximum jobs counted per queue among those that an ordering key blocks. @default limit */
+  readonly blockedLimit?: number;
+}
+
+/** Counts jobs up to the given row limits. Takes no locks. */
 export async function countJobs(
   executor: Executor,
   tables: TableNames,
-  limit: number,
-  failedLimit: number,
-  blockedLimit: number = limit,
+  { limit, failedLimit, blockedLimit = limit }: CountLimits,
 ): Promise<readonly JobCounts[]> {
   const limits = { limit, failed_limit: failedLimit, blocked_limit: blockedLimit };
   const rows = await executor.run(COUNT_JOBS(tables, limits));

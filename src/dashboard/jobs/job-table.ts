@@ -10,7 +10,7 @@ import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import type { JobState } from "../../row/types.js";
 import type { JobsQuery, PageRequest, Paths } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { jobSummary, relativeTime, renderKey } from "../ui/widgets.js";
+import { jobSummary, markTimes, relativeTime, renderKey } from "../ui/widgets.js";
 
 /** The timestamp column shown for each job state: its heading and its field. */
 const TIME_COLUMN_BY_STATUS = {
@@ -80,7 +80,7 @@ const secondLine = ({ status, lastError, waitReason, payloadPreview }: ListedJob
   html`<div class="gist">${[
     lastError !== null &&
       html`<span class="error${status !== "done" && " bad"}">${status === "done" && "Earlier error: "}${lastError}</span>`,
-    waitReason && html`<small class="reason">${waitReason}</small>`,
+    waitReason && html`<small class="reason">${markTimes(waitReason)}</small>`,
     payloadPreview !== undefined && html`<code class="preview">${payloadPreview}</code>`,
   ]}</div>`;
 

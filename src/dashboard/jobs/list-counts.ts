@@ -46,7 +46,7 @@ export async function loadListCounts(
   const capped = { ...head, ...backlog };
   const exact = request.query.get("count") === "all" ? await countExactly(request, selection) : {};
   if ((error ?? phase ?? retrying) !== undefined) {
-    const counted = (isPlainDueList(selection) && !exact.queued && due) || sumCounts(exact, status);
+    const counted = countPartOfState(selection, exact, due);
     return { total: chooseTotal(request, page, counted), states: capped };
   }
   const states = { ...capped, ...exact, ...(status === undefined && countPage(request, page)) };
@@ -54,8 +54,12 @@ export async function loadListCounts(
   return { total, states: { ...states, ...(status && { [status]: total }) } };
 }
 
-const isPlainDueList = ({ phase, error, retrying }: JobsQuery): boolean =>
-  phase === "due" && (error ?? retrying) === undefined;
+/** Unless it was counted on request, a plain list of due jobs has the overview's figure. */
+function countPartOfState(selection: JobsQuery, exact: StateCounts, due: Count | undefined): Count {
+  const { status, phase, error, retrying } = selection;
+  const isPlainDueList = phase === "due" && (error ?? retrying) === undefined;
+  return (isPlainDueList && !exact.queued && due) || sumCounts(exact, status);
+}
 
 /** Counts nothing unless the page is the whole list. */
 function countPage(request: PageRequest, page: ScannedJobPage): StateCounts {

@@ -19,7 +19,7 @@ const nextLink = ({ paths }: PageRequest, q: string, mentions: string, label: st
   html`<a rel="next" href="${paths.to({ page: "search" })}?${new URLSearchParams({ q, mentions }).toString()}">${label}</a>`;
 
 /** Says how the text was read, and links to its other readings. */
-function heading(request: PageRequest, typed: string): Markup {
+function explainReading(request: PageRequest, typed: string): Markup | false {
   const { text, name } = parseMentionQuery(typed, request.appQueue.jobs);
   const link = (q: string): Markup => html`<a href="${lookupUrl(request, q)}">${q}</a>`;
   const [first = "", ...others] = typed.includes('"') ? [] : typed.split(/\s+/);
@@ -34,8 +34,14 @@ You can also search for ${link(text)} alone, or for the phrase ${link(`"${typed}
     others.length > 0 &&
     words.length > 1 &&
     html`These words must occur together, in this order. You can also search for ${parts} alone.`;
+  return label || phrase;
+}
+
+function heading(request: PageRequest, typed: string): Markup {
+  const { text, name } = parseMentionQuery(typed, request.appQueue.jobs);
+  const reading = explainReading(request, typed);
   return html`<h2 id="mentions-title">${name === undefined ? "Jobs" : html`<bdi>${name}</bdi> jobs`} that mention <bdi>${text}</bdi></h2>
-${(label || phrase) && html`<p class="none">${label || phrase}</p>`}`;
+${reading && html`<p class="none">${reading}</p>`}`;
 }
 
 /** After an exact match, the script reads only the newest jobs, unless the user asks for more. */

@@ -53,17 +53,13 @@ function queueRows(
   { showsNames, finished, throttles, hasActivity }: TableOptions,
   trend: HtmlValue,
 ): Markup {
-  const { paths, now, mayAct } = request;
+  const { mayAct } = request;
   const { queue, pausedAt, names } = summary;
   const isPaused = pausedAt !== null;
   // Unless all due jobs were read, the queue may have other names too.
   const only = names.length === 1 && !names[0]?.due.isAtLeast ? names[0] : undefined;
   // The job name's own workers show, since the queue's workers may lack its handler.
   const { workers, hasNoWorker } = only ?? summary;
-  const [action, label] = isPaused ? ["resume-queue", "Resume"] : ["pause-queue", "Pause"];
-  const held = throttles.filter((each) => each.queue === queue);
-  const throttle = held.some(({ limitKey }) => limitKey === null) ? "throttled" : "keys throttled";
-  const form = html`<form method="post">${hiddenInput("name", queue)}${button(action, label, `${label} ${queue}`)}</form>`;
   const countFinished = (name?: string): HtmlValue => {
     const matching = finished.filter(
       (each) => each.queue === queue && (name ?? each.name) === each.name,
@@ -81,14 +77,29 @@ ${jobCountCells(request, tally, { queue, name: tally.name, isPaused })}
   return html`<tbody>
 <tr>
 <th scope="row">${queue}${only && html` <small class="only">${only.name}</small>`}\
-${isPaused && html` <span class="badge paused">paused</span> <small>${relativeTime(pausedAt, now)}</small>`}\
-${held.length > 0 && html` <a class="badge paused" href="${paths.to({ page: "limits" })}">${throttle}</a>`}\
+${holdBadges(request, summary, throttles)}\
 ${hasNoWorker && html`<small class="bad narrow">no worker</small>`}</th>
 ${jobCountCells(request, { ...summary, workers, hasNoWorker }, { queue, isPaused })}
-<td class="wide">${countFinished()}</td><td class="change">${trend}</td>${mayAct && html`<td>${form}</td>`}
+<td class="wide">${countFinished()}</td><td class="change">${trend}</td>${mayAct && html`<td>${pauseForm(summary)}</td>`}
 </tr>
 ${nameRows}
 </tbody>`;
+}
+
+function holdBadges(
+  { paths, now }: PageRequest,
+  { queue, pausedAt }: QueueSummary,
+  throttles: TableOptions["throttles"],
+): Markup {
+  const held = throttles.filter((each) => each.queue === queue);
+  const throttle = held.some(({ limitKey }) => limitKey === null) ? "throttled" : "keys throttled";
+  return html`${pausedAt && html` <span class="badge paused">paused</span> <small>${relativeTime(pausedAt, now)}</small>`}\
+${held.length > 0 && html` <a class="badge paused" href="${paths.to({ page: "limits" })}">${throttle}</a>`}`;
+}
+
+function pauseForm({ queue, pausedAt }: QueueSummary): Markup {
+  const [action, label] = pausedAt ? ["resume-queue", "Resume"] : ["pause-queue", "Pause"];
+  return html`<form method="post">${hiddenInput("name", queue)}${button(action, label, `${label} ${queue}`)}</form>`;
 }
 
 /** The queue and job name of a row. */

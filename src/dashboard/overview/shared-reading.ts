@@ -30,6 +30,10 @@ const readingsByDashboard = new WeakMap<object, Map<string, Reading>>();
 const hasExpired = ({ startedMs, tookMs }: Reading): boolean =>
   monotonicMs() - startedMs > Math.min(MAX_LIFETIME_MS, REFRESH_MS * Math.max(1, tookMs / SLOW_MS));
 
+/** The first tab that already shows the latest reading makes the next one, for all of them. */
+const servesTab = ({ atMs, tookMs }: Reading, shownAtMs: number): boolean =>
+  atMs > shownAtMs || (atMs === shownAtMs && tookMs > SLOW_MS);
+
 export async function readOrShareOverview(request: PageRequest): Promise<Overview> {
   const { defined, query, now, shownAtMs } = request;
   const reader = await identify(request);
@@ -44,9 +48,7 @@ export async function readOrShareOverview(request: PageRequest): Promise<Overvie
     query.get("failed"),
   ]);
   const latest = readings.get(key);
-  // The first tab that already shows the latest reading makes the next one, for all of them.
-  if (latest && (latest.atMs > shownAtMs || (latest.atMs === shownAtMs && latest.tookMs > SLOW_MS)))
-    return latest.overview;
+  if (latest && servesTab(latest, shownAtMs)) return latest.overview;
   const overview = readOverview(request, reader);
   const reading = { atMs: Number(now), startedMs: monotonicMs(), overview, tookMs: Infinity };
   readings.set(key, reading);
