@@ -237,7 +237,7 @@ describe.skipIf(!hasPromtool)("series that no database shows", () => {
 });
 
 test("the manual lists the situations that the route sees and Prometheus does not", () => {
-  const rows = readPage("docs/reference/admin-rules.md").text.matchAll(
+  const rows = readPage("docs/reference/problems.md").text.matchAll(
     /^\| ([^|]+) \| yes \| (?:an hour later )?\|/gm,
   );
   expect(new Set([...rows].map(([, incident]) => incident))).toEqual(

@@ -55,7 +55,7 @@ const handlers = defineHandlers(queue, {
   },
   erase,
   taggedErase: erase,
-  // The recipe in docs/reference/admin-rules.md.
+  // The recipe in docs/reference/tenants.md.
   async closeAccount({ payload: tenant }) {
     const { isComplete, running, ambiguous } = await admin.eraseTenant(db, tenant);
     if (isComplete) return;
