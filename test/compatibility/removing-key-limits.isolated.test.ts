@@ -68,7 +68,7 @@ test("the documented SQL lets a worker without per-key limits claim jobs that we
     Promise.all([asleep, later.id].map(async (id) => (await admin.getJob(db, id))?.availableAt));
   const times = await dueTimes();
 
-  const page = readFileSync("docs/reference/flow-rules.md", "utf8");
+  const page = readFileSync("docs/reference/queue-limits.md", "utf8");
   const [, statement = ""] = /## Remove per-key limits.*?```sql(.*?)```/s.exec(page) ?? [];
   expect((await fixture.pool.query(statement)).rowCount).toBe(3);
   expect(await dueTimes()).toEqual(times);

@@ -1,4 +1,4 @@
-/** The job, limit and worker rows of the table in docs/reference/job-rules.md. */
+/** The job, limit and worker rows of the table in docs/reference/edits.md. */
 import { cancelledJob, createQueue, defineJob, FailJob, failedJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";

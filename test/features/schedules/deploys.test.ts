@@ -1,4 +1,4 @@
-/** The schedule rows of the table in docs/reference/job-rules.md. */
+/** The schedule rows of the table in docs/reference/edits.md. */
 import { createDrain } from "drizzle-queue/drain";
 import type { Schedules } from "drizzle-queue/scheduler";
 import { afterAll, afterEach, expect, test } from "vitest";
