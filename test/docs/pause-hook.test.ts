@@ -67,7 +67,7 @@ const pause = (target: string) => fixture.rows("insert into job_pauses values ($
 
 /** Runs the printed worker until `count` handlers have logged, and `snoozed` jobs are paused. */
 async function runUntil(count: number, snoozed: number): Promise<void> {
-  const worker = evaluateDocsBlock("docs/reference/recipe-rules.md", "neverPaused", "worker", {
+  const worker = evaluateDocsBlock("docs/guide/pausing.md", "neverPaused", "worker", {
     inArray,
     pgTable,
     text,

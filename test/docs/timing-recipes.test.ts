@@ -7,7 +7,7 @@ import { type Fixture, openFixture } from "../support/fixture.js";
 import { waitUntil } from "../support/wait-until.js";
 import { evaluateDocsBlock } from "./evaluate-block.js";
 
-const RECIPES = "docs/reference/recipe-rules.md";
+const RECIPES = "docs/guide/timing-recipes.md";
 
 let fixture: Fixture;
 beforeAll(async () => {

@@ -3,7 +3,7 @@ import { SnoozeJob } from "drizzle-queue";
 import { evaluateDocsBlock } from "../../docs/evaluate-block.js";
 
 export const snoozeIfLimited = evaluateDocsBlock(
-  "docs/reference/recipe-rules.md",
+  "docs/guide/provider-limits.md",
   "function snoozeIfLimited",
   "snoozeIfLimited",
   { SnoozeJob },
