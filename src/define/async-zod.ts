@@ -1,4 +1,15 @@
-/** Keeps an async function in a zod schema from ending the process when it rejects. */
+/**
+ * Keeps an async function in a zod schema from ending the process when it rejects.
+ *
+ * That needs the function's promise, which zod never exposes in these places:
+ * - anywhere in zod 3 or `zod/mini`, and in `default`, `catch`, `overwrite`, `stringFormat` and
+ *   `error`;
+ * - before 4.7, in a second async refinement of one value, and in an async option of a union;
+ * - in a check of a record's keys, and in a field before one that throws. From 4.7, a refinement is
+ *   safe in both, unless the schema also has a transform, a union, `z.lazy` or a getter.
+ *
+ * A union skips an async option if a later option accepts the value, which then causes no error.
+ */
 import type { $ZodType } from "zod/v4/core";
 import { ignoreRejections } from "../base/ignore-rejections.js";
 import { isObject, type UnknownRecord } from "../base/options.js";

@@ -66,6 +66,9 @@ const fromOutlineSql = (result: string): string =>
  */
 export const ERROR_FINGERPRINT_SQL = fromOutlineSql(GROUP_ID_SQL);
 
-/** SQL condition: `id` selects `last_error`, as the id of its group or of its outline. */
+/**
+ * SQL condition: `id` selects `last_error`, as the id of its group or of its outline. Ids from 0.12.0
+ * and earlier are outline ids, so one of them can select several groups.
+ */
 export const hasErrorSql = (id = "$errorHash::bigint"): string =>
   fromOutlineSql(`${id} in (${OUTLINE_ID_SQL}, ${STATUS_ID_SQL})`);
