@@ -28,7 +28,10 @@ export const SMALL_QUEUE_JOBS = 10_000;
 const MIN_GROWTH = 1.05;
 /** How many due jobs are counted in the index, in all larger queues together: at least 300,000. */
 const INDEX_BUDGET = 301_000 * MIN_GROWTH;
-/** How many rows one statement reads in all queues together, and its bounds for each. */
+/**
+ * How many rows one statement reads in all queues together, and its bounds for each. With many
+ * large queues, a job that no worker serves is therefore seen only near the front of its queue.
+ */
 const ROW_BUDGET = 60_000;
 const MIN_ROWS = 200;
 const MAX_ROWS = 30_001;
