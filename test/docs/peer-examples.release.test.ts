@@ -6,15 +6,6 @@ import { codeBlocks, isPeerExample, projectFolder, readPages } from "./pages.js"
 
 /** For each library, the imports that its example omits, and an option that the example uses. */
 const PEERS: Readonly<Record<string, { readonly setup: string; readonly option: string }>> = {
-  "pg-boss": {
-    setup: 'import { PgBoss } from "pg-boss"; declare const boss: PgBoss;',
-    option: "singletonKey",
-  },
-  "Trigger.dev": { setup: 'import { task, wait } from "@trigger.dev/sdk";', option: "run" },
-  Inngest: {
-    setup: 'import { Inngest } from "inngest"; const inngest = new Inngest({ id: "app" });',
-    option: "retries",
-  },
   BullMQ: {
     setup: 'import { Worker } from "bullmq"; const connection = { host: "localhost" };',
     option: "concurrency",

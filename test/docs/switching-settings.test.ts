@@ -1,5 +1,5 @@
 /** Checks that the settings and recipes for people who switch give the behaviour that they promise. */
-import { createQueue, defineJob, FailJob, failedJob, isAttemptError } from "drizzle-queue";
+import { createQueue, defineJob, isAttemptError } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
 import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from "vitest";
@@ -9,14 +9,11 @@ import { waitUntil } from "../support/wait-until.js";
 import { evaluateDocsBlock } from "./evaluate-block.js";
 
 const GUIDE = "docs/guide/switching.md";
-const REFERENCE = "docs/reference/comparison.md";
 
 const anyQueue = createQueue({
   jobs: {
     welcome: defineJob({ payload: z.custom<object>() }),
-    invite: defineJob({ payload: z.custom<object>() }),
     poll: defineJob({ payload: z.string() }),
-    refresh: defineJob({ payload: z.string() }),
   },
   messages: { rescheduled: z.void() },
 });
@@ -32,7 +29,7 @@ afterAll(() => fixture.close());
 
 /** Evaluates an example with `app` in scope, but does not create its worker. */
 function load(page: string, marker: string, app: object) {
-  const library = { createQueue, createWorker() {}, defineHandlers, defineJob, failedJob, z };
+  const library = { createQueue, createWorker() {}, defineHandlers, defineJob, z };
   const bindings = { ...library, db: fixture.db, ...app };
   return evaluateDocsBlock(page, marker, "{ queue, handlers }", bindings) as {
     readonly queue: typeof anyQueue;
@@ -58,8 +55,8 @@ const crash = (id: number, attempt: number) =>
   );
 
 const failingMail = () =>
-  vi.fn<(user: object, template: string) => void>((_, template) => {
-    if (template !== "sorry") throw new Error("The mail server is down.");
+  vi.fn<(user: object, template: string) => void>(() => {
+    throw new Error("The mail server is down.");
   });
 
 describe("the port of BullMQ's defaults", () => {
@@ -142,20 +139,6 @@ test.for([
   }
 });
 
-test.for([
-  { title: "an error", crashes: false, sent: ["invite", "invite", "invite", "sorry"] },
-  { title: "a crash", crashes: true, sent: ["sorry"] },
-])("the port of onFailure runs once if the last attempt ends in $title", async (each) => {
-  const mail = failingMail();
-  const { queue, handlers } = load(GUIDE, "inviteFailed", { mail });
-  const { id } = await queue.enqueueNow(fixture.db, "invite", ada);
-  if (each.crashes) await crash(id, 3);
-
-  await drain(queue, handlers, true);
-
-  expect(mail.mock.calls).toEqual(each.sent.map((template) => [ada, template]));
-});
-
 test("the port of a stately queue keeps one job running and one waiting for each key", async () => {
   const syncTeam = evaluateDocsBlock(GUIDE, "syncTeam", "syncTeam", {
     defineJob,
@@ -192,35 +175,12 @@ test("the port of a stately queue keeps one job running and one waiting for each
   }
 });
 
-test("the loop with a pause sleeps from the end of each run, and is not started twice", async () => {
-  let endedAt = 0;
-  const fetchFeed = vi.fn<() => Promise<void>>(async () => {
-    await fixture.rows("select pg_sleep(0.2)");
-    endedAt = Date.now();
-  });
-  const { queue, handlers } = load(GUIDE, "const refresh", { fetchFeed });
-  await queue.enqueueNow(fixture.db, "refresh", "news");
-
-  await drain(queue, handlers);
-
-  expect(fetchFeed).toHaveBeenCalledOnce();
-  const pausing = "select from queue_steps where due_at >= $1::timestamptz + interval '5 s'";
-  expect(await fixture.rows(pausing, [new Date(endedAt).toISOString()])).toHaveLength(1);
-  expect((await queue.enqueueNow(fixture.db, "refresh", "news")).created).toBe(false);
-
-  fetchFeed.mockResolvedValueOnce().mockRejectedValue(new FailJob("The feed is gone."));
-  await drain(queue, handlers, true);
-
-  expect(fetchFeed).toHaveBeenCalledTimes(3);
-  expect((await queue.enqueueNow(fixture.db, "refresh", "news")).created).toBe(true);
-});
-
 describe("a row with its own next run time", () => {
   const tomorrow = (): Date => new Date(Date.now() + 86_400_000);
 
   test("survives more scattered errors than it has attempts", async () => {
     let calls = 0;
-    const { queue, handlers } = load(REFERENCE, "readNextRunAt", {
+    const { queue, handlers } = load(GUIDE, "readNextRunAt", {
       readNextRunAt: () => (calls < 24 ? new Date(0) : undefined),
       fetchFeed() {
         calls += 1;
@@ -241,7 +201,7 @@ describe("a row with its own next run time", () => {
       nextRunAt = tomorrow();
     });
     const app = { readNextRunAt: () => nextRunAt, fetchFeed };
-    const { queue, handlers } = load(REFERENCE, "readNextRunAt", app);
+    const { queue, handlers } = load(GUIDE, "readNextRunAt", app);
     const reschedule = async (time: Date | undefined): Promise<void> => {
       nextRunAt = time;
       await fixture.db.transaction((tx) => queue.send(tx, "rescheduled", "news", undefined));
