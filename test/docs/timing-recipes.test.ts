@@ -29,7 +29,7 @@ test("pauseAll pauses empty queues too, and omits earlier pauses from its result
   const admin = createAdmin({ queue });
   await queue.enqueueNow(db, "report", "sales");
   await admin.pauseQueue(db, "broken");
-  const pauseAll = evaluateDocsBlock("docs/guide/recipes.md", "pauseAll", "pauseAll", {
+  const pauseAll = evaluateDocsBlock("docs/guide/pausing.md", "pauseAll", "pauseAll", {
     queue,
     admin,
     db,

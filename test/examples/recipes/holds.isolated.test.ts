@@ -1,18 +1,20 @@
-/** Runs the reference's "Pause a job name or a customer" as printed. */
-import { inArray } from "drizzle-orm";
-import { pgTable, text } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, SnoozeJob } from "drizzle-queue";
+/** Runs the hook of examples/recipes/holds.ts on each kind of job. */
+import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
-import { createWorker, defineHandlers, type Worker } from "drizzle-queue/worker";
-import { afterAll, beforeEach, expect, test } from "vitest";
+import { createWorker, defineHandlers } from "drizzle-queue/worker";
+import { afterAll, beforeEach, expect, test, vi } from "vitest";
 import { z } from "zod";
-import { openFixture } from "../support/fixture.js";
-import { waitUntil } from "../support/wait-until.js";
-import { evaluateDocsBlock } from "./evaluate-block.js";
+import { openFixture } from "../../support/fixture.js";
+import { waitUntil } from "../../support/wait-until.js";
+import { useDatabase } from "./app.js";
+
+vi.mock("../../../examples/recipes/db.js", () => import("./app.js"));
 
 const fixture = await openFixture();
 const { db } = fixture;
-await fixture.rows("create table job_pauses (target text primary key)");
+useDatabase(fixture);
+const { hold, snoozeIfHeld } = await import("../../../examples/recipes/holds.js");
+await fixture.rows("create table job_holds (target text primary key, until timestamptz)");
 afterAll(() => fixture.close());
 
 // With a single attempt, a pause that used one would fail its job.
@@ -56,28 +58,28 @@ const handlers = defineHandlers(queue, db, {
 
 beforeEach(async () => {
   await fixture.clear();
-  await fixture.rows("delete from job_pauses");
+  await fixture.rows("delete from job_holds");
   log = [];
 });
 
 type Name = keyof typeof queue.jobs;
 const enqueue = (name: Name, payload: string, tenant = "acme") =>
   queue.enqueueNow(db, name, payload, { context: { tenant } });
-const pause = (target: string) => fixture.rows("insert into job_pauses values ($1)", [target]);
+const pause = (target: Parameters<typeof hold>[0]) =>
+  hold(target, new Date(Date.now() + 3_600_000));
 
-/** Runs the printed worker until `count` handlers have logged, and `snoozed` jobs are paused. */
+/** Runs a worker until `count` handlers have logged, and `snoozed` jobs are paused. */
 async function runUntil(count: number, snoozed: number): Promise<void> {
-  const worker = evaluateDocsBlock("docs/guide/pausing.md", "neverPaused", "worker", {
-    inArray,
-    pgTable,
-    text,
-    SnoozeJob,
+  const worker = createWorker({
     queue,
     db,
     handlers,
-    createWorker: (options: Parameters<typeof createWorker>[0]) =>
-      createWorker({ ...options, instrumentation: [] }),
-  }) as Worker;
+    around: async ({ job, context }, run) => {
+      await snoozeIfHeld(job.name, context?.tenant);
+      return run();
+    },
+    instrumentation: [],
+  });
   await worker.start();
   await waitUntil(`${count} jobs have run, and ${snoozed} are paused`, async () => {
     const rows = await fixture.rows(
@@ -88,11 +90,11 @@ async function runUntil(count: number, snoozed: number): Promise<void> {
   await worker.stop();
 }
 
-/** Ends every pause, and skips the minute until the next check. */
+/** Ends every pause, and wakes the snoozed jobs. */
 async function resume(): Promise<void> {
-  await fixture.rows("delete from job_pauses");
+  await fixture.rows("delete from job_holds");
   const rows = await fixture.rows<{ id: number }>(
-    "select id::int from queue_jobs where waits_for = 'snooze' and available_at <= now() + '1 minute' order by id",
+    "select id::int from queue_jobs where waits_for = 'snooze' order by id",
   );
   for (const { id } of rows) await admin.runNow(db, id);
 }
