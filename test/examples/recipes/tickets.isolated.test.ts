@@ -27,7 +27,10 @@ beforeEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
 const admin = createAdmin({ queue: crawl.queue });
-const cancel = async (where: string) => admin.cancel(db, await idOf(where));
+async function cancel(where: string): Promise<void> {
+  const id = await idOf(where);
+  await waitUntil("the job is not locked", async () => (await admin.cancel(db, id)) !== "busy");
+}
 const names = (length: number, prefix = "") => Array.from({ length }, (_, n) => `${prefix}${n}`);
 /** Makes every call twice, and all of them at once. */
 const twice = <T, R>(values: T[], call: (value: T) => Promise<R>) =>
