@@ -1,0 +1,78 @@
+/** Runs what docs/guide/switching.md advises behind the interface of the other libraries. */
+import { sql } from "drizzle-orm";
+import { createQueue, defineJob, FailJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { createWorker, defineHandlers } from "drizzle-queue/worker";
+import { onTestFinished } from "vitest";
+import { z } from "zod";
+import type { Fixture } from "../../support/fixture.js";
+import { evaluateDocsBlock } from "../evaluate-block.js";
+import { readPage } from "../pages.js";
+import { inspectTable, type Library, openDatabase, type Post } from "./libraries.js";
+
+const GUIDE = "docs/guide/switching.md";
+const payload = z.custom<Post>();
+
+/** Evaluates the first code span in the last cell of a table's row, as a list of options. */
+export function advice(heading: string, row: string, prefix = ""): object {
+  const sections = readPage(GUIDE).text.split(/^#+ /m);
+  const lines = sections.find((text) => text.startsWith(`${heading}\n`))?.split("\n");
+  const cells = lines?.map((line) => line.split(/\s*\|\s*/));
+  const cell = cells?.find(([, topic]) => topic?.includes(row))?.at(-2);
+  const code = /`([^`]+)`/.exec(cell ?? "")?.[1];
+  if (code === undefined) throw new Error(`"${heading}" has no advice for "${row}".`);
+  // oxlint-disable-next-line typescript/no-implied-eval -- The manual's own text is what is tested.
+  return new Function(`return { ${prefix}${code} };`)();
+}
+
+/** Returns the debounce options of the example for pg-boss's `stately` policy, keyed by post. */
+export function statelyOptions(extra: object = {}): object {
+  const bindings = { z, defineJob: (options: object) => options };
+  const printed = evaluateDocsBlock(GUIDE, "syncTeam", "syncTeam.debounce", bindings) as object;
+  return { debounce: { ...printed, key: (post: Post) => post.postId, ...extra } };
+}
+
+const createPostQueue = (options: object) =>
+  createQueue({ jobs: { publish: defineJob({ payload, ...options }) } });
+
+function wrap(fixture: Fixture, queue: ReturnType<typeof createPostQueue>): Library {
+  const { db } = fixture;
+  let schedules = {};
+  return {
+    ...inspectTable(fixture, "queue_jobs", "available_at", "status = 'queued' and attempts > 0"),
+    add: (post, runAt, options) => queue.enqueueNow(db, "publish", post, { runAt, ...options }),
+    async work(handler, options) {
+      const handlers = defineHandlers(queue, db, {
+        publish: ({ payload: post }) =>
+          handler(post).catch((error: unknown) => {
+            // The examples take no `maxAttempts`, with which the other libraries' job fails for good.
+            throw post.postId === "failed" ? new FailJob("Failed for good.") : error;
+          }),
+      });
+      const settings = { pollInterval: { milliseconds: 50 }, ...schedules, ...options };
+      const worker = createWorker({ queue, db, handlers, ...settings });
+      onTestFinished(async () => void (await worker.stop()));
+      await worker.start();
+    },
+    async schedule(cron) {
+      const tick = { job: "publish", cron, payload: { postId: "tick", text: "tick" } };
+      schedules = { schedules: { tick } };
+    },
+  };
+}
+
+/** Opens a queue whose job is defined with `options`. */
+export const openPorted = async (options: object): Promise<Library> =>
+  wrap(await openDatabase(), createPostQueue(options));
+
+/** Opens the example for graphile-worker's `jobKey`, with `defaults` added to its definition. */
+export async function openJobKeyRecipe(defaults: object): Promise<Library> {
+  const fixture = await openDatabase();
+  const define = (options: object) => defineJob({ payload, ...defaults, ...options });
+  const bindings = { createAdmin, createQueue, db: fixture.db, defineJob: define, sql, z };
+  const example = evaluateDocsBlock(GUIDE, "schedulePost", "{ queue, schedulePost }", bindings) as {
+    readonly queue: ReturnType<typeof createPostQueue>;
+    readonly schedulePost: Library["add"];
+  };
+  return { ...wrap(fixture, example.queue), add: example.schedulePost };
+}
