@@ -53,7 +53,8 @@ test.each([
   ["/jobs?status=done&tag=tenant=beta", "2,073+ 70 0 3 2,000+ 0", "2,000+", "10,002"],
   ["/jobs?status=failed&where=a=1", "- - - 50+ - -", "50+", "62"],
   ["/recent?name=report&tag=tenant=acme&where=b=2", "2 0 2 0 0 0", "2", "2"],
-  ["/recent?name=mail&phase=due", "250 70 0 120 60 0", "50+", "70"],
+  ["/recent?name=mail&phase=due", "250 70 0 120 60 0", "70", "70"],
+  ["/jobs?status=queued&phase=due&queue=mails", "190+ 70 0 120 - 0", "70", "70"],
 ])("%s counts %s, and never shows a part as the whole", async (path, states, total, exact) => {
   const page = await open(path);
   const tabs = [...page.body.matchAll(/<\/i>(\w+) <span>([^<]*)/g)];

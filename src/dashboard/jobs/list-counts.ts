@@ -115,13 +115,14 @@ export function readCountsOnce(request: PageRequest): Promise<QueueCounts> {
   return counts;
 }
 
-/** If a backlog has stopped the count of unfinished jobs, counts further as the overview does. */
+/** Counts as the overview does, for a list of due jobs or if a backlog has stopped the first count. */
 async function countBacklog(
   request: PageRequest,
-  { queue, name, tag, limitKey, since, until }: JobsQuery,
+  { queue, name, phase, tag, limitKey, since, until }: JobsQuery,
   { queued, running: seen }: StateCounts,
 ): Promise<StateCounts & { readonly due?: Count }> {
-  if (!queued?.isAtLeast || (tag ?? limitKey ?? since ?? until) !== undefined) return {};
+  const isFiltered = [tag, limitKey, since, until].some((each) => each !== undefined);
+  if (queued === undefined || isFiltered || !(queued.isAtLeast || phase === "due")) return {};
   const counted = await readCountsOnce(request);
   const queues = counted.queues.filter((each) => each.queue === (queue ?? each.queue));
   const names = name === undefined ? undefined : allJobNames(request.appQueue.jobs, name);
@@ -141,6 +142,7 @@ async function countBacklog(
   );
   const running = addCounts([add("running"), ...lost.map((each) => exactly(each.lost))]);
   const due = add("due");
+  if (!queued.isAtLeast) return { due };
   const jobs = Math.max(queued.jobs, due.jobs);
   const hasSeenMore = seen !== undefined && seen.jobs > running.jobs;
   return { due, running: hasSeenMore ? seen : running, queued: { jobs, isAtLeast: true } };
