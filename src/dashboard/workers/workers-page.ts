@@ -65,11 +65,14 @@ function describeWorker(id: string | null, worker: StoredWorker | undefined, now
 <details><summary>Job names</summary><small>${renderNameList(names)}</small></details>`;
 }
 
+/** A job may have been claimed after the request began. */
+const pastTime = (at: Date, now: Date): Markup => relativeTime(at, at > now ? at : now);
+
 function jobList({ paths, now, showPayloads }: PageRequest, jobs: readonly TaggedJob[]): Markup {
   if (jobs.length === 0) return html`<span class="zero">None found</span>`;
   const items = jobs.map(
     (job) => html`<li id="job-${job.id}">${jobSummary(paths, hidePayloads(job, showPayloads))}
-<small>${job.startedAt && html`claimed ${relativeTime(job.startedAt, now)}`}</small>
+<small>${job.startedAt && html`claimed ${pastTime(job.startedAt, now)}`}</small>
 ${job.leaseUntil && job.leaseUntil <= now && html`<small class="bad">Lost: its lease expired ${relativeTime(job.leaseUntil, now)}</small>`}</li>`,
   );
   const folded = items.splice(MAX_JOBS_UNFOLDED);
