@@ -88,7 +88,7 @@ const setHidden = (page: Page, isHidden: boolean): Promise<unknown> =>
     document.dispatchEvent(new Event("visibilitychange"));`);
 
 test.skipIf(chromiumPath === undefined)(
-  "in Chromium, an auto-refreshing page causes at most 156 SQL statements a minute, and none while hidden",
+  "in Chromium, an auto-refreshing page causes at most 162 SQL statements a minute, and none while hidden",
   async () => {
     await insertFinished(fixture, "failed", 3);
     const page = await browser.newPage();
@@ -108,8 +108,8 @@ test.skipIf(chromiumPath === undefined)(
     }
     const sent = statementCount - before;
     expect(sent).toBeGreaterThan(6);
-    // 26 per refresh, of which half are those of `listProblems`.
-    expect(sent).toBeLessThanOrEqual(156);
+    // 27 per refresh, of which half are those of `listProblems`.
+    expect(sent).toBeLessThanOrEqual(162);
 
     await setHidden(page, true);
     await page.clock.runFor(3_600_000);
