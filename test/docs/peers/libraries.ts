@@ -20,8 +20,15 @@ export interface Library {
   count(): Promise<number>;
   /** Returns the seconds until a waiting retry, and makes it due. */
   skipBackoff(): Promise<number | undefined>;
-  /** Adds a job on a cron pattern. */
-  schedule(cron: string): Promise<unknown>;
+  /** Adds a job on a cron pattern. `options` are the library's own options for a schedule. */
+  schedule(cron: string, options?: object): Promise<unknown>;
+}
+
+/** A library that stores its jobs in PostgreSQL, where a test can move their times. */
+export interface SqlLibrary extends Library {
+  readonly fixture: Fixture;
+  /** Makes the schedule look as if nothing had checked it for `interval`. Call it before `work`. */
+  backdateSchedule(interval: string): Promise<unknown>;
 }
 
 const TICK: Post = { postId: "tick", text: "tick" };
@@ -52,10 +59,10 @@ export function inspectTable(fixture: Fixture, table: string, dueAt: string, isR
   };
 }
 
-export async function openPgBoss(queueOptions: object = {}): Promise<Library> {
+export async function openPgBoss(queueOptions: object = {}): Promise<SqlLibrary> {
   const fixture = await openDatabase();
   const { PgBoss } = load("pg-boss");
-  const boss = new PgBoss({ connectionString: fixture.url, max: 4 });
+  const boss = new PgBoss({ connectionString: fixture.url, max: 4, cronMonitorIntervalSeconds: 1 });
   await boss.start();
   onTestFinished(() => boss.stop());
   await boss.createQueue("publish", queueOptions);
@@ -66,11 +73,19 @@ export async function openPgBoss(queueOptions: object = {}): Promise<Library> {
       boss.work("publish", { pollingIntervalSeconds: 0.5, ...options }, ([job]: [{ data: Post }]) =>
         handler(job.data),
       ),
-    schedule: (cron) => boss.schedule("publish", cron, TICK),
+    schedule: (cron, options) => boss.schedule("publish", cron, TICK, options),
+    fixture,
+    async backdateSchedule(interval) {
+      await boss.stop();
+      const since = `now() - interval '${interval}'`;
+      await fixture.rows(`update pgboss.schedule set created_on = ${since}, sent_on = ${since}`);
+      await fixture.rows(`update pgboss.version set cron_on = ${since}`);
+      await boss.start();
+    },
   };
 }
 
-export async function openGraphileWorker(): Promise<Library> {
+export async function openGraphileWorker(): Promise<SqlLibrary> {
   const fixture = await openDatabase();
   const { Logger, makeWorkerUtils, run } = load("graphile-worker");
   const logger = new Logger(() => () => {});
@@ -88,13 +103,25 @@ export async function openGraphileWorker(): Promise<Library> {
       const runner = await run({ ...settings, taskList: { publish } });
       onTestFinished(() => runner.stop());
     },
-    async schedule(cron) {
-      crontab = `${cron} publish ${JSON.stringify(TICK)}`;
+    async schedule(cron, options = {}) {
+      const query = Object.entries(options).map(([name, value]) => `${name}=${value}`);
+      crontab = `${cron} publish ?${["id=tick", ...query].join("&")} ${JSON.stringify(TICK)}`;
     },
+    fixture,
+    backdateSchedule: (interval) =>
+      fixture.rows(
+        `insert into graphile_worker._private_known_crontabs (identifier, known_since)
+         values ('tick', now() - interval '${interval}')`,
+      ),
   };
 }
 
-export async function openBullMq(): Promise<Library> {
+interface RedisLibrary extends Library {
+  readonly url: string;
+  readonly firstJobState: () => Promise<string>;
+}
+
+export async function openBullMq(): Promise<RedisLibrary> {
   const redis = await startRedisServer(false);
   if (redis === undefined) throw new Error("These tests need redis-server.");
   onTestFinished(() => redis.dispose());
@@ -110,6 +137,8 @@ export async function openBullMq(): Promise<Library> {
       const worker = new Worker("publish", run, { connection, ...options });
       onTestFinished(() => worker.close());
     },
+    url: redis.urlOf(""),
+    firstJobState: () => queue.getJobState("1"),
     count: async () => (await queue.getJobs()).length,
     skipBackoff: async () => undefined, // BullMQ has no backoff by default
     schedule: (pattern) => queue.upsertJobScheduler("tick", { pattern }, { data: TICK }),

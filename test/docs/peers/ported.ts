@@ -6,9 +6,16 @@ import { createWorker, defineHandlers } from "drizzle-queue/worker";
 import { onTestFinished } from "vitest";
 import { z } from "zod";
 import type { Fixture } from "../../support/fixture.js";
+import { waitUntil } from "../../support/wait-until.js";
 import { evaluateDocsBlock } from "../evaluate-block.js";
 import { readPage } from "../pages.js";
-import { inspectTable, type Library, openDatabase, type Post } from "./libraries.js";
+import {
+  inspectTable,
+  type Library,
+  openDatabase,
+  type Post,
+  type SqlLibrary,
+} from "./libraries.js";
 
 const GUIDE = "docs/guide/switching.md";
 const payload = z.custom<Post>();
@@ -35,7 +42,7 @@ export function statelyOptions(extra: object = {}): object {
 const createPostQueue = (options: object) =>
   createQueue({ jobs: { publish: defineJob({ payload, ...options }) } });
 
-function wrap(fixture: Fixture, queue: ReturnType<typeof createPostQueue>): Library {
+function wrap(fixture: Fixture, queue: ReturnType<typeof createPostQueue>): SqlLibrary {
   const { db } = fixture;
   let schedules = {};
   return {
@@ -54,21 +61,32 @@ function wrap(fixture: Fixture, queue: ReturnType<typeof createPostQueue>): Libr
       onTestFinished(async () => void (await worker.stop()));
       await worker.start();
     },
-    async schedule(cron) {
+    async schedule(cron, options) {
       const tick = { job: "publish", cron, payload: { postId: "tick", text: "tick" } };
-      schedules = { schedules: { tick } };
+      schedules = { schedules: { tick: { ...tick, ...options } } };
+    },
+    fixture,
+    async backdateSchedule(interval) {
+      const handlers = defineHandlers(queue, db, { publish: async () => {} });
+      const worker = createWorker({ queue, db, handlers, ...schedules });
+      await worker.start();
+      const isStored = async () => (await fixture.rows("select from queue_schedules")).length > 0;
+      await waitUntil("the schedule is stored", isStored).finally(() => worker.stop());
+      await fixture.rows(
+        `update queue_schedules set last_due_at = now() - interval '${interval}', next_due_at = null`,
+      );
     },
   };
 }
 
 /** Opens a queue whose job is defined with `options`. */
-export const openPorted = async (options: object): Promise<Library> =>
+export const openPorted = async (options: object): Promise<SqlLibrary> =>
   wrap(await openDatabase(), createPostQueue(options));
 
-/** Opens the example for graphile-worker's `jobKey`, with `defaults` added to its definition. */
-export async function openJobKeyRecipe(defaults: object): Promise<Library> {
+/** Opens the example for graphile-worker's `jobKey`, with `overrides` added to its definition. */
+export async function openJobKeyRecipe(overrides: object): Promise<Library> {
   const fixture = await openDatabase();
-  const define = (options: object) => defineJob({ payload, ...defaults, ...options });
+  const define = (options: object) => defineJob({ payload, ...options, ...overrides });
   const bindings = { createAdmin, createQueue, db: fixture.db, defineJob: define, sql, z };
   const example = evaluateDocsBlock(GUIDE, "schedulePost", "{ queue, schedulePost }", bindings) as {
     readonly queue: ReturnType<typeof createPostQueue>;
