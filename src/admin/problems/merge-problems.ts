@@ -27,7 +27,7 @@ function findCovering<T extends Report>(reports: readonly T[], problem: Diagnosi
 }
 
 /** Lost jobs are late for a reason of their own, whatever else hangs in their queue. */
-const explainsBetter = ({ hasCause, kind }: Diagnosis, { check }: Report): boolean =>
+const explainsBetter = ({ hasCause = false, kind }: Diagnosis, { check }: Report): boolean =>
   hasCause &&
   check !== "workers" &&
   check !== "payloads" &&

@@ -71,7 +71,11 @@ function wrap(fixture: Fixture, queue: ReturnType<typeof createPostQueue>): SqlL
       const worker = createWorker({ queue, db, handlers, ...schedules });
       await worker.start();
       const isStored = async () => (await fixture.rows("select from queue_schedules")).length > 0;
-      await waitUntil("the schedule is stored", isStored).finally(() => worker.stop());
+      try {
+        await waitUntil("the schedule is stored", isStored);
+      } finally {
+        await worker.stop();
+      }
       await fixture.rows(
         `update queue_schedules set last_due_at = now() - interval '${interval}', next_due_at = null`,
       );
