@@ -106,7 +106,7 @@ test.skipIf(!hasPgBouncer())(
       await fixture.rows(`${due(0)}; ${due(-3_600, "other")}`);
       expect(await run("doctor")).toMatchObject({ code: 0 });
       expect((await run("status")).output).not.toMatch(/unserved|No workers are running/);
-      expect((await browse(fixture).get()).text).toMatch(/Workers Active .* Nothing is stuck/);
+      expect((await browse(fixture).get()).text).toMatch(/Nothing is stuck.* Workers Active /);
       expect((await browse(fixture).get("/jobs?status=queued")).text).not.toContain(
         "No running worker",
       );
