@@ -1,10 +1,11 @@
 /** A worker's own connections use the installed postgres.js, which is version 4 in other tests. */
 import { Socket } from "node:net";
+import { setTimeout as sleep } from "node:timers/promises";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { NEVER_MS } from "../../support/timing.js";
 import { createDriverApps, describeOn } from "./driver-apps.js";
 
-const { openApp, server } = await createDriverApps();
+const { openApp } = await createDriverApps();
 
 describeOn(/^postgres\.js 3/, (stack) => {
   test("a lost connection does not reconnect for a queued statement", async () => {
@@ -22,8 +23,9 @@ describeOn(/^postgres\.js 3/, (stack) => {
     proxy.cut();
 
     expect(await results).toMatchObject([{ status: "rejected" }, { status: "rejected" }]);
-    // Outlasts the driver's first delay before reconnecting.
-    await server.query("select pg_sleep(0.1)");
+    // Outlasts the driver's first delay before reconnecting. A query would not do, since the spy
+    // would also see its pool connect.
+    await sleep(100);
     expect(connectSocket).not.toHaveBeenCalled();
   });
 });
