@@ -112,20 +112,45 @@ export const REDIS_ENTRY: BenchEntry = {
   semantics: BULLMQ,
 };
 
-/** The steps, limits and keys that a benchmark's jobs use. */
+/** Urgent empty jobs among slow ones of low priority. Each kind has its own limit keys. */
+export interface PriorityMix {
+  /** One job in this many is urgent. */
+  readonly urgentEvery: number;
+  readonly urgentKeys: number;
+  readonly slowKeys: number;
+  /** How long the handler of a slow job waits. */
+  readonly slowMs: number;
+}
+
+/** The steps, limits, keys, priorities and context that a benchmark's jobs use. */
 export interface JobWorkload {
   readonly does?: "three steps";
   readonly limit?: QueueLimit;
   /** Number of distinct ordering keys. */
   readonly orderingKeys?: number;
+  /** Requires a `limit` with `perKey`. */
+  readonly priorities?: PriorityMix;
+  /** Gives the queue a context, and spreads the jobs over this many tenants. */
+  readonly tenants?: number;
 }
+
+/** Workloads share a template database only if they store the same jobs. */
+const familyOf = ({ limit, orderingKeys, priorities, tenants }: JobWorkload): string =>
+  [
+    limit === undefined ? "free" : "limited",
+    orderingKeys ?? 0,
+    priorities?.urgentEvery ?? 0,
+    priorities?.urgentKeys ?? 0,
+    priorities?.slowKeys ?? 0,
+    tenants ?? 0,
+  ].join("_");
 
 /** Derives a drizzle-queue entry that runs the given workload. */
 export const workloadEntry = (name: string, kind: JobWorkload): BenchEntry => ({
   ...DEFAULT_ENTRY,
   name,
   module: "contenders/kinds.ts",
-  family: `${kind.limit === undefined ? "free" : "limited"}_${kind.orderingKeys ?? 0}`,
+  family: familyOf(kind),
   settings: { ...kind },
 });
 

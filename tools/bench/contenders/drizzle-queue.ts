@@ -1,7 +1,7 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, type EnqueueOptions } from "drizzle-queue";
 import { createWorker, type HandlerFor, type Retention, type Worker } from "drizzle-queue/worker";
 import { z } from "zod";
 import type { Contender, ContenderOptions } from "../contender.js";
@@ -49,10 +49,11 @@ async function startFirstWorker(
 /** Opens the library as an app would: a pool, a Drizzle database, a worker. */
 export const open = (options: ContenderOptions): Contender => openQueue(queue, options);
 
-/** Like `open`, with a custom queue definition. */
+/** Like `open`, with a custom queue definition. `seed` enqueues job `n` with `seedOptions(n)`. */
 export function openQueue(
   queue: BenchQueue,
   { url, concurrency, settings }: ContenderOptions,
+  seedOptions?: (n: number) => EnqueueOptions,
 ): Contender {
   const { db, pool, end } = openDatabase(url, concurrency + 2, settings);
   const retention: Retention = settings["done"] === 0 ? { done: 0 } : {};
@@ -75,6 +76,7 @@ export function openQueue(
         const items = Array.from({ length: size }, (_, index) => ({
           name: "bench" as const,
           payload: { n: from + first + index, note: "a small payload" },
+          ...(seedOptions !== undefined && { options: seedOptions(from + first + index) }),
         }));
         await db.transaction((tx) => queue.enqueueMany(tx, items));
       }
