@@ -222,11 +222,8 @@ async function renderRoute(request: PageRequest, route: Route): Promise<Page | R
 /** Maximum size of the body of an action's form, which contains up to 100,000 encoded job ids. */
 const MAX_FORM_BYTES = 1_000_000;
 
-class FormTooLargeError extends QueueError {
-  constructor(maxBytes: number) {
-    super("INVALID_OPTION", `The form exceeds the size limit of ${maxBytes} bytes.`);
-  }
-}
+const formTooLarge = (maxBytes: number): QueueError =>
+  new QueueError("INVALID_OPTION", `The form exceeds the size limit of ${maxBytes} bytes.`);
 
 /**
  * Reads the form fields. Returns none if a body parser has already consumed the request.
@@ -238,7 +235,7 @@ async function readForm(
   maxBytes: number,
 ): Promise<URLSearchParams> {
   if (body === null || bodyUsed) return new URLSearchParams();
-  if (Number(headers.get("content-length")) > maxBytes) throw new FormTooLargeError(maxBytes);
+  if (Number(headers.get("content-length")) > maxBytes) throw formTooLarge(maxBytes);
   const reader = body.getReader();
   // Bytes are outside the heap, which the text of a form that will be refused could exhaust.
   const chunks: Uint8Array[] = [];
@@ -246,7 +243,7 @@ async function readForm(
   for (let chunk = await readChunk(reader); chunk !== undefined; chunk = await readChunk(reader)) {
     bytes += chunk.length;
     // Do not cancel the stream: that would close the connection before the response is sent.
-    if (bytes > maxBytes) throw new FormTooLargeError(maxBytes);
+    if (bytes > maxBytes) throw formTooLarge(maxBytes);
     chunks.push(chunk);
   }
   const decoder = new TextDecoder();
@@ -323,7 +320,6 @@ const ERROR_EXPLANATIONS: readonly (readonly [RegExp, string])[] = [
 ];
 
 function errorPage(error: unknown): Page {
-  if (error instanceof FormTooLargeError) return messagePage(413, "Form too large", error.message);
   if (isQueueError(error, "INVALID_OPTION"))
     return messagePage(400, "Invalid request", userFacingMessage(error));
   if (isDefinitionError(error))

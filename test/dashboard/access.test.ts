@@ -152,7 +152,7 @@ describe("form submissions", () => {
       await openDashboard()(new Request(`https://a.b${BASE_PATH}`, init)),
     );
     expect(page).toMatchObject({
-      status: 413,
+      status: 400,
       text: expect.stringContaining("exceeds the size limit of 1000000 bytes"),
     });
     expect(chunks).toBeLessThan(30);
@@ -161,7 +161,7 @@ describe("form submissions", () => {
   test("does not read a request body whose Content-Length exceeds the limit", async () => {
     const headers = { ...SAME_ORIGIN_HEADERS, "content-length": "1000001" };
     const init = { method: "POST", headers, body: new ReadableStream(), duplex: "half" } as const;
-    expect((await openDashboard()(new Request(`https://a.b${BASE_PATH}`, init))).status).toBe(413);
+    expect((await openDashboard()(new Request(`https://a.b${BASE_PATH}`, init))).status).toBe(400);
   });
 
   test("does not redirect to another host when mounted at the root path", async () => {

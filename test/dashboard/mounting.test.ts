@@ -145,17 +145,17 @@ describe("on node:http", () => {
     expect((await fixture.job(id ?? 0))?.status).toBe("queued");
   });
 
-  test("responds with 413 to a 20 MB form instead of dropping the connection", async () => {
+  test("responds with 400 to a 20 MB form instead of dropping the connection", async () => {
     await withServer(nodeListener(openDashboard()), async (origin) => {
       const body = `action=requeue&job=${"1".repeat(20_000_000)}`;
       const sent = { method: "POST", headers: { origin }, body };
       const response = await fetch(`${origin}${BASE_PATH}`, sent);
-      expect(response.status).toBe(413);
+      expect(response.status).toBe(400);
       expect(await response.text()).toContain("exceeds the size limit of 1000000 bytes");
     });
   });
 
-  test.each(UPLOADS)("a client that sends all of a 50 MB form first gets 413: %o", async (how) => {
+  test.each(UPLOADS)("a client that sends all of a 50 MB form first gets 400: %o", async (how) => {
     await withServer(nodeListener(openDashboard()), async (origin) => {
       expect(await uploadThenRead(origin + BASE_PATH, how)).toMatch(TOO_LARGE_RESPONSE);
     });
@@ -168,7 +168,7 @@ describe("on node:http", () => {
     });
   });
 
-  test("a client that waits after its headers gets the whole 413 page", async () => {
+  test("a client that waits after its headers gets the whole 400 page", async () => {
     await withServer(nodeListener(openDashboard()), async (origin) => {
       const headers = { origin, "content-length": 50_000_000 };
       const sent = request(origin + BASE_PATH, { method: "POST", headers });

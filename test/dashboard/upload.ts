@@ -10,7 +10,7 @@ export const UPLOADS: readonly Upload[] = [true, false].flatMap((isChunked) =>
   ["keep-alive", "close"].map((connection) => ({ isChunked, connection })),
 );
 
-export const TOO_LARGE_RESPONSE = /^HTTP.1.1 413 .*exceeds the size limit.*<.html>/s;
+export const TOO_LARGE_RESPONSE = /^HTTP.1.1 400 .*exceeds the size limit.*<.html>/s;
 
 /** Posts a form of 50 MB as a browser does, which reads nothing until it has sent everything. */
 export async function uploadThenRead(url: string, { isChunked, connection }: Upload) {
