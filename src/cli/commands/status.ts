@@ -100,7 +100,7 @@ percentile (p99) of the wait time and run time of an attempt.`,
   options: {
     limit: stringOption(
       "n",
-      "Maximum number of jobs to count by name, per queue and priority (default: 10000 to 30000)",
+      "Most jobs to count by name, per queue and priority (default: 10000 to 30000)",
     ),
     period: stringOption("period", "Activity period: hour, day or week (default: hour)"),
   },
