@@ -14,6 +14,13 @@ afterAll(() => fixture.close());
 
 class Listed extends Error {}
 class Unlisted extends Error {}
+class WithPrivateField extends Error {
+  readonly #status = 429;
+  isBusy() {
+    return this.#status === 429;
+  }
+}
+class Inheriting extends WithPrivateField {}
 
 interface Tools {
   /** A step that takes 25 minutes, and throws the row's error. */
@@ -38,7 +45,10 @@ interface Settings {
 async function runCalls(handler: Handler, error: unknown, { jobs = 1, ...settings }: Settings) {
   const definition = { payload: z.null(), lease: { days: 1 }, timeout: null, backoff: () => 0 };
   const post = defineJob({ ...definition, maxAttempts: 1, ...settings });
-  const queue = createQueue({ jobs: { post }, errorClasses: { Listed } });
+  const queue = createQueue({
+    jobs: { post },
+    errorClasses: { Listed, WithPrivateField, Inheriting },
+  });
   for (let job = 0; job < jobs; job += 1) await queue.enqueueNow(db, "post", null);
 
   const clock = createSkippableClock(fixture.spy);
@@ -216,6 +226,14 @@ test.each<Row>([
     Object.assign(new Error("No."), { isRetryable: () => true }),
     AT_ONCE,
   ],
+  ...[new WithPrivateField("No."), new Inheriting("No.")].map(
+    (thrown): Row => [
+      `a private field of the listed class ${thrown.constructor.name}`,
+      fallbackIf((error: WithPrivateField) => error.isBusy(), raise),
+      thrown,
+      AT_ONCE,
+    ],
+  ),
   [
     "the end of a long message",
     fallbackIf(({ message }: Error) => message.endsWith("!"), raise),
@@ -258,6 +276,22 @@ test.each<Row>([
   "a step starts at once if the error's copy could mislead the handler: %s",
   async (...[, handler, error, expected, settings = {}]) => {
     expect(await runCalls(handler, error, settings)).toBe(expected);
+  },
+);
+
+const comparing = fallbackIf((error) => error === plain, raise);
+
+test.each<[string, Handler, string]>([
+  ["in the first step", comparing, "primary | primary fallback: done"],
+  [
+    "after another step",
+    (tools) => tools.step("first").then(() => comparing(tools)),
+    "first primary | primary | primary fallback: done",
+  ],
+])(
+  "a handler that compares errors with === finishes in its retry: %s",
+  async (_, handler, expected) => {
+    expect(await runCalls(handler, plain, { maxAttempts: 2 })).toBe(expected);
   },
 );
 

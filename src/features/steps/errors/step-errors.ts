@@ -139,8 +139,10 @@ export class StepErrors {
   tryPostpone(id: string): boolean {
     const fresh = this.#thrown.filter(({ ranMs }) => ranMs !== undefined);
     if (!this.hasUnsavedErrors || fresh.length !== this.#startedCallbacks) return false;
+    // Even an exact copy misleads a handler that compares errors with `===`. Its retry must finish.
+    const isFirst = this.#leased.job.attempts === 1;
     const isReplayable = (each: ErrorRecord): boolean | undefined =>
-      isFinal(each) || readUntracked(() => isExactCopy(each.error, each.copy));
+      isFinal(each) || (isFirst && readUntracked(() => isExactCopy(each.error, each.copy)));
     if (this.count > MAX_STORED_ERRORS || !fresh.every(isReplayable)) return false;
     for (const thrown of this.#unsavedErrors) thrown.postponed = id;
     return true;
