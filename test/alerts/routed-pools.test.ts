@@ -142,3 +142,17 @@ test.each<[string, () => pg.Pool]>([
 ])("callers share their reads if the pool %s", async (_, create) => {
   expect(await countTransactions(drizzle({ client: create() }))).toBeLessThanOrEqual(2);
 });
+
+test("reads that cannot be shared take turns, each in its caller's database", async () => {
+  let [open, most] = [0, 0];
+  class Client extends pg.Client {
+    constructor() {
+      super({ connectionString: current().url });
+      most = Math.max(most, (open += 1));
+      this.once("end", () => (open -= 1));
+    }
+  }
+  const db = drizzle({ client: openPool({ Client, max: 3, maxUses: 1 } as pg.PoolConfig) });
+  const answers = await Promise.all([1, 2, 3].map(() => forBoth(() => listKinds(db))));
+  expect({ answers, most }).toEqual({ answers: [ANSWERS, ANSWERS, ANSWERS], most: 3 });
+});
