@@ -1,6 +1,6 @@
 /** Points out that a job's name was given where its queue was expected. */
 import { isObject } from "../base/options.js";
-import { drizzleExecutor, type PgExecutor } from "../db/executor.js";
+import { drizzleExecutor, isTransaction, type PgExecutor } from "../db/executor.js";
 import { statement } from "../db/statements/statement.js";
 import { hasOutcome, isFinished, isReady, READY_PAIRS_CTE } from "../row/states.js";
 import type { AdminQueueConfig as App } from "./arguments.js";
@@ -30,7 +30,8 @@ export async function explainJobAsQueue(
   app: App,
   name: string,
 ): Promise<string | false> {
-  if (isQueue(app, name)) return false;
+  // A missing grant would abort the caller's transaction.
+  if (isQueue(app, name) || isTransaction(db)) return false;
   const find = FIND_QUEUE_OF_JOB(app.tables, { name, defined: app.jobs[name]?.queue ?? null });
   const [found] = await Promise.allSettled([drizzleExecutor(db).run(find)]);
   return found.status === "fulfilled" && formatHint(name, found.value[0]?.["queue"]);
@@ -38,10 +39,13 @@ export async function explainJobAsQueue(
 
 const warned = new Set<string>();
 
+/** The items of a result that is a list, or of the lists in its fields. */
+export const listItems = (result: unknown): readonly unknown[] =>
+  [result, ...Object.values(Object(result))].filter(Array.isArray).flat();
+
 /** Whether an admin call's result shows that the queue exists. A limit can be set on any name. */
 function hasMatch(method: string, result: unknown): boolean {
-  const parts = [result, ...Object.values(Object(result))];
-  const listed = parts.filter(Array.isArray).flat();
+  const listed = listItems(result);
   if (method === "setThrottle") return !listed.includes("idle");
   if (method === "setLimit") return false;
   return result === true || result === "paused" || result === "unchanged" || listed.length > 0;

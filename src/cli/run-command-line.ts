@@ -170,8 +170,11 @@ async function executeCommand(
   } finally {
     const queues = command.usage.startsWith("<queue>") ? args : [values["queue"] ?? []].flat();
     const app = { jobs: {}, tables: target.tables };
-    for (const name of queues) {
-      const { explainJobAsQueue } = await import("../admin-shared/job-as-queue.js");
+    // A script may parse stdout and stderr together.
+    const isQuiet = values["json"] === true && !process.stderr.isTTY;
+    for (const name of isQuiet ? [] : queues) {
+      const { explainJobAsQueue, listItems } = await import("../admin-shared/job-as-queue.js");
+      if (values["queue"] !== undefined && listItems(result?.data).length > 0) break;
       const hint = opened[0] && (await explainJobAsQueue(opened[0].db, app, String(name)));
       if (hint) process.stderr.write(`${toPrintable(hint)}\n`);
     }

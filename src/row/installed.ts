@@ -213,6 +213,7 @@ export async function canReadTable(
   table:
     | "activity"
     | "controls"
+    | "jobs"
     | "journal"
     | "limits"
     | "messages"

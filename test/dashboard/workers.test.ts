@@ -77,3 +77,8 @@ test("omits only workers without jobs from a long list", async () => {
   expect(text).toContain("host:62");
   expect(text).toContain("And 2 more workers.");
 });
+
+test("a job that is claimed while the page is read was not claimed in the future", async () => {
+  await claim("drain:1:a", { ago: "-30 seconds" });
+  expect((await getPage()).text).toContain("claimed 0 s ago");
+});

@@ -4,6 +4,7 @@ import { findJobsOrRecords, type PrunedJob } from "../../admin/search/search-job
 import { toExecutor } from "../../admin-shared/arguments.js";
 import { emptyIfNotGranted, getLastOccurrence, isOverdue } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
+import { canReadTable } from "../../row/installed.js";
 import { epochMsToDate } from "../../row/read.js";
 import { findRunnableSchedule } from "../actions/run-schedule.js";
 import { getQueryParam, mayUse, type Page, type PageRequest } from "../request.js";
@@ -11,7 +12,8 @@ import { html, type Markup } from "../ui/html.js";
 import { button, formatKey, hiddenInput, relativeTime } from "../ui/widgets.js";
 
 type Schedule = StoredSchedule | StoredUserSchedule;
-type LatestJob = TaggedJob | PrunedJob | undefined;
+/** Undefined if the job is gone, and null if the role may not read all of it. */
+type LatestJob = TaggedJob | PrunedJob | undefined | null;
 
 /** Lists each schedule with its pattern, its due times and the outcome of its latest job. */
 export async function schedulesPage(request: PageRequest): Promise<Page> {
@@ -29,15 +31,17 @@ ${userSchedules}`,
 async function scheduleTable(request: PageRequest, all: readonly Schedule[]): Promise<Markup> {
   const context = { executor: toExecutor("dashboard", request.db), tables: request.tables };
   const ids = all.flatMap(({ lastJobId }) => lastJobId ?? []);
-  const jobs = await findJobsOrRecords(context, ids);
+  const mayRead = ids.length > 0 && (await canReadTable(context.executor, context.tables, "jobs"));
+  const jobs = mayRead ? await findJobsOrRecords(context, ids) : null;
   const isUsers = all.some((schedule) => "key" in schedule);
   return html`<table class="schedules" aria-labelledby="${isUsers ? "users" : "title"}">
 <thead><tr><th scope="col">${isUsers ? "Job and key" : "Schedule"}</th><th scope="col">Next</th><th scope="col" class="wide">Pattern</th><th scope="col" class="wide">Last due</th><th scope="col">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
-<tbody>${all.map((schedule) => scheduleRow(request, schedule, jobs.get(schedule.lastJobId ?? 0)))}</tbody>
+<tbody>${all.map((schedule) => scheduleRow(request, schedule, jobs && jobs.get(schedule.lastJobId ?? 0)))}</tbody>
 </table>`;
 }
 
-function describeOutcome(job: LatestJob, now: Date): Markup {
+function describeOutcome(job: LatestJob, now: Date): Markup | null {
+  if (job === null) return null;
   if (job === undefined) return html`<small>no longer stored, outcome unknown</small>`;
   if ("outcome" in job)
     return html`<span class="badge ${job.outcome}">${job.outcome}</span> <small>${relativeTime(epochMsToDate(job.finishedMs), now)}, ${job.isDeleted ? "deleted" : "pruned"}</small>`;

@@ -94,7 +94,7 @@ test.each([
   ["pause-queue charge", 1],
   ["resume-queue charge", 0],
   ["cancel --queue charge", 0],
-  ["jobs --queue charge --json", 0],
+  ["jobs --queue charge", 0],
   ["set-throttle charge --for 1h", 0],
   ["clear-throttle charge", 0],
   ["set-limit charge --running 1", 2],
@@ -113,6 +113,18 @@ test("the command line names a finished job's queue, unless a queue of that name
     "update queue_jobs set status = 'failed', outcome = 'failed', finished_at = now() where queue = 'charge'",
   );
   expect((await run("jobs --status failed --queue charge")).errors).not.toContain("is a job");
+});
+
+test("the command line gives no hint to a script, or beside the jobs that it found", async () => {
+  await queue.enqueueNow(db, "charge", "acme");
+  expect((await run("jobs --queue charge --json")).errors).toBe("");
+  await fixture.rows(
+    "insert into queue_jobs (queue, name, payload, status, outcome, finished_at) values ('charge', 'old', '1', 'done', 'done', now())",
+  );
+  expect(await run("jobs --status done --queue charge")).toMatchObject({
+    output: expect.stringContaining("old"),
+    errors: "",
+  });
 });
 
 test("the API warns once of a job's name as a queue, unless something matches", async () => {
