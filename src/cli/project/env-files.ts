@@ -135,11 +135,10 @@ export function parseEnvFile(bytes: Uint8Array): EnvVariables {
   );
 }
 
-/** As in dotenv, quotes inside the value need no escape, and `\n` and `\r` are the only escapes. */
+/** As in dotenv, quotes inside the value need no escape. The only escapes are line endings. */
 function unquote(value: string): string {
   const text = value.replace(/^(["'`])([^]*)\1$/, "$2");
   if (!value.startsWith('"')) return text;
-  const unescaped = text.replaceAll("\\n", "\n");
-  // Node's own parser keeps "C:\certs\root.crt" whole, so apps rely on that.
-  return /^([a-z]:|\.\.?)\\/i.test(text) ? unescaped : unescaped.replaceAll("\\r", "\r");
+  // dotenv converts any `\r`, but Node's parser keeps "certs\root.crt" whole, so apps rely on that.
+  return text.replaceAll("\\r\\n", "\r\n").replaceAll("\\n", "\n");
 }

@@ -56,6 +56,8 @@ test.each([
   ['A="open\nB="closed"', { A: '"open', B: "closed" }],
   [String.raw`A="a\r\nb"`, { A: "a\r\nb" }],
   [String.raw`A="C:\certs\root.crt"`, { A: String.raw`C:\certs\root.crt` }],
+  [String.raw`A="certs\root.crt"`, { A: String.raw`certs\root.crt` }],
+  [String.raw`A="CORP\robert"`, { A: String.raw`CORP\robert` }],
   [String.raw`A='a\r\nb'`, { A: String.raw`a\r\nb` }],
   ["A=`a\\r\\nb`", { A: String.raw`a\r\nb` }],
   [String.raw`A=a\r\nb`, { A: String.raw`a\r\nb` }],
