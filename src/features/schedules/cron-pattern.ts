@@ -35,7 +35,7 @@ export function parseCron(option: string, cron: unknown): ParsedCron {
   // croner would interpret a string with a colon as a date.
   if (text.includes(":")) throw invalidCronError(option, text);
   try {
-    // croner does not check where a step starts. It reads `60/5` as no minute at all, and then
+    // croner 11.0 does not check where a step starts. It reads `60/5` as no minute at all, and then
     // searches for an occurrence for many seconds. So parse the pattern without such steps first.
     void new CronPattern(text.replace(/(?<=(?:^|[\s,])\d+)\/\d+/g, ""), undefined, CRON_SYNTAX);
     const times = new Cron(text, { utcOffset: 0, paused: true, ...CRON_SYNTAX });
