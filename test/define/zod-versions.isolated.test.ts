@@ -1,6 +1,6 @@
 import { describe, expect, test } from "vitest";
 import { z as installed } from "zod";
-import { z as zod47 } from "zod-4.7";
+import { z as zod46 } from "zod-4.6";
 import { catchAsyncFunctions, isBuiltIn } from "../../src/define/async-zod.js";
 import { isAsyncSchemaError, validateValue } from "../../src/define/schema.js";
 import { watchProcessErrors } from "../support/process-errors.js";
@@ -9,7 +9,7 @@ const reject = (): Promise<never> => Promise.reject(new Error("No."));
 
 describe.each([
   ["the installed zod", installed],
-  ["zod 4.7", zod47 as unknown as typeof installed],
+  ["zod 4.6", zod46 as unknown as typeof installed],
 ])("%s", (_, z) => {
   test.each([
     ["a refinement", z.string().refine(reject), "a"],
@@ -69,41 +69,45 @@ describe.each([
   });
 });
 
-const refined = zod47.string().refine(reject);
-const throwing = zod47.string().refine(() => JSON.parse("{"));
+const refined = installed.string().refine(reject);
+const throwing = installed.string().refine(() => JSON.parse("{"));
 
 test.each([
   ["two refinements", refined.refine(reject), "a"],
-  ["two refinements of a record", zod47.record(refined, refined), { a: "a" }],
-  ["a field before one that throws", zod47.object({ a: refined, b: throwing }), { a: "a", b: "b" }],
-])("on zod 4.7, the process survives async functions in %s", async (_, schema, value) => {
+  ["two refinements of a record", installed.record(refined, refined), { a: "a" }],
+  [
+    "a field before one that throws",
+    installed.object({ a: refined, b: throwing }),
+    { a: "a", b: "b" },
+  ],
+])("from zod 4.7, the process survives async functions in %s", async (_, schema, value) => {
   const listErrors = watchProcessErrors();
   expect(validateValue(schema, value).success).toBe(false);
   expect(await listErrors()).toEqual([]);
 });
 
-const behindGetter = (field: zod47.ZodType) =>
-  zod47.object({
+const behindGetter = (field: installed.ZodType) =>
+  installed.object({
     get field() {
       return field;
     },
   });
 
-const union = zod47.union([refined, zod47.string()]);
+const union = installed.union([refined, installed.string()]);
 
 test.each([
   ["alone", union, "a"],
   ["behind a getter", behindGetter(union), { field: "a" }],
-])("on zod 4.7, a union %s always goes on from an async option", async (_, schema, value) => {
+])("from zod 4.7, a union %s always goes on from an async option", async (_, schema, value) => {
   const listErrors = watchProcessErrors();
   for (let parses = 0; parses < 3; parses += 1)
     expect(validateValue(schema, value)).toMatchObject({ success: true });
   expect(await listErrors()).toEqual([]);
 });
 
-test("on zod 4.7, a schema with a getter fails in the same way every time", () => {
-  const key = zod47.string().refine(() => Promise.resolve(true));
-  const schema = behindGetter(zod47.record(key, zod47.string()));
+test("from zod 4.7, a schema with a getter fails in the same way every time", () => {
+  const key = installed.string().refine(() => Promise.resolve(true));
+  const schema = behindGetter(installed.record(key, installed.string()));
   const validate = () => validateValue(schema, { field: { a: "a" } });
   const first = validate();
   expect([validate(), validate()]).toEqual([first, first]);

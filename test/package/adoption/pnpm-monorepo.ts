@@ -46,7 +46,7 @@ export const MONOREPO: Files = {
       typecheck: "tsc",
       "with-env": "dotenv -e ../../.env --",
     },
-    dependencies: { "drizzle-orm": DRIZZLE_ORM, pg: "8.23.1", zod: "4.6.7" },
+    dependencies: { "drizzle-orm": DRIZZLE_ORM, pg: "8.23.1", zod: "4.7.2" },
     devDependencies: {
       ...TOOLS,
       "@types/pg": "8.23.1",
@@ -109,7 +109,7 @@ export const db = drizzle({
       react: "19.3.1",
       "react-dom": "19.3.1",
       "server-only": "0.0.1",
-      zod: "4.6.7",
+      zod: "4.7.2",
     },
     devDependencies: {
       ...TOOLS,
