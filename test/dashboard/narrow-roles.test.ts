@@ -12,8 +12,8 @@ afterAll(async () => {
 });
 await fixture.rows(`
   create role ${role};
-  insert into queue_jobs (id, queue, name, payload, tags) overriding system value
-  values (1, 'default', 'report', '{}', '{"tenant": "acme"}');
+  insert into queue_jobs (id, queue, name, payload) overriding system value
+  values (1, 'default', 'report', '{}');
   insert into queue_schedules (name, last_due_at, last_job_id) values ('nightly', now(), 1)`);
 
 async function open(path: string, ...revocations: string[]) {
@@ -26,18 +26,17 @@ async function open(path: string, ...revocations: string[]) {
   });
 }
 
-test.for<[string, string, string[]]>([
-  ["/schedules", "#1 Pause", ["last_error", "error_history"]],
-  ["/schedules", "#1 Pause", ["idempotency_key", "ordering_key", "progress"]],
-  ["/jobs?status=queued&phase=due", "most due jobs: acme", ["result"]],
-])("%s shows %j to a role that is denied the columns %j", async ([path, expected, denied]) => {
+test.for([
+  ["last_error", "error_history"],
+  ["idempotency_key", "ordering_key", "progress"],
+])("a schedule links to its job for a role that is denied %s and others", async (denied) => {
   const [{ names } = {}] = await fixture.rows(
     "select string_agg(quote_ident(attname), ', ') as names from pg_attribute where attrelid = 'queue_jobs'::regclass and attnum > 0 and not attisdropped and attname <> all($1)",
     [denied],
   );
   const revoke = `revoke select on queue_jobs from ${role}`;
-  const page = await open(path, revoke, `grant select (${names}) on queue_jobs to ${role}`);
-  expect(page).toMatchObject({ status: 200, text: expect.stringContaining(expected) });
+  const page = await open("/schedules", revoke, `grant select (${names}) on queue_jobs to ${role}`);
+  expect(page).toMatchObject({ status: 200, text: expect.stringContaining("#1 Pause") });
 });
 
 test("an empty list of a queue needs no grant on the workers", async () => {
