@@ -156,3 +156,18 @@ test("reads that cannot be shared take turns, each in its caller's database", as
   const answers = await Promise.all([1, 2, 3].map(() => forBoth(() => listKinds(db))));
   expect({ answers, most }).toEqual({ answers: [ANSWERS, ANSWERS, ANSWERS], most: 3 });
 });
+
+test("a getter that throws fails only its caller, and keeps no turn", async () => {
+  const pool = openPool({ max: 2 });
+  Object.defineProperty(pool.options, "connectionString", {
+    enumerable: true,
+    get() {
+      const tenant = tenants.getStore();
+      if (tenant === undefined) throw new Error("No tenant.");
+      return tenant.url;
+    },
+  });
+  const db = drizzle({ client: pool });
+  for (let call = 0; call < 3; call += 1) await expect(listKinds(db)).rejects.toThrow("No tenant.");
+  expect(await forBoth(() => listKinds(db))).toEqual(ANSWERS);
+});
