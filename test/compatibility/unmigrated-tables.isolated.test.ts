@@ -65,7 +65,7 @@ describe.for(["0.1.0", "0.2.0", "0.4.0", "0.5.0"] as const)(
       });
     });
 
-    test("deleting a job and the dashboard's overview need the columns of 0.5.0", async () => {
+    test("deleting a job needs the columns of 0.5.0", async () => {
       const { db } = database;
       const missing = expect.objectContaining({
         code: "TABLES_MISSING",
@@ -74,9 +74,14 @@ describe.for(["0.1.0", "0.2.0", "0.4.0", "0.5.0"] as const)(
       expect(await admin.deleteJob(db, 1_000).catch((e: unknown) => e)).toEqual(
         version === "0.5.0" ? "missing" : missing,
       );
+    });
+
+    test("the dashboard's overview names the migration commands, as listProblems does", async () => {
+      const { db } = database;
+      await expect(admin.listProblems(db)).rejects.toThrow(REMEDY);
       const dashboard = createDashboard({ queue, db, basePath: "/q", authorize: () => true });
       const page = await (await dashboard(new Request("http://localhost/q"))).text();
-      expect(page.includes(REMEDY)).toBe(version !== "0.5.0");
+      expect(page).toContain(REMEDY);
     });
 
     test("doctor names the migration commands", async () => {
