@@ -168,17 +168,26 @@ async function executeCommand(
     result = await command.run(context);
     return result;
   } finally {
-    const queues = command.usage.startsWith("<queue>") ? args : [values["queue"] ?? []].flat();
-    const app = { jobs: {}, tables: target.tables };
-    // A script may parse stdout and stderr together.
-    const isQuiet = values["json"] === true && !process.stderr.isTTY;
-    for (const name of isQuiet ? [] : queues) {
-      const { explainJobAsQueue, listItems } = await import("../admin-shared/job-as-queue.js");
-      if (values["queue"] !== undefined && listItems(result?.data).length > 0) break;
-      const hint = opened[0] && (await explainJobAsQueue(opened[0].db, app, String(name)));
-      if (hint) process.stderr.write(`${toPrintable(hint)}\n`);
-    }
+    if (opened[0]) await printQueueHints(command, context, opened[0], result?.data);
     if (result?.keepsRunning !== true) await Promise.all(opened.map((queue) => queue.close()));
+  }
+}
+
+/** Names a job's queue, if the job's name was given as a queue and nothing was found. */
+async function printQueueHints(
+  { usage }: Command,
+  { args, options, target }: CommandContext,
+  { db }: QueueConnection,
+  found: unknown,
+): Promise<void> {
+  // A script may parse stdout and stderr together.
+  if (target.options.isJson === true && !process.stderr.isTTY) return;
+  const isFilter = !usage.startsWith("<queue>");
+  for (const name of isFilter ? [options["queue"] ?? []].flat() : args) {
+    const { explainJobAsQueue, listItems } = await import("../admin-shared/job-as-queue.js");
+    if (isFilter && listItems(found).length > 0) return;
+    const hint = await explainJobAsQueue(db, { jobs: {}, tables: target.tables }, String(name));
+    if (hint) process.stderr.write(`${toPrintable(hint)}\n`);
   }
 }
 

@@ -40,8 +40,7 @@ async function scheduleTable(request: PageRequest, all: readonly Schedule[]): Pr
 </table>`;
 }
 
-function describeOutcome(job: LatestJob, now: Date): Markup | null {
-  if (job === null) return null;
+function describeOutcome(job: Exclude<LatestJob, null>, now: Date): Markup {
   if (job === undefined) return html`<small>no longer stored, outcome unknown</small>`;
   if ("outcome" in job)
     return html`<span class="badge ${job.outcome}">${job.outcome}</span> <small>${relativeTime(epochMsToDate(job.finishedMs), now)}, ${job.isDeleted ? "deleted" : "pruned"}</small>`;
@@ -90,7 +89,7 @@ function latestJobCell(request: PageRequest, schedule: Schedule, job: LatestJob)
   const { now, paths, schedules } = request;
   const id = schedule.lastJobId;
   const name = "key" in schedule ? schedule.name : (schedules.get(schedule.name)?.job ?? job?.name);
-  return html`<td>${id === null ? "None yet" : html`<a href="${paths.to({ page: "job", id })}">#${id}</a> ${describeOutcome(job, now)}`}
+  return html`<td>${id === null ? "None yet" : html`<a href="${paths.to({ page: "job", id })}">#${id}</a> ${job !== null && describeOutcome(job, now)}`}
 ${name && html`<small class="reason"><a href="${paths.listUrl({ name })}">All ${name} jobs</a></small>`}</td>`;
 }
 
