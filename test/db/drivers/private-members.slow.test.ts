@@ -92,8 +92,8 @@ describe.for(DRIVERS)("Drizzle on $driver", ({ open }) => {
       expect(depth).toBe(
         getSession(tx) === (await tx.transaction(async (each) => getSession(each))) ? 1 : 0,
       );
-      expect((await db.transaction(read))[0]).not.toBe(options);
     });
+    expect((await db.transaction(read))[0]).not.toBe(options);
   });
 
   test("entityKind, session.transaction and session.prepareQuery look unwrapped, also with replicas: wrappers.ts", () => {
