@@ -46,8 +46,15 @@ test("jobs with the same ordering key commit once and in order while workers are
     await killed.waitFor("started");
     await frozen.waitFor("started");
     await pause(400);
+    // The workers are idle for much of the time, and a fault then would test nothing.
+    await waitUntil("the workers are frozen with a job", async () => {
+      for (const worker of [killed, frozen]) worker.kill("SIGSTOP");
+      await pause(50); // The server finishes the statements that they have sent.
+      const { rows } = await pool.query("select from queue_jobs where status = 'running'");
+      if (rows.length === 0) for (const worker of [killed, frozen]) worker.kill("SIGCONT");
+      return rows.length > 0;
+    });
     killed.kill("SIGKILL");
-    frozen.kill("SIGSTOP");
     await pool.query(
       "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'drizzle-queue main' and datname = current_database()",
     );
