@@ -98,22 +98,15 @@ test.each<[string, () => pg.Pool]>([
   expect(await forBoth(() => listKinds(db))).toEqual(ANSWERS);
 });
 
-test.each(["hook", "listener"])(
-  "a %s may choose the role of single-use connections",
-  async (kind) => {
-    const roleOf = (tenant: Fixture) => (tenant === healthy ? "pg_monitor" : "pg_read_all_data");
-    const onConnect = (client: pg.ClientBase) => client.query(`set role ${roleOf(current())}`);
-    const client = openPool({
-      maxUses: 1,
-      ...(kind === "hook" && { onConnect: onConnect as never }),
-    });
-    if (kind === "listener") client.on("connect", (each) => void onConnect(each));
-    const db = drizzle({ client });
-    expect(await forBoth(() => select(db, "select current_user::text as role"))).toEqual(
-      [healthy, stalled, healthy, stalled].map((tenant) => [{ role: roleOf(tenant) }]),
-    );
-  },
-);
+test("a transaction follows a hook that chooses the role of single-use connections", async () => {
+  const roleOf = (tenant: Fixture) => (tenant === healthy ? "pg_monitor" : "pg_read_all_data");
+  const onConnect = (client: pg.ClientBase) => client.query(`set role ${roleOf(current())}`);
+  const db = drizzle({ client: openPool({ maxUses: 1, onConnect: onConnect as never }) });
+  const readRole = () => db.transaction((tx) => select(tx, "select current_user::text as role"));
+  expect(await forBoth(readRole)).toEqual(
+    [healthy, stalled, healthy, stalled].map((tenant) => [{ role: roleOf(tenant) }]),
+  );
+});
 
 test("an object with only query and connect is read through", async () => {
   const client = {
@@ -139,6 +132,9 @@ test.each<[string, () => pg.Pool]>([
   ["has a password function", () => openPool({ password: () => "token" })],
   ["has a connect listener", () => openPool().on("connect", () => {})],
   ["uses each connection once", () => openPool({ maxUses: 1 })],
+  ["does so with a listener", () => openPool({ maxUses: 1 }).on("connect", () => {})],
+  ["does so with a hook", () => openPool({ maxUses: 1, onConnect: () => {} })],
+  ["does so with a password function", () => openPool({ maxUses: 1, password: () => "token" })],
 ])("callers share their reads if the pool %s", async (_, create) => {
   expect(await countTransactions(drizzle({ client: create() }))).toBeLessThanOrEqual(2);
 });
@@ -170,4 +166,19 @@ test("a getter that throws fails only its caller, and keeps no turn", async () =
   const db = drizzle({ client: pool });
   for (let call = 0; call < 3; call += 1) await expect(listKinds(db)).rejects.toThrow("No tenant.");
   expect(await forBoth(() => listKinds(db))).toEqual(ANSWERS);
+});
+
+test("a tenant that never connects gives its turns back when its reads time out", async () => {
+  class Client extends pg.Client {
+    readonly #isSilent = current() === stalled;
+    override connect(): Promise<never> {
+      return (this.#isSilent ? new Promise(() => {}) : super.connect()) as Promise<never>;
+    }
+  }
+  const db = drizzle({ client: openPool({ Client, max: 2, maxUses: 1 } as pg.PoolConfig) });
+  const silent = Array.from({ length: 6 }, () =>
+    tenants.run(stalled, () => readWithTimeout(db, "reading", 100, async () => "answered")),
+  );
+  const outcomes = await Promise.allSettled([...silent, select(db, "select 1 as one")]);
+  expect(outcomes.map(({ status }) => status)).toEqual([...Array(6).fill("rejected"), "fulfilled"]);
 });
