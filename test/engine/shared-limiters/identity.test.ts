@@ -202,6 +202,26 @@ describe("in the async context of a request", () => {
     expect(await listAdded(fixture.db)).toEqual(["sent as visitor"]);
   });
 
+  test("a job of an app without tenants passes on the context of the job that uses its tx", async () => {
+    await fixture.clear();
+    const context = { schema: z.object({ tenant: z.string() }), tenant: false } as const;
+    const jobs = { work: defineJob({ payload: z.null() }), mail: queue.jobs.mail };
+    const plain = createQueue({ jobs, context });
+    const job = { queue: plain, db: fixture.db, name: "work", payload: null } as const;
+    const useInOtherJob = (tx: Tx) =>
+      runHandler({
+        ...job,
+        context: { tenant: "caller" },
+        handlers: { work: async () => void (await plain.enqueue(tx, "mail", "sent")) },
+      });
+    await runHandler({
+      ...job,
+      context: { tenant: "owner" },
+      handlers: { work: ({ commit }) => commit(async (tx) => void (await useInOtherJob(tx))) },
+    });
+    expect(await listAdded(fixture.db)).toEqual(["sent as caller"]);
+  });
+
   test("a test's transaction does not belong to the job whose commit is a savepoint of it", async () => {
     await fixture.clear();
     await fixture.db.transaction(async (outer) => {
