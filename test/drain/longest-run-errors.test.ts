@@ -2,7 +2,7 @@
 
 import { createQueue, defineJob, FailJob } from "drizzle-queue";
 import { createDrain } from "drizzle-queue/drain";
-import { afterAll, afterEach, expect, test } from "vitest";
+import { afterAll, afterEach, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { openFixture } from "../support/fixture.js";
 import { createSkippableClock } from "../support/timing.js";
@@ -25,8 +25,11 @@ class Inheriting extends WithPrivateField {}
 interface Tools {
   /** A step that takes 25 minutes, and throws the row's error. */
   readonly primary: (options?: { maxAttempts: number }) => Promise<unknown>;
+  /** Whether the callback of `primary` has run in this run of the handler. */
+  readonly hasRun: () => boolean;
   readonly step: (name: string, work?: () => unknown) => Promise<unknown>;
   readonly sleep: () => Promise<unknown>;
+  readonly commit: () => Promise<unknown>;
   readonly skip: (minutes: number) => void;
 }
 
@@ -44,7 +47,7 @@ interface Settings {
  */
 async function runCalls(handler: Handler, error: unknown, { jobs = 1, ...settings }: Settings) {
   const definition = { payload: z.null(), lease: { days: 1 }, timeout: null, backoff: () => 0 };
-  const post = defineJob({ ...definition, maxAttempts: 1, ...settings });
+  const post = defineJob({ ...definition, maxAttempts: 2, ...settings });
   const queue = createQueue({
     jobs: { post },
     errorClasses: { Listed, WithPrivateField, Inheriting },
@@ -58,19 +61,23 @@ async function runCalls(handler: Handler, error: unknown, { jobs = 1, ...setting
     calls.at(-1)?.push(name);
     await work?.();
   };
-  const fail = logged("primary", () => {
-    skip(25);
-    throw error;
-  });
   const drain = createDrain({
     queue,
     db,
     handlers: {
-      post: async ({ step }) => {
+      post: async ({ step, commit }) => {
+        let hasRun = false;
+        const fail = logged("primary", () => {
+          hasRun = true;
+          skip(25);
+          throw error;
+        });
         await handler({
           primary: (options) => (options ? step("primary", fail, options) : step("primary", fail)),
           step: (name, work) => step(name, logged(name, work)),
           sleep: () => step.sleep("nap", { milliseconds: 1 }),
+          commit: () => commit(logged("commit")),
+          hasRun: () => hasRun,
           skip,
         });
       },
@@ -142,6 +149,13 @@ test.each<Row>([
     ({ primary, step }) => primary({ maxAttempts: 1 }).catch(() => step("fallback")),
     unlisted,
     POSTPONED,
+    { maxAttempts: 1 },
+  ],
+  [
+    "an error whose catch block first awaits something else",
+    catching((_, { step }) => fixture.rows("select 1").then(() => step("fallback"))),
+    plain,
+    POSTPONED,
   ],
   [
     "an error with two fallbacks",
@@ -156,28 +170,30 @@ test.each<Row>([
   },
 );
 
+const NO_RETRY = { retryIf: () => false };
+
 test.each<Row>([
-  ["finally", cleanup, plain, "primary | cleanup: failed"],
-  ["finally, with a listed class", cleanup, listed, "primary | cleanup: failed"],
+  ["finally", cleanup, plain, "primary | cleanup: failed", NO_RETRY],
+  ["finally, with a listed class", cleanup, listed, "primary | cleanup: failed", NO_RETRY],
   [
     "finally, in three jobs",
     cleanup,
     plain,
     "primary | cleanup primary | cleanup primary | cleanup: failed failed failed",
-    { jobs: 3 },
+    { ...NO_RETRY, jobs: 3 },
   ],
   [
     "a rethrow",
     catching((error, { step }) => step("mark").then(() => raise(error))),
     plain,
     "primary | mark primary: failed",
-    { maxAttempts: 2 },
   ],
   [
     "an error of the handler",
     catching((_, { step }) => step("mark").then(() => raise(new Error("Gave up.")))),
     plain,
     "primary | mark: failed",
+    NO_RETRY,
   ],
 ])(
   "a postponed step gives the failed one no extra try: %s",
@@ -192,7 +208,7 @@ test("an error that is rethrown after a wait uses no attempt, as without a postp
     await sleep();
     throw error;
   });
-  expect(await runCalls(handler, plain, {})).toBe("primary | mark primary: failed");
+  expect(await runCalls(handler, plain, NO_RETRY)).toBe("primary | mark primary: failed");
 });
 
 const AT_ONCE = "primary fallback: done";
@@ -270,7 +286,7 @@ test.each<Row>([
     cleanup,
     unlisted,
     "primary cleanup: failed",
-    { maxAttempts: 2, retryIf: (error) => !isUnlisted(error) },
+    { retryIf: (error) => !isUnlisted(error) },
   ],
 ])(
   "a step starts at once if the error's copy could mislead the handler: %s",
@@ -279,21 +295,42 @@ test.each<Row>([
   },
 );
 
-const comparing = fallbackIf((error) => error === plain, raise);
+type Condition = (error: unknown, tools: Tools) => boolean;
 
-test.each<[string, Handler, string]>([
-  ["in the first step", comparing, "primary | primary fallback: done"],
-  [
-    "after another step",
-    (tools) => tools.step("first").then(() => comparing(tools)),
-    "first primary | primary | primary fallback: done",
-  ],
-])(
-  "a handler that compares errors with === finishes in its retry: %s",
-  async (_, handler, expected) => {
-    expect(await runCalls(handler, plain, { maxAttempts: 2 })).toBe(expected);
-  },
-);
+describe.each<[string, Condition]>([
+  ["compares errors with ===", (error) => error === plain],
+  ["reads a variable that the step has set", (_, { hasRun }) => hasRun()],
+])("a handler that %s", (_, matches) => {
+  const fallbackOr = (otherwise: Parameters<typeof catching>[0]): Handler =>
+    catching((error, tools) =>
+      matches(error, tools) ? tools.step("fallback") : otherwise(error, tools),
+    );
+
+  describe.each<[string, Handler]>([
+    ["rethrows", fallbackOr(raise)],
+    ["returns", fallbackOr(() => {})],
+    ["throws its own error", fallbackOr(() => raise(listed))],
+    ["throws FailJob", fallbackOr(() => raise(new FailJob("No.")))],
+    ["calls another step", fallbackOr((_, { step }) => step("alert"))],
+    ["sleeps", fallbackOr((_, { sleep }) => sleep())],
+    ["commits", fallbackOr((_, { commit }) => commit())],
+  ])("and otherwise %s", (_, handler) => {
+    test("runs its fallback in a retry, whatever retryIf says", async () => {
+      expect(await runCalls(handler, plain, NO_RETRY)).toBe("primary | primary fallback: done");
+    });
+
+    test("runs its fallback at once if it has no retry", async () => {
+      expect(await runCalls(handler, plain, { maxAttempts: 1 })).toBe(AT_ONCE);
+    });
+  });
+
+  test("finishes after an earlier step", async () => {
+    const handler: Handler = (tools) => tools.step("first").then(() => fallbackOr(raise)(tools));
+    expect(await runCalls(handler, plain, {})).toBe(
+      "first primary | primary | primary fallback: done",
+    );
+  });
+});
 
 test.each<Row>([
   [

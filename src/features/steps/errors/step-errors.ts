@@ -13,8 +13,10 @@ import {
   calledAnotherStep,
   type ErrorRecord,
   isFinal,
+  isReplayedForPostponedStep,
   MAX_STORED_ERRORS,
   MAX_TOTAL_ERROR_BYTES,
+  mayPostponeAfterCopy,
   mustStoreError,
   SHORT_BODY_BYTES,
   type StoredFailure,
@@ -139,10 +141,9 @@ export class StepErrors {
   tryPostpone(id: string): boolean {
     const fresh = this.#thrown.filter(({ ranMs }) => ranMs !== undefined);
     if (!this.hasUnsavedErrors || fresh.length !== this.#startedCallbacks) return false;
-    // Even an exact copy misleads a handler that compares errors with `===`. Its retry must finish.
-    const isFirst = this.#leased.job.attempts === 1;
+    const mayCopy = mayPostponeAfterCopy(this.#leased.job);
     const isReplayable = (each: ErrorRecord): boolean | undefined =>
-      isFinal(each) || (isFirst && readUntracked(() => isExactCopy(each.error, each.copy)));
+      isFinal(each) || (mayCopy && readUntracked(() => isExactCopy(each.error, each.copy)));
     if (this.count > MAX_STORED_ERRORS || !fresh.every(isReplayable)) return false;
     for (const thrown of this.#unsavedErrors) thrown.postponed = id;
     return true;
@@ -151,7 +152,13 @@ export class StepErrors {
   /** Called just before the handler receives a step's value or error. */
   onStepSettled(failure: { readonly error: unknown } | undefined): void {
     this.#recordHandlerAction("awaited other things");
-    if (failure !== undefined) this.onFailure(failure.error);
+    if (failure === undefined) return;
+    this.onFailure(failure.error);
+    // No copy has the error's identity or the variables that its step set, and reading those leaves
+    // no trace. So assume that the handler does, if only a postponement has caused the replay.
+    const thrown = this.#currentError;
+    if (thrown !== undefined && isReplayedForPostponedStep(thrown))
+      this.#onMissingFieldRead(thrown.row);
   }
 
   /**
