@@ -153,6 +153,23 @@ test("reads that cannot be shared take turns, each in its caller's database", as
   expect({ answers, most }).toEqual({ answers: [ANSWERS, ANSWERS, ANSWERS], most: 3 });
 });
 
+test("reads take turns if a getter builds new options for each caller", async () => {
+  let [open, most] = [0, 0];
+  class Client extends pg.Client {
+    constructor(options?: pg.ClientConfig) {
+      super(options);
+      most = Math.max(most, (open += 1));
+      this.once("end", () => (open -= 1));
+    }
+  }
+  const pool = openPool({ Client, max: 3 } as pg.PoolConfig);
+  const { options } = pool;
+  const get = () => ({ ...options, connectionString: current().url });
+  const db = drizzle({ client: Object.defineProperty(pool, "options", { get }) });
+  const answers = await Promise.all([1, 2, 3].map(() => forBoth(() => listKinds(db))));
+  expect({ answers, most }).toEqual({ answers: [ANSWERS, ANSWERS, ANSWERS], most: 3 });
+});
+
 test("a getter that throws fails only its caller, and keeps no turn", async () => {
   const pool = openPool({ max: 2 });
   Object.defineProperty(pool.options, "connectionString", {
