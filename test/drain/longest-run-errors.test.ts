@@ -43,7 +43,7 @@ interface Settings {
 
 /**
  * Runs calls of 50 minutes, with a `longestRun` of 30, until all jobs have finished. Returns the
- * steps that each call started, and then the outcomes.
+ * steps that each call started, and then the outcomes and the warnings of a skipped step.
  */
 async function runCalls(handler: Handler, error: unknown, { jobs = 1, ...settings }: Settings) {
   const definition = { payload: z.null(), lease: { days: 1 }, timeout: null, backoff: () => 0 };
@@ -57,6 +57,7 @@ async function runCalls(handler: Handler, error: unknown, { jobs = 1, ...setting
   const clock = createSkippableClock(fixture.spy);
   const skip = (minutes: number): void => clock.skip(minutes * 60_000);
   const calls: string[][] = [];
+  let warnings = "";
   const logged = (name: string, work?: () => unknown) => async () => {
     calls.at(-1)?.push(name);
     await work?.();
@@ -85,7 +86,14 @@ async function runCalls(handler: Handler, error: unknown, { jobs = 1, ...setting
     concurrency: 1,
     maxDuration: { minutes: 50 },
     longestRun: { post: { minutes: 30 } },
-    instrumentation: fixture.spy.listener,
+    instrumentation: [
+      fixture.spy.listener,
+      {
+        event(event) {
+          if (event.type === "step.not_repeated") warnings += `, skipped after ${event.step}`;
+        },
+      },
+    ],
   });
 
   let outcomes: (string | null)[] = [null];
@@ -96,7 +104,7 @@ async function runCalls(handler: Handler, error: unknown, { jobs = 1, ...setting
     outcomes = rows.map(({ outcome }) => outcome);
   }
   const started = calls.filter((steps) => steps.length > 0).map((steps) => steps.join(" "));
-  return `${started.join(" | ")}: ${outcomes.join(" ")}`;
+  return `${started.join(" | ")}: ${outcomes.join(" ")}${warnings}`;
 }
 
 const catching =
@@ -306,22 +314,24 @@ describe.each<[string, Condition]>([
       matches(error, tools) ? tools.step("fallback") : otherwise(error, tools),
     );
 
-  describe.each<[string, Handler]>([
+  test("finishes in its retry if it otherwise rethrows", async () => {
+    expect(await runCalls(fallbackOr(raise), plain, {})).toBe("primary | primary fallback: done");
+  });
+
+  test.each<[string, Handler]>([
     ["rethrows", fallbackOr(raise)],
     ["returns", fallbackOr(() => {})],
-    ["throws its own error", fallbackOr(() => raise(listed))],
     ["throws FailJob", fallbackOr(() => raise(new FailJob("No.")))],
-    ["calls another step", fallbackOr((_, { step }) => step("alert"))],
-    ["sleeps", fallbackOr((_, { sleep }) => sleep())],
-    ["commits", fallbackOr((_, { commit }) => commit())],
-  ])("and otherwise %s", (_, handler) => {
-    test("runs its fallback in a retry, whatever retryIf says", async () => {
-      expect(await runCalls(handler, plain, NO_RETRY)).toBe("primary | primary fallback: done");
-    });
+  ])("runs its fallback at once if it has no retry, and otherwise %s", async (_, handler) => {
+    expect(await runCalls(handler, plain, { maxAttempts: 1 })).toBe(AT_ONCE);
+  });
 
-    test("runs its fallback at once if it has no retry", async () => {
-      expect(await runCalls(handler, plain, { maxAttempts: 1 })).toBe(AT_ONCE);
-    });
+  test.each<[string, Handler, string]>([
+    ["returns", fallbackOr(() => {}), "primary"],
+    ["calls another step", fallbackOr((_, { step }) => step("alert")), "primary | alert"],
+    ["commits", fallbackOr((_, { commit }) => commit()), "primary | commit"],
+  ])("gets a warning if it otherwise %s", async (_, handler, steps) => {
+    expect(await runCalls(handler, plain, {})).toBe(`${steps}: done, skipped after primary`);
   });
 
   test("finishes after an earlier step", async () => {
@@ -330,6 +340,18 @@ describe.each<[string, Condition]>([
       "first primary | primary | primary fallback: done",
     );
   });
+});
+
+test.each<[string, () => unknown, string]>([
+  ["a transient error", () => raise(listed), "primary | fallback: done"],
+  ["FailJob", () => raise(new FailJob("Cancelled.")), "primary: failed"],
+])("%s in the replayed catch does not repeat the failed step", async (_, interrupt, expected) => {
+  let runs = 0;
+  const handler = catching(async (_, { step }) => {
+    if ((runs += 1) === 2) interrupt();
+    await step("fallback");
+  });
+  expect(await runCalls(handler, plain, {})).toBe(expected);
 });
 
 test.each<Row>([

@@ -1,6 +1,5 @@
 /** What a run knows about one step error, and the row that stores it. */
 import { monotonicMs } from "../../../base/time.js";
-import type { ClaimedJob } from "../../../engine/claim/result.js";
 import type { FailedTryJson } from "../sql/details.js";
 import type { NewStepError } from "../sql/write.js";
 import type { StepCallState } from "../step-promises.js";
@@ -79,17 +78,6 @@ export const isFinal = ({ attempts }: ErrorRecord): boolean => attempts !== unde
  */
 export const mustStoreError = (thrown: ErrorRecord): boolean =>
   isFinal(thrown) || thrown.callState.hasLostRace;
-
-/**
- * Whether a drain may postpone the step after an error that a replay replaces with a copy. Even an
- * exact copy can mislead the handler, which then needs a retry that postpones nothing.
- */
-export const mayPostponeAfterCopy = ({ attempts, maxAttempts }: ClaimedJob): boolean =>
-  attempts === 1 && maxAttempts > 1;
-
-/** Whether the handler got a copy instead of the original because a drain postponed its next step. */
-export const isReplayedForPostponedStep = (thrown: ErrorRecord): boolean =>
-  thrown.postponed !== undefined && thrown.ranMs === undefined && !isFinal(thrown);
 
 /** Whether the handler called a different step after the error. */
 export const calledAnotherStep = ({ step, next }: ErrorRecord): boolean =>

@@ -13,10 +13,8 @@ import {
   calledAnotherStep,
   type ErrorRecord,
   isFinal,
-  isReplayedForPostponedStep,
   MAX_STORED_ERRORS,
   MAX_TOTAL_ERROR_BYTES,
-  mayPostponeAfterCopy,
   mustStoreError,
   SHORT_BODY_BYTES,
   type StoredFailure,
@@ -29,7 +27,12 @@ import {
   serializeError,
 } from "./serialize.js";
 import { collectErrorChain, readUntracked } from "./untracked-reads.js";
-import { STEP_NOT_RETRIED_ADVICE, STEP_RETRY_ADVICE, StepErrorWarnings } from "./warnings.js";
+import {
+  FALLBACK_SKIPPED_ADVICE,
+  STEP_NOT_RETRIED_ADVICE,
+  STEP_RETRY_ADVICE,
+  StepErrorWarnings,
+} from "./warnings.js";
 
 const UNTRANSLATABLE_CHARACTER = "22P05";
 
@@ -141,7 +144,9 @@ export class StepErrors {
   tryPostpone(id: string): boolean {
     const fresh = this.#thrown.filter(({ ranMs }) => ranMs !== undefined);
     if (!this.hasUnsavedErrors || fresh.length !== this.#startedCallbacks) return false;
-    const mayCopy = mayPostponeAfterCopy(this.#leased.job);
+    // Even an exact copy misleads a handler that compares errors with `===`. It needs a retry, in
+    // which the step is not postponed again.
+    const mayCopy = this.#leased.job.attempts === 1 && !isLastAttempt(this.#leased.job);
     const isReplayable = (each: ErrorRecord): boolean | undefined =>
       isFinal(each) || (mayCopy && readUntracked(() => isExactCopy(each.error, each.copy)));
     if (this.count > MAX_STORED_ERRORS || !fresh.every(isReplayable)) return false;
@@ -149,16 +154,21 @@ export class StepErrors {
     return true;
   }
 
+  /**
+   * Called when the job is about to complete. This only warns, because the handler may have skipped
+   * the step on purpose, and running the failed one again could then do harm.
+   */
+  warnIfPostponedStepSkipped(): void {
+    const skipped = this.#thrown.filter(
+      ({ postponed }) => postponed !== undefined && !this.#calledStepIds.has(postponed),
+    );
+    this.#warnings.warnForEachStep(skipped, FALLBACK_SKIPPED_ADVICE, "step.not_repeated");
+  }
+
   /** Called just before the handler receives a step's value or error. */
   onStepSettled(failure: { readonly error: unknown } | undefined): void {
     this.#recordHandlerAction("awaited other things");
-    if (failure === undefined) return;
-    this.onFailure(failure.error);
-    // No copy has the error's identity or the variables that its step set, and reading those leaves
-    // no trace. So assume that the handler does, if only a postponement has caused the replay.
-    const thrown = this.#currentError;
-    if (thrown !== undefined && isReplayedForPostponedStep(thrown))
-      this.#onMissingFieldRead(thrown.row);
+    if (failure !== undefined) this.onFailure(failure.error);
   }
 
   /**
