@@ -334,12 +334,27 @@ describe.each<[string, Condition]>([
     expect(await runCalls(handler, plain, {})).toBe(`${steps}: done, skipped after primary`);
   });
 
+  test("calls the failed step again at once", async () => {
+    const handler = catching(
+      (error, tools) => matches(error, tools) && tools.primary().catch(() => {}),
+    );
+    expect(await runCalls(handler, plain, {})).toBe("primary primary: done");
+  });
+
   test("finishes after an earlier step", async () => {
     const handler: Handler = (tools) => tools.step("first").then(() => fallbackOr(raise)(tools));
     expect(await runCalls(handler, plain, {})).toBe(
       "first primary | primary | primary fallback: done",
     );
   });
+});
+
+test("the last of several fallbacks starts at once, since the first error is already stored", async () => {
+  const handler: Handler = (tools) =>
+    tools
+      .step("first", () => raise(listed))
+      .catch((error: unknown) => error === listed && fallback(tools));
+  expect(await runCalls(handler, plain, {})).toBe("first primary fallback: done");
 });
 
 test.each<[string, () => unknown, string]>([

@@ -147,8 +147,12 @@ export class StepErrors {
     // Even an exact copy misleads a handler that compares errors with `===`. It needs a retry, in
     // which the step is not postponed again.
     const mayCopy = this.#leased.job.attempts === 1 && !isLastAttempt(this.#leased.job);
+    // If a replay skips the step, nothing can warn of it unless the row names another step.
+    const canWarn = ({ isStored, step }: ErrorRecord): boolean =>
+      !isStored && id !== toStepId("step", step);
     const isReplayable = (each: ErrorRecord): boolean | undefined =>
-      isFinal(each) || (mayCopy && readUntracked(() => isExactCopy(each.error, each.copy)));
+      isFinal(each) ||
+      (mayCopy && canWarn(each) && readUntracked(() => isExactCopy(each.error, each.copy)));
     if (this.count > MAX_STORED_ERRORS || !fresh.every(isReplayable)) return false;
     for (const thrown of this.#unsavedErrors) thrown.postponed = id;
     return true;
