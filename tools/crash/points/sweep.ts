@@ -66,7 +66,7 @@ async function prepareTemplateDatabase(serverUrl: string): Promise<() => Promise
     insert into queue_processed_keys (name, idempotency_key, job_id, expires_at) values ('gone', 'gone', 0, now());
     insert into queue_jobs (queue, name, payload, status, outcome, finished_at, parent_id)
       values ('gone', 'gone', '{}', 'done', 'done', now(), 0);
-    insert into queue_limits (queue, of_queue, limit_key, held_until) values ('gone', 'gone', '', now());
+    insert into queue_limits (queue, of_queue, limit_key, held_until) values ('gone', 'gone', '', 'epoch');
     insert into queue_journal (id, queue, name, outcome, attempts, created_at, finished_at)
       values (0, 'gone', 'gone', 'done', 1, 'epoch', 'epoch');
     insert into queue_steps (job_id, kind, name, ended_at) values (0, 'step', 'gone', now())`);
