@@ -154,13 +154,6 @@ export function setDueAt(at: string, waitsFor = "null", condition?: string): str
 }
 
 /**
- * Ends a job's delay early. A snooze stays recorded, as it does when it expires, because it uses no
- * attempt and nothing else shows that the job has started.
- */
-export const setDueEarly = (at: string): string =>
-  setDueAt(at, "case when waits_for = 'snooze' then waits_for end");
-
-/**
  * Stores the start of the first run that a drain's deadline aborted without progress, or clears it
  * unless `isCutOff`. It uses `unshifted_at`, which a job that has been due does not otherwise need,
  * and which a retry, snooze, wait or requeue clears together with the due time.

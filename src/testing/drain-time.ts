@@ -22,7 +22,7 @@ import {
   isUnfinished,
 } from "../row/states.js";
 import { belongsToCurrentJob } from "../row/steps.js";
-import { setDueEarly } from "../row/transitions.js";
+import { setDueAt } from "../row/transitions.js";
 import type { ServedJobs } from "../worker/find-next-due.js";
 import { createTestClock, type TestClock } from "./test-clock.js";
 
@@ -355,7 +355,7 @@ const MAKE_JOBS_DUE_NOW = statement(
     for no key update of job skip locked
   )
   update {jobs} as job
-  set ${setDueEarly("statement_timestamp() - ($count::int + 1 - later.ordinal)::float8 * interval '1 microsecond'")},
+  set ${setDueAt("statement_timestamp() - ($count::int + 1 - later.ordinal)::float8 * interval '1 microsecond'")},
     start_by = case when isfinite(available_at) then start_by - (available_at - statement_timestamp()) else start_by end
   from later where job.id = later.id
   returning job.id`,

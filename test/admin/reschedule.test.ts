@@ -117,23 +117,18 @@ test("does not move a job that is running, in backoff, snoozed, suspended or wok
   gate.open();
   await worker.stop();
   await expectUnchanged(running, "ended");
-  await admin.runNowMany(db, [retrying, snoozed, asleep]);
-  for (const id of [retrying, snoozed, asleep]) await expectUnchanged(id, "started");
+  await admin.runNowMany(db, [retrying, asleep]);
+  for (const id of [retrying, asleep]) await expectUnchanged(id, "started");
 });
 
-test("does not move a job whose snooze the test clock has skipped", async () => {
-  const serial = createQueue({ jobs: { plain: jobs.plain }, limits: { default: { running: 1 } } });
-  const ids = [await enqueue("plain"), await enqueue("plain")];
+test("moves a job whose snooze runNow has ended, since a snooze uses no attempt", async () => {
+  const id = await enqueue("plain");
   const snooze = () => Promise.reject(new SnoozeJob(TOMORROW));
-  await drainJobs({ queue: serial, db, handlers: { plain: snooze } });
-  await fixture.rows("update queue_jobs set available_at = now() + interval '1 day'");
-
-  const results: string[] = [];
-  const moveOther = async ({ job }: { job: { id: number } }) => {
-    results.push(await admin.reschedule(db, ids.find((id) => id !== job.id) ?? 0, NOW));
-  };
-  await drainJobs({ queue: serial, db, handlers: { plain: moveOther }, runsScheduled: true });
-  expect(results).toEqual(["started", "ended"]);
+  await drainJobs({ queue, db, handlers: { ...handlers, plain: snooze } });
+  await expectUnchanged(id, "started");
+  await admin.runNow(db, id);
+  expect(await admin.reschedule(db, id, { runAt })).toBe("rescheduled");
+  expect(await dueAt(id)).toEqual(runAt);
 });
 
 test("moves a job that a worker prefetched and released, to any year", async () => {

@@ -104,10 +104,7 @@ test("changes nothing once a job has started", async () => {
     },
   });
   for (const id of ids) await update(id);
-  expect(answers.splice(0)).toEqual(["started", "started", "started", "started", "ended"]);
-  await admin.runNowMany(db, ids);
-  for (const id of ids) await update(id);
-  expect(answers).toEqual(["started", "started", "started", "ended"]);
+  expect(answers).toEqual(["started", "started", "started", "started", "ended"]);
   expect(await fixture.rows("select from queue_jobs where payload = '\"new\"'")).toEqual([]);
 });
 

@@ -246,13 +246,14 @@ export function createApp(
 
   const throttledCalls = new Set<string>();
   /** Simulates a service that returns 429 for the first call of each tenant and of some refs. */
-  const callService = (ref: string, tenant: string, signal: AbortSignal): void => {
+  const callService = (id: number, ref: string, tenant: string, signal: AbortSignal): void => {
     if (!hasRates) return;
     if (limits.areEnforced)
       observer.checkRateLimit(tenant === "b" ? TENANT_B_RATE : TENANT_RATE, tenant);
     const call = ref.endsWith("1") ? ref : tenant;
     if (throttledCalls.has(call) || signal.aborted) return;
     throttledCalls.add(call);
+    ledger.snoozed.add(id);
     observer.recordThrottle(tenant, 2 * SHORT_DELAY_MS);
     // The deprecated names, because this also runs on earlier releases.
     throw new release.queue.SnoozeJob({ delayMs: 2 * SHORT_DELAY_MS, holds: "limitKey" });
@@ -369,7 +370,7 @@ export function createApp(
     },
     sync: async ({ job, payload: { ref, revision, tenant }, commit, signal }) => {
       observer.recordStart(job, ref, revision);
-      callService(ref, tenant, signal);
+      callService(job.id, ref, tenant, signal);
       await workWithinLimits({ sync: 2, [`tenant ${tenant}`]: 1 });
       mayFail(ref, job);
       await commit(effect(ref));

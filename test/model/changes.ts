@@ -18,12 +18,21 @@ export async function createChanges(
   const { db, queue, admin, ledger } = app;
   const { onRandomJob } = createJobPicker(app, random);
 
+  /**
+   * A job is unstarted again after a requeue, and after `runNow` has ended its snooze. A parent can
+   * requeue its children without the ledger knowing.
+   */
+  const countsAsStarted = (id: number, isChild: boolean): boolean =>
+    ledger.started.has(id) &&
+    !ledger.requeued.has(id) &&
+    !(ledger.snoozed.has(id) && ledger.runEarly.has(id)) &&
+    !isChild;
+
   const reschedule = (delay: number) =>
     onRandomJob(
       (job) => isUnfinished(job) && !DEBOUNCED_JOB_NAMES.includes(job.name),
       async ({ id, isChild }) => {
-        // A parent can requeue its children without the ledger knowing.
-        const hasStarted = ledger.started.has(id) && !ledger.requeued.has(id) && !isChild;
+        const hasStarted = countsAsStarted(id, isChild);
         if (delay === 0) ledger.postponed.delete(id);
         const answer = await admin.reschedule(db, id, { delay: { milliseconds: delay } });
         if (answer !== "rescheduled") return answer;
@@ -38,7 +47,7 @@ export async function createChanges(
     (job) =>
       isUnfinished(job) && ["order", "charge", "keyedCharge", "book", "sync"].includes(job.name),
     async ({ id, isChild, payload }) => {
-      const hasStarted = ledger.started.has(id) && !ledger.requeued.has(id) && !isChild;
+      const hasStarted = countsAsStarted(id, isChild);
       const before = ledger.revisions.get(id) ?? [0];
       ledger.revisions.set(id, [...before, ++revision]);
       const changes = { payload: { ...payload, revision }, priority: id % 10 };

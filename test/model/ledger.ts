@@ -88,6 +88,10 @@ export class Ledger {
   readonly cancelledOrSkipped = new Set<number>();
   /** The jobs whose handlers have been called. */
   readonly started = new Set<number>();
+  /** The jobs whose handlers have thrown `SnoozeJob`. */
+  readonly snoozed = new Set<number>();
+  /** The jobs for which the operator has called `runNow`. */
+  readonly runEarly = new Set<number>();
   /** The jobs that were rescheduled to a month ahead. */
   readonly postponed = new Set<number>();
   /** The revision of each updated job's payload. There are two while an update is in flight. */

@@ -113,6 +113,7 @@ export function createOperator(app: App, random: Random) {
 
   const runNow = (id: number) => {
     ledger.postponed.delete(id);
+    ledger.runEarly.add(id);
     return admin.runNow(db, id);
   };
 
