@@ -25,15 +25,15 @@ function connectWithSlowLastQuery() {
   const pool = new pg.Pool({ connectionString: fixture.url });
   onTestFinished(() => pool.end());
   const query = pool.query.bind(pool) as (...args: unknown[]) => Promise<unknown>;
-  const makeChildDue = vi.fn(async () => {
+  const makeChildDue = vi.fn<() => Promise<void>>(async () => {
     await fixture.rows("update queue_jobs set available_at = now() where name = 'child'");
     await pause(300);
   });
-  vi.spyOn(pool, "query").mockImplementation(async (...args: unknown[]) => {
+  const slowQuery = async (...args: unknown[]) => {
     if (JSON.stringify(args[0]).includes("find_cancelled_among")) await makeChildDue();
     return query(...args);
-  });
-  return { db: drizzle(pool), makeChildDue };
+  };
+  return { db: drizzle(Object.assign(pool, { query: slowQuery })), makeChildDue };
 }
 
 test.for([false, true])(
