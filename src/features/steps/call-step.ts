@@ -124,7 +124,6 @@ export function callStep(
   const { steps, waits, errors } = run;
   const { emit } = deps;
   const priorErrorCount = errors.count;
-  const stepId = toStepId("step", name);
   const pauseId = toStepId("retry", name);
 
   const lastPause = (): StoredFailure | undefined =>
@@ -140,12 +139,11 @@ export function callStep(
     try {
       return await run.startNewStep(() => {
         startedAtMs = monotonicMs();
-        errors.onCallbackStarted();
         leased.output?.discard(name);
         if (policy !== undefined) run.attempts.recordTry(name, attempt >= policy.maxAttempts);
         const control = policy && new StepTimeout(leased, name, attempt, policy.timeoutMs);
         return runAndRecord(currentTry, control);
-      }, stepId);
+      }, "function");
     } catch (error) {
       if (startedAtMs === undefined) throw error;
       currentTry.hasFailed = true;
@@ -295,7 +293,8 @@ export function callStep(
     // If an earlier run stored a retry delay for this step, await that delay first, even if it has
     // elapsed. Another step may have won a `step.race` during it, and must win again on replay.
     const mustPause = waits.hasStoredWait(pauseId) && !hasPaused;
-    const ended = steps.ended(stepId) ?? (mustPause ? undefined : await tryOnce(policy));
+    const ended =
+      steps.ended(toStepId("step", name)) ?? (mustPause ? undefined : await tryOnce(policy));
     if (ended !== undefined) await run.order.waitForEarlier(ended.position);
     callState.position = ended?.position;
     return ended;

@@ -22,11 +22,6 @@ export interface StoredFailure {
   readonly next?: string | undefined;
   /** Set if the step threw in the job's last attempt. */
   readonly isOfLastAttempt?: true | undefined;
-  /**
-   * The id of the step that a drain left for its next call after this error. Until that step has
-   * finished, the error counts as new, since no attempt has been used for it.
-   */
-  readonly postponed?: string | undefined;
 }
 
 /** A step error that was thrown or replayed in this run. */
@@ -56,8 +51,6 @@ export interface ErrorRecord {
   /** True if the handler received this error during the job's last allowed attempt. */
   isFromLastAttempt: boolean;
   next: string | undefined;
-  /** The step that was postponed after this error, unless an earlier run has finished it. */
-  postponed: string | undefined;
   isStored: boolean;
 }
 
@@ -95,7 +88,7 @@ function escapeError(error: SerializedError): Pick<StoredFailure, "error" | "esc
 }
 
 export function toErrorRow(thrown: ErrorRecord, mustEscape: boolean): NewStepError {
-  const { row: name, position, copy: error, attempts, tries, next, postponed } = thrown;
+  const { row: name, position, copy: error, attempts, tries, next } = thrown;
   const [from, until] = thrown.ranMs ?? [0, 0];
   const isOfLastAttempt = thrown.isFromLastAttempt || undefined;
   const value: StoredFailure = {
@@ -104,7 +97,6 @@ export function toErrorRow(thrown: ErrorRecord, mustEscape: boolean): NewStepErr
     tries,
     next,
     isOfLastAttempt,
-    postponed,
     ...(mustEscape && escapeError(error)),
   };
   const nowMs = monotonicMs();

@@ -219,30 +219,6 @@ function serializeCauses(
   };
 }
 
-/** A method or getter of the app may read `#private` fields, which no copy has. */
-function hasAppMethods(prototype: object | null): boolean {
-  if (!prototype || Object.values(KNOWN_CLASSES).some((each) => each.prototype === prototype))
-    return false;
-  const hasOwn = Reflect.ownKeys(prototype).some((key) => key !== "constructor" && key !== "name");
-  return hasOwn || hasAppMethods(Object.getPrototypeOf(prototype));
-}
-
-/** Whether the copy has all that a handler can read from `thrown`, except its stack. */
-export function isExactCopy(thrown: unknown, copy: SerializedError): boolean {
-  const { primitive, name, message, fields, cause, errors = [] } = copy;
-  if (primitive !== undefined) return primitive[0] === thrown;
-  if (copy.lostClass !== undefined || copy.lostFields !== undefined) return false;
-  if (hasAppMethods(Object.getPrototypeOf(thrown))) return false;
-  // A string may have been shortened or redacted.
-  const isIntact = ([key, value]: [string, unknown]): boolean =>
-    tryOrUndefined(() => JSON.stringify(tryGetProperty(thrown, key))) === JSON.stringify(value);
-  return (
-    Object.entries({ name, message, ...fields }).every(isIntact) &&
-    (cause === undefined || isExactCopy(tryGetProperty(thrown, "cause"), cause)) &&
-    errors.every((member, index) => isExactCopy(getMembers(thrown)?.[index], member))
-  );
-}
-
 /**
  * Returns the name of the first class, among the error and its causes, that is in neither
  * `errorClasses` nor `KNOWN_CLASSES`. Ignores errors from the database driver and from Node's own

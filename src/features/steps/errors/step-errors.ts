@@ -20,19 +20,9 @@ import {
   type StoredFailure,
   toErrorRow,
 } from "./error-record.js";
-import {
-  findUnknownClass,
-  isExactCopy,
-  type SerializedError,
-  serializeError,
-} from "./serialize.js";
-import { collectErrorChain, readUntracked } from "./untracked-reads.js";
-import {
-  FALLBACK_SKIPPED_ADVICE,
-  STEP_NOT_RETRIED_ADVICE,
-  STEP_RETRY_ADVICE,
-  StepErrorWarnings,
-} from "./warnings.js";
+import { findUnknownClass, type SerializedError, serializeError } from "./serialize.js";
+import { collectErrorChain } from "./untracked-reads.js";
+import { STEP_NOT_RETRIED_ADVICE, STEP_RETRY_ADVICE, StepErrorWarnings } from "./warnings.js";
 
 const UNTRANSLATABLE_CHARACTER = "22P05";
 
@@ -57,7 +47,6 @@ export class StepErrors {
   /** Step errors that the handler has received, but that are not in the database yet. */
   readonly #unsavedErrors = new Set<ErrorRecord>();
   #totalBytes = 0;
-  #startedCallbacks = 0;
   #errorsSinceLastStep: ErrorRecord[] = [];
   /**
    * What the handler did next after it read a class or field that a replayed error had lost in JSON
@@ -130,45 +119,6 @@ export class StepErrors {
     this.#errorsSinceLastStep = [];
   }
 
-  onCallbackStarted(): void {
-    this.#startedCallbacks += 1;
-  }
-
-  /**
-   * Prepares to leave the step `id` for a later run, if every callback that this run started has
-   * thrown. The errors must be stored afterwards.
-   *
-   * @returns False if that run could differ from this one. A callback that is still running might
-   * throw, and be repeated. And the handler may read anything from an error, in or after the step.
-   */
-  tryPostpone(id: string): boolean {
-    const fresh = this.#thrown.filter(({ ranMs }) => ranMs !== undefined);
-    if (!this.hasUnsavedErrors || fresh.length !== this.#startedCallbacks) return false;
-    // Even an exact copy misleads a handler that compares errors with `===`. It needs a retry, in
-    // which the step is not postponed again.
-    const mayCopy = this.#leased.job.attempts === 1 && !isLastAttempt(this.#leased.job);
-    // If a replay skips the step, nothing can warn of it unless the row names another step.
-    const canWarn = ({ isStored, step }: ErrorRecord): boolean =>
-      !isStored && id !== toStepId("step", step);
-    const isReplayable = (each: ErrorRecord): boolean | undefined =>
-      isFinal(each) ||
-      (mayCopy && canWarn(each) && readUntracked(() => isExactCopy(each.error, each.copy)));
-    if (this.count > MAX_STORED_ERRORS || !fresh.every(isReplayable)) return false;
-    for (const thrown of this.#unsavedErrors) thrown.postponed = id;
-    return true;
-  }
-
-  /**
-   * Called when the job is about to complete. This only warns, because the handler may have skipped
-   * the step on purpose, and running the failed one again could then do harm.
-   */
-  warnIfPostponedStepSkipped(): void {
-    const skipped = this.#thrown.filter(
-      ({ postponed }) => postponed !== undefined && !this.#calledStepIds.has(postponed),
-    );
-    this.#warnings.warnForEachStep(skipped, FALLBACK_SKIPPED_ADVICE, "step.not_repeated");
-  }
-
   /** Called just before the handler receives a step's value or error. */
   onStepSettled(failure: { readonly error: unknown } | undefined): void {
     this.#recordHandlerAction("awaited other things");
@@ -205,7 +155,6 @@ export class StepErrors {
       escaped,
       attempts,
       next,
-      postponed,
       isOfLastAttempt: isFromLastAttempt = false,
     } = stored.value as StoredFailure;
     const copy: SerializedError = escaped === undefined ? plain : JSON.parse(escaped);
@@ -227,7 +176,6 @@ export class StepErrors {
       attempts,
       priorErrorCount,
       next,
-      postponed: postponed && this.#steps.ended(postponed) ? undefined : postponed,
       ranMs: undefined,
       unknownClass: undefined,
       isFromLastAttempt,
@@ -259,7 +207,6 @@ export class StepErrors {
       tries,
       priorErrorCount,
       next: undefined,
-      postponed: undefined,
       ranMs: [startedAtMs, monotonicMs()],
       unknownClass: findUnknownClass(copy),
       isFromLastAttempt: false,
@@ -325,7 +272,7 @@ export class StepErrors {
       (each) =>
         each.isStored && !mustStoreError(each) && !this.#steps.ended(toStepId("step", each.step)),
     );
-    const areAllReplayed = this.#thrown.every(({ ranMs, postponed }) => !ranMs && !postponed);
+    const areAllReplayed = this.#thrown.every(({ ranMs }) => ranMs === undefined);
     const none: FailureAnalysis = {
       mayBeUnrelated: false,
       areAllReplayed: false,
@@ -495,7 +442,7 @@ export interface FailureAnalysis {
   readonly mayBeUnrelated: boolean;
   /**
    * True if all step errors in this run were copies stored by earlier runs. No step was actually
-   * retried, so the attempt does not count. False if this run took over a postponed step.
+   * retried, so the attempt does not count.
    */
   readonly areAllReplayed: boolean;
   /** Deletes the stored errors that caused the failure, so that their steps run again. */

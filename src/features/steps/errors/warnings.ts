@@ -14,8 +14,6 @@ export const STEP_RETRY_ADVICE: Readonly<Record<RetryReason, string>> = {
   tooMany: `The job has reached the limit of ${MAX_STORED_ERRORS} stored errors, so this step runs again in the next run. ${MAX_ATTEMPTS_HINT}`,
 };
 export const STEP_NOT_RETRIED_ADVICE: string = `The function threw its own error right after a later step failed, so only that step runs again. If this one should too, throw an AggregateError of both errors. ${MAX_ATTEMPTS_HINT}`;
-export const FALLBACK_SKIPPED_ADVICE: string =
-  "A drain postponed the step that followed this step's error, but the function has now finished without calling it. If that is a mistake, test only the error's class or fields in the catch. A replay gets a copy that is not === the original, and lacks the variables that the step assigned.";
 
 type RetryReason = "ownError" | "rethrown" | "laterError" | "diverged" | "tooMany";
 type WarningEventType = "step.repeated" | "step.not_repeated";
