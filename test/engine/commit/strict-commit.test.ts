@@ -90,17 +90,20 @@ test("parallel steps overlap, except that a strict one runs alone", async () => 
   expect(lastStrictCommit(leased)).toBeUndefined();
   let started = "";
   const gates = new Map(["a", "b", "S", "c", "d"].map((name) => [name, createGate()]));
-  for (const [name, { opened }] of gates) {
+  const commits = [...gates].map(([name, { opened }]) => {
     const effect = (): Promise<void> => {
       started += name;
       return opened;
     };
-    void commit(effect, name === "S" ? undefined : "read committed");
-  }
+    return commit(effect, name === "S" ? undefined : "read committed");
+  });
   void lastStrictCommit(leased)?.then(() => (started += "."));
   for (const [ending, expected] of Object.entries({ b: "ab", a: "abS", S: "abS.cd" })) {
     gates.get(ending)?.open();
     await nextTurn();
     expect(started).toBe(expected);
   }
+  // An open commit keeps setting timers, which the next files in this process would count.
+  for (const gate of gates.values()) gate.open();
+  await Promise.all(commits);
 });
