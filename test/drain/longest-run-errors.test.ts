@@ -139,6 +139,12 @@ test.each<Row>(WORKS_WITH_A_COPY)(
   },
 );
 
+test("a step with options is not repeated if a finally block is left for the next call", async () => {
+  const handler: Handler = ({ primary, step }) =>
+    primary({ maxAttempts: 1 }).finally(() => step("empty").then(() => step("cleanup")));
+  expect(await runCalls(handler, plain)).toBe("primary empty | cleanup: failed");
+});
+
 test.each<[string, Handler, string]>([
   [
     "after slow code",
