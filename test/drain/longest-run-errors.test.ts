@@ -140,8 +140,14 @@ test.each<Row>(WORKS_WITH_A_COPY)(
 );
 
 test("a step with options is not repeated if a finally block is left for the next call", async () => {
-  const handler: Handler = ({ primary, step }) =>
-    primary({ maxAttempts: 1 }).finally(() => step("empty").then(() => step("cleanup")));
+  const handler: Handler = async ({ primary, step }) => {
+    try {
+      await primary({ maxAttempts: 1 });
+    } finally {
+      await step("empty");
+      await step("cleanup");
+    }
+  };
   expect(await runCalls(handler, plain)).toBe("primary empty | cleanup: failed");
 });
 
