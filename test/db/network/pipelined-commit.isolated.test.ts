@@ -6,7 +6,7 @@ import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
-import { type Fixture, openFixture } from "../../support/fixture.js";
+import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 import { instrumentPg } from "../../support/instrument-pg.js";
 import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
 import { hasPgBouncer, startPgBouncer } from "../../support/pgbouncer.js";
@@ -45,6 +45,8 @@ interface Scenario {
   readonly between?: (pool: pg.Pool) => unknown;
   /** Intercepts the first packet of the commit. */
   readonly atBegin?: (connection: ProxiedConnection, chunk: Buffer) => ReturnType<Intercept>;
+  /** Runs when the commit under test has succeeded or failed. */
+  readonly after?: () => void;
 }
 
 /** Runs one job, which commits `callback` on a connection that has just committed a step. */
@@ -88,6 +90,7 @@ async function runCommit(callback: Callback, scenario: Scenario = {}) {
           throw error;
         } finally {
           phase = "after";
+          scenario.after?.();
         }
       },
     },
@@ -206,9 +209,12 @@ describe("recovery of a commit on drizzle-orm/node-postgres", () => {
         return rows[0].transaction_read_only === value;
       });
     };
-    const restored = fixture.spy.next("server.read_only").then(() => setReadOnly("off"));
+    // A claim may notice the change first, so also wait for the commit before undoing it.
+    const tried = createGate();
+    const noticed = fixture.spy.next("server.read_only");
+    const restored = Promise.all([noticed, tried.opened]).then(() => setReadOnly("off"));
     const [result] = await Promise.all([
-      runCommit(insert, { fixture, between: () => setReadOnly("on") }),
+      runCommit(insert, { fixture, between: () => setReadOnly("on"), after: tried.open }),
       restored,
     ]);
     expect(result).toMatchObject({ ...DONE, error: { code: "25006" } });
