@@ -30,8 +30,9 @@ const toDays = (ms: number): string => `${Math.round(ms / DAY_MS)} days`;
 export function withoutClock(value: unknown): unknown {
   const text = JSON.stringify(value ?? null, (key, member: unknown) => {
     if (key.endsWith("Ms") && typeof member === "number") return toDays(member);
-    const isTime = typeof member === "string" && /^\d{4}-\d\d-\d\dT/.test(member);
-    return isTime ? toDays(Date.parse(member) - START_MS) : member;
+    if (typeof member !== "string") return member;
+    if (/^\d{4}-\d\d-\d\dT/.test(member)) return toDays(Date.parse(member) - START_MS);
+    return member.replaceAll(/\d+ (?:ms|s|min) ago/g, `${toDays(0)} ago`);
   });
   return JSON.parse(text);
 }
