@@ -14,6 +14,7 @@ export const VERSIONS = [
   "0.10.0",
   "0.11.0",
   "0.12.0",
+  "0.13.0",
 ] as const;
 export type Version = (typeof VERSIONS)[number];
 /** The only release whose processes may run beside those of the source. */
