@@ -39,6 +39,9 @@ const PACKAGES = {
   "@vercel/nft": "cli/build",
   acorn: "cli/loader",
   "get-tsconfig": "cli/loader",
+  "@exodus/bytes": "cli/",
+  dotenv: "cli/project/env-files",
+  "string-width": "cli/terminal/table",
   // The driver adapter loads postgres.js only if the app already uses it.
   postgres: "cli/|db/drivers/postgres-js",
 };

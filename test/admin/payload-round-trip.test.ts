@@ -5,7 +5,6 @@ import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
 import { parseTypedJson } from "../../src/admin-shared/json-text.js";
 import { assertNothingLost } from "../../src/admin-shared/typed-input.js";
-import { decodeExactText } from "../../src/cli/project/text-files.js";
 import { runInProcess } from "../cli/in-process.js";
 import { browse } from "../dashboard/fixture.js";
 import { openFixture } from "../support/fixture.js";
@@ -127,18 +126,4 @@ test.for([
   ],
 ] as const)("%s loses nothing", ([text, schema]) => {
   expect(() => assertNothingLost("Payload", schema, parseTypedJson("Payload", text))).not.toThrow();
-});
-
-test("a file is read in UTF-8 or UTF-16, and a code page is refused", () => {
-  const read = (bytes: Buffer): string => decodeExactText(bytes, "a.json");
-  const json = '[\r\n"Köln"]';
-  for (const text of [json, `\uFEFF${json}`]) {
-    const files = [
-      Buffer.from(text),
-      Buffer.from(text, "utf16le"),
-      Buffer.from(text, "utf16le").swap16(),
-    ];
-    expect(files.map(read)).toEqual([json, json, json]);
-  }
-  expect(() => read(Buffer.from(json, "latin1"))).toThrow(/line 2 .*Windows-1252/);
 });

@@ -15,13 +15,15 @@ import { getBuiltPackage } from "./built-package.js";
 const projectFolder = fileURLToPath(new URL("../..", import.meta.url));
 const nodeModules = join(projectFolder, "node_modules");
 
+const CLI_PACKAGES = ["@exodus/bytes", "acorn", "dotenv", "get-tsconfig", "string-width"];
+
 /** Every package that this project has installed. */
 export const allPackages = (): readonly string[] =>
   readdirSync(nodeModules).filter((name) => !name.startsWith("."));
 
 /**
  * Creates a temporary app folder that links only the given `packages` from this project. esbuild
- * stands for all the packages that the command line needs to load an app.
+ * stands for all the packages that only the command line needs.
  *
  * @returns The folder's path. The caller must remove it.
  */
@@ -29,8 +31,8 @@ export function createAppFolder(packages: readonly string[]): string {
   // Only the native function expands the short names of Windows, such as RUNNER~1.
   const folder = mkdtempSync(join(realpathSync.native(tmpdir()), "drizzle-queue-app-"));
   writeFileSync(join(folder, "package.json"), JSON.stringify({ type: "module" }));
-  const loaderPackages = packages.includes("esbuild") ? ["acorn", "get-tsconfig"] : [];
-  for (const name of new Set([...packages, ...loaderPackages])) {
+  const cliPackages = packages.includes("esbuild") ? CLI_PACKAGES : [];
+  for (const name of new Set([...packages, ...cliPackages])) {
     const link = join(folder, "node_modules", name);
     mkdirSync(dirname(link), { recursive: true });
     symlinkSync(join(nodeModules, name), link, "junction");

@@ -9,13 +9,8 @@ import {
 import { BUNDLE_OPTION, defineCommand, stringOption } from "../command.js";
 import { loadApp } from "../project/load-app.js";
 import { findWorkerModule } from "../project/settings.js";
-import {
-  formatTable,
-  joinParagraphs,
-  type Terminal,
-  toPrintable,
-  wrapText,
-} from "../terminal/output.js";
+import { joinParagraphs, type Terminal, toPrintable, wrapText } from "../terminal/output.js";
+import { formatTable } from "../terminal/table.js";
 
 export const check = defineCommand({
   usage: "[<file> …]",

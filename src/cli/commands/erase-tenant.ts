@@ -9,7 +9,8 @@ import { formatList } from "../../admin-shared/finding.js";
 import { withAuditLog } from "../audit-log.js";
 import { defineCommand, UsageError } from "../command.js";
 import { confirmDeletion } from "../terminal/confirm.js";
-import { formatTable, joinParagraphs, type Terminal, toPrintable } from "../terminal/output.js";
+import { joinParagraphs, type Terminal, toPrintable } from "../terminal/output.js";
+import { formatTable } from "../terminal/table.js";
 
 export const eraseTenant = defineCommand({
   usage: "<tenant>",

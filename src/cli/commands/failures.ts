@@ -11,7 +11,8 @@ import { parseIntegerOption, stringOption } from "../command.js";
 import { timeRangeOptions } from "../options/job-options.js";
 import { defineFilterCommand, formatTimeOptions } from "../options/time-options.js";
 import { formatOmittedGroups } from "../terminal/omitted-groups.js";
-import { formatTable, joinParagraphs, type Terminal, widen } from "../terminal/output.js";
+import { joinParagraphs, type Terminal, widen } from "../terminal/output.js";
+import { formatTable } from "../terminal/table.js";
 
 const MAX_SCANNED_JOBS = 1_000_000;
 

@@ -27,7 +27,8 @@ import {
   parseJobId,
   tenantKeyHint,
 } from "../options/job-options.js";
-import { formatTable, type Terminal, toPrintable, wrapText } from "../terminal/output.js";
+import { type Terminal, toPrintable, wrapText } from "../terminal/output.js";
+import { formatTable } from "../terminal/table.js";
 
 export const job = defineCommand({
   usage: "<id> | --name <name> --key <key>",

@@ -51,14 +51,8 @@ import {
   withTenantKeyHint,
 } from "../options/job-options.js";
 import { defineFilterCommand, formatTimeOptions } from "../options/time-options.js";
-import {
-  formatTable,
-  joinParagraphs,
-  type TableColumn,
-  type Terminal,
-  toPrintable,
-  widen,
-} from "../terminal/output.js";
+import { joinParagraphs, type Terminal, toPrintable, widen } from "../terminal/output.js";
+import { formatTable, type TableColumn } from "../terminal/table.js";
 
 /** The number of jobs shown per state when `--status` is omitted. */
 const PREVIEW_JOBS_PER_STATE = 5;

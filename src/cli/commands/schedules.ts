@@ -5,7 +5,7 @@ import { formatRelativeTime, formatTime } from "../../admin-shared/format.js";
 import { getLastOccurrence } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import { defineCommand, parseIntegerOption, stringOption } from "../command.js";
-import { formatTable } from "../terminal/output.js";
+import { formatTable } from "../terminal/table.js";
 
 const formatPattern = (schedule: StoredSchedule | StoredUserSchedule): string =>
   schedule.cron ? `${schedule.cron} ${describeZoneAndBounds(schedule)}`.trim() : "";

@@ -43,13 +43,8 @@ import {
   UsageError,
 } from "../command.js";
 import { formatOmittedGroups } from "../terminal/omitted-groups.js";
-import {
-  formatTable,
-  joinParagraphs,
-  type TableColumn,
-  type Terminal,
-  toPrintable,
-} from "../terminal/output.js";
+import { joinParagraphs, type Terminal, toPrintable } from "../terminal/output.js";
+import { formatTable, type TableColumn } from "../terminal/table.js";
 
 const MAX_COUNTED_FAILED_JOBS = 1_000_000;
 

@@ -5,13 +5,8 @@ import { formatJobs } from "../../admin/report/describe-selection.js";
 import { previewChange } from "../../admin/sql/preview-change.js";
 import { drizzleExecutor } from "../../db/executor.js";
 import type { CommandResult } from "../command.js";
-import {
-  formatTable,
-  joinParagraphs,
-  type Terminal,
-  toPrintable,
-  widen,
-} from "../terminal/output.js";
+import { joinParagraphs, type Terminal, toPrintable, widen } from "../terminal/output.js";
+import { formatTable } from "../terminal/table.js";
 import type { JobChangeCommand, JobCommandRequest } from "./types.js";
 
 export const formatPreview = (output: Terminal, { rows }: ActionPreview, header: string): string =>

@@ -3,6 +3,7 @@
 import { existsSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import process from "node:process";
+import { UsageError } from "../usage-error.js";
 import { readTextFile } from "./text-files.js";
 
 interface Manifest {
@@ -23,7 +24,8 @@ const foldersUpwards = (folder: string = resolve()): string[] =>
 function readManifest(folder: string): Manifest {
   try {
     return Object(JSON.parse(readTextFile(join(folder, "package.json"))));
-  } catch {
+  } catch (error) {
+    if (error instanceof UsageError) throw error;
     // Most folders have none, and the package manager reports an invalid one.
     return {};
   }

@@ -79,7 +79,14 @@ afterAll(() => rmSync(tools, { recursive: true }));
 
 beforeAll(async () => {
   cpSync(installFixture("test/cli/build/packages"), app, { recursive: true });
-  for (const name of ["drizzle-orm", "croner", "get-tsconfig", "resolve-pkg-maps"]) {
+  for (const name of [
+    "drizzle-orm",
+    "croner",
+    "@exodus/bytes",
+    "dotenv",
+    "get-tsconfig",
+    "resolve-pkg-maps",
+  ]) {
     const installed = new URL(`../../../node_modules/${name}`, import.meta.url);
     cpSync(installed, join(app, "node_modules", name), { recursive: true });
   }

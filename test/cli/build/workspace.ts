@@ -12,11 +12,21 @@ const installed = fileURLToPath(new URL("../../../node_modules", import.meta.url
 
 /** The packages that the worker needs, with their dependencies. */
 const PACKAGES: Readonly<Record<string, readonly string[]>> = {
-  "drizzle-queue": ["croner", "get-tsconfig", "drizzle-orm", "zod", "postgres"],
+  "drizzle-queue": [
+    "@exodus/bytes",
+    "croner",
+    "dotenv",
+    "get-tsconfig",
+    "drizzle-orm",
+    "zod",
+    "postgres",
+  ],
   "drizzle-orm": ["postgres"],
   "get-tsconfig": ["resolve-pkg-maps"],
   "resolve-pkg-maps": [],
+  "@exodus/bytes": [],
   croner: [],
+  dotenv: [],
   postgres: [],
   zod: [],
 };

@@ -406,21 +406,3 @@ test.each([
   const text = await generate({ ...V1, ...dbModule(code) });
   expect(text).toContain("Warning: your relations could not be copied");
 });
-
-const REFERENCES = { "tsconfig.json": '{ "references": [{ "path": "./tsconfig.app.json" }] }' };
-
-test.each([
-  ["tsconfig.json", {}, 2],
-  ["tsconfig.app.json", REFERENCES, 0],
-  [
-    "tsconfig.app.json",
-    { ...REFERENCES, ...dbModule('import { url } from "@/env";\nexport const db = drizzle(url);') },
-    2,
-  ],
-])("names %s if it is in UTF-16 (%#)", async (file, files, code) => {
-  enterApp({ ...ENV, ...files });
-  writeFileSync(file, "\uFEFF{}", "utf16le");
-  const result = await init();
-  expect(result.errors + result.output).toContain(`${file} is in UTF-16`);
-  expect(result.code).toBe(code);
-});

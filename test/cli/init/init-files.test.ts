@@ -166,16 +166,14 @@ test("init finds a config that only a script names", async () => {
   expect((await init()).output).toContain("npm run db:push");
 });
 
-test("init keeps the bytes of Windows-1252, and refuses UTF-16", async () => {
+test.each([
+  ["UTF-16", Buffer.from(`\uFEFF${SCHEMA}`, "utf16le")],
+  ["Windows-1252", Buffer.from(`// Größe\n${SCHEMA}`, "latin1")],
+])("init refuses to edit a file in %s", async (encoding, bytes) => {
   enterApp();
-  writeFileSync("src/db/schema.ts", `\uFEFF${SCHEMA}`, "utf16le");
-  expect((await init()).errors).toContain("src/db/schema.ts is in UTF-16");
-  const text = `// Gr\xF6\xDFe in \x80\n${SCHEMA}`;
-  writeFileSync("src/db/schema.ts", text, "latin1");
-  await init();
-  expect(readFileSync("src/db/schema.ts", "latin1")).toBe(
-    `${text}\nexport * from "drizzle-queue/schema";\n`,
-  );
+  writeFileSync("src/db/schema.ts", bytes);
+  expect((await init()).errors).toMatch(new RegExp(`schema.ts is not in UTF-8, .*${encoding}`));
+  expect(readFileSync("src/db/schema.ts")).toEqual(bytes);
 });
 
 const PUSH = { "db:push": "drizzle-kit push" };

@@ -43,7 +43,7 @@ test.each([
   ["records", records, 1_048_576],
   ["records, with the highest limit", records, 33_554_432],
   ["spaces in a string", () => `"\\"${" ".repeat(60_000_000)}"`, 1_048_576],
-  ["UTF-16", () => Buffer.from(records(), "utf16le"), 1_048_576],
+  ["UTF-16", () => Buffer.from(`\uFEFF${records()}`, "utf16le"), 1_048_576],
 ])("refuses a large file of %s", SLOW, (_, create, maxBytes) => {
   expect(update(create(), maxBytes)).toMatchObject(TOO_LARGE);
 });

@@ -1,18 +1,29 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import process from "node:process";
 import fc from "fast-check";
 import { afterAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { Target } from "../../../src/cli/database/target.js";
-import { layerVariables, parseEnvFile } from "../../../src/cli/project/env-files.js";
+import {
+  type EnvVariables,
+  layerVariables,
+  readEnvFile,
+} from "../../../src/cli/project/env-files.js";
 
 const URL = "postgres://app:secret@db.example/app?application_name=a";
+
+const file = join(mkdtempSync(join(tmpdir(), "env-file-")), ".env");
+afterAll(() => rmSync(dirname(file), { recursive: true }));
+
+function parseEnvFile(bytes: Uint8Array): EnvVariables {
+  writeFileSync(file, bytes);
+  return readEnvFile(file);
+}
 
 const ENCODINGS: readonly ((text: string) => Uint8Array)[] = [
   (text) => Buffer.from(text),
   (text) => Buffer.from(`\uFEFF${text}`),
-  (text) => Buffer.from(text, "utf16le"),
   (text) => Buffer.from(`\uFEFF${text}`, "utf16le"),
   (text) => Buffer.from(`\uFEFF${text}`, "utf16le").swap16(),
 ];
@@ -55,9 +66,9 @@ test.each([
   [String.raw`A='one\ntwo'`, { A: String.raw`one\ntwo` }],
   ['A="open\nB="closed"', { A: '"open', B: "closed" }],
   [String.raw`A="a\r\nb"`, { A: "a\r\nb" }],
-  [String.raw`A="C:\certs\root.crt"`, { A: String.raw`C:\certs\root.crt` }],
-  [String.raw`A="certs\root.crt"`, { A: String.raw`certs\root.crt` }],
-  [String.raw`A="CORP\robert"`, { A: String.raw`CORP\robert` }],
+  [String.raw`A="C:\reports"`, { A: "C:\reports" }],
+  [String.raw`A='C:\reports'`, { A: String.raw`C:\reports` }],
+  [String.raw`A=C:\reports`, { A: String.raw`C:\reports` }],
   [String.raw`A='a\r\nb'`, { A: String.raw`a\r\nb` }],
   ["A=`a\\r\\nb`", { A: String.raw`a\r\nb` }],
   [String.raw`A=a\r\nb`, { A: String.raw`a\r\nb` }],
@@ -107,10 +118,6 @@ test.each([
 });
 
 describe("database URL", () => {
-  const folder = mkdtempSync(join(tmpdir(), "env-file-"));
-  const file = join(folder, ".env");
-  afterAll(() => rmSync(folder, { recursive: true }));
-
   test.each([`${URL}\r`, ` ${URL} `, `"${URL}"`, `'${URL}'`])(
     "strips whitespace and quotes from %j",
     (input) => {

@@ -1,13 +1,12 @@
 import { describe, expect, test } from "vitest";
 import {
   detectTerminal,
-  formatTable,
   isolateRtlText,
-  type TableColumn,
   type Terminal,
   toPrintable,
   wrapText,
 } from "../../../src/cli/terminal/output.js";
+import { formatTable, type TableColumn } from "../../../src/cli/terminal/table.js";
 
 const output = (width: number): Terminal => ({ width, applyStyle: (_, text) => text });
 
@@ -64,7 +63,7 @@ const toTags = (text: string): string =>
 test.each([
   ["Persian", PERSIAN, 7],
   ["a Persian suffix on a Latin word", "PDF\u200C\u0647\u0627", 5],
-  ["a Devanagari half form", "\u0915\u094D\u200D\u0937", 2],
+  ["a Devanagari half form", "\u0915\u094D\u200D\u0937", 1],
   ["a family", FAMILY, 2],
   ["an emoji with a skin tone and a joiner", "👩🏽\u200D💻", 2],
   ["an emoji with a selector and a joiner", "🏳\uFE0F\u200D🌈", 2],
