@@ -1,5 +1,5 @@
 /** The `db` that `init` writes for an app that exports none. */
-import { existsSync, writeFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test } from "vitest";
 import { findEnvFiles } from "../../../src/cli/project/env-files.js";
