@@ -124,8 +124,8 @@ export async function findMissingObjects(
   const [row] = await executor.run(FIND_MISSING_OBJECTS(tables, values));
   const installed: CatalogQueryResult = JSON.parse(String(row?.["installed"]));
   const found = new Map(installed.tables.map((table) => [table.name, table]));
-  // Require the output table only if the caller uses it. Schemas written for release 0.2.0 may not
-  // include it.
+  // Require the output table only if the caller uses it. An app that exports the tables by name
+  // may leave it out.
   const optional = grants.some(([table]) => table === "output") ? null : `${tables.prefix}output`;
   return {
     tables: expected.flatMap(({ name }) => (found.has(name) || name === optional ? [] : [name])),

@@ -113,8 +113,8 @@ export function defineUserSchedulesTable<Name extends string>(
     lastError: text("last_error"),
     // When the schedule was paused. Null if it is not paused.
     pausedAt: timestamptz("paused_at"),
-    // Replaces `next_due_at` if the pattern has an interval, a start or an end. That hides the row
-    // from 0.5.0 schedulers, which cannot parse such a pattern.
+    // Releases 0.6.0 to 0.13.0 write this instead of `next_due_at` if the pattern has an interval, a
+    // start or an end. It is read until the row's due time next changes.
     extendedDueAt: timestamptz("extended_due_at"),
     // When an operator last ran the schedule, to recognize a repeated request.
     lastManualRunAt: timestamptz("last_manual_run_at"),
@@ -124,7 +124,7 @@ export function defineUserSchedulesTable<Name extends string>(
     // `name` comes first, so that a scheduler scans only the job names that it knows.
     // Both keys are written as drizzle-kit introspects them, so that `push` finds no change.
     index(`${tableName}_next_idx`).on(sql`name`, sql`COALESCE(next_due_at, extended_due_at)`),
-    // Only 0.5.0 schedulers read this one.
+    // Unused, but a migration that drops it can deadlock with an app's transaction (ADR 0062).
     index(`${tableName}_due_idx`).on(schedule.name, schedule.nextDueAt),
     index(`${tableName}_errored_idx`).on(schedule.name, schedule.id).where(sql`errors > 0`),
   ]) as unknown as QueueUserSchedulesTable<Name>;

@@ -1,8 +1,7 @@
 /** Decides once which database and tables a command acts on (ADR 0022). */
-import process from "node:process";
 import { shellQuote } from "../../admin-shared/format.js";
 import { type TableNames, type TableOptions, tableNames } from "../../db/table-names.js";
-import { isReadableFile, layerVariables } from "../project/env-files.js";
+import { isReadableFile } from "../project/env-files.js";
 import {
   applyEnvironment,
   type Environment,
@@ -81,13 +80,6 @@ export class Target {
         );
     }
     this.#tables = tables;
-    const other = this.#findOtherSchema();
-    if (other !== undefined && process.env["QUEUE_SCHEMA"] === tables.schema)
-      refuseChange(
-        this.options,
-        `The --env file sets QUEUE_SCHEMA to "${other}", but your queue uses the shell's "${tables.schema}".`,
-        "Unset QUEUE_SCHEMA in the shell.",
-      );
   }
 
   /** @throws {UsageError} If a change may be meant for another of the database's sets of tables. */
@@ -99,13 +91,6 @@ export class Target {
         this.options,
         `Cannot read the env file ${skipped}, and the database has several sets of queue tables.`,
         "Correct the file's path, or pass --schema or --prefix.",
-      );
-    const other = this.#findOtherSchema();
-    if (other !== undefined && sets.some((set) => set.schema === other))
-      refuseChange(
-        this.options,
-        `Your env file sets QUEUE_SCHEMA to "${other}", but this command uses the schema "${this.tables.schema}".`,
-        `Pass --schema ${shellQuote(other)}, or add ${TABLE_VARIABLES.schema}=${other} to the file.`,
       );
   }
 
@@ -127,15 +112,5 @@ export class Target {
     const value = this.options[option];
     if (value !== undefined) return { name: `--${option}`, value };
     return this.environment.variables.find(({ name }) => name === TABLE_VARIABLES[option]);
-  }
-
-  /** Apps choose their tables with QUEUE_SCHEMA too, but the name may belong to another library. */
-  #findOtherSchema(): string | undefined {
-    const choice = this.#findChoice("schema");
-    if (this.options.schema !== undefined || choice?.file !== undefined) return undefined;
-    const schema = layerVariables(this.environment.layers)["QUEUE_SCHEMA"];
-    const inShell = choice?.value ?? process.env["QUEUE_SCHEMA"];
-    const isOverridden = this.options.env === undefined && inShell === this.tables.schema;
-    return isOverridden || schema === this.tables.schema ? undefined : schema;
   }
 }

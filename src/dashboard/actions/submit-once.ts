@@ -47,7 +47,7 @@ export function addFormTokens(page: Markup, inherited?: string): Markup {
 /** A submitted form. */
 export interface Submission {
   readonly form: URLSearchParams;
-  /** Identifies the view of the page. Scripts and the pages of earlier releases send none. */
+  /** Identifies the view of the page. Scripts send none. */
   readonly token: string | undefined;
   readonly onError: (error: unknown) => void;
 }

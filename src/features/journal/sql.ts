@@ -6,7 +6,7 @@ import { DISPLAY_IDEMPOTENCY_KEY_SQL } from "../../row/states.js";
  *
  * If job ids have been reused, an earlier entry may have the same id. Both are kept: the earlier
  * one moves to a random negative `id`, with its job id in `reused_id`. The primary key cannot be
- * widened, because 0.5.0 workers name it in `on conflict`.
+ * widened, because a migration only adds (ADR 0062).
  *
  * @param deleted The name of a CTE with id, name, idempotency_key and the `columns` of
  * {@link JOURNAL_SQL}.

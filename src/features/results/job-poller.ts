@@ -268,7 +268,7 @@ class PolledJob {
       position,
       hasUnreadRows: this.#hasUnreadOutput,
       ...(this.#needsTenantCheck() && { includeTenant: true }),
-      includeUnfinished: includeUnfinished || this.#lastSnapshot?.createdUs === undefined,
+      includeUnfinished: includeUnfinished || this.#lastSnapshot === undefined,
     };
   }
 

@@ -66,10 +66,10 @@ export interface JobSnapshot {
   readonly name: string;
   readonly key: string | null;
   /**
-   * When the job was enqueued. Used to detect that its id has been reused. Undefined until it has
-   * been read. Null if the role may not read it, or the job is deleted.
+   * When the job was enqueued. Used to detect that its id has been reused. Null if only a processed
+   * key is left of the job.
    */
-  readonly createdUs: number | null | undefined;
+  readonly createdUs: number | null;
   readonly status: JobState;
   readonly progress: Progress | null;
   /**
@@ -79,9 +79,7 @@ export interface JobSnapshot {
   readonly result: unknown;
   /** The latest error in one line. */
   readonly error: string | null;
-  /**
-   * The error that failed the job. Null if the job has not failed, or the role may not read errors.
-   */
+  /** The error that failed the job. Null if the job has not failed. */
   readonly thrown: ErrorChain | null;
   readonly owner?: OwnerEvidence | UnreadOwner;
 }
@@ -147,8 +145,6 @@ const IS_REUSED_ID_SQL = `case when (select $known::text::jsonb) -> id::text ->>
 /** Optional tables and columns for the query to read. Each requires an additional grant. */
 interface PollQueryOptions {
   readonly journal: boolean;
-  readonly createdAt: boolean;
-  readonly errors: boolean;
   readonly deletions: boolean;
   readonly output: boolean;
   /** Whether to read each job's tenant, or only to check the grant. False if no caller needs it. */
@@ -227,16 +223,13 @@ const pollJobsSql = (reads: PollQueryOptions): string => `
     cross join lateral (
       select id, status, name, idempotency_key as key, ${CURRENT_PROGRESS_SQL} as progress,
         case when ${hasStatus("done")} then result end as result, true as has_result, last_error as error,
-        ${reads.createdAt ? epochMicrosSql("created_at") : "null::bigint"} as created_us,
-        (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
-        ${reads.errors ? errorChainSql() : "null::json"} as thrown,
-        (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors, false as needs_deletions,
+        ${epochMicrosSql("created_at")} as created_us, ${errorChainSql()} as thrown, false as needs_deletions,
         ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children${reads.owner ? `, ${OWNER_SQL[reads.owner]} as owner` : ""}
       from {jobs} where id = reported.id limit 1
     ) as job
     union all
     select missing.id, deleted.status, deleted.name, null, null, deleted.result, deleted.has_result, null,
-      ${epochMicrosSql("deleted.created_at")}, false, null, false,
+      ${epochMicrosSql("deleted.created_at")}, null,
       ${reads.deletions ? "false" : `deleted.has_result and deleted.result is null and ${MAY_READ_DELETIONS_SQL}`}, false${reads.owner ? ", deleted.extra" : ""}
     from missing left join lateral (${deletedJobOutcomeSql(deletedJobLookup(reads), reads.journal, deletedJobOwnerSql(reads))}) as deleted on true
   )
@@ -260,8 +253,8 @@ const addOutputToPollSql = (pollSql: string): string => `
   select null, null, null, page from (${withoutJit(POLL_OUTPUT_SQL, "page")}) as pages`;
 
 const LOOK_AT_JOBS = statementByShape<PollQueryOptions>(
-  ({ journal, createdAt, errors, deletions, output, owner }) =>
-    `look_at_jobs${owner ? `_${owner}` : ""}${output ? "_and_output" : ""}${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}${deletions ? "_deletions" : ""}`,
+  ({ journal, deletions, output, owner }) =>
+    `look_at_jobs${owner ? `_${owner}` : ""}${output ? "_and_output" : ""}${journal ? "_and_journal" : ""}${deletions ? "_deletions" : ""}`,
   (reads) => (reads.output ? addOutputToPollSql(pollJobsSql(reads)) : pollJobsSql(reads)),
   "look_at_jobs",
 );
@@ -274,8 +267,6 @@ interface PolledJobJson extends Omit<JobSnapshot, "status" | "progress" | "creat
   readonly progress: unknown;
   readonly has_result: boolean;
   readonly created_us: number | null;
-  readonly may_read_created_at: boolean;
-  readonly may_read_errors: boolean;
   readonly needs_deletions: boolean | null;
   readonly may_wait_for_children: boolean;
 }
@@ -294,14 +285,11 @@ type PollQuery<Result> = (executor: Executor, jobs: readonly JobPollRequest[]) =
 /**
  * Creates a function that reads jobs by id. Takes no locks.
  *
- * The database role may lack grants on the journal table, the tenant, `created_at`, `error_history`
- * or `deleted_outcome`. So the query first only checks those grants. Subsequent queries read what
- * is permitted and needed.
+ * The database role may lack grants on the journal table, the tenant or `deleted_outcome`. So the
+ * query first only checks those grants. Subsequent queries read what is permitted and needed.
  */
 export function createPollQuery(tables: TableNames): PollQuery<JobPollResult> {
   const role = { mayCount: false };
-  let createdAt = false;
-  let errors = false;
   let deletions = false;
   let ownerAccess: "read" | "check" = "check";
   let childProgress: ReadonlyMap<number, Progress> = new Map();
@@ -313,17 +301,12 @@ export function createPollQuery(tables: TableNames): PollQuery<JobPollResult> {
   ): Promise<PollResultWithGrants> => {
     const output = isOutputRequested(jobs);
     const owner = jobs.some(({ includeTenant }) => includeTenant) && ownerAccess;
-    const reads = { journal, createdAt, errors, deletions, output, owner };
+    const reads = { journal, deletions, output, owner };
     const values = { ...buildPollParams(jobs, tables), ...(output && buildPageParams(jobs)) };
     const result = parsePollResult(await executor.run(LOOK_AT_JOBS(tables, reads, values)));
-    createdAt ||= result.mayReadCreatedAt;
-    errors ||= result.mayReadJobError;
     deletions ||= result.needsDeletions;
     if (result.mayReadOwner) ownerAccess = "read";
-    const hasUnreadError = result.mayReadJobError && !reads.errors;
-    const isIncomplete = [result.mayReadOwner, result.needsDeletions, hasUnreadError].includes(
-      true,
-    );
+    const isIncomplete = result.mayReadOwner || result.needsDeletions;
     return isIncomplete ? poll(executor, jobs, journal) : result;
   };
   const pollAndCountChildren: PollQuery<PollResultWithGrants> = async (executor, jobs) => {
@@ -375,10 +358,6 @@ function buildPollParams(jobs: readonly JobPollRequest[], tables: TableNames): V
 interface PollResultWithGrants extends Required<JobPollResult> {
   /** Whether the role may read the journal table. Always false if no polled job needs it. */
   readonly mayReadJournal: boolean;
-  /** Whether the role may read `created_at`. Always false if the poll returned no job row. */
-  readonly mayReadCreatedAt: boolean;
-  /** Whether a job has failed, and this role may read its error. */
-  readonly mayReadJobError: boolean;
   /** Whether a processed key has no result, and this role may read if its job was deleted. */
   readonly needsDeletions: boolean;
   /** Whether the poll only checked the grant for reading tenants, and the role has it. */
@@ -396,8 +375,6 @@ function parsePollResult(rows: readonly Row[]): PollResultWithGrants {
     writers: JSON.parse(String(writers)),
     pages: parseOutputPages(rows),
     mayReadJournal: mayRead === true,
-    mayReadCreatedAt: jobs.some((job) => job.may_read_created_at),
-    mayReadJobError: jobs.some((job) => job.status === "failed" && job.may_read_errors),
     needsDeletions: jobs.some((job) => job.needs_deletions),
     mayReadOwner: jobs.some(({ owner }) => owner && "deniedRole" in owner && !owner.deniedRole),
     parents: jobs
@@ -407,10 +384,9 @@ function parsePollResult(rows: readonly Row[]): PollResultWithGrants {
 }
 
 function toJobSnapshot(job: PolledJobJson): JobSnapshot | "missing" {
-  const { status, name, key, error, thrown, owner } = job;
+  const { status, name, key, created_us: createdUs, error, thrown, owner } = job;
   if (status === null) return "missing";
   const result = job.has_result ? job.result : undefined;
-  const createdUs = job.created_us ?? (job.may_read_created_at ? undefined : null);
   const progress = readProgress(job.progress);
   return { status, name, key, createdUs, progress, result, error, thrown, ...(owner && { owner }) };
 }

@@ -23,7 +23,7 @@ import { prepareJob } from "../../enqueue/prepare-job.js";
 import { CONFLICTING_JOB_ID } from "../../errors.js";
 import { isUnfinished } from "../../row/states.js";
 import type { SchedulerQueue } from "./create-scheduler.js";
-import { checkRules, type OccurrenceOptions, type ValidSchedule } from "./define.js";
+import { checkStoredRules, type OccurrenceOptions, type ValidSchedule } from "./define.js";
 import {
   buildOccurrenceJob,
   buildScheduledJob,
@@ -125,7 +125,7 @@ function toJobSource(
   const template = { ...row, name: currentJobName(queue.jobs, schedule.name) };
   return {
     occurrences: parseOccurrences("schedule", row),
-    rules: checkRules("schedule", row.settings),
+    rules: checkStoredRules(row.settings),
     jobAt: (dueMs) => buildOccurrenceJob(queue, template, dueMs),
   };
 }

@@ -13,7 +13,7 @@ import { allJobNames, currentJobName } from "../../define/earlier-names.js";
 import type { PrepareJobConfig } from "../../enqueue/prepare-job.js";
 import { isQueueError } from "../../errors.js";
 import { MAX_KEY_LOCKS_PER_TX } from "../../row/heads.js";
-import { checkRules, type UserScheduleDeps } from "./define.js";
+import { checkStoredRules, type UserScheduleDeps } from "./define.js";
 import {
   type DueOccurrences,
   enqueueOccurrences,
@@ -239,7 +239,7 @@ function prepareSchedule(
   row: DueUserSchedule,
   occurrences: Occurrences,
 ): ScheduleWithJobs {
-  const found = findDueOccurrences(occurrences, checkRules("schedule", row.settings), row);
+  const found = findDueOccurrences(occurrences, checkStoredRules(row.settings), row);
   // The job's definition may have changed since the schedule was stored.
   const template = { ...row, name: currentJobName(config.jobs, row.name) };
   validateOccurrence(config, template, occurrences, found.lastDueMs);

@@ -36,14 +36,11 @@ export interface StepCall {
   readonly name: string;
   readonly options: StepOptions | undefined;
   readonly callState: StepCallState;
-  /**
-   * Runs the step's callback once and stores its value. `control` enforces the step's timeout, and
-   * is undefined if the step was called without `StepOptions`.
-   */
+  /** Runs the step's callback once and stores its value. `control` enforces the step's timeout. */
   readonly runOnce: (
     write: WriteStepValue,
     currentTry: StepExecution,
-    control: StepTimeout | undefined,
+    control: StepTimeout,
   ) => Promise<void>;
 }
 
@@ -57,15 +54,17 @@ interface RetryPolicy {
   readonly timeoutMs: number | undefined;
 }
 
-/** The timeout and abort signal for one try of a step that has options. */
+/** The timeout and abort signal for one try of a step. */
 export class StepTimeout {
   /** The second argument of the step's callback. */
   readonly context: StepTry;
   readonly timeoutMs: number | undefined;
-  readonly #controller = new AbortController();
+  /** Undefined if the step has no timeout. */
+  readonly #controller: AbortController | undefined;
 
   constructor(leased: LeasedJob, step: string, attempt: number, timeoutMs: number | undefined) {
-    const timeoutSignal = this.#controller.signal;
+    if (timeoutMs !== undefined) this.#controller = new AbortController();
+    const timeoutSignal = this.#controller?.signal;
     let signal: AbortSignal | undefined;
     this.timeoutMs = timeoutMs;
     this.context = {
@@ -87,15 +86,15 @@ export class StepTimeout {
    * callback that kept running after the rollback would write outside the transaction.
    */
   async runWithTimeout(call: () => unknown, mustFinish: boolean): Promise<unknown> {
-    const { timeoutMs } = this;
-    if (timeoutMs === undefined) return call();
-    const { signal } = this.#controller;
+    const [timeoutMs, controller] = [this.timeoutMs, this.#controller];
+    if (timeoutMs === undefined || controller === undefined) return call();
+    const { signal } = controller;
     // Do not run the callback again after its timeout. PostgreSQL closes the connection of a
     // `step.commit` that times out, which the caller can mistake for an outage and retry.
     signal.throwIfAborted();
     const endMs = monotonicMs() + timeoutMs;
     const message = `The step exceeded its timeout of ${timeoutMs} ms.`;
-    const end = (): void => this.#controller.abort(new DOMException(message, "TimeoutError"));
+    const end = (): void => controller.abort(new DOMException(message, "TimeoutError"));
     const cancelTimer = startTimer(timeoutMs, end);
     const timedOut = new Promise((resolve) => signal.addEventListener("abort", resolve));
     const called = (async () => call())();
@@ -141,8 +140,9 @@ export function callStep(
         startedAtMs = monotonicMs();
         leased.output?.discard(name);
         if (policy !== undefined) run.attempts.recordTry(name, attempt >= policy.maxAttempts);
-        const control = policy && new StepTimeout(leased, name, attempt, policy.timeoutMs);
-        return runAndRecord(currentTry, control);
+        // A step without options has no tries of its own: the job's next attempt runs it again.
+        const number = policy === undefined ? leased.job.attempts : attempt;
+        return runAndRecord(currentTry, new StepTimeout(leased, name, number, policy?.timeoutMs));
       }, "function");
     } catch (error) {
       if (startedAtMs === undefined) throw error;
@@ -203,7 +203,7 @@ export function callStep(
 
   const runAndRecord = async (
     currentTry: StepExecution,
-    control: StepTimeout | undefined,
+    control: StepTimeout,
   ): Promise<FinishedStep> => {
     const startedAtMs = monotonicMs();
     const work = (write: WriteStepValue): Promise<void> => {

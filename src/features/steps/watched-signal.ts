@@ -142,11 +142,11 @@ export function getHandlerSignal(leased: LeasedJob): AbortSignal {
  * `AbortSignal.any` would leak every attempt: Node retains such a signal while it has a listener
  * and is not aborted, and many clients never remove their listeners.
  */
-export function createStepSignal(leased: LeasedJob, timeout: AbortSignal): AbortSignal {
+export function createStepSignal(leased: LeasedJob, timeout?: AbortSignal): AbortSignal {
   const controller = new AbortController();
   getTrackedSignal(leased).forwardAbortTo(controller);
-  if (timeout.aborted) controller.abort(timeout.reason);
-  else timeout.addEventListener("abort", () => controller.abort(timeout.reason));
+  if (timeout?.aborted) controller.abort(timeout.reason);
+  else timeout?.addEventListener("abort", () => controller.abort(timeout.reason));
   return controller.signal;
 }
 
