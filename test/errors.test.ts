@@ -3,7 +3,7 @@ import { SnoozeJob } from "../src/base/snooze-job.js";
 
 describe("SnoozeJob", () => {
   test.each([0, 0.5, 315_576_000_000])("accepts a delay of %d ms", (delayMs) => {
-    expect(new SnoozeJob({ delayMs }).delayMs).toBe(delayMs);
+    expect(new SnoozeJob({ delay: { milliseconds: delayMs } }).delayMs).toBe(delayMs);
   });
 
   test.each<[unknown, string]>([

@@ -24,7 +24,7 @@ const enqueue = async (n: number, accountId = account, queueName = "default"): P
       db,
       "pay",
       { account: accountId, n },
-      { delayMs: 600_000, queue: queueName },
+      { delay: { minutes: 10 }, queue: queueName },
     )
   ).id;
 

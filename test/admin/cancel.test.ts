@@ -29,7 +29,7 @@ async function lock(id: number): Promise<() => Promise<void>> {
 
 describe("admin.cancel", () => {
   test("cancels a queued job immediately", async () => {
-    const { id } = await queue.enqueueNow(fixture.db, "watched", {}, { delayMs: 60_000 });
+    const { id } = await queue.enqueueNow(fixture.db, "watched", {}, { delay: { minutes: 1 } });
     expect(await admin.cancel(fixture.db, id)).toBe("cancelled");
     expect(await admin.getJob(fixture.db, id)).toMatchObject({
       status: "cancelled",
@@ -90,7 +90,7 @@ describe("admin.cancel", () => {
   });
 
   test("commits or rolls back with the caller's transaction", async () => {
-    const { id } = await queue.enqueueNow(fixture.db, "watched", {}, { delayMs: 60_000 });
+    const { id } = await queue.enqueueNow(fixture.db, "watched", {}, { delay: { minutes: 1 } });
     let answer = "";
     const cancelled = fixture.db.transaction(async (tx) => {
       answer = await admin.cancel(tx, id);

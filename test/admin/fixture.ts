@@ -1,8 +1,8 @@
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { z } from "zod";
 
-const backoff = fixed({ delayMs: 0 });
+const backoff = { seconds: 0 };
 
 /** Job definitions shared by the admin tests. */
 export const queue = createQueue({
@@ -14,7 +14,7 @@ export const queue = createQueue({
       backoff,
     }),
     /** The lease is renewed about every 300 ms, so the worker notices a cancel request quickly. */
-    watched: defineJob({ payload: z.object({}), leaseMs: 900, backoff }),
+    watched: defineJob({ payload: z.object({}), lease: { milliseconds: 900 }, backoff }),
     /** Uses the default lease, which outlasts a test even on a slow machine. */
     letter: defineJob({ payload: z.object({}), backoff }),
     mail: defineJob({

@@ -12,7 +12,7 @@ afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
 const enqueueDelayed = async () =>
-  (await queue.enqueueNow(fixture.db, "watched", {}, { delayMs: 60_000 })).id;
+  (await queue.enqueueNow(fixture.db, "watched", {}, { delay: { minutes: 1 } })).id;
 
 describe("cancelling a locked job inside a transaction", () => {
   test("retries and cancels the job once the lock is released", async () => {

@@ -39,7 +39,7 @@ const insertFinished = (outcome: string, count: number, name = "watched") =>
 
 describe("admin.listJobs", () => {
   test("sorts queued jobs by queue and then in claim order, across pages", async () => {
-    const late = await queue.enqueueNow(fixture.db, "watched", {}, { delayMs: 60_000 });
+    const late = await queue.enqueueNow(fixture.db, "watched", {}, { delay: { minutes: 1 } });
     const mail = await queue.enqueueNow(fixture.db, "mail", {});
     const soon = await queue.enqueueNow(fixture.db, "report", { reportId: 1 });
     const first = await queue.enqueueNow(fixture.db, "watched", {}, { priority: 0 });
@@ -174,7 +174,7 @@ describe("admin.countJobs", () => {
   test("counts jobs in each state per queue and job name, and reports the oldest due time", async () => {
     await queue.enqueueNow(fixture.db, "watched", {});
     await queue.enqueueNow(fixture.db, "watched", {}, { priority: 0 });
-    await queue.enqueueNow(fixture.db, "watched", {}, { delayMs: 60_000 });
+    await queue.enqueueNow(fixture.db, "watched", {}, { delay: { minutes: 1 } });
     await queue.enqueueNow(fixture.db, "mail", {}, { runAt: new Date("2001-01-01T00:00:00Z") });
     await insertFinished("failed", 3, "mail");
     await insertFinished("done", 2);

@@ -1,5 +1,5 @@
 import { setTimeout as sleep } from "node:timers/promises";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
@@ -10,7 +10,12 @@ import { waitUntil } from "../support/wait-until.js";
 const payload = z.object({ n: z.number() });
 const queue = createQueue({
   jobs: defineJobs({
-    mail: defineJob({ payload, queue: "mails", backoff: fixed({ delayMs: 0 }), leaseMs: 600 }),
+    mail: defineJob({
+      payload,
+      queue: "mails",
+      backoff: { seconds: 0 },
+      lease: { milliseconds: 600 },
+    }),
     report: defineJob({ payload, queue: "reports" }),
     // Uses the default lease. On a slow machine a thousand 600 ms leases might expire, and no
     // worker reclaims jobs from a paused queue.
@@ -36,7 +41,7 @@ const createTestWorker = (
   createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs,
+    pollInterval: { milliseconds: pollIntervalMs },
     throughPooler,
     instrumentation: fixture.spy.listener,
     handlers: { mail: () => {}, report: () => {}, letter: () => {}, ...handlers },
@@ -117,7 +122,7 @@ describe("paused queues", () => {
         db: fixture.db,
         only: ["letter"],
         concurrency: 2,
-        pollIntervalMs,
+        pollInterval: { milliseconds: pollIntervalMs },
         throughPooler: pooled,
         instrumentation: fixture.spy.listener,
         handlers: {
@@ -182,7 +187,7 @@ describe("paused queues", () => {
       db: fixture.db,
       only: ["letter"],
       concurrency: 2,
-      pollIntervalMs: 60_000,
+      pollInterval: { minutes: 1 },
       handlers: {
         letter: async () => {
           started += 1;

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, fixed } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { type ByTags, createAdmin } from "drizzle-queue/admin";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
@@ -8,7 +8,7 @@ import { browse } from "../dashboard/fixture.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { waitUntil } from "../support/wait-until.js";
 
-const retries = { maxAttempts: 3, backoff: fixed({ delayMs: 3_600_000 }) };
+const retries = { maxAttempts: 3, backoff: { hours: 1 } };
 const payload = z.object({ tenant: z.string(), error: z.string() });
 const queue = createQueue({
   jobs: { print: defineJob({ payload, tags: ({ tenant }) => ({ tenant }), ...retries }) },

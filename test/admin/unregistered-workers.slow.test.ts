@@ -94,7 +94,7 @@ test.skipIf(!hasPgBouncer())(
     const worker = createWorker({
       queue,
       db: app.db,
-      pollIntervalMs: 60_000,
+      pollInterval: { minutes: 1 },
       instrumentation: fixture.spy.listener,
       handlers: { report: () => undefined },
     });

@@ -34,7 +34,7 @@ await run("pause-queue paused");
 const worker = createWorker({
   queue,
   db,
-  pollIntervalMs: 50,
+  pollInterval: { milliseconds: 50 },
   // `insertMixedJobs` adds jobs that finished years ago.
   retention: { done: "keep", failed: "keep", cancelled: "keep" },
   instrumentation: fixture.spy.listener,

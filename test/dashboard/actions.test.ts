@@ -51,7 +51,7 @@ describe("job actions", () => {
   });
 
   test("runs a delayed job now, and cancels a job", async () => {
-    const waiting = await queue.enqueueNow(fixture.db, "report", {}, { delayMs: 600_000 });
+    const waiting = await queue.enqueueNow(fixture.db, "report", {}, { delay: { minutes: 10 } });
     const browser = browse(fixture);
     const job = String(waiting.id);
     const path = `/jobs/${job}`;

@@ -31,7 +31,7 @@ const worker = createWorker({
   queue,
   db,
   queues: ["default"],
-  pollIntervalMs: 50,
+  pollInterval: { milliseconds: 50 },
   instrumentation: fixture.spy.listener,
   handlers: {
     account: ({ step }) => step.job("renew", "renewal"),

@@ -19,7 +19,7 @@ const insertWorker = (id: string, queues: readonly string[], names: readonly str
 describe("the overview", () => {
   test("shows each queue's job counts, oldest due job and workers", async () => {
     await queue.enqueueNow(fixture.db, "mail", {}, { runAt: new Date(Date.now() - 360_000) });
-    await queue.enqueueNow(fixture.db, "mail", {}, { delayMs: 60_000 });
+    await queue.enqueueNow(fixture.db, "mail", {}, { delay: { minutes: 1 } });
     await insertFinished(fixture, "failed", 2);
     await insertWorker("host:1:a", ["default"], ["report"]);
     const { status, text } = await browse(fixture).get();
@@ -155,7 +155,7 @@ describe("the job page", () => {
   });
 
   test("explains why a queued job is waiting", async () => {
-    const { id } = await queue.enqueueNow(fixture.db, "mail", {}, { delayMs: 600_000 });
+    const { id } = await queue.enqueueNow(fixture.db, "mail", {}, { delay: { minutes: 10 } });
     const browser = browse(fixture);
     const getPageText = async () => (await browser.get(`/jobs/${id}`)).text;
     expect(await getPageText()).toMatch(

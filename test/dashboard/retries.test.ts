@@ -1,4 +1,4 @@
-import { createQueue, defineJob, fixed } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
@@ -38,7 +38,7 @@ test("the overview groups retrying jobs by error, and does not count them as sch
 
 test("the overview shows the error of a step that has its own retries", async () => {
   const queue = createQueue({ jobs: { report: defineJob({ payload: z.null() }) } });
-  const options = { maxAttempts: 3, backoff: fixed({ delayMs: 3_600_000 }) };
+  const options = { maxAttempts: 3, backoff: { hours: 1 } };
   const worker = createWorker({
     queue,
     db: fixture.db,

@@ -1,5 +1,5 @@
 import { setTimeout as sleep } from "node:timers/promises";
-import { createQueue, defineJob, fixed } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
@@ -18,7 +18,7 @@ afterAll(() => fixture.close());
 
 const queue = createQueue({
   jobs: {
-    report: defineJob({ payload: z.object({}), maxAttempts: 2, backoff: fixed({ delayMs: 5 }) }),
+    report: defineJob({ payload: z.object({}), maxAttempts: 2, backoff: { milliseconds: 5 } }),
   },
 });
 const admin = createAdmin({ queue });
@@ -56,7 +56,7 @@ async function startWorker(report: HandlerFor<typeof queue, "report", Fixture["d
   const worker = createWorker({
     queue,
     db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: spy.listener,
     handlers: { report },
   });

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import type { DashboardOptions } from "drizzle-queue/dashboard";
 import { createScheduler, type Schedules } from "drizzle-queue/scheduler";
@@ -16,7 +16,7 @@ const queue = createQueue({
     index: defineJob({
       payload,
       orderingKey: () => "all",
-      debounce: keepLatest({ delayMs: 60_000, maxDelayMs: 60_000 }),
+      debounce: { delay: { minutes: 1 }, maxDelay: { minutes: 1 } },
     }),
   },
 });

@@ -14,7 +14,7 @@ import { MAX_DELAY_MS } from "../../src/errors.js";
 
 describe("exponential", () => {
   test("doubles the delay from baseMs up to maxMs", () => {
-    const backoff = exponential({ baseMs: 100, maxMs: 1_000, jitter: 0 });
+    const backoff = { base: { milliseconds: 100 }, max: { seconds: 1 }, jitter: 0 };
     expect([1, 2, 3, 4, 5, 1_000_000].map(backoff)).toEqual([100, 200, 400, 800, 1_000, 1_000]);
   });
 
@@ -53,7 +53,7 @@ describe("exponential", () => {
   });
 
   test("jitter spreads out the retries of jobs that failed together", () => {
-    const backoff = exponential({ baseMs: 1_000, maxMs: 1_000 });
+    const backoff = { base: { seconds: 1 }, max: { seconds: 1 } };
     expect(new Set(Array.from({ length: 50 }, () => backoff(1))).size).toBeGreaterThan(40);
   });
 
@@ -77,7 +77,7 @@ describe("exponential", () => {
 
 describe("fixed", () => {
   test("returns the same delay for every attempt", () => {
-    expect([1, 2, 99].map(fixed({ delayMs: 250, jitter: 0 }))).toEqual([250, 250, 250]);
+    expect([1, 2, 99].map({ milliseconds: 250 })).toEqual([250, 250, 250]);
   });
 
   test("the delay stays within the jitter range", () => {
@@ -95,7 +95,9 @@ describe("fixed", () => {
   });
 
   test("rejects a negative delay", () => {
-    expect(() => fixed({ delayMs: -1 })).toThrow(/delayMs/);
+    expect(() => {
+      milliseconds: -1;
+    }).toThrow(/delayMs/);
   });
 });
 

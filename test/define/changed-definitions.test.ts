@@ -59,7 +59,7 @@ const newApp = {
 const readJobs = () => fixture.rows("select name, result from queue_jobs order by id");
 
 test("workers of the old and new app version run side by side without failing each other's jobs", async () => {
-  const settings = { pollIntervalMs: 50, instrumentation: fixture.spy.listener };
+  const settings = { pollInterval: { milliseconds: 50 }, instrumentation: fixture.spy.listener };
   await using oldWorker = createWorker({ ...oldApp, ...settings });
   await using newWorker = createWorker({ ...newApp, ...settings });
   await oldWorker.start();

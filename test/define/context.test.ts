@@ -160,7 +160,7 @@ describe("a job's context", () => {
       await step.job("plain", {});
       await step.job("keyed", {});
       await step.commit("send", (tx) => queue.send(tx, "happened", "key", {}));
-      await queue.enqueueNow(fixture.db, "latest", {}, { delayMs: 0 });
+      await queue.enqueueNow(fixture.db, "latest", {}, { delay: { seconds: 0 } });
       throw new FailJob("no");
     });
     const names = ["plain", "keyed", "subscriber", "latest", "failed"];

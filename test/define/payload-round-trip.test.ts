@@ -25,7 +25,7 @@ test("a handler receives any JSON payload unchanged from enqueue and enqueueMany
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     only: ["echo"],
     handlers: { echo: ({ job, payload }) => void received.set(job.id, payload) },

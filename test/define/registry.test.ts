@@ -29,7 +29,7 @@ describe("defineJob", () => {
   });
 
   test("accepts timeoutMs: null for no timeout", () => {
-    expect(defineJob({ payload, timeoutMs: null }).timeoutMs).toBeNull();
+    expect(defineJob({ payload, timeout: null }).timeoutMs).toBeNull();
   });
 
   test("accepts zod/mini schemas", () => {
@@ -122,7 +122,7 @@ describe("whenFailed", () => {
 });
 
 describe("a debounced job", () => {
-  const debounce = keepLatest({ delayMs: 10, maxDelayMs: 20 });
+  const debounce = { delay: { milliseconds: 10 }, maxDelay: { milliseconds: 20 } };
   const key = () => "a";
 
   test.each([

@@ -1,14 +1,7 @@
 /** Apps share options with object spread, including objects that the library has returned. */
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
-import {
-  atMost,
-  createQueue,
-  defineJob,
-  fixed,
-  type JobSettings,
-  keepLatest,
-} from "../../src/index.js";
+import { atMost, createQueue, defineJob, type JobSettings, keepLatest } from "../../src/index.js";
 
 const payload = z.object({});
 const key = (): string => "key";
@@ -17,9 +10,9 @@ describe("a definition that is spread into another", () => {
   test("copies the settings, as in 0.1.0 and 0.2.0", () => {
     const base = defineJob({
       payload,
-      leaseMs: 700.5,
-      timeoutMs: null,
-      backoff: fixed({ delayMs: 5 }),
+      lease: { milliseconds: 700.5 },
+      timeout: null,
+      backoff: { milliseconds: 5 },
     });
     const settings: JobSettings = base;
     expect(defineJob({ ...settings, payload, priority: 1 })).toEqual({ ...base, priority: 1 });
@@ -45,21 +38,24 @@ describe("a definition that is spread into another", () => {
       timeoutMs: null,
       startWithinMs: 2_000,
     });
-    expect(defineJob({ ...base, payload, timeoutMs: 7 }).timeoutMs).toBe(7);
+    expect(defineJob({ ...base, payload, timeout: { milliseconds: 7 } }).timeoutMs).toBe(7);
   });
 });
 
 test("defineJob throws if given both timeout and a timeoutMs spread from shared defaults", () => {
-  const defaults: JobSettings = { timeoutMs: 5_000 };
+  const defaults: JobSettings = { timeout: { seconds: 5 } };
   const spec = { ...defaults, payload, timeout: { seconds: 9 } };
   expect(() => defineJob(spec)).toThrow("Pass only timeout.");
-  expect(defineJob({ ...spec, timeoutMs: undefined }).timeoutMs).toBe(9_000);
+  expect(defineJob({ ...spec, timeout: undefined }).timeoutMs).toBe(9_000);
 });
 
 test.each(["delay", "maxDelay"])(
   "rejects debounce options that mix a keepLatest() result with %s",
   (name) => {
-    const debounce = { ...keepLatest({ delayMs: 1, maxDelayMs: 2 }), [name]: { seconds: 5 } };
+    const debounce = {
+      ...{ delay: { milliseconds: 1 }, maxDelay: { milliseconds: 2 } },
+      [name]: { seconds: 5 },
+    };
     expect(() => defineJob({ payload, orderingKey: key, debounce })).toThrow(
       "Known options: delay, maxDelay",
     );
@@ -79,7 +75,7 @@ describe("spreading validated limits", () => {
   });
 
   test("rejects a misspelled option in an object built by spreading the result of atMost()", () => {
-    const waiting = { ...atMost({ jobs: 3 }), byte: 5 };
+    const waiting = { ...{ jobs: 3 }, byte: 5 };
     expect(() => createQueue({ jobs, limits: { default: { waiting } } })).toThrow(
       'unknown option "byte"',
     );

@@ -110,7 +110,7 @@ test("a job's earlier attempt cannot complete it after a manual SQL requeue", as
     queue,
     db: drizzle(database.pool),
     concurrency: 2,
-    pollIntervalMs: 20,
+    pollInterval: { milliseconds: 20 },
     handlers: { keyed: () => new Promise<void>((resolve) => void finishHandlers.push(resolve)) },
   });
   await worker.start();

@@ -71,7 +71,7 @@ test("docs/reference/deprecated.md lists every name that the reference marks as 
   );
   const listed = new Set(readPage("docs/reference/deprecated.md").text.match(/\w+/g));
   expect(names.filter((name) => !listed.has(name))).toEqual([]);
-  expect(names).toEqual(expect.arrayContaining(["delayMs", "listHolds", "CancelAnswer"]));
+  expect(names).toEqual(expect.arrayContaining(["delayMs", "listThrottles", "CancelAnswer"]));
 });
 
 test("the API reference has no broken links or anchors", () => {

@@ -68,7 +68,7 @@ export async function runProgram({ code, files }: Program, pool: pg.Pool): Promi
     const { queue, handlers } = (await import(join(folder, "program.ts"))) as Partial<DrainOptions>;
     if (queue !== undefined && handlers !== undefined) {
       const options = { queue, handlers, db: drizzle(pool), concurrency: 10, runsScheduled: true };
-      await drainJobs({ ...options, timeoutMs: 10_000 });
+      await drainJobs({ ...options, timeout: { seconds: 10 } });
     }
   } finally {
     log.mockRestore();

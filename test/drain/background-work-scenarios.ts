@@ -6,7 +6,7 @@ import { z } from "zod";
 import type { Fixture } from "../support/fixture.js";
 
 const payload = z.object({});
-const HOUR = { delayMs: 3_600_000 };
+const HOUR = { delay: { hours: 1 } };
 
 /** Jobs for reproducing each state that a long-running worker only detects by a periodic check. */
 export const queue = createQueue({

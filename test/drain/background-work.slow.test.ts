@@ -22,7 +22,7 @@ const options = () => ({ queue, db: fixture.db, handlers: createHandlers(fixture
 /** Creates a drain and makes its first call, which takes longer because it prunes old rows. */
 async function warmDrain() {
   const instrumentation = fixture.spy.listener;
-  const drain = createDrain({ ...options(), maxDurationMs: 25_000, instrumentation });
+  const drain = createDrain({ ...options(), maxDuration: { seconds: 25 }, instrumentation });
   await drain.now();
   return drain;
 }

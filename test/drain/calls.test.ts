@@ -69,7 +69,7 @@ describe("an idle drain", () => {
     const counter = await countStatements(fixture.url);
     const pool = new pg.Pool({ connectionString: counter.url });
     const drain = createTestDrain({ db: drizzle(pool), spy: fixture.spy });
-    await queue.enqueueNow(fixture.db, "note", {}, { delayMs: 3_600_000 });
+    await queue.enqueueNow(fixture.db, "note", {}, { delay: { hours: 1 } });
     await drain.now();
     const before = counter.sent();
     const result = await drain.now();
@@ -83,7 +83,7 @@ describe("an idle drain", () => {
 
 describe("concurrent drain calls", () => {
   test("concurrent calls share a worker, and each runs the jobs enqueued before it", async () => {
-    const drain = createTestDrain(fixture, { maxDurationMs: NEVER_MS });
+    const drain = createTestDrain(fixture, { maxDuration: { milliseconds: NEVER_MS } });
     await drain.now();
     const results = await Promise.all(
       Array.from({ length: 100 }, async (_, n) => {
@@ -117,7 +117,7 @@ describe("concurrent drain calls", () => {
 describe("maxDurationMs", () => {
   test("at the deadline, running jobs return to the queue without a delay and without using an attempt", async () => {
     const { id } = await queue.enqueueNow(fixture.db, "endless", {});
-    const drain = createTestDrain(fixture, { maxDurationMs: 5_000 });
+    const drain = createTestDrain(fixture, { maxDuration: { seconds: 5 } });
     const result = await raceAgainstTimer(5_000, drain.now());
     expect(result).toMatchObject({ ...EMPTY_RESULT, cutOff: 1, nextDueAt: expect.any(Date) });
     expect(result.nextDueAt?.getTime()).toBeLessThanOrEqual(Date.now());
@@ -128,7 +128,7 @@ describe("maxDurationMs", () => {
     const gate = createGate();
     const { id } = await queue.enqueueNow(fixture.db, "note", {});
     const drain = createTestDrain(fixture, {
-      maxDurationMs: 5_000,
+      maxDuration: { seconds: 5 },
       handlers: { ...handlers, note: () => gate.opened },
     });
     expect(await raceAgainstTimer(5_000, drain.now())).toMatchObject({ done: 0, cutOff: 1 });
@@ -140,7 +140,7 @@ describe("maxDurationMs", () => {
   test("a drain starts a job even if the job's timeoutMs is longer than the drain's maxDurationMs", async () => {
     // Every job has a timeout, 15 minutes by default.
     await queue.enqueueNow(fixture.db, "note", {});
-    expect((await createTestDrain(fixture, { maxDurationMs: 60_000 }).now()).done).toBe(1);
+    expect((await createTestDrain(fixture, { maxDuration: { minutes: 1 } }).now()).done).toBe(1);
   });
 });
 
@@ -167,10 +167,13 @@ describe("drain errors", () => {
   });
 
   test("createDrain() throws immediately on invalid options", () => {
-    const options = { queue, db: fixture.db, handlers, maxDurationMs: 10_000 };
+    const options = { queue, db: fixture.db, handlers, maxDuration: { seconds: 10 } };
     const invalidCases: readonly [object, string][] = [
       [{ maxTime: 1 }, "createDrain(): unknown option"],
-      [{ maxDurationMs: 55 }, "createDrain(): maxDurationMs must be a number from 5000"],
+      [
+        { maxDuration: { milliseconds: 55 } },
+        "createDrain(): maxDurationMs must be a number from 5000",
+      ],
       [{ authorize: "secret" }, "createDrain(): authorize must be a function"],
       [{ queue: undefined }, "createDrain(): queue must be created by createQueue()"],
       [{ db: undefined }, "createDrain(): db must be a Drizzle database"],

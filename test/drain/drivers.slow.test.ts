@@ -14,11 +14,11 @@ test.each(DATABASES)("a drain runs due jobs on $driver and returns nextDueAt", a
     count: async ({ payload: { n }, commit }) => {
       await commit(async (tx) => {
         if (n > 0) await queue.enqueue(tx, "count", { n: n - 1 });
-        else await queue.enqueue(tx, "count", { n }, { delayMs: 3_600_000 });
+        else await queue.enqueue(tx, "count", { n }, { delay: { hours: 1 } });
       });
     },
   });
-  const drain = createDrain({ queue, db, handlers, maxDurationMs: 20_000 });
+  const drain = createDrain({ queue, db, handlers, maxDuration: { seconds: 20 } });
   await queue.enqueueNow(db, "count", { n: 3 });
   const { nextDueAt, ...counts } = await drain.now();
   expect(counts).toEqual({ done: 4, failed: 0, retrying: 0, cutOff: 0 });

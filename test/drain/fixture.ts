@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, FailJob, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, FailJob, SnoozeJob } from "drizzle-queue";
 import { type CreateDrainOptions, createDrain } from "drizzle-queue/drain";
 import { defineHandlers } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -13,11 +13,11 @@ export const queue = createQueue({
     chain: defineJob({ payload: n }),
     odd: defineJob({
       payload: z.object({ does: z.enum(["error", "fail", "snooze"]) }),
-      backoff: fixed({ delayMs: 3_600_000 }),
+      backoff: { hours: 1 },
     }),
     /** The short lease is renewed often, so the worker notices a cancel request quickly. */
-    endless: defineJob({ payload: n, leaseMs: 900 }),
-    flaky: defineJob({ payload: n, backoff: fixed({ delayMs: 100 }) }),
+    endless: defineJob({ payload: n, lease: { milliseconds: 900 } }),
+    flaky: defineJob({ payload: n, backoff: { milliseconds: 100 } }),
     ordered: defineJob({ payload: n, orderingKey: () => "a" }),
     limited: defineJob({ payload: n, queue: "limited" }),
     parent: defineJob({ payload: n }),
@@ -41,7 +41,7 @@ export const handlers = defineHandlers(queue, {
   odd({ payload: { does } }) {
     if (does === "error") throw new Error("not now");
     if (does === "fail") throw new FailJob("never");
-    throw new SnoozeJob({ delayMs: 7_200_000 });
+    throw new SnoozeJob({ delay: { hours: 2 } });
   },
   endless: ({ signal }) =>
     new Promise((_, reject) => {
@@ -74,7 +74,7 @@ export const createTestDrain = (
     queue,
     db: fixture.db,
     handlers,
-    maxDurationMs: 10_000,
+    maxDuration: { seconds: 10 },
     instrumentation: fixture.spy.listener,
     ...overrides,
   });

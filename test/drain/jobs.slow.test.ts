@@ -122,12 +122,19 @@ describe("maintenance during a drain", () => {
       `insert into queue_jobs (queue, name, payload, status, outcome, finished_at)
        select 'default', 'note', '{}', 'done', 'done', now() - interval '8 days' from generate_series(1, 2000)`,
     );
-    expect(await createTestDrain(fixture, { maxDurationMs: NEVER_MS }).now()).toEqual(EMPTY_RESULT);
+    expect(
+      await createTestDrain(fixture, { maxDuration: { milliseconds: NEVER_MS } }).now(),
+    ).toEqual(EMPTY_RESULT);
     expect(await fixture.rows("select id from queue_jobs")).toEqual([]);
   });
 
   test("unblocks an ordering key whose first job was deleted manually", async () => {
-    const { id } = await queue.enqueueNow(fixture.db, "ordered", { n: 1 }, { delayMs: 60_000 });
+    const { id } = await queue.enqueueNow(
+      fixture.db,
+      "ordered",
+      { n: 1 },
+      { delay: { minutes: 1 } },
+    );
     await queue.enqueueNow(fixture.db, "ordered", { n: 2 });
     await fixture.rows("delete from queue_jobs where id = $1", [id]);
     expect(await createTestDrain(fixture).now()).toEqual({ ...EMPTY_RESULT, done: 1 });
@@ -156,9 +163,9 @@ describe("due jobs that cannot start", () => {
     const { id } = await queue.enqueueNow(fixture.db, "note", {});
     await fixture.db.transaction(async (tx) => {
       await tx.execute(`select from queue_jobs where id = ${id} for update`);
-      expect(await createTestDrain(fixture, { maxDurationMs: NEVER_MS }).now()).toSatisfy(
-        hasBackedOff,
-      );
+      expect(
+        await createTestDrain(fixture, { maxDuration: { milliseconds: NEVER_MS } }).now(),
+      ).toSatisfy(hasBackedOff);
     });
   });
 

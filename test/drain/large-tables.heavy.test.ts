@@ -28,7 +28,7 @@ test("a call with no due jobs reads a bounded number of pages, regardless of tab
        select ${values}, '{}' from generate_series(1, 100000) as n`,
     );
   const handlers = { note: () => undefined, mail: () => undefined };
-  const drain = createDrain({ queue, db: session.db, handlers, maxDurationMs: 60_000 });
+  const drain = createDrain({ queue, db: session.db, handlers, maxDuration: { minutes: 1 } });
   // The first call in a process checks all ordering keys and prunes old rows.
   expect((await drain.now()).done).toBe(0);
   // A drain repeats a slow query on a second connection, and either copy can outlive the call.

@@ -9,7 +9,10 @@ describe.for(DRIVERS)("a drain on $driver whose jobs table is locked", ({ open }
     const fixture = await openFixture();
     const { db, close } = open(fixture.url);
     const app = { db: db as unknown as Fixture["db"], spy: fixture.spy };
-    const drain = createTestDrain(app, { only: ["note"], maxDurationMs: seconds * 1_000 });
+    const drain = createTestDrain(app, {
+      only: ["note"],
+      maxDuration: { milliseconds: seconds * 1_000 },
+    });
     await queue.enqueueNow(fixture.db, "note", {});
     const migration = await fixture.pool.connect();
     onTestFinished(async () => {

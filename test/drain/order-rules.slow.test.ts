@@ -19,7 +19,7 @@ afterAll(() => fixture.close());
 const options = () => ({
   queue,
   db: fixture.db,
-  maxDurationMs: 25_000,
+  maxDuration: { seconds: 25 },
   instrumentation: fixture.spy.listener,
 });
 

@@ -34,7 +34,7 @@ test.each(Object.entries(NEVER_PREFETCHED_JOBS))(
       queue,
       db: fixture.db,
       concurrency: 2,
-      pollIntervalMs: 2_000,
+      pollInterval: { seconds: 2 },
       instrumentation: fixture.spy.listener,
       handlers: { work: () => {} },
     });

@@ -38,7 +38,7 @@ test("a drain enqueues the job of a due schedule while a long job is still runni
   await queue.enqueueNow(fixture.db, "chain", {});
   const drain = createTestDrain(fixture, {
     schedules: everySecond,
-    maxDurationMs: 5_000,
+    maxDuration: { seconds: 5 },
     handlers: {
       chain: async () => void (await fixture.spy.next("schedule.enqueued")),
       note: () => void handlerLog.push("note"),
@@ -114,7 +114,7 @@ describe("a schedule that becomes due in a round without a scheduler", () => {
     const gate = createGate();
     const drain = createTestDrain(fixture, {
       schedules: yearly,
-      maxDurationMs: 60_000,
+      maxDuration: { minutes: 1 },
       handlers: { chain: () => gate.opened, note: () => undefined } as never,
       only: ["chain", "note"],
     });

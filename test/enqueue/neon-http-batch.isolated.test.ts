@@ -114,7 +114,7 @@ describe.each(["neon-http", "neon-http-v1"])("enqueuing over HTTP on %s", (drive
     const results = await db.batch([
       db.insert(notes).values({ text: "a" }),
       queue.enqueueInBatch(db, "plain", { n: 1 }),
-      queue.enqueueInBatch(db, "plain", { n: 2 }, { delayMs: 60_000 }),
+      queue.enqueueInBatch(db, "plain", { n: 2 }, { delay: { minutes: 1 } }),
       queue.enqueueInBatch(db, "keyed", { n: 3 }),
       queue.enqueueInBatch(db, "ordered", { n: 4 }),
       queue.enqueueInBatch(db, "ordered", { n: 5 }),

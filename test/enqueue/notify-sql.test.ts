@@ -116,12 +116,14 @@ describe.each(["enqueue", "enqueue with a key", "enqueueMany"] as const)(
         { id: "slow", pollIntervalMs: 60_000 },
         { id: "fast", pollIntervalMs: 1_000 },
       );
-      expect(await workersWokenBy(enqueue({ delayMs: 20_000 }))).toEqual(["slow"]);
+      expect(await workersWokenBy(enqueue({ delay: { seconds: 20 } }))).toEqual(["slow"]);
       // Jitter makes the poll interval up to 20% longer than configured.
-      expect(await workersWokenBy(enqueue({ delayMs: 66_000, idempotencyKey: null }))).toEqual([
-        "slow",
-      ]);
-      expect(await workersWokenBy(enqueue({ delayMs: 90_000, idempotencyKey: null }))).toEqual([]);
+      expect(
+        await workersWokenBy(enqueue({ delay: { seconds: 66 }, idempotencyKey: null })),
+      ).toEqual(["slow"]);
+      expect(
+        await workersWokenBy(enqueue({ delay: { seconds: 90 }, idempotencyKey: null })),
+      ).toEqual([]);
       expect(
         await workersWokenBy(
           enqueue({ runAt: new Date(Date.now() + 90_000), idempotencyKey: null }),
@@ -171,7 +173,7 @@ test("enqueueMany wakes one worker per due job, plus one extra", async () => {
     { length: 4 },
     (_, index) => ({ name: "report", payload: { id: `${index}` } }) as const,
   );
-  const later = due.map((item) => ({ ...item, options: { delayMs: 3_600_000 } }));
+  const later = due.map((item) => ({ ...item, options: { delay: { hours: 1 } } }));
   const woken = await workersWokenBy((tx) => queue.enqueueMany(tx, [...later, ...due, ...later]));
   expect(woken).toHaveLength(5);
   expect(new Set(woken).size).toBe(5);
@@ -251,7 +253,7 @@ describe("caching that no worker is idle for a queue and job name", () => {
   test.each<[string, (tx: Tx) => Promise<unknown>]>([
     ["of another queue", (tx) => enqueueMethods.enqueue({ queue: "others" })(tx)],
     ["with another name", (tx) => enqueueMethods["enqueue with a key"]()(tx)],
-    ["that is due later", (tx) => enqueueMethods.enqueue({ delayMs: 1 })(tx)],
+    ["that is due later", (tx) => enqueueMethods.enqueue({ delay: { milliseconds: 1 } })(tx)],
     ["in a batch", (tx) => enqueueMethods.enqueueMany()(tx)],
     ["from enqueueNow", () => queue.enqueueNow(fixture.db, "report", { id: "a" })],
   ])("still checks for idle workers for a job %s", async (_, other) => {

@@ -57,13 +57,13 @@ async function startWithStaleSequence(table: Table, pay: PayHandler, maxAttempts
     db: fixture.db,
     handlers: { pay, undo, child: () => {} },
     instrumentation: fixture.spy.listener,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
   });
   await worker.start();
   return {
     id,
     undo,
-    [Symbol.asyncDispose]: async () => void (await worker.stop({ gracePeriodMs: 0 })),
+    [Symbol.asyncDispose]: async () => void (await worker.stop({ gracePeriod: { seconds: 0 } })),
   };
 }
 

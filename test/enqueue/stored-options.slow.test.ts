@@ -132,7 +132,7 @@ const CASES: Readonly<Record<string, Case>> = {
   },
   timeExpiring: {
     definition: { startWithin },
-    options: { delayMs: HOUR_MS },
+    options: { delay: { milliseconds: HOUR_MS } },
     sql: "",
     row: { due_in_hours: 1, start_within_hours: 2 },
   },
@@ -155,7 +155,7 @@ const CASES: Readonly<Record<string, Case>> = {
   },
   timeDelayMs: {
     definition: LIMITED,
-    options: { delayMs: 2 * HOUR_MS },
+    options: { delay: { milliseconds: 2 * HOUR_MS } },
     sql: `${SQL_LIMITED}, run_at => now() + interval '2 hours'`,
     row: { ...LIMITED_ROW, due_in_hours: 2, is_in_line: false },
   },
@@ -346,7 +346,7 @@ describe.for(Object.keys(ENQUEUE_PATHS))("jobs created by %s", (path) => {
         fixture.db,
         name,
         { at: "old" },
-        { delayMs: 3 * HOUR_MS, priority: 9 },
+        { delay: { milliseconds: 3 * HOUR_MS }, priority: 9 },
       );
     await createJobs(names);
   });

@@ -37,7 +37,7 @@ async function startWorker(throughPooler: boolean) {
     queue,
     db,
     throughPooler,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: spy.listener,
     handlers: { letter: () => undefined },
   });

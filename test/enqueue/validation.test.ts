@@ -195,7 +195,7 @@ test("enqueue sends its statement synchronously, before it returns a promise", a
   const promises = [
     enqueue(tx, "anything", 1),
     enqueue(tx, "keyed", 1),
-    enqueue(tx, "anything", 1, { delayMs: 5 }),
+    enqueue(tx, "anything", 1, { delay: { milliseconds: 5 } }),
     enqueueNow(db, "anything", 1),
   ];
   expect(sent).toHaveLength(4);

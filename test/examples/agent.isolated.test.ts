@@ -65,7 +65,13 @@ describe.each([
     if (isApproved !== undefined)
       await db.transaction((tx) => queue.send(tx, "decided", `chat/${id}.2.0`, { isApproved }));
     const handlers = agent(db, model);
-    const report = await drainJobs({ queue, db, handlers, runsScheduled: true, timeoutMs: 30_000 });
+    const report = await drainJobs({
+      queue,
+      db,
+      handlers,
+      runsScheduled: true,
+      timeout: { seconds: 30 },
+    });
     const { chunks } = await admin.readOutput(db, id);
     const text = (chunks as UIMessageChunk[])
       .map((chunk) => (chunk.type === "text-delta" ? chunk.delta : ""))

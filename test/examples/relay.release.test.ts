@@ -65,7 +65,7 @@ async function startRelay(broker: Broker) {
   const worker = createWorker({
     queue: outbox,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: relayTo(broker),
   });

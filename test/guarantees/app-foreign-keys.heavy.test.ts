@@ -13,7 +13,7 @@ import { waitUntil } from "../support/wait-until.js";
  * the job's row until the app's transaction ends.
  */
 const jobs = defineJobs({
-  note: defineJob({ payload: z.object({ n: z.number() }), leaseMs: 3_000 }),
+  note: defineJob({ payload: z.object({ n: z.number() }), lease: { seconds: 3 } }),
 });
 
 let database: TestDatabase;
@@ -35,7 +35,7 @@ beforeEach(async () => {
 });
 
 afterEach(async () => {
-  await worker?.stop({ gracePeriodMs: 0 });
+  await worker?.stop({ gracePeriod: { seconds: 0 } });
   appClient.release(true);
   await database.drop();
 });

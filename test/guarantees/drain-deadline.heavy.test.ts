@@ -35,7 +35,13 @@ test("advises raising maxDuration for a job that repeatedly hits the deadline wi
   const { id } = await queue.enqueueNow(fixture.db, "long", { steps: false });
   await queue.enqueueNow(fixture.db, "long", { steps: true });
   const instrumentation = fixture.spy.listener;
-  const drain = createDrain({ queue, db: fixture.db, handlers, maxDurationMs, instrumentation });
+  const drain = createDrain({
+    queue,
+    db: fixture.db,
+    handlers,
+    maxDuration: { milliseconds: maxDurationMs },
+    instrumentation,
+  });
   const first = await drain.now();
   expect(first).toMatchObject({ done: 0, cutOff: 2 });
   expect(first).not.toHaveProperty("advice");
@@ -55,7 +61,13 @@ test("drain.now() returns within maxDuration even if the database stops respondi
   const pool = new pg.Pool({ connectionString: proxy.url });
   pool.on("error", () => undefined);
   const instrumentation = fixture.spy.listener;
-  const drain = createDrain({ queue, db: drizzle(pool), handlers, maxDurationMs, instrumentation });
+  const drain = createDrain({
+    queue,
+    db: drizzle(pool),
+    handlers,
+    maxDuration: { milliseconds: maxDurationMs },
+    instrumentation,
+  });
   const called = raceAgainstTimer(maxDurationMs, drain.now());
   await fixture.spy.next("job.started");
   proxy.stall();
@@ -80,7 +92,7 @@ test("a query that never gets a response does not block the next drain call", as
     queue,
     db: drizzle(pool),
     handlers: { long: () => undefined },
-    maxDurationMs: 5_000,
+    maxDuration: { seconds: 5 },
     instrumentation: {
       event({ type }) {
         if (type !== "job.done" || isLost) return;

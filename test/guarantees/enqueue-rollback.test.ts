@@ -39,7 +39,7 @@ describe("rolled back transactions", () => {
       queue,
       db: db(),
       only: ["work"],
-      pollIntervalMs: 20,
+      pollInterval: { milliseconds: 20 },
       instrumentation: spy.listener,
       handlers: { work: () => {} },
     });
@@ -99,7 +99,7 @@ describe("committed transactions", () => {
       queue,
       db: db(),
       only: ["work"],
-      pollIntervalMs: 20,
+      pollInterval: { milliseconds: 20 },
       instrumentation: spy.listener,
       handlers: {
         work: async ({ payload }) => {

@@ -74,7 +74,7 @@ test("drains killed near their deadline lose no job and commit no effect twice",
   );
   expect(rows[0]?.left).toBeGreaterThan(0);
 
-  const drain = createDrain({ ...runnerOptions(database), maxDurationMs: 20_000 });
+  const drain = createDrain({ ...runnerOptions(database), maxDuration: { seconds: 20 } });
   await waitUntil(
     "a drain finds no remaining jobs",
     async () => (await drain.now()).nextDueAt === null,
@@ -91,7 +91,7 @@ test("several drains and a worker process the same queue, running each job once"
   const database = await databaseWithJobs();
   const worker = createWorker({ ...runnerOptions(database), concurrency: 2 });
   const drains = [1, 2].map(() =>
-    createDrain({ ...runnerOptions(database), maxDurationMs: 20_000, concurrency: 2 }),
+    createDrain({ ...runnerOptions(database), maxDuration: { seconds: 20 }, concurrency: 2 }),
   );
   await worker.start();
   const results = await Promise.all(drains.map((drain) => drain.now()));

@@ -47,13 +47,13 @@ beforeEach(async () => {
     queue,
     db,
     // This also postpones full scans, which would otherwise find the late job.
-    pollIntervalMs: 600_000,
+    pollInterval: { minutes: 10 },
     handlers: { late: () => undefined, other: () => undefined },
   });
   await worker.start();
 });
 
-afterEach(() => worker.stop({ gracePeriodMs: 0 }));
+afterEach(() => worker.stop({ gracePeriod: { seconds: 0 } }));
 afterAll(() => database.drop());
 
 /** Enqueues a job and commits 3 s later, while other transactions keep enqueueing. */

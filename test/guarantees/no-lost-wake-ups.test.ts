@@ -27,7 +27,7 @@ beforeAll(async () => {
       queue,
       db: fixture.db,
       concurrency: 20,
-      pollIntervalMs: 100,
+      pollInterval: { milliseconds: 100 },
       handlers: {
         async parent({ payload, step }) {
           const outcomes = await step.jobs("child", [payload, payload]);
@@ -68,7 +68,9 @@ test("a parent job resumes even if its last children finish concurrently", async
 test("step.waitFor receives a message sent before, during or after the start of the wait, at any isolation level", async () => {
   await Promise.all(
     numbers.map(async (number) => {
-      await queue.enqueueNow(fixture.db, "asker", number, { delayMs: (number * 7) % 40 });
+      await queue.enqueueNow(fixture.db, "asker", number, {
+        delay: { milliseconds: (number * 7) % 40 },
+      });
       await fixture.db.transaction((tx) => queue.send(tx, "answer", `${number}`, `to ${number}`), {
         isolationLevel: ISOLATION_LEVELS[number % ISOLATION_LEVELS.length] ?? "read committed",
       });

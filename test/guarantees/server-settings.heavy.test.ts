@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterEach, beforeEach, describe, expect, test } from "vitest";
@@ -13,8 +13,8 @@ const jobs = defineJobs({
   effect: defineJob({
     payload: z.object({ n: z.number() }),
     idempotencyKey: ({ n }) => `effect ${n}`,
-    backoff: fixed({ delayMs: 50 }),
-    leaseMs: 2_000,
+    backoff: { milliseconds: 50 },
+    lease: { seconds: 2 },
   }),
   delayed: defineJob({ payload: z.object({}), result: z.object({ ok: z.boolean() }) }),
 });

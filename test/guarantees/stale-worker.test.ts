@@ -18,8 +18,14 @@ import { waitUntil } from "../support/wait-until.js";
 const outcomeKinds = ["return", "throw", "FailJob", "SnoozeJob", "commit"] as const;
 const queue = createQueue({
   jobs: defineJobs({
-    patient: defineJob({ payload: z.object({ ending: z.enum(outcomeKinds) }), leaseMs: 60_000 }),
-    brief: defineJob({ payload: z.object({ ending: z.enum(outcomeKinds) }), leaseMs: 6_000 }),
+    patient: defineJob({
+      payload: z.object({ ending: z.enum(outcomeKinds) }),
+      lease: { minutes: 1 },
+    }),
+    brief: defineJob({
+      payload: z.object({ ending: z.enum(outcomeKinds) }),
+      lease: { seconds: 6 },
+    }),
   }),
 });
 type Handler = HandlerFor<typeof queue, "patient" | "brief", NodePgDatabase>;
@@ -41,7 +47,7 @@ const createTestWorker = (spy: EventSpy, concurrency: number, handler: Handler) 
     queue,
     db: drizzle(database.pool),
     concurrency,
-    pollIntervalMs: 20,
+    pollInterval: { milliseconds: 20 },
     instrumentation: spy.listener,
     handlers: { patient: handler, brief: handler },
   });
@@ -71,7 +77,7 @@ test("a worker that lost its lease cannot complete, retry, fail, snooze or commi
       await staleEnds;
       if (payload.ending === "throw") throw new Error("stale");
       if (payload.ending === "FailJob") throw new FailJob("stale");
-      if (payload.ending === "SnoozeJob") throw new SnoozeJob({ delayMs: 60_000 });
+      if (payload.ending === "SnoozeJob") throw new SnoozeJob({ delay: { minutes: 1 } });
       if (payload.ending === "commit") {
         await commit(async (tx) => {
           await tx.execute(sql`insert into effects values (${job.id})`);
@@ -159,7 +165,7 @@ test("a stopping worker does not release a job that another worker has reclaimed
   await freshSpy.next("job.started");
   const claimed = await rows();
 
-  await first.stop({ gracePeriodMs: 0 });
+  await first.stop({ gracePeriod: { seconds: 0 } });
 
   expect(await rows()).toEqual(claimed);
   expect(claimed).toMatchObject([{ status: "running", lease_version: 2, locked_by: second.id }]);

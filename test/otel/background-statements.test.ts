@@ -23,7 +23,7 @@ test("SQL sent by a drain or by waitForJob polling neither joins the caller's tr
     jobs: defineJobs({ report: defineJob({ payload: z.null() }) }),
     instrumentation: openTelemetry(),
   });
-  const drain = createDrain({ queue, db, handlers: { report() {} }, maxDurationMs: 30_000 });
+  const drain = createDrain({ queue, db, handlers: { report() {} }, maxDuration: { seconds: 30 } });
   const job = await queue.enqueueNow(fixture.db, "report", null);
   // Patch the prototype, as driver instrumentations do.
   const methods = Object.getPrototypeOf(pg.Pool.prototype) as {

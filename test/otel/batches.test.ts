@@ -1,6 +1,6 @@
 import { SpanKind, trace } from "@opentelemetry/api";
 import type { ReadableSpan } from "@opentelemetry/sdk-trace-base";
-import { createQueue, defineJob, FailJob, fixed } from "drizzle-queue";
+import { createQueue, defineJob, FailJob } from "drizzle-queue";
 import { openTelemetry } from "drizzle-queue/otel";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, expect, test } from "vitest";
@@ -9,7 +9,7 @@ import { type Fixture, openFixture } from "../support/fixture.js";
 import { queueAttributes, registerTelemetry, type Telemetry } from "./telemetry.js";
 
 const queue = createQueue({
-  jobs: { embed: defineJob({ payload: z.object({}), backoff: fixed({ delayMs: 0 }) }) },
+  jobs: { embed: defineJob({ payload: z.object({}), backoff: { seconds: 0 } }) },
   instrumentation: openTelemetry(),
 });
 
@@ -28,7 +28,7 @@ beforeAll(async () => {
     queue,
     db: fixture.db,
     concurrency: 1,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     handlers: {
       embed: {
         batch: { max: 10 },

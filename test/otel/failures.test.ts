@@ -5,7 +5,6 @@ import {
   defineJobs,
   FailJob,
   failedJob,
-  fixed,
 } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
@@ -18,7 +17,7 @@ import { waitUntil } from "../support/wait-until.js";
 import { registerTelemetry, type Telemetry, unregisterTelemetry } from "./telemetry.js";
 
 const payload = z.object({});
-const twice = { payload, maxAttempts: 2, backoff: fixed({ delayMs: 0 }) };
+const twice = { payload, maxAttempts: 2, backoff: { seconds: 0 } };
 const queue = createQueue({
   jobs: defineJobs({
     errors: defineJob(twice),

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { openTelemetry } from "drizzle-queue/otel";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from "vitest";
@@ -11,7 +11,7 @@ const jobs = defineJobs({
     payload: z.object({ reportId: z.string(), fails: z.boolean().default(false) }),
     idempotencyKey: ({ reportId }) => reportId,
     maxAttempts: 2,
-    backoff: fixed({ delayMs: 0 }),
+    backoff: { seconds: 0 },
   }),
 });
 

@@ -1,5 +1,5 @@
 /** Evaluates examples/prometheus/alerts.yaml in the situations of test/alerts. */
-import { createQueue, defineJob, fixed } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { createDrain } from "drizzle-queue/drain";
 import { observeBacklogs, observeSchedules, openTelemetry } from "drizzle-queue/otel";
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
@@ -252,7 +252,7 @@ test("the exporter has every metric and label that the rules use", async () => {
   const { db } = fixture;
   const scrape = await startExporter();
   observe();
-  const mail = defineJob({ payload: z.boolean(), maxAttempts: 2, backoff: fixed({ delayMs: 0 }) });
+  const mail = defineJob({ payload: z.boolean(), maxAttempts: 2, backoff: { seconds: 0 } });
   const queue = createQueue({ jobs: { mail }, instrumentation: openTelemetry() });
   for (const fails of [true, false]) await queue.enqueueNow(db, "mail", fails);
   await queue.enqueueNow(db, "mail", false, { delay: { days: 1 } });

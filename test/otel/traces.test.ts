@@ -1,6 +1,6 @@
 import { context, propagation, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import type { ReadableSpan } from "@opentelemetry/sdk-trace-base";
-import { createQueue, defineJob, defineJobs, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, SnoozeJob } from "drizzle-queue";
 import { openTelemetry } from "drizzle-queue/otel";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { createWorker } from "drizzle-queue/worker";
@@ -25,7 +25,7 @@ const jobs = defineJobs({
     payload: z.object({ secret: z.string() }),
     idempotencyKey: ({ secret }) => secret,
     maxAttempts: 3,
-    backoff: fixed({ delayMs: 0 }),
+    backoff: { seconds: 0 },
   }),
 });
 
@@ -262,7 +262,7 @@ test("spans record a snooze, an error after commit, a lost lease and a cancellat
     only: ["letter"],
     handlers: {
       letter: async ({ payload, job, commit }) => {
-        if (payload.secret === "snoozed") throw new SnoozeJob({ delayMs: 60_000 });
+        if (payload.secret === "snoozed") throw new SnoozeJob({ delay: { minutes: 1 } });
         if (payload.secret === "late") {
           await commit(() => undefined);
           throw new Error("too late to matter");
@@ -318,7 +318,7 @@ test("spans record jobs that a stopping worker releases or abandons", async () =
   for (const reportId of ["polite", "stubborn"])
     await queue.enqueueNow(fixture.db, "report", { reportId });
   await waitUntil("both handlers have started", () => started.length === 2);
-  await worker.stop({ gracePeriodMs: 0 });
+  await worker.stop({ gracePeriod: { seconds: 0 } });
   gate.open();
   const spans = await telemetry.spans("process report", 2);
   expect(spans.map(({ attributes }) => queueAttributes(attributes)["outcome"])).toEqual([

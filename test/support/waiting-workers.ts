@@ -34,7 +34,7 @@ export function useWaitingWorkers() {
     queue = createQueue({ jobs, instrumentation: fixture.spy.listener });
   });
   afterEach(async () => {
-    await Promise.all(workers.map((worker) => worker.stop({ gracePeriodMs: 0 })));
+    await Promise.all(workers.map((worker) => worker.stop({ gracePeriod: { seconds: 0 } })));
     await fixture.clear();
   });
   afterAll(async () => {
@@ -66,7 +66,7 @@ export function useWaitingWorkers() {
       queue,
       db,
       concurrency,
-      pollIntervalMs: NEVER_MS,
+      pollInterval: { milliseconds: NEVER_MS },
       handlers: { note: ({ payload }) => handler(payload.n) },
     });
     workers.push(worker);

@@ -1,5 +1,5 @@
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, fixed, type Queue } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, type Queue } from "drizzle-queue";
 import type { AbortCode } from "drizzle-queue/testing";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -18,13 +18,13 @@ const RENEWAL_MS = 30_000;
 
 const settings = {
   payload: z.object({}),
-  backoff: fixed({ delayMs: 60_000, jitter: 0 }),
-  leaseMs: 3 * RENEWAL_MS,
+  backoff: { minutes: 1 },
+  lease: { milliseconds: 3 * RENEWAL_MS },
 };
 const queue = createQueue({
   jobs: defineJobs({
-    work: defineJob({ ...settings, timeoutMs: null }),
-    timed: defineJob({ ...settings, timeoutMs: RENEWAL_MS }),
+    work: defineJob({ ...settings, timeout: null }),
+    timed: defineJob({ ...settings, timeout: { milliseconds: RENEWAL_MS } }),
   }),
 }) as unknown as Queue<JobMap>;
 

@@ -1,11 +1,4 @@
-import {
-  createQueue,
-  defineJob,
-  defineJobs,
-  fixed,
-  type PgDatabase,
-  SnoozeJob,
-} from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, type PgDatabase, SnoozeJob } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import type { HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
@@ -15,7 +8,7 @@ import { type Fixture, openFixture } from "../support/fixture.js";
 const HOUR_MS = 3_600_000;
 const DAY_MS = 24 * HOUR_MS;
 const payload = z.object({});
-const backoff = fixed({ delayMs: HOUR_MS, jitter: 0 });
+const backoff = { milliseconds: HOUR_MS };
 const queue = createQueue({
   jobs: defineJobs({
     main: defineJob({ payload, backoff }),
@@ -90,7 +83,7 @@ test.for([
   "a job delayed by $delayMs ms and a one-week wait timeout fire in chronological order",
   async ({ delayMs, paid }) => {
     await start();
-    await queue.enqueueNow(fixture.db, "other", {}, { delayMs });
+    await queue.enqueueNow(fixture.db, "other", {}, { delay: { milliseconds: delayMs } });
     await drain(waitsAWeek, () => pay().then(() => undefined));
     expect(observed).toEqual([paid]);
   },
@@ -101,14 +94,14 @@ test("drainJobs runs a job snoozed for an hour before it expires another job's o
   await start();
   await drain(
     async (context) => {
-      const later = { delayMs: 3_000 };
+      const later = { delay: { seconds: 3 } };
       await context.step.commit("ask", async (tx) => {
         await queue.enqueue(tx, "other", {}, later);
       });
       await waitsAWeek(context);
     },
     async () => {
-      if (elapsedHours() < 2) throw new SnoozeJob({ delayMs: HOUR_MS });
+      if (elapsedHours() < 2) throw new SnoozeJob({ delay: { milliseconds: HOUR_MS } });
       await pay();
     },
   );
@@ -169,7 +162,7 @@ test("a job enqueued after the simulated clock has advanced keeps its runAt, and
 test("drainJobs fast-forwards to the first 20 delayed jobs one by one, then past all others at once", async () => {
   const elapsedHours = stopwatch();
   for (let hour = 1; hour <= 30; hour += 1)
-    await queue.enqueueNow(fixture.db, "other", {}, { delayMs: hour * HOUR_MS });
+    await queue.enqueueNow(fixture.db, "other", {}, { delay: { milliseconds: hour * HOUR_MS } });
   await drain(waitsAWeek, () => void observed.push(elapsedHours()));
   expect(observed).toEqual(Array.from({ length: 30 }, (_, nth) => (nth < 20 ? nth + 1 : 30)));
 });

@@ -1,5 +1,5 @@
 import { asc, eq, sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, FailJob, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, FailJob, SnoozeJob } from "drizzle-queue";
 import { queueJobs } from "drizzle-queue/schema";
 import { drainJobs } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
@@ -17,7 +17,7 @@ const payload = z.object({
 const spy = createEventSpy();
 const queue = createQueue({
   jobs: defineJobs({
-    work: defineJob({ payload, backoff: fixed({ delayMs: 60_000 }), maxAttempts: 3 }),
+    work: defineJob({ payload, backoff: { minutes: 1 }, maxAttempts: 3 }),
     other: defineJob({ payload, queue: "others" }),
   }),
   instrumentation: spy.listener,
@@ -53,9 +53,9 @@ const handlers = defineHandlers(queue, {
       case "fail":
         throw new FailJob("never");
       case "snooze":
-        throw new SnoozeJob({ delayMs: 60_000 });
+        throw new SnoozeJob({ delay: { minutes: 1 } });
       case "repeat":
-        return commit((tx) => queue.enqueue(tx, "work", { does }, { delayMs: 60_000 }));
+        return commit((tx) => queue.enqueue(tx, "work", { does }, { delay: { minutes: 1 } }));
     }
   },
   other: ({ payload: { n } }) => void ran.push(`other ${n}`),
@@ -223,7 +223,7 @@ describe("the drainJobs report", () => {
 
 describe("jobs outside the scope of drainJobs", () => {
   test("ignores delayed jobs, other job names, other queues and jobs leased by other workers", async () => {
-    await enqueue({ n: 1 }, { delayMs: 60_000 });
+    await enqueue({ n: 1 }, { delay: { minutes: 1 } });
     await enqueue({ n: 2 }, { queue: "elsewhere" });
     await queue.enqueueNow(fixture.db, "other", { n: 3 });
     await enqueue({ n: 4 });
@@ -244,9 +244,9 @@ describe("jobs outside the scope of drainJobs", () => {
 
 describe("drainJobs with runsScheduled", () => {
   test("runs delayed jobs immediately, in order of their due times", async () => {
-    await enqueue({ n: 1 }, { delayMs: 3_000_000 });
-    await enqueue({ n: 2 }, { delayMs: 60_000 });
-    await enqueue({ n: 3 }, { delayMs: 60_000_000 });
+    await enqueue({ n: 1 }, { delay: { minutes: 50 } });
+    await enqueue({ n: 2 }, { delay: { minutes: 1 } });
+    await enqueue({ n: 3 }, { delay: { minutes: 1_000 } });
     expect((await drain({ runsScheduled: true })).done).toHaveLength(3);
     expect(ran).toEqual(["work 2", "work 1", "work 3"]);
   });
@@ -280,8 +280,8 @@ describe("drainJobs with runsScheduled", () => {
   });
 
   test("ignores other job names, other queues and jobs with an infinite due time", async () => {
-    await queue.enqueueNow(fixture.db, "other", {}, { delayMs: 60_000 });
-    await enqueue({}, { delayMs: 60_000, queue: "elsewhere" });
+    await queue.enqueueNow(fixture.db, "other", {}, { delay: { minutes: 1 } });
+    await enqueue({}, { delay: { minutes: 1 }, queue: "elsewhere" });
     await enqueue({ n: 5 });
     await fixture.db
       .update(queueJobs)

@@ -1,7 +1,7 @@
 import { EventEmitter, once } from "node:events";
 import { setTimeout as pause } from "node:timers/promises";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, defineJobs, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, SnoozeJob } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
 import pg from "pg";
@@ -13,7 +13,7 @@ import { createEmptyDatabase } from "../support/database.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 
 const payload = z.object({ n: z.number().default(0) });
-const settings = { payload, backoff: fixed({ delayMs: 60_000 }), maxAttempts: 2 };
+const settings = { payload, backoff: { minutes: 1 }, maxAttempts: 2 };
 const queue = createQueue({
   jobs: defineJobs({
     snooze: defineJob(settings),
@@ -36,11 +36,11 @@ afterAll(() => fixture.close());
 const handlers = defineHandlers(queue, {
   snooze() {
     ran.push("snooze");
-    throw new SnoozeJob({ delayMs: 60_000 });
+    throw new SnoozeJob({ delay: { minutes: 1 } });
   },
   repeat({ commit }) {
     ran.push("repeat");
-    return commit((tx) => queue.enqueue(tx, "repeat", {}, { delayMs: 60_000 }));
+    return commit((tx) => queue.enqueue(tx, "repeat", {}, { delay: { minutes: 1 } }));
   },
   error({ job }) {
     ran.push(`error ${job.attempt}`);
@@ -77,7 +77,7 @@ test("drainJobs times out without running a job if the pool has no free connecti
   const { id } = await queue.enqueueNow(fixture.db, "snooze", {});
   const pool = new pg.Pool({ connectionString: fixture.url, max: 1 });
   const busy = await pool.connect();
-  await expect(drain(drizzle(pool), { timeoutMs: 50 })).rejects.toThrow(
+  await expect(drain(drizzle(pool), { timeout: { milliseconds: 50 } })).rejects.toThrow(
     "or the pool has no free connection",
   );
   busy.release();
@@ -93,7 +93,7 @@ test("throws TABLES_MISSING if the tables do not exist", async () => {
 });
 
 test("drainJobs does not fast-forward a delayed job in a paused queue", async () => {
-  const { id } = await queue.enqueueNow(fixture.db, "snooze", {}, { delayMs: 3_600_000 });
+  const { id } = await queue.enqueueNow(fixture.db, "snooze", {}, { delay: { hours: 1 } });
   const before = await fixture.job(id);
   await fixture.rows("insert into queue_controls (queue, paused_at) values ('default', now())");
   await drain();
@@ -161,7 +161,7 @@ test("ends although an endless job keeps enqueueing jobs that need a later retry
   await queue.enqueueNow(fixture.db, "snooze", {});
   const snooze = async (): Promise<void> => {
     await queue.enqueueNow(fixture.db, "error", {});
-    throw new SnoozeJob({ delayMs: 40_000 });
+    throw new SnoozeJob({ delay: { seconds: 40 } });
   };
   await drain(fixture.db, { handlers: { ...handlers, snooze }, timeout: { minutes: 1 } });
   const queued = await fixture.rows("select name from queue_jobs where status = 'queued'");

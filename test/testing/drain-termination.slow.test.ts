@@ -53,7 +53,7 @@ describe("drainJobs timeout", () => {
     const draining = drainJobs({
       queue,
       db: fixture.db,
-      timeoutMs: DRAIN_TIMEOUT_MS,
+      timeout: { milliseconds: DRAIN_TIMEOUT_MS },
       handlers: {
         ...handlers,
         work: ({ signal }) =>
@@ -85,7 +85,7 @@ describe("drainJobs timeout", () => {
     const draining = drainJobs({
       queue,
       db: fixture.db,
-      timeoutMs: DRAIN_TIMEOUT_MS,
+      timeout: { milliseconds: DRAIN_TIMEOUT_MS },
       handlers: hanging,
     });
     await expect(draining).rejects.toEqual(
@@ -108,7 +108,7 @@ describe("drainJobs timeout", () => {
     const draining = drainJobs({
       queue,
       db: drizzle(pool),
-      timeoutMs: DRAIN_TIMEOUT_MS,
+      timeout: { milliseconds: DRAIN_TIMEOUT_MS },
       handlers: { ...handlers, work: ({ commit }) => commit(() => released) },
     });
     await expect(draining).rejects.toEqual(timeoutError(new RegExp(`"work" ${id} \\(running\\)`)));
@@ -121,7 +121,7 @@ describe("drainJobs timeout", () => {
     const draining = drainJobs({
       queue,
       db: fixture.db,
-      timeoutMs: DRAIN_TIMEOUT_MS,
+      timeout: { milliseconds: DRAIN_TIMEOUT_MS },
       handlers: {
         ...handlers,
         work: async ({ commit }) => {
@@ -138,7 +138,12 @@ describe("drainJobs timeout", () => {
     const { id } = await enqueue();
     await fixture.db.transaction(async (tx) => {
       await tx.execute(`select from queue_jobs where id = ${id} for update`);
-      const draining = drainJobs({ queue, db: fixture.db, handlers, timeoutMs: 150 });
+      const draining = drainJobs({
+        queue,
+        db: fixture.db,
+        handlers,
+        timeout: { milliseconds: 150 },
+      });
       await expect(draining).rejects.toEqual(
         timeoutError(new RegExp(`still waiting for "work" ${id} \\(due\\)`)),
       );
@@ -151,7 +156,7 @@ describe("drainJobs timeout", () => {
     const draining = drainJobs({
       queue,
       db: fixture.db,
-      timeoutMs: 300,
+      timeout: { milliseconds: 300 },
       handlers: {
         ...handlers,
         work: ({ commit }) => commit((tx) => queue.enqueue(tx, "work", {})),
@@ -162,7 +167,12 @@ describe("drainJobs timeout", () => {
 
   test("reports the connection error if the server is unreachable", async () => {
     const pool = new pg.Pool({ connectionString: "postgres://localhost:1/nowhere" });
-    const draining = drainJobs({ queue, db: drizzle(pool), handlers, timeoutMs: 150 });
+    const draining = drainJobs({
+      queue,
+      db: drizzle(pool),
+      handlers,
+      timeout: { milliseconds: 150 },
+    });
     await expect(draining).rejects.toMatchObject({ cause: { code: "ECONNREFUSED" } });
     await pool.end();
   });

@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/pglite";
-import { createQueue, defineJob, defineJobs, fixed, type PgDatabase } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, type PgDatabase } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { describe, expect, test, vi } from "vitest";
 import { z } from "zod";
@@ -16,7 +16,7 @@ const queue = createQueue({
       payload,
       result: payload,
       maxAttempts: 2,
-      backoff: fixed({ delayMs: 60_000, jitter: 0 }),
+      backoff: { minutes: 1 },
     }),
   }),
 });
@@ -41,7 +41,7 @@ async function drainTwice(db: PgDatabase) {
       },
     });
   for (const n of [0, 1, 2]) await queue.enqueueNow(db, "first", { n });
-  await queue.enqueueNow(db, "second", { n: 9 }, { delayMs: 60_000 });
+  await queue.enqueueNow(db, "second", { n: 9 }, { delay: { minutes: 1 } });
 
   const atOnce = await drain(false);
   const scheduled = await drain(true);
@@ -95,7 +95,7 @@ test("simulated time in handlers does not affect PGlite's clock or leases, even 
       queue,
       db,
       runsScheduled,
-      timeoutMs: 20_000,
+      timeout: { seconds: 20 },
       handlers: {
         async first({ step }) {
           if (runsScheduled) await step.sleep("trial", { hours: 2 });

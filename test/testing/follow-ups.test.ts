@@ -1,4 +1,4 @@
-import { cancelledJob, createQueue, defineJob, defineJobs, failedJob, fixed } from "drizzle-queue";
+import { cancelledJob, createQueue, defineJob, defineJobs, failedJob } from "drizzle-queue";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
 import { afterAll, beforeAll, expect, test } from "vitest";
@@ -6,7 +6,7 @@ import { z } from "zod";
 import { type Fixture, openFixture } from "../support/fixture.js";
 
 const charge = z.object({ order: z.string() });
-const backoff = fixed({ delayMs: 0 });
+const backoff = { seconds: 0 };
 const queue = createQueue({
   jobs: defineJobs({
     charge: defineJob({ payload: charge, maxAttempts: 2, backoff, whenFailed: "chargeFailed" }),

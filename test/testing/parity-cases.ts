@@ -1,18 +1,10 @@
 import { sql } from "drizzle-orm";
-import {
-  createQueue,
-  defineJob,
-  defineJobs,
-  FailJob,
-  fixed,
-  type Queue,
-  SnoozeJob,
-} from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, FailJob, type Queue, SnoozeJob } from "drizzle-queue";
 import { z } from "zod";
 import type { JobMap } from "../../src/define/job-definition.js";
 import type { Fixture } from "../support/fixture.js";
 
-const FIXED_BACKOFF = { backoff: fixed({ delayMs: 100_000, jitter: 0 }) };
+const FIXED_BACKOFF = { backoff: { seconds: 100 } };
 const payload = z.object({});
 const date = z.codec(z.iso.datetime(), z.date(), {
   decode: (text) => new Date(text),
@@ -41,11 +33,11 @@ const jobs = defineJobs({
   }),
   nothing: defineJob({ payload, result: z.void(), ...FIXED_BACKOFF }),
   plain: defineJob({ payload, ...FIXED_BACKOFF }),
-  once: defineJob({ payload, maxAttempts: 1, leaseMs: 500, ...FIXED_BACKOFF }),
+  once: defineJob({ payload, maxAttempts: 1, lease: { milliseconds: 500 }, ...FIXED_BACKOFF }),
   keyed: defineJob({ payload, idempotencyKey: () => "key", ...FIXED_BACKOFF }),
-  timed: defineJob({ payload: z.void(), timeoutMs: 100, ...FIXED_BACKOFF }),
+  timed: defineJob({ payload: z.void(), timeout: { milliseconds: 100 }, ...FIXED_BACKOFF }),
   /** The timeout is long enough for a commit on a busy machine. */
-  roomy: defineJob({ payload, timeoutMs: 1_000, ...FIXED_BACKOFF }),
+  roomy: defineJob({ payload, timeout: { seconds: 1 }, ...FIXED_BACKOFF }),
 });
 export const queue = createQueue({ jobs }) as unknown as Queue<JobMap>;
 
@@ -106,7 +98,7 @@ const errors: readonly ParityCase[] = [
   ["an error on the last attempt", "once", throwing(new Error("last"))],
   ["an error on an earlier attempt", "plain", throwing(new Error("not yet"))],
   ["FailJob", "plain", throwing(new FailJob("never"))],
-  ["a snooze on the last attempt", "once", throwing(new SnoozeJob({ delayMs: 100_000 }))],
+  ["a snooze on the last attempt", "once", throwing(new SnoozeJob({ delay: { seconds: 100 } }))],
   ["throwing undefined", "plain", throwing(undefined)],
 ];
 const commits: readonly ParityCase[] = [

@@ -102,7 +102,7 @@ export async function runOnWorker(
     only: [name],
     handlers: { [name]: handler } as never,
     concurrency: 1,
-    pollIntervalMs: 10,
+    pollInterval: { milliseconds: 10 },
     instrumentation: {
       event(event) {
         if (event.type === "handler.errored_after_commit") errorAfterCommit = event.error;
@@ -110,11 +110,11 @@ export async function runOnWorker(
       },
     },
   });
-  onStart(() => void worker.stop({ gracePeriodMs: 0 }));
+  onStart(() => void worker.stop({ gracePeriod: { seconds: 0 } }));
   await queue.enqueueNow(fixture.db, name, payload as never, options as never);
   await worker.start();
   const end = await ended;
-  await worker.stop({ gracePeriodMs: 1_000 });
+  await worker.stop({ gracePeriod: { seconds: 1 } });
   const error = errorAfterCommit ?? ("error" in end ? end.error : undefined);
   return {
     kind: OUTCOME_BY_EVENT[end.type],

@@ -76,7 +76,7 @@ test.each([0.1, 0.4, 0.9])(
       only: ["first", "second"],
       queues: served.queues,
       handlers: { first: () => undefined, second: () => undefined },
-      pollIntervalMs: 10,
+      pollInterval: { milliseconds: 10 },
       instrumentation: spy.listener,
     });
     await worker.start();

@@ -1,5 +1,5 @@
 import { eq, sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { queueJobs } from "drizzle-queue/schema";
 import { runHandler } from "drizzle-queue/testing";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
@@ -12,7 +12,7 @@ const queue = createQueue({
     effect: defineJob({
       payload: z.object({ n: z.number() }),
       result: z.object({ n: z.number() }),
-      backoff: fixed({ delayMs: 10, jitter: 0 }),
+      backoff: { milliseconds: 10 },
     }),
     next: defineJob({ payload: z.object({}) }),
   }),

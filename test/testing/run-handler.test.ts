@@ -3,7 +3,6 @@ import {
   defineJob,
   defineJobs,
   FailJob,
-  fixed,
   isQueueError,
   SnoozeJob,
 } from "drizzle-queue";
@@ -26,14 +25,14 @@ const jobs = defineJobs({
     queue: "reports",
     priority: 3,
     maxAttempts: 4,
-    backoff: fixed({ delayMs: 1_000, jitter: 0 }),
+    backoff: { seconds: 1 },
     retryIf: (error) => !(error instanceof RangeError),
   }),
   email: defineJob({
     payload: z.object({ to: z.string() }),
     result: z.object({ messageId: z.string(), copies: z.number().default(1) }),
   }),
-  tick: defineJob({ payload: z.void(), timeoutMs: 30 }),
+  tick: defineJob({ payload: z.void(), timeout: { milliseconds: 30 } }),
 });
 const queue = createQueue({ jobs });
 const payload = { reportId: "r1", at: "2030-01-01T00:00:00.000Z" };
@@ -134,7 +133,7 @@ describe("runHandler outcomes", () => {
   test("returns 'fail' for FailJob and 'snooze' for SnoozeJob", async () => {
     const gone = new FailJob("gone");
     expect(await runThrowing(gone)).toEqual({ kind: "fail", error: gone });
-    expect(await runThrowing(new SnoozeJob({ delayMs: 5_000 }), 4)).toEqual({
+    expect(await runThrowing(new SnoozeJob({ delay: { seconds: 5 } }), 4)).toEqual({
       kind: "snooze",
       delayMs: 5_000,
     });

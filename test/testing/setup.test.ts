@@ -50,7 +50,7 @@ test("createWorker and createDrain throw if handlers require a beforeCommit hook
   expect(() => createWorker({ ...bare, handlers, only: ["part"] })).toThrow(
     invalidOptionError('job "part" requires its setup\'s beforeCommit hook'),
   );
-  expect(() => createDrain({ ...bare, handlers, maxDurationMs: 20_000 })).toThrow(
+  expect(() => createDrain({ ...bare, handlers, maxDuration: { seconds: 20 } })).toThrow(
     invalidOptionError('job "greet" requires its setup\'s beforeCommit hook'),
   );
 });

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, fixed, migratePayload } from "drizzle-queue";
+import { createQueue, defineJob, migratePayload } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
@@ -80,7 +80,7 @@ test("a subscriber with a new name and payload shape handles messages sent by th
   expect(names.sort()).toEqual(["ada", "ben"]);
 });
 
-const fastRetry = { backoff: fixed({ delayMs: 1 }) };
+const fastRetry = { backoff: { milliseconds: 1 } };
 
 test("a subscriber with an ordering key receives each message once and in order, despite retries", async () => {
   const queue = createQueue({

@@ -90,7 +90,7 @@ test("a separately declared handler requires an around hook that provides its de
   };
   const setup = { queue, db, ...hooks, handlers: { mail } };
   createWorker(setup);
-  createDrain({ ...setup, maxDurationMs: 55_000 });
+  createDrain({ ...setup, maxDuration: { seconds: 55 } });
   void drainJobs({ ...setup, around: (_, run) => run({ mailer: { send: (_to: string) => 0 } }) });
   void runHandler({ ...setup, name: "mail", payload });
   void runBatch({ ...setup, name: "mail", payloads: [payload] });

@@ -14,7 +14,7 @@ const maxDurationMs = 55_000;
 const handlers = { report: () => undefined, mail: () => undefined };
 
 test("a drain is a fetch handler, works with nodeListener, and has a now() method", () => {
-  const drain = createDrain({ queue, db, handlers, maxDurationMs });
+  const drain = createDrain({ queue, db, handlers, maxDuration: { milliseconds: maxDurationMs } });
   expectTypeOf(drain).toExtend<(request: Request) => Promise<Response>>();
   expectTypeOf(drain.now).toEqualTypeOf<() => Promise<DrainResult>>();
   expectTypeOf(nodeListener(drain)).toBeFunction();
@@ -24,7 +24,7 @@ test("drain handlers get typed payloads and transactions", () => {
   createDrain({
     queue,
     db,
-    maxDurationMs,
+    maxDuration: { milliseconds: maxDurationMs },
     only: ["report"],
     handlers: {
       report: async ({ payload, commit }) => {
@@ -39,14 +39,25 @@ test("missing or invalid createDrain options do not compile", () => {
   // @ts-expect-error a maximum duration is required
   createDrain({ queue, db, handlers });
   // @ts-expect-error a job has no handler
-  createDrain({ queue, db, maxDurationMs, handlers: { report: () => undefined } });
+  createDrain({
+    queue,
+    db,
+    maxDuration: { milliseconds: maxDurationMs },
+    handlers: { report: () => undefined },
+  });
   // @ts-expect-error no job has this name
-  createDrain({ queue, db, maxDurationMs, handlers, only: ["nope"] });
+  createDrain({
+    queue,
+    db,
+    maxDuration: { milliseconds: maxDurationMs },
+    handlers,
+    only: ["nope"],
+  });
   const cron = "@daily";
   createDrain({
     queue,
     db,
-    maxDurationMs,
+    maxDuration: { milliseconds: maxDurationMs },
     handlers,
     schedules: {
       good: { job: "report", cron, payload: { n: 1 } },
@@ -55,7 +66,13 @@ test("missing or invalid createDrain options do not compile", () => {
     },
   });
   // @ts-expect-error `authorize` must return a boolean, not a response
-  createDrain({ queue, db, maxDurationMs, handlers, authorize: () => new Response() });
+  createDrain({
+    queue,
+    db,
+    maxDuration: { milliseconds: maxDurationMs },
+    handlers,
+    authorize: () => new Response(),
+  });
 });
 
 test("longestRun takes durations by job name", () => {

@@ -70,7 +70,7 @@ test("a bare number, a misspelt unit and a missing duration do not compile", () 
   // @ts-expect-error the two forms of the option are mutually exclusive
   createQueue({ jobs, limits: { default: { starts: { count: 1, per: time, perMs: 5 } } } });
   // @ts-expect-error the two forms of the option are mutually exclusive
-  createDrain({ queue, db, handlers, maxDuration: time, maxDurationMs: 5_000 });
+  createDrain({ queue, db, handlers, maxDuration: time, maxDuration: { seconds: 5 } });
   // @ts-expect-error a snooze needs a delay
   throw new SnoozeJob({ throttle: "queue" });
 });
@@ -93,7 +93,7 @@ test("the former Ms options and their types still compile", () => {
     queue,
     db,
     handlers,
-    maxDurationMs: 5_000,
+    maxDuration: { seconds: 5 },
   };
   expectTypeOf(options.maxDurationMs).toEqualTypeOf<number>();
   createDrain(options);

@@ -60,7 +60,7 @@ test("the result of defineWorker can be spread into createWorker, createDrain an
   const payload = { order: "A7" };
   createWorker({ ...setup, handlers });
   createWorker({ ...setup, handlers: billing, only: ["charge"] });
-  createDrain({ ...setup, handlers, maxDurationMs: 55_000 });
+  createDrain({ ...setup, handlers, maxDuration: { seconds: 55 } });
   void drainJobs({ ...setup, handlers, around: (_, run) => run({ mailer: { send: () => 0 } }) });
   void runHandler({ ...setup, handlers: billing, name: "charge", payload });
   void runBatch({ ...setup, handlers: shop, name: "index", payloads: [payload] });

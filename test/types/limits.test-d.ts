@@ -25,9 +25,9 @@ test("setLimit accepts concurrency and rate limits or null, but no backlog limit
 });
 
 test("the throttle option of SnoozeJob accepts only 'limitKey' or 'queue'", () => {
-  expectTypeOf(new SnoozeJob({ delayMs: 1, throttle: "limitKey" }).holds).toEqualTypeOf<
-    "limitKey" | "queue" | undefined
-  >();
+  expectTypeOf(
+    new SnoozeJob({ delay: { milliseconds: 1 }, throttle: "limitKey" }).holds,
+  ).toEqualTypeOf<"limitKey" | "queue" | undefined>();
   // @ts-expect-error There are several kinds of keys.
-  void new SnoozeJob({ delayMs: 1, throttle: "key" });
+  void new SnoozeJob({ delay: { milliseconds: 1 }, throttle: "key" });
 });

@@ -85,7 +85,12 @@ describe("createScheduler", () => {
         // @ts-expect-error the payload is not optional
         without: { job: "report", cron },
         // @ts-expect-error a scheduled job is due at its occurrence
-        delayed: { job: "report", cron, payload: { day: "" }, options: { delayMs: 5 } },
+        delayed: {
+          job: "report",
+          cron,
+          payload: { day: "" },
+          options: { delay: { milliseconds: 5 } },
+        },
         // @ts-expect-error a fixed key would be the same for every occurrence
         keyed: { job: "report", cron, payload: { day: "" }, options: { idempotencyKey: "x" } },
         // @ts-expect-error not a valid `overlap` value

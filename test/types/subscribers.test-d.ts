@@ -58,7 +58,7 @@ test("send returns a result only when called with options", () => {
     Promise<Sent>
   >();
   // @ts-expect-error -- There is no such option.
-  void queue.send(tx, "count", "a", 1, { delayMs: 1 });
+  void queue.send(tx, "count", "a", 1, { delay: { milliseconds: 1 } });
 });
 
 test("a mock of send may return void", () => {

@@ -131,7 +131,7 @@ test("a worker keeps its creator's async context when started, woken and stopped
   await fixture.spy.next("worker.resting");
   await tenant.run("waker", () => queue.enqueueNow(fixture.db, "other", 1));
   await waitUntil("the handler is running", () => contexts.length === 1);
-  await tenant.run("stopper", () => worker.stop({ gracePeriodMs: 0 }));
+  await tenant.run("stopper", () => worker.stop({ gracePeriod: { seconds: 0 } }));
   expect(contexts).toEqual(["creator", "creator"]);
   expect(eventLog).toContain("creator: worker.awake");
   expect(eventsInOtherContexts()).toEqual([]);
@@ -163,7 +163,7 @@ const createTestDrain = (other: () => Promise<void>) =>
   asCreator(() =>
     createDrain({
       ...baseOptions(),
-      maxDurationMs: 30_000,
+      maxDuration: { seconds: 30 },
       handlers: { plain: recordContext, other },
     }),
   );

@@ -20,7 +20,7 @@ const payload = z.object({});
 const queue = createQueue({
   jobs: defineJobs({
     long: defineJob({ payload }),
-    deaf: defineJob({ payload, timeoutMs: 50, maxAttempts: 1 }),
+    deaf: defineJob({ payload, timeout: { milliseconds: 50 }, maxAttempts: 1 }),
     rare: defineJob({ payload, queue: "rare" }),
   }),
   limits: { rare: { starts: { count: 1, perMs: 3_600_000 } } },
@@ -55,7 +55,7 @@ const createTestWorker = (options: object = {}): Worker =>
     db: drizzle(pool),
     handlers: forEveryJob(queue, () => gate.opened),
     concurrency: 1,
-    pollIntervalMs: 100,
+    pollInterval: { milliseconds: 100 },
     instrumentation: fixture.spy.listener,
     ...options,
   });

@@ -2,7 +2,6 @@ import {
   createQueue,
   defineJob,
   defineJobs,
-  fixed,
   type Instrumentation,
   type Listeners,
   type QueueEvent,
@@ -17,7 +16,7 @@ const jobs = defineJobs({
   mixed: defineJob({
     payload: z.object({ errors: z.boolean() }),
     maxAttempts: 2,
-    backoff: fixed({ delayMs: 0 }),
+    backoff: { seconds: 0 },
   }),
 });
 
@@ -38,7 +37,7 @@ async function runJobsWith(instrumentation: Listeners): Promise<unknown[][]> {
     await using worker = createWorker({
       queue,
       db: fixture.db,
-      pollIntervalMs: 50,
+      pollInterval: { milliseconds: 50 },
       handlers: {
         mixed: ({ payload }) => {
           if (payload.errors) throw new Error("no");

@@ -2,14 +2,14 @@ import { Console } from "node:console";
 import { Writable } from "node:stream";
 import { format } from "node:util";
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, fixed, type Listeners } from "drizzle-queue";
+import { createQueue, defineJob, type Listeners } from "drizzle-queue";
 import { createWorker, logEvents, type WorkerOptions } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../support/fixture.js";
 
 const jobs = {
-  report: defineJob({ payload: z.string(), maxAttempts: 2, backoff: fixed({ delayMs: 0 }) }),
+  report: defineJob({ payload: z.string(), maxAttempts: 2, backoff: { seconds: 0 } }),
 };
 const queue = createQueue({ jobs });
 const attempt = { jobId: 7, jobName: "report", queue: "default", attempt: 1, leaseVersion: 1 };
@@ -40,7 +40,7 @@ async function run(
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     handlers: { report },
     instrumentation: [others, logEvents(new Console(stream)), fixture.spy.listener].flat(),
   });

@@ -89,7 +89,7 @@ test("finished attempts are garbage collected, whichever features their handlers
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: { event: () => undefined },
     handlers: { flow, child: () => undefined },
   });
@@ -112,7 +112,9 @@ test("finished attempts are garbage collected, whichever features their handlers
 test("a handler that hangs after losing its lease does not keep other jobs in memory", async () => {
   const count = 3 * MAX_RETAINED_ATTEMPTS;
   const leaseMs = 1_000;
-  const brief = createQueue({ jobs: defineJobs({ brief: defineJob({ payload, leaseMs }) }) });
+  const brief = createQueue({
+    jobs: defineJobs({ brief: defineJob({ payload, lease: { milliseconds: leaseMs } }) }),
+  });
   const signals: WeakRef<AbortSignal>[] = [];
   let unblock = (): void => {};
   const hanging = new Promise<void>((resolve) => {

@@ -174,12 +174,14 @@ describe("stop", () => {
     },
   );
 
-  test.each([[null], [{ gracePeriodMs: -1 }], [{ gracePeriodMs: "5" }], [{ grace: 5 }]])(
-    "rejects asynchronously for the invalid options %j",
-    async (input) => {
-      await expect(stop(input)).rejects.toMatchObject({ code: "INVALID_OPTION" });
-    },
-  );
+  test.each([
+    [null],
+    [{ gracePeriod: { milliseconds: -1 } }],
+    [{ gracePeriod: { milliseconds: "5" } }],
+    [{ grace: 5 }],
+  ])("rejects asynchronously for the invalid options %j", async (input) => {
+    await expect(stop(input)).rejects.toMatchObject({ code: "INVALID_OPTION" });
+  });
 });
 
 test.each([
@@ -256,7 +258,10 @@ test("a worker that has never reached its database stops immediately", async () 
   await worker.start();
   await spy.next("statement.errored", ({ statement }) => statement === "claim");
   // The grace period exceeds the test timeout, so waiting for it would fail the test.
-  expect(await worker.stop({ gracePeriodMs: 600_000 })).toEqual({ released: 0, abandoned: [] });
+  expect(await worker.stop({ gracePeriod: { minutes: 10 } })).toEqual({
+    released: 0,
+    abandoned: [],
+  });
   const errored = spy.all("statement.errored").map(({ statement }) => statement);
   expect(errored).not.toContain("release strays");
   await pool.end();

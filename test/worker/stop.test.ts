@@ -13,7 +13,10 @@ import { waitUntil } from "../support/wait-until.js";
 const later = defineJob({ payload: z.object({}), queue: "later" });
 const queueWithLease = (leaseMs: number) =>
   createQueue({
-    jobs: defineJobs({ work: defineJob({ payload: z.object({}), leaseMs }), later }),
+    jobs: defineJobs({
+      work: defineJob({ payload: z.object({}), lease: { milliseconds: leaseMs } }),
+      later,
+    }),
   });
 /**
  * Short leases are for testing expiry. Tests that must not lose a lease on a slow machine use
@@ -42,7 +45,7 @@ const createTestWorker = (
     only: ["work"],
     concurrency,
     handlers: { work },
-    pollIntervalMs: 20,
+    pollInterval: { milliseconds: 20 },
     instrumentation: fixture.spy.listener,
   });
 
@@ -92,7 +95,7 @@ describe("stop", () => {
     await worker.start();
     const [job] = await enqueue(1);
     await fixture.spy.next("job.started");
-    const stopping = worker.stop({ gracePeriodMs: 20_000 });
+    const stopping = worker.stop({ gracePeriod: { seconds: 20 } });
     const startedAt = performance.now();
     await waitUntil("two lease durations have passed", () => performance.now() - startedAt > 2_000);
     expect(await fixture.job(job?.id ?? 0)).toMatchObject({ status: "running", leaseVersion: 1 });
@@ -150,7 +153,10 @@ describe("stop", () => {
     await worker.start();
     await enqueue(2);
     for (const _ of [1, 2]) await fixture.spy.next("job.started");
-    expect(await worker.stop({ gracePeriodMs: 30 })).toEqual({ released: 0, abandoned: [] });
+    expect(await worker.stop({ gracePeriod: { milliseconds: 30 } })).toEqual({
+      released: 0,
+      abandoned: [],
+    });
     expect(reasons.map((reason) => isAttemptError(reason, "WORKER_STOPPING"))).toEqual([
       true,
       true,
@@ -171,7 +177,10 @@ describe("stop", () => {
     await worker.start();
     await enqueue(1);
     await fixture.spy.next("job.started");
-    expect(await worker.stop({ gracePeriodMs: 0 })).toEqual({ released: 0, abandoned: [] });
+    expect(await worker.stop({ gracePeriod: { seconds: 0 } })).toEqual({
+      released: 0,
+      abandoned: [],
+    });
     expect(await countByStatus()).toEqual([{ status: "done", attempts: 1, count: 1 }]);
   });
 
@@ -181,7 +190,7 @@ describe("stop", () => {
     await worker.start();
     const [job] = await enqueue(1);
     await fixture.spy.next("job.started");
-    const report = await worker.stop({ gracePeriodMs: 20 });
+    const report = await worker.stop({ gracePeriod: { milliseconds: 20 } });
     expect(report).toEqual({ released: 0, abandoned: [job?.id] });
     expect(await fixture.spy.next("worker.stopped")).toMatchObject({ abandoned: [job?.id] });
     expect(await countByStatus()).toEqual([{ status: "running", attempts: 1, count: 1 }]);
@@ -196,7 +205,10 @@ describe("stop", () => {
   test("stops only once if called repeatedly or concurrently", async () => {
     const worker = createTestWorker(() => {});
     await worker.start();
-    const [first, second] = await Promise.all([worker.stop(), worker.stop({ gracePeriodMs: 0 })]);
+    const [first, second] = await Promise.all([
+      worker.stop(),
+      worker.stop({ gracePeriod: { seconds: 0 } }),
+    ]);
     expect(first).toEqual({ released: 0, abandoned: [] });
     expect(second).toBe(first);
     expect(await worker.stop()).toEqual({ released: 0, abandoned: [] });
@@ -273,7 +285,7 @@ describe("stop", () => {
     // Advance the clock by exactly the documented limit: the grace period plus three seconds.
     vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "performance"] });
     onTestFinished(() => void vi.useRealTimers());
-    const stopped = worker.stop({ gracePeriodMs: 500 });
+    const stopped = worker.stop({ gracePeriod: { milliseconds: 500 } });
     await vi.advanceTimersByTimeAsync(500 + 3_000);
     expect((await stopped).abandoned).toEqual([job?.id]);
     vi.useRealTimers();

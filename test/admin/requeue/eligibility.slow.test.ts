@@ -255,7 +255,7 @@ describe("a failed child job whose parent still needs its result", () => {
   test("requeue returns 'busy' for the child while its parent is running", async () => {
     const shop = openShop(fixture, "a");
     const parent = await shop.run(({ step }) =>
-      step.jobs("effect", ["a", "b"], { delayMs: 3_600_000 }),
+      step.jobs("effect", ["a", "b"], { delay: { hours: 1 } }),
     );
     const id = await shop.idOf("a");
     await admin.runNow(fixture.db, id);
@@ -273,7 +273,7 @@ describe("a failed child job whose parent still needs its result", () => {
   test("a bulk requeue skips a cancelled parent's failed child until the parent itself is requeued", async () => {
     const shop = openShop(fixture, "charge");
     const parent = await shop.run(({ step }) =>
-      step.job("effect", "charge", { delayMs: 3_600_000 }),
+      step.job("effect", "charge", { delay: { hours: 1 } }),
     );
     await admin.cancel(fixture.db, parent);
     await admin.runNow(fixture.db, await shop.idOf("charge"));
@@ -367,7 +367,7 @@ describe("restarting a job with fromStart: true", () => {
     async ([name, status]) => {
       const shop = openShop(fixture);
       const parent = await shop.run(({ step }) =>
-        step.job(name as "effect", "charge", { delayMs: 3_600_000 }),
+        step.job(name as "effect", "charge", { delay: { hours: 1 } }),
       );
       await admin.cancel(fixture.db, parent);
       await admin.requeue(fixture.db, parent, { fromStart: true });

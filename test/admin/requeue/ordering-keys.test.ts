@@ -9,7 +9,7 @@ beforeAll(async () => {
 afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
-const LATER = { delayMs: 30 * 86_400_000 };
+const LATER = { delay: { milliseconds: 30 * 86_400_000 } };
 
 /** Runs a job during a simulated outage so that it fails, then clears the outage. */
 async function createFailedJob(shop: Shop, name: "holding" | "effect" | "numbered", input: string) {

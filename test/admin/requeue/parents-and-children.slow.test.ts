@@ -32,7 +32,7 @@ async function startTravelWorker() {
   const worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: {
       trip: ({ payload, step }) => step.job("flight", payload),

@@ -21,7 +21,7 @@ const createReportWorker = (handler: () => Promise<void>) =>
     queue,
     db: fixture.db,
     only: ["report"],
-    pollIntervalMs: 60_000,
+    pollInterval: { minutes: 1 },
     instrumentation: fixture.spy.listener,
     handlers: { report: handler },
   });

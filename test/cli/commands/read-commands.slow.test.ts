@@ -308,7 +308,7 @@ describe("the job command", () => {
       fixture.db,
       "report",
       { password: "x" },
-      { delayMs: 600_000 },
+      { delay: { minutes: 10 } },
     );
     const cause = { code: "ECONNREFUSED", name: "Error", message: "connect refused" };
     const error = {

@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/pglite";
-import { createQueue, defineJob, defineJobs, fixed, type PgDatabase } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, type PgDatabase } from "drizzle-queue";
 import { runHandler } from "drizzle-queue/testing";
 import { expect, test } from "vitest";
 import { z } from "zod";
@@ -15,7 +15,7 @@ const queue = createQueue({
   jobs: defineJobs({
     effect: defineJob({
       payload: z.object({ catches: z.boolean() }),
-      backoff: fixed({ delayMs: 10, jitter: 0 }),
+      backoff: { milliseconds: 10 },
     }),
   }),
 });

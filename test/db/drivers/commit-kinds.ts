@@ -39,7 +39,7 @@ export function testCommitKinds(open: () => Promise<AppDatabase>): void {
     const worker = createWorker({
       queue,
       db: app.db,
-      pollIntervalMs: 20,
+      pollInterval: { milliseconds: 20 },
       instrumentation: spy.listener,
       handlers: {
         single: ({ commit }) => handle(commit),

@@ -1,5 +1,5 @@
 import { eq, sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, FailJob, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, FailJob, SnoozeJob } from "drizzle-queue";
 import { queueJobs, queueProcessedKeys } from "drizzle-queue/schema";
 import { createWorker, type Worker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
@@ -14,9 +14,14 @@ const payloadSchema = z.object({ n: z.number() });
 const jobs = defineJobs({
   plain: defineJob({ payload: payloadSchema, result: z.object({ doubled: z.number() }) }),
   keyed: defineJob({ payload: payloadSchema, idempotencyKey: ({ n }) => `key ${n}` }),
-  flaky: defineJob({ payload: payloadSchema, backoff: fixed({ delayMs: 20 }), maxAttempts: 3 }),
-  held: defineJob({ payload: payloadSchema, leaseMs: 600 }),
-  slow: defineJob({ payload: payloadSchema, timeoutMs: 100, maxAttempts: 1, leaseMs: 1_000 }),
+  flaky: defineJob({ payload: payloadSchema, backoff: { milliseconds: 20 }, maxAttempts: 3 }),
+  held: defineJob({ payload: payloadSchema, lease: { milliseconds: 600 } }),
+  slow: defineJob({
+    payload: payloadSchema,
+    timeout: { milliseconds: 100 },
+    maxAttempts: 1,
+    lease: { seconds: 1 },
+  }),
 });
 
 describe.each(DRIVERS)("a worker on $driver", ({ open }) => {
@@ -30,7 +35,7 @@ describe.each(DRIVERS)("a worker on $driver", ({ open }) => {
   });
 
   afterEach(async () => {
-    await worker?.stop({ gracePeriodMs: 0 });
+    await worker?.stop({ gracePeriod: { seconds: 0 } });
     worker = undefined;
     await database.pool.query("truncate queue_jobs, queue_processed_keys, queue_workers");
   });
@@ -71,7 +76,7 @@ describe.each(DRIVERS)("a worker on $driver", ({ open }) => {
         db: app.db,
         only: ["keyed"],
         throughPooler,
-        pollIntervalMs: 50,
+        pollInterval: { milliseconds: 50 },
         handlers: {
           async keyed() {
             running += 1;
@@ -131,7 +136,7 @@ describe.each(DRIVERS)("a worker on $driver", ({ open }) => {
           if (payload.n === 1 && job.attempt < 3) throw new Error("not yet");
           if (payload.n === 2) throw new FailJob("never");
           if (payload.n === 3 && spy.all("job.snoozed").length === 0) {
-            throw new SnoozeJob({ delayMs: 20 });
+            throw new SnoozeJob({ delay: { milliseconds: 20 } });
           }
         },
       },
@@ -202,7 +207,7 @@ describe.each(DRIVERS)("a worker on $driver", ({ open }) => {
     worker = createWorker({
       queue,
       db: app.db,
-      pollIntervalMs: 60_000,
+      pollInterval: { minutes: 1 },
       only: ["plain"],
       handlers: { plain: ({ payload }) => ({ doubled: payload.n }) },
     });

@@ -46,7 +46,11 @@ describe("the drizzle-orm/postgres driver", () => {
   test("a worker is notified of a new job without polling, even after its sessions were terminated", async () => {
     const app = openApp();
     const spy = createEventSpy();
-    const worker = createWorker({ ...app, pollIntervalMs: 60_000, instrumentation: spy.listener });
+    const worker = createWorker({
+      ...app,
+      pollInterval: { minutes: 1 },
+      instrumentation: spy.listener,
+    });
     await worker.start();
     for (const text of ["first", "second"]) {
       await waitUntil("the worker is waiting for notifications", async () => {
@@ -68,7 +72,9 @@ describe("the drizzle-orm/postgres driver", () => {
   test("drains and admin queries work with non-default pool options", async () => {
     const app = openApp({ max: 1, pooler: true, int8: "bigint", temporal: "string" });
     const { id } = await queue.enqueueNow(app.db, "note", "drained");
-    expect(await createDrain({ ...app, maxDurationMs: 20_000 }).now()).toMatchObject({ done: 1 });
+    expect(await createDrain({ ...app, maxDuration: { seconds: 20 } }).now()).toMatchObject({
+      done: 1,
+    });
     expect(await createAdmin({ queue }).getJob(app.db, id)).toMatchObject({ id, status: "done" });
     const notes = await database.pool.query("select from notes where text = 'drained'");
     expect(notes.rowCount).toBe(1);

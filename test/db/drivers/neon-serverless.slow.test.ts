@@ -78,7 +78,7 @@ test("on Neon's WebSocket driver, a worker is notified, commits and survives a l
   const worker = createWorker({
     queue,
     db,
-    pollIntervalMs: 60_000,
+    pollInterval: { minutes: 1 },
     instrumentation: fixture.spy.listener,
     handlers: { work: ({ commit }) => commit(() => undefined) },
   });

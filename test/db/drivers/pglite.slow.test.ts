@@ -35,7 +35,7 @@ test("a worker processes jobs end to end on PGlite", {
   const worker = createWorker({
     queue,
     db,
-    pollIntervalMs: 60_000,
+    pollInterval: { minutes: 1 },
     handlers: {
       effect: ({ payload: { n }, commit }) =>
         commit(async (tx) => {

@@ -53,7 +53,7 @@ async function startWorker(options: object = {}, extras: { url?: string } = {}) 
   const worker = createWorker({
     queue,
     db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: {
       work: ({ commit }) =>

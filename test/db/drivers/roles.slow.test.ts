@@ -127,7 +127,7 @@ const ALL_DONE = {
 
 const runWithWorker = (db: Db) => async (count: number) => {
   const spy = createEventSpy();
-  const options = { queue, db, pollIntervalMs: 20, instrumentation: spy.listener };
+  const options = { queue, db, pollInterval: { milliseconds: 20 }, instrumentation: spy.listener };
   await using worker = createWorker({ ...options, handlers: createHandlers(db) });
   await worker.start();
   const countFinished = () => spy.all("job.done").length + spy.all("job.failed").length;
@@ -148,7 +148,12 @@ describe.each(DATABASES)("role switches on $driver", ({ open }) => {
   });
 
   test("in drainJobs(), a role set in a commit callback stays in effect only until COMMIT", async () => {
-    const options = { queue, db: app.db, handlers: createHandlers(app.db), timeoutMs: 25_000 };
+    const options = {
+      queue,
+      db: app.db,
+      handlers: createHandlers(app.db),
+      timeout: { seconds: 25 },
+    };
     expect(await runAllCombinations(app.db, () => drainJobs(options))).toEqual(ALL_DONE);
   });
 
@@ -202,7 +207,7 @@ describe.each(DATABASES)("role switches on $driver", ({ open }) => {
       plain: ({ commit }) =>
         commit((tx) => ROLE_SWITCHES["reset in finally"](tx, () => calls.send(tx))),
     });
-    await drainJobs({ queue, db, handlers, timeoutMs: 25_000 });
+    await drainJobs({ queue, db, handlers, timeout: { seconds: 25 } });
     expect(await queryRows(db, "select last_error as error from queue_jobs")).toEqual([
       { error: expect.stringMatching(PERMISSION_ERROR) },
     ]);

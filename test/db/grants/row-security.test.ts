@@ -36,7 +36,7 @@ const options = (db = drizzle(pool)) => ({ queue, db, handlers: { report: () => 
 const createTestWorker = (db?: Fixture["db"]) =>
   createWorker({
     ...options(db as never),
-    pollIntervalMs: 20,
+    pollInterval: { milliseconds: 20 },
     instrumentation: fixture.spy.listener,
   });
 const extractSql = (remedy: string): string => remedy.split("run: ")[1] ?? "";
@@ -46,9 +46,9 @@ test("workers throw TABLES_HIDDEN with a suggested fix if row-level security hid
   await using worker = createTestWorker();
   const error = await worker.start().catch((thrown: unknown) => thrown);
   expect(error).toMatchObject(expectedError);
-  await expect(createDrain({ ...options(), maxDurationMs: 20_000 }).now()).rejects.toMatchObject(
-    expectedError,
-  );
+  await expect(
+    createDrain({ ...options(), maxDuration: { seconds: 20 } }).now(),
+  ).rejects.toMatchObject(expectedError);
   await expect(drainJobs({ ...options() })).rejects.toMatchObject(expectedError);
   await fixture.rows(extractSql((error as Error).message));
   await worker.start();

@@ -27,7 +27,7 @@ test("workers, schedulers and drains wait for a database cold start without erro
       await using scheduler = createScheduler({ ...common, schedules });
       const drain = createTestDrain(
         { db: db as never, spy: fixture.spy },
-        { maxDurationMs: 50_000 },
+        { maxDuration: { seconds: 50 } },
       );
       await Promise.all([worker.start(), scheduler.start(), drain.now()]);
       await waitUntil("the job is done", async () => (await fixture.job(id))?.status === "done");

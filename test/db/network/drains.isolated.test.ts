@@ -54,7 +54,7 @@ describe.skipIf(!hasPgBouncer()).each(DRIVERS)(
           handlers,
           schedules,
           instrumentation,
-          maxDurationMs: 20_000,
+          maxDuration: { seconds: 20 },
         });
       });
       const items = Array.from({ length: 200 }, (_, n) => ({

@@ -83,7 +83,7 @@ test.each(DRIVERS)(
     const worker = createWorker({
       queue,
       db: app.db,
-      pollIntervalMs: 200,
+      pollInterval: { milliseconds: 200 },
       instrumentation: spy.listener,
       handlers: {
         work: ({ job: { id }, commit }) =>
@@ -93,7 +93,7 @@ test.each(DRIVERS)(
       },
     });
     await worker.start();
-    const { id } = await queue.enqueueNow(app.db, "work", {}, { delayMs: 1_000 });
+    const { id } = await queue.enqueueNow(app.db, "work", {}, { delay: { seconds: 1 } });
     await failOver(old, next);
     expect(await spy.next("server.read_only", undefined, 20_000)).toMatchObject({
       reason: "standby",

@@ -1,5 +1,5 @@
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
@@ -11,9 +11,9 @@ const queue = createQueue({
   jobs: defineJobs({
     work: defineJob({
       payload: z.object({}),
-      leaseMs: 1_000,
-      timeoutMs: null,
-      backoff: fixed({ delayMs: 0 }),
+      lease: { seconds: 1 },
+      timeout: null,
+      backoff: { seconds: 0 },
     }),
   }),
 });
@@ -104,7 +104,7 @@ test.each(cases)(
       queue,
       db: app.db,
       concurrency: 1,
-      pollIntervalMs: 50,
+      pollInterval: { milliseconds: 50 },
       instrumentation: fixture.spy.listener,
       handlers: {
         work: async ({ job, commit }) => {
@@ -125,7 +125,7 @@ test.each(cases)(
     const next = await queue.enqueueNow(fixture.db, "work", {});
     await fixture.spy.next("job.done", ({ jobId }) => jobId === next.id, 25_000);
     proxy.cut();
-    await worker.stop({ gracePeriodMs: 0 });
+    await worker.stop({ gracePeriod: { seconds: 0 } });
     await app.close();
     await proxy.close();
   },

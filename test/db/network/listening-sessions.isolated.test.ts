@@ -111,7 +111,7 @@ describe("a worker's LISTEN session", () => {
     const { id } = await suite.queue.enqueueNow(suite.fixture.db, "note", { n: 1 });
     expect((await suite.fixture.spy.next("job.started", undefined, 30_000)).jobId).toBe(id);
     expect(await suite.fixture.spy.next("connection.lost")).toMatchObject({ role: "listen" });
-    await worker.stop({ gracePeriodMs: 0 });
+    await worker.stop({ gracePeriod: { seconds: 0 } });
     await proxiedPool.end();
     await proxy.close();
   });

@@ -1,5 +1,5 @@
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, fixed, type TxOf } from "drizzle-queue";
+import { createQueue, defineJob, type TxOf } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
@@ -17,7 +17,7 @@ const CALLERS = ["commit", "batch", "step", "parent"] as const;
 type Caller = (typeof CALLERS)[number];
 
 const payload = z.object({});
-const job = defineJob({ payload, backoff: fixed({ delayMs: 0 }) });
+const job = defineJob({ payload, backoff: { seconds: 0 } });
 const child = defineJob({ payload, idempotencyKey: () => "only" });
 const queue = createQueue({ jobs: { commit: job, batch: job, step: job, parent: job, child } });
 

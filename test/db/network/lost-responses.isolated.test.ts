@@ -58,7 +58,7 @@ async function loseClaim(queue: typeof unlimitedQueue, reachesServer: boolean, u
   const worker = createWorker({
     queue,
     db: drizzle(pool),
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: { work: () => undefined },
   });
@@ -80,7 +80,7 @@ async function loseClaim(queue: typeof unlimitedQueue, reachesServer: boolean, u
   // Otherwise a statement that is delayed in the network could still run.
   await waitUntil("the lost session is terminated", async () => (await countSessions(role)) === 1);
   proxy.cut();
-  await worker.stop({ gracePeriodMs: 0 });
+  await worker.stop({ gracePeriod: { seconds: 0 } });
   await pool.end();
   await proxy.close();
   return fixture.job(id);

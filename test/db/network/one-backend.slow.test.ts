@@ -63,7 +63,7 @@ async function start(
   });
   const settings = {
     throughPooler: true,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
   };
   const worker = createWorker({ queue, db, handlers, isolationLevel, ...settings });

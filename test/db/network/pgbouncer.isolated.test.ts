@@ -1,5 +1,5 @@
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
@@ -13,8 +13,8 @@ const jobs = defineJobs({
   effect: defineJob({
     payload: z.object({ n: z.number() }),
     idempotencyKey: ({ n }) => String(n),
-    leaseMs: 9_000,
-    backoff: fixed({ delayMs: 50 }),
+    lease: { seconds: 9 },
+    backoff: { milliseconds: 50 },
   }),
 });
 
@@ -58,7 +58,7 @@ describe.skipIf(!hasPgBouncer()).each(DRIVERS)(
           db,
           throughPooler: true,
           concurrency: 4,
-          pollIntervalMs: 200,
+          pollInterval: { milliseconds: 200 },
           handlers: {
             async effect({ payload: { n }, job, commit, signal }) {
               if (n === 1 && job.attempt === 1) throw new Error("once");
@@ -100,7 +100,7 @@ describe.skipIf(!hasPgBouncer()).each(DRIVERS)(
         queue,
         db,
         throughPooler: true,
-        pollIntervalMs: 50,
+        pollInterval: { milliseconds: 50 },
         handlers: {
           async chat({ output, log, step, commit, job: { attempt } }) {
             await step.commit("first", () => output.write('a "b" \\ \0'));
@@ -140,11 +140,11 @@ describe.skipIf(!hasPgBouncer()).each(DRIVERS)(
         db,
         throughPooler: true,
         concurrency: 1,
-        pollIntervalMs: 50,
+        pollInterval: { milliseconds: 50 },
         handlers: {
           ask({ payload: tenant }) {
             if (tenant === "held" && shouldSnooze)
-              throw new SnoozeJob({ delayMs: HOUR_MS, throttle: "limitKey" });
+              throw new SnoozeJob({ delay: { milliseconds: HOUR_MS }, throttle: "limitKey" });
           },
         },
       });

@@ -86,7 +86,7 @@ const createTestWorker = (db: AppDatabase["db"], pollIntervalMs: number) =>
   createWorker({
     queue,
     db,
-    pollIntervalMs,
+    pollInterval: { milliseconds: pollIntervalMs },
     instrumentation: fixture.spy.listener,
     handlers: {
       effect: ({ payload: { n }, commit }) =>

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { sql } from "drizzle-orm";
 import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import { drizzle as drizzlePglite } from "drizzle-orm/pglite";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { checkJobs } from "drizzle-queue/admin";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
@@ -25,10 +25,10 @@ const queue = createQueue({
       payload: z.object({}),
       // The job fails if anything consumes an attempt.
       maxAttempts: 1,
-      backoff: fixed({ delayMs: 0 }),
+      backoff: { seconds: 0 },
     }),
     /** Like `work`, but its lease expires while the server is read-only. */
-    brief: defineJob({ payload: z.object({}), maxAttempts: 1, leaseMs: 1_000 }),
+    brief: defineJob({ payload: z.object({}), maxAttempts: 1, lease: { seconds: 1 } }),
   }),
 });
 
@@ -143,7 +143,7 @@ describe.each(DRIVERS)("a worker on $driver whose app has a single connection", 
         queue,
         db: app.db,
         only: ["work"],
-        pollIntervalMs: 200,
+        pollInterval: { milliseconds: 200 },
         instrumentation: spy.listener,
         handlers: {
           work: ({ job: { id }, commit }) =>
@@ -157,7 +157,7 @@ describe.each(DRIVERS)("a worker on $driver whose app has a single connection", 
       await spy.next("job.done");
       // This job becomes due after the server has turned read-only, and must not be claimed then.
       const { id: waiting } = await asAdmin((client) =>
-        queue.enqueueNow(drizzle(client), "work", {}, { delayMs: 1_000 }),
+        queue.enqueueNow(drizzle(client), "work", {}, { delay: { seconds: 1 } }),
       );
       await begin();
       await spy.next("server.read_only", undefined, 15_000);
@@ -188,7 +188,7 @@ const createTestWorker = (spy: EventSpy, db: NodePgDatabase, work: WorkHandler) 
     queue,
     db,
     only: ["work"],
-    pollIntervalMs: 200,
+    pollInterval: { milliseconds: 200 },
     instrumentation: spy.listener,
     handlers: { work },
   });
@@ -202,7 +202,7 @@ test("a job still completes if its lease expired while the server was read-only"
       queue,
       db,
       only: ["brief"],
-      pollIntervalMs: 100,
+      pollInterval: { milliseconds: 100 },
       instrumentation: spy.listener,
       handlers: { brief: () => gate.opened },
     }),
@@ -316,12 +316,12 @@ test("on PGlite, a worker pauses while the session is read-only", async () => {
     queue,
     db,
     only: ["work"],
-    pollIntervalMs: 200,
+    pollInterval: { milliseconds: 200 },
     instrumentation: spy.listener,
     handlers: { work: ({ commit }) => commit(async () => undefined) },
   });
   await worker.start();
-  const { id } = await queue.enqueueNow(db, "work", {}, { delayMs: 500 });
+  const { id } = await queue.enqueueNow(db, "work", {}, { delay: { milliseconds: 500 } });
   await client.exec("set default_transaction_read_only = on");
   expect(await spy.next("server.read_only")).toMatchObject({ reason: "setting" });
   await client.exec("set default_transaction_read_only = off");

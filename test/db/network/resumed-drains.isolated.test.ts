@@ -27,7 +27,7 @@ describe.each(DRIVERS)(
       });
       const drain = createTestDrain(
         { db: app.db as never, spy: fixture.spy },
-        { maxDurationMs: 40_000 },
+        { maxDuration: { seconds: 40 } },
       );
       await drain.now();
       const sleep = () => app.db.transaction((tx) => tx.execute(sql`select pg_sleep(0.1)`));

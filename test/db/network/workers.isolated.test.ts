@@ -15,7 +15,7 @@ import { spawnWorkerProcess } from "../../support/worker-process.js";
 import { bareJobs } from "./bare-jobs.js";
 
 const payload = z.object({ n: z.number() });
-const jobs = defineJobs({ note: defineJob({ payload, leaseMs: 1_500 }) });
+const jobs = defineJobs({ note: defineJob({ payload, lease: { milliseconds: 1_500 } }) });
 const noteJobs = (count: number) =>
   Array.from({ length: count }, (_, n) => ({ name: "note" as const, payload: { n } }));
 
@@ -26,7 +26,7 @@ beforeAll(async () => {
   fixture = await openFixture();
 });
 afterEach(async () => {
-  await Promise.all(workers.map((worker) => worker.stop({ gracePeriodMs: 0 })));
+  await Promise.all(workers.map((worker) => worker.stop({ gracePeriod: { seconds: 0 } })));
   workers = [];
   await fixture.clear();
 });
@@ -123,7 +123,7 @@ describe("a worker in a network partition", () => {
     proxy.resume();
     const { id } = await queue.enqueueNow(fixture.db, "note", { n: 1 });
     await spy.next("job.done", ({ jobId }) => jobId === id, 15_000);
-    await workers[0]?.stop({ gracePeriodMs: 0 });
+    await workers[0]?.stop({ gracePeriod: { seconds: 0 } });
     await pool.end();
   });
 });

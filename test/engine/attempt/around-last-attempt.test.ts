@@ -68,7 +68,7 @@ describe.each(Object.entries(CASES))(
       await using worker = createWorker({
         queue,
         db,
-        pollIntervalMs: 50,
+        pollInterval: { milliseconds: 50 },
         instrumentation: spy.listener,
         around: recordAttempts(attempts),
         handlers: { flow: fail, hurried: fail, child: fail, ordered: fail, retried: create() },

@@ -11,7 +11,7 @@ import { createGate, type Fixture, openFixture } from "../../support/fixture.js"
 
 const jobs = {
   plain: defineJob({ payload: z.void() }),
-  timed: defineJob({ payload: z.void(), timeoutMs: 50 }),
+  timed: defineJob({ payload: z.void(), timeout: { milliseconds: 50 } }),
 };
 const queue = createQueue({ jobs });
 type Handler = HandlerFor<typeof queue, "plain", Fixture["db"]>;
@@ -48,7 +48,7 @@ const runWithHook = (around: Around, plain: Handler, abort?: "LEASE_LOST" | "JOB
   });
 
 describe("run() in the around hook", () => {
-  const snooze = new SnoozeJob({ delayMs: 1 });
+  const snooze = new SnoozeJob({ delay: { milliseconds: 1 } });
   const code = (input: string) => expect.objectContaining({ code: input });
 
   test.for<[string, Handler, string, unknown, Parameters<typeof runWithHook>[2]?]>([
@@ -110,7 +110,7 @@ describe("run() in the around hook", () => {
     });
     await worker.start();
     await fixture.spy.next("job.failed");
-    await worker.stop({ gracePeriodMs: 0 });
+    await worker.stop({ gracePeriod: { seconds: 0 } });
     expect(observed).toEqual([
       ["timed", code("ATTEMPT_TIMED_OUT"), "running"],
       ["plain", { isDone: false }, "running"],
@@ -122,7 +122,9 @@ describe("run() in the around hook", () => {
     const gate = createGate();
     const observed: unknown[] = [];
     await using worker = createWorker({
-      queue: createQueue({ jobs: { plain: defineJob({ payload: z.void(), leaseMs: 1_000 }) } }),
+      queue: createQueue({
+        jobs: { plain: defineJob({ payload: z.void(), lease: { seconds: 1 } }) },
+      }),
       db: fixture.db,
       instrumentation: fixture.spy.listener,
       around: async (_, run) => {
@@ -191,7 +193,7 @@ describe("the around hook", () => {
     [
       "throws after a snooze",
       throwsAfter,
-      () => Promise.reject(new SnoozeJob({ delayMs: 1 })),
+      () => Promise.reject(new SnoozeJob({ delay: { milliseconds: 1 } })),
       { kind: "retry", error: HOOK_ERROR },
       1,
     ],
@@ -299,7 +301,7 @@ test.for([
     });
     await worker.start();
     await returned.opened;
-    await worker.stop({ gracePeriodMs: 0 });
+    await worker.stop({ gracePeriod: { seconds: 0 } });
     finishHook.open();
     expect(await fixture.job(id)).toMatchObject(end);
   },
@@ -316,7 +318,7 @@ test("a drain supports the around, beforeCommit and addInstrumentation options",
   await createDrain({
     queue: instrumentedQueue,
     db: fixture.db,
-    maxDurationMs: 20_000,
+    maxDuration: { seconds: 20 },
     addInstrumentation: addedSpy.listener,
     around: (_, run) => run({ mailer: "fake" }),
     beforeCommit: async (_, { job }) => observed.push(job.name),

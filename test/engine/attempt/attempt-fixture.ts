@@ -11,7 +11,11 @@ export const LEASE_MS = 30_000;
 
 /** A job that has just been claimed. */
 export const leaseJob = (job: Partial<ClaimedJob> = {}, leaseMs = LEASE_MS): LeasedJob =>
-  new LeasedJob(claimedJob(job), defineJob({ payload: z.object({}), leaseMs }), performance.now());
+  new LeasedJob(
+    claimedJob(job),
+    defineJob({ payload: z.object({}), lease: { milliseconds: leaseMs } }),
+    performance.now(),
+  );
 
 export const codedError = (code: string, message = code): Error =>
   Object.assign(new Error(message), { code });

@@ -13,7 +13,7 @@ import { createGate, type Fixture, openFixture } from "../../support/fixture.js"
 const queue = createQueue({
   jobs: defineJobs({
     plain: defineJob({ payload: z.void(), maxAttempts: 1 }),
-    timed: defineJob({ payload: z.void(), maxAttempts: 1, timeoutMs: 100 }),
+    timed: defineJob({ payload: z.void(), maxAttempts: 1, timeout: { milliseconds: 100 } }),
     many: defineJob({ payload: z.void() }),
   }),
 });
@@ -131,7 +131,9 @@ describe("deferred functions", () => {
       else await (id === cooperativeId ? waitForAbort(context) : hangForever());
     });
     for (let count = 0; count < 3; count += 1) await fixture.spy.next("job.started");
-    expect((await worker.stop({ gracePeriodMs: 0 })).abandoned).toEqual([ignoresAbortId]);
+    expect((await worker.stop({ gracePeriod: { seconds: 0 } })).abandoned).toEqual([
+      ignoresAbortId,
+    ]);
     expect(released).toEqual([cooperativeId, ignoresAbortId, hangingDeferId]);
     expect(await fixture.job(hangingDeferId)).toMatchObject({ status: "done" });
   });
@@ -162,7 +164,7 @@ describe("deferred functions", () => {
         });
         await commit(() => undefined);
       }),
-      maxDurationMs: 20_000,
+      maxDuration: { seconds: 20 },
     });
     expect(await drain.now()).toMatchObject({ done: 1 });
     expect(isReleased).toBe(true);

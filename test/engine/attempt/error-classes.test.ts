@@ -70,7 +70,7 @@ test("a step error replayed on a worker keeps its error class", async () => {
 
 test("in a drain, a stored step error is rethrown as an instance of its original class", async () => {
   const { id } = await queue.enqueueNow(fixture.db, "order", undefined);
-  await createDrain({ ...buildWorkerOptions(), maxDurationMs: 20_000 }).now();
+  await createDrain({ ...buildWorkerOptions(), maxDuration: { seconds: 20 } }).now();
   expect((await fixture.job(id))?.result).toEqual(EXPECTED_RESULT);
 });
 

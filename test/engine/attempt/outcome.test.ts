@@ -2,7 +2,6 @@ import { describe, expect, test } from "vitest";
 import { z } from "zod";
 import { SnoozeJob } from "../../../src/base/snooze-job.js";
 import { markFromOwnServer, markIfLostStatement } from "../../../src/db/errors/sql-errors.js";
-import { fixed } from "../../../src/define/backoff.js";
 import { defineJob } from "../../../src/define/define-job.js";
 import {
   classifyError,
@@ -17,7 +16,7 @@ import { codedError, errorWith, leaseJob } from "./attempt-fixture.js";
 const retryIfCalls: unknown[][] = [];
 const definition = defineJob({
   payload: z.object({}),
-  backoff: fixed({ delayMs: 700, jitter: 0 }),
+  backoff: { milliseconds: 700 },
   retryIf(error, attempt) {
     retryIfCalls.push([error, attempt]);
     if (error instanceof SyntaxError) throw new Error("cannot tell");
@@ -91,7 +90,7 @@ describe("FailJob and SnoozeJob", () => {
   });
 
   test("SnoozeJob snoozes the job even on its last attempt", () => {
-    const thrownError = new SnoozeJob({ delayMs: 90 });
+    const thrownError = new SnoozeJob({ delay: { milliseconds: 90 } });
     expect(classifyError(thrownError, createLeasedJob(3))).toEqual({ kind: "snooze", delayMs: 90 });
   });
 });
@@ -128,7 +127,12 @@ describe("AttemptError codes", () => {
     (code) => {
       const job = createLeasedJob();
       job.abort(code, "it ended.");
-      for (const thrown of [boom, new FailJob(), new SnoozeJob({ delayMs: 1 }), undefined])
+      for (const thrown of [
+        boom,
+        new FailJob(),
+        new SnoozeJob({ delay: { milliseconds: 1 } }),
+        undefined,
+      ])
         expect(classifyError(thrown, job)).toEqual(expected(code, job.abortReason));
     },
   );
@@ -192,9 +196,9 @@ test.for([
   ["queue", { kind: "snooze", throttle: "queue" }],
   ["limitKey", { kind: "retry", error: errorWith("but has no limitKey") }],
 ] as const)("a job without a limit key snoozes with throttle: %s", ([throttle, expected]) => {
-  expect(classifyError(new SnoozeJob({ delayMs: 1, throttle }), leaseJob())).toMatchObject(
-    expected,
-  );
+  expect(
+    classifyError(new SnoozeJob({ delay: { milliseconds: 1 }, throttle }), leaseJob()),
+  ).toMatchObject(expected);
 });
 
 const cause = new Error("b");

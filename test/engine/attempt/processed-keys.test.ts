@@ -1,5 +1,5 @@
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
@@ -11,7 +11,7 @@ const queue = createQueue({
       payload: z.object({ orderId: z.string() }),
       idempotencyKey: ({ orderId }) => orderId,
       maxAttempts: 2,
-      backoff: fixed({ delayMs: 0 }),
+      backoff: { seconds: 0 },
     }),
     plain: defineJob({ payload: z.object({}) }),
   }),
@@ -34,7 +34,7 @@ const createTestWorker = (charge: ChargeHandler, done: "keep" | 0 = "keep") =>
     queue,
     db: fixture.db,
     handlers: { charge, plain: () => {} },
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     retention: { done },
     instrumentation: fixture.spy.listener,
   });

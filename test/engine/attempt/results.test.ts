@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -38,7 +38,7 @@ const queue = createQueue({
       payload: z.object({ what: z.string() }),
       result: z.any(),
       maxAttempts: 2,
-      backoff: fixed({ delayMs: 0 }),
+      backoff: { seconds: 0 },
     }),
   }),
 });
@@ -54,7 +54,7 @@ const createTestWorker = () =>
   createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: {
       // The types forbid returning a value here, but plain JavaScript can.

@@ -1,12 +1,4 @@
-import {
-  createQueue,
-  defineJob,
-  defineJobs,
-  exponential,
-  FailJob,
-  fixed,
-  SnoozeJob,
-} from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, FailJob, SnoozeJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -15,13 +7,13 @@ import { type Fixture, forEveryJob, openFixture } from "../../support/fixture.js
 const payload = z.object({});
 const queue = createQueue({
   jobs: defineJobs({
-    quick: defineJob({ payload, maxAttempts: 3, backoff: fixed({ delayMs: 40, jitter: 0 }) }),
+    quick: defineJob({ payload, maxAttempts: 3, backoff: { milliseconds: 40 } }),
     growing: defineJob({
       payload,
-      backoff: exponential({ baseMs: 60_000, maxMs: 3_600_000, jitter: 0 }),
+      backoff: { base: { minutes: 1 }, max: { hours: 1 }, jitter: 0 },
     }),
     standard: defineJob({ payload }),
-    long: defineJob({ payload, maxAttempts: 12, backoff: fixed({ delayMs: 0 }) }),
+    long: defineJob({ payload, maxAttempts: 12, backoff: { seconds: 0 } }),
     picky: defineJob({
       payload,
       maxAttempts: 7,
@@ -63,7 +55,7 @@ const createTestWorker = (handler: (context: Context) => void) =>
     queue,
     db: fixture.db,
     handlers: forEveryJob(queue, handler),
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
   });
 
@@ -251,7 +243,7 @@ describe("FailJob, SnoozeJob and retry timing", () => {
     await using worker = createTestWorker(({ job }) => {
       starts += 1;
       expect(job.attempt).toBe(1);
-      if (starts <= 5) throw new SnoozeJob({ delayMs: 1 });
+      if (starts <= 5) throw new SnoozeJob({ delay: { milliseconds: 1 } });
     });
     await worker.start();
     const { id } = await queue.enqueueNow(fixture.db, "quick", {});
@@ -273,7 +265,7 @@ describe("FailJob, SnoozeJob and retry timing", () => {
       handlers: forEveryJob(queue, ({ job }: Context) => {
         if (job.attempt === 1) throw new Error("once");
       }),
-      pollIntervalMs: 3_600_000,
+      pollInterval: { hours: 1 },
       // Disables LISTEN, so no notification can wake the worker.
       throughPooler: true,
       instrumentation: fixture.spy.listener,
@@ -287,7 +279,7 @@ describe("FailJob, SnoozeJob and retry timing", () => {
 
   test("SnoozeJob makes the job due after its delay", async () => {
     await using worker = createTestWorker(() => {
-      throw new SnoozeJob({ delayMs: 90_000 });
+      throw new SnoozeJob({ delay: { seconds: 90 } });
     });
     await worker.start();
     const { id } = await queue.enqueueNow(fixture.db, "quick", {});

@@ -5,7 +5,6 @@ import {
   createQueue,
   defineJob,
   defineJobs,
-  fixed,
   type Instrumentation,
   isQueueError,
 } from "drizzle-queue";
@@ -24,7 +23,7 @@ const queue = createQueue({
       payload: z.object({ value: z.string() }),
       idempotencyKey: ({ value }) => value.length.toString(),
       maxAttempts: 2,
-      backoff: fixed({ delayMs: 0 }),
+      backoff: { seconds: 0 },
     }),
     result: defineJob({
       payload: z.object({ value: z.string() }),
@@ -80,7 +79,7 @@ test("keeps the parameters of a handler's failed query out of events and job row
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: recorded.listener,
     handlers: {
       insert: async ({ payload, job, commit }) => {
@@ -108,7 +107,7 @@ test("redacts the value in an invalid input syntax error from events and job row
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: recorded.listener,
     handlers: {
       insert: async ({ payload, job }) => {
@@ -177,7 +176,7 @@ test("the error for an invalid job result does not reveal the result's values", 
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: recorded.listener,
     handlers: {
       insert: () => {},
@@ -206,7 +205,7 @@ test("reports a lost connection without the database password", async () => {
   const worker = createWorker({
     queue,
     db: drizzle(pool),
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: recorded.listener,
     handlers: { insert: () => {}, result: () => ({ pages: 1, kind: "a" }) },
   });

@@ -1,5 +1,5 @@
 import { runInNewContext } from "node:vm";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
@@ -125,7 +125,7 @@ const queue = createQueue({
     throwing: defineJob({
       payload: z.object({ what: z.string() }),
       maxAttempts: 2,
-      backoff: fixed({ delayMs: 0 }),
+      backoff: { seconds: 0 },
     }),
   }),
 });
@@ -141,7 +141,7 @@ const createThrowingWorker = () =>
   createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: {
       throwing: ({ payload }) => {

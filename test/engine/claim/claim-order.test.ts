@@ -14,7 +14,7 @@ beforeAll(async () => {
   fixture = await openFixture();
 });
 afterEach(async () => {
-  await worker?.stop({ gracePeriodMs: 0 });
+  await worker?.stop({ gracePeriod: { seconds: 0 } });
   await fixture.clear();
 });
 afterAll(() => fixture.close());

@@ -15,7 +15,7 @@ beforeAll(async () => {
   fixture = await openFixture();
 });
 afterEach(async () => {
-  await worker?.stop({ gracePeriodMs: 0 });
+  await worker?.stop({ gracePeriod: { seconds: 0 } });
   await fixture.clear();
 });
 afterAll(() => fixture.close());
@@ -36,7 +36,7 @@ test("an idle worker starts delayed jobs when they are due, without polling", as
   worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: NEVER_MS,
+    pollInterval: { milliseconds: NEVER_MS },
     handlers: { note: () => undefined },
   });
   await worker.start();
@@ -45,7 +45,8 @@ test("an idle worker starts delayed jobs when they are due, without polling", as
     async () => (await fixture.rows("select from queue_workers where waiting")).length === 1,
   );
   const delays = Array.from({ length: 21 }, (_, n) => 1_500 + n * 97);
-  for (const delayMs of delays) await queue.enqueueNow(fixture.db, "note", {}, { delayMs });
+  for (const delayMs of delays)
+    await queue.enqueueNow(fixture.db, "note", {}, { delay: { milliseconds: delayMs } });
   await waitUntil("all jobs are done", () => spy.all("job.done").length === delays.length);
   const late = await readStartDelays();
   expect(late).toHaveLength(delays.length);
@@ -61,12 +62,12 @@ test("a new worker claims overdue jobs, then sleeps until the next job is due", 
     {},
     { runAt: new Date(Date.now() - 60_000) },
   );
-  const next = await queue.enqueueNow(fixture.db, "note", {}, { delayMs: 2_000 });
-  await queue.enqueueNow(fixture.db, "note", {}, { delayMs: 2_147_483_647 });
+  const next = await queue.enqueueNow(fixture.db, "note", {}, { delay: { seconds: 2 } });
+  await queue.enqueueNow(fixture.db, "note", {}, { delay: { milliseconds: 2_147_483_647 } });
   worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 3_600_000,
+    pollInterval: { hours: 1 },
     handlers: { note: () => undefined },
   });
   await worker.start();

@@ -1,6 +1,6 @@
 import { eq, relations } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, defineJobs, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { queueJobs } from "drizzle-queue/schema";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
@@ -20,7 +20,7 @@ const queue = createQueue({
     plain: defineJob({ payload }),
     keyed: defineJob({ payload, queue: "fair", limitKey: identity }),
     debounced: defineJob({ payload, orderingKey: identity, debounce }),
-    flow: defineJob({ payload, backoff: fixed({ delayMs: DAY_MS }) }),
+    flow: defineJob({ payload, backoff: { milliseconds: DAY_MS } }),
   }),
   messages: { approved: z.string() },
   limits: { fair: { perKey: { running: 1 } } },
@@ -42,7 +42,7 @@ async function start(flow: FlowHandler = noop) {
   const worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: { plain: noop, keyed: noop, debounced: noop, flow },
   });
@@ -182,14 +182,19 @@ describe("the waits_for column", () => {
     flow: FlowHandler,
   ])[] = [
     ["an error", "retry", 1, throwError],
-    ["a snooze", "snooze", 3_652, () => Promise.reject(new SnoozeJob({ delayMs: 3_652 * DAY_MS }))],
+    [
+      "a snooze",
+      "snooze",
+      3_652,
+      () => Promise.reject(new SnoozeJob({ delay: { milliseconds: 3_652 * DAY_MS } })),
+    ],
     ["a sleep", "sleep", 3_652, ({ step }) => step.sleep("nap", TEN_YEARS)],
     [
       "a step's backoff",
       "retry",
       2,
       ({ step }) =>
-        step("call", throwError, { maxAttempts: 2, backoff: fixed({ delayMs: 2 * DAY_MS }) }),
+        step("call", throwError, { maxAttempts: 2, backoff: { milliseconds: 2 * DAY_MS } }),
     ],
     [
       "a wait with a timeout",

@@ -73,7 +73,7 @@ test("a worker with no free slots sends no claims, even though jobs are due", as
     queue,
     db: drizzle(pool),
     concurrency: 2,
-    pollIntervalMs,
+    pollInterval: { milliseconds: pollIntervalMs },
     instrumentation: fixture.spy.listener,
     handlers: { note: () => gate.opened },
   });

@@ -18,7 +18,7 @@ beforeAll(async () => {
   fixture = await openFixture();
 });
 afterEach(async () => {
-  await Promise.all(workers.map((worker) => worker.stop({ gracePeriodMs: 0 })));
+  await Promise.all(workers.map((worker) => worker.stop({ gracePeriod: { seconds: 0 } })));
   workers = [];
   await fixture.clear();
 });
@@ -154,7 +154,7 @@ describe("schema names and table prefixes with special characters", () => {
     }
   });
   afterEach(async () => {
-    await Promise.all(workers.map((worker) => worker.stop({ gracePeriodMs: 0 })));
+    await Promise.all(workers.map((worker) => worker.stop({ gracePeriod: { seconds: 0 } })));
     await fixture.rows(`drop schema "${tableOptions.schema}" cascade`);
   });
 
@@ -201,7 +201,7 @@ describe("schema names and table prefixes with special characters", () => {
       createWorker({
         queue,
         db,
-        pollIntervalMs: 60_000,
+        pollInterval: { minutes: 1 },
         handlers: { note: ({ commit }) => commit(() => undefined) },
       }),
     );

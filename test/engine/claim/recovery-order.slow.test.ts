@@ -56,7 +56,7 @@ test.for(cases)(
       queue,
       db: fixture.db,
       concurrency: SLOTS,
-      pollIntervalMs: 200,
+      pollInterval: { milliseconds: 200 },
       handlers: {
         note: async ({ payload: { kind } }) => {
           started.push(kind);

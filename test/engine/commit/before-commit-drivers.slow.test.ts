@@ -72,7 +72,7 @@ async function runAllCommitKinds(db: Db) {
   for (const name of ["plain", "steps", "batch"])
     for (const tenant of ["ada", "ben"])
       await queue.enqueueNow(db, name as "plain", {}, { context: { tenant } });
-  await drainJobs({ ...buildWorkerOptions(db), timeoutMs: 25_000 });
+  await drainJobs({ ...buildWorkerOptions(db), timeout: { seconds: 25 } });
   return {
     errors: await queryRows(db, "select last_error from queue_jobs where status <> 'done'"),
     notes: await queryRows(
@@ -132,7 +132,7 @@ describe.each(DATABASES)("beforeCommit on $driver", ({ open }) => {
     const { failed } = await drainJobs({
       ...buildWorkerOptions(app.db),
       beforeCommit,
-      timeoutMs: 25_000,
+      timeout: { seconds: 25 },
     });
     expect(failed).toMatchObject([{ error: { message: "no such tenant" } }]);
   });

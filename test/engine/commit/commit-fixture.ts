@@ -1,5 +1,5 @@
 import { bigint, integer, pgTable } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../../support/fixture.js";
@@ -16,15 +16,15 @@ const createReportQueue = (leaseMs: number) =>
       report: defineJob({
         payload: z.object({ reportId: z.string() }),
         idempotencyKey: ({ reportId }) => reportId,
-        leaseMs,
+        lease: { milliseconds: leaseMs },
         maxAttempts: 3,
-        backoff: fixed({ delayMs: 20 }),
+        backoff: { milliseconds: 20 },
       }),
       measure: defineJob({
         payload: z.object({}),
         result: z.object({ pages: z.number().int() }),
         maxAttempts: 2,
-        backoff: fixed({ delayMs: 0 }),
+        backoff: { seconds: 0 },
       }),
       email: defineJob({ payload: z.object({ reportId: z.string() }), queue: "emails" }),
     }),
@@ -60,6 +60,6 @@ export const createCommitWorker = (
     db,
     only: ["report", "measure"],
     handlers: { report: () => {}, measure: () => ({ pages: 0 }), ...handlers },
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
   });

@@ -33,7 +33,11 @@ const queue = createQueue({ jobs });
 type Handler = HandlerFor<typeof queue, "work", typeof db>;
 type Tx = Pick<typeof db, "execute">;
 
-const shared = () => ({ db, pollIntervalMs: 50, instrumentation: fixture.spy.listener });
+const shared = () => ({
+  db,
+  pollInterval: { milliseconds: 50 },
+  instrumentation: fixture.spy.listener,
+});
 const start = (work: Handler, ownQueue = queue, ownDb = db): Promise<void> =>
   createWorker({ ...shared(), db: ownDb, queue: ownQueue, handlers: { work } }).start();
 const readBalance = async (tx: Tx = db): Promise<number> =>
@@ -138,7 +142,7 @@ test("a write to the job's row just after the snapshot uses no attempt", async (
   expect([begun, await readBalance()]).toEqual([2, 1]);
 });
 
-const shortLease = { work: defineJob({ ...options, leaseMs: 1_500 }) };
+const shortLease = { work: defineJob({ ...options, lease: { milliseconds: 1_500 } }) };
 
 /** Keeps the transaction busy until the stored lease has been over for `margin`. */
 const outlastLease = (tx: Tx, margin = "0.3 s"): Promise<unknown> =>

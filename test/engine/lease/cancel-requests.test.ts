@@ -1,11 +1,4 @@
-import {
-  createQueue,
-  defineJob,
-  defineJobs,
-  fixed,
-  isAttemptError,
-  SnoozeJob,
-} from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, isAttemptError, SnoozeJob } from "drizzle-queue";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -13,13 +6,13 @@ import { createGate, type Fixture, openFixture } from "../../support/fixture.js"
 import { skipTime } from "../../support/timing.js";
 
 const payload = z.object({});
-const backoff = fixed({ delayMs: 0 });
+const backoff = { seconds: 0 };
 const queue = createQueue({
   jobs: defineJobs({
-    watched: defineJob({ payload, leaseMs: 90_000, backoff }),
+    watched: defineJob({ payload, lease: { seconds: 90 }, backoff }),
     /** The job finishes before its first lease renewal. */
-    brief: defineJob({ payload, leaseMs: 600_000, backoff }),
-    last: defineJob({ payload, leaseMs: 600_000, maxAttempts: 1 }),
+    brief: defineJob({ payload, lease: { minutes: 10 }, backoff }),
+    last: defineJob({ payload, lease: { minutes: 10 }, maxAttempts: 1 }),
   }),
 });
 type Handlers = {
@@ -38,7 +31,7 @@ const createTestWorker = (handlers: Handlers, throughPooler = false) =>
     queue,
     db: fixture.db,
     throughPooler,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: { watched: () => {}, brief: () => {}, last: () => {}, ...handlers },
   });
@@ -94,7 +87,7 @@ describe("a request to cancel a running job", () => {
 
   test.each([
     ["its attempt errors", () => Promise.reject(new Error("no luck"))],
-    ["it is snoozed", () => Promise.reject(new SnoozeJob({ delayMs: 0 }))],
+    ["it is snoozed", () => Promise.reject(new SnoozeJob({ delay: { seconds: 0 } }))],
   ])(
     "cancels the job instead of rerunning it if %s before the request is noticed",
     async (_, end) => {
@@ -153,7 +146,7 @@ describe("a request to cancel a running job", () => {
     const { id } = await queue.enqueueNow(fixture.db, "brief", {});
     await fixture.spy.next("job.started");
     await requestCancel(id);
-    await worker.stop({ gracePeriodMs: 0 });
+    await worker.stop({ gracePeriod: { seconds: 0 } });
     expect(await fixture.job(id)).toMatchObject({ status: "cancelled", outcome: "cancelled" });
     expect(fixture.spy.all("job.cancelled")).toHaveLength(1);
     expect(fixture.spy.all("job.released")).toEqual([]);

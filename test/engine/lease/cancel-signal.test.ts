@@ -9,7 +9,7 @@ import { type Fixture, openFixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 /** The lease is long enough that no test reaches a renewal. */
-const longLeaseOptions = { payload: z.object({ chat: z.string() }), leaseMs: 3_600_000 };
+const longLeaseOptions = { payload: z.object({ chat: z.string() }), lease: { hours: 1 } };
 const queue = createQueue({
   jobs: defineJobs({
     answer: defineJob({ ...longLeaseOptions, tags: ({ chat }) => ({ chat }) }),
@@ -70,7 +70,7 @@ test.each([
     ...options(),
     concurrency: 2,
     throughPooler: pooled,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
   });
   const other = await queue.enqueueNow(fixture.db, "answer", { chat: "b" });
   let next = await queue.enqueueNow(fixture.db, "answer", { chat: "a" });
@@ -85,14 +85,14 @@ test.each([
     }
     expect(await fixture.job(other.id)).toMatchObject({ status: "running" });
   } finally {
-    await worker.stop({ gracePeriodMs: 0 });
+    await worker.stop({ gracePeriod: { seconds: 0 } });
   }
 });
 
 test("a handler in a drain is aborted by admin.cancel and by cancelsRunning", async () => {
   const answer = await queue.enqueueNow(fixture.db, "answer", { chat: "a" });
   const older = await queue.enqueueNow(fixture.db, "latest", { chat: "a" });
-  const drained = createDrain({ ...options(), maxDurationMs: 60_000 }).now();
+  const drained = createDrain({ ...options(), maxDuration: { minutes: 1 } }).now();
   await waitUntil("both jobs are running", async () => fixture.spy.all("job.started").length === 2);
   await admin.cancel(fixture.db, answer.id);
   await expectCancelled(answer.id);

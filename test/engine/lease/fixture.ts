@@ -41,7 +41,9 @@ export function simulateWorker({ definition, feature = {}, ...overrides }: Simul
   const wake = vi.fn<() => void>();
   const renew = vi.fn<typeof renewLeases>(async () => new Map());
   const context = createTestContext({
-    jobs: { report: { ...defineJob({ payload: z.object({}), leaseMs: 9_000 }), ...definition } },
+    jobs: {
+      report: { ...defineJob({ payload: z.object({}), lease: { seconds: 9 } }), ...definition },
+    },
     emit: (event) => void events.push(event),
     ...overrides,
     loops: { wake, ...overrides.loops },

@@ -11,7 +11,7 @@ import { createTcpProxy } from "../../support/tcp-proxy.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 const queue = createQueue({
-  jobs: defineJobs({ work: defineJob({ payload: z.object({}), leaseMs: 1_000 }) }),
+  jobs: defineJobs({ work: defineJob({ payload: z.object({}), lease: { seconds: 1 } }) }),
 });
 const withLongLease = createQueue({
   jobs: defineJobs({ work: defineJob({ payload: z.object({}) }) }),
@@ -33,7 +33,7 @@ const createTestWorker = (work: WorkHandler, spy = fixture.spy, db = fixture.db,
   createWorker({
     queue: served,
     db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: spy.listener,
     handlers: { work },
   });
@@ -91,7 +91,7 @@ test("a worker that cannot renew aborts its handler before another worker takes 
   proxy.intercept(undefined);
   for (const each of proxy.connections) if (each.isDedicated()) each.cut();
   // Either worker may claim the job again. Both cases count as a new attempt.
-  await partitionedWorker.stop({ gracePeriodMs: 0 });
+  await partitionedWorker.stop({ gracePeriod: { seconds: 0 } });
   await waitUntil("the job is done", async () => (await fixture.job(id))?.status === "done");
   const job = await fixture.job(id);
   expect(job?.startedMs).toBeGreaterThanOrEqual(abortedAt - 50);

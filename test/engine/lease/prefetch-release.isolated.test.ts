@@ -24,7 +24,7 @@ const countLeasedJobs = () =>
 test("releases prefetched jobs to other workers when long handlers fill every slot", async () => {
   const { db, spy } = fixture;
   const gate = createGate();
-  const options = { queue, db, concurrency: 4, pollIntervalMs: 500 };
+  const options = { queue, db, concurrency: 4, pollInterval: { milliseconds: 500 } };
   // The four long jobs fill the slots while the prefetch is still sized for short jobs.
   await db.transaction((tx) =>
     queue.enqueueMany(tx, [

@@ -1,5 +1,5 @@
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import {
   type BatchHandlerFor,
@@ -15,7 +15,7 @@ import { deliverMessages, pruneSteps } from "../../../src/features/steps/sql/wak
 import { createEventSpy } from "../../support/events.js";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 
-const job = { payload: z.string(), backoff: fixed({ delayMs: 0 }) };
+const job = { payload: z.string(), backoff: { seconds: 0 } };
 const queue = createQueue({
   jobs: defineJobs({
     pay: defineJob({ ...job, result: z.string().optional() }),
@@ -27,7 +27,7 @@ type PayHandler =
   | HandlerFor<typeof queue, "pay", Fixture["db"]>
   | BatchHandlerFor<typeof queue, "pay", Fixture["db"]>;
 const admin = createAdmin({ queue });
-const IN_ONE_HOUR = { delayMs: 3_600_000 };
+const IN_ONE_HOUR = { delay: { hours: 1 } };
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -57,11 +57,14 @@ async function start(pay: PayHandler, settings: WorkerSettings = {}) {
     db: fixture.db,
     handlers: { pay, keyed: ({ payload }) => `of ${payload}` },
     instrumentation: spy.listener,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     ...settings,
   });
   await worker.start();
-  return { spy, [Symbol.asyncDispose]: async () => void (await worker.stop({ gracePeriodMs: 0 })) };
+  return {
+    spy,
+    [Symbol.asyncDispose]: async () => void (await worker.stop({ gracePeriod: { seconds: 0 } })),
+  };
 }
 
 describe("a handler still running after a database restore", () => {
@@ -222,7 +225,9 @@ describe("a job that reuses the id of a deleted job", () => {
 
     const duplicate = await queue.enqueueNow(fixture.db, "keyed", "a");
     expect(duplicate.id).toBe(other);
-    expect(await queue.waitForJob(fixture.db, duplicate, { timeoutMs: 5_000 })).toMatchObject({
+    expect(
+      await queue.waitForJob(fixture.db, duplicate, { timeout: { seconds: 5 } }),
+    ).toMatchObject({
       status: "done",
       result: "of a",
     });

@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, defineJobs, fixed, isAttemptError } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, isAttemptError } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
@@ -14,10 +14,10 @@ const createTimeoutQueue = (timeoutMs: number, delayMs: number) =>
     jobs: defineJobs({
       slow: defineJob({
         payload,
-        leaseMs: 2_000,
-        timeoutMs,
+        lease: { seconds: 2 },
+        timeout: { milliseconds: timeoutMs },
         maxAttempts: 3,
-        backoff: fixed({ delayMs, jitter: 0 }),
+        backoff: { milliseconds: delayMs },
       }),
       normal: defineJob({ payload }),
     }),
@@ -41,7 +41,7 @@ const neverResolves = new Promise<void>(() => {});
 const baseOptions = () => ({
   queue,
   db: fixture.db,
-  pollIntervalMs: 50,
+  pollInterval: { milliseconds: 50 },
   instrumentation: fixture.spy.listener,
 });
 
@@ -149,7 +149,7 @@ test("frees the slots of hung handlers, and stop() still returns", async () => {
 
   expect((await fixture.spy.next("handler.stuck")).stuck).toBe(1);
   expect((await fixture.spy.next("handler.stuck")).stuck).toBe(2);
-  const report = await worker.stop({ gracePeriodMs: 50 });
+  const report = await worker.stop({ gracePeriod: { milliseconds: 50 } });
   expect([...report.abandoned].sort((a, b) => a - b)).toEqual(stuckIds);
   expect(
     await fixture.rows("select status, count(*)::int from queue_jobs group by 1 order by 1"),
@@ -225,5 +225,5 @@ test("stop() lists an abandoned job once even if two of its attempts are stuck",
   await worker.start();
   const { id } = await queue.enqueueNow(fixture.db, "slow", {});
   await fixture.spy.next("job.started", ({ attempt }) => attempt === 2);
-  expect((await worker.stop({ gracePeriodMs: 0 })).abandoned).toEqual([id]);
+  expect((await worker.stop({ gracePeriod: { seconds: 0 } })).abandoned).toEqual([id]);
 });

@@ -38,7 +38,7 @@ const finishJobs = (name: string, outcome: string, ago = "40 days"): Promise<unk
 
 /** Runs one drain, as a new process would, and counts the rows that are left. */
 async function drainAndCountRows(retention: Retention = {}): Promise<unknown> {
-  await createTestDrain(fixture, { retention, maxDurationMs: 60_000 }).now();
+  await createTestDrain(fixture, { retention, maxDuration: { minutes: 1 } }).now();
   const [counts] = await fixture.rows(`select (select count(*)::int from queue_jobs) as jobs,
     (select count(*)::int from queue_steps) as steps, (select count(*)::int from queue_output) as output`);
   return counts;

@@ -30,7 +30,7 @@ const createDeletingWorker = (plain: HandlerFor<typeof queue, "plain", Fixture["
     db: fixture.db,
     concurrency: 50,
     retention: { done: 0 },
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: {
       plain,

@@ -25,7 +25,7 @@ const startWorker = async () => {
     queue,
     db: fixture.db,
     retention: { done: 0 },
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: { plain: () => undefined, keyed: () => undefined },
   });

@@ -6,7 +6,7 @@ import { createGate, type Fixture, openFixture } from "../../support/fixture.js"
 import { waitUntil } from "../../support/wait-until.js";
 
 const queue = createQueue({
-  jobs: defineJobs({ work: defineJob({ payload: z.object({}), leaseMs: 10_000 }) }),
+  jobs: defineJobs({ work: defineJob({ payload: z.object({}), lease: { seconds: 10 } }) }),
 });
 
 let fixture: Fixture;
@@ -39,7 +39,7 @@ const createTestWorker = (work: () => void | Promise<void>) =>
   createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: { work },
   });

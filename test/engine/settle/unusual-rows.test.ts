@@ -7,7 +7,7 @@ import { type Fixture, openFixture } from "../../support/fixture.js";
 const queue = createQueue({
   jobs: defineJobs({
     // The fraction is deliberate: the SQL only accepts whole milliseconds.
-    work: defineJob({ payload: z.object({ n: z.number() }), leaseMs: 20_000.5 }),
+    work: defineJob({ payload: z.object({ n: z.number() }), lease: { milliseconds: 20_000.5 } }),
   }),
 });
 
@@ -28,7 +28,7 @@ const createTestWorker = () =>
     queue,
     db: fixture.db,
     handlers: { work: () => {} },
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
   });
 

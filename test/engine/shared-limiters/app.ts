@@ -56,7 +56,7 @@ export async function runForEachTenant(
     only: [name, "mail"],
     handlers: { [name]: handler, mail: () => undefined } as never,
     around: ({ context }, run) => requests.run(context, run),
-    pollIntervalMs: 20,
+    pollInterval: { milliseconds: 20 },
     instrumentation: spy.listener,
     ...options,
   });

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, FailJob, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, FailJob, SnoozeJob } from "drizzle-queue";
 import { createAdmin, type JobActivity } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
@@ -6,7 +6,7 @@ import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 
-const backoff = fixed({ delayMs: 0 });
+const backoff = { seconds: 0 };
 const payload = z.object({});
 const queue = createQueue({
   jobs: defineJobs({
@@ -18,7 +18,7 @@ const queue = createQueue({
     sleeps: defineJob({ payload }),
     falters: defineJob({ payload, backoff }),
     breaks: defineJob({ payload }),
-    hangs: defineJob({ payload, backoff, timeoutMs: 50, maxAttempts: 1 }),
+    hangs: defineJob({ payload, backoff, timeout: { milliseconds: 50 }, maxAttempts: 1 }),
   }),
 });
 const admin = createAdmin({ queue });
@@ -36,7 +36,7 @@ const start = async (db = fixture.db) => {
   const worker = createWorker({
     queue,
     db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: {
       returns: () => undefined,
@@ -50,7 +50,8 @@ const start = async (db = fixture.db) => {
         throw new FailJob("never");
       },
       snoozes: ({ job }) => {
-        if (Date.now() - Number(job.createdAt) < 100) throw new SnoozeJob({ delayMs: 100 });
+        if (Date.now() - Number(job.createdAt) < 100)
+          throw new SnoozeJob({ delay: { milliseconds: 100 } });
       },
       sleeps: async ({ step }) => {
         await step.sleep("nap", { seconds: 0.1 });
@@ -95,7 +96,7 @@ test("a worker's statistics count attempts as done, failed or retried", async ()
     await fixture.spy.next("job.failed", ({ jobName }) => jobName === name);
   }
   // Counts are only written when the minute ends or the worker stops.
-  await worker.stop({ gracePeriodMs: 0 });
+  await worker.stop({ gracePeriod: { seconds: 0 } });
   expect(await countsByName()).toEqual({
     returns: [1, 0, 0],
     commits: [1, 0, 0],
@@ -116,7 +117,7 @@ test("a job with steps records one duration, from its first step until it finish
   );
   await admin.runNow(fixture.db, id);
   const { durationMs } = await fixture.spy.next("job.done");
-  await worker.stop({ gracePeriodMs: 0 });
+  await worker.stop({ gracePeriod: { seconds: 0 } });
   const [activity] = await admin.activity(fixture.db, { period: "week" });
   expect(activity).toMatchObject({ done: 1, retried: 1 });
   expect(durationMs / 86_400_000).toBeCloseTo(1, 2);
@@ -141,7 +142,7 @@ test.each([{ fromStart: true }, { from: "second" }])(
     isBroken = false;
     await admin.requeue(fixture.db, id, options);
     const { durationMs } = await fixture.spy.next("job.done");
-    await worker.stop({ gracePeriodMs: 0 });
+    await worker.stop({ gracePeriod: { seconds: 0 } });
     const [activity] = await admin.activity(fixture.db, { period: "week" });
     expect(durationMs).toBeLessThan(3_600_000);
     expect(activity?.tookMs?.p99).toBeLessThan(3_600_000);
@@ -157,7 +158,7 @@ test("records how long due jobs waited and how long their handlers ran", async (
   const worker = await start();
   await fixture.spy.next("job.failed");
   const elapsedMs = performance.now() - startMs;
-  await worker.stop({ gracePeriodMs: 0 });
+  await worker.stop({ gracePeriod: { seconds: 0 } });
   const [{ waitedMs, tookMs } = { waitedMs: null, tookMs: null }] = await admin.activity(
     fixture.db,
     {

@@ -247,7 +247,7 @@ describe("individual jobs in a batch", () => {
         calls.push(jobs);
         if (jobs.length > 1) {
           jobs[0]?.reject(new FailJob("No text."));
-          jobs[1]?.reject(new SnoozeJob({ delayMs: 60_000 }));
+          jobs[1]?.reject(new SnoozeJob({ delay: { minutes: 1 } }));
           jobs[2]?.reject(new Error("busy"));
         }
         await commit((tx, leased) =>
@@ -416,7 +416,7 @@ describe("failed batches", () => {
     await using worker = createTestWorker({
       embed: ({ jobs }) => {
         sizes.push(jobs.length);
-        if (sizes.length === 1) throw new SnoozeJob({ delayMs: 50 });
+        if (sizes.length === 1) throw new SnoozeJob({ delay: { milliseconds: 50 } });
       },
     });
     await enqueue(fixture, "embed", 4);

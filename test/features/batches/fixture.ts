@@ -1,5 +1,5 @@
 import { integer, pgTable, text } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { type BatchHandlerFor, createWorker, type WorkerSettings } from "drizzle-queue/worker";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../../support/fixture.js";
@@ -11,19 +11,24 @@ const payload = z.object({ n: z.int() });
 
 export const queue = createQueue({
   jobs: defineJobs({
-    embed: defineJob({ payload, maxAttempts: 3, backoff: fixed({ delayMs: 20 }), leaseMs: 2_000 }),
+    embed: defineJob({
+      payload,
+      maxAttempts: 3,
+      backoff: { milliseconds: 20 },
+      lease: { seconds: 2 },
+    }),
     keyed: defineJob({
       payload,
       idempotencyKey: ({ n }) => `k${n}`,
-      backoff: fixed({ delayMs: 20 }),
+      backoff: { milliseconds: 20 },
     }),
     measure: defineJob({
       payload,
       result: z.object({ size: z.int() }),
       maxAttempts: 2,
-      backoff: fixed({ delayMs: 20 }),
+      backoff: { milliseconds: 20 },
     }),
-    brief: defineJob({ payload, timeoutMs: 200, backoff: fixed({ delayMs: 20 }) }),
+    brief: defineJob({ payload, timeout: { milliseconds: 200 }, backoff: { milliseconds: 20 } }),
     limited: defineJob({ payload, queue: "limited" }),
     single: defineJob({ payload }),
   }),
@@ -60,7 +65,7 @@ export const createBatchWorker = (
     queue,
     db: fixture.db,
     concurrency: 1,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: {
       embed: noopHandler,

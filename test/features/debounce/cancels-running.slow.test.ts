@@ -1,7 +1,7 @@
 import { once } from "node:events";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
-import { cancelledJob, createQueue, defineJob, defineJobs, fixed, keepLatest } from "drizzle-queue";
+import { cancelledJob, createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker, defineHandlers, type WorkerSettings } from "drizzle-queue/worker";
@@ -19,8 +19,8 @@ const queue = createQueue({
       payload,
       orderingKey,
       debounce: { cancelsRunning: true },
-      backoff: fixed({ delayMs: 3_600_000 }),
-      leaseMs: 1_500,
+      backoff: { hours: 1 },
+      lease: { milliseconds: 1_500 },
       whenCancelled: "undo",
     }),
     other: defineJob({ payload, orderingKey }),
@@ -30,7 +30,7 @@ const queue = createQueue({
   messages: { go: z.object({}) },
 });
 const admin = createAdmin({ queue });
-const NO_POLL = { pollIntervalMs: 3_600_000 };
+const NO_POLL = { pollInterval: { hours: 1 } };
 /** Settings for a worker that neither listens nor polls, so it does not notice a newer job. */
 const NO_POLL_OR_LISTEN = { ...NO_POLL, throughPooler: true };
 
@@ -93,7 +93,7 @@ async function start(settings: WorkerSettings) {
   return {
     async [Symbol.asyncDispose]() {
       gate.open();
-      await worker.stop({ gracePeriodMs: 1_000 });
+      await worker.stop({ gracePeriod: { seconds: 1 } });
     },
   };
 }
@@ -141,7 +141,7 @@ const enqueueNewer = (tx: Tx) => queue.enqueue(tx, "answer", { text: "new" });
 
 test.for([
   ["a notification", NO_POLL],
-  ["a poll", { pollIntervalMs: 20, throughPooler: true }],
+  ["a poll", { pollInterval: { milliseconds: 20 }, throughPooler: true }],
 ] as const)("%s aborts the signal of the older job, and the newer one runs", async ([, how]) => {
   const old = await enqueue("old", "listens");
   await using _worker = await start(how);
@@ -198,7 +198,7 @@ describe("a debounced job whose replacement is enqueued but not yet committed", 
     const old = await enqueue("old", "listens");
     await fixture.rows("update queue_jobs set lease_version = 1");
     const open = await openEnqueue(enqueueNewer);
-    await using _ = await start({ pollIntervalMs: 20 });
+    await using _ = await start({ pollInterval: { milliseconds: 20 } });
     await fixture.spy.next("leases.renewed", ({ count }) => count === 1);
     await open.end("commits");
     await waitForStatus(old, "cancelled");
@@ -247,7 +247,7 @@ test.for(["listens", "sleep"])(
   "the whenCancelled job receives isReplaced: false after admin.cancel (handler: %s)",
   async (does) => {
     const old = await enqueue("old", does);
-    await using _ = await start({ pollIntervalMs: 20 });
+    await using _ = await start({ pollInterval: { milliseconds: 20 } });
     await waitForLog("old starts");
     if (does === "sleep") await waitForStatus(old, "queued");
     await admin.cancel(fixture.db, old.id);
@@ -258,7 +258,7 @@ test.for(["listens", "sleep"])(
 
 test("a cancelled job that is still running is marked as replaced when a newer job is enqueued", async () => {
   const old = await enqueue("old", "ignores");
-  await using _ = await start({ pollIntervalMs: 20 });
+  await using _ = await start({ pollInterval: { milliseconds: 20 } });
   await waitForLog("old starts");
   await admin.cancel(fixture.db, old.id);
   await enqueue("new");
@@ -287,9 +287,9 @@ test("rejects cancelsRunning with a batch handler, with incomplete delays or as 
     "has cancelsRunning",
   );
   // @ts-expect-error
-  expect(() => keepLatest({ cancelsRunning: true, delayMs: 5 })).toThrow("maxDelayMs");
+  expect(() => ({ cancelsRunning: true, delay: { milliseconds: 5 } })).toThrow("maxDelayMs");
   // @ts-expect-error
-  expect(() => keepLatest({ cancelsRunning: false })).toThrow("delayMs");
+  expect(() => ({ cancelsRunning: false })).toThrow("delayMs");
   // @ts-expect-error
-  expect(() => keepLatest({ cancelsRunning: "yes" })).toThrow("cancelsRunning");
+  expect(() => ({ cancelsRunning: "yes" })).toThrow("cancelsRunning");
 });

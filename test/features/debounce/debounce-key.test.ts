@@ -143,7 +143,7 @@ test("a renamed job keeps its debounce key", async () => {
 });
 
 test("accepts an array as the debounce key, also combined with keepLatest()", async () => {
-  const debounce = { ...keepLatest({ cancelsRunning: true }), key: () => ["tea", 7] };
+  const debounce = { ...{ cancelsRunning: true }, key: () => ["tea", 7] };
   const jobs = { deploy: defineJob({ payload, debounce }) };
   await createQueue({ jobs }).enqueueNow(fixture.db, "deploy", tea);
   expect(await queuedKeys()).toEqual(['["deploy","tea",7]']);

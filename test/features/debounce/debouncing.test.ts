@@ -62,7 +62,7 @@ const secondsUntilDue = async (): Promise<readonly number[]> =>
 describe("enqueueing a debounced job", () => {
   test("replaces the payload and options of the queued job", async () => {
     const first = await enqueueIndex(1);
-    const second = await enqueueIndex(2, { priority: 1, maxAttempts: 3, delayMs: 40_000 });
+    const second = await enqueueIndex(2, { priority: 1, maxAttempts: 3, delay: { seconds: 40 } });
     expect(first).toMatchObject({ created: true, status: "queued" });
     expect(second).toEqual({ ...first, created: false });
     expect(await fixture.rows("select payload, priority, max_attempts from queue_jobs")).toEqual([
@@ -215,7 +215,7 @@ describe("the due time of a debounced job", () => {
       queue,
       db: fixture.db,
       only: ["index"],
-      pollIntervalMs: 20_000,
+      pollInterval: { seconds: 20 },
       instrumentation: fixture.spy.listener,
       handlers: { index: () => undefined },
     });
@@ -224,7 +224,7 @@ describe("the due time of a debounced job", () => {
       const rows = await fixture.rows("select from queue_workers where waiting");
       return rows.length === 1;
     });
-    await enqueueIndex(2, { delayMs: 0 });
+    await enqueueIndex(2, { delay: { seconds: 0 } });
     expect(await fixture.spy.next("job.done")).toMatchObject({ jobId: id });
   });
 });

@@ -29,7 +29,7 @@ async function runScenario(db: AppDatabase["db"], throughPooler = false) {
     queue,
     db,
     throughPooler,
-    pollIntervalMs: 100,
+    pollInterval: { milliseconds: 100 },
     instrumentation: spy.listener,
     handlers: {
       sync: ({ commit }) => commit(() => undefined),

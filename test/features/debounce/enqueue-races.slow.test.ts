@@ -25,7 +25,7 @@ test.each(DATABASES)(
     await using worker = createWorker({
       queue,
       db,
-      pollIntervalMs: 100,
+      pollInterval: { milliseconds: 100 },
       handlers: { soon: ({ payload: { product, version } }) => void last.set(product, version) },
     });
     await worker.start();

@@ -34,7 +34,7 @@ async function startOldJob() {
   const worker = createWorker({
     queue,
     db,
-    pollIntervalMs: 3_600_000,
+    pollInterval: { hours: 1 },
     throughPooler: true,
     instrumentation: fixture.spy.listener,
     handlers: {

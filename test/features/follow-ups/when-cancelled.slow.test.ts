@@ -5,7 +5,6 @@ import {
   defineJob,
   defineJobs,
   FailJob,
-  fixed,
   type PayloadOutput,
 } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
@@ -31,11 +30,11 @@ const payload = z.string();
 const result = z.unknown();
 /** Uses the payload's prefix as the ordering key: "ada: fee" has the key "ada". */
 const orderingKey = (text: string): string | null => /^(\w+):/.exec(text)?.[1] ?? null;
-const settings = { payload, result, orderingKey, backoff: fixed({ delayMs: 60_000 }) };
+const settings = { payload, result, orderingKey, backoff: { minutes: 1 } };
 const queue = createQueue({
   jobs: defineJobs({
     trip: defineJob({ ...settings, earlierNames: ["tour"], whenCancelled: "undo" }),
-    quick: defineJob({ ...settings, leaseMs: 1_500, whenCancelled: "undo" }),
+    quick: defineJob({ ...settings, lease: { milliseconds: 1_500 }, whenCancelled: "undo" }),
     plain: defineJob(settings),
     keyed: defineJob({ ...settings, idempotencyKey: (text) => text }),
     undo: defineJob({ payload: cancelledJob(payload), queue: "undoing" }),
@@ -177,7 +176,9 @@ describe("whenCancelled", () => {
         select 'default', 'trip', '"many"', now() + interval '1 day' from generate_series(1, 90) returning id::int`,
     );
     const ids = rows.map(({ id }) => id);
-    const workers = await Promise.all([1, 2, 3].map(() => start({ pollIntervalMs: 20 })));
+    const workers = await Promise.all(
+      [1, 2, 3].map(() => start({ pollInterval: { milliseconds: 20 } })),
+    );
     await admin.cancelMany(fixture.db, ids);
     await waitUntil("all follow-ups have run", () => undone.length >= ids.length);
     await Promise.all(workers.map((worker) => worker.stop()));
@@ -192,7 +193,7 @@ describe("whenCancelled", () => {
       await step.job("plain", "flight", { as: "flight" });
       await Promise.all([
         step.jobs("plain", ["sleeps"], { as: "tours" }),
-        step.job("quick", "car", { as: "car", delayMs: 60_000 }),
+        step.job("quick", "car", { as: "car", delay: { minutes: 1 } }),
       ]);
     };
     const id = await enqueue("parent");
@@ -282,7 +283,7 @@ describe("whenCancelled", () => {
         queue: previousQueue,
         db: fixture.db,
         handlers: { trip: () => undefined },
-        maxDurationMs: 20_000,
+        maxDuration: { seconds: 20 },
         retention: { done: "journal", cancelled: { days: 1e-9 } },
       }).now();
     await prune();
@@ -385,7 +386,13 @@ test.each([
     const pool = new pg.Pool({ connectionString: proxy.url });
     const { listener: instrumentation } = fixture.spy;
     const db = drizzle(pool);
-    const worker = createWorker({ queue, db, handlers, instrumentation, pollIntervalMs: 20 });
+    const worker = createWorker({
+      queue,
+      db,
+      handlers,
+      instrumentation,
+      pollInterval: { milliseconds: 20 },
+    });
     await worker.start();
     await waitUntil("the follow-up is enqueued", async () => isCut && (await countFollowUps()) > 0);
     await worker.stop();
@@ -413,7 +420,7 @@ test("a running job's whenCancelled job waits for the handler to return, and inc
     await charged.opened;
   };
   const ids = [await enqueue("plain", "quick"), await enqueue("runs", "quick")];
-  const worker = await start({ pollIntervalMs: 60_000 });
+  const worker = await start({ pollInterval: { minutes: 1 } });
   await stepStarted.opened;
   await admin.cancelMany(fixture.db, ids);
   await aborted.opened;
@@ -434,7 +441,7 @@ test("a running job's whenCancelled job waits for the handler to return, and inc
 
 test("a drain enqueues a cancelled job's whenCancelled job even if nothing else is due", async () => {
   const id = await enqueue("sleeps");
-  const run = createDrain({ queue, db: fixture.db, handlers, maxDurationMs: 20_000 });
+  const run = createDrain({ queue, db: fixture.db, handlers, maxDuration: { seconds: 20 } });
   await run.now();
   await admin.cancel(fixture.db, id);
   expect(await run.now()).toMatchObject({ done: 1, nextDueAt: null });
@@ -442,7 +449,7 @@ test("a drain enqueues a cancelled job's whenCancelled job even if nothing else 
 });
 
 test("cancel sends a notification only if the job has whenCancelled", async () => {
-  const later = { delayMs: 86_400_000 };
+  const later = { delay: { days: 1 } };
   const plain = await queue.enqueueNow(fixture.db, "plain", "later", later);
   const trip = await queue.enqueueNow(fixture.db, "trip", "later", later);
   await using _worker = await start();
@@ -491,7 +498,7 @@ test("the query for cancelled jobs does not read jobs that need no whenCancelled
 });
 
 test("cancelling a job wakes a worker that has stopped polling", async () => {
-  const { id } = await queue.enqueueNow(fixture.db, "trip", "later", { delayMs: 86_400_000 });
+  const { id } = await queue.enqueueNow(fixture.db, "trip", "later", { delay: { days: 1 } });
   // The command must end before the worker's next poll, so build it first and await a long rest.
   await getCliPath();
   const worker = await start({ letDatabaseSleep: { seconds: 30 } });

@@ -5,7 +5,6 @@ import {
   defineJobs,
   FailJob,
   failedJob,
-  fixed,
   type PayloadOutput,
 } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
@@ -16,11 +15,16 @@ import { z } from "zod";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 
 const charge = z.object({ order: z.string(), cents: z.number().default(100) });
-const backoff = fixed({ delayMs: 0 });
+const backoff = { seconds: 0 };
 const queue = createQueue({
   jobs: defineJobs({
     charge: defineJob({ payload: charge, maxAttempts: 2, backoff, whenFailed: "chargeFailed" }),
-    slow: defineJob({ payload: charge, maxAttempts: 1, timeoutMs: 50, whenFailed: "chargeFailed" }),
+    slow: defineJob({
+      payload: charge,
+      maxAttempts: 1,
+      timeout: { milliseconds: 50 },
+      whenFailed: "chargeFailed",
+    }),
     chargeFailed: defineJob({
       payload: failedJob(charge),
       queue: "failures",
@@ -61,7 +65,7 @@ const start = async (
   const worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     ...settings,
     handlers: {
@@ -230,7 +234,7 @@ test("a failed whenFailed job can have its own whenFailed job, with idempotency 
     throw new Error("nobody at home");
   };
   await queue.enqueueNow(fixture.db, "charge", { order: "a" });
-  await using _ = await start({ pollIntervalMs: 60_000 }, { chargeFailed });
+  await using _ = await start({ pollInterval: { minutes: 1 } }, { chargeFailed });
   const alert = await waitForDone("alert");
   await queue.enqueueNow(fixture.db, "charge", { order: "b" });
   // The idempotency key is taken, so the existing alert job is returned.

@@ -36,7 +36,7 @@ describe("a worker with letDatabaseSleep", () => {
       suite.fixture.db,
       "note",
       { n: 1 },
-      { delayMs: 4_000 },
+      { delay: { seconds: 4 } },
     );
     expect(await suite.fixture.spy.next("worker.awake")).toMatchObject({ by: "notification" });
     const { forMs } = await suite.fixture.spy.next("worker.resting");
@@ -129,7 +129,7 @@ describe("a worker with letDatabaseSleep", () => {
   test("unblocks an ordered job at the next wake-up if its predecessor was deleted manually", async () => {
     const [ahead, behind] = await suite.fixture.db.transaction((tx) =>
       suite.otherProcess.enqueueMany(tx, [
-        { name: "ordered", payload: { n: 1 }, options: { delayMs: 60_000 } },
+        { name: "ordered", payload: { n: 1 }, options: { delay: { minutes: 1 } } },
         { name: "ordered", payload: { n: 2 } },
       ]),
     );

@@ -20,7 +20,7 @@ test.each(DATABASES)(
       db,
       handlers,
       retention: { done: "journal" },
-      maxDurationMs: 20_000,
+      maxDuration: { seconds: 20 },
     }).now();
     const filter = { name: "note", before: new Date("2200-01-01"), limit: 1 };
     const page = await admin.listJournal(db, filter);

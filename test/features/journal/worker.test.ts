@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, FailJob, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, FailJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { queueJournal } from "drizzle-queue/schema";
@@ -14,7 +14,7 @@ import { waitUntil } from "../../support/wait-until.js";
 
 const payload = z.object({ line: z.string().optional() });
 const orderingKey = ({ line }: z.output<typeof payload>) => line ?? null;
-const job = defineJob({ payload, orderingKey, backoff: fixed({ delayMs: 0 }) });
+const job = defineJob({ payload, orderingKey, backoff: { seconds: 0 } });
 const measured = defineJob({ payload, orderingKey, result: z.number() });
 const queue = createQueue({
   jobs: defineJobs({
@@ -64,7 +64,7 @@ const workerOptions = (retention: Retention) => ({
  * Returns the worker's id.
  */
 async function runWorker(count: number, maxRemaining: number): Promise<string> {
-  await using worker = createWorker({ ...workerOptions({}), pollIntervalMs: 50 });
+  await using worker = createWorker({ ...workerOptions({}), pollInterval: { milliseconds: 50 } });
   await worker.start();
   await waitUntil(
     "all jobs have finished",
@@ -79,7 +79,7 @@ async function runWorker(count: number, maxRemaining: number): Promise<string> {
 
 /** A drain prunes once before it ends. */
 const drain = (retention: Retention = {}) =>
-  createDrain({ ...workerOptions(retention), maxDurationMs: 25_000 }).now();
+  createDrain({ ...workerOptions(retention), maxDuration: { seconds: 25 } }).now();
 const entries = () => fixture.db.select().from(queueJournal).orderBy(queueJournal.id);
 const remainingJobs = () => fixture.rows("select name, status from queue_jobs order by id");
 

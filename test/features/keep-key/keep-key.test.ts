@@ -68,7 +68,13 @@ const drain = () => drainJobs({ queue, db: fixture.db, handlers, runsScheduled: 
 
 async function start(retention: Retention) {
   const instrumentation = fixture.spy.listener;
-  const options = { queue, db: fixture.db, handlers, instrumentation, pollIntervalMs: 20 };
+  const options = {
+    queue,
+    db: fixture.db,
+    handlers,
+    instrumentation,
+    pollInterval: { milliseconds: 20 },
+  };
   const worker = createWorker({ ...options, retention });
   await worker.start();
   return { [Symbol.asyncDispose]: async () => void (await worker.stop()) };

@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, defineJobs, failedJob, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, failedJob, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
@@ -22,7 +22,7 @@ const payload = z.object({ tenant: z.string(), doc: z.number().default(0) });
 const limitKey = ({ tenant }: z.output<typeof payload>) => tenant;
 const sync = { payload, queue: "sync", limitKey };
 const jobs = defineJobs({
-  sync: defineJob({ ...sync, backoff: fixed({ delayMs: 50 }), whenFailed: "report" }),
+  sync: defineJob({ ...sync, backoff: { milliseconds: 50 }, whenFailed: "report" }),
   inOrder: defineJob({ ...sync, orderingKey: ({ doc }) => `doc ${doc}` }),
   latest: defineJob({
     ...sync,
@@ -71,7 +71,7 @@ async function startWorkers(count: number, handlers: Partial<Handlers> = {}, pol
     createWorker({
       queue,
       db: fixture.db,
-      pollIntervalMs,
+      pollInterval: { milliseconds: pollIntervalMs },
       instrumentation: fixture.spy.listener,
       handlers: { ...defaults, ...handlers } as Handlers,
     }),
@@ -168,7 +168,7 @@ test("a job waiting for a retry, a snooze or a step does not count against the p
   const workers = await startWorkers(1, {
     async sync({ payload: { doc }, step }) {
       if (doc === 0) await step.sleep("nap", { minutes: 1 });
-      if (doc === 1 && isFirst(1)) throw new SnoozeJob({ delayMs: 60_000 });
+      if (doc === 1 && isFirst(1)) throw new SnoozeJob({ delay: { minutes: 1 } });
       if (doc === 2 && isFirst(2)) throw new Error("again");
     },
   });
@@ -244,7 +244,7 @@ test("explainJob names the running jobs that fill a key's limit, and the job sta
 
 test("drainJobs runs all jobs of a limit key, regardless of the limit", async () => {
   await fixture.db.transaction((tx) => queue.enqueueMany(tx, tenantJobs("acme", 5)));
-  await queue.enqueueNow(fixture.db, "sync", { tenant: "acme" }, { delayMs: 3_600_000 });
+  await queue.enqueueNow(fixture.db, "sync", { tenant: "acme" }, { delay: { hours: 1 } });
   const noop = () => undefined;
   const { done } = await drainJobs({
     queue,
@@ -283,7 +283,7 @@ test("promptly runs jobs enqueued by a process that has no per-key limit configu
   await unlimitedQueue.enqueueNow(fixture.db, "note", { tenant: "older than the worker" });
   const workers = await startWorkers(1, {}, 600_000);
   await waitForAllDone();
-  for (const options of [{}, { delayMs: 100 }, { runAt: new Date("2020-01-01") }]) {
+  for (const options of [{}, { delay: { milliseconds: 100 } }, { runAt: new Date("2020-01-01") }]) {
     await unlimitedQueue.enqueueNow(fixture.db, "note", { tenant: "none" }, options);
     await waitForAllDone();
   }

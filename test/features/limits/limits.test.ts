@@ -44,13 +44,14 @@ async function startWorkers(
     createWorker({
       queue,
       db: fixture.db,
-      pollIntervalMs,
+      pollInterval: { milliseconds: pollIntervalMs },
       instrumentation: fixture.spy.listener,
       handlers: { call: async () => call?.(), note: () => undefined },
     }),
   );
   for (const worker of workers) await worker.start();
-  const stop = () => Promise.all(workers.map((worker) => worker.stop({ gracePeriodMs: 1_000 })));
+  const stop = () =>
+    Promise.all(workers.map((worker) => worker.stop({ gracePeriod: { seconds: 1 } })));
   // Stop the workers even if the test fails, or they would claim the next test's jobs.
   onTestFinished(async () => void (await stop()));
   return { stop };

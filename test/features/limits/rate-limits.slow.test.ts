@@ -47,7 +47,7 @@ async function startBusyWorker(
     queue,
     db: fixture.db,
     concurrency: 1,
-    pollIntervalMs: 20,
+    pollInterval: { milliseconds: 20 },
     instrumentation: fixture.spy.listener,
     handlers: {
       call: isBatch ? { batch: { max: 5 }, run: ({ jobs }) => jobs.forEach(call) } : call,
@@ -86,7 +86,7 @@ test.for([
     await using other = createWorker({
       queue,
       db: fixture.db,
-      pollIntervalMs: 20,
+      pollInterval: { milliseconds: 20 },
       only: ["call"],
       handlers: { call },
     });

@@ -48,7 +48,7 @@ async function start(handlers: Partial<Handlers>, app = queue, concurrency = 4):
     queue: app,
     db: fixture.db,
     concurrency,
-    pollIntervalMs: 60_000,
+    pollInterval: { minutes: 1 },
     instrumentation: fixture.spy.listener,
     handlers: { ...noopHandlers, ...handlers } as Handlers,
   });
@@ -109,7 +109,7 @@ describe("per-key rate limits", () => {
       db: fixture.db,
       handlers: noopHandlers,
     };
-    const drain = createDrain({ ...options, maxDurationMs: 25_000 });
+    const drain = createDrain({ ...options, maxDuration: { seconds: 25 } });
     const { nextDueAt } = await drain.now();
     expect(Math.round((Number(nextDueAt) - Date.now()) / 60_000)).toBe(60);
     expect(await count("status = 'done'")).toBe(30);
@@ -131,7 +131,7 @@ describe("per-key rate limits", () => {
       db: fixture.db,
       handlers: noopHandlers,
     };
-    await createDrain({ ...options, maxDurationMs: 25_000 }).now();
+    await createDrain({ ...options, maxDuration: { seconds: 25 } }).now();
     expect(await count("status = 'done'")).toBe(1);
     expect(await fixture.job(Number(older))).toMatchObject({ status: "done" });
   });
@@ -155,7 +155,7 @@ describe("setLimit", () => {
       queue: plain,
       db: fixture.db,
       handlers: noopHandlers,
-      maxDurationMs: 25_000,
+      maxDuration: { seconds: 25 },
     }).now();
     expect(await fixture.rows("select fair_key from queue_jobs where status <> 'done'")).toEqual([
       { fair_key: "a" },
@@ -253,7 +253,7 @@ describe("setLimit", () => {
 
 describe("throttles set by SnoozeJob", () => {
   const throwThrottle = (throttle: "limitKey" | "queue", delayMs = HOUR_MS): never => {
-    throw new SnoozeJob({ delayMs, throttle });
+    throw new SnoozeJob({ delay: { milliseconds: delayMs }, throttle });
   };
 
   test("throttling an unlimited queue also delays its prefetched jobs until the throttle ends", async () => {

@@ -6,10 +6,15 @@ import { z } from "zod";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 
 const payload = z.object({ n: z.number() });
-const settings = { payload, orderingKey: () => "one", leaseMs: 900, maxAttempts: 1 };
+const settings = {
+  payload,
+  orderingKey: () => "one",
+  lease: { milliseconds: 900 },
+  maxAttempts: 1,
+};
 const jobs = defineJobs({
-  timed: defineJob({ ...settings, timeoutMs: 100 }),
-  untimed: defineJob({ ...settings, timeoutMs: null }),
+  timed: defineJob({ ...settings, timeout: { milliseconds: 100 } }),
+  untimed: defineJob({ ...settings, timeout: null }),
 });
 const queue = createQueue({ jobs });
 const admin = createAdmin({ queue });

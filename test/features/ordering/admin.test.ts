@@ -31,7 +31,7 @@ describe("admin operations on ordered jobs", () => {
     const log = createRunLog(({ n }) => (n === 0 ? gate.opened : Promise.resolve()));
     const admin = createAdmin({ queue });
     const { id } = await suite.fixture.db.transaction((tx) =>
-      queue.enqueue(tx, "move", { account: "a", n: 1 }, { delayMs: 3_600_000 }),
+      queue.enqueue(tx, "move", { account: "a", n: 1 }, { delay: { hours: 1 } }),
     );
     await suite.move("a", 2);
     await using worker = suite.createWorker(log.handlers);
@@ -73,7 +73,7 @@ describe("drainJobs with ordering keys", () => {
     const log = createRunLog(() => pause(5));
     for (let n = 0; n < 5; n += 1) await suite.move("a", n);
     await suite.fixture.db.transaction((tx) =>
-      queue.enqueue(tx, "move", { account: "b", n: 1 }, { delayMs: 60_000 }),
+      queue.enqueue(tx, "move", { account: "b", n: 1 }, { delay: { minutes: 1 } }),
     );
     await suite.move("b", 2);
     const drain = { queue, db: suite.fixture.db, handlers: log.handlers, concurrency: 4 };
@@ -87,7 +87,7 @@ describe("drainJobs with ordering keys", () => {
   test("returns if the remaining jobs are blocked by a delayed job", async () => {
     const log = createRunLog();
     await suite.fixture.db.transaction((tx) =>
-      queue.enqueue(tx, "move", { account: "b", n: 1 }, { delayMs: 60_000 }),
+      queue.enqueue(tx, "move", { account: "b", n: 1 }, { delay: { minutes: 1 } }),
     );
     await suite.move("b", 2);
     await drainJobs({ queue, db: suite.fixture.db, handlers: log.handlers });

@@ -65,7 +65,7 @@ export function useOrderingFixture() {
       createWorker({
         queue,
         db: fixture.db,
-        pollIntervalMs,
+        pollInterval: { milliseconds: pollIntervalMs },
         instrumentation: fixture.spy.listener,
         handlers,
       }),

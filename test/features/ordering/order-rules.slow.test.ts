@@ -30,7 +30,7 @@ const reasons = async (id: number) =>
 const workerOptions = () => ({
   queue,
   db: fixture.db,
-  pollIntervalMs: 20,
+  pollInterval: { milliseconds: 20 },
   instrumentation: fixture.spy.listener,
 });
 

@@ -119,7 +119,7 @@ describe("ordering keys", () => {
 
   test("later jobs wait for a delayed job, regardless of their own due time and priority", async () => {
     const log = createRunLog();
-    await suite.move("a", 1, { delayMs: 700 });
+    await suite.move("a", 1, { delay: { milliseconds: 700 } });
     await suite.move("a", 2);
     await suite.move("a", 3, { priority: 0 });
     await suite.move("b", 4);

@@ -47,7 +47,7 @@ async function setUpWorker(
     queue,
     db: drizzle(pool),
     concurrency: 1,
-    pollIntervalMs: NEVER_MS,
+    pollInterval: { milliseconds: NEVER_MS },
     instrumentation: suite.fixture.spy.listener,
     handlers: {
       async job({ payload }) {
@@ -109,7 +109,7 @@ test("when a batch finishes, the next jobs of its ordering keys run as one full 
     queue: BY_ACCOUNT,
     db: suite.fixture.db,
     concurrency: 1,
-    pollIntervalMs: NEVER_MS,
+    pollInterval: { milliseconds: NEVER_MS },
     instrumentation: suite.fixture.spy.listener,
     handlers: {
       move: {

@@ -6,7 +6,6 @@ import {
   defineJob,
   defineJobs,
   FailJob,
-  fixed,
   type LogLine,
   type TxOf,
 } from "drizzle-queue";
@@ -34,7 +33,7 @@ import { openPglite } from "../../support/pglite.js";
 import { SEED } from "../../support/seed.js";
 import { waitUntil } from "../../support/wait-until.js";
 
-const settings = { payload: z.void(), backoff: fixed({ delayMs: 0 }), maxAttempts: 3 };
+const settings = { payload: z.void(), backoff: { seconds: 0 }, maxAttempts: 3 };
 const queue = createQueue({
   jobs: defineJobs({ tell: defineJob({ ...settings, output: z.string() }) }),
 });
@@ -405,7 +404,7 @@ test("step.restart trims old log lines even if the restarting run logs nothing",
   await using worker = createWorker({
     queue: logOnlyQueue,
     db: fixture.db,
-    pollIntervalMs: 20,
+    pollInterval: { milliseconds: 20 },
     handlers: {
       async note({ log, step }) {
         await step("poll", () => {
@@ -578,7 +577,7 @@ test("after random crashes and errors, only the output of successful attempts re
     queue: retryingQueue,
     db: fixture.db,
     concurrency: 20,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: {
       async tell({ output, step, commit, job }) {

@@ -3,7 +3,6 @@ import {
   defineJob,
   defineJobs,
   FailJob,
-  fixed,
   type Progress,
   type TxOf,
 } from "drizzle-queue";
@@ -15,7 +14,7 @@ import { createGate, type Fixture, openFixture } from "../../support/fixture.js"
 import { waitUntil } from "../../support/wait-until.js";
 
 const queue = createQueue({
-  jobs: defineJobs({ load: defineJob({ payload: z.void(), backoff: fixed({ delayMs: 0 }) }) }),
+  jobs: defineJobs({ load: defineJob({ payload: z.void(), backoff: { seconds: 0 } }) }),
 });
 const admin = createAdmin({ queue });
 

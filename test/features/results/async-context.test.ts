@@ -138,7 +138,7 @@ describe("callers that share a pool", () => {
 
 test("waitForJob works without Node's setImmediate", async () => {
   vi.stubGlobal("setImmediate", undefined);
-  const outcome = await queue.waitForJob(fixtures.a.db, job, { timeoutMs: 10_000 });
+  const outcome = await queue.waitForJob(fixtures.a.db, job, { timeout: { seconds: 10 } });
   expect(outcome?.status).toBe("done");
 });
 

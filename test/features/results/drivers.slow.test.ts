@@ -22,7 +22,7 @@ describe.each(DATABASES)("on $driver", ({ open }) => {
   test("waitForJob returns undefined on timeout, returns a stored result, and throws once that is deleted", async () => {
     const { db } = app;
     const job = await queue.enqueueNow(db, "report", 'a "b" \\ c');
-    expect(await queue.waitForJob(db, job, { timeoutMs: 100 })).toBeUndefined();
+    expect(await queue.waitForJob(db, job, { timeout: { milliseconds: 100 } })).toBeUndefined();
     const waiting = queue.waitForJob(db, job);
     await db.execute(
       sql`update queue_jobs set status = 'done', outcome = 'done', finished_at = now(), result = '{"words":3}'`,

@@ -1,10 +1,10 @@
-import { createQueue, defineJob, defineJobs, fixed, type TxOf } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, type TxOf } from "drizzle-queue";
 import { createWorker, type Handlers, type WorkerSettings } from "drizzle-queue/worker";
 import { z } from "zod";
 import type { Fixture } from "../../support/fixture.js";
 
 const payload = z.object({ pages: z.number() });
-const backoff = fixed({ delayMs: 0 });
+const backoff = { seconds: 0 };
 
 export const queue = createQueue({
   jobs: defineJobs({

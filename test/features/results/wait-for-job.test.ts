@@ -72,7 +72,7 @@ describe("waitForJob", () => {
 
 test("waitForJob returns undefined on timeout and leaves the job queued", async () => {
   const job = await queue.enqueueNow(fixture.db, "report", { pages: 1 });
-  expect(await queue.waitForJob(fixture.db, job, { timeoutMs: 1 })).toBeUndefined();
+  expect(await queue.waitForJob(fixture.db, job, { timeout: { milliseconds: 1 } })).toBeUndefined();
   expect(await fixture.job(job.id)).toMatchObject({ status: "queued" });
 });
 
@@ -110,7 +110,9 @@ describe("an uncommitted job", () => {
     });
     await enqueued.opened;
     const job = { id, name: "report" } as const;
-    expect(await queue.waitForJob(fixture.db, job, { timeoutMs: 500 })).toBeUndefined();
+    expect(
+      await queue.waitForJob(fixture.db, job, { timeout: { milliseconds: 500 } }),
+    ).toBeUndefined();
     const waiting = queue.waitForJob(fixture.db, job);
     commit.open();
     await enqueueing;
@@ -193,7 +195,11 @@ describe("waitForJob argument validation", () => {
     ],
     ["an id without a name", () => queue.waitForJob(fixture.db, 1 as never), "job must be"],
     ["an invalid database", () => queue.waitForJob({} as never, job), "db must be"],
-    ["an invalid timeout", () => queue.waitForJob(fixture.db, job, { timeoutMs: 0 }), "timeoutMs"],
+    [
+      "an invalid timeout",
+      () => queue.waitForJob(fixture.db, job, { timeout: { seconds: 0 } }),
+      "timeoutMs",
+    ],
     [
       "an invalid signal",
       () => queue.waitForJob(fixture.db, job, { signal: {} as never }),

@@ -301,7 +301,7 @@ describe("user schedules", () => {
       db: fixture.db,
       handlers,
       userSchedules: true,
-      maxDurationMs: 25_000,
+      maxDuration: { seconds: 25 },
     });
     await storeSchedule(fixture, "ada", { missed: "all" });
     await fixture.rows(BACKDATE_SQL);
@@ -346,7 +346,7 @@ describe("the schedules of a renamed job", () => {
       db: fixture.db,
       handlers,
       userSchedules: true,
-      maxDurationMs: 25_000,
+      maxDuration: { seconds: 25 },
     });
     expect(await drain.now()).toMatchObject({ done: 1 });
   });
@@ -366,7 +366,7 @@ test.each([
   { rules: { missed: "all" }, years: [2020, 2021, 2022, 2023, 2024], left: 0 },
   { rules: { missed: "all", maxMissed: 2 }, years: [2023, 2024], left: 3 },
   {
-    rules: { missed: "all", maxLateMs: Date.now() - Date.UTC(2022, 6) },
+    rules: { missed: "all", maxLate: { milliseconds: Date.now() - Date.UTC(2022, 6) } },
     years: [2023, 2024],
     left: 0,
   },

@@ -13,7 +13,7 @@ const queue = createQueue({
       payload: z.void(),
       startWithin: { hours: 1 },
       maxAttempts: 1,
-      leaseMs: LEASE_MS,
+      lease: { milliseconds: LEASE_MS },
     }),
   },
 });

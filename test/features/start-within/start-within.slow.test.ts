@@ -1,5 +1,5 @@
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, defineJobs, failedJob, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, failedJob, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { queueJobs } from "drizzle-queue/schema";
@@ -23,7 +23,7 @@ const payload = z.object({ key: z.string().optional(), does: z.string().optional
 const startWithin = { minutes: 5 };
 const orderingKey = ({ key }: z.output<typeof payload>) => key ?? null;
 const debounce = { delay: { seconds: 0 }, maxDelay: { seconds: 1 } };
-const backoff = fixed({ delayMs: 0 });
+const backoff = { seconds: 0 };
 const queue = createQueue({
   jobs: defineJobs({
     code: defineJob({ payload, startWithin, orderingKey, backoff, whenFailed: "missed" }),
@@ -37,7 +37,7 @@ const queue = createQueue({
 });
 const admin = createAdmin({ queue });
 const DEADLINE_MISSED = "START_DEADLINE_MISSED";
-const NO_POLL = { pollIntervalMs: 3_600_000 };
+const NO_POLL = { pollInterval: { hours: 1 } };
 
 let fixture: Fixture;
 let ran: number[] = [];
@@ -76,7 +76,7 @@ const handlers = defineHandlers(queue, {
     if (payload.does === undefined || ran.length > 1) return;
     await expireDeadlines(job);
     if (payload.does === "retry") throw new Error("Again.");
-    if (payload.does === "snooze") throw new SnoozeJob({ delayMs: 0 });
+    if (payload.does === "snooze") throw new SnoozeJob({ delay: { seconds: 0 } });
     if (payload.does === "sleep") await step.sleep("a moment", { seconds: 0.3 });
   },
   limited: run,
@@ -92,7 +92,13 @@ const handlers = defineHandlers(queue, {
 
 async function start(settings: WorkerSettings = {}) {
   const instrumentation = fixture.spy.listener;
-  const options = { queue, db: fixture.db, handlers, instrumentation, pollIntervalMs: 20 };
+  const options = {
+    queue,
+    db: fixture.db,
+    handlers,
+    instrumentation,
+    pollInterval: { milliseconds: 20 },
+  };
   const worker = createWorker({ ...options, ...settings });
   await worker.start();
   return {
@@ -156,7 +162,7 @@ describe("jobs that miss their start deadline", () => {
     await expectMissed(late);
     await waitUntil("the follow-up has run", () => followUpPayloads.length > 0);
     expect(followUpPayloads).toMatchObject([{ id: late.id, error: { code: DEADLINE_MISSED } }]);
-    expect(await queue.waitForJob(fixture.db, late, { timeoutMs: 5_000 })).toMatchObject({
+    expect(await queue.waitForJob(fixture.db, late, { timeout: { seconds: 5 } })).toMatchObject({
       status: "failed",
       code: DEADLINE_MISSED,
     });
@@ -267,7 +273,7 @@ describe("jobs that miss their start deadline", () => {
       queue,
       db: fixture.db,
       handlers,
-      maxDurationMs: 20_000,
+      maxDuration: { seconds: 20 },
       instrumentation: fixture.spy.listener,
     });
     const [row] = await fixture.rows<{ start_by: Date }>("select start_by from queue_jobs");
@@ -288,7 +294,12 @@ describe("jobs that miss their start deadline", () => {
       insert into queue_schedules (name, last_due_at) select unnest('{code, plain}'::text[]), now() - interval '1 day';
       update queue_user_schedules set last_due_at = now() - interval '1 day', next_due_at = now()`);
     const options = { queue, db: fixture.db, handlers, instrumentation: fixture.spy.listener };
-    await createDrain({ ...options, schedules, userSchedules: true, maxDurationMs: 20_000 }).now();
+    await createDrain({
+      ...options,
+      schedules,
+      userSchedules: true,
+      maxDuration: { seconds: 20 },
+    }).now();
     expect(ran).toHaveLength(1);
     const late = { name: "code", error: { code: DEADLINE_MISSED } };
     expect(followUpPayloads).toMatchObject([late, late]);
@@ -296,7 +307,7 @@ describe("jobs that miss their start deadline", () => {
 
   test("drainJobs measures a delayed job's start deadline from when the job is due", async () => {
     const late = await enqueue("code");
-    const delayed = await queue.enqueueNow(fixture.db, "code", {}, { delayMs: 3_600_000 });
+    const delayed = await queue.enqueueNow(fixture.db, "code", {}, { delay: { hours: 1 } });
     await expireDeadlines(late);
     await drainScheduled();
     expect(ran).toEqual([delayed.id]);
@@ -308,7 +319,12 @@ describe("jobs that miss their start deadline", () => {
     const inTime = await enqueue("code", { key: "a" });
     const second = await enqueue("plain", { key: "a", does: "nap" });
     const late = await enqueue("code", { key: "a" });
-    const delayed = await queue.enqueueNow(fixture.db, "code", { key: "a" }, { delayMs: 120_000 });
+    const delayed = await queue.enqueueNow(
+      fixture.db,
+      "code",
+      { key: "a" },
+      { delay: { minutes: 2 } },
+    );
     const report = await drainScheduled();
     expect(report.failed).toMatchObject([{ id: late.id }, { id: delayed.id }]);
     expect(ran).toContain(inTime.id);
@@ -357,7 +373,7 @@ describe("jobs that the start deadline does not fail", () => {
     const items = Array.from({ length: 25 }, (_, hours) => ({
       name: "code" as const,
       payload: {},
-      options: { delayMs: hours * 3_600_000 },
+      options: { delay: { milliseconds: hours * 3_600_000 } },
     }));
     await fixture.db.transaction((tx) => queue.enqueueMany(tx, items));
     expect((await drainScheduled()).done).toHaveLength(25);

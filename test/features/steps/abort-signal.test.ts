@@ -3,7 +3,7 @@ import { addAbortSignal, PassThrough } from "node:stream";
 import { finished } from "node:stream/promises";
 import { setTimeout as pause } from "node:timers/promises";
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
@@ -12,11 +12,11 @@ import { z } from "zod";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 import { skipTime } from "../../support/timing.js";
 
-const settings = { payload: z.null(), backoff: fixed({ delayMs: 3_600_000 }) };
+const settings = { payload: z.null(), backoff: { hours: 1 } };
 const queue = createQueue({
   jobs: defineJobs({
     flow: defineJob(settings),
-    hurried: defineJob({ ...settings, timeoutMs: 60_000, leaseMs: 3_600_000 }),
+    hurried: defineJob({ ...settings, timeout: { minutes: 1 }, lease: { hours: 1 } }),
   }),
 });
 type Flow = HandlerFor<typeof queue, "flow" | "hurried", Fixture["db"]>;
@@ -277,7 +277,7 @@ describe.each(SIGNAL_READ_CASES)(
 
     test("does not record the step's partial result when worker.stop() aborts it", async () => {
       const { worker, id } = await run("flow");
-      await worker.stop({ gracePeriodMs: 0 });
+      await worker.stop({ gracePeriod: { seconds: 0 } });
       expect(await fixture.job(id)).toMatchObject({ status: "queued", attempts: 0 });
       expect(await recorded()).toEqual(expected);
     });

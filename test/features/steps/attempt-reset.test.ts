@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
@@ -10,7 +10,7 @@ const queue = createQueue({
     stumbles: defineJob({
       payload: z.null(),
       result: z.number(),
-      backoff: fixed({ delayMs: 0 }),
+      backoff: { seconds: 0 },
       maxAttempts: 2,
     }),
     waits: defineJob({ payload: z.null(), result: z.array(z.string()) }),
@@ -33,7 +33,7 @@ test("completing a new step resets the job's attempt count", async () => {
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: defineHandlers(queue, fixture.db, {
       async stumbles({ step, job }) {
@@ -66,7 +66,7 @@ test("step.jobs waits for an existing job that has a child's idempotency key", a
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: {
       event(event) {
         fixture.spy.listener.event(event);
@@ -97,7 +97,7 @@ test("step.jobs waits for an existing job that has a child's idempotency key", a
 });
 
 test("a worker deletes the stored steps of deleted jobs, and keeps those of existing jobs", async () => {
-  const { id } = await queue.enqueueNow(fixture.db, "waits", null, { delayMs: 3_600_000 });
+  const { id } = await queue.enqueueNow(fixture.db, "waits", null, { delay: { hours: 1 } });
   await fixture.rows(
     "insert into queue_steps (job_id, kind, name, ended_at) select job, 'step', 'one', now() from unnest($1::bigint[]) as job",
     [[id, id + 1]],

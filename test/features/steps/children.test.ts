@@ -67,7 +67,7 @@ async function startWorker(
     queue,
     db: fixture.db,
     handlers: { parent: () => null, child: () => null, shared: () => null, ...handlers },
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     ...settings,
   });

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createWorker, defineHandlers, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
@@ -12,12 +12,12 @@ const queue = createQueue({
     part: stringJob,
     asks: stringJob,
     waits: stringJob,
-    slow: defineJob({ payload: z.string(), result: z.string(), timeoutMs: 100 }),
+    slow: defineJob({ payload: z.string(), result: z.string(), timeout: { milliseconds: 100 } }),
     stumbles: defineJob({
       payload: z.string(),
       result: z.string(),
       maxAttempts: 2,
-      backoff: fixed({ delayMs: 0 }),
+      backoff: { seconds: 0 },
     }),
     keyed: defineJob({ payload: z.string(), result: z.string(), idempotencyKey: (key) => key }),
     ordered: defineJob({ payload: z.string(), result: z.string(), orderingKey: () => "one" }),
@@ -48,7 +48,7 @@ async function startWorker(handlers: Partial<Handlers> = {}) {
   const worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: defineHandlers(queue, fixture.db, { ...defaultHandlers, ...handlers }),
   });
@@ -81,7 +81,7 @@ test("a step called after the attempt timed out throws, so the handler does not 
   await enqueue("slow", "");
   await waitUntil("the step has thrown", async () => thrown);
   expect(thrown).toMatchObject({ code: "ATTEMPT_TIMED_OUT" });
-  await worker.stop({ gracePeriodMs: 0 });
+  await worker.stop({ gracePeriod: { seconds: 0 } });
   expect((await fixture.spy.next("worker.stopped")).abandoned).toEqual([]);
 });
 

@@ -56,7 +56,7 @@ describe("a step error restored on replay", () => {
     new AggregateError([new SyntaxError("one"), new URIError("two")], "several"),
     new FailJob("final"),
     new StepFailedError("card", 3, new Error("no")),
-    new SnoozeJob({ delayMs: 5 }),
+    new SnoozeJob({ delay: { milliseconds: 5 } }),
     new JobFailedError({ jobId: 1, jobName: "child" }, "cancelled"),
     new QueueError("INVALID_PAYLOAD", "bad", { issues: [{ path: ["a", 0], message: "no" }] }),
     { code: "PGRST116", message: "no rows", hint: null },

@@ -225,7 +225,7 @@ describe("a caught step error that still ends the attempt", () => {
       ["card"],
     ],
     "throws SnoozeJob": [
-      (context) => runStep(context, "log").then(() => new SnoozeJob({ delayMs: 0 })),
+      (context) => runStep(context, "log").then(() => new SnoozeJob({ delay: { seconds: 0 } })),
       ["card"],
     ],
   };

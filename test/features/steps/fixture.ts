@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll } from "vitest";
 import { z } from "zod";
@@ -9,8 +9,8 @@ const identity = (text: string): string => text;
 export const queue = createQueue({
   jobs: defineJobs({
     flow: defineJob({ ...jobSchemas, orderingKey: identity, maxAttempts: 1 }),
-    retried: defineJob({ ...jobSchemas, maxAttempts: 3, backoff: fixed({ delayMs: 0 }) }),
-    hurried: defineJob({ ...jobSchemas, maxAttempts: 1, timeoutMs: 60_000 }),
+    retried: defineJob({ ...jobSchemas, maxAttempts: 3, backoff: { seconds: 0 } }),
+    hurried: defineJob({ ...jobSchemas, maxAttempts: 1, timeout: { minutes: 1 } }),
     child: defineJob({ ...jobSchemas, maxAttempts: 1 }),
     ordered: defineJob({ ...jobSchemas, orderingKey: identity }),
   }),
@@ -37,7 +37,7 @@ export function useFlows() {
       const worker = createWorker({
         queue,
         db,
-        pollIntervalMs: 50,
+        pollInterval: { milliseconds: 50 },
         instrumentation: fixture.spy.listener,
         handlers: {
           flow,

@@ -7,11 +7,11 @@ import { z } from "zod";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 
 /** The payload lists the duration of each step, in seconds. */
-const settings = { payload: z.array(z.number()), maxAttempts: 1, leaseMs: 3_600_000 };
+const settings = { payload: z.array(z.number()), maxAttempts: 1, lease: { hours: 1 } };
 const queue = createQueue({
   jobs: defineJobs({
-    free: defineJob({ ...settings, timeoutMs: null }),
-    limited: defineJob({ ...settings, timeoutMs: 100_000, orderingKey: () => "one" }),
+    free: defineJob({ ...settings, timeout: null }),
+    limited: defineJob({ ...settings, timeout: { seconds: 100 }, orderingKey: () => "one" }),
   }),
 });
 type Flow = HandlerFor<typeof queue, "free" | "limited", Fixture["db"]>;
@@ -61,7 +61,7 @@ const workerOptions = (flow: Flow) => ({
  * Starts a worker that effectively never polls, so it must reclaim released jobs without a poll.
  */
 async function startWorker(flow: Flow = runTimedSteps, options: { concurrency?: number } = {}) {
-  const worker = createWorker({ ...workerOptions(flow), pollIntervalMs: 3_600_000, ...options });
+  const worker = createWorker({ ...workerOptions(flow), pollInterval: { hours: 1 }, ...options });
   await worker.start();
   return worker;
 }
@@ -162,7 +162,7 @@ describe("a stopping worker", () => {
     // release it a second time.
     const worker = await startWorker(flow, { concurrency: 1 });
     await fixture.spy.next("step.done");
-    const stopped = worker.stop({ gracePeriodMs: 30_000 });
+    const stopped = worker.stop({ gracePeriod: { seconds: 30 } });
     stopping.open();
     expect(await stopped).toEqual({ released: 0, abandoned: [] });
     return id;
@@ -188,7 +188,7 @@ describe("a stopping worker", () => {
       await runTimedSteps(context);
     });
     await fixture.spy.next("job.started", ({ leaseVersion }) => leaseVersion === 2);
-    const stopped = worker.stop({ gracePeriodMs: 30_000 });
+    const stopped = worker.stop({ gracePeriod: { seconds: 30 } });
     stopping.open();
     await stopped;
     expect(log).toBe("|0|");
@@ -198,7 +198,7 @@ describe("a stopping worker", () => {
 
 describe("a drain with a 100 s time budget", () => {
   const createTestDrain = (flow: Flow = runTimedSteps) =>
-    createDrain({ ...workerOptions(flow), maxDurationMs: 103_000, concurrency: 1 });
+    createDrain({ ...workerOptions(flow), maxDuration: { seconds: 103 }, concurrency: 1 });
 
   test("needs three invocations for five 35 s steps", async () => {
     await enqueue("free", [35, 35, 35, 35, 35]);

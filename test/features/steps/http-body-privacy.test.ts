@@ -39,7 +39,7 @@ test("only the handler receives the body and headers of a step's error", async (
   await using worker = createWorker({
     queue,
     db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: [spy.listener, { event: (event) => void events.push(event) }, openTelemetry()],
     handlers: {
       book: async ({ payload: ending, step, log }) => {

@@ -102,7 +102,7 @@ test("a worker whose jobs use no steps queries the step tables only once", async
     ...workerOptions(),
     queue: createQueue({ jobs: queue.jobs }),
     // The worker repeats that query every 60 polls, so keep the interval long.
-    pollIntervalMs: 1_000,
+    pollInterval: { seconds: 1 },
     only: ["child"],
     handlers: { child: (context) => ({ ...context }).commit(() => "done") },
   });

@@ -12,7 +12,7 @@ describe("a worker started before any job used steps, in an app without messages
     const worker = createWorker({
       queue: createQueue({ jobs: queue.jobs }),
       db: app.fixture.db,
-      pollIntervalMs: 50,
+      pollInterval: { milliseconds: 50 },
       instrumentation: app.fixture.spy.listener,
       only: [name],
       handlers: { flow: waitsForChild, child: ({ payload }) => payload },
@@ -45,7 +45,7 @@ test("a starting worker resumes a parent job left suspended by a crash just afte
 
 test("a child still runs after its parent's steps were deleted", async () => {
   const parent = await app.start(({ step }) => {
-    void step.job("child", "x", { delayMs: 3_600_000 });
+    void step.job("child", "x", { delay: { hours: 1 } });
     return null;
   });
   await app.result(await app.enqueue());

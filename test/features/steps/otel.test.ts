@@ -1,5 +1,5 @@
 import { SpanStatusCode, trace } from "@opentelemetry/api";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { openTelemetry } from "drizzle-queue/otel";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest";
@@ -8,7 +8,7 @@ import { queueAttributes, registerTelemetry, type Telemetry } from "../../otel/t
 import { type Fixture, openFixture } from "../../support/fixture.js";
 
 const jobs = defineJobs({
-  onboard: defineJob({ payload: z.object({}), backoff: fixed({ delayMs: 0 }) }),
+  onboard: defineJob({ payload: z.object({}), backoff: { seconds: 0 } }),
 });
 
 let fixture: Fixture;
@@ -66,7 +66,7 @@ test("the wait duration metric of a resumed job counts from when the job became 
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     handlers: { onboard: () => undefined },
   });
   await worker.start();
@@ -81,7 +81,7 @@ test("a worker creates a child span for each executed step, including failed one
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     handlers: {
       onboard: async ({ step }) => {
         await step("customer", () => trace.getTracer("app").startSpan("POST /customers").end());

@@ -12,7 +12,7 @@ import { type Flow, queue, useFlows } from "./fixture.js";
 
 const app = useFlows();
 const admin = createAdmin({ queue });
-const ONE_HOUR_DELAY = { delayMs: 3_600_000 };
+const ONE_HOUR_DELAY = { delay: { hours: 1 } };
 
 /** Runs a handler until it suspends, then stops the worker. Returns the job's id. */
 async function runUntilSuspended(flow: Flow): Promise<number> {

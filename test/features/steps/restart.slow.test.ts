@@ -193,7 +193,7 @@ test("does not redeliver a message that won a race before the restart", async ()
 });
 
 test("after step.restart, a job reuses only the earlier children that have an idempotency key", async () => {
-  const later = { delayMs: 3_600_000 };
+  const later = { delay: { hours: 1 } };
   await using _worker = await app.start(async ({ payload, step }) => {
     const ends = Promise.all([
       step.job("child", payload, later),
@@ -292,7 +292,7 @@ test("a drain returns despite an endlessly restarting job, and leaves it queued"
   const drain = createDrain({
     queue: loopingQueue,
     db: app.fixture.db,
-    maxDurationMs: 5_000,
+    maxDuration: { seconds: 5 },
     handlers: { endless: ({ payload, step }) => step.restart({ n: payload.n + 1 }), other() {} },
   });
   expect(await drain.now()).toMatchObject({ failed: 0, retrying: 0 });
@@ -306,7 +306,7 @@ test("drainJobs follows restarts to completion, and names an endlessly restartin
     drainJobs({
       queue: loopingQueue,
       db,
-      timeoutMs,
+      timeout: { milliseconds: timeoutMs },
       handlers: {
         endless: ({ payload: { n }, step }) => (n < last ? step.restart({ n: n + 1 }) : undefined),
         other() {},

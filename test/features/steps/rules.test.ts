@@ -35,7 +35,7 @@ async function startWorker(
   const worker = createWorker({
     queue,
     db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: { onboard, charge: () => "of the job", index: () => undefined },
   });

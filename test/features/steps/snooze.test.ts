@@ -146,7 +146,7 @@ test.for([
   ["FailJob", new FailJob("Declined."), { kind: "fail" }],
   [
     "a snooze",
-    new SnoozeJob({ delayMs: 1, throttle: "queue" }),
+    new SnoozeJob({ delay: { milliseconds: 1 }, throttle: "queue" }),
     { kind: "snooze", holds: "queue" },
   ],
 ] as const)(
@@ -205,7 +205,9 @@ test("a snooze in a step neither uses nor resets the job's attempts", async () =
   const attempts: number[] = [];
   await using _worker = await app.start(({ step, job }) =>
     step("call", () => {
-      throw attempts.push(job.attempt) % 2 === 1 ? new SnoozeJob({ delayMs: 0 }) : new Error("No.");
+      throw attempts.push(job.attempt) % 2 === 1
+        ? new SnoozeJob({ delay: { seconds: 0 } })
+        : new Error("No.");
     }),
   );
   await app.error(await app.enqueue("ada", "retried"));

@@ -1,11 +1,11 @@
 import { integer, pgTable, text } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs, fixed, JobFailedError } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, JobFailedError } from "drizzle-queue";
 import { createWorker, type defineHandlers, type WorkerSettings } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 
-const backoff = fixed({ delayMs: 0 });
+const backoff = { seconds: 0 };
 const user = z.object({ userId: z.string() });
 const queue = createQueue({
   jobs: defineJobs({
@@ -48,7 +48,7 @@ const startWorker = async (handlers: Partial<Handlers>, settings: WorkerSettings
       page: ({ payload }) => payload.page,
       ...handlers,
     },
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     ...settings,
   });

@@ -34,7 +34,7 @@ async function startWorker(order: Order) {
     queue,
     db: fixture.db,
     handlers: { order },
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation,
   });
   await worker.start();

@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, FailJob, failedJob, fixed } from "drizzle-queue";
+import { createQueue, defineJob, FailJob, failedJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
@@ -18,7 +18,7 @@ const debounce = { delay: { minutes: 1 }, maxDelay: { minutes: 1 } };
 
 const queue = createQueue({
   jobs: {
-    mail: defineJob({ ...tagged, earlierNames: ["letter"], backoff: fixed({ delayMs: 60_000 }) }),
+    mail: defineJob({ ...tagged, earlierNames: ["letter"], backoff: { minutes: 1 } }),
     book: defineJob({ ...tagged, orderingKey: () => "books", holdKeyWhenFailed: true }),
     index: defineJob({ ...tagged, orderingKey: () => "index", debounce }),
     sync: defineJob({ ...tagged, queue: "sync", limitKey: ({ tenant }) => tenant }),

@@ -41,7 +41,7 @@ const oldWorker = (change: { readonly pollIntervalMs?: number } = {}) => {
     queue: oldQueue,
     db: fixture.db,
     handlers,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: oldSpy.listener,
     ...change,
   });
@@ -51,7 +51,7 @@ const newWorker = (mail: () => void = () => {}) =>
     queue: newQueue,
     db: fixture.db,
     handlers: { ...handlers, mail },
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
   });
 const enqueueNew = () => newQueue.enqueueNow(fixture.db, "mail", { recipients: ["ada"] });
@@ -172,7 +172,7 @@ test("the one-day limit for an unparsable payload starts over once a worker has 
   await backdateError(id, "2 days");
   {
     await using worker = newWorker(() => {
-      throw new SnoozeJob({ delayMs: 0 });
+      throw new SnoozeJob({ delay: { seconds: 0 } });
     });
     await worker.start();
     await fixture.spy.next("job.snoozed");

@@ -25,7 +25,7 @@ test("releases a job whose stored payload is invalid, and records the invalid pa
   await using worker = createWorker({
     queue,
     db: fixture.db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: {
       report: ({ payload }) => {

@@ -6,12 +6,12 @@ export const queue = createQueue({
   jobs: defineJobs({
     neighbour: defineJob({
       payload: z.object({ commits: z.boolean() }),
-      leaseMs: 1_000,
+      lease: { seconds: 1 },
       maxAttempts: 1,
     }),
     /**
      * Lets the "neighbour" handlers finish, then blocks the event loop for three times their lease.
      */
-    busy: defineJob({ payload: z.object({}), leaseMs: 30_000 }),
+    busy: defineJob({ payload: z.object({}), lease: { seconds: 30 } }),
   }),
 });

@@ -25,7 +25,7 @@ const worker = createWorker({
   queue,
   db: drizzle(new pg.Pool({ connectionString: process.env["DATABASE_URL"] })),
   concurrency: neighbours + 1,
-  pollIntervalMs: 50,
+  pollInterval: { milliseconds: 50 },
   instrumentation: {
     event(event) {
       if (event.type === "job.failed" || event.type === "event_loop.blocked") report({ ...event });

@@ -15,7 +15,7 @@ import { effectJobs } from "./effect-jobs.js";
 const drain = createDrain({
   queue: createQueue({ jobs: effectJobs }),
   db: drizzle(new pg.Pool({ connectionString: process.env["DATABASE_URL"], max: 3 })),
-  maxDurationMs: Number(process.env["MAX_DURATION_MS"]),
+  maxDuration: { milliseconds: Number(process.env["MAX_DURATION_MS"]) },
   instrumentation: [],
   handlers: {
     effect: async ({ payload: { n }, commit, signal }) => {

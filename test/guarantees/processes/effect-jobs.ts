@@ -1,13 +1,13 @@
 import process from "node:process";
-import { defineJob, defineJobs, fixed } from "drizzle-queue";
+import { defineJob, defineJobs } from "drizzle-queue";
 import { z } from "zod";
 
 /** Each job writes one row of `effects` in its commit. */
 export const effectJobs = defineJobs({
   effect: defineJob({
     payload: z.object({ n: z.number() }),
-    leaseMs: Number(process.env["LEASE_MS"] ?? 3_000),
+    lease: { milliseconds: Number(process.env["LEASE_MS"] ?? 3_000) },
     maxAttempts: 50,
-    backoff: fixed({ delayMs: 100 }),
+    backoff: { milliseconds: 100 },
   }),
 });

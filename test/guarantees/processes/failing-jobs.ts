@@ -1,8 +1,8 @@
-import { createQueue, defineJob, defineJobs, failedJob, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, failedJob } from "drizzle-queue";
 import { z } from "zod";
 
 const payload = z.object({ n: z.number() });
-const defaults = { payload, leaseMs: 500, maxAttempts: 2, backoff: fixed({ delayMs: 0 }) };
+const defaults = { payload, leaseMs: 500, maxAttempts: 2, backoff: { seconds: 0 } };
 
 /** The jobs that the test and its worker processes share. */
 export const failingJobs = createQueue({
@@ -11,6 +11,10 @@ export const failingJobs = createQueue({
     hopeless: defineJob({ ...defaults, whenFailed: "followUp" }),
     /** Kills the process that runs it. */
     deadly: defineJob({ ...defaults, maxAttempts: 1, whenFailed: "followUp" }),
-    followUp: defineJob({ payload: failedJob(payload), leaseMs: 500, maxAttempts: 100 }),
+    followUp: defineJob({
+      payload: failedJob(payload),
+      lease: { milliseconds: 500 },
+      maxAttempts: 100,
+    }),
   }),
 });

@@ -10,7 +10,7 @@ const worker = createWorker({
   queue: failingJobs,
   db: drizzle(new pg.Pool({ connectionString: process.env["DATABASE_URL"] })),
   concurrency: 5,
-  pollIntervalMs: 50,
+  pollInterval: { milliseconds: 50 },
   handlers: {
     hopeless: () => {
       report({ type: "failing" });

@@ -30,7 +30,7 @@ const worker = createWorker({
   queue,
   db: drizzle(pool),
   only: ["work"],
-  pollIntervalMs: 100,
+  pollInterval: { milliseconds: 100 },
   instrumentation: {
     event(event) {
       if (event.type === "lease.lost") report({ ...event });

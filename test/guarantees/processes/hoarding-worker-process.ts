@@ -24,7 +24,7 @@ const worker = createWorker({
   db: drizzle(pool),
   only: ["quick", "poison", "innocent"],
   concurrency: SLOTS,
-  pollIntervalMs: 50,
+  pollInterval: { milliseconds: 50 },
   handlers: {
     // The shorter the jobs are, the more of them are prefetched.
     quick: () => undefined,

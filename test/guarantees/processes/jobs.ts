@@ -1,5 +1,5 @@
 import process from "node:process";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { z } from "zod";
 
 const LEASE_MS = Number(process.env["LEASE_MS"] ?? 500);
@@ -11,25 +11,25 @@ export const queue = createQueue({
     work: defineJob({
       payload: z.object({ n: z.number() }),
       idempotencyKey: ({ n }) => `work-${n}`,
-      leaseMs: 2_000,
+      lease: { seconds: 2 },
       maxAttempts: 3,
-      backoff: fixed({ delayMs: 0 }),
+      backoff: { seconds: 0 },
     }),
     /** Has the highest priority and finishes immediately. */
     quick: defineJob({ payload: z.object({}), priority: 0 }),
     /** Kills the process that runs it. */
     poison: defineJob({
       payload: z.object({}),
-      leaseMs: LEASE_MS,
+      lease: { milliseconds: LEASE_MS },
       maxAttempts: 3,
-      backoff: fixed({ delayMs: 0 }),
+      backoff: { seconds: 0 },
     }),
     /** A healthy job that shares a worker with a poison job and must still complete. */
     innocent: defineJob({
       payload: z.object({}),
-      leaseMs: LEASE_MS,
+      lease: { milliseconds: LEASE_MS },
       maxAttempts: 3,
-      backoff: fixed({ delayMs: 0 }),
+      backoff: { seconds: 0 },
     }),
   }),
 });

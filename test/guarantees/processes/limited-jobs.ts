@@ -7,7 +7,7 @@ export const limitedQueue = createQueue({
     call: defineJob({
       payload: z.object({ hangs: z.boolean() }),
       queue: "calls",
-      leaseMs: 1_000,
+      lease: { seconds: 1 },
     }),
   }),
   limits: { calls: { running: 3, starts: { count: 30, perMs: 500 } } },

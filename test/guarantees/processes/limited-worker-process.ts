@@ -12,7 +12,7 @@ const worker = createWorker({
   instrumentation: [],
   queue: limitedQueue,
   db: drizzle(pool),
-  pollIntervalMs: 100,
+  pollInterval: { milliseconds: 100 },
   handlers: {
     call: async ({ payload, job }) => {
       if (!payload.hangs || job.attempt > 1) return sleep(10);
@@ -22,7 +22,7 @@ const worker = createWorker({
   },
 });
 process.once("SIGTERM", () => {
-  void worker.stop({ gracePeriodMs: 500 }).then(() => process.exit(0));
+  void worker.stop({ gracePeriod: { milliseconds: 500 } }).then(() => process.exit(0));
 });
 await worker.start();
 report({ type: "started" });

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { z } from "zod";
 
 /** The jobs of each account must commit in enqueue order. */
@@ -7,9 +7,9 @@ export const orderingQueue = createQueue({
     step: defineJob({
       payload: z.object({ account: z.string(), n: z.number() }),
       orderingKey: ({ account }) => account,
-      leaseMs: 1_000,
+      lease: { seconds: 1 },
       maxAttempts: 50,
-      backoff: fixed({ delayMs: 20 }),
+      backoff: { milliseconds: 20 },
     }),
   }),
 });

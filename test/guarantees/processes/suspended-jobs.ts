@@ -5,5 +5,5 @@ import { z } from "zod";
  * A job that runs until aborted. Its lease is so long that no regular renewal occurs during a test.
  */
 export const queue = createQueue({
-  jobs: defineJobs({ long: defineJob({ payload: z.object({}), leaseMs: 600_000 }) }),
+  jobs: defineJobs({ long: defineJob({ payload: z.object({}), lease: { minutes: 10 } }) }),
 });

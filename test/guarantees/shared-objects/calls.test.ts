@@ -152,7 +152,7 @@ const ADMIN_ROWS: Record<string, (() => unknown[])[]> = {
 /** Admin methods that take only strings, and deprecated names of methods above. */
 const WITHOUT_ROWS = `
   listPausedQueues listSchedules listWorkers pauseQueue resumeQueue pauseSchedule resumeSchedule
-  removeSchedule endHold listFullKeys listHeldUpKeys listHolds`;
+  removeSchedule clearThrottle listSaturatedKeys listBlockedKeys listThrottles`;
 
 const STORED_SQL = `select json_build_array(
   (select json_agg(job order by id) from (

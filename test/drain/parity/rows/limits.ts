@@ -111,10 +111,10 @@ export const LIMIT_ROWS: readonly Row[] = [
     effect: secondDone("plain"),
   },
   {
-    name: "clear a queue's throttle with the deprecated endHold",
+    name: "clear a queue's throttle with the deprecated clearThrottle",
     app: { jobs: ["plain"] },
     before: throttleQueue,
-    change: (op) => op.admin.endHold(op.db, { queue: "default" }),
+    change: (op) => op.admin.clearThrottle(op.db, { queue: "default" }),
     effect: secondDone("plain"),
   },
   {

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, failedJob, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, failedJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
@@ -16,7 +16,7 @@ afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
 const payload = z.object({ step: z.string().optional(), message: z.string().default("Declined.") });
-const backoff = fixed({ delayMs: 60_000 });
+const backoff = { minutes: 1 };
 /** A strict follow-up payload schema, as an app written for 0.2.0 might have declared it. */
 const strictSchema = z.strictObject({
   id: z.number(),

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createWorker, type defineHandlers } from "drizzle-queue/worker";
 import { expect } from "vitest";
@@ -7,7 +7,7 @@ import { type Fixture, openFixture } from "../../../support/fixture.js";
 
 const payload = z.object({ n: z.number().default(0) });
 const result = z.unknown();
-const backoff = fixed({ delayMs: 0 });
+const backoff = { seconds: 0 };
 export const queue = createQueue({
   jobs: defineJobs({
     onboard: defineJob({ payload, result, backoff, maxAttempts: 1 }),
@@ -40,7 +40,7 @@ export async function openStepsFixture() {
         once: () => undefined,
         ...handlers,
       },
-      pollIntervalMs: 50,
+      pollInterval: { milliseconds: 50 },
       instrumentation: fixture.spy.listener,
       ...settings,
     });

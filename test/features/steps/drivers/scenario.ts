@@ -53,7 +53,7 @@ export async function runStepsScenario(
   await using worker = createWorker({
     queue,
     db,
-    pollIntervalMs: 50,
+    pollInterval: { milliseconds: 50 },
     instrumentation: spy.listener,
     handlers: {
       double: ({ payload }) => payload * 2,

@@ -83,14 +83,16 @@ describe("the simulated clock of createTestSteps", () => {
     const observed: number[] = [];
     const onboard: Onboard = () => {
       observed.push(elapsedMs());
-      throw observed.length === 1 ? new Error("Not yet.") : new SnoozeJob({ delayMs: 500 });
+      throw observed.length === 1
+        ? new Error("Not yet.")
+        : new SnoozeJob({ delay: { milliseconds: 500 } });
     };
-    for (let nth = 0; nth < 3; nth += 1) await run(onboard, { options: { delayMs: 5_000 } });
+    for (let nth = 0; nth < 3; nth += 1) await run(onboard, { options: { delay: { seconds: 5 } } });
     expect(observed).toEqual([5_000, 6_000, 6_500]);
   });
 
   test.for([
-    { options: { delayMs: 3_000 }, result: "child at 3000" },
+    { options: { delay: { seconds: 3 } }, result: "child at 3000" },
     { options: { runAt: new Date(START_MS + 8 * DAY_MS) }, result: `late at ${8 * DAY_MS}` },
   ])(
     "advances to a delayed child job's due time when that child finishes ($result)",

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, fixed, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, SnoozeJob } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
@@ -6,7 +6,7 @@ import { z } from "zod";
 import { type Fixture, openFixture } from "../../../support/fixture.js";
 
 const payload = z.object({ userId: z.string().default("ada") });
-const backoff = fixed({ delayMs: 60_000 });
+const backoff = { minutes: 1 };
 const queue = createQueue({
   jobs: defineJobs({
     trial: defineJob({ payload, result: z.string() }),
@@ -47,7 +47,7 @@ const handlers = defineHandlers(queue, {
     return [first, await Promise.race([sleep("ten", 7), sleep("eleven", 8)])];
   },
   async parent({ step }) {
-    const later = await step.job("child", {}, { delayMs: 3_600_000 });
+    const later = await step.job("child", {}, { delay: { hours: 1 } });
     const outcomes = await step.jobs("child", [{}, {}], { as: "more" });
     return later + outcomes.length;
   },
@@ -59,7 +59,7 @@ const handlers = defineHandlers(queue, {
     return 1;
   },
   poller() {
-    throw new SnoozeJob({ delayMs: 60_000 });
+    throw new SnoozeJob({ delay: { minutes: 1 } });
   },
 });
 const drain = (overrides: object = {}) =>

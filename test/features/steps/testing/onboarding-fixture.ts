@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import type { HandlerFor } from "drizzle-queue/worker";
 import { z } from "zod";
 
@@ -10,7 +10,7 @@ export const queue = createQueue({
       payload: user,
       result: z.string(),
       maxAttempts: 3,
-      backoff: fixed({ delayMs: 1_000, jitter: 0 }),
+      backoff: { seconds: 1 },
     }),
     charge: defineJob({ payload: user, result: z.object({ receipt: z.string() }) }),
     refund: defineJob({ payload: user }),

@@ -1,11 +1,4 @@
-import {
-  createQueue,
-  defineJob,
-  defineJobs,
-  fixed,
-  type PgDatabase,
-  SnoozeJob,
-} from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, type PgDatabase, SnoozeJob } from "drizzle-queue";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import type { HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
@@ -16,7 +9,7 @@ const HOUR_MS = 3_600_000;
 class Declined extends Error {}
 class Unlisted extends Error {}
 const payload = z.object({ round: z.number().default(0) });
-const backoff = fixed({ delayMs: HOUR_MS, jitter: 0 });
+const backoff = { milliseconds: HOUR_MS };
 const queue = createQueue({
   jobs: defineJobs({
     main: defineJob({ payload, backoff, maxAttempts: 3 }),
@@ -110,7 +103,7 @@ const SCENARIOS: Readonly<Record<string, readonly [Scenario, ...string[]]>> = {
     async ({ step, job }, note) => {
       note("run");
       const hour = Math.round((Date.now() - job.createdAt.getTime()) / HOUR_MS);
-      if (hour === 1) throw new SnoozeJob({ delayMs: HOUR_MS });
+      if (hour === 1) throw new SnoozeJob({ delay: { milliseconds: HOUR_MS } });
       if (hour > 0) await step.sleep("nap", { hours: 1 });
       throw new Error("No.");
     },
@@ -127,7 +120,9 @@ const SCENARIOS: Readonly<Record<string, readonly [Scenario, ...string[]]>> = {
       const call = (_: string, { attempt }: { readonly attempt: number }): void => {
         note(`call ${attempt}`);
         const hour = Math.round((Date.now() - job.createdAt.getTime()) / HOUR_MS);
-        throw hour === 1 || hour === 2 ? new SnoozeJob({ delayMs: HOUR_MS }) : new Error("No.");
+        throw hour === 1 || hour === 2
+          ? new SnoozeJob({ delay: { milliseconds: HOUR_MS } })
+          : new Error("No.");
       };
       await step("card", call, { maxAttempts: 2, backoff }).catch(({ name }) => note(name));
     },
@@ -199,7 +194,9 @@ const SCENARIOS: Readonly<Record<string, readonly [Scenario, ...string[]]>> = {
   ],
   "races, early messages and dates": [
     async ({ step, job }, note) => {
-      const child = step.job("child", {}, { delayMs: 2 * HOUR_MS }).then(() => "child");
+      const child = step
+        .job("child", {}, { delay: { milliseconds: 2 * HOUR_MS } })
+        .then(() => "child");
       const first = await step.race([child, step.waitFor("paid", "never", { days: 7 })]);
       const early = await step.waitFor("paid", "early", { hours: 1 });
       const until = new Date(job.createdAt.getTime() + 5 * HOUR_MS);
