@@ -30,7 +30,7 @@ async function openDatabase(encoding: string) {
 }
 
 const TEXT = "café → 😀";
-const ESCAPED = String.raw`café \u2192 \ud83d\ude00`;
+const ESCAPED = String.raw`caf\u00e9 \u2192 \ud83d\ude00`;
 const job = defineJob({ payload: z.string(), backoff: { milliseconds: 1 } });
 const queue = createQueue({
   jobs: {
@@ -113,40 +113,40 @@ test.for(["worker", "drain"])("on WIN1252, a %s writes each outcome", async (run
 });
 
 test.for([
-  ["WIN1252", "é€–“ª"],
-  ["WIN874", "ก"],
-  ["WIN1251", "ж"],
-  ["WIN1250", "ł"],
-  ["WIN1253", "λ"],
-  ["WIN1254", "ş"],
-  ["WIN1255", "ש"],
-  ["WIN1256", "ش"],
-  ["WIN1257", "ų"],
-  ["WIN1258", "đ"],
-  ["LATIN1", "éª"],
-  ["LATIN2", "ł"],
-  ["LATIN3", "ĝ"],
-  ["LATIN4", "ų"],
-  ["LATIN5", "ş"],
-  ["LATIN6", "ŋ"],
-  ["LATIN7", "ų"],
-  ["LATIN8", "ŵ"],
-  ["LATIN9", "é€"],
-  ["LATIN10", "a"],
-  ["WIN866", "ж"],
-  ["ISO_8859_6", "ش"],
-  ["ISO_8859_7", "λ"],
-  ["ISO_8859_8", "ש"],
-  ["KOI8R", "ж"],
-  ["ISO_8859_5", "ж"],
-  ["EUC_JP", "「エラー」が発生しました。…※10時～12時→①℃ｴﾗｰ鷗"],
-  ["EUC_KR", "오류가 발생했습니다…→※"],
-  ["EUC_CN", "发生“错误”，请重试…"],
-  ["EUC_TW", "發生錯誤，請重試。"],
-  ["EUC_JIS_2004", "a"],
-] as const)("%s accepts every escaped character, and keeps %s", async ([encoding, letter]) => {
-  const { text } = createTextEscaper(encoding);
+  "WIN1252",
+  "WIN874",
+  "WIN1251",
+  "WIN1250",
+  "WIN1253",
+  "WIN1254",
+  "WIN1255",
+  "WIN1256",
+  "WIN1257",
+  "WIN1258",
+  "LATIN1",
+  "LATIN2",
+  "LATIN3",
+  "LATIN4",
+  "LATIN5",
+  "LATIN6",
+  "LATIN7",
+  "LATIN8",
+  "LATIN9",
+  "LATIN10",
+  "WIN866",
+  "ISO_8859_6",
+  "ISO_8859_7",
+  "ISO_8859_8",
+  "KOI8R",
+  "ISO_8859_5",
+  "EUC_JP",
+  "EUC_KR",
+  "EUC_CN",
+  "EUC_TW",
+  "EUC_JIS_2004",
+])("%s accepts every character, once it is escaped", async (encoding) => {
   const all = Array.from({ length: 0xffff }, (_, nth) => String.fromCharCode(nth + 1)).join("");
-  await fixture.rows("select length(convert_from(convert_to($1, $2), $2))", [text(all), encoding]);
-  expect(text(letter)).toBe(letter);
+  const text = createTextEscaper(encoding).text(all);
+  const stored = "select convert_from(convert_to($1, $2), $2) as text";
+  expect(await fixture.rows(stored, [text, encoding])).toEqual([{ text }]);
 });
