@@ -78,9 +78,19 @@ test.each([
   ['A="', { A: '"' }],
   ['A=\n  "b"', { A: "b" }],
   ["A: 1", { A: "1" }],
+  ['A="mail:\n  key\n=="\nB=1', { A: "mail:\n  key\n==", B: "1" }],
 ])("parses the env file %j into the variables %j", (text, expected) => {
   expect(parseEnvFile(Buffer.from(text))).toEqual(expected);
 });
+
+test.each(["Database:\nB=2", "Database:\r\nB=2", "Database\n========", "export B \n\n =2"])(
+  "refuses %j, where dotenv would join two lines",
+  (text) => {
+    expect(() => parseEnvFile(Buffer.from(`A=1\n${text}`))).toThrow(
+      `${file}: line 2 has a name without a value.`,
+    );
+  },
+);
 
 test.each([
   ["$B-${B}", "b-b"],
