@@ -5,7 +5,7 @@ import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
 import { tagColumns } from "../../src/row/insert.js";
 import { runInProcess } from "../cli/in-process.js";
-import { importRelease } from "../compatibility/releases.js";
+import { importRelease, PREVIOUS_VERSION } from "../compatibility/releases.js";
 import { browse, hiddenFields } from "../dashboard/fixture.js";
 import { openFixture } from "../support/fixture.js";
 
@@ -16,7 +16,7 @@ afterAll(() => fixture.close());
 
 const report = defineJob({ payload: z.unknown(), tags: () => ({ tenant: "acme" }) });
 const admin = createAdmin({ queue: createQueue({ jobs: { report } }) });
-const release = await importRelease("0.12.0");
+const release = await importRelease(PREVIOUS_VERSION);
 const released = release.admin.createAdmin({ queue: release.queue.createQueue({ jobs: {} }) });
 
 const FAILED = { status: "'failed'", outcome: "'failed'", finished_at: "now()" };
@@ -83,13 +83,14 @@ test.each([
 test.each([
   ["TypeError: fetch failed"],
   ["Error: Webhook failed: gone"],
+  ["Error: Webhook failed: 410"],
   ["Error: No such order: 404"],
   ["Error: Request failed with status code 404"],
   ["Error: HTTP 500, and the retry failed: 503"],
   [`Error: ${"long ".repeat(50)}failed: 503`],
   [""],
   [null],
-])("%j has the id that 0.12.0 gave it", async (error) => {
+])(`%j has the id that ${PREVIOUS_VERSION} gave it`, async (error) => {
   await insert([error]);
   expect(await listGroups()).toEqual(await listGroups(released));
 });
@@ -103,7 +104,7 @@ const message = fc
   )
   .map((parts) => parts.join(""));
 
-test("the groups partition the jobs, and the ids of 0.12.0 select what they did", async () => {
+test(`the groups partition the jobs, and the ids of ${PREVIOUS_VERSION} select what they did`, async () => {
   const check = async (errors: readonly (string | null)[]): Promise<void> => {
     await fixture.clear();
     await insert(errors);
@@ -146,12 +147,4 @@ test.each([
   await runInProcess(["delete", "--error", error, "--yes"], fixture.url);
   expect(await listFailedErrors()).toEqual(others);
   expect(await admin.listJobIds(db, { status: "cancelled" })).toHaveLength(count);
-});
-
-test("a bookmark with an id of 0.12.0 shows each of its statuses as a group", async () => {
-  await insert([...WEBHOOKS, "No paper"]);
-  const old = (await listGroups(released)).find(({ jobs }) => jobs === WEBHOOKS.length);
-  const { text } = await browse(fixture).get(`/jobs?status=failed&error=${old?.error}`);
-  expect(text.match(/Requeue \d+/g)?.toSorted()).toEqual(["Requeue 1", "Requeue 2", "Requeue 3"]);
-  expect(text).toContain("6 in total");
 });

@@ -1,10 +1,10 @@
-import { createQueue, defineJob, keepLatest, migratePayload } from "drizzle-queue";
+import { createQueue, defineJob, migratePayload } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDashboard, type DashboardOptions } from "drizzle-queue/dashboard";
 import { drainJobs } from "drizzle-queue/testing";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
-import { importRelease } from "../compatibility/releases.js";
+import { importRelease, PREVIOUS_VERSION } from "../compatibility/releases.js";
 import { openFixture } from "../support/fixture.js";
 import { BASE_PATH, browse, formRequest, type PageResponse } from "./fixture.js";
 
@@ -37,7 +37,7 @@ const queue = createQueue({
     latest: defineJob({
       payload: z.int(),
       orderingKey: () => "one",
-      debounce: keepLatest({ delayMs: 600_000, maxDelayMs: 600_000 }),
+      debounce: { delay: { minutes: 10 }, maxDelay: { minutes: 10 } },
     }),
     bulk: defineJob({ payload: z.unknown(), queue: "small" }),
     review: defineJob({ payload: z.void(), result: z.string() }),
@@ -292,7 +292,7 @@ test.for(allow)("the %s form needs its own permission and a same-origin request"
 });
 
 test("works with a queue from another copy of the package", async () => {
-  const { queue: copy } = await importRelease("0.3.0");
+  const { queue: copy } = await importRelease(PREVIOUS_VERSION);
   const keyed = copy.defineJob({ payload: z.int(), idempotencyKey: () => "one" });
   const client = browse(fixture, { queue: copy.createQueue({ jobs: { keyed } }), allow });
   expect((await enqueue("keyed", "true", "", client)).status).toBe(400);
@@ -300,6 +300,6 @@ test("works with a queue from another copy of the package", async () => {
   expect((await enqueue("keyed", "1", "", client)).text).toContain("belongs to keyed #");
   expect(await enqueue("keyed", "2", "", client)).toMatchObject({
     status: 409,
-    text: expect.stringMatching(/job \d+/),
+    text: expect.stringContaining("belongs to keyed #"),
   });
 });

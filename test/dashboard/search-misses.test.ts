@@ -1,11 +1,10 @@
 /** What a search offers when it finds nothing, and that it keeps its released meaning. */
 
-import { createQueue, defineJob } from "drizzle-queue-0.8.0";
-import { createDashboard } from "drizzle-queue-0.8.0/dashboard";
 import fc from "fast-check";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { runInProcess } from "../cli/in-process.js";
+import { importRelease, PREVIOUS_VERSION } from "../compatibility/releases.js";
 import { openFixture } from "../support/fixture.js";
 import { SEED } from "../support/seed.js";
 import { BASE_PATH, browse, type PageResponse, readResponse, resolveLink } from "./fixture.js";
@@ -141,11 +140,17 @@ test.each(["status", "jobs --status queued"])(
   },
 );
 
+const previous = await importRelease(PREVIOUS_VERSION);
+
 function released(showPayloads: boolean): Get {
+  const { createQueue, defineJob } = previous.queue;
   const payload = z.unknown();
   const jobs = { report: defineJob({ payload }), mail: defineJob({ payload, queue: "mails" }) };
   const options = { db: fixture.db, basePath: BASE_PATH, authorize: () => true, showPayloads };
-  const dashboard = createDashboard({ ...options, queue: createQueue({ jobs }) });
+  const dashboard = previous.dashboard.createDashboard({
+    ...options,
+    queue: createQueue({ jobs }),
+  });
   return async (path) =>
     readResponse(await dashboard(new Request(`https://app.example${BASE_PATH}${path}`)));
 }
@@ -158,7 +163,7 @@ const STARTS = [
   "/jobs?status=queued&retrying=true&error=ab&",
 ];
 
-test.each(STARTS)("no search from %s answers an error, or changes its meaning of 0.8.0", (list) => {
+test.each(STARTS)("no search from %s answers an error, or changes its released meaning", (list) => {
   const word = fc.oneof(
     fc.constantFrom(...SPELLINGS.flatMap(([texts]) => texts)),
     fc.constantFrom("failed", "retrying", "mail", "mails", "Done", "2", "status=done", "tenant:a"),

@@ -1,4 +1,4 @@
-import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
 import { sql } from "drizzle-orm";
 import { createQueue, defineJob, type TxOf } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
@@ -162,12 +162,14 @@ describe("where pg_logical_emit_message is revoked", () => {
   });
 });
 
-test("doctor reports the SQL functions of 0.5.0 until they are recreated", async () => {
-  const cli = ["node_modules/drizzle-queue-0.5.0/dist/cli/main.js", "sql", "--enqueue"];
-  await fixture.rows(execFileSync(process.execPath, cli, { encoding: "utf8" }));
-  expect(await findings("sql_functions")).toMatchObject([
-    { fact: expect.stringContaining("queue_enqueue_unique") },
-  ]);
+// The fixtures are the output of `drizzle-queue sql --enqueue` in those releases.
+test.each([
+  ["0.2.0", "queue_enqueue"],
+  ["0.5.0", "queue_enqueue_unique"],
+])("doctor reports the SQL functions of %s until they are recreated", async (release, name) => {
+  const file = new URL(`fixtures/enqueue-functions-${release}.sql`, import.meta.url);
+  await fixture.rows(readFileSync(file, "utf8"));
+  expect(await findings("sql_functions")).toMatchObject([{ fact: expect.stringContaining(name) }]);
   await fixture.rows(enqueueFunctionSql(queue.tables, 1_000));
   expect(await findings("sql_functions")).toEqual([]);
 });

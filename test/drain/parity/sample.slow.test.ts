@@ -6,7 +6,7 @@ import { testCells } from "./table.js";
 
 const CELLS_PER_RUNNER = 3;
 
-/** These fail with `FROZEN_RELEASE=0.10.0`. */
+/** Every sample includes these, because each has exposed a bug. */
 const KNOWN_CELLS = [
   "schedule: resume (nextDueAt drain, node-postgres)",
   "job: a warm new version can read what the old one released (cron drain, postgres.js)",

@@ -21,7 +21,7 @@ const note = z.object({ n: z.number() });
 /** Defines the test jobs with the given release of the library. */
 const defineTestJobs = (release: { defineJob: typeof defineJob; defineJobs: typeof defineJobs }) =>
   release.defineJobs({
-    note: release.defineJob({ payload: note, leaseMs: 2_000 }),
+    note: release.defineJob({ payload: note, lease: { seconds: 2 } }),
     nap: release.defineJob({ payload: note }),
     ordered: release.defineJob({ payload: note, orderingKey: () => "one" }),
   });
@@ -118,7 +118,7 @@ export function useIdleWorkers() {
   });
   afterEach(async () => {
     vi.useRealTimers();
-    await Promise.all(workers.map((worker) => worker.stop({ gracePeriodMs: 0 })));
+    await Promise.all(workers.map((worker) => worker.stop({ gracePeriod: { seconds: 0 } })));
     await fixture.clear();
   });
   afterAll(async () => {
@@ -134,7 +134,7 @@ export function useIdleWorkers() {
       db: drizzle(pool),
       letDatabaseSleep: LONG_SLEEP,
       // Frequent regular polls must not keep the worker awake.
-      pollIntervalMs: 200,
+      pollInterval: { milliseconds: 200 },
       instrumentation: fixture.spy.listener,
       handlers: {
         note: () => undefined,

@@ -132,6 +132,42 @@ const UPGRADE_QUERY = String(
   )?.[1],
 );
 
+interface RecordedJob {
+  readonly release: string;
+  readonly client: string;
+  readonly hasOptions: boolean;
+  readonly jobs: readonly [{ readonly id: number }];
+  readonly steps: readonly object[];
+}
+
+/** The rows that 0.7.0 and 0.8.0 wrote when they ran `catching` up to its wait. */
+const RECORDED_JOBS: readonly RecordedJob[] = readFileSync(
+  new URL("fixtures/http-errors.jsonl", import.meta.url),
+  "utf8",
+)
+  .trim()
+  .split("\n")
+  .map((line) => JSON.parse(line));
+
+/** Inserts a recorded job with its steps, and returns its id. */
+async function restoreJob(release: string, client: string, hasOptions: boolean): Promise<number> {
+  const { jobs, steps } = RECORDED_JOBS.find(
+    (each) => each.release === release && each.client === client && each.hasOptions === hasOptions,
+  ) as RecordedJob;
+  await app.fixture.rows(
+    "insert into queue_jobs overriding system value select * from json_populate_recordset(null::queue_jobs, $1)",
+    [JSON.stringify(jobs)],
+  );
+  // New ids, because the handler adds steps of its own.
+  await app.fixture.rows(
+    `insert into queue_steps overriding system value
+     select restored.* from jsonb_array_elements($1) as step,
+       jsonb_populate_record(null::queue_steps, step || jsonb_build_object('id', nextval('queue_steps_id_seq'))) as restored`,
+    [JSON.stringify(steps)],
+  );
+  return jobs[0].id;
+}
+
 async function startWorker(release: Release, flow: Flow) {
   const jobs = { flow: release.queue.defineJob({ payload: z.string(), result: z.unknown() }) };
   const worker = release.worker.createWorker({
@@ -193,12 +229,9 @@ describe.each([true, false])("a step with options: %s", (hasOptions) => {
 
   describe.each(["axios", "ky", "got", "ofetch"] as const)("across releases, with %s", (name) => {
     test.each([
-      ["0.7.0", "the source", [undefined, undefined]],
-      ["0.8.0", "the source", ["", "shipped"]],
-      [PREVIOUS_VERSION, "the source", ["seat_42", "shipped"]],
-      ["the source", PREVIOUS_VERSION, ["seat_42", "shipped"]],
-      ["the source", "0.8.0", ["seat_42", "shipped"]],
-    ] as const)("%s stores an error, and %s replays it", async (writer, reader, expected) => {
+      [PREVIOUS_VERSION, "the source"],
+      ["the source", PREVIOUS_VERSION],
+    ] as const)("%s stores an error, and %s replays it", async (writer, reader) => {
       const { flow, seen } = catching(CLIENTS[name].call, hasOptions, readSeat);
       const start = async (version: typeof writer) =>
         startWorker(version === "the source" ? currentRelease : await importRelease(version), flow);
@@ -206,12 +239,25 @@ describe.each([true, false])("a step with options: %s", (hasOptions) => {
       await using first = await start(writer);
       await app.fixture.spy.next("job.waits");
       await first.stop();
-      const listed = await app.fixture.rows(UPGRADE_QUERY);
-      expect(listed.map((row) => Number(row["id"]))).toEqual(writer === "0.8.0" ? [id] : []);
+      expect(await app.fixture.rows(UPGRADE_QUERY)).toEqual([]);
       await app.approve();
       await using _second = await start(reader);
       await app.result(id);
-      expect(seen.slice(1)).toEqual([expected]);
+      expect(seen.slice(1)).toEqual([["seat_42", "shipped"]]);
+    });
+
+    test.each([
+      ["0.7.0", [undefined, undefined]],
+      ["0.8.0", ["", "shipped"]],
+    ])("the source replays an error that %s stored", async (release, expected) => {
+      const { flow, seen } = catching(CLIENTS[name].call, hasOptions, readSeat);
+      const id = await restoreJob(release, name, hasOptions);
+      const listed = await app.fixture.rows(UPGRADE_QUERY);
+      expect(listed.map((row) => Number(row["id"]))).toEqual(release === "0.8.0" ? [id] : []);
+      await app.approve();
+      await using _worker = await app.start(flow);
+      await app.result(id);
+      expect(seen).toEqual([expected]);
       expect(await app.fixture.rows(UPGRADE_QUERY)).toEqual([]);
     });
   });

@@ -4,7 +4,7 @@ import { SEED } from "../../support/seed.js";
 import { type Case, describeCase, sampleCases } from "./cases.js";
 import { runUnderStandingBacklog } from "./standing-backlog.js";
 
-/** These fail with `FROZEN_RELEASE=0.9.0`. */
+/** Every sample includes these, because each has exposed a bug. */
 const KNOWN_CASES: readonly Case[] = [
   { watched: "a retry", backlog: "of growing keys", runner: "ten slots", pace: "quick" },
   { watched: "crashed twice", backlog: "in another queue", runner: "one slot", pace: "slow" },
