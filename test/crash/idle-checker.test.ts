@@ -32,6 +32,6 @@ test("the idle-worker check flags repeated cleanup queries that delete nothing",
 });
 
 test("the check for excessive queries by an idle worker still fires if the worker also deleted old jobs", () => {
-  expect(isIdle({ scan: 21, find_old_children: 1 }, 9)).toBe(true);
-  expect(isIdle({ scan: 22, find_old_children: 1 }, 9)).toBe(false);
+  expect(isIdle({ scan: 18, find_old_children: 1 }, 9)).toBe(true);
+  expect(isIdle({ scan: 19, find_old_children: 1 }, 9)).toBe(false);
 });

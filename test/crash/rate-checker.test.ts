@@ -18,7 +18,10 @@ function buildLedger(claims: readonly Partial<RateLimitedClaim>[]): Ledger {
 
 const countViolations = (claims: readonly Partial<RateLimitedClaim>[]): number =>
   checkRateLimits(buildLedger(claims)).violations.length;
-const buildLimit = (count: number) => ({ running: 1, starts: { count, perMs: TENANT_WINDOW_MS } });
+const buildLimit = (count: number) => ({
+  running: 1,
+  starts: { count, per: { milliseconds: TENANT_WINDOW_MS } },
+});
 const fullWindow = Array.from({ length: TENANT_LIMIT.starts.count }, () => ({}));
 
 test("the invariant checker flags a run that starts just one job more than the rate limit allows", () => {

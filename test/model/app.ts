@@ -2,13 +2,13 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { type } from "arktype";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
-import type { Schema } from "drizzle-queue";
+import type { Duration, Schema } from "drizzle-queue";
 import type { Hooks } from "drizzle-queue/worker";
 import * as v from "valibot";
 import { z } from "zod";
 import type { Ledger } from "./ledger.js";
+import type * as entryPoints from "./library.js";
 import { createObserver, tenants } from "./observer.js";
-import { type Release, release020 } from "./releases.js";
 
 /**
  * Each `commit` records its effect as a row. There is no unique constraint, so duplicates show up.
@@ -19,13 +19,14 @@ export const CREATE_EFFECTS_TABLE_SQL =
 /** A scenario's delays either elapse almost at once or last until the operator calls `runNow`. */
 export const SHORT_DELAY_MS = 20;
 export const LONG_DELAY_MS = 30 * 86_400_000;
+const SHORT_DELAY: Duration = { milliseconds: SHORT_DELAY_MS };
 
 export const QUEUES = ["default", "payments", "sync", "calls"] as const;
 
-const RATE = { count: 2, perMs: 100 };
+const RATE = { count: 2, per: { milliseconds: 100 } };
 /** The default rate limit per tenant. `setLimit` overrides it for tenant "b". */
-const TENANT_RATE = { count: 3, perMs: 60 };
-export const TENANT_B_RATE = { count: 1, perMs: 40 };
+const TENANT_RATE = { count: 3, per: { milliseconds: 60 } };
+export const TENANT_B_RATE = { count: 1, per: { milliseconds: 40 } };
 
 /** Only `updateJob` sets a `revision`. */
 const refPayload = z.object({ ref: z.string(), revision: z.number().optional() });
@@ -68,39 +69,30 @@ export type Order = z.infer<typeof order>;
 export const rowsOf = <Row>(result: { rows: Row[] } | Row[]): Row[] =>
   Array.isArray(result) ? result : result.rows;
 
-/** The options that every job has. */
-const commonOptions = (hasTags: boolean, hasContext: boolean) => ({
-  ...(hasTags && { tags: buildTags }),
-  // Both tenants use the same accounts and products.
-  ...(hasContext && { sharedKeys: true }),
-});
+/** Payments use other schema libraries than zod. */
+const paymentSchemas: { payload: Schema<RefPayload, RefPayload>; result: Schema<string, string> } =
+  {
+    payload: v.object({ ref: v.string(), revision: v.optional(v.number()) }),
+    result: type("string"),
+  };
 
-/** 0.2.0 supports only zod schemas. */
-const paymentSchemas = (
-  release: Release,
-): { payload: Schema<RefPayload, RefPayload>; result: Schema<string, string> } =>
-  release === release020
-    ? { payload: refPayload, result: z.string() }
-    : {
-        payload: v.object({ ref: v.string(), revision: v.optional(v.number()) }),
-        result: type("string"),
-      };
+/** The source, or a mutant of it. */
+export type Library = typeof entryPoints;
 
-/** Creates an app that combines the queue's features, using the given release. */
+/** Creates an app that combines the queue's features. */
 export function createApp(
-  release: Release,
+  library: Library,
   db: NodePgDatabase,
   ledger: Ledger,
-  { hasContext, leaseMs }: { readonly hasContext: boolean; readonly leaseMs?: number | undefined },
+  { hasContext, lease }: { readonly hasContext: boolean; readonly lease?: Duration | undefined },
 ) {
-  const { createQueue, defineJob, defineJobs, failedJob, fixed, keepLatest } = release.queue;
-  const { FailJob, JobFailedError } = release.queue;
-  /** 0.2.0 has no tags. */
-  const hasTags = release !== release020;
-  const tagged = { ...commonOptions(hasTags, hasContext), leaseMs };
+  const { createQueue, defineJob, defineJobs, failedJob } = library.queue;
+  const { FailJob, JobFailedError, SnoozeJob } = library.queue;
+  // Both tenants use the same accounts and products.
+  const tagged = { tags: buildTags, ...(hasContext && { sharedKeys: true }), lease };
   const perTenant = hasContext && { sharedKeys: false };
-  const defaults = { ...tagged, maxAttempts: 2, backoff: fixed({ delayMs: SHORT_DELAY_MS }) };
-  const payment = { ...defaults, ...paymentSchemas(release), queue: "payments" };
+  const defaults = { ...tagged, maxAttempts: 2, backoff: { base: SHORT_DELAY, max: SHORT_DELAY } };
+  const payment = { ...defaults, ...paymentSchemas, queue: "payments" };
   const orderedByAccount = {
     ...defaults,
     orderingKey: ({ account }: { account: string }) => account,
@@ -110,18 +102,9 @@ export function createApp(
     queue: "sync",
     limitKey: ({ tenant }: { tenant: string }) => tenant,
   };
-  /** 0.2.0 has no subscribers. */
-  const hasSubscribers = release !== release020;
-  const subscriber = {
-    payload: announcement,
-    ...(hasSubscribers && { on: "announced" as const }),
-  };
-  /** 0.2.0 has no per-key rate limits, limit overrides or throttling. */
-  const hasRates = release !== release020;
+  const subscriber = { payload: announcement, on: "announced" as const };
   const ownRetention = (period: "keep" | 0) =>
-    release !== release020 && {
-      retention: { done: period, failed: "keep", cancelled: "keep" } as const,
-    };
+    ({ retention: { done: period, failed: "keep", cancelled: "keep" } }) as const;
 
   const queue = createQueue({
     jobs: defineJobs({
@@ -129,19 +112,16 @@ export function createApp(
       charge: defineJob({ ...payment, whenFailed: "alert" }),
       keyedCharge: defineJob({ ...payment, idempotencyKey: ({ ref }) => ref }),
       alert: defineJob({ ...tagged, payload: failedJob(refPayload) }),
-      book:
-        release === release020
-          ? defineJob({ ...orderedByAccount, payload: booking, whenFailed: "digest" })
-          : defineJob({
-              ...orderedByAccount,
-              payload: booking,
-              whenFailed: { job: "digest", compensates: true },
-            }),
+      book: defineJob({
+        ...orderedByAccount,
+        payload: booking,
+        whenFailed: { job: "digest", compensates: true },
+      }),
       digest: defineJob({
         ...tagged,
         payload: failedJob(booking),
         orderingKey: () => "digest",
-        debounce: keepLatest({ delayMs: 86_400_000, maxDelayMs: 86_400_000 }),
+        debounce: { delay: { days: 1 }, maxDelay: { days: 1 } },
       }),
       deposit: defineJob({ ...orderedByAccount, payload: booking, holdKeyWhenFailed: true }),
       transfer: defineJob({ ...orderedByAccount, payload: booking.extend({ to: z.string() }) }),
@@ -156,19 +136,19 @@ export function createApp(
         ...defaults,
         payload: productPayload,
         orderingKey: ({ product }) => product,
-        debounce: keepLatest({ delayMs: SHORT_DELAY_MS, maxDelayMs: 5 * SHORT_DELAY_MS }),
+        debounce: { delay: SHORT_DELAY, maxDelay: { milliseconds: 5 * SHORT_DELAY_MS } },
       }),
       refresh: defineJob({
         ...defaults,
         payload: productPayload,
         idempotencyKey: ({ product }) => product,
-        ...(release !== release020 && { keepKey: "while open" as const }),
+        keepKey: "while open",
       }),
       answer: defineJob({
         ...defaults,
         payload: productPayload,
         orderingKey: ({ product }) => product,
-        debounce: release === release020 ? undefined : keepLatest({ cancelsRunning: true }),
+        debounce: { cancelsRunning: true },
       }),
       fanOut: defineJob({
         ...defaults,
@@ -194,7 +174,7 @@ export function createApp(
     }),
     messages: { approved: z.object({}), announced: announcement },
     limits: {
-      sync: { running: 2, perKey: { running: 1, ...(hasRates && { starts: TENANT_RATE }) } },
+      sync: { running: 2, perKey: { running: 1, starts: TENANT_RATE } },
       calls: { running: 1, starts: RATE },
     },
     ...(hasContext && {
@@ -247,7 +227,6 @@ export function createApp(
   const throttledCalls = new Set<string>();
   /** Simulates a service that returns 429 for the first call of each tenant and of some refs. */
   const callService = (id: number, ref: string, tenant: string, signal: AbortSignal): void => {
-    if (!hasRates) return;
     if (limits.areEnforced)
       observer.checkRateLimit(tenant === "b" ? TENANT_B_RATE : TENANT_RATE, tenant);
     const call = ref.endsWith("1") ? ref : tenant;
@@ -255,11 +234,10 @@ export function createApp(
     throttledCalls.add(call);
     ledger.snoozed.add(id);
     observer.recordThrottle(tenant, 2 * SHORT_DELAY_MS);
-    // The deprecated names, because this also runs on earlier releases.
-    throw new release.queue.SnoozeJob({ delayMs: 2 * SHORT_DELAY_MS, holds: "limitKey" });
+    throw new SnoozeJob({ delay: { milliseconds: 2 * SHORT_DELAY_MS }, throttle: "limitKey" });
   };
 
-  const handlers = release.worker.defineHandlers(queue, db, {
+  const handlers = library.worker.defineHandlers(queue, db, {
     order: ({ job, payload: { ref, revision, key, ifUnpaid, waits }, step, commit }) => {
       observer.recordStart(job, ref, revision);
       const pay = async () => {
@@ -425,7 +403,7 @@ export function createApp(
   });
 
   return {
-    release,
+    library,
     db,
     ledger,
     queue,
@@ -433,10 +411,7 @@ export function createApp(
     hooks: hasContext ? hooks : {},
     hasContext,
     limits,
-    hasRates,
-    hasSubscribers,
-    hasTags,
-    admin: release.admin.createAdmin({ queue }),
+    admin: library.admin.createAdmin({ queue }),
   };
 }
 

@@ -17,7 +17,7 @@ const EXPECTED_REASONS: Partial<Record<UnfinishedJob["waitsFor"], readonly JobRe
 type Effects = ReadonlyMap<string, number>;
 
 /** Checks the invariants that apply when the queue is idle and when a scenario has finished. */
-export function createChecker({ db, queue, admin, ledger, hasTags }: App, retention: Retention) {
+export function createChecker({ db, queue, admin, ledger }: App, retention: Retention) {
   /** The digest job that was pending when the queue was last idle. */
   let digestId: number | undefined;
 
@@ -153,7 +153,7 @@ export function createChecker({ db, queue, admin, ledger, hasTags }: App, retent
       ledger.failures.has(id) || ledger.cancelledOrSkipped.has(id) || ledger.outdated.has(ref);
     ledger.check("no job is lost", isDone || isFailedOrCancelled, `${name} ${id}`);
     const reported = await queue
-      .waitForJob(db, { id, name: name as "order" }, { timeoutMs: 20_000 })
+      .waitForJob(db, { id, name: name as "order" }, { timeout: { seconds: 20 } })
       .then(
         (end) => end?.status ?? "a time-out",
         (error: Error & { code?: string }) => error.code ?? error.message,
@@ -175,7 +175,7 @@ export function createChecker({ db, queue, admin, ledger, hasTags }: App, retent
       checkEffects(await readEffects());
       checkWaits(unfinished);
       checkKeys(unfinished);
-      if (hasTags) await checkTags(unfinished);
+      await checkTags(unfinished);
       for (const { queue: name } of await admin.listPausedQueues(db)) ledger.paused.add(name);
     },
 

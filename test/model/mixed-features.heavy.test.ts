@@ -2,7 +2,7 @@ import process from "node:process";
 import { describe, expect, test, vi } from "vitest";
 import { SEED } from "../support/seed.js";
 import { setTiming } from "../support/timing.js";
-import { currentRelease } from "./releases.js";
+import * as library from "./library.js";
 import { runScenario } from "./scenario.js";
 
 vi.setConfig({ testTimeout: 600_000 });
@@ -18,7 +18,7 @@ describe.each(["workers", "drains", "kit"] as const)(
     test.each(seeds)("random scenario %i violates no invariant", async (seed) => {
       // Force per-key claims to use scan cursors, as they do while an old snapshot blocks vacuum.
       if (seed % 2 === 1) setTiming({ slowCursorScanMs: 0 });
-      const { violations, log } = await runScenario({ release: currentRelease, runner, seed });
+      const { violations, log } = await runScenario({ library, runner, seed });
       expect([...violations], log.join("\n")).toEqual([]);
     });
   },

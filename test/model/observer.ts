@@ -100,7 +100,7 @@ export function createObserver(ledger: Ledger) {
 
     /** Records a handler call, and checks it against the rate limit and any throttle. */
     checkRateLimit(
-      { count, perMs }: { readonly count: number; readonly perMs: number },
+      { count, per }: { readonly count: number; readonly per: { readonly milliseconds: number } },
       limitKey = "",
     ): void {
       const calledMs = callTimesByKey.get(limitKey) ?? [];
@@ -114,7 +114,7 @@ export function createObserver(ledger: Ledger) {
       const sinceMs = performance.now() - (calledMs.at(-count) ?? Number.NEGATIVE_INFINITY);
       ledger.check(
         "limits are never exceeded",
-        sinceMs >= perMs,
+        sinceMs >= per.milliseconds,
         `${count + 1} calls in ${sinceMs} ms`,
       );
       calledMs.push(performance.now());

@@ -43,7 +43,7 @@ export function createJobPicker({ db }: App, random: Random) {
  * react immediately.
  */
 export function createOperator(app: App, random: Random) {
-  const { db, queue, admin, ledger, hasTags } = app;
+  const { db, queue, admin, ledger } = app;
   const { list, onRandomJob } = createJobPicker(app, random);
 
   const expectRequeue = (id: number): void => {
@@ -70,8 +70,7 @@ export function createOperator(app: App, random: Random) {
     const [root = ref] = ref.split("/");
     ledger.restartCounts.set(root, (ledger.restartCounts.get(root) ?? 0) + 1);
     expectRequeue(id);
-    // The deprecated name, because this also runs on earlier releases.
-    const answer = await admin.requeue(db, id, { anew: true });
+    const answer = await admin.requeue(db, id, { fromStart: true });
     if (answer !== "requeued") return answer;
     ledger.approved.delete(ref);
     for (const child of children) ledger.replaced.add(child.id);
@@ -105,7 +104,7 @@ export function createOperator(app: App, random: Random) {
     recordCancelOrSkip((id) =>
       db.transaction(async (tx) => {
         const tags = { ref: job.payload.ref };
-        const found = hasTags ? await admin.listJobIds(tx, { tags }) : [];
+        const found = await admin.listJobIds(tx, { tags });
         const isOnlyMatch = !job.isChild && found.join() === `${id}`;
         return isOnlyMatch ? admin.cancelMany(tx, { tags, name: job.name }) : admin.cancel(tx, id);
       }),

@@ -16,8 +16,8 @@ const WAITS: Readonly<Record<string, number>> = {
   import: 1,
 };
 
-function isScripted({ release }: App, name: string, error: unknown): boolean {
-  const { FailJob, JobFailedError, SnoozeJob } = release.queue;
+function isScripted({ library }: App, name: string, error: unknown): boolean {
+  const { FailJob, JobFailedError, SnoozeJob } = library.queue;
   if ([FailJob, JobFailedError, SnoozeJob].some((kind) => error instanceof kind)) return true;
   const { code, cause, message } = Object(error);
   // A relay opens its own SERIALIZABLE transaction, and crossed transfers wait for each other.

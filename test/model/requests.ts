@@ -10,7 +10,6 @@ import {
   withRequestContext,
 } from "./app.js";
 import { refresh, regenerate } from "./clicks.js";
-import { release020 } from "./releases.js";
 
 type EnqueueItem = Parameters<App["queue"]["enqueueMany"]>[1][number];
 
@@ -46,7 +45,11 @@ function booking(
 ): EnqueueItem {
   const payload = { ...next(), account: random.pick(ACCOUNTS) };
   maybeBreak(payload.ref);
-  return { name, payload, options: random.next() < 0.3 ? { delayMs: LONG_DELAY_MS } : {} };
+  return {
+    name,
+    payload,
+    options: random.next() < 0.3 ? { delay: { milliseconds: LONG_DELAY_MS } } : {},
+  };
 }
 
 function transfer(
@@ -178,10 +181,8 @@ export function createRequests(app: App, random: Random) {
       return app.hasContext ? { ...item, options: { ...item.options, context } } : item;
     });
     const jobs = await db.transaction(async (tx) => {
-      if (app.hasRates) {
-        await app.admin.setLimit(tx, { queue: "sync", limitKey: "b" }, { starts: TENANT_B_RATE });
-        await app.admin.setLimit(tx, { queue: "sync" }, turn % 3 === 0 ? { running: 1 } : null);
-      }
+      await app.admin.setLimit(tx, { queue: "sync", limitKey: "b" }, { starts: TENANT_B_RATE });
+      await app.admin.setLimit(tx, { queue: "sync" }, turn % 3 === 0 ? { running: 1 } : null);
       return queue.enqueueMany(tx, itemsWithContext);
     });
     for (const [index, { name, payload, options }] of items.entries()) {
@@ -189,8 +190,7 @@ export function createRequests(app: App, random: Random) {
       ledger.enqueued.push({ id, name, ref: (payload as { ref: string }).ref });
       ledger.note(`enqueue ${name} ${id} ${JSON.stringify({ ...payload, ...options })}`);
     }
-    if (app.hasSubscribers && turn % 3 === 0) await sendWebhook();
-    if (app.release !== release020 && turn % 4 < 3)
-      await (turn % 4 === 0 ? refresh : regenerate)(app, generator);
+    if (turn % 3 === 0) await sendWebhook();
+    if (turn % 4 < 3) await (turn % 4 === 0 ? refresh : regenerate)(app, generator);
   };
 }

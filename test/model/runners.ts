@@ -52,7 +52,7 @@ function runnerOptions(app: App, retention: Retention, hasQueueConcurrency: bool
 
 function createAppDrain(app: App, retention: Retention, hasQueueConcurrency: boolean) {
   const options = runnerOptions(app, retention, hasQueueConcurrency);
-  return app.release.drain.createDrain({ ...options, maxDurationMs: 60_000 });
+  return app.library.drain.createDrain({ ...options, maxDuration: { minutes: 1 } });
 }
 
 /** Two workers that run continuously, concurrently with the operator's actions. */
@@ -63,7 +63,10 @@ async function workers(
 ): Promise<Runner> {
   const start = async () => {
     const options = runnerOptions(app, retention, hasQueueConcurrency);
-    const worker = app.release.worker.createWorker({ ...options, pollIntervalMs: 50 });
+    const worker = app.library.worker.createWorker({
+      ...options,
+      pollInterval: { milliseconds: 50 },
+    });
     await worker.start();
     return worker;
   };
@@ -134,13 +137,13 @@ async function drains(
 
 /** Uses `drainJobs`, calling it again only for jobs with a short delay. Never prunes. */
 async function kit(app: App): Promise<Runner> {
-  const { release, queue, db, handlers, hooks } = app;
+  const { library, queue, db, handlers, hooks } = app;
   app.limits.areEnforced = false;
   return {
     async runUntilIdle() {
       for (let calls = 1; ; calls++) {
         const options = { queue, db, handlers, ...hooks, concurrency: CONCURRENCY };
-        await release.testing.drainJobs({ ...options, timeoutMs: IDLE_TIMEOUT_MS });
+        await library.testing.drainJobs({ ...options, timeout: { milliseconds: IDLE_TIMEOUT_MS } });
         const unfinished = await readUnfinishedJobs(app);
         if (calls === 100 || !unfinished.some(({ waitsFor }) => waitsFor === "a short delay"))
           return unfinished;

@@ -2,18 +2,17 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import type { Retention } from "drizzle-queue/worker";
 import { createRandom } from "../../tools/crash/plan/random.js";
 import { createDatabase } from "../support/database.js";
-import { type App, CREATE_EFFECTS_TABLE_SQL, createApp } from "./app.js";
+import { type App, CREATE_EFFECTS_TABLE_SQL, createApp, type Library } from "./app.js";
 import { createChanges } from "./changes.js";
 import { createChecker } from "./checker.js";
 import { Ledger } from "./ledger.js";
 import { type ActionName, createOperator, type Operator } from "./operator.js";
-import { type Release, release020 } from "./releases.js";
 import { createRequests, REQUESTS, type RequestName } from "./requests.js";
 import { RUNNERS, type Runner } from "./runners.js";
 import { formatJobs, runnableJobs, type UnfinishedJob } from "./unfinished-jobs.js";
 
 export interface Scenario {
-  readonly release: Release;
+  readonly library: Library;
   readonly runner: keyof typeof RUNNERS;
   readonly seed: number;
 }
@@ -38,7 +37,7 @@ const ROUNDS = 12;
  * varies between runs.
  */
 export async function runScenario({
-  release,
+  library,
   runner: runnerName,
   seed,
 }: Scenario): Promise<Ledger> {
@@ -48,10 +47,9 @@ export async function runScenario({
   ledger.note(`seed ${seed} on ${runnerName}, retention ${JSON.stringify(retention)}`);
   try {
     await database.pool.query(CREATE_EFFECTS_TABLE_SQL);
-    // 0.2.0 has no job contexts, and every third scenario also runs without them.
-    const hasContext = release !== release020 && seed % 3 !== 0;
-    const app = createApp(release, drizzle(database.pool), ledger, { hasContext });
-    const hasQueueConcurrency = release !== release020 && seed % 4 < 2;
+    const hasContext = seed % 3 !== 0;
+    const app = createApp(library, drizzle(database.pool), ledger, { hasContext });
+    const hasQueueConcurrency = seed % 4 < 2;
     const runner = await RUNNERS[runnerName](app, retention, hasQueueConcurrency);
     try {
       await runRounds(app, runner, retention, seed);
@@ -101,7 +99,7 @@ async function runRounds(app: App, runner: Runner, retention: Retention, seed: n
     ledger.note(`${action}: ${await operator.actions[action]()}`);
   };
 
-  // 0.2.0 lacks these actions. A second generator keeps the other choices the same for all releases.
+  // With a generator of their own, adding a change does not alter the other choices of a seed.
   const changeRandom = createRandom(seed + 1_000_000);
   const changes = Object.entries(await createChanges(app, changeRandom));
   const change = async (): Promise<void> => {
@@ -113,7 +111,7 @@ async function runRounds(app: App, runner: Runner, retention: Retention, seed: n
     for (let left = round === 0 ? 4 : random.integer(0, 2); left > 0; left--)
       await request(random.pick(requests));
     for (let left = random.integer(0, 2); left > 0; left--) await act();
-    if (app.release !== release020) await change();
+    await change();
     if (random.next() < 0.3) await runner.prune();
     await runUntilIdle();
   }

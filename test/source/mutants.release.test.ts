@@ -6,8 +6,10 @@ import { BATCH_MUTANTS } from "../../tools/crash/mutants/batch-mutants.js";
 import { CONVERSION_MUTANTS } from "../../tools/crash/mutants/conversion-mutants.js";
 import { JOURNAL_MUTANTS } from "../../tools/crash/mutants/journal-mutants.js";
 import { LIMIT_MUTANTS } from "../../tools/crash/mutants/limit-mutants.js";
+import { PRESSURE_MUTANT, SCENARIO_MUTANTS } from "../../tools/crash/mutants/model-mutants.js";
 import { mutatedFiles } from "../../tools/crash/mutants/mutant.js";
 import { CANCEL_MUTANTS, FENCE_MUTANTS, OTHER_MUTANTS } from "../../tools/crash/mutants/mutants.js";
+import { PRODUCTION_MUTANTS } from "../../tools/crash/mutants/production-mutants.js";
 import { RATE_MUTANTS } from "../../tools/crash/mutants/rate-mutants.js";
 import { SCHEDULE_MUTANTS } from "../../tools/crash/mutants/schedule-mutants.js";
 import {
@@ -34,6 +36,9 @@ const mutants = [
   ...SCHEDULE_MUTANTS,
   ...LIMIT_MUTANTS,
   ...RATE_MUTANTS,
+  ...SCENARIO_MUTANTS,
+  PRESSURE_MUTANT,
+  ...Object.values(PRODUCTION_MUTANTS),
 ];
 
 const CANNOT_FIND_NAME = new Set([2304, 2552]);

@@ -2,6 +2,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import process from "node:process";
 import { parseArgs } from "node:util";
 import { PREVIOUS_VERSION } from "../../test/compatibility/versions.js";
+import { PRODUCTION_MUTANT_NAMES } from "./mutants/production-mutants.js";
 import type { FaultPlan } from "./plan/fault.js";
 import { type CrashLevel, LEVELS, withOldRelease } from "./plan/level.js";
 import { makeFaultPlan } from "./plan/make-plan.js";
@@ -24,13 +25,13 @@ const usage = `npm run crash-test -- [--level T0|T1|T2|throughput] [--beside ${P
   --out    also write the report to this file as Markdown
   --keep   keep the ledger and logs even if the run passes
 
-npm run crash-test -- --profile production [--crashes n] [--promotions n] [--sick faults] [--lease seconds] [--release 0.4.0] [--seed n] [--out file] [--keep]
+npm run crash-test -- --profile production [--crashes n] [--promotions n] [--sick faults] [--lease seconds] [--mutant name] [--seed n] [--out file] [--keep]
   --crashes    server crashes during COMMIT (default: 3)
   --promotions promotions of the synchronous standby (default: 3)
   --sick       faults of a worker: all (default), none, or a comma-separated list. Without
                --crashes or --promotions, only these run: ${SICK_FAULT_NAMES.join(", ")}
   --lease      the lease under those faults, in seconds (default: 30)
-  --release    test this frozen release instead of the source`;
+  --mutant     inject a bug, so that the run must fail: ${PRODUCTION_MUTANT_NAMES.join(", ")}`;
 
 const { values } = parseArgs({
   options: {
@@ -42,7 +43,7 @@ const { values } = parseArgs({
     promotions: { type: "string" },
     sick: { type: "string" },
     lease: { type: "string" },
-    release: { type: "string" },
+    mutant: { type: "string" },
     plan: { type: "string" },
     only: { type: "string" },
     out: { type: "string" },
@@ -97,18 +98,21 @@ function chosenFaults(): ProductionOptions | undefined {
   const areValid = Object.values(numbers).every(
     (value) => Number.isSafeInteger(value) && value >= 0,
   );
-  return areValid && areKnown ? { ...numbers, sick } : undefined;
+  const mutant = PRODUCTION_MUTANT_NAMES.find((name) => name === values.mutant);
+  return areValid && areKnown && mutant === values.mutant
+    ? { ...numbers, sick, mutant }
+    : undefined;
 }
 
 async function runProfile(): Promise<number> {
-  const { profile, release, keep, help } = values;
+  const { profile, keep, help } = values;
   const faults = chosenFaults();
   const hasLevelFlag = (values.beside ?? values.plan ?? values.only) !== undefined;
   if (help || profile !== "production" || faults === undefined || hasLevelFlag) {
     print(usage);
     return help ? 0 : 2;
   }
-  const run = await runProduction({ ...faults, release, keep, onProgress: print });
+  const run = await runProduction({ ...faults, keep, onProgress: print });
   print(run.markdown);
   return finish(run);
 }
@@ -121,7 +125,7 @@ function finish({ markdown, isGreen, folder }: CheckedRun | ProductionRun): numb
 }
 
 const hasProfileFlag =
-  (values.profile ?? values.crashes ?? values.promotions ?? values.release) !== undefined;
+  (values.profile ?? values.crashes ?? values.promotions ?? values.mutant) !== undefined;
 
 // Exit explicitly: with only `process.exitCode`, Node 20 can spin forever closing its last handles.
 process.exit(await (hasProfileFlag ? runProfile() : runLevel()));

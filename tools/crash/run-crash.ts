@@ -24,7 +24,7 @@ import { openJsonLog } from "./ledger/json-log.js";
 import { createLedger } from "./ledger/ledger-tables.js";
 import { type Ledger, type RunMetadata, readLedger } from "./ledger/read-ledger.js";
 import type { FaultPlan } from "./plan/fault.js";
-import { type CrashLevel, SQL_FUNCTION_RELEASE } from "./plan/level.js";
+import type { CrashLevel } from "./plan/level.js";
 import { listProcessSlots } from "./plan/make-plan.js";
 import { monotonicMs, type QueueImplementation } from "./programs/process-setup.js";
 import { createProxy, type Proxy } from "./proxy/proxy.js";
@@ -103,7 +103,7 @@ const SERVER_SETTINGS = {
 async function prepare(url: string, { beside }: CrashLevel): Promise<void> {
   const client = await connectDirectly(url);
   await migrate(drizzle(client), { migrationsFolder });
-  if (beside !== undefined) await client.query(getEnqueueFunctionSql(SQL_FUNCTION_RELEASE));
+  if (beside !== undefined) await client.query(getEnqueueFunctionSql(beside));
   await createLedger(client);
   await client.end();
 }
@@ -248,10 +248,7 @@ async function runFaultPhase(
   }
 }
 
-/**
- * Waits until all jobs are finished and all 0.2.0 rows converted. Returns the time, or null on
- * timeout.
- */
+/** Waits until all jobs are finished. Returns the time, or null on timeout. */
 async function waitForDrain(
   { options, server, end }: RunContext,
   fleet: Fleet,
@@ -260,9 +257,9 @@ async function waitForDrain(
 ): Promise<number | null> {
   const untilMs = performance.now() + options.level.quietMs;
   while (performance.now() < untilMs && !end.signal.aborted) {
-    const counts = await countJobs(server.url, options.level.beside !== undefined);
+    const counts = await countJobs(server.url);
     options.onProgress?.(createProgressBuilder("quiet", options, injector, startedOnClock)(counts));
-    if (fleet.producersAreDone() && counts.open + counts.old === 0) return Date.now();
+    if (fleet.producersAreDone() && counts.open === 0) return Date.now();
     await pauseFor(500);
   }
   return null;

@@ -114,7 +114,7 @@ export function openQueue(
       return rows[0].unfinished;
     },
     async stop() {
-      await worker?.stop({ gracePeriodMs: 2_000 });
+      await worker?.stop({ gracePeriod: { seconds: 2 } });
       await end();
     },
   };

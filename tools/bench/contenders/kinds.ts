@@ -103,7 +103,7 @@ export function open(options: ContenderOptions): Contender {
       await worker.start();
     },
     async stop() {
-      await worker?.stop({ gracePeriodMs: 2_000 });
+      await worker?.stop({ gracePeriod: { seconds: 2 } });
       await end();
       await plain.stop();
     },

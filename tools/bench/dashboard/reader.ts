@@ -79,14 +79,12 @@ export async function openReader(
   );
   const { createDb, close } = openClient(url, driver);
   const authorize = () => !isViewer || "read-only";
-  // The previous release refuses an action that it does not have.
-  const allow = DASHBOARD_OPTIONS.allow.filter((action) => action !== "set-limit");
   return {
     read(read, signal) {
       const command = [join(dist, "cli/main.js"), ...read.input.split(" "), "--url", url];
       if (!isPage(read)) return runCommand(folder, command, signal);
       // A new dashboard and `db`, so that no round profits from a reading that another has cached.
-      const dashboard = createDashboard({ ...DASHBOARD_OPTIONS, allow, authorize, db: createDb() });
+      const dashboard = createDashboard({ ...DASHBOARD_OPTIONS, authorize, db: createDb() });
       return loadPage(dashboard, new URL(read.input, "http://localhost"), performance.now());
     },
     close,

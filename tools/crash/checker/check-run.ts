@@ -1,4 +1,5 @@
 import type { Ledger } from "../ledger/read-ledger.js";
+import { CRASH_POINT_LEVEL } from "../plan/level.js";
 import { buildJobHistories, type JobHistory } from "./history.js";
 import {
   checkAttemptLimits,
@@ -20,6 +21,7 @@ import {
 import { checkFollowUps } from "./invariants/failures.js";
 import { checkIdleWorkers } from "./invariants/idleness.js";
 import { checkJournalEntries } from "./invariants/journal.js";
+import { checkConversionsLossless, checkLegacyRowsConverted } from "./invariants/legacy-rows.js";
 import { checkPerKeyConcurrency } from "./invariants/limits.js";
 import {
   checkProcessExits,
@@ -41,10 +43,8 @@ import {
   checkStepsFenced,
 } from "./invariants/steps.js";
 import {
-  checkConversionsLossless,
   checkDebouncedPayloads,
   checkJobsCrossVersions,
-  checkLegacyRowsConverted,
   checkRollbackFinishesJobs,
 } from "./invariants/two-versions.js";
 import {
@@ -99,9 +99,13 @@ const INVARIANTS: readonly Invariant[] = [
   checkOutputFenced,
 ];
 
-const MIXED_VERSION_INVARIANTS: readonly Invariant[] = [
+/** Only the runs of a crash point start with a row in the format of 0.2.0. */
+const CRASH_POINT_INVARIANTS: readonly Invariant[] = [
   checkLegacyRowsConverted,
   checkConversionsLossless,
+];
+
+const MIXED_VERSION_INVARIANTS: readonly Invariant[] = [
   checkRollbackFinishesJobs,
   checkJobsCrossVersions,
   checkDebouncedPayloads,
@@ -110,6 +114,10 @@ const MIXED_VERSION_INVARIANTS: readonly Invariant[] = [
 /** Checks every invariant, using only the run's ledger (its recorded history). */
 export function checkRun(ledger: Ledger): InvariantResult[] {
   const histories = buildJobHistories(ledger);
-  const further = ledger.facts.level.beside === undefined ? [] : MIXED_VERSION_INVARIANTS;
-  return [...INVARIANTS, ...further].map((invariant) => invariant(ledger, histories));
+  const { name, beside } = ledger.facts.level;
+  return [
+    ...INVARIANTS,
+    ...(name === CRASH_POINT_LEVEL.name ? CRASH_POINT_INVARIANTS : []),
+    ...(beside === undefined ? [] : MIXED_VERSION_INVARIANTS),
+  ].map((invariant) => invariant(ledger, histories));
 }

@@ -7,8 +7,6 @@ export interface JobCounts {
   readonly drawn: number;
   /** Unfinished jobs. */
   readonly open: number;
-  /** Rows in the format of 0.2.0. */
-  readonly old: number;
 }
 
 export interface Progress extends JobCounts {
@@ -20,22 +18,14 @@ export interface Progress extends JobCounts {
 
 const JOB_COUNTS_SQL = `
   select coalesce(pg_sequence_last_value(pg_get_serial_sequence('public.queue_jobs', 'id')::regclass), 0) as drawn,
-    (select count(*) from public.queue_jobs where finished_at is null) as open,
-    (select count(*) from public.queue_jobs as job where $1 and ledger.is_old(job)) as old`;
+    (select count(*) from public.queue_jobs where finished_at is null) as open`;
 
-/** Counts jobs, bypassing the proxy. Counting 0.2.0 rows is optional, since it scans the table. */
-export async function countJobs(url: string, countsOld = false): Promise<JobCounts> {
+/** Counts jobs, bypassing the proxy. */
+export async function countJobs(url: string): Promise<JobCounts> {
   const client = await connectDirectly(url, "crash watcher");
   try {
-    const { rows } = await client.query<{ drawn: string; open: string; old: string }>(
-      JOB_COUNTS_SQL,
-      [countsOld],
-    );
-    return {
-      drawn: Number(rows[0]?.drawn),
-      open: Number(rows[0]?.open),
-      old: Number(rows[0]?.old),
-    };
+    const { rows } = await client.query<{ drawn: string; open: string }>(JOB_COUNTS_SQL);
+    return { drawn: Number(rows[0]?.drawn), open: Number(rows[0]?.open) };
   } finally {
     await client.end();
   }

@@ -165,7 +165,7 @@ const STORED_STATE_SQL = `
 const toEnqueueOptions = ({ key, maxAttempts, delayMs }: EnqueueItem) => ({
   idempotencyKey: key,
   maxAttempts,
-  delayMs,
+  delay: { milliseconds: delayMs },
 });
 
 async function catchConflict(enqueue: () => Promise<EnqueueOutcome>): Promise<EnqueueOutcome> {

@@ -1,7 +1,6 @@
 import { writeFileSync } from "node:fs";
 import process from "node:process";
 import { parseArgs } from "node:util";
-import { CONVERSION_MUTANTS } from "./conversion-mutants.js";
 import { JOURNAL_MUTANTS } from "./journal-mutants.js";
 import { FENCE_MUTANTS, OTHER_MUTANTS } from "./mutants.js";
 import { RATE_MUTANTS } from "./rate-mutants.js";
@@ -39,7 +38,6 @@ async function main(): Promise<number> {
     ...STEP_MUTANTS,
     ...RATE_MUTANTS,
     ...JOURNAL_MUTANTS,
-    ...CONVERSION_MUTANTS,
   ].filter(({ name }, index) => name.includes(values.only) && index % parts === part - 1);
   if (
     mutants.length === 0 ||

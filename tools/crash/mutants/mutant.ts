@@ -11,8 +11,6 @@ export interface Mutant {
   readonly expects: readonly string[];
   /** Restricts the injected fault kinds, for a bug that process kills would usually mask. */
   readonly faults?: readonly string[];
-  /** The bug appears only in a mixed-version run. */
-  readonly needsOldRelease?: true;
 }
 
 /**

@@ -3,7 +3,7 @@ import { describeGitRevision } from "../../release/measured-version.js";
 import { checkRun } from "../checker/check-run.js";
 import type { InvariantResult } from "../checker/verdict.js";
 import { type Ledger, readLedger } from "../ledger/read-ledger.js";
-import { type CrashLevel, SMALL_MIXED_VERSION_LEVEL, T0 } from "../plan/level.js";
+import { type CrashLevel, T0 } from "../plan/level.js";
 import { makeFaultPlan } from "../plan/make-plan.js";
 import { markdownTable } from "../report/markdown.js";
 import { runCrash } from "../run-crash.js";
@@ -23,8 +23,7 @@ export interface MutantResult {
 const FIRST_SEED_JOBS = 700;
 
 /** Never shortens the drain timeout, or a slow machine would be mistaken for a caught mutant. */
-function chooseLevel({ expects, needsOldRelease }: Mutant, seed: number): CrashLevel {
-  if (needsOldRelease) return SMALL_MIXED_VERSION_LEVEL;
+function chooseLevel({ expects }: Mutant, seed: number): CrashLevel {
   return {
     ...T0,
     jobs: seed === 1 ? FIRST_SEED_JOBS : T0.jobs,
@@ -33,15 +32,7 @@ function chooseLevel({ expects, needsOldRelease }: Mutant, seed: number): CrashL
 }
 
 /** Invariants about the final state. A run in progress violates them even without a bug. */
-const FINAL_STATE_INVARIANTS: ReadonlySet<string> = new Set([
-  "I12",
-  "I15",
-  "L1",
-  "C1",
-  "V1",
-  "V3",
-  "V4",
-]);
+const FINAL_STATE_INVARIANTS: ReadonlySet<string> = new Set(["I12", "I15", "L1", "C1"]);
 
 /**
  * Checks a run in progress. A violation counts only if the previous check found it too, because the

@@ -1,11 +1,5 @@
 import { PREVIOUS_VERSION, type Version } from "../../../test/compatibility/versions.js";
 
-/**
- * The release whose SQL function enqueues in a mixed fleet. It survives upgrades, and its rows need
- * conversion.
- */
-export const SQL_FUNCTION_RELEASE = "0.2.0";
-
 /** The size of a run. */
 export interface CrashLevel {
   readonly name: "T0" | "T1" | "T2" | "throughput" | "point";

@@ -7,11 +7,11 @@ export const TENANT_COUNT = 30;
 export const tenantKeyFor = (no: number): string => `tenant ${no % TENANT_COUNT}`;
 
 /** The rate of the whole queue. */
-export const QUEUE_RATE = { count: 50, perMs: 1_000 } as const;
+export const QUEUE_RATE = { count: 50, per: { milliseconds: 1_000 } } as const;
 
 export interface TenantLimit {
   readonly running: number;
-  readonly starts: { readonly count: number; readonly perMs: number };
+  readonly starts: { readonly count: number; readonly per: { readonly milliseconds: number } };
 }
 
 /** The window of each tenant's rate, in milliseconds. */
@@ -19,7 +19,7 @@ export const TENANT_WINDOW_MS = 2_000;
 
 const tenantLimit = (running: number, count: number): TenantLimit => ({
   running,
-  starts: { count, perMs: TENANT_WINDOW_MS },
+  starts: { count, per: { milliseconds: TENANT_WINDOW_MS } },
 });
 
 /** How many jobs of a limit key may run at once, in any queue. */

@@ -74,7 +74,7 @@ export interface PlannedJob {
   /** When to enqueue, relative to the start of the run. */
   readonly atMs: number;
   readonly producer: number;
-  /** Selects `enqueue`, `enqueueMany`, `enqueueNow` or the SQL function of 0.2.0. */
+  /** Selects `enqueue`, `enqueueMany`, `enqueueNow` or the SQL function. */
   readonly way: "transaction" | "batch" | "now" | "sql";
   /** The transaction is rolled back on purpose. */
   readonly rollsBack: boolean;
@@ -327,7 +327,7 @@ const SQL_ENQUEUE_KINDS: ReadonlySet<JobKind> = new Set([
   "keyless",
 ]);
 
-/** The SQL enqueue function of 0.2.0 stays installed and is called in every deploy phase. */
+/** The previous release's SQL function stays installed, and is called in every deploy phase. */
 const usesSqlEnqueue = ({ beside }: CrashLevel, { kind, way, no }: PlannedJob): boolean =>
   beside !== undefined && SQL_ENQUEUE_KINDS.has(kind) && way === "transaction" && no % 3 !== 0;
 

@@ -5,6 +5,8 @@ import { fileURLToPath } from "node:url";
 import type { Plugin } from "esbuild";
 import { installFixture } from "../../../test/support/matrix/install-fixture.js";
 import { bundle } from "../fleet/bundle.js";
+import { mutation } from "../mutants/mutant.js";
+import { PRODUCTION_MUTANTS, type ProductionMutantName } from "../mutants/production-mutants.js";
 import { type AppConfig, DRIVERS, type Driver, ROUTES, type Route } from "./app/config.js";
 import { pollUntil } from "./poll.js";
 
@@ -21,14 +23,14 @@ export interface Apps {
 export interface AppsOptions extends Pick<AppConfig, "seed" | "acknowledgementsFile"> {
   readonly folder: string;
   readonly urls: Readonly<Record<Route, string>>;
-  readonly release: string | undefined;
+  readonly mutant: ProductionMutantName | undefined;
 }
 
 export async function startApps(options: AppsOptions): Promise<Apps> {
   const { folder, urls, seed, acknowledgementsFile } = options;
   await Promise.all(
     DRIVERS.map((driver) =>
-      bundleForDriver("app/main.ts", toPath(folder, `${driver}.mjs`), driver, options.release),
+      bundleForDriver("app/main.ts", toPath(folder, `${driver}.mjs`), driver, options.mutant),
     ),
   );
   const children = new Map<string, ChildProcess>();
@@ -92,15 +94,14 @@ export function bundleForDriver(
   entry: string,
   outfile: string,
   driver: Driver,
-  release: string | undefined,
+  mutant: ProductionMutantName | undefined,
 ): Promise<string> {
-  const plugins: Plugin[] = [];
+  const plugins: Plugin[] = mutant === undefined ? [] : [mutation(PRODUCTION_MUTANTS[mutant])];
   if (driver === "postgres.js 3.4") plugins.push(resolveInFixture("postgres-js-3.4", /^postgres$/));
   if (driver === "drizzle-orm 1.0")
     plugins.push(resolveInFixture("drizzle-v1", /^drizzle-orm(\/|$)/));
   const program = fileURLToPath(new URL(entry, import.meta.url));
-  const alias = release === undefined ? undefined : { "drizzle-queue": `drizzle-queue-${release}` };
-  return bundle(program, outfile, plugins, alias);
+  return bundle(program, outfile, plugins);
 }
 
 /**

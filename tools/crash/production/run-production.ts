@@ -6,6 +6,7 @@ import { hasPgBouncer, startPgBouncer } from "../../../test/support/pgbouncer.js
 import { describeMeasuredSource } from "../../release/measured-version.js";
 import type { InvariantResult } from "../checker/verdict.js";
 import { readJsonLog } from "../ledger/json-log.js";
+import type { ProductionMutantName } from "../mutants/production-mutants.js";
 import { startApps } from "./apps.js";
 import { checkEvidence, type Evidence } from "./check.js";
 import { type Cluster, createCluster } from "./cluster.js";
@@ -16,8 +17,8 @@ import { SICK_FAULT_NAMES, type SickFaultName } from "./sick/faults.js";
 import { runTrials } from "./sick/run-trials.js";
 
 export interface ProductionOptions extends ScenarioOptions {
-  /** A frozen release to test instead of the source, such as "0.4.0". */
-  readonly release?: string | undefined;
+  /** A bug to inject, which the run must catch. */
+  readonly mutant?: ProductionMutantName | undefined;
   /** The faults that make a worker sick. @default none */
   readonly sick?: readonly SickFaultName[];
   /** The lease of the jobs under those faults. @default 30, like the library's */
@@ -40,8 +41,8 @@ export const LEASE_SECONDS = 30;
 export async function runProduction(options: ProductionOptions): Promise<ProductionRun> {
   if (!hasPgBouncer())
     throw new Error("The production profile needs PgBouncer: apt-get install pgbouncer");
-  const { seed, release } = options;
-  const tested = describeMeasuredSource(release);
+  const { seed } = options;
+  const tested = describeMeasuredSource();
   const startedAtMs = Date.now();
   const folder = mkdtempSync(join(tmpdir(), "drizzle-queue-crash-production-"));
   const evidence = await withCleanup((defer) => collectEvidence(options, folder, defer)).catch(
@@ -69,9 +70,9 @@ export async function runProduction(options: ProductionOptions): Promise<Product
 }
 
 function formatCommand(options: ProductionOptions): string {
-  const { crashes, promotions, seed, release, sick = [], leaseSeconds = LEASE_SECONDS } = options;
+  const { crashes, promotions, seed, mutant, sick = [], leaseSeconds = LEASE_SECONDS } = options;
   const sickFlag = sick.length === SICK_FAULT_NAMES.length ? "all" : sick.join() || "none";
-  return `\`npm run crash-test -- --profile production${release ? ` --release ${release}` : ""} --crashes ${crashes} --promotions ${promotions} --sick ${sickFlag} --lease ${leaseSeconds} --seed ${seed}\``;
+  return `\`npm run crash-test -- --profile production${mutant ? ` --mutant ${mutant}` : ""} --crashes ${crashes} --promotions ${promotions} --sick ${sickFlag} --lease ${leaseSeconds} --seed ${seed}\``;
 }
 
 const checkRun = ({ outages, trials }: RunEvidence): InvariantResult[] => [
@@ -97,7 +98,7 @@ async function collectEvidence(
   folder: string,
   defer: Defer,
 ): Promise<RunEvidence> {
-  const { crashes, promotions, sick: faults = [], leaseSeconds = LEASE_SECONDS, release } = options;
+  const { crashes, promotions, sick: faults = [], leaseSeconds = LEASE_SECONDS, mutant } = options;
   const cluster = await createCluster(folder);
   defer(() => cluster.dispose());
   await cluster.start();
@@ -110,7 +111,7 @@ async function collectEvidence(
   options.onProgress?.(`Making workers sick: ${faults.join(", ")}.`);
   const { url } = cluster.primary();
   const leaseMs = leaseSeconds * 1_000;
-  return { ...evidence, trials: await runTrials({ faults, leaseMs, release, url, folder, defer }) };
+  return { ...evidence, trials: await runTrials({ faults, leaseMs, mutant, url, folder, defer }) };
 }
 
 async function runOutages(
@@ -122,10 +123,10 @@ async function runOutages(
   // By default, PgBouncer rejects clients for 15 seconds after it has failed to connect.
   const pooler = await startPgBouncer(cluster.url, 40, { settings: ["server_login_retry = 1"] });
   defer(() => pooler.stop());
-  const { seed, release } = options;
+  const { seed, mutant } = options;
   const urls = { direct: cluster.url, pooled: pooler.url };
   const acknowledgementsFile = join(folder, "acknowledgements.jsonl");
-  const apps = await startApps({ folder, urls, seed, release, acknowledgementsFile });
+  const apps = await startApps({ folder, urls, seed, mutant, acknowledgementsFile });
   defer(() => apps.kill());
   const outcome = await runScenario(cluster, apps, options);
   const primary = cluster.primary();

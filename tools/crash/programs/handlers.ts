@@ -64,7 +64,8 @@ export function createHandlers(tools: HandlerDeps) {
     }),
     debounced: commitHandler,
     snoozing: withLogging(async (attempt) => {
-      if ((await recordExternalEffect(attempt)) === 1) throw new SnoozeJob({ delayMs: 300 });
+      if ((await recordExternalEffect(attempt)) === 1)
+        throw new SnoozeJob({ delay: { milliseconds: 300 } });
       await attempt.commit((tx) => writeEffect(tx, attempt));
     }),
     "slow-commit": withLogging(async (attempt) =>
@@ -165,14 +166,11 @@ async function runLoggedAttempt(
   }
 }
 
-/**
- * A key's throttle outlasts its rate window. Otherwise the rate limit would mask a broken throttle.
- * The options have their deprecated names, because `--beside` runs this on an earlier release.
- */
+/** A key's throttle outlasts its rate window, which would otherwise mask a broken throttle. */
 const createThrottlingSnooze = ({ payload, tools }: Attempt): SnoozeJob =>
   payload.no % THROTTLE_QUEUE_EVERY === 0
-    ? new SnoozeJob({ delayMs: 200, holds: "queue" })
-    : new SnoozeJob({ delayMs: tools.leaseMs * 0.8, holds: "limitKey" });
+    ? new SnoozeJob({ delay: { milliseconds: 200 }, throttle: "queue" })
+    : new SnoozeJob({ delay: { milliseconds: tools.leaseMs * 0.8 }, throttle: "limitKey" });
 
 /**
  * Signals the proxy to delay this worker's writes. A later attempt lingers so that the previous

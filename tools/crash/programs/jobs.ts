@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, fixed, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { z } from "zod";
 import type { CrashLevel } from "../plan/level.js";
 import { MAX_RUNNING_PER_KEY, QUEUE_RATE, TENANT_LIMIT, tenantKeyFor } from "../plan/rates.js";
@@ -44,10 +44,10 @@ const payload = z.object({
 export function createCrashQueue({ name, leaseMs, beside }: CrashLevel) {
   const defaults = {
     payload,
-    leaseMs,
-    timeoutMs: leaseMs * 10,
+    lease: { milliseconds: leaseMs },
+    timeout: { milliseconds: leaseMs * 10 },
     maxAttempts: AMPLE_MAX_ATTEMPTS,
-    backoff: fixed({ delayMs: 200, jitter: 0.5 }),
+    backoff: { base: { milliseconds: 200 }, max: { milliseconds: 200 }, jitter: 0.5 },
   };
   const key = ({ no }: { readonly no: number }): string => `key-${no}`;
   const halfWithKey = {
@@ -78,7 +78,12 @@ export function createCrashQueue({ name, leaseMs, beside }: CrashLevel) {
     "keyed-settle": defineJob({ ...defaults, idempotencyKey: key }),
     settle: defineJob({ ...defaults, result: z.object({ no: z.number() }) }),
     hopeless: defineJob({ ...defaults, whenFailed: "echo" }),
-    hanging: defineJob({ ...defaults, timeoutMs: 700, maxAttempts: 2, whenFailed: "echo" }),
+    hanging: defineJob({
+      ...defaults,
+      timeout: { milliseconds: 700 },
+      maxAttempts: 2,
+      whenFailed: "echo",
+    }),
     echo: defineJob({ ...defaults, payload: z.looseObject({ payload: z.unknown().optional() }) }),
     durable: defineJob({ ...defaults, priority: 3, ...(beside !== undefined && halfWithKey) }),
     streaming: defineJob({ ...defaults, output: z.string() }),
@@ -101,11 +106,11 @@ export function createCrashQueue({ name, leaseMs, beside }: CrashLevel) {
       ...halfWithKey,
       orderingKey: ({ no }) => `debounced ${orderingKeyFor(no)}`,
       // `cancelsRunning` adds statements to idle workers, so only crash-point runs enable it.
-      debounce: keepLatest({
-        delayMs: 700,
-        maxDelayMs: 2_000,
-        ...(name === "point" && { cancelsRunning: true }),
-      }),
+      debounce: {
+        delay: { milliseconds: 700 },
+        maxDelay: { seconds: 2 },
+        cancelsRunning: name === "point",
+      },
     }),
     poison: defineJob({ ...defaults, maxAttempts: 3, whenFailed: "echo" }),
   });

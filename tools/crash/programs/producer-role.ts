@@ -219,4 +219,4 @@ const toPayload = ({ no, kind, workMs, fails }: PlannedJob) => ({
 });
 
 const toEnqueueOptions = ({ kind, no }: PlannedJob) =>
-  kind === "delayed" ? { delayMs: (no * 37) % 5_000 } : {};
+  kind === "delayed" ? { delay: { milliseconds: (no * 37) % 5_000 } } : {};

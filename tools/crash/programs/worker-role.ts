@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import process from "node:process";
 import type { Instrumentation } from "drizzle-queue";
-import { createWorker } from "drizzle-queue/worker";
+import { createWorker, type Worker } from "drizzle-queue/worker";
 import { timing } from "../../../src/base/time.js";
 import type { AttemptEntry } from "../ledger/entries.js";
 import { openJsonLog } from "../ledger/json-log.js";
@@ -114,10 +114,10 @@ function openPools(config: ProcessConfig) {
 
 /** Stops the worker, closes the pools and exits. A second call waits for the same shutdown. */
 async function stopWorker(
-  worker: { stop(options: { gracePeriodMs: number }): Promise<unknown> },
+  worker: Pick<Worker, "stop">,
   pools: readonly { end(): Promise<void>; readonly ending: boolean }[],
 ): Promise<void> {
-  await worker.stop({ gracePeriodMs: 1_000 });
+  await worker.stop({ gracePeriod: { seconds: 1 } });
   const ended = Promise.all(pools.filter((pool) => !pool.ending).map((pool) => pool.end()));
   // An app connection may hang on a network fault, which must not count as a slow shutdown.
   await Promise.race([ended, new Promise((resolve) => setTimeout(resolve, 500))]);

@@ -3,7 +3,7 @@ import type { InvariantResult } from "../checker/verdict.js";
 import { NETWORK_FAULT_KINDS } from "../fleet/network-faults.js";
 import type { Ledger } from "../ledger/read-ledger.js";
 import type { FaultPlan } from "../plan/fault.js";
-import { type CrashLevel, SQL_FUNCTION_RELEASE } from "../plan/level.js";
+import type { CrashLevel } from "../plan/level.js";
 import { computeAvailability } from "./availability.js";
 import { measureRecoveries, RECLAIM_TARGET_MS } from "./recoveries.js";
 import { describeThroughput } from "./throughput.js";
@@ -31,7 +31,7 @@ export const mixedVersionNotes = ({ beside }: CrashLevel): string[] =>
   beside === undefined
     ? []
     : [
-        `Phases: ${beside} alone, both versions, this version alone, a rollback to ${beside}, both again, and this version's workers with a producer of ${beside}. The SQL function of ${SQL_FUNCTION_RELEASE} enqueues in all of them.`,
+        `Phases: ${beside} alone, both versions, this version alone, a rollback to ${beside}, both again, and this version's workers with a producer of ${beside}. The SQL function of ${beside} enqueues in all of them.`,
       ];
 
 /** Formats the plain-text report of a run. */

@@ -6,9 +6,9 @@ import { type InvariantResult, startInvariantCheck } from "../verdict.js";
 
 /**
  * An idle worker polls once a second for jobs, for each of the two queues with per-key limits, and
- * for messages. If the SQL function of 0.2.0 is installed, it also polls for legacy rows.
+ * for messages.
  */
-const MAX_STATEMENTS_PER_MINUTE = 315;
+const MAX_STATEMENTS_PER_MINUTE = 255;
 
 /** Pruning and wake-up statements sent once a minute. All may fall within a short observation. */
 const MAINTENANCE_STATEMENTS = 13;
@@ -39,7 +39,7 @@ const BYTES_PER_JOB = 10;
 export function checkIdleWorkers({ facts, attempts }: Ledger): InvariantResult {
   const check = startInvariantCheck(
     "I15",
-    "an idle worker sends at most 315 statements a minute, and retains no memory for finished jobs",
+    `an idle worker sends at most ${MAX_STATEMENTS_PER_MINUTE} statements a minute, and retains no memory for finished jobs`,
   );
   const usageByProcess = new Map(
     attempts.flatMap((entry) => (entry.what === "rest" ? [[entry.who, entry] as const] : [])),

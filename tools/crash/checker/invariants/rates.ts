@@ -29,7 +29,7 @@ export function checkRateLimits({ attempts, ratedClaims }: Ledger): InvariantRes
       return claim === undefined ? [] : [{ ...claim, atMs: entry.atMs }];
     })
     .toSorted((a, b) => a.atMs - b.atMs);
-  checkRateWindows(check, calls, QUEUE_RATE.perMs, () => QUEUE_RATE.count);
+  checkRateWindows(check, calls, QUEUE_RATE.per.milliseconds, () => QUEUE_RATE.count);
   for (const keyCalls of groupBy(calls, ({ limitKey }) => limitKey).values())
     checkRateWindows(
       check,

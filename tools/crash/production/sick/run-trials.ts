@@ -4,6 +4,7 @@ import { setTimeout as pauseFor } from "node:timers/promises";
 import pg from "pg";
 import { startPgBouncer } from "../../../../test/support/pgbouncer.js";
 import { createTcpProxy } from "../../../../test/support/tcp-proxy.js";
+import type { ProductionMutantName } from "../../mutants/production-mutants.js";
 import { DRIVERS, type Driver } from "../app/config.js";
 import { bundleForDriver } from "../apps.js";
 import { pollUntil } from "../poll.js";
@@ -15,7 +16,7 @@ import { runTrial, type Trial } from "./trial.js";
 export interface TrialsOptions {
   readonly faults: readonly SickFaultName[];
   readonly leaseMs: number;
-  readonly release: string | undefined;
+  readonly mutant: ProductionMutantName | undefined;
   /** A superuser's connection to the primary. */
   readonly url: string;
   readonly folder: string;
@@ -32,12 +33,10 @@ const STAGGER_MS = 200;
 const toName = (text: string): string => text.replaceAll(/\W/g, "_");
 
 export async function runTrials(options: TrialsOptions): Promise<TrialResult[]> {
-  const { faults, folder, release, defer } = options;
+  const { faults, folder, mutant, defer } = options;
   const getProgram = (driver: Driver): string => join(folder, `sick-${toName(driver)}.mjs`);
   await Promise.all(
-    DRIVERS.map((driver) =>
-      bundleForDriver("sick/program.ts", getProgram(driver), driver, release),
-    ),
+    DRIVERS.map((driver) => bundleForDriver("sick/program.ts", getProgram(driver), driver, mutant)),
   );
   const pool = new pg.Pool({ connectionString: options.url }).on("error", () => undefined);
   defer(() => pool.end());
