@@ -1,5 +1,6 @@
 import {
   cpSync,
+  existsSync,
   mkdirSync,
   mkdtempSync,
   readdirSync,
@@ -17,7 +18,7 @@ const nodeModules = join(projectFolder, "node_modules");
 
 const CLI_PACKAGES = ["@exodus/bytes", "acorn", "dotenv", "get-tsconfig", "string-width"];
 
-/** Every package that this project has installed. */
+/** Every package that this project has installed. A scope stands for all of its packages. */
 export const allPackages = (): readonly string[] =>
   readdirSync(nodeModules).filter((name) => !name.startsWith("."));
 
@@ -32,8 +33,9 @@ export function createAppFolder(packages: readonly string[]): string {
   const folder = mkdtempSync(join(realpathSync.native(tmpdir()), "drizzle-queue-app-"));
   writeFileSync(join(folder, "package.json"), JSON.stringify({ type: "module" }));
   const cliPackages = packages.includes("esbuild") ? CLI_PACKAGES : [];
-  for (const name of new Set([...packages, ...cliPackages])) {
+  for (const name of [...packages, ...cliPackages]) {
     const link = join(folder, "node_modules", name);
+    if (existsSync(link)) continue;
     mkdirSync(dirname(link), { recursive: true });
     symlinkSync(join(nodeModules, name), link, "junction");
   }
