@@ -63,4 +63,4 @@ export const withoutDatabaseLine = (output: string): string =>
 
 /** Returns the path of the CLI's release build. */
 export const getCliPath = async (): Promise<string> =>
-  process.env["COMMAND_LINE_PROGRAM"] ?? join(await getBuiltPackage(), "dist/cli/main.js");
+  join(await getBuiltPackage(), "dist/cli/main.js");

@@ -1,25 +1,12 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test } from "vitest";
-import { type Snippet, typeErrors } from "./compile.js";
-import { codeBlocks, isPeerExample, projectFolder, readPages } from "./pages.js";
+import { extractSnippets, isExcerpt, type Snippet, typeErrors } from "./compile.js";
+import { projectFolder, readPages } from "./pages.js";
 
-const allBlocks = readPages().flatMap((page) =>
-  codeBlocks(page)
-    .filter((block) => block.language === "ts" && !isPeerExample(block))
-    .map(
-      ({ line, code }): Snippet => ({
-        at: `${page.path}:${line}`,
-        folder: page.path.replaceAll(/\W/g, "-"),
-        code,
-      }),
-    ),
-);
-/**
- * A block that begins with `// saas/…` or `// examples/…` is an excerpt from an example, which
- * `npm run typecheck` already compiles.
- */
-const excerpts = allBlocks.filter(({ code }) => /^\/\/ (saas|examples)\//.test(code));
+const allBlocks = readPages().flatMap(extractSnippets);
+/** `npm run typecheck` already compiles the files of the excerpts. */
+const excerpts = allBlocks.filter(isExcerpt);
 const blocks = allBlocks.filter((block) => !excerpts.includes(block));
 const examples = sourceFiles().flatMap(extractExamples);
 const invalidSnippet: Snippet = {

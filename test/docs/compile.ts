@@ -1,6 +1,8 @@
+import { readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
+import process from "node:process";
 import ts from "typescript";
-import { projectFolder } from "./pages.js";
+import { codeBlocks, isPeerExample, type Page, projectFolder } from "./pages.js";
 
 /** A piece of TypeScript from a page or a doc comment. */
 export interface Snippet {
@@ -11,6 +13,25 @@ export interface Snippet {
   /** A first line such as `// name.ts` sets the snippet's file name. */
   readonly code: string;
 }
+
+/** A file on disk, to compile together with snippets. */
+interface SourceFile {
+  readonly at: string;
+  readonly path: string;
+}
+
+/** Returns a page's TypeScript blocks, except those of other libraries. */
+export const extractSnippets = (page: Page): readonly Snippet[] =>
+  codeBlocks(page)
+    .filter((block) => block.language === "ts" && !isPeerExample(block))
+    .map(({ line, code }) => ({
+      at: `${page.path}:${line}`,
+      folder: page.path.replaceAll(/\W/g, "-"),
+      code,
+    }));
+
+/** A block that begins with `// saas/…` or `// examples/…` is only a part of an example's file. */
+export const isExcerpt = ({ code }: Snippet): boolean => /^\/\/ (saas|examples)\//.test(code);
 
 const fixtures = join(projectFolder, "test/docs/fixtures");
 
@@ -26,7 +47,7 @@ export const SHARED_FILES: Readonly<Record<string, string>> = {
 /** Type-checks snippets (by default in strict mode), and returns the errors with their locations. */
 export function typeErrors(
   snippets: readonly Snippet[],
-  { strict = true } = {},
+  { strict = true, sources = [] }: { strict?: boolean; sources?: readonly SourceFile[] } = {},
 ): readonly string[] {
   const files = new Map<string, { readonly text: string; readonly at: string }>();
   for (const [index, { at, folder, code }] of snippets.entries()) {
@@ -40,6 +61,7 @@ export function typeErrors(
     }
     files.set(path, { text: asModule(code), at });
   }
+  for (const { at, path } of sources) files.set(path, { text: readFileSync(path, "utf8"), at });
   const program = createVirtualProgram(files, strict);
   return [...files].flatMap(([path, { at }]) => {
     const source = program.getSourceFile(path);
@@ -72,6 +94,7 @@ function createVirtualProgram(
     ...projectPathMappings(),
     target: ts.ScriptTarget.ES2023,
     module: ts.ModuleKind.NodeNext,
+    jsx: ts.JsxEmit.ReactJSX,
     types: ["node"],
     strict,
     noUncheckedIndexedAccess: strict,
@@ -99,16 +122,21 @@ function createVirtualProgram(
   return ts.createProgram([...ambient, ...files.keys()], options, host);
 }
 
-/** The path mappings of the package's entry points, from tsconfig.json. */
+/** The path mappings of the package's entry points, from tsconfig.json. They obey `FROZEN_RELEASE`. */
 function projectPathMappings(): ts.CompilerOptions {
   const read = ts.readConfigFile(join(projectFolder, "tsconfig.json"), ts.sys.readFile);
   const { paths } = (read.config as { compilerOptions: { paths: Record<string, string[]> } })
     .compilerOptions;
+  const { FROZEN_RELEASE } = process.env;
+  const toTypes = (file: string): string =>
+    FROZEN_RELEASE
+      ? file.replace(/src\/(.*)\.ts$/, `node_modules/drizzle-queue-${FROZEN_RELEASE}/dist/$1.d.ts`)
+      : file;
   return {
     paths: Object.fromEntries(
       Object.entries(paths).map(([entryPoint, [file]]) => [
         entryPoint,
-        [join(projectFolder, file ?? "")],
+        [join(projectFolder, toTypes(file ?? ""))],
       ]),
     ),
   };

@@ -1,9 +1,7 @@
-import process from "node:process";
-import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test, vi } from "vitest";
-import { createDatabase, type TestDatabase } from "../support/database.js";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { SHARED_FILES } from "./compile.js";
 import { codeBlocks, readPage, readPages } from "./pages.js";
-import { extractPrograms, readRecipe, runProgram } from "./run-program.js";
+import { extractPrograms, readRecipe, runProgram, useProgramDatabase } from "./run-program.js";
 
 const RECIPES = [
   "cancel-on",
@@ -17,43 +15,20 @@ const RECIPES = [
   "trip",
 ];
 const programs = [...readPages().flatMap(extractPrograms), ...RECIPES.map(readRecipe)];
-let database: TestDatabase;
-
-beforeAll(async () => {
-  database = await createDatabase();
-  await database.pool.query(
-    `create table products (name text); create table embeddings (id int, vector int[]);
-    create table orders (tenant text, id text, payment_number int, primary key (tenant, id));
-    create table abandoned_charges (id text primary key);
-    create table trials ("user" text primary key, ends_at timestamptz not null)`,
-  );
-  process.env["DATABASE_URL"] = database.url;
-});
-
-beforeEach(async () => {
-  await database.pool.query(
-    "truncate products, trials, queue_jobs, queue_steps, queue_messages, queue_processed_keys restart identity",
-  );
-});
-
-afterAll(async () => {
-  const { db } = await import("./fixtures/app.js");
-  await db.$client.end();
-  await database.drop();
-});
+const getPool = useProgramDatabase();
 
 test.each(programs)(
   "the documentation example at $at prints the output shown with it",
   async (program) => {
-    expect(await runProgram(program, database.pool)).toBe(program.expectedOutput);
+    expect(await runProgram(program, getPool())).toBe(program.expectedOutput);
   },
 );
 
 test.each(RECIPES)("the recipe %s enqueues nothing without its demo lines", async (name) => {
   const recipe = readRecipe(name);
   const [code = ""] = recipe.code.split("// Demo only:");
-  expect(await runProgram({ ...recipe, code }, database.pool)).toBe("");
-  expect((await database.pool.query("select name from queue_jobs")).rows).toEqual([]);
+  expect(await runProgram({ ...recipe, code }, getPool())).toBe("");
+  expect((await getPool().query("select name from queue_jobs")).rows).toEqual([]);
 });
 
 const IMPORTS = `
@@ -86,7 +61,7 @@ test("the webhook recipe checks signatures, and pays once even after its job was
     await deliver("evt_1", 3);`;
   const expectedOutput = "401\n401\n202\n202\nPaid 500\n202\n";
   const program = { at: "webhook.ts", code, expectedOutput, files: SHARED_FILES };
-  expect(await runProgram(program, database.pool)).toBe(expectedOutput);
+  expect(await runProgram(program, getPool())).toBe(expectedOutput);
 });
 
 test.each([
@@ -155,7 +130,7 @@ test.each([
   );
   if (program === undefined) throw new Error(`The manual has no ${file}.`);
   const code = `${program.code}${IMPORTS}${more}`;
-  expect(await runProgram({ ...program, code }, database.pool)).toBe(output);
+  expect(await runProgram({ ...program, code }, getPool())).toBe(output);
 });
 
 test("the runner for docs examples returns a program's actual output, not its documented output", async () => {
@@ -175,7 +150,7 @@ test("the runner for docs examples returns a program's actual output, not its do
   if (program === undefined) throw new Error("It has no program.");
   expect(others).toEqual([]);
   expect(program.expectedOutput).toBe("Hello Ben\n");
-  expect(await runProgram(program, database.pool)).toBe("enqueued\nHello Ada\n");
+  expect(await runProgram(program, getPool())).toBe("enqueued\nHello Ada\n");
 });
 
 test.each([
@@ -208,9 +183,9 @@ test.each([
     await drainJobs({ queue, db, handlers });`;
     await runProgram(
       { at: "retries.md", code, expectedOutput: "", files: SHARED_FILES },
-      database.pool,
+      getPool(),
     );
-    const { rows } = await database.pool.query(
+    const { rows } = await getPool().query(
       `select round(extract(epoch from available_at - (error_history -> 0 ->> 'at')::timestamptz))::int as seconds
      from queue_jobs`,
     );

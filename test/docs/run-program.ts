@@ -5,7 +5,8 @@ import { format } from "node:util";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { drainJobs } from "drizzle-queue/testing";
 import type pg from "pg";
-import { vi } from "vitest";
+import { afterAll, beforeAll, beforeEach, vi } from "vitest";
+import { createDatabase, type TestDatabase } from "../support/database.js";
 import { parseFileName, SHARED_FILES } from "./compile.js";
 import { type CodeBlock, codeBlocks, type Page, projectFolder, readPage } from "./pages.js";
 
@@ -39,12 +40,49 @@ export function extractPrograms(page: Page): readonly Program[] {
   });
 }
 
-/** Reads a program in examples/recipes, whose last comment has its output. */
-export function readRecipe(name: string): Program {
-  const at = `examples/recipes/${name}.ts`;
-  const [code = "", output] = readPage(at).text.split("// A worker with these handlers prints:\n");
+export const RECIPE_OUTPUT_MARKER = "// A worker with these handlers prints:\n";
+
+/** Parses a program of examples/recipes, whose last comment has its output. */
+export function parseRecipe({ path: at, text }: Page): Program {
+  const [code = "", output] = text.split(RECIPE_OUTPUT_MARKER);
   if (output === undefined) throw new Error(`${at} does not say what it prints.`);
   return { at, code, expectedOutput: output.replaceAll(/^\/\/ /gm, ""), files: SHARED_FILES };
+}
+
+export const readRecipe = (name: string): Program =>
+  parseRecipe(readPage(`examples/recipes/${name}.ts`));
+
+/** Sets up a database with the programs' tables for the calling test file. Returns its pool. */
+export function useProgramDatabase(): () => pg.Pool {
+  let database: TestDatabase;
+  const { DATABASE_URL: originalUrl } = process.env;
+
+  beforeAll(async () => {
+    database = await createDatabase();
+    await database.pool.query(
+      `create table products (name text); create table embeddings (id int, vector int[]);
+    create table orders (tenant text, id text, payment_number int, primary key (tenant, id));
+    create table abandoned_charges (id text primary key);
+    create table trials ("user" text primary key, ends_at timestamptz not null)`,
+    );
+    process.env["DATABASE_URL"] = database.url;
+  });
+
+  beforeEach(async () => {
+    await database.pool.query(
+      "truncate products, trials, queue_jobs, queue_steps, queue_messages, queue_processed_keys restart identity",
+    );
+  });
+
+  afterAll(async () => {
+    const { db } = await import("./fixtures/app.js");
+    await db.$client.end();
+    await database.drop();
+    if (originalUrl === undefined) delete process.env["DATABASE_URL"];
+    else process.env["DATABASE_URL"] = originalUrl;
+  });
+
+  return () => database.pool;
 }
 
 /**

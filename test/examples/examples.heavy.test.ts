@@ -1,5 +1,5 @@
 import { describe, expect, inject, test } from "vitest";
-import { startProgram } from "./run-program.js";
+import { expectExampleOutput, startProgram } from "./run-program.js";
 
 /** What each example prints below the lines that name its databases. */
 const expectedOutputs: Readonly<Record<string, string>> = {
@@ -107,16 +107,8 @@ Calls: 2, payments: 1
 };
 
 describe("example programs", () => {
-  test.each(Object.entries(expectedOutputs))(
-    "%s prints the expected output",
-    async (name, expected) => {
-      const { code, output } = await startProgram(`${name}/main.ts`, inject("databaseUrl")).exit;
-      const databases =
-        /^(Database: PostgreSQL [\d.]+ at \S+ \(DATABASE_URL\), database \w+, dropped at the end\n)+/;
-      expect(output.replace(databases, ""), output).toBe(expected.trimStart());
-      expect(output).toMatch(databases);
-      expect(code).toBe(0);
-    },
+  test.each(Object.entries(expectedOutputs))("%s prints the expected output", (name, expected) =>
+    expectExampleOutput(startProgram(`${name}/main.ts`, inject("databaseUrl")), expected),
   );
 
   test("starts a temporary PostgreSQL server if DATABASE_URL is unset", async () => {

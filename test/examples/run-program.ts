@@ -2,6 +2,7 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import process from "node:process";
 import { fileURLToPath } from "node:url";
+import { expect } from "vitest";
 
 /** A running example program. */
 export interface Program {
@@ -38,4 +39,14 @@ export function startNode(args: readonly string[], cwd: string, env: NodeJS.Proc
   process.once("exit", killChild);
   void exit.then(() => process.off("exit", killChild));
   return { child, output: () => output, exit };
+}
+
+/** Checks that an example succeeds, and prints `expected` below the lines that name its databases. */
+export async function expectExampleOutput(program: Program, expected: string): Promise<void> {
+  const { code, output } = await program.exit;
+  const databases =
+    /^(Database: PostgreSQL [\d.]+ at \S+ \(DATABASE_URL\), database \w+, dropped at the end\n)+/;
+  expect(output.replace(databases, ""), output).toBe(expected.trimStart());
+  expect(output).toMatch(databases);
+  expect(code).toBe(0);
 }
