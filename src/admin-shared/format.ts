@@ -1,4 +1,6 @@
 /** Formats times, durations and untrusted strings for the CLI and the dashboard. */
+
+import { formatTimeSpan, TIME_UNITS } from "../base/time-units.js";
 import type { TableNames } from "../db/table-names.js";
 import { usageError } from "../errors.js";
 import type { StoredJob } from "../row/read.js";
@@ -34,8 +36,8 @@ export const richText = (
   ...parts: readonly (TextSegment | readonly TextSegment[])[]
 ): readonly TextSegment[] => texts.flatMap((text, index) => [text, parts[index] ?? []].flat());
 
-/** Units of time with their lengths in milliseconds, the smallest first. */
-const TIME_UNITS: readonly (readonly [unit: string, ms: number])[] = [
+/** The units of `formatDuration` with their lengths in milliseconds, the smallest first. */
+const ROUNDED_UNITS: readonly (readonly [unit: string, ms: number])[] = [
   ["s", 1_000],
   ["min", 60_000],
   ["h", 3_600_000],
@@ -60,7 +62,7 @@ export const isNeverDue = (dueAt: Date): boolean => Number(dueAt) === MAX_DATE_M
 export function formatDuration(ms: number): string {
   if (ms >= SHOWN_AS_FOREVER_MS) return "forever";
   // Use the smallest unit whose rounded count is under two of the next: "2 days", not "48 h".
-  const [unit, unitMs] = TIME_UNITS.reduce((smaller, larger) =>
+  const [unit, unitMs] = ROUNDED_UNITS.reduce((smaller, larger) =>
     Math.round(ms / smaller[1]) * smaller[1] >= 2 * larger[1] ? larger : smaller,
   );
   return `${Math.round(Math.max(0, ms) / unitMs).toLocaleString("en")} ${unit}`;
@@ -72,11 +74,13 @@ export function formatPreciseDuration(ms: number): string {
   return ms < 10_000 ? `${(ms / 1_000).toFixed(1)} s` : formatDuration(ms);
 }
 
-/** Formats a configured duration without rounding it: "10 min", "90 s", "1500 ms". */
-export function formatExactDuration(ms: number): string {
-  const units = Object.entries({ h: 3_600_000, min: 60_000, s: 1_000 });
-  const [unit, unitMs] = units.find(([, eachMs]) => ms % eachMs === 0) ?? ["ms", 1];
-  return `${ms / unitMs} ${unit}`;
+/** Formats a configured duration without rounding it, in hours at most: "48 h", "1500 ms". */
+export const formatExactDuration = (ms: number): string => formatTimeSpan(ms, TIME_UNITS.slice(1));
+
+/** Formats a count with its noun: "1 job", "1,200 jobs", or "100+ jobs" for a lower bound. */
+export function pluralize(count: number, noun: string, isLowerBound = false): string {
+  const plus = isLowerBound && count > 0 ? "+" : "";
+  return `${count.toLocaleString("en")}${plus} ${noun}${count === 1 && !isLowerBound ? "" : "s"}`;
 }
 
 /** Formats a time relative to `now`: "in 5 min", "3 days ago". */

@@ -1,4 +1,6 @@
 /** Parses time filters. Unlike a due time, a filter may be relative, and then lies in the past. */
+
+import { MILLISECOND, parseTimeSpan } from "../base/time-units.js";
 import { usageError } from "../errors.js";
 import {
   parseLocalTimestamp,
@@ -10,8 +12,8 @@ import {
 export const TIME_FILTER_KEYS = ["since", "until", "enqueuedSince", "enqueuedUntil"] as const;
 export type TimeFilterKey = (typeof TIME_FILTER_KEYS)[number];
 
-const UNIT_MS = { s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 } as const;
-const AGO_PATTERN = /^(\d{1,5}) ?([smhd])(?: ago)?$/;
+/** Even as days, this many give a date that JavaScript and PostgreSQL accept. */
+const MAX_AGO = 99_999;
 const TIME_OF_DAY_PATTERN = new RegExp(
   String.raw`^([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?(?: ?(?:Z|UTC|GMT|${UTC_OFFSET_PATTERN}))?$`,
   "i",
@@ -27,9 +29,9 @@ export function parseRelativeTime(
   clock: ReadClock = Number,
 ): Date | undefined {
   const nowMs = Number(now) - now.getUTCMilliseconds();
-  const [, amount, unit] = AGO_PATTERN.exec(text.trim()) ?? [];
-  if (unit !== undefined)
-    return new Date(nowMs - Number(amount) * UNIT_MS[unit as keyof typeof UNIT_MS]);
+  const ago = parseTimeSpan(text.trim().replace(/ ago$/, ""));
+  if (ago !== undefined && ago.unit !== MILLISECOND && ago.amount <= MAX_AGO)
+    return new Date(nowMs - ago.amount * ago.unit.ms);
   const seconds = parseTimeOfDay(text.trim());
   if (seconds === undefined) return undefined;
   const read = /^[\d:\s]+$/.test(text) ? clock : Number;

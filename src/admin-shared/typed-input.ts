@@ -1,5 +1,6 @@
 /** Compares what an operator entered with what its schema would store. */
 import { isObject } from "../base/options.js";
+import { valueAt } from "../define/json-value.js";
 import {
   getPreviousSchema,
   parseAnyVersion,
@@ -96,10 +97,6 @@ function tryParse(schema: Schema, value: unknown): ReturnType<typeof parseValue>
     return undefined;
   }
 }
-
-/** The part of `value` at `path`, or undefined. */
-export const valueAt = (value: unknown, path: Path): unknown =>
-  path.reduce((at, key) => (isObject(at) && Object.hasOwn(at, key) ? at[key] : undefined), value);
 
 function omitPath(value: unknown, path: Path): unknown {
   const copy = structuredClone(value);

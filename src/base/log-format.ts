@@ -2,6 +2,7 @@
 
 import type { EventError } from "./event-error.js";
 import type { HandlerLogLine } from "./instrumentation.js";
+import { toUnicodeEscapes } from "./unicode-escapes.js";
 
 type Fields = Record<string, unknown>;
 
@@ -10,9 +11,7 @@ const UNPRINTABLE = /[\p{Cc}\u2028-\u202E\u2066-\u2069]/gu;
 
 const escapeText = (text: string): string =>
   text.replaceAll(UNPRINTABLE, (character) =>
-    character < " "
-      ? JSON.stringify(character).slice(1, -1)
-      : `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
+    character < " " ? JSON.stringify(character).slice(1, -1) : toUnicodeEscapes(character),
   );
 
 const formatValue = (value: unknown): string =>

@@ -2,6 +2,7 @@
 
 import type { QueueAdmin } from "../admin/index.js";
 import type { Duration } from "../base/duration.js";
+import { parseTimeSpan } from "../base/time-units.js";
 import type { PgDatabase, PgExecutor } from "../db/executor.js";
 import type { Target } from "./database/target.js";
 import type { Terminal } from "./terminal/output.js";
@@ -136,20 +137,12 @@ export function parseInteger(label: string, text: string): number {
 export const parseIntegerOption = (option: string, text: string | undefined): number | undefined =>
   text === undefined ? undefined : parseInteger(option, text);
 
-const DURATION_UNITS = {
-  ms: "milliseconds",
-  s: "seconds",
-  m: "minutes",
-  h: "hours",
-  d: "days",
-} as const;
-
 /** @throws {UsageError} Unless the value is a whole number with a unit, such as `90m`. */
 export function parseDuration(option: string, text: string): Duration {
-  const [, amount, unit] = /^(\d+)(ms|[smhd])$/.exec(text.trim()) ?? [];
-  if (unit === undefined)
+  const span = parseTimeSpan(text.trim());
+  if (span === undefined)
     throw new UsageError(
       `${option} must be a whole number of ms, s, m, h or d, such as 90m, got "${text}".`,
     );
-  return { [DURATION_UNITS[unit as keyof typeof DURATION_UNITS]]: Number(amount) };
+  return { [span.unit.field]: span.amount };
 }

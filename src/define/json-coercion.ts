@@ -1,11 +1,5 @@
 import { getUnstorableReason, isObject, type UnknownRecord } from "../base/options.js";
-import {
-  type JsonConverter,
-  type JsonValue,
-  JsonValueError,
-  type Path,
-  toJson,
-} from "./json-value.js";
+import { type JsonConverter, JsonValueError, type Path, toJson, valueAt } from "./json-value.js";
 
 /**
  * Creates a converter that coerces the return value of a step or handler to JSON. An invalid
@@ -73,7 +67,10 @@ export function serializeWithGetters(value: unknown, maxBytes: number): string {
     const found: ClassInstance[] = [];
     const coerce = createJsonCoercer(ancestors, (instance) => found.push(instance));
     const json = toJson(original, byteBudget, { convert: coerce, option: "maxStepBytes" });
-    const instances = found.map((each) => ({ ...each, copy: objectAtPath(json.value, each.path) }));
+    const instances = found.map((each) => ({
+      ...each,
+      copy: valueAt(json.value, each.path) as Record<string, unknown>,
+    }));
     return { ...json, instances };
   };
   const root = convert(value, maxBytes, []);
@@ -104,9 +101,6 @@ export function serializeWithGetters(value: unknown, maxBytes: number): string {
     );
   return JSON.stringify(root.value);
 }
-
-const objectAtPath = (root: JsonValue | undefined, path: Path): Record<string, unknown> =>
-  path.reduce((part, key) => part[key], Object(root));
 
 const isRecord = (value: unknown): boolean => isObject(value) && !Array.isArray(value);
 

@@ -173,3 +173,7 @@ function hasToJson(value: unknown): value is { toJSON(key: string): unknown } {
   if (value instanceof Date && Number.isNaN(value.getTime())) return false;
   return isObject(value) && typeof value["toJSON"] === "function";
 }
+
+/** The part of `value` at `path`, or undefined. Inherited properties do not count. */
+export const valueAt = (value: unknown, path: Path): unknown =>
+  path.reduce((at, key) => (isObject(at) && Object.hasOwn(at, key) ? at[key] : undefined), value);

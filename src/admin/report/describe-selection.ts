@@ -1,8 +1,9 @@
 /** Says how many of the selected jobs are sleeping or due later. */
+
+import { pluralize } from "../../admin-shared/format.js";
 import type { ChangePreview } from "../sql/preview-change.js";
 
-export const formatJobs = (count: number): string =>
-  `${count.toLocaleString("en")} ${count === 1 ? "job" : "jobs"}`;
+export const formatJobs = (count: number): string => pluralize(count, "job");
 
 export const describePreview = ({ ready, scheduled: { length } }: ChangePreview): string =>
   `${formatJobs(ready.length + length)} selected, of which ${length.toLocaleString("en")} ${length === 1 ? "is" : "are"} sleeping or due later.`;

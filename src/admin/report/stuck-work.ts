@@ -13,6 +13,7 @@ import {
   formatRelativeTime,
   isNeverDue,
   type JobLinkFilter,
+  pluralize,
   richText,
   shellQuote,
   type TextSegment,
@@ -184,9 +185,6 @@ const hasWaitingJobs = ({ due, lost }: JobCounts): boolean => due + lost > 0;
 const sum = (counts: readonly JobCounts[], field: "due" | "lost" | "running"): number =>
   counts.reduce((total, count) => total + count[field], 0);
 
-const formatJobCount = (count: number, isLowerBound = false): string =>
-  `${count.toLocaleString("en")}${isLowerBound ? "+" : ""} ${count === 1 ? "job" : "jobs"}`;
-
 const pluralizeIsWaiting = (count: number): string => (count === 1 ? "is waiting" : "are waiting");
 
 /** Counts the due jobs of these names, or of their whole queues if the names are not all counted. */
@@ -276,7 +274,7 @@ const reportBlockingFailure = ({
   level: "warning",
   check: "held_keys",
   covers: [problemKey("blocked", queue, name)],
-  description: richText`${{ kind: "job", id, name }} has failed${lastError === null ? "" : ` (${lastError})`} and blocks key ${highlightName(orderingKey)} in ${highlightName(queue)}. ${formatJobCount(waiting, waiting >= 1_000)} ${pluralizeIsWaiting(waiting)} for it.`,
+  description: richText`${{ kind: "job", id, name }} has failed${lastError === null ? "" : ` (${lastError})`} and blocks key ${highlightName(orderingKey)} in ${highlightName(queue)}. ${pluralize(waiting, "job", waiting >= 1_000)} ${pluralizeIsWaiting(waiting)} for it.`,
   remedy: richText`Requeue it to try again, or skip it to unblock the other jobs.`,
   suggestion: {
     field: "job",
@@ -293,7 +291,7 @@ function reportSlowOrderingKey(key: HeldUpKey, now: Date): Report {
   const { id, name, status, attempts, availableAt, startedAt, lastError } = head;
   const buildIssue = (state: string): Report => ({
     level: "hint",
-    description: richText`${formatJobCount(waiting, waiting >= 1_000)} with key ${highlightName(orderingKey)} in ${highlightName(queue)} ${pluralizeIsWaiting(waiting)} for ${{ kind: "job", id, name }}, which ${state}.`,
+    description: richText`${pluralize(waiting, "job", waiting >= 1_000)} with key ${highlightName(orderingKey)} in ${highlightName(queue)} ${pluralizeIsWaiting(waiting)} for ${{ kind: "job", id, name }}, which ${state}.`,
     remedy: richText`They will continue when it finishes.`,
   });
   if (head.lostAt !== undefined)
@@ -320,7 +318,7 @@ const reportExpiredLeases = (count: JobCounts, now: Date): Report => ({
   level: "warning",
   check: "lost_jobs",
   covers: [lateKey(count), problemKey("crashing", count.queue, count.name)],
-  description: richText`${formatJobCount(count.lost)} ${jobAndQueueLabel(count)} lost ${count.lost === 1 ? "its" : "their"} worker ${formatRelativeTime(count.oldestLostAt ?? now, now)}.`,
+  description: richText`${pluralize(count.lost, "job")} ${jobAndQueueLabel(count)} lost ${count.lost === 1 ? "its" : "their"} worker ${formatRelativeTime(count.oldestLostAt ?? now, now)}.`,
   remedy: richText`Either no other worker has a free slot, or these jobs crash their workers. ${viewJobsLink({ status: "running", queue: count.queue, name: count.name, phase: "lost" })}.`,
 });
 
@@ -328,7 +326,7 @@ const reportBadPayloads = (count: JobCounts): Report => ({
   level: "warning",
   check: "payloads",
   covers: [lateKey(count)],
-  description: richText`No worker can read the payload of ${formatJobCount(count.unreadable)} ${jobAndQueueLabel(count)}.`,
+  description: richText`No worker can read the payload of ${pluralize(count.unreadable, "job")} ${jobAndQueueLabel(count)}.`,
   remedy: richText`Deploy a worker whose schema accepts them, or they will fail after a day. Follow-ups run with a null payload within an hour. ${viewJobsLink({ status: "queued", queue: count.queue, name: count.name, phase: "unreadable" })}.`,
 });
 

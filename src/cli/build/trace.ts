@@ -1,11 +1,12 @@
 /** Asks `@vercel/nft` which files the bundles need at run time. */
 import { existsSync, readFileSync, realpathSync } from "node:fs";
-import { basename, dirname, join, relative, resolve } from "node:path";
+import { basename, dirname, join, relative } from "node:path";
 import process from "node:process";
 import type * as Nft from "@vercel/nft";
 import { listConditions } from "../loader/build-options.js";
 import { orNone } from "../loader/or-none.js";
-import { formatInstall } from "../project/packages.js";
+import { foldersUpwards } from "../project/folders.js";
+import { formatInstall, LOCK_FILES } from "../project/packages.js";
 import { UsageError } from "../usage-error.js";
 import type { Source } from "./bundle-app.js";
 import { contains, findCommonFolder, isCode, isInstalled } from "./paths.js";
@@ -179,9 +180,7 @@ async function findAppGlobbers(
   return [...found].filter((path) => !isInstalled(path));
 }
 
-const LOCK_FILES = ["package-lock.json", "pnpm-lock.yaml", "yarn.lock", "bun.lock", "bun.lockb"];
-
-function findProject(folder: string): string {
-  if (LOCK_FILES.some((name) => existsSync(join(folder, name)))) return folder;
-  return dirname(folder) === folder ? resolve() : findProject(dirname(folder));
-}
+const findProject = (start: string): string =>
+  foldersUpwards(start).find((folder) =>
+    LOCK_FILES.some((name) => existsSync(join(folder, name))),
+  ) ?? start;

@@ -29,6 +29,7 @@ import {
   parseIdempotencyKeySelector,
   toExecutor,
 } from "../../admin-shared/arguments.js";
+import { pluralize } from "../../admin-shared/format.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
 import type { JobState } from "../../row/types.js";
 import { withAuditLog } from "../audit-log.js";
@@ -327,7 +328,7 @@ Without --status, --ordering-key and --tag select done, failed and cancelled job
   prepare: ({ flags }) => deleteOperation(false, flags.has("free-key"), []),
   async change({ db, tables, ids, isExplicitSelection, flags }) {
     if (!isExplicitSelection && ids.length > 0 && !flags.has("yes"))
-      await confirmDeletion(ids.length === 1 ? "1 job" : `${ids.length.toLocaleString("en")} jobs`);
+      await confirmDeletion(pluralize(ids.length, "job"));
     const freeKey = flags.has("free-key");
     return runDeleteAction(withAuditLog({ tables }), db, freeKey, (call) =>
       deleteJobs(call, ids, { freeKey }),

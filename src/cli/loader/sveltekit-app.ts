@@ -3,15 +3,13 @@
  * it needs development dependencies.
  */
 import { existsSync, readFileSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import process from "node:process";
-
-const withAncestors = (folder: string): readonly string[] =>
-  dirname(folder) === folder ? [folder] : [folder, ...withAncestors(dirname(folder))];
+import { foldersUpwards } from "../project/folders.js";
 
 /** Returns the app's folder. The importer may be outside it, in another package of a monorepo. */
 export function findAppRoot(importerFolder: string): string {
-  const folders = withAncestors(importerFolder);
+  const folders = foldersUpwards(importerFolder);
   return (
     [process.cwd(), ...folders].find((folder) => existsSync(join(folder, "src/app.html"))) ??
     folders.find((folder) => existsSync(join(folder, "package.json"))) ??

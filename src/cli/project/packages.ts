@@ -1,9 +1,10 @@
 /** Finds the app's installed packages and its package manager. */
 
 import { existsSync } from "node:fs";
-import { dirname, join, resolve } from "node:path";
+import { join } from "node:path";
 import process from "node:process";
 import { UsageError } from "../usage-error.js";
+import { foldersUpwards } from "./folders.js";
 import { readTextFile } from "./text-files.js";
 
 interface Manifest {
@@ -16,10 +17,13 @@ interface Manifest {
   readonly devDependencies?: object;
 }
 
-const LOCK_FILES = ["pnpm-lock.yaml", "bun.lock", "bun.lockb", "yarn.lock", "package-lock.json"];
-
-const foldersUpwards = (folder: string = resolve()): string[] =>
-  dirname(folder) === folder ? [folder] : [folder, ...foldersUpwards(dirname(folder))];
+export const LOCK_FILES: readonly string[] = [
+  "pnpm-lock.yaml",
+  "bun.lock",
+  "bun.lockb",
+  "yarn.lock",
+  "package-lock.json",
+];
 
 function readManifest(folder: string): Manifest {
   try {

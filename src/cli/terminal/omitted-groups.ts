@@ -1,8 +1,6 @@
 import type { OmittedGroups } from "../../admin/sql/group-pages.js";
+import { pluralize } from "../../admin-shared/format.js";
 import { toPrintable } from "./output.js";
-
-const counted = (count: number, noun: string): string =>
-  `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
 
 /** Says which job names have the error groups that a table leaves out, and how to see them. */
 export function formatOmittedGroups(
@@ -11,7 +9,7 @@ export function formatOmittedGroups(
 ): string | false {
   const lines = omitted.map(
     ({ name, errors, jobs }) =>
-      `${counted(errors, "more error")} in ${toPrintable(name)}, with ${counted(jobs, "job")}`,
+      `${pluralize(errors, "more error")} in ${toPrintable(name)}, with ${pluralize(jobs, "job")}`,
   );
   return lines.length > 0 && [...lines, advice].join("\n");
 }

@@ -7,6 +7,7 @@
  */
 import type { ActivityPeriod, JobActivity } from "../../admin/index.js";
 import { formatPreciseDuration } from "../../admin-shared/format.js";
+import { MILLISECOND, TIME_UNITS } from "../../base/time-units.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount } from "../ui/widgets.js";
 import {
@@ -171,14 +172,6 @@ function throughputChart(
   };
 }
 
-/** Units for a duration axis, largest first. */
-const DURATION_UNITS = [
-  ["d", 86_400_000],
-  ["h", 3_600_000],
-  ["min", 60_000],
-  ["s", 1_000],
-] as const;
-
 /** Draws the p99 wait or run time of each time slice, with the median as a narrower inner bar. */
 function durationChart(
   job: JobActivity,
@@ -188,7 +181,7 @@ function durationChart(
 ): Markup {
   const { slices, [metric]: times } = job;
   const halfMs = Math.max(...slices.map((slice) => slice[metric]?.p99 ?? 0)) / 2;
-  const [unit, unitMs] = DURATION_UNITS.find(([, eachMs]) => halfMs > 0.8 * eachMs) ?? ["ms", 1];
+  const { label: unit, ms: unitMs } = TIME_UNITS.find(({ ms }) => halfMs > 0.8 * ms) ?? MILLISECOND;
   const half = unit === "ms" ? roundUpForAxis(halfMs) : roundUpForAxis((10 * halfMs) / unitMs) / 10;
   const heightPerMs = CHART_HEIGHT / 2 / (half * unitMs);
   const bars = (percentile: "median" | "p99"): readonly Bar[] =>

@@ -1,17 +1,14 @@
 /** The top of the overview: what is wrong, with causes and remedies. */
 import type { StuckWorkIssue } from "../../admin/report/stuck-work.js";
-import { formatCommand } from "../../admin-shared/format.js";
+import { formatCommand, pluralize } from "../../admin-shared/format.js";
 import type { PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { button, formatCount, hiddenInput, renderTextSegment } from "../ui/widgets.js";
+import { button, hiddenInput, renderTextSegment } from "../ui/widgets.js";
 
 /** Further issues are folded, to keep the queues on the first screen. */
 const MAX_ISSUES_SHOWN = 3;
 /** Every problem is listed, however many there are. */
 const MAX_NOTES_LISTED = 20;
-
-const pluralize = (count: number, noun: string): string =>
-  `${formatCount(count)} ${noun}${count === 1 ? "" : "s"}`;
 
 export function renderVerdict(request: PageRequest, all: readonly StuckWorkIssue[]): Markup {
   if (all.length === 0) return html`<h2 id="stuck" class="fine">Nothing is stuck.</h2>`;

@@ -2,6 +2,7 @@
  * The time axis of a job's timeline. It is linear, except that long idle periods are compressed
  * into axis breaks. Otherwise a 20 ms step would be invisible next to a one-day sleep.
  */
+import { TIME_UNITS } from "../../base/time-units.js";
 
 /** A time interval, in epoch milliseconds. */
 export interface TimeSpan {
@@ -112,14 +113,16 @@ const MIN_TICK_SPACING = 9;
 const LAST_TICK_MARGIN = 4;
 
 const DAY_MS = 86_400_000;
-const TICK_UNITS = [
-  ["ms", 1, [1, 2, 5, 10, 20, 50, 100, 200, 500]],
-  ["s", 1_000, [1, 2, 5, 10, 15, 30]],
-  ["min", 60_000, [1, 2, 5, 10, 15, 30]],
-  ["h", 3_600_000, [1, 2, 3, 6, 12]],
-  ["d", DAY_MS, [1]],
-] as const;
-const TICK_INTERVALS = TICK_UNITS.flatMap(([, unitMs, counts]) => counts.map((n) => n * unitMs));
+const TICK_COUNTS = {
+  milliseconds: [1, 2, 5, 10, 20, 50, 100, 200, 500],
+  seconds: [1, 2, 5, 10, 15, 30],
+  minutes: [1, 2, 5, 10, 15, 30],
+  hours: [1, 2, 3, 6, 12],
+  days: [1],
+};
+const TICK_INTERVALS = TIME_UNITS.toReversed().flatMap(({ field, ms }) =>
+  TICK_COUNTS[field].map((count) => count * ms),
+);
 
 /** Returns the smallest round tick interval of at least `minMs`. */
 const chooseTickInterval = (minMs: number): number =>
@@ -127,9 +130,9 @@ const chooseTickInterval = (minMs: number): number =>
 
 /** Formats a duration in its two largest units: "20 ms", "1.25 s", "2 h 30 min". */
 function formatElapsed(ms: number): string {
-  const [major, minor] = TICK_UNITS.filter(([, unitMs]) => unitMs <= ms).toReversed();
+  const [major, minor] = TIME_UNITS.filter((unit) => unit.ms <= ms);
   if (major === undefined || minor === undefined) return `${Math.floor(ms)} ms`;
-  if (major[0] === "s") return `${Math.floor(ms) / 1_000} s`;
-  const remainder = Math.floor((ms % major[1]) / minor[1]);
-  return `${Math.floor(ms / major[1])} ${major[0]}${remainder > 0 ? ` ${remainder} ${minor[0]}` : ""}`;
+  if (major.label === "s") return `${Math.floor(ms) / 1_000} s`;
+  const remainder = Math.floor((ms % major.ms) / minor.ms);
+  return `${Math.floor(ms / major.ms)} ${major.label}${remainder > 0 ? ` ${remainder} ${minor.label}` : ""}`;
 }

@@ -1,6 +1,7 @@
 /** Decides how long a worker keeps each job, and warns if other workers disagree (ADR 0017). */
 
 import type { Emit } from "../../base/events.js";
+import { formatTimeSpan } from "../../base/time-units.js";
 import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { JobMap } from "../../define/job-definition.js";
@@ -156,16 +157,7 @@ function describeConflicts(
   ];
 }
 
-const UNITS = [
-  ["d", 86_400_000],
-  ["h", 3_600_000],
-  ["min", 60_000],
-  ["s", 1_000],
-] as const;
-
 function formatPeriod(ms: number): string {
   if (ms === 0) return "none";
-  if (ms === FOREVER_MS) return "forever";
-  const [unit, unitMs] = UNITS.find(([, size]) => ms % size === 0) ?? ["ms", 1];
-  return `${ms / unitMs} ${unit}`;
+  return ms === FOREVER_MS ? "forever" : formatTimeSpan(ms);
 }

@@ -1,5 +1,6 @@
 /** What a run knows about one step error, and the row that stores it. */
 import { monotonicMs } from "../../../base/time.js";
+import { toUnicodeEscapes } from "../../../base/unicode-escapes.js";
 import type { FailedTryJson } from "../sql/details.js";
 import type { NewStepError } from "../sql/write.js";
 import type { StepCallState } from "../step-promises.js";
@@ -77,10 +78,7 @@ export const calledAnotherStep = ({ step, next }: ErrorRecord): boolean =>
   next !== undefined && next !== toStepId("step", step);
 
 function escapeError(error: SerializedError): Pick<StoredFailure, "error" | "escaped"> {
-  const escaped = JSON.stringify(error).replaceAll(
-    /[^ -~]/g,
-    (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`,
-  );
+  const escaped = JSON.stringify(error).replaceAll(/[^ -~]/g, toUnicodeEscapes);
   return {
     error: JSON.parse(escaped, (key, value) => (key === "parts" ? undefined : value)),
     escaped,
