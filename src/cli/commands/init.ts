@@ -29,7 +29,7 @@ The command does not connect to a database, and overwrites nothing. A second run
     const isDryRun = context.options["dry-run"] === true;
     if (settings.worker !== undefined && existsSync(settings.worker)) {
       const notes = [`Nothing to do: package.json already names the worker ${settings.worker}.`];
-      return report({ changes: [], notes, next: [] }, isDryRun);
+      return report({ changes: [], notes, todo: [], next: [] }, isDryRun);
     }
     context.target.exportVariables();
     const flags = {
@@ -43,17 +43,18 @@ The command does not connect to a database, and overwrites nothing. A second run
   },
 });
 
-function report({ changes, notes, next }: InitPlan, isDryRun: boolean): CommandResult {
+function report({ changes, notes, todo, next }: InitPlan, isDryRun: boolean): CommandResult {
   const files = changes.map(({ action, path }) => ({ action, path }));
   const lines = files.map(
     ({ action, path }) => `${isDryRun ? `Would ${action}` : PAST_TENSE[action]} ${path}`,
   );
   return {
-    data: { dryRun: isDryRun, files, notes, next },
+    data: { dryRun: isDryRun, files, notes: [...notes, ...todo], next },
     text: (output) =>
       joinParagraphs([
         lines.length > 0 && lines.join("\n"),
         notes.map((note) => wrapText(output, note)).join("\n"),
+        todo.length > 0 && todo.map((line) => wrapText(output, line)).join("\n"),
         isDryRun ? "Nothing was changed." : next.length > 0 && `Next:\n  ${next.join("\n  ")}`,
       ]),
   };

@@ -4,7 +4,7 @@ import { UsageError } from "../command.js";
 import { optionalVariable, readProperty, requiredVariable, variablesIn } from "./expressions.js";
 import { type KitConfig, toList } from "./kit-config.js";
 
-export interface ConnectionSources {
+interface ConnectionSources {
   readonly credentials: NonNullable<KitConfig["dbCredentials"]>;
   /** The normalized code of the Drizzle config. */
   readonly configCode: string;

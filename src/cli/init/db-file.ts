@@ -6,12 +6,11 @@ import { normalizeCode } from "../loader/analyze.js";
 import { readCode, SOURCE_EXTENSION, type Sources } from "./app-files.js";
 import { isV1 } from "./app-package.js";
 import type { CodeStyle } from "./code-style.js";
-import { type Connection, fromVariable, planConnection } from "./connection.js";
+import { type Connection, findUrlVariable, fromVariable, planConnection } from "./connection.js";
 import { DRIZZLE_ADAPTERS, type Driver, findConnectingCode } from "./db-module.js";
 import type { KitConfig } from "./kit-config.js";
-import { copyDeclarations, readRelationsOption } from "./relations.js";
+import { planRelationsStep, planTlsStep, readCandidates } from "./manual-steps.js";
 import { listSchemaFiles } from "./schema-file.js";
-import { planTls, type Tls } from "./tls.js";
 
 export interface DbFileRequest {
   readonly path: string;
@@ -27,6 +26,8 @@ export interface DbFileRequest {
 export interface DbFile {
   readonly code: string;
   readonly notes: readonly string[];
+  /** The lines that tell the user how to finish the file. It throws them until then. */
+  readonly todo: readonly string[];
   readonly urlVariable: string | undefined;
 }
 
@@ -47,16 +48,43 @@ export async function planDbFile(request: DbFileRequest): Promise<DbFile> {
   const connection = request.urlVariable
     ? fromVariable(request.urlVariable)
     : planConnection(found);
-  const tls = planTls(found, connection.urlVariable, request.driver);
-  const schema = isV1("drizzle-orm")
-    ? importRelations(request, modules)
-    : importSchema(request, appCode);
+  const { options, urlVariable } = connection;
+  const hasUrl = urlVariable !== undefined && urlVariable === findUrlVariable(appCode);
+  const candidates = await readCandidates(request, modules, hasUrl);
+  const tlsStep = planTlsStep(candidates, request.driver);
+  const steps = [tlsStep, await planRelationsStep(candidates, request)].flatMap(
+    (step) => step ?? [],
+  );
+  const isUnprepared = candidates.flat().some(([, code]) => /\bprepare"?:\s*false/.test(code));
+  const code = formatFile(request, { options, isUnprepared }, importSchema(request, appCode));
+  const todo = formatSteps(path, steps);
   return {
-    code: formatFile(request, { ...connection, schema, tls }, appCode),
-    notes: [...describeVariables(connection), ...describeTls(tls, path), ...(schema.notes ?? [])],
-    urlVariable: connection.urlVariable,
+    code: code + formatThrow(todo),
+    notes: [
+      ...describeVariables(connection),
+      ...(tlsStep
+        ? []
+        : ["It has no ssl option, so it uses TLS only if your variables ask for it."]),
+    ],
+    todo,
+    urlVariable,
   };
 }
+
+const formatSteps = (path: string, steps: readonly string[]): string[] =>
+  steps.length === 0
+    ? []
+    : [
+        `The worker cannot start until you finish the drizzle() call in ${path}:`,
+        ...steps.map((step) => `- ${step}`),
+        "Skip anything that your app does not use for this database. Then delete the throw at the end of the file.",
+      ];
+
+/** It ends the file, so that no code is unreachable, and deleting it leaves nothing unused. */
+const formatThrow = (lines: readonly string[]): string =>
+  lines.length === 0
+    ? ""
+    : `\nthrow new Error(\`${lines.join("\n").replaceAll(/[\\`]|\$\{/g, "\\$&")}\`);\n`;
 
 function describeVariables({ options }: Connection): string[] {
   const code = Object.values(options).join();
@@ -67,19 +95,6 @@ function describeVariables({ options }: Connection): string[] {
     ...(unset.length > 0
       ? [`Set ${unset.join(", ")} in .env or in your shell before you run dev.`]
       : []),
-  ];
-}
-
-function describeTls(tls: Tls | undefined, path: string): string[] {
-  if (tls === undefined)
-    return ["It has no ssl option, so it uses TLS only if your variables ask for it."];
-  if (!tls.isCopied)
-    return [
-      `Warning: your TLS settings could not be copied, so it requires a verified certificate${tls.code === "true" ? "" : ", except in development"}. Check ssl in ${path}.`,
-    ];
-  const isUnverified = /rejectUnauthorized: false|"allow"|"prefer"/.test(tls.code);
-  return [
-    `It has your ssl option${isUnverified ? ", which accepts an unverified certificate" : ""}.`,
   ];
 }
 
@@ -97,13 +112,11 @@ pool.on("connect", (client: NodeJS.EventEmitter) => client.on("error", () => und
 `;
 
 function formatFile(
-  request: DbFileRequest,
-  { options, schema, tls }: Connection & { schema: SchemaCode; tls: Tls | undefined },
-  appCode: string,
+  { driver, style }: DbFileRequest,
+  { options, isUnprepared }: Connection & { readonly isUnprepared: boolean },
+  schema: SchemaCode,
 ): string {
-  const { driver, style } = request;
   const imports = [
-    ...(tls?.code.includes("readFileSync") ? ['import { readFileSync } from "node:fs";'] : []),
     `import { drizzle } from "drizzle-orm/${DRIZZLE_ADAPTERS[driver]}";`,
     ...schema.imports,
   ];
@@ -111,9 +124,7 @@ function formatFile(
     ...Object.entries(options).map(
       ([key, code]) => `${key === "url" && driver === "pg" ? "connectionString" : key}: ${code}`,
     ),
-    // In postgres.js, a false `ssl` would override the URL's sslmode.
-    tls && "...(ssl ? { ssl } : {})",
-    driver === "postgres" && appCode.includes("prepare: false") && "prepare: false",
+    driver === "postgres" && isUnprepared && "prepare: false",
   ];
   const code = `// The database of the worker. Wrappers, loggers and pool options of the app do not apply here.
 ${imports.join("\n")}
@@ -123,7 +134,7 @@ function requireEnv(name: string): string {
   if (!value) throw new Error(\`\${name} is not set\`);
   return value;
 }
-${tls ? `\nconst ssl = ${tls.code};\n` : ""}
+
 export const db = drizzle({
   connection: {
 ${formatProperties(connection, "    ")}
@@ -136,43 +147,21 @@ ${driver === "pg" ? POOL_LISTENER : ""}`;
 const forExtension = (code: string, extension: string): string =>
   extension.endsWith("ts")
     ? code
-    : code.replaceAll(/\((\w+): ([\w.]+)\)(: string)?/g, "(/** @type {$2} */ $1)");
+    : code
+        .replaceAll(/\((\w+): ([\w.]+)\)(: string)?/g, "(/** @type {$2} */ $1)")
+        .replace(/const (\w+): ([\w.]+)/, "/** @type {$2} */\nconst $1");
 
 interface SchemaCode {
   readonly imports: readonly string[];
   readonly options: readonly (string | false | undefined)[];
-  readonly notes?: readonly string[];
-}
-
-/** Drizzle 1.0 takes relations instead of the schema, and its tables have their own casing. */
-function importRelations({ sources, style, path }: DbFileRequest, modules: Sources): SchemaCode {
-  for (const [file, code] of modules) {
-    const value = readRelationsOption(code);
-    const imports = value && copyDeclarations(value, { file, code, folder: posix.dirname(path) });
-    if (!imports) continue;
-    const notes = /defineRelations/.test(value + imports.join())
-      ? [
-          `It has a copy of the relations in ${file}. Move them to a module of their own, so that both files can import them.`,
-        ]
-      : [];
-    return { imports, options: [value === "relations" ? value : `relations: ${value}`], notes };
-  }
-  // The option may reach `drizzle()` through a parameter or a framework.
-  const imports = [...sources].flatMap(([file, code]) => {
-    const name = /export const (\w+)[^=;]*=\s*defineRelations\b/.exec(code)?.[1];
-    const clause = name === "relations" ? name : `${name} as relations`;
-    return name ? `import { ${clause} } from "${style.specifier(posix.dirname(path), file)}";` : [];
-  });
-  if (imports.length === 1) return { imports, options: ["relations"] };
-  const hasRelations = imports.length > 0 || [...modules.values()].some(readRelationsOption);
-  const warning = `Warning: your relations could not be copied. Pass them to drizzle() in ${path}, or db.query will be empty.`;
-  return { imports: [], options: [], notes: hasRelations ? [warning] : [] };
 }
 
 function importSchema(
   { sources, config, style, path }: DbFileRequest,
   appCode: string,
 ): SchemaCode {
+  // Drizzle 1.0 takes relations instead of the schema, and its tables have their own casing.
+  if (isV1("drizzle-orm")) return { imports: [], options: [] };
   const all = listSchemaFiles(sources, config).filter((file) =>
     /\bexports?\b/.test(sources.get(file) ?? ""),
   );

@@ -8,11 +8,8 @@ const TOKEN = new RegExp(String.raw`${STRING}|\x60[^\x60]*\x60|[^]`, "g");
 const IDENTIFIER = new RegExp(String.raw`${STRING}|(?<![.\w])[A-Za-z_]\w*\b(?![:(])`, "g");
 const MAX_INLINING_DEPTH = 4;
 
-const readAfter = (code: string, start: RegExp): string | undefined =>
-  readLinesAfter(code, start)?.replaceAll(/\s+/g, " ");
-
 /** Returns the expression that follows the first match of `start`. */
-export function readLinesAfter(code: string, start: RegExp): string | undefined {
+function readAfter(code: string, start: RegExp): string | undefined {
   const match = start.exec(code);
   if (match === null) return undefined;
   let [expression, depth] = ["", 0];
@@ -22,7 +19,7 @@ export function readLinesAfter(code: string, start: RegExp): string | undefined 
     if (")]}".includes(token)) depth--;
     expression += token;
   }
-  return expression.trim();
+  return expression.trim().replaceAll(/\s+/g, " ");
 }
 
 function inlineConstants(code: string, expression: string, depth: number): string {
@@ -40,24 +37,13 @@ function inlineConstants(code: string, expression: string, depth: number): strin
 }
 
 /** Returns the code of the first property named `key`, with the file's constants inlined. */
-export const readProperty = (code: string, key: string): string | undefined =>
-  readExpression(code, new RegExp(String.raw`[{,]\s*("?${key}"?: |(?=${key}\s*[,}]))`));
-
-/** Returns the code that follows the first match of `start`, with the file's constants inlined. */
-export function readExpression(code: string, start: RegExp): string | undefined {
+export function readProperty(code: string, key: string): string | undefined {
+  const start = new RegExp(String.raw`[{,]\s*("?${key}"?: |(?=${key}\s*[,}]))`);
   const expression = readAfter(code, start);
   return (
     expression &&
     inlineConstants(code, expression, MAX_INLINING_DEPTH).replaceAll(/env\["(\w+)"\]/g, "env.$1")
   );
-}
-
-/** The variables and functions that an expression uses, apart from its own parameters. */
-export function namesIn(expression: string): readonly string[] {
-  const code = expression.replaceAll(new RegExp(String.raw`${STRING}|\.{3}|/\*.*?\*/`, "g"), " ");
-  const own = `true false null return ${code.match(/\([^()]*\) =>/g)?.join()}`.split(/\W/);
-  const names = code.match(/(?<![.\w$])[a-z_$][\w$]*(?![\w$:])/gi) ?? [];
-  return names.filter((name) => !own.includes(name));
 }
 
 /** The names that look like environment variables, whether read directly or through a wrapper. */

@@ -22,6 +22,8 @@ import { chooseQueueFolder, planQueueFiles } from "./templates.js";
 export interface QueuePlan {
   readonly changes: readonly FileChange[];
   readonly notes: readonly string[];
+  /** What the user must do before the worker can start. */
+  readonly todo: readonly string[];
   readonly worker: string;
   /** The variables that the worker's db reads. */
   readonly variables: readonly string[];
@@ -47,10 +49,10 @@ export async function planQueue(
   if (db.module !== undefined) {
     const changes = planQueueFiles(folder, db.module, style, tableOptions);
     const urlVariable = chosen ?? findExistingVariable(readCode(model));
-    return { worker, changes, notes: [], urlVariable, variables: toList(urlVariable) };
+    return { worker, changes, notes: [], todo: [], urlVariable, variables: toList(urlVariable) };
   }
   const path = posix.join(folder, `db${style.extension}`);
-  const { code, notes, urlVariable } = await planDbFile({
+  const { code, notes, todo, urlVariable } = await planDbFile({
     ...project,
     path,
     style,
@@ -68,6 +70,7 @@ export async function planQueue(
     worker,
     changes,
     notes: [note, ...notes],
+    todo,
     urlVariable,
     variables: toList(urlVariable ?? variablesIn(code)),
   };

@@ -1,5 +1,5 @@
 /** The `db` that `init` writes for an app that exports none. */
-import { existsSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test } from "vitest";
 import { findEnvFiles } from "../../../src/cli/project/env-files.js";
@@ -210,84 +210,6 @@ test("avoids an alias that only a referenced tsconfig defines", async () => {
   expect(await generate(files)).toContain('from "../db/schema"');
 });
 
-const UNLESS_DEVELOPMENT = 'process.env["NODE_ENV"] !== "development"';
-
-test.each([
-  [", ssl: false", undefined, false],
-  [', ssl: "verify-full"', "true", false],
-  [
-    ', ssl: isLive ? "require" : false',
-    '(process.env["NODE_ENV"] === "production") ? { rejectUnauthorized: false } : false',
-    false,
-  ],
-  [
-    ", ssl: { rejectUnauthorized: isLive, ca: process.env.CA }",
-    '{ rejectUnauthorized: (process.env["NODE_ENV"] === "production"), ca: process.env["CA"] }',
-    false,
-  ],
-  [
-    ', ssl: { ca: fs.readFileSync(".env").toString() }',
-    '{ ca: readFileSync(".env").toString() }',
-    false,
-  ],
-  [', ssl: { key: "hunter2" }', "true", true],
-  [", ssl: [isLive].at(0)", UNLESS_DEVELOPMENT, true],
-  [", ...(!isLive && { ssl: { rejectUnauthorized: false } })", "true", true],
-  [", ...(isLive ? { ssl: true } : {})", UNLESS_DEVELOPMENT, true],
-  [' + "?sslmode=require"', "true", true],
-  [' + (isLive ? "?sslmode=require" : "")', UNLESS_DEVELOPMENT, true],
-])("keeps the TLS of url%s", async (code, ssl, warns) => {
-  const before = 'import fs from "node:fs"; const isLive = process.env.NODE_ENV === "production";';
-  const text = await generate(credentials(`url: process.env.APP_DB${code}`, before));
-  expect([/const ssl = (.*?);/.exec(text)?.[1], text.includes("Warning")]).toEqual([ssl, warns]);
-});
-
-test.each([
-  ["postgres(process.env.APP_DB)", undefined],
-  ["postgres(process.env.APP_DB, options)", "true"],
-  ["new Pool(options)", "true"],
-])("the config's unverified TLS does not weaken %s", async (client, ssl) => {
-  const text = await generate({
-    ...credentials("url: process.env.APP_DB, ssl: { rejectUnauthorized: false }"),
-    ...dbModule(`drizzle(${client});`),
-  });
-  expect(/const ssl = (.*?);/.exec(text)?.[1]).toBe(ssl);
-});
-
-test.each<[string, boolean, ...string[]]>([
-  ["drizzle(env.APP_DB)", false],
-  ['drizzle(getEnv("APP_DB"), { schema: { ...a, ...b } })', false],
-  ["drizzle({ connection: env.APP_DB })", false],
-  ["drizzle({ connection: { url: env.APP_DB } })", false],
-  ['drizzle(postgres(env.APP_DB ?? "", { max: 1 }))', false],
-  ["const connectionString = env.APP_DB; drizzle(new Pool({ connectionString }))", false],
-  ["drizzle(env.APP_DB)", true, "--url-variable", "DIRECT_URL"],
-  ["drizzle(secure(env.APP_DB))", true],
-  ["drizzle(env.APP_DB + suffix)", true],
-  ["drizzle({ connection: optionsFor(env.APP_DB) })", true],
-  ["drizzle(postgres(\nenv.APP_DB,\nisLive ? live : local\n))", true],
-  ["drizzle(new Pool({ connectionString: env.APP_DB, ...options }))", true],
-  ["assert(env.APP_DB); drizzle(pool)", true],
-])("for %j, the config's TLS applies: %s", async (code, applies, ...args) => {
-  const files = credentials('url: process.env.APP_DB, ssl: process.env.NODE_ENV === "production"');
-  const text = await generate({ ...files, ...dbModule(code) }, ...args);
-  expect(text.includes("const ssl")).toBe(applies);
-});
-
-test.each([
-  ["postgres-js", "postgres(env.APP_DB)", undefined],
-  ["postgres-js", 'postgres(env.APP_DB, { ssl: "allow" })', '"allow"'],
-  ["postgres-js", 'postgres(env.APP_DB, { ssl: "prefer" })', '"prefer"'],
-  ["postgres-js", "postgres(env.APP_DB, options)", "true"],
-  ["node-postgres", 'new Pool({ ssl: "allow" })', "true"],
-])("optional TLS is copied only from the app: %s, %s", async (adapter, client, ssl) => {
-  const text = await generate({
-    ...credentials('url: process.env.APP_DB, ssl: "allow"'),
-    ...dbModule(`drizzle(${client});`, adapter),
-  });
-  expect(/const ssl = (.*?);/.exec(text)?.[1]).toBe(ssl);
-});
-
 const EXPORTED_DB = `import { drizzle } from "drizzle-orm/postgres-js";
 export const db = drizzle(process.env.APP_DB);`;
 
@@ -322,12 +244,6 @@ test.each([
   expect(errors + output).toContain(`npm install postgres@${advised}`);
 });
 
-test("keeps TLS that only the app's own code sets", async () => {
-  expect(await generate(dbModule("drizzle(new Pool({ ssl: true }));"))).toContain(
-    "const ssl = true;",
-  );
-});
-
 test.each<[string, Files, string]>([
   ['casing: "snake_case"', {}, 'schema, casing: "snake_case",'],
   [
@@ -345,64 +261,15 @@ test.each<[string, Files, string]>([
     { "src/t/a.ts": SCHEMA, "src/t/index.ts": 'export * from "./a";' },
     'import * as schema from "../t"',
   ],
-  [
-    "",
-    {
-      ...installed({ "drizzle-orm": "1.0.0" }),
-      "src/r.ts": "export const relations = defineRelations({});",
-    },
-    "}, relations, });",
-  ],
 ])("passes the schema for { %s }", async (properties, files, expected) => {
   expect(await generate({ ...config(properties), ...files })).toContain(expected);
 });
 
-const V1 = installed({ "drizzle-orm": "1.0.0-rc.6" });
-const SCHEMA_IMPORTS = `import { defineRelations } from "drizzle-orm"; import * as schema from "./schema";`;
-const COPIED_IMPORTS = `import { defineRelations } from "drizzle-orm"; import * as schema from "../db/schema";`;
-
-test.each([
-  ['import { relations } from "./r";', "relations", 'import { relations } from "../db/r";'],
-  [
-    'import { x, all as relations } from "@acme/db";',
-    "relations",
-    'import { all as relations } from "@acme/db";',
-  ],
-  ['import all, { x } from "../r.js";', "relations: all", 'import all from "../r.js";'],
-  ['import * as all from ".";', "relations: all.relations", 'import * as all from "../db";'],
-  [
-    'import { a } from "@/a"; import { b } from "./b";',
-    "relations: { ...a, ...b }",
-    'import { a } from "@/a"; import { b } from "../db/b";',
-  ],
-  [SCHEMA_IMPORTS, "relations: defineRelations(schema)", COPIED_IMPORTS],
-  [
-    `${SCHEMA_IMPORTS} const tables = { ...schema };
-    export const relations: Relations = defineRelations(tables, (r) => ({ posts: { a: r.one.posts({ optional: false }) } }));`,
-    "relations",
-    `${COPIED_IMPORTS} const tables = { ...schema }; const relations = defineRelations(tables, (r) => ({ posts: { a: r.one.posts({ optional: false }) } }));`,
-  ],
-])("on Drizzle 1.0, passes the relations of: %s", async (before, option, expected) => {
-  const text = await generate({
-    ...V1,
-    ...dbModule(`${before}\nconst db = drizzle(process.env.APP_DB!, { ${option} }); use(db, x);`),
-    "src/other.ts": "export const other = defineRelations({});",
+test("names a tsconfig in UTF-16 that hides an alias of the app's db", async () => {
+  enterApp({
+    "tsconfig.json": '{ "references": [{ "path": "./tsconfig.app.json" }] }',
+    ...dbModule('import { url } from "@/env";\nexport const db = drizzle(url);'),
   });
-  expect(text).toContain(`"drizzle-orm/node-postgres"; ${expected} function requireEnv`);
-  expect(text).toContain(`}, ${option}, });`);
-  expect(text.includes("a copy of the relations")).toBe(expected.includes("defineRelations"));
-});
-
-test("on Drizzle 1.0, finds the relations that a factory is given", async () => {
-  const factory = dbModule('export const connect = (relations) => drizzle("", { relations });');
-  const defined = { "src/r.ts": "export const all: All = defineRelations<S>({});" };
-  expect(await generate({ ...V1, ...factory, ...defined })).toContain("{ all as relations }");
-});
-
-test.each([
-  'export const connect = (relations) => drizzle("", { relations });',
-  'const relations = build("hunter2"); use(drizzle("", { relations }));',
-])("on Drizzle 1.0, warns if it cannot copy the relations of: %s", async (code) => {
-  const text = await generate({ ...V1, ...dbModule(code) });
-  expect(text).toContain("Warning: your relations could not be copied");
+  writeFileSync("tsconfig.app.json", "\uFEFF{}", "utf16le");
+  expect((await init()).errors).toContain("tsconfig.app.json is in UTF-16");
 });
