@@ -49,18 +49,7 @@ export function typeErrors(
   snippets: readonly Snippet[],
   { strict = true, sources = [] }: { strict?: boolean; sources?: readonly SourceFile[] } = {},
 ): readonly string[] {
-  const files = new Map<string, { readonly text: string; readonly at: string }>();
-  for (const [index, { at, folder, code }] of snippets.entries()) {
-    const inFolder = (name: string): string => join(fixtures, folder, name);
-    for (const [name, text] of Object.entries(SHARED_FILES)) {
-      if (!files.has(inFolder(name))) files.set(inFolder(name), { text, at: `shared ${name}` });
-    }
-    const path = inFolder(parseFileName(code) ?? `snippet-${index}.ts`);
-    if (files.get(path)?.at.startsWith("shared") === false) {
-      throw new Error(`${at}: the page shows ${path} twice.`);
-    }
-    files.set(path, { text: asModule(code), at });
-  }
+  const files = toVirtualFiles(snippets);
   for (const { at, path } of sources) files.set(path, { text: readFileSync(path, "utf8"), at });
   const program = createVirtualProgram(files, strict);
   return [...files].flatMap(([path, { at }]) => {
@@ -74,6 +63,25 @@ export function typeErrors(
       return `${at}, line ${line} of it: ${ts.flattenDiagnosticMessageText(messageText, "\n")}`;
     });
   });
+}
+
+/** Places the snippets and the shared files in their folders, and returns them by path. */
+function toVirtualFiles(
+  snippets: readonly Snippet[],
+): Map<string, { readonly text: string; readonly at: string }> {
+  const files = new Map<string, { readonly text: string; readonly at: string }>();
+  for (const [index, { at, folder, code }] of snippets.entries()) {
+    const inFolder = (name: string): string => join(fixtures, folder, name);
+    for (const [name, text] of Object.entries(SHARED_FILES)) {
+      if (!files.has(inFolder(name))) files.set(inFolder(name), { text, at: `shared ${name}` });
+    }
+    const path = inFolder(parseFileName(code) ?? `snippet-${index}.ts`);
+    if (files.get(path)?.at.startsWith("shared") === false) {
+      throw new Error(`${at}: the page shows ${path} twice.`);
+    }
+    files.set(path, { text: asModule(code), at });
+  }
+  return files;
 }
 
 /** Reads the file name from a code block's leading comment, such as `// schema.ts`. */

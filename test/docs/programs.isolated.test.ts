@@ -140,7 +140,7 @@ test("the runner for docs examples returns a program's actual output, not its do
     import { db } from "./db.js";
     export const queue = createQueue({ jobs: defineJobs({ greet: defineJob({ payload: z.string() }) }) });
     export const handlers = { greet: ({ payload }) => console.log("Hello", payload) };
-    await queue.enqueueNow(db, "greet", "Ada", { delayMs: 60_000 });
+    await queue.enqueueNow(db, "greet", "Ada", { delay: { minutes: 1 } });
     console.log("enqueued");`;
   const page = {
     path: "page.md",

@@ -44,6 +44,6 @@ test(`pressure exposes an injected bug: ${PRESSURE_MUTANT.name}`, async () => {
     "node-postgres, read committed, a pool that is busy for three leases",
   ) as PressureCase;
   const ledger = new Ledger();
-  await expect(runUnderPressure(library, setup, ledger)).rejects.toThrow();
+  await expect(runUnderPressure(library, setup, ledger)).rejects.toThrow("to deeply equal []");
   expect([...ledger.violations.keys()]).toContain(PRESSURE_MUTANT.expects[0]);
 });

@@ -49,8 +49,10 @@ const toArguments = (line: string): readonly string[] =>
 const run = (args: readonly string[]): Promise<CommandResult> =>
   process.env["FROZEN_RELEASE"] ? runCommand(args, {}) : runInProcess(args);
 
-// With `--help`, a command rejects unknown flags and missing values, and then runs nothing.
-testEachProgram("parses", new Map(lines.map((line) => [line, toArguments(line)])), async (args) => {
+/** With `--help`, a command rejects unknown flags and missing values, and then runs nothing. */
+async function expectToParse(args: readonly string[]): Promise<void> {
   const { code, errors } = await run([...args, "--help"]);
   expect({ code, errors }).toEqual({ code: 0, errors: "" });
-});
+}
+
+testEachProgram("parses", new Map(lines.map((line) => [line, toArguments(line)])), expectToParse);

@@ -1,6 +1,7 @@
 import { expect } from "vitest";
 import {
   extractPrograms,
+  type Program,
   parseRecipe,
   RECIPE_OUTPUT_MARKER,
   runProgram,
@@ -16,6 +17,8 @@ const recipes = listReleasedFiles("examples/recipes", /\.ts$/)
   .map(parseRecipe);
 const programs = [...MANUAL.flatMap(extractPrograms), ...recipes];
 
-testEachProgram("prints", new Map(programs.map((each) => [each.at, each])), async (program) =>
-  expect(await runProgram(program, getPool())).toBe(program.expectedOutput),
-);
+async function expectItsOutput(program: Program): Promise<void> {
+  expect(await runProgram(program, getPool())).toBe(program.expectedOutput);
+}
+
+testEachProgram("prints", new Map(programs.map((each) => [each.at, each])), expectItsOutput);

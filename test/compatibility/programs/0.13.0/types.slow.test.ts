@@ -14,6 +14,9 @@ const sources = listReleasedFiles("examples", /^(?!examples\/apps\/nextjs\/).*\.
 );
 const errors = typeErrors(snippets, { sources });
 
-testEachProgram("compiles", new Map([...snippets, ...sources].map(({ at }) => [at, at])), (at) =>
-  expect(errors.filter((error) => error.startsWith(`${at},`))).toEqual([]),
-);
+function expectToCompile(at: string): void {
+  expect(errors.filter((error) => error.startsWith(`${at},`))).toEqual([]);
+}
+
+const programs = new Map([...snippets, ...sources].map(({ at }) => [at, at]));
+testEachProgram("compiles", programs, expectToCompile);
