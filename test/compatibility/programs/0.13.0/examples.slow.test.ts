@@ -2,13 +2,16 @@
 import { cpSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import process from "node:process";
-import { afterAll, beforeAll, inject } from "vitest";
+import { afterAll, beforeAll, inject, vi } from "vitest";
 import { expectExampleOutput, type Program, startNode } from "../../../examples/run-program.js";
 import { followTutorial } from "../../../examples/tutorial.js";
 import { allPackages, createAppFolder, installOwnPackage } from "../../../support/app-folder.js";
 import { EXAMPLE_OUTPUTS } from "./example-outputs.js";
 import { testEachProgram } from "./intended-breaks.js";
 import { readReleasedPage, releaseFolder } from "./manual.js";
+
+// As much as the heavy tests of today's examples get.
+vi.setConfig({ testTimeout: 120_000 });
 
 let folder: string;
 beforeAll(async () => {
