@@ -45,7 +45,7 @@ test("the API reference check reports an option that is unlisted or lacks a doc 
 });
 
 test("every options type mentioned in the API reference has its own section", () => {
-  const text = [...pages.values()].join("\n").replaceAll(/^## Deprecated\n\n.*\n\n.*$/gm, "");
+  const text = [...pages.values()].join("\n");
   const named = new Set(text.match(/\b[A-Z]\w*(Options|Config|Settings|Filter|Spec)\b/g));
   expect([...named].filter((name) => !text.includes(`\n### ${name}\n`))).toEqual([]);
   expect(named.size).toBeGreaterThan(20);
@@ -63,15 +63,6 @@ test.each([
 
 test("no options in the API reference have a primitive type", () => {
   expect([...pages.values()].join("\n")).not.toMatch(/\boptions\??: (string|number|boolean)\b/);
-});
-
-test("docs/reference/deprecated.md lists every name that the reference marks as deprecated", () => {
-  const names = [...pages.values()].flatMap(
-    (text) => text.split("\n## Deprecated\n")[1]?.match(/(?<=`)\w+(?=`)/g) ?? [],
-  );
-  const listed = new Set(readPage("docs/reference/deprecated.md").text.match(/\w+/g));
-  expect(names.filter((name) => !listed.has(name))).toEqual([]);
-  expect(names).toEqual(expect.arrayContaining(["delayMs", "listThrottles", "CancelAnswer"]));
 });
 
 test("the API reference has no broken links or anchors", () => {

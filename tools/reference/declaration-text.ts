@@ -15,7 +15,6 @@ import {
   getInlineMembers,
   getSignatures,
   getVariants,
-  isDeprecated,
   membersOfType,
   sourcePosition,
 } from "./shapes.js";
@@ -103,17 +102,16 @@ function variantItem(variant: SomeType, site: LinkContext): string {
 
 const filterDocumented = (
   members: readonly DeclarationReflection[],
-): readonly DeclarationReflection[] =>
-  members.filter((member) => getComment(member) !== undefined && !isDeprecated(member));
+): readonly DeclarationReflection[] => members.filter((member) => getComment(member) !== undefined);
 
 function callBlocks(
   name: string,
   owner: DeclarationReflection,
   site: LinkContext,
 ): readonly string[] {
-  const signatures = getSignatures(owner)
-    .filter((signature) => !isDeprecated(signature))
-    .toSorted((a, b) => (a.parameters?.length ?? 0) - (b.parameters?.length ?? 0));
+  const signatures = getSignatures(owner).toSorted(
+    (a, b) => (a.parameters?.length ?? 0) - (b.parameters?.length ?? 0),
+  );
   const calls = callsText(name, signatures);
   const types = findLinkableTypes(calls.replaceAll(name, ""), site).filter(
     (type) => !type.startsWith("Pg"),

@@ -7,7 +7,6 @@ import {
   getInlineMembers,
   getSignatures,
   getVariants,
-  isDeprecated,
   isMethod,
   isQueue,
   membersOfType,
@@ -23,7 +22,7 @@ export function findDocGaps(api: Api, pages: ReadonlyMap<string, string>): reado
   const text = [...pages.values()].join("\n");
   const exported = [...api.values()]
     .flat()
-    .filter((item) => !(item instanceof ReferenceReflection || isDeprecated(item)));
+    .filter((item) => !(item instanceof ReferenceReflection));
   const methods = exported.flatMap(getVisibleMembers).filter(isMethod);
   const options = [
     ...exported.filter((item) => getSection(item) === "Options").flatMap(optionsOfType),
@@ -62,7 +61,6 @@ function optionsOfType(type: DeclarationReflection): readonly DeclarationReflect
  */
 function optionsOfCalls(owner: DeclarationReflection): readonly DeclarationReflection[] {
   return getSignatures(owner)
-    .filter((signature) => !isDeprecated(signature))
     .flatMap(({ parameters = [] }) => parameters)
     .filter(({ name }) => /^(options|spec|settings|filter|selection|__namedParameters)$/.test(name))
     .flatMap(({ type }) => (type === undefined ? [] : getVariants(type)))
@@ -72,11 +70,10 @@ function optionsOfCalls(owner: DeclarationReflection): readonly DeclarationRefle
 /** Returns an option and all options nested in it, inline or through a named options type. */
 function withNestedOptions(option: DeclarationReflection): readonly DeclarationReflection[] {
   const { type } = option;
-  if (isDeprecated(option)) return [];
   if (type === undefined || isQueue(type)) return [option];
   const named = getVariants(type)
     .flatMap((variant) => resolveReference(variant) ?? [])
-    .filter((target) => getSection(target) === "Options" && !isDeprecated(target))
+    .filter((target) => getSection(target) === "Options")
     .flatMap(getVisibleMembers);
   return [option, ...[...getInlineMembers(type), ...named].flatMap(withNestedOptions)];
 }

@@ -1,6 +1,6 @@
 /** Classifies exports by how the API reference displays them. */
 import { type DeclarationReflection, ReflectionKind } from "typedoc";
-import { getMembers, isDeprecated, isMethod } from "./shapes.js";
+import { getMembers, isMethod } from "./shapes.js";
 
 /**
  * The types whose methods get their own headings, mapped to the variable names used in the manual.
@@ -52,7 +52,7 @@ export const isOpaque = ({ kind, name }: DeclarationReflection): boolean =>
   kind === ReflectionKind.Variable || OPAQUE_TYPE.test(name);
 
 export const getVisibleMembers = (type: DeclarationReflection): readonly DeclarationReflection[] =>
-  isOpaque(type) ? [] : getMembers(type).filter((member) => !isDeprecated(member));
+  isOpaque(type) ? [] : getMembers(type);
 
 export const byName = (a: DeclarationReflection, b: DeclarationReflection): number =>
   a.name.localeCompare(b.name, "en");

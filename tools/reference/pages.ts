@@ -12,7 +12,7 @@ import {
 } from "./kinds.js";
 import { addHeadings, type LinkContext, links } from "./links.js";
 import { type Api, ENTRY_POINTS, isExported } from "./read-api.js";
-import { isDeprecated, membersOfType, sourcePosition } from "./shapes.js";
+import { membersOfType, sourcePosition } from "./shapes.js";
 import { COMPUTED_PLACEHOLDER, referencedUnexportedTypes } from "./type-text.js";
 
 /** Relative to the project root. */
@@ -26,12 +26,7 @@ const isDeclaredHere = (declaration: DeclarationReflection): boolean =>
 
 /** The text of each page, by its path in the project. */
 export function referencePages(api: Api): ReadonlyMap<string, string> {
-  const described = new Map(
-    [...api].map(([entry, all]) => [
-      entry,
-      all.filter((item) => isDeclaredHere(item) && !isDeprecated(item)),
-    ]),
-  );
+  const described = new Map([...api].map(([entry, all]) => [entry, all.filter(isDeclaredHere)]));
   const memberOwners = assignMemberOwners(described);
   const headings = new Map<string, string>();
   // A first pass finds the unexported types that each page names, and the headings.
@@ -125,21 +120,8 @@ const sectionBlocks = (
     return [`## ${section}`, ...declarations.flatMap((item) => declarationBlocks(item, site))];
   });
 
-/** Lists an entry point's re-exports and deprecated exports. */
+/** Lists an entry point's re-exports. */
 function footerBlocks(all: readonly DeclarationReflection[], site: LinkContext): readonly string[] {
   const shared = all.filter((item) => !isDeclaredHere(item)).map(({ name }) => name);
-  const deprecated = all.flatMap((item) => {
-    if (!isDeclaredHere(item)) return [];
-    if (isDeprecated(item)) return `\`${item.name}\``;
-    const members = isOpaque(item) ? [] : (item.children ?? membersOfType(item.type));
-    return members.filter(isDeprecated).map(({ name }) => `\`${name}\``);
-  });
-  const advice =
-    "These names still work. [Deprecated names](../reference/deprecated.md) lists their replacements.";
-  return [
-    ...(shared.length === 0 ? [] : ["## Also exported here", links(shared.sort(), site)]),
-    ...(deprecated.length === 0
-      ? []
-      : ["## Deprecated", advice, [...new Set(deprecated)].sort().join(", ")]),
-  ];
+  return shared.length === 0 ? [] : ["## Also exported here", links(shared.sort(), site)];
 }

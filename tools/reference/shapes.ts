@@ -25,12 +25,6 @@ export function resolveReference(type: SomeType | undefined): DeclarationReflect
   return type.reflection instanceof DeclarationReflection ? type.reflection : undefined;
 }
 
-/** Whether a declaration has `@deprecated`, or all its signatures have. */
-export const isDeprecated = (declaration: Reflection): boolean =>
-  declaration.comment?.getTag("@deprecated") !== undefined ||
-  (declaration instanceof DeclarationReflection &&
-    declaration.signatures?.every(isDeprecated) === true);
-
 /** Returns the user-facing members, omitting type-level markers such as symbol keys and `never`. */
 export function getMembers(declaration: DeclarationReflection): readonly DeclarationReflection[] {
   const members = declaration.children ?? membersOfType(declaration.type);
@@ -85,16 +79,9 @@ export const isQueue = (type: SomeType): boolean =>
   membersOfType(type).filter(({ name }) => name === "jobs" || name === "tables").length === 2 &&
   resolveReference(type)?.name.endsWith("Options") !== true;
 
-/** Whether a type is deprecated, or requires a member that is. */
-export const isDeprecatedVariant = (type: SomeType): boolean =>
-  [resolveReference(type) ?? [], membersOfType(type).filter(({ flags }) => !flags.isOptional)]
-    .flat()
-    .some(isDeprecated);
-
-/** Returns a union's non-deprecated variants, flattening unexported nested unions. */
+/** Returns a union's variants, flattening unexported nested unions. */
 export function getVariants(type: SomeType): readonly SomeType[] {
-  if (type.type === "union")
-    return type.types.filter((item) => !isDeprecatedVariant(item)).flatMap(getVariants);
+  if (type.type === "union") return type.types.flatMap(getVariants);
   const target = resolveReference(type);
   return target?.type?.type === "union" && !isExported(target) ? getVariants(target.type) : [type];
 }

@@ -16,8 +16,6 @@ import {
 import { isExported } from "./read-api.js";
 import {
   getMembers,
-  isDeprecated,
-  isDeprecatedVariant,
   isQueue,
   membersOfType,
   resolveReference,
@@ -99,7 +97,7 @@ const TYPE_RENDERERS: Partial<TypeVisitor<string>> = {
     if (signature !== undefined) return functionText(signature);
     const [index] = declaration.indexSignatures ?? [];
     if (index !== undefined) return `Record<string, ${typeText(index.type)}>`;
-    const members = getMembers(declaration).filter((member) => !isDeprecated(member));
+    const members = getMembers(declaration);
     return members.length === 0 ? "object" : `{ ${members.map(fieldText).join("; ")} }`;
   },
   rest: ({ elementType }) => `...${typeText(elementType)}`,
@@ -108,7 +106,7 @@ const TYPE_RENDERERS: Partial<TypeVisitor<string>> = {
   typeOperator: ({ operator, target }) =>
     operator === "keyof" ? keysText(target) : typeText(target),
   union({ types }) {
-    const current = types.filter((type) => !isDeprecatedVariant(type) && !isCompilerHint(type));
+    const current = types.filter((type) => !isCompilerHint(type));
     const texts = distinct(current.length > 0 ? current : types).map((text) =>
       /^\(.*=>/.test(text) ? `(${text})` : text,
     );

@@ -63,7 +63,7 @@ function boostDocument(url: string): number {
   if (url.includes("/docs/api/")) return 0.4;
   if (/\/(CHANGELOG|tools\/)/.test(url)) return 0.2;
   if (url.includes("/docs/guide/")) return 1;
-  return /\/docs\/reference\/(?!upgrading-older|deprecated)/.test(url) ? 0.9 : 0.6;
+  return /\/docs\/reference\/(?!upgrading-older)/.test(url) ? 0.9 : 0.6;
 }
 
 export const search: DefaultTheme.LocalSearchOptions = {
