@@ -2,25 +2,27 @@ import { describe, expect, test } from "vitest";
 import { SnoozeJob } from "../src/base/snooze-job.js";
 
 describe("SnoozeJob", () => {
-  test.each([0, 0.5, 315_576_000_000])("accepts a delay of %d ms", (delayMs) => {
+  test.each([0, 1, 315_576_000_000])("accepts a delay of %d ms", (delayMs) => {
     expect(new SnoozeJob({ delay: { milliseconds: delayMs } }).delayMs).toBe(delayMs);
   });
 
   test.each<[unknown, string]>([
-    [undefined, "undefined"],
-    [null, "undefined"],
-    [5, "undefined"],
-    [{ delayMs: "5" }, "string"],
-    [{ delayMs: [5] }, "object"],
-    [{ delayMs: null }, "object"],
-    [{ delayMs: Number.NaN }, "NaN"],
-    [{ delayMs: -Infinity }, "-Infinity"],
-    [{ delayMs: 315_576_000_001 }, "315576000001"],
-  ])("rejects %j with a message that ends in 'got %s'", (options, got) => {
+    [undefined, "must be an object"],
+    [null, "must be an object"],
+    [5, "must be an object"],
+    [{}, "delay must be a duration"],
+    [{ delay: null }, "delay must be a duration"],
+    [{ delay: { milliseconds: "5" } }, "delay.milliseconds"],
+    [{ delay: { milliseconds: [5] } }, "delay.milliseconds"],
+    [{ delay: { milliseconds: Number.NaN } }, "NaN"],
+    [{ delay: { milliseconds: -Infinity } }, "-Infinity"],
+    [{ delay: { milliseconds: 315_576_000_001 } }, "delay must be a duration from"],
+    [{ delay: { seconds: 1 }, throtle: "queue" }, 'unknown option "throtle"'],
+  ])("rejects %j, saying %j", (options, message) => {
     expect(() => new SnoozeJob(options as never)).toThrow(
       expect.objectContaining({
         code: "INVALID_OPTION",
-        message: expect.stringMatching(new RegExp(`got ${got}\\.$`)),
+        message: expect.stringContaining(message),
       }),
     );
   });

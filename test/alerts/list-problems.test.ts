@@ -135,7 +135,10 @@ test("doctor prints the problems that a role without two of the grants can see",
       void (await fixture.pool.query(roleGrantsSql(queue.tables, "viewer", nameOf("viewer")))),
   );
   const findings = await runDoctor({ ...fixture, db: connectAs("viewer") });
-  expect(findings.filter(({ check }) => check === "problems")).toHaveLength(EVERY_KIND.length - 1);
+  const checks = findings.map(({ check }) => check);
+  // Only the failing job is missing, because the statistics show it.
+  expect(checks).toEqual(expect.arrayContaining(["workers", "held_keys", "schedules", "problems"]));
+  expect(checks).not.toContain("failures");
 });
 
 test("rejects if a table is missing", async () => {

@@ -58,7 +58,12 @@ type DurationCase = readonly [
   read: (options: object) => number | null | undefined,
 ];
 
-const OPTIONS_WITH_MS_ALIAS: readonly DurationCase[] = [
+const exponentialDelay = (options: object, attempt: number) =>
+  defineWith({
+    backoff: { base: { seconds: 0 }, max: { days: 1 }, jitter: 0, ...options },
+  }).backoff?.(attempt);
+
+const OPTIONS: readonly DurationCase[] = [
   ["enqueue", "delay", 0, (options) => resolveEnqueueOptions(job, options).delayMs],
   ["defineJob", "lease", 500, (options) => defineWith(options).leaseMs],
   ["defineJob", "timeout", 1, (options) => defineWith(options).timeoutMs],
@@ -84,14 +89,6 @@ const OPTIONS_WITH_MS_ALIAS: readonly DurationCase[] = [
     (options) =>
       parseLimits({ perKey: { starts: { count: 1, ...options } } })?.perKey?.starts?.perMs,
   ],
-];
-
-const exponentialDelay = (options: object, attempt: number) =>
-  defineWith({
-    backoff: { base: { seconds: 0 }, max: { days: 1 }, jitter: 0, ...options },
-  }).backoff?.(attempt);
-
-const OPTIONS_WITHOUT_ALIAS: readonly DurationCase[] = [
   ["defineJob", "startWithin", 1, (options) => defineWith(options).startWithinMs],
   [
     "defineJob",
@@ -129,74 +126,50 @@ const OPTIONS_WITHOUT_ALIAS: readonly DurationCase[] = [
 const tooShort = (where: string, minMs: number): number =>
   where === "enqueue" || where === "SnoozeJob" ? -Infinity : minMs - 1;
 
-describe.each([...OPTIONS_WITH_MS_ALIAS, ...OPTIONS_WITHOUT_ALIAS])(
-  "%s: the duration option %s",
-  (where, name, minMs, read) => {
-    test("sums minutes, seconds and milliseconds given in one object", () => {
-      expect(read({ [name]: { minutes: 1, seconds: 2, milliseconds: 3 } })).toBe(62_003);
-    });
+describe.each(OPTIONS)("%s: the duration option %s", (where, name, minMs, read) => {
+  test("sums minutes, seconds and milliseconds given in one object", () => {
+    expect(read({ [name]: { minutes: 1, seconds: 2, milliseconds: 3 } })).toBe(62_003);
+  });
 
-    test("accepts a Temporal.Duration", () => {
-      expect(read({ [name]: temporal({ seconds: 62, microseconds: 3_000 }) })).toBe(62_003);
-    });
+  test("accepts a Temporal.Duration", () => {
+    expect(read({ [name]: temporal({ seconds: 62, microseconds: 3_000 }) })).toBe(62_003);
+  });
 
-    test.each(["years", "months", "weeks"])("rejects a Temporal.Duration with %s", (unit) => {
-      expect(() => read({ [name]: temporal({ [unit]: 1, days: 1 }) })).toThrow(
-        invalidOptionError(`${name} must be a duration without years, months or weeks`),
-      );
-    });
-
-    test("accepts the minimum duration and rejects a shorter one", () => {
-      expect(read({ [name]: { milliseconds: minMs } })).toBe(minMs);
-      expect(() => read({ [name]: { milliseconds: tooShort(where, minMs) } })).toThrow(
-        invalidOptionError(name),
-      );
-    });
-
-    test("rejects a bare number and shows the expected format", () => {
-      expect(() => read({ [name]: 5_000 })).toThrow(new RegExp(`${name} must be .*\\{ \\w+`));
-    });
-
-    test("rejects a misspelled unit and lists the valid units", () => {
-      expect(() => read({ [name]: { hours: 1, minute: 30 } })).toThrow(
-        invalidOptionError(
-          `${name}: unknown option "minute". Known units: days, hours, minutes, seconds, milliseconds`,
-        ),
-      );
-    });
-
-    test.each([
-      [{}],
-      [false],
-      ["5m"],
-      [new Date()],
-      [{ seconds: Number.NaN }],
-      [{ seconds: "5" }],
-      [{ days: Infinity }],
-    ])("rejects %o as a duration", (wrong) => {
-      expect(() => read({ [name]: wrong })).toThrow(invalidOptionError(name));
-    });
-  },
-);
-
-describe.each(OPTIONS_WITH_MS_ALIAS)("%s: option %sMs", (where, name, minMs, read) => {
-  test("the deprecated option accepts milliseconds, and states its valid range if given a negative number", () => {
-    expect(read({ [`${name}Ms`]: 62_003 })).toBe(62_003);
-    const messageStart =
-      where === "SnoozeJob" ? "takes { delayMs }, a number" : `${name}Ms must be a number`;
-    expect(() => read({ [`${name}Ms`]: tooShort(where, 0) })).toThrow(
-      invalidOptionError(`${messageStart} from ${minMs} to`),
+  test.each(["years", "months", "weeks"])("rejects a Temporal.Duration with %s", (unit) => {
+    expect(() => read({ [name]: temporal({ [unit]: 1, days: 1 }) })).toThrow(
+      invalidOptionError(`${name} must be a duration without years, months or weeks`),
     );
   });
 
-  test("rejects the deprecated option together with its replacement", () => {
-    expect(() => read({ [name]: { seconds: 5 }, [`${name}Ms`]: 5_000 })).toThrow(
-      invalidOptionError(`${name} and ${name}Ms are the same option. Pass only ${name}.`),
+  test("accepts the minimum duration and rejects a shorter one", () => {
+    expect(read({ [name]: { milliseconds: minMs } })).toBe(minMs);
+    expect(() => read({ [name]: { milliseconds: tooShort(where, minMs) } })).toThrow(
+      invalidOptionError(name),
     );
   });
 
-  test("uses the duration object if the deprecated milliseconds option is also passed, as undefined", () => {
-    expect(read({ [name]: { seconds: 5 }, [`${name}Ms`]: undefined })).toBe(5_000);
+  test("rejects a bare number and shows the expected format", () => {
+    expect(() => read({ [name]: 5_000 })).toThrow(new RegExp(`${name} must be .*\\{ \\w+`));
+  });
+
+  test("rejects a misspelled unit and lists the valid units", () => {
+    expect(() => read({ [name]: { hours: 1, minute: 30 } })).toThrow(
+      invalidOptionError(
+        `${name}: unknown option "minute". Known units: days, hours, minutes, seconds, milliseconds`,
+      ),
+    );
+  });
+
+  test.each([
+    [{}],
+    [false],
+    ["5m"],
+    [new Date()],
+    [{ seconds: Number.NaN }],
+    [{ seconds: "5" }],
+    [{ days: Infinity }],
+  ])("rejects %o as a duration", (wrong) => {
+    expect(() => read({ [name]: wrong })).toThrow(invalidOptionError(name));
   });
 });
 
@@ -209,24 +182,9 @@ test("null disables a timeout, but is invalid for other durations", () => {
   expect(() => defineWith({ lease: null })).toThrow(invalidOptionError("lease must be a duration"));
 });
 
-test("rejects timeout together with timeoutMs even if one is null", () => {
-  expect(() => defineWith({ timeout: null, timeoutMs: 5 })).toThrow(
-    invalidOptionError("Pass only timeout."),
-  );
-  expect(() => defineWith({ timeout: { seconds: 5 }, timeoutMs: null })).toThrow(
-    invalidOptionError("Pass only timeout."),
-  );
-});
-
 test("rejects runAt together with delay even if the delay is 0", () => {
   expect(() => resolveEnqueueOptions(job, { runAt: new Date(), delay: { seconds: 0 } })).toThrow(
     invalidOptionError("runAt and delay are mutually exclusive."),
-  );
-});
-
-test("the error for an unknown option lists no deprecated name", () => {
-  expect(() => resolveEnqueueOptions(job, { wait: 5 } as never)).toThrow(
-    invalidOptionError("Known options: runAt, delay, priority,"),
   );
 });
 

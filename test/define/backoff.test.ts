@@ -6,19 +6,33 @@ import { z } from "zod";
 import {
   callBackoff,
   DEFAULT_BACKOFF,
-  exponential,
-  fixed,
+  parseBackoff,
   retryDelayMs,
 } from "../../src/define/backoff.js";
 import { MAX_DELAY_MS } from "../../src/errors.js";
 
-describe("exponential", () => {
-  test("doubles the delay from baseMs up to maxMs", () => {
-    const backoff = { base: { milliseconds: 100 }, max: { seconds: 1 }, jitter: 0 };
+const exponential = ({
+  baseMs,
+  maxMs,
+  ...rest
+}: {
+  baseMs: number;
+  maxMs: number;
+  jitter?: number;
+}) =>
+  parseBackoff("backoff", {
+    base: { milliseconds: baseMs },
+    max: { milliseconds: maxMs },
+    ...rest,
+  });
+
+describe("an exponential backoff", () => {
+  test("doubles the delay from base up to max", () => {
+    const backoff = exponential({ baseMs: 100, maxMs: 1_000, jitter: 0 });
     expect([1, 2, 3, 4, 5, 1_000_000].map(backoff)).toEqual([100, 200, 400, 800, 1_000, 1_000]);
   });
 
-  test("the delay stays within the jitter range and never exceeds maxMs", () => {
+  test("the delay stays within the jitter range and never exceeds max", () => {
     const settings = fc.record({
       baseMs: fc.integer({ min: 0, max: 100_000 }),
       maxMs: fc.integer({ min: 100_000, max: MAX_DELAY_MS }),
@@ -36,10 +50,10 @@ describe("exponential", () => {
     );
   });
 
-  test("without jitter, the delay never decreases, exceeds maxMs or becomes NaN", () => {
+  test("without jitter, the delay never decreases, exceeds max or becomes NaN", () => {
     const settings = fc.record({
-      baseMs: fc.double({ min: 0, max: 100_000, noNaN: true }),
-      maxMs: fc.double({ min: 100_000, max: MAX_DELAY_MS, noNaN: true }),
+      baseMs: fc.integer({ min: 0, max: 100_000 }),
+      maxMs: fc.integer({ min: 100_000, max: MAX_DELAY_MS }),
       factor: fc.double({ min: 1, max: 100, noNaN: true }),
     });
     fc.assert(
@@ -53,18 +67,18 @@ describe("exponential", () => {
   });
 
   test("jitter spreads out the retries of jobs that failed together", () => {
-    const backoff = { base: { seconds: 1 }, max: { seconds: 1 } };
+    const backoff = exponential({ baseMs: 1_000, maxMs: 1_000 });
     expect(new Set(Array.from({ length: 50 }, () => backoff(1))).size).toBeGreaterThan(40);
   });
 
   test.each([
-    [{ baseMs: -1, maxMs: 10 }, "baseMs"],
-    [{ baseMs: 10, maxMs: 9 }, "maxMs"],
-    [{ baseMs: 1, maxMs: Number.POSITIVE_INFINITY }, "maxMs"],
-    [{ baseMs: Number.NaN, maxMs: 10 }, "baseMs"],
+    [{ baseMs: -1, maxMs: 10 }, "backoff.base"],
+    [{ baseMs: 10, maxMs: 9 }, "backoff.max"],
+    [{ baseMs: 1, maxMs: Number.POSITIVE_INFINITY }, "backoff.max"],
+    [{ baseMs: Number.NaN, maxMs: 10 }, "backoff.base"],
     [{ baseMs: 1, maxMs: 10, factor: 0.5 }, "factor"],
     [{ baseMs: 1, maxMs: 10, jitter: 2 }, "jitter"],
-    [{ baseMs: 1, maxMs: 10, base: 2 }, '"base"'],
+    [{ baseMs: 1, maxMs: 10, grow: 2 }, '"grow"'],
   ])("rejects %j and names the invalid option", (options, optionName) => {
     expect(() => exponential(options)).toThrow(
       expect.objectContaining({
@@ -75,29 +89,13 @@ describe("exponential", () => {
   });
 });
 
-describe("fixed", () => {
+describe("a duration as backoff", () => {
   test("returns the same delay for every attempt", () => {
-    expect([1, 2, 99].map({ milliseconds: 250 })).toEqual([250, 250, 250]);
-  });
-
-  test("the delay stays within the jitter range", () => {
-    const settings = fc.record({
-      delayMs: fc.double({ min: 0, max: MAX_DELAY_MS, noNaN: true }),
-      jitter: fc.double({ min: 0, max: 1, noNaN: true }),
-    });
-    fc.assert(
-      fc.property(settings, fc.integer({ min: 1 }), (options, attempt) => {
-        const delay = fixed(options)(attempt);
-        expect(delay).toBeLessThanOrEqual(options.delayMs);
-        expect(delay).toBeGreaterThanOrEqual(options.delayMs * (1 - options.jitter) * 0.999_999);
-      }),
-    );
+    expect([1, 2, 99].map(parseBackoff("backoff", { milliseconds: 250 }))).toEqual([250, 250, 250]);
   });
 
   test("rejects a negative delay", () => {
-    expect(() => {
-      milliseconds: -1;
-    }).toThrow(/delayMs/);
+    expect(() => parseBackoff("backoff", { milliseconds: -1 })).toThrow("0 or more");
   });
 });
 
@@ -212,4 +210,17 @@ describe.each<[string, unknown]>([
 
 test.each([250, "250", 250n, { valueOf: () => 250 }])("%o counts as milliseconds", (result) => {
   expect(callBackoff(() => result as number, 1)).toBe(250);
+});
+
+test("a backoff gets the error whatever parameters it declares, and is called once", () => {
+  const error = new Error("429");
+  const calls: unknown[][] = [];
+  const withDefault = (attempt: number, thrown: unknown = null) => calls.push([attempt, thrown]);
+  callBackoff(withDefault, 3, error);
+  const unusable = (...args: unknown[]) => calls.push(args) * Number.NaN;
+  expect(() => callBackoff(unusable, 4, error)).toThrow("a duration or a number");
+  expect(calls).toEqual([
+    [3, error],
+    [4, error],
+  ]);
 });

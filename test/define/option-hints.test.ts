@@ -24,7 +24,7 @@ test.for([
   },
 );
 
-test("the error for an unknown option does not list deprecated options", () => {
+test("the error for an unknown option lists the known ones", () => {
   expect(define({ retryLimit: 3 })).toThrow(
     /"retryLimit"\. Known options: (?!.*Ms\b).*\btimeout\b/,
   );

@@ -1,13 +1,10 @@
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
 import {
-  atMost,
   type BacklogOptions,
   createQueue,
-  type Debounce,
   type DebounceOptions,
   defineJob,
-  keepLatest,
 } from "../../src/index.js";
 
 const payload = z.object({});
@@ -18,19 +15,20 @@ const invalidOptionError = (message: string): unknown =>
   expect.objectContaining({ code: "INVALID_OPTION", message: expect.stringContaining(message) });
 
 describe("debounce", () => {
-  const read = (debounce: DebounceOptions | Debounce | undefined) =>
+  const read = (debounce: DebounceOptions | undefined) =>
     defineJob({ payload, orderingKey, debounce }).debounce;
 
-  test("a debounce options object behaves like keepLatest() with the same options", () => {
-    expect(read({ delay: oneSecond, maxDelay: { minutes: 1 } })).toEqual(
-      read({ delay: { seconds: 1 }, maxDelay: { minutes: 1 } }),
-    );
-    expect(read({ cancelsRunning: true })).toEqual(read({ cancelsRunning: true }));
-  });
-
-  test("accepts the debounce setting of another job definition", () => {
-    const debounce = read({ delay: oneSecond, maxDelay: oneSecond, cancelsRunning: true });
-    expect(read(debounce)).toMatchObject({ delayMs: 1_000, cancelsRunning: true });
+  test("a definition has the delays in milliseconds, which are 0 for cancelsRunning alone", () => {
+    expect(read({ delay: oneSecond, maxDelay: { minutes: 1 } })).toEqual({
+      delayMs: 1_000,
+      maxDelayMs: 60_000,
+      cancelsRunning: false,
+    });
+    expect(read({ cancelsRunning: true })).toEqual({
+      delayMs: 0,
+      maxDelayMs: 0,
+      cancelsRunning: true,
+    });
   });
 
   test("rejects an invalid debounce option at compile time and names it at runtime", () => {
@@ -79,9 +77,8 @@ describe("the waiting limit", () => {
   const read = (waiting: BacklogOptions | undefined) =>
     createQueue({ jobs, limits: { default: { waiting } } }).limits["default"]?.waiting;
 
-  test("an options object sets the same cap on waiting jobs as atMost() with those options", () => {
+  test("a cap on waiting jobs refuses by default", () => {
     expect(read({ jobs: 3, bytes: 9 })).toEqual({ jobs: 3, bytes: 9, whenFull: "refuse" });
-    expect(read({ jobs: 3, bytes: 9 })).toEqual(read({ jobs: 3, bytes: 9 }));
   });
 
   test("accepts a cap on waiting jobs copied from another queue's validated settings", () => {

@@ -2,7 +2,6 @@ import { describe, expect, test } from "vitest";
 import { z } from "zod";
 import * as mini from "zod/mini";
 import { createQueue } from "../../src/create-queue.js";
-import { keepLatest } from "../../src/define/debounce.js";
 import { defineJob } from "../../src/define/define-job.js";
 import { defineJobs, getDefinition } from "../../src/define/define-jobs.js";
 import type { JobMap } from "../../src/define/job-definition.js";
@@ -48,14 +47,14 @@ describe("defineJob", () => {
     ["maxAttempts", { maxAttempts: null }],
     ["priority", { priority: null }],
     ["queue", { queue: null }],
-    ["leaseMs", { leaseMs: null }],
+    ["lease", { lease: null }],
     ["retryIf", { retryIf: null }],
     ["maxAttempts", { maxAttempts: 2_147_483_648 }],
-    ["leaseMs", { leaseMs: 0 }],
-    ["leaseMs", { leaseMs: 499 }],
-    ["timeoutMs", { timeoutMs: 0 }],
-    ["timeoutMs", { timeoutMs: 2_147_483_648 }],
-    ["timeoutMs", { timeoutMs: Number.NaN }],
+    ["lease", { lease: { milliseconds: 0 } }],
+    ["lease", { lease: { milliseconds: 499 } }],
+    ["timeout", { timeout: { milliseconds: 0 } }],
+    ["timeout", { timeout: { milliseconds: 2_147_483_648 } }],
+    ["timeout", { timeout: { milliseconds: Number.NaN } }],
     ["backoff", { backoff: 5 }],
     ["retryIf", { retryIf: true }],
     ["idempotencyKey", { idempotencyKey: "id" }],
@@ -130,7 +129,7 @@ describe("a debounced job", () => {
     ["with an idempotency key", { debounce, orderingKey: key, idempotencyKey: key }],
   ])("rejects debounce %s", (_, options) => {
     expect(() => defineJob({ payload, ...(options as object) })).toThrow(
-      invalidOptionError("keepLatest"),
+      invalidOptionError("requires a key or an orderingKey and no idempotencyKey"),
     );
   });
 
@@ -150,17 +149,6 @@ describe("a debounced job", () => {
     await expect(
       queue.enqueueNow(db as never, "index", { id: "1" }, { idempotencyKey: "k" }),
     ).rejects.toThrow(invalidOptionError("idempotencyKey"));
-  });
-
-  test.each([
-    ["delayMs", {}],
-    ["delayMs", { delayMs: -1, maxDelayMs: 20 }],
-    ["maxDelayMs", { delayMs: 10 }],
-    ["maxDelayMs", { delayMs: 10, maxDelayMs: 9 }],
-    ['"maxWait"', { delayMs: 10, maxDelayMs: 20, maxWait: 1 }],
-    ["keepLatest()", undefined],
-  ])("keepLatest rejects an invalid %s and names it in the error: %j", (expectedText, options) => {
-    expect(() => keepLatest(options as never)).toThrow(invalidOptionError(expectedText));
   });
 });
 

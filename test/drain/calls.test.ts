@@ -114,7 +114,7 @@ describe("concurrent drain calls", () => {
   });
 });
 
-describe("maxDurationMs", () => {
+describe("maxDuration", () => {
   test("at the deadline, running jobs return to the queue without a delay and without using an attempt", async () => {
     const { id } = await queue.enqueueNow(fixture.db, "endless", {});
     const drain = createTestDrain(fixture, { maxDuration: { seconds: 5 } });
@@ -137,7 +137,7 @@ describe("maxDurationMs", () => {
     gate.open();
   });
 
-  test("a drain starts a job even if the job's timeoutMs is longer than the drain's maxDurationMs", async () => {
+  test("a drain starts a job even if the job's timeout is longer than the drain's maxDuration", async () => {
     // Every job has a timeout, 15 minutes by default.
     await queue.enqueueNow(fixture.db, "note", {});
     expect((await createTestDrain(fixture, { maxDuration: { minutes: 1 } }).now()).done).toBe(1);
@@ -170,10 +170,7 @@ describe("drain errors", () => {
     const options = { queue, db: fixture.db, handlers, maxDuration: { seconds: 10 } };
     const invalidCases: readonly [object, string][] = [
       [{ maxTime: 1 }, "createDrain(): unknown option"],
-      [
-        { maxDuration: { milliseconds: 55 } },
-        "createDrain(): maxDurationMs must be a number from 5000",
-      ],
+      [{ maxDuration: { milliseconds: 55 } }, "createDrain(): maxDuration must be a duration from"],
       [{ authorize: "secret" }, "createDrain(): authorize must be a function"],
       [{ queue: undefined }, "createDrain(): queue must be created by createQueue()"],
       [{ db: undefined }, "createDrain(): db must be a Drizzle database"],

@@ -1,5 +1,5 @@
 import { createQueue, defineJob, defineJobs, FailJob, SnoozeJob } from "drizzle-queue";
-import { type CreateDrainOptions, createDrain } from "drizzle-queue/drain";
+import { createDrain, type DrainConfig } from "drizzle-queue/drain";
 import { defineHandlers } from "drizzle-queue/worker";
 import { z } from "zod";
 import type { Fixture } from "../support/fixture.js";
@@ -66,9 +66,7 @@ export const handlers = defineHandlers(queue, {
 /** Creates a new drain, as after a cold start. */
 export const createTestDrain = (
   fixture: Pick<Fixture, "db" | "spy">,
-  overrides: Partial<
-    CreateDrainOptions<typeof queue.jobs, Fixture["db"], keyof typeof queue.jobs>
-  > = {},
+  overrides: Partial<DrainConfig<typeof queue.jobs, Fixture["db"], keyof typeof queue.jobs>> = {},
 ) =>
   createDrain({
     queue,

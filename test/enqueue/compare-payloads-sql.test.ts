@@ -365,11 +365,10 @@ describe("the message of a conflict", () => {
   });
 });
 
-test("defineJob checks the option, and copies it from another definition", () => {
+test("defineJob checks the option", () => {
   // @ts-expect-error
   expect(() => defineJob({ payload, comparePayloads: "false" })).toThrow("comparePayloads must be");
   const timed = { payload, keepKey: { days: 1 } };
   expect(() => defineJob({ ...timed, comparePayloads: true })).toThrow("never compares payloads");
-  const base = defineJob({ ...timed, comparePayloads: false });
-  expect(defineJob({ ...base } as never)).toMatchObject({ comparePayloads: false });
+  expect(defineJob({ ...timed, comparePayloads: false })).toMatchObject({ comparePayloads: false });
 });

@@ -75,7 +75,7 @@ describe.each(["node-postgres", "postgres.js"] as const)("inserting jobs on %s",
 
   test.each<[string, EnqueueOptions]>([
     ["none", {}],
-    ["a delay", { delay: { milliseconds: 90_000.5 } }],
+    ["a delay", { delay: { milliseconds: 90_001 } }],
     ["an instant", { runAt: new Date("2031-02-03T04:05:06.789Z") }],
     ["an instant in the past", { runAt: new Date("1970-01-01T00:00:00Z") }],
     [
@@ -121,7 +121,8 @@ describe.each(["node-postgres", "postgres.js"] as const)("inserting jobs on %s",
       expect(age_ms).toBeLessThan(10_000);
       const dueMs = options.runAt?.getTime() ?? Number(available_ms);
       expect(available_ms).toBe(dueMs);
-      const delayMs = options.runAt === undefined ? (options.delayMs ?? 0) : Number(delay_ms);
+      const delayMs =
+        options.runAt === undefined ? (options.delay?.milliseconds ?? 0) : Number(delay_ms);
       expect(delay_ms).toBeCloseTo(delayMs, 1);
       found.push(rest);
     }
@@ -194,7 +195,7 @@ describe.each(["node-postgres", "postgres.js"] as const)("inserting jobs on %s",
       const all: readonly EnqueueOptions[] = [
         { runAt, queue: 'o\'clock "q" 🙂', priority: 0, maxAttempts: 1 },
         {},
-        { delay: { milliseconds: 90_000.5 } },
+        { delay: { milliseconds: 90_001 } },
         { priority: 9 },
         { maxAttempts: 3, queue: "null" },
         { runAt: new Date("1970-01-01T00:00:00Z") },
@@ -233,7 +234,7 @@ describe.each(["node-postgres", "postgres.js"] as const)("inserting jobs on %s",
               priority: options.priority ?? (name === "keyed" ? 5 : 7),
               max_attempts: options.maxAttempts ?? (name === "keyed" ? 10 : 2),
               idempotency_key: options.idempotencyKey,
-              due: options.runAt?.getTime() ?? options.delayMs ?? 0,
+              due: options.runAt?.getTime() ?? options.delay?.milliseconds ?? 0,
             }),
           ),
         );

@@ -13,7 +13,7 @@ const payload = { id: "same" };
 
 const timingOptions = fc.oneof(
   fc.constant({}),
-  fc.record({ delayMs: fc.integer({ min: 0, max: 400 * 86_400_000 }) }),
+  fc.record({ delay: fc.record({ milliseconds: fc.integer({ min: 0, max: 400 * 86_400_000 }) }) }),
   fc.record({
     runAt: fc.date({
       min: new Date("2020-01-01"),

@@ -37,7 +37,7 @@ let db, drain;
 export default {
   async fetch(request, env) {
     db ??= drizzle(new pg.Pool({ connectionString: env.HYPERDRIVE.connectionString, maxUses: 1 }));
-    drain ??= createDrain({ queue, db, handlers: { report() {} }, maxDurationMs: 20_000 });
+    drain ??= createDrain({ queue, db, handlers: { report() {} }, maxDuration: { seconds: 20 } });
     await queue.enqueueNow(db, "report", { reportId: "a" });
     return Response.json(await drain.now());
   },

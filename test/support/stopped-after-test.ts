@@ -1,8 +1,8 @@
 import { afterTest } from "./current-test.js";
 
-/** A worker or a scheduler, of any release. */
+/** A worker or a scheduler. */
 interface Stoppable {
-  stop(options?: { readonly gracePeriodMs: number }): Promise<unknown>;
+  stop(options?: { readonly gracePeriod: { readonly seconds: number } }): Promise<unknown>;
 }
 
 /**
@@ -12,7 +12,7 @@ interface Stoppable {
 export function stoppedAfterTest<F extends (options: never) => Stoppable>(create: F): F {
   return ((options) => {
     const created = create(options);
-    afterTest(() => created.stop({ gracePeriodMs: 0 }));
+    afterTest(() => created.stop({ gracePeriod: { seconds: 0 } }));
     return created;
   }) as F;
 }

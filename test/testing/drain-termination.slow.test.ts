@@ -205,7 +205,7 @@ describe("drainJobs option validation", () => {
       "INVALID_OPTION",
       "runsScheduled must be",
     ],
-    "a timeout of 0": [{ timeoutMs: 0 }, "INVALID_OPTION", "timeoutMs must be"],
+    "a timeout of 0": [{ timeout: { seconds: 0 } }, "INVALID_OPTION", "timeout must be"],
     "a missing queue": [{ queue: undefined }, "INVALID_OPTION", "queue must be"],
     "a missing handler": [{ handlers: { work: handlers.work } }, "INVALID_OPTION", '"other"'],
     "an unknown job": [{ only: ["wrok"] }, "UNKNOWN_JOB", "wrok"],

@@ -49,12 +49,11 @@ describe.each<[where: string, name: string, use: (options: object) => Promise<un
     },
   ],
 ])("%s: %s", (_, name, use) => {
-  test("a time option accepts a duration object, and its deprecated Ms variant accepts milliseconds", async () => {
+  test("a time option accepts a duration object", async () => {
     await expect(use({ [name]: { seconds: 20 } })).resolves.toBeDefined();
-    await expect(use({ [`${name}Ms`]: 20_000 })).resolves.toBeDefined();
   });
 
-  test("a duration option rejects a bare number, an unknown unit, zero, or being passed with its Ms variant", async () => {
+  test("a duration option rejects a bare number, an unknown unit, zero, or milliseconds under another name", async () => {
     await expect(use({ [name]: 20_000 })).rejects.toThrow(`${name} must be a duration, such as`);
     await expect(use({ [name]: { second: 20 } })).rejects.toThrow(
       `${name}: unknown option "second"`,
@@ -63,7 +62,7 @@ describe.each<[where: string, name: string, use: (options: object) => Promise<un
       `${name} must be a duration from`,
     );
     await expect(use({ [name]: { seconds: 20 }, [`${name}Ms`]: 20_000 })).rejects.toThrow(
-      `Pass only ${name}.`,
+      `unknown option "${name}Ms"`,
     );
   });
 });

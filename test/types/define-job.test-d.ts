@@ -27,55 +27,6 @@ type Job<
   W extends Schema | undefined = undefined,
 > = JobDefinition<Payload, R, F, C, O, T, W>;
 
-test("explicit type arguments select their overload", () => {
-  expectTypeOf(defineJob<Payload>({ payload })).toEqualTypeOf<Job<undefined>>();
-  expectTypeOf(defineJob<Payload, "f", "c">({ payload })).toEqualTypeOf<Job<undefined, "f", "c">>();
-  expectTypeOf(defineJob<Payload, "f", "c", "o", "t", Payload>({ payload })).toEqualTypeOf<
-    Job<undefined, "f", "c", "o", "t", Payload>
-  >();
-  expectTypeOf(defineJob<Payload, "f">({ payload, whenFailed })).toEqualTypeOf<
-    Job<undefined, "f">
-  >();
-  expectTypeOf(defineJob<Payload, Result, "f">({ payload, result, whenFailed })).toEqualTypeOf<
-    Job<Result, "f">
-  >();
-  expectTypeOf(
-    defineJob<Payload, Result, "f", "c", "o", "t", Payload>({ payload, result, whenFailed }),
-  ).toEqualTypeOf<Job<Result, "f", "c", "o", "t", Payload>>();
-  expectTypeOf(defineJob<Payload, Result>({ payload, result })).toEqualTypeOf<Job<Result>>();
-  expectTypeOf(defineJob<Payload, Result, "f">({ payload, result })).toEqualTypeOf<
-    Job<Result, "f">
-  >();
-  expectTypeOf(
-    defineJob<Payload, Result, "f", "c", "o", "t", Payload>({ payload, result }),
-  ).toEqualTypeOf<Job<Result, "f", "c", "o", "t", Payload>>();
-});
-
-test("types can be derived from defineJob", () => {
-  expectTypeOf<Parameters<typeof defineJob>["length"]>().toEqualTypeOf<1>();
-  expectTypeOf<ReturnType<typeof defineJob<Payload>>>().toEqualTypeOf<Job<undefined>>();
-  expectTypeOf<ReturnType<typeof defineJob<Payload, Result>>>().toEqualTypeOf<Job<Result>>();
-  expectTypeOf<ReturnType<typeof defineJob>["result"]>().toEqualTypeOf<Schema>();
-  expectTypeOf<Parameters<typeof defineJob>[0]["result"]>().toExtend<Schema>();
-});
-
-test("a wrapper with explicit type arguments keeps its result, also if it casts the options", () => {
-  const define = <S extends Schema, R extends Schema>(
-    options: Parameters<typeof defineJob<S, R>>[0],
-  ): JobDefinition<S, R> => defineJob<S, R>(options);
-  expectTypeOf(define({ payload, result }).result).toEqualTypeOf<Result>();
-  expectTypeOf(defineJob<Payload, Result>({} as never)).toEqualTypeOf<Job<Result>>();
-});
-
-test("a generic follow-up name has the same type whether explicit or inferred", () => {
-  const define = <F extends string>(name: F) => {
-    const jobs = [defineJob<Payload, F>({ payload, whenFailed: name })];
-    jobs.push(defineJob({ payload, whenFailed: name }));
-    return jobs;
-  };
-  expectTypeOf(define("f")).toEqualTypeOf<Job<undefined, "f">[]>();
-});
-
 declare const looseSchema: { "~standard": ReturnType<typeof JSON.parse> };
 
 test("a loosely typed result schema keeps its type", () => {

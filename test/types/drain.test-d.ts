@@ -10,11 +10,11 @@ const queue = createQueue({
   jobs: defineJobs({ report: defineJob({ payload }), mail: defineJob({ payload }) }),
 });
 const db = drizzle(new pg.Pool());
-const maxDurationMs = 55_000;
+const maxDuration = { seconds: 55 };
 const handlers = { report: () => undefined, mail: () => undefined };
 
 test("a drain is a fetch handler, works with nodeListener, and has a now() method", () => {
-  const drain = createDrain({ queue, db, handlers, maxDuration: { milliseconds: maxDurationMs } });
+  const drain = createDrain({ queue, db, handlers, maxDuration });
   expectTypeOf(drain).toExtend<(request: Request) => Promise<Response>>();
   expectTypeOf(drain.now).toEqualTypeOf<() => Promise<DrainResult>>();
   expectTypeOf(nodeListener(drain)).toBeFunction();
@@ -24,7 +24,7 @@ test("drain handlers get typed payloads and transactions", () => {
   createDrain({
     queue,
     db,
-    maxDuration: { milliseconds: maxDurationMs },
+    maxDuration,
     only: ["report"],
     handlers: {
       report: async ({ payload, commit }) => {
@@ -39,25 +39,14 @@ test("missing or invalid createDrain options do not compile", () => {
   // @ts-expect-error a maximum duration is required
   createDrain({ queue, db, handlers });
   // @ts-expect-error a job has no handler
-  createDrain({
-    queue,
-    db,
-    maxDuration: { milliseconds: maxDurationMs },
-    handlers: { report: () => undefined },
-  });
+  createDrain({ queue, db, maxDuration, handlers: { report: () => undefined } });
   // @ts-expect-error no job has this name
-  createDrain({
-    queue,
-    db,
-    maxDuration: { milliseconds: maxDurationMs },
-    handlers,
-    only: ["nope"],
-  });
+  createDrain({ queue, db, maxDuration, handlers, only: ["nope"] });
   const cron = "@daily";
   createDrain({
     queue,
     db,
-    maxDuration: { milliseconds: maxDurationMs },
+    maxDuration,
     handlers,
     schedules: {
       good: { job: "report", cron, payload: { n: 1 } },
@@ -66,13 +55,7 @@ test("missing or invalid createDrain options do not compile", () => {
     },
   });
   // @ts-expect-error `authorize` must return a boolean, not a response
-  createDrain({
-    queue,
-    db,
-    maxDuration: { milliseconds: maxDurationMs },
-    handlers,
-    authorize: () => new Response(),
-  });
+  createDrain({ queue, db, maxDuration, handlers, authorize: () => new Response() });
 });
 
 test("longestRun takes durations by job name", () => {

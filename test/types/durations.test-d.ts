@@ -12,8 +12,8 @@ import {
   type StartLimit,
 } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
-import { type CreateDrainOptions, createDrain } from "drizzle-queue/drain";
-import { createWorker, type Days, type Retention, type StepOptions } from "drizzle-queue/worker";
+import { createDrain } from "drizzle-queue/drain";
+import { createWorker, type Retention, type StepOptions } from "drizzle-queue/worker";
 import pg from "pg";
 import { expectTypeOf, test } from "vitest";
 import { z } from "zod";
@@ -69,8 +69,6 @@ test("a bare number, a misspelt unit and a missing duration do not compile", () 
   createQueue({ jobs, limits: { default: { starts: { count: 1 } } } });
   // @ts-expect-error the two forms of the option are mutually exclusive
   createQueue({ jobs, limits: { default: { starts: { count: 1, per: time, perMs: 5 } } } });
-  // @ts-expect-error the two forms of the option are mutually exclusive
-  createDrain({ queue, db, handlers, maxDuration: time, maxDuration: { seconds: 5 } });
   // @ts-expect-error a snooze needs a delay
   throw new SnoozeJob({ throttle: "queue" });
 });
@@ -85,16 +83,26 @@ test("definitions and limits expose their durations in milliseconds", async () =
   expectTypeOf(override?.limit.perKey?.starts).toEqualTypeOf<StartLimit | undefined>();
 });
 
-test("the former Ms options and their types still compile", () => {
-  expectTypeOf<EnqueueOptions["delayMs"]>().toEqualTypeOf<number | undefined>();
-  expectTypeOf<{ done: Days }>().toExtend<Retention>();
+test("a rate that the library has returned can be passed back", () => {
   expectTypeOf<{ default: { starts: StartLimit } }>().toExtend<QueueLimits>();
-  const options: CreateDrainOptions<typeof jobs, typeof db, "report"> = {
-    queue,
-    db,
-    handlers,
-    maxDuration: { seconds: 5 },
-  };
-  expectTypeOf(options.maxDurationMs).toEqualTypeOf<number>();
-  createDrain(options);
+  createQueue({ jobs, limits: queue.limits });
+  const admin = createAdmin({ queue });
+  void admin
+    .listOverrides(db)
+    .then(([first]) => first && admin.setLimit(db, { queue: "a" }, first.limit));
+});
+
+test("a backoff whose second parameter is not the error does not compile", () => {
+  const withDefault = (attempt: number, baseMs = 1_000) => attempt * baseMs;
+  const withOptions = (attempt: number, options?: { baseMs?: number }) =>
+    attempt * (options?.baseMs ?? 1);
+  // @ts-expect-error it would get the error as `baseMs`
+  defineJob({ payload, backoff: withDefault });
+  // @ts-expect-error it would get the error as `options`
+  defineJob({ payload, backoff: withOptions });
+  // @ts-expect-error the same, in place
+  defineJob({ payload, backoff: (attempt, baseMs = 1_000) => attempt * baseMs });
+  // @ts-expect-error the same, for a step
+  void ({ backoff: withDefault } satisfies StepOptions);
+  defineJob({ payload, backoff: (attempt) => withDefault(attempt) });
 });

@@ -5,7 +5,6 @@ import {
   type Enqueued,
   type EnqueueItem,
   type EnqueueOptions,
-  type JobKey,
   type JobMap,
   type JobOptions,
   type JobSettings,
@@ -139,21 +138,7 @@ test("a wrapper can take a JobSpec, or the schemas themselves", () => {
   expectTypeOf<ResultOutput<All["c" | "d" | "e" | "f" | "g"]>>().toEqualTypeOf<null>();
 });
 
-test("mocks whose keys cannot be integers fit the queue", () => {
-  interface Mock {
-    enqueue: <N extends string>(
-      db: PgExecutor,
-      name: N,
-      value: unknown,
-      options?: EnqueueOptions,
-    ) => Promise<Enqueued<N>>;
-    enqueueMany: (db: PgExecutor, items: readonly EnqueueItem<Jobs>[]) => Promise<[]>;
-    send: (db: PgExecutor, name: string, key: JobKey) => Promise<void>;
-    unschedule: (
-      db: PgExecutor,
-      name: string,
-      of: Pick<UserScheduleOptions, "key">,
-    ) => Promise<true>;
-  }
-  void ((mock: Mock): Pick<typeof queue, keyof Mock> => mock);
+test("annotated options take an integer key", () => {
+  expectTypeOf<{ idempotencyKey: number }>().toExtend<EnqueueOptions>();
+  expectTypeOf<{ key: bigint; cron: string }>().toExtend<UserScheduleOptions>();
 });

@@ -7,9 +7,8 @@ import {
   type Enqueued,
   type EnqueueItem,
   type EnqueueOptions,
-  type ExponentialOptions,
+  type ExponentialBackoff,
   type FailedJob,
-  type FixedOptions,
   failedJob,
   isAttemptError,
   isQueueError,
@@ -131,8 +130,7 @@ test("optional options accept undefined under exactOptionalPropertyTypes", () =>
   expectTypeOf<WithUndefined<EnqueueOptions>>().toExtend<EnqueueOptions>();
   expectTypeOf<WithUndefined<EnqueueItem<Jobs>>>().toExtend<EnqueueItem<Jobs>>();
   expectTypeOf<WithUndefined<JobSettings>>().toExtend<JobSettings>();
-  expectTypeOf<WithUndefined<ExponentialOptions>>().toExtend<ExponentialOptions>();
-  expectTypeOf<WithUndefined<FixedOptions>>().toExtend<FixedOptions>();
+  expectTypeOf<WithUndefined<ExponentialBackoff>>().toExtend<ExponentialBackoff>();
   expectTypeOf<WithUndefined<QueueOptions<Jobs>>>().toExtend<QueueOptions<Jobs>>();
   expectTypeOf<WithUndefined<WorkerSettings>>().toExtend<WorkerSettings>();
   expectTypeOf<WithUndefined<Retention>>().toExtend<Retention>();

@@ -6,7 +6,7 @@ import {
   type JobDefinition,
   type JobSpec,
 } from "drizzle-queue";
-import { type Admin, createAdmin } from "drizzle-queue/admin";
+import { createAdmin, type QueueAdmin } from "drizzle-queue/admin";
 import { assertType, expectTypeOf, test } from "vitest";
 import { z } from "zod";
 
@@ -31,17 +31,13 @@ test("the object and string forms of whenFailed infer the same definition", () =
 });
 
 test("whenFailed is read as a string", () => {
-  type Sources =
-    | JobDefinition
-    | JobSpec<typeof payload, undefined>
-    | Parameters<typeof defineJob>[0]
-    | Parameters<typeof defineJob<typeof payload>>[0];
+  type Sources = JobDefinition | JobSpec<typeof payload, undefined>;
   expectTypeOf<Sources["whenFailed"]>().toEqualTypeOf<string | undefined>();
 });
 
 const tagged = { a: defineJob({ payload, tags: ({ order }) => ({ tenant: order }) }) };
 const admin = createAdmin({ queue: createQueue({ jobs: tagged }) });
-declare const db: Parameters<Admin["getJob"]>[0];
+declare const db: Parameters<QueueAdmin["getJob"]>[0];
 
 test("only the admin of a queue with tenants takes { id, tenant }", async () => {
   expectTypeOf(await admin.getJob(db, { id: 1, tenant: "a" })).toEqualTypeOf(
@@ -63,5 +59,5 @@ test("wrappers and mocks of an admin with tenants may take plain ids", () => {
     getJob: (tx, id: number) => admin.getJob(tx, id),
     cancel: (tx, job) => admin.cancel(tx, job),
   };
-  assertType<Admin>({ ...wrapped });
+  assertType<QueueAdmin>({ ...wrapped });
 });

@@ -4,20 +4,13 @@ import {
   defineJob,
   defineJobs,
   type IntervalUserScheduleOptions,
-  type KeyInput,
   type UserScheduleOptions,
 } from "drizzle-queue";
 import { createDashboard } from "drizzle-queue/dashboard";
-import type { createDrain } from "drizzle-queue/drain";
-import {
-  type AnySchedules,
-  createScheduler,
-  type Occurrence,
-  type Schedules,
-} from "drizzle-queue/scheduler";
-import { createWorker, type WorkerOptions } from "drizzle-queue/worker";
+import { createScheduler, type Occurrence, type Schedules } from "drizzle-queue/scheduler";
+import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
-import { describe, expectTypeOf, test, vi } from "vitest";
+import { describe, expectTypeOf, test } from "vitest";
 import { z } from "zod";
 
 const jobs = defineJobs({
@@ -32,9 +25,9 @@ const queue = createQueue({ jobs });
 const db = drizzle(new pg.Pool());
 const cron = "0 3 * * *";
 
-test("intervals are accepted, while the types of earlier releases still have a cron string", () => {
+test("Schedules takes either cron or every", () => {
   const every = { minutes: 90 };
-  const schedules: AnySchedules<typeof jobs> = {
+  const schedules: Schedules<typeof jobs> = {
     derived: { job: "report", every, payload: ({ dueAt }) => ({ day: dueAt.toISOString() }) },
     // @ts-expect-error: both cron and every
     both: { job: "tick", every, cron },
@@ -45,8 +38,6 @@ test("intervals are accepted, while the types of earlier releases still have a c
   };
   createWorker({ queue, db, only: ["tick"], handlers: { tick() {} }, schedules });
   createDashboard({ queue, db, basePath: "/", authorize: () => true, schedules });
-  type Declared = NonNullable<WorkerOptions<typeof jobs, typeof db, "tick">["schedules"]>;
-  expectTypeOf<Declared[string]["cron"]>().toEqualTypeOf<string>();
 });
 
 describe("createScheduler", () => {
@@ -85,12 +76,7 @@ describe("createScheduler", () => {
         // @ts-expect-error the payload is not optional
         without: { job: "report", cron },
         // @ts-expect-error a scheduled job is due at its occurrence
-        delayed: {
-          job: "report",
-          cron,
-          payload: { day: "" },
-          options: { delay: { milliseconds: 5 } },
-        },
+        delayed: { job: "report", cron, payload: { day: "" }, options: { delay: { days: 1 } } },
         // @ts-expect-error a fixed key would be the same for every occurrence
         keyed: { job: "report", cron, payload: { day: "" }, options: { idempotencyKey: "x" } },
         // @ts-expect-error not a valid `overlap` value
@@ -131,32 +117,11 @@ test("a user schedule takes its job's payload without the dueAtField property", 
   await db.transaction((tx) => queue.resumeSchedule(tx, "repot", { key: "ada" }));
 });
 
-test("mocks and wrappers of queue.schedule see a cron string", () => {
+test("a wrapper of queue.schedule can pass its options on", () => {
   const wrapper: Pick<typeof queue, "schedule"> = {
-    async schedule(tx, name, payload, options) {
-      await queue.schedule(tx, name, payload, { ...options, cron: options.cron.trim() });
-      await queue.schedule(tx, name, payload, { ...options, timeZone: "Europe/Berlin" });
-      const { cron: pattern, ...rest } = options;
-      await queue.schedule(tx, name, payload, { ...rest, cron: pattern });
-      expectTypeOf<UserScheduleOptions<string, KeyInput>>(options).toHaveProperty("cron");
-      return queue.schedule(tx, name, payload, options);
-    },
+    schedule: (tx, name, payload, options) => queue.schedule(tx, name, payload, options),
   };
-  vi.spyOn(wrapper, "schedule").mockImplementation(async (_tx, _name, _payload, options) => ({
-    id: options.cron.length,
-    nextDueAt: null,
-  }));
-  expectTypeOf<Parameters<typeof queue.schedule>[3]["cron"]>().toEqualTypeOf<string>();
-});
-
-test("the parameter types of the functions that take schedules have a cron string", () => {
-  type Create =
-    | typeof createWorker
-    | typeof createDrain
-    | typeof createScheduler
-    | typeof createDashboard;
-  type Given = NonNullable<Parameters<Create>[0]["schedules"]>;
-  expectTypeOf<Given[string]["cron"]>().toEqualTypeOf<string>();
+  expectTypeOf(wrapper.schedule).toEqualTypeOf(queue.schedule);
 });
 
 test("a user schedule takes either cron or every", () =>

@@ -128,6 +128,22 @@ test("a generic helper around a step compiles", () => {
   expectTypeOf(writing(gives<Row>())).resolves.toEqualTypeOf<Stored>();
 });
 
+test("a step without options gets its second argument, and no function that expects another", () => {
+  void step("", (_key, thisTry) => expectTypeOf(thisTry).toEqualTypeOf<StepTry>());
+  void step.commit("", async (_tx, thisTry) => void expectTypeOf(thisTry).toEqualTypeOf<StepTry>());
+  const withDefault = async (_first: unknown, retries = 3) => retries;
+  const withOptions = async (_first: unknown, options: { dryRun?: boolean } = {}) => options;
+  // @ts-expect-error it would get `{ attempt, signal }` as `retries`
+  void step("", withDefault);
+  // @ts-expect-error it would get `{ attempt, signal }` as `options`
+  void step("", withOptions);
+  // @ts-expect-error it would get `{ attempt, signal }` as `retries`
+  void step.commit("", withDefault);
+  // @ts-expect-error it would get `{ attempt, signal }` as `options`
+  void step.commit("", withOptions);
+  void step("", (key) => withDefault(key));
+});
+
 test("a step with options passes attempt details to its function", () => {
   const tried = step("", (_key, thisTry) => expectTypeOf(thisTry).toEqualTypeOf<StepTry>(), {
     retryIf: (error, { attempt }) => error instanceof Error && attempt < 2,
@@ -173,17 +189,15 @@ const queue = createQueue({
   messages: { stop: z.void() },
 });
 
-test("waitFor with a timeout resolves to true for a void message, and is assignable to Promise<void>", () => {
+test("waitFor with a timeout resolves to true for a void message", () => {
   defineHandlers(queue, {
     a: (context) => context.step.waitFor("stop", "k", { days: 1 }),
     async b({ step: { waitFor, race } }) {
-      const ignored = (): Promise<void> => waitFor("stop", "k", { days: 1 });
-      await ignored();
       const heard = await waitFor("stop", "k", { days: 1 });
       expectTypeOf(heard).toEqualTypeOf<true | undefined>();
       const first = await race([waitFor("stop", "k", { days: 1 })]);
       expectTypeOf(first).toEqualTypeOf<true | undefined>();
-      const [one] = await Promise.all([waitFor("stop", "k", { days: 1 }), ignored()]);
+      const [one] = await Promise.all([waitFor("stop", "k", { days: 1 })]);
       expectTypeOf(one).toEqualTypeOf<true | undefined>();
       const flag: boolean | undefined = await waitFor("stop", "k", { days: 1 });
       // @ts-expect-error: the result may be `true`.

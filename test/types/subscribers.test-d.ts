@@ -52,21 +52,13 @@ test("generic job and message maps compile, leaving the subscriber check to run 
   expectTypeOf(createQueue({ jobs: { welcome }, messages: wide }).jobs).toHaveProperty("welcome");
 });
 
-test("send returns a result only when called with options", () => {
-  expectTypeOf(queue.send(tx, "count", "a", 1)).toEqualTypeOf<Promise<void>>();
+test("send returns its result with or without options", () => {
+  expectTypeOf(queue.send(tx, "count", "a", 1)).toEqualTypeOf<Promise<Sent>>();
   expectTypeOf(queue.send(tx, "count", "a", 1, { idempotencyKey: ["a", 1] })).toEqualTypeOf<
     Promise<Sent>
   >();
   // @ts-expect-error -- There is no such option.
   void queue.send(tx, "count", "a", 1, { delay: { milliseconds: 1 } });
-});
-
-test("a mock of send may return void", () => {
-  const names: string[] = [];
-  const standIn: SendMessage<typeof messages> = {
-    send: async (_tx, name) => void names.push(name),
-  };
-  expectTypeOf(standIn.send).toEqualTypeOf(queue.send);
 });
 
 test("the context option of send is typed by the queue's context schema", () => {

@@ -55,8 +55,8 @@ describe("createWorker option validation", () => {
     ],
     [
       "an option of a job",
-      { queue, db, handlers, leaseMs: 1_000 },
-      'unknown option "leaseMs". It is an option of defineJob().',
+      { queue, db, handlers, lease: { seconds: 1 } },
+      'unknown option "lease". It is an option of defineJob().',
     ],
     [
       "a concurrency for an unknown queue",

@@ -43,7 +43,7 @@ export async function checkSqlFunctions(queue: DoctorContext): Promise<readonly 
   const values = { schema: tables.schema, functions: pgTextArray(enqueueFunctionNames(tables)) };
   const rows = await executor.run(FIND_OUTDATED_FUNCTIONS(tables, values));
   if (rows.length === 0) return [];
-  const fact = `An earlier release created ${formatList(rows.map(({ name }) => String(name)))}. With a synchronous standby, their duplicate enqueues can slow down logical replication, or confirm a job that a failover then loses.`;
+  const fact = `An earlier release created ${formatList(rows.map(({ name }) => String(name)))}. With a synchronous standby, their duplicate enqueues can slow down logical replication, or confirm a job that a failover then loses. If they are from 0.2.0, their jobs with a limit key wait until a worker next starts.`;
   const remedy = "Run the output of npx drizzle-queue sql --enqueue in a new migration.";
   return [{ level: "warning", check: "sql_functions", fact, remedy }];
 }

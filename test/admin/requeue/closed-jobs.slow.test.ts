@@ -169,13 +169,6 @@ describe("a job that enqueues a refund job when it fails", () => {
     expect(await admin.requeueMany(fixture.db, [id])).toEqual([{ id, answer: "requeued" }]);
   });
 
-  test("a spread copy of the job definition loses compensatedBy if it overrides whenFailed with another job", () => {
-    const refunded: { payload: z.ZodString; whenFailed: "followUp" } = queue.jobs.refunded;
-    const name = refunded.whenFailed;
-    expect(defineJob({ ...refunded })).toMatchObject({ whenFailed: name, compensatedBy: name });
-    expect(defineJob({ ...refunded, whenFailed: "alert" }).compensatedBy).toBeUndefined();
-  });
-
   test.each([{ compensates: true }, { job: "a", compensates: 1 }, { job: "a", compensate: true }])(
     "defineJob rejects the malformed whenFailed option %o",
     (whenFailed) => {

@@ -45,14 +45,10 @@ const appFile = (tables: string): string => `import { drizzle } from "drizzle-or
     schedules: { nightly: { job: "mail", cron: "0 3 * * *", payload: 1 } },
   });`;
 writeAppFiles(folder, {
-  "app.ts": appFile(
-    "{ schema: env.QUEUE_SCHEMA ?? env.DRIZZLE_QUEUE_SCHEMA, prefix: env.DRIZZLE_QUEUE_PREFIX }",
-  ),
+  "app.ts": appFile("{ schema: env.DRIZZLE_QUEUE_SCHEMA, prefix: env.DRIZZLE_QUEUE_PREFIX }"),
   "fixed.ts": appFile("{}"),
   "schema.env": `DATABASE_URL=${url}\nDRIZZLE_QUEUE_SCHEMA=staging`,
   "prefix.env": `POSTGRES_URL=${url}\nDRIZZLE_QUEUE_PREFIX=stage_`,
-  "own-name.env": `DATABASE_URL=${url}\nQUEUE_SCHEMA=staging`,
-  "unrelated.env": `DATABASE_URL=${url}\nQUEUE_SCHEMA=pgboss`,
 });
 
 beforeEach(async () => {
@@ -176,34 +172,6 @@ describe.each<[string, Shell, string]>([
   });
 });
 
-describe("if the env file sets only QUEUE_SCHEMA", () => {
-  test.each(LINES.filter(importsApp))("%s follows the app", async (line) => {
-    expect(await observe(`${line} --env own-name.env`)).toMatchObject(usesOnly(STAGING, line));
-  });
-
-  test.each(LINES.filter((line) => !importsApp(line) && line !== "sql"))(
-    "%s asks for --schema",
-    async (line) => {
-      expect(await observe(`${line} --env own-name.env`)).toMatchObject(
-        objects("Pass --schema staging", isReadOnly(line)),
-      );
-    },
-  );
-
-  test.each([
-    "cancel 1 --env unrelated.env",
-    "cancel 1 --env own-name.env --schema public",
-    "jobs --env own-name.env",
-  ])("%s runs", async (line) => {
-    expect(await run(line)).toMatchObject({ code: 0 });
-  });
-
-  test("a worker stops if the shell overrides it", async () => {
-    const result = await observe("worker app.ts --env own-name.env", { QUEUE_SCHEMA: "public" });
-    expect(result).toMatchObject(objects("Unset QUEUE_SCHEMA", false));
-  });
-});
-
 describe.each(LINES.filter(importsApp))("%s objects", (line) => {
   test("if the app's queue has other tables", async () => {
     const result = await observe(`${line.replace("app.ts", "fixed.ts")} --schema staging`);
@@ -246,7 +214,7 @@ test.each(["job 1", "jobs --status queued"])(
 
 test("the audit file names the tables that the app chose", async () => {
   const file = join(folder, "audit.log");
-  await run("run-schedule nightly app.ts --env own-name.env", { DRIZZLE_QUEUE_AUDIT_LOG: file });
+  await run("run-schedule nightly app.ts --env schema.env", { DRIZZLE_QUEUE_AUDIT_LOG: file });
   expect(JSON.parse(readFileSync(file, "utf8"))).toMatchObject({ schema: "staging" });
 });
 

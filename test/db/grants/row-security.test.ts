@@ -57,7 +57,7 @@ test("workers throw TABLES_HIDDEN with a suggested fix if row-level security hid
 
 test("waitForJob tells a job hidden by row-level security from a deleted one, even with column-level grants", async () => {
   await fixture.rows(`revoke all on queue_jobs from ${role};
-    grant select (id, name, status, idempotency_key, available_at, started_at, lease_version, result, last_error, progress) on queue_jobs to ${role}`);
+    grant select (id, name, status, idempotency_key, available_at, started_at, lease_version, result, last_error, error_history, progress, created_at) on queue_jobs to ${role}`);
   const job = await queue.enqueueNow(fixture.db, "report", {});
   await expect(queue.waitForJob(drizzle(pool), job)).rejects.toMatchObject({
     code: "TABLES_HIDDEN",

@@ -25,8 +25,7 @@ const queue = createQueue({
 
 test.for<[string, BackoffOption]>([
   ["reads the error", (_, error) => ({ seconds: Object(error).retryAfter })],
-  ["has another default", (attempt: number, baseMs: number = 70_000) => attempt * baseMs],
-  ["has another option", (attempt: number, baseMs?: number) => attempt * (baseMs ?? 70_000)],
+  ["has a default for the error", (_, error = {}) => ({ seconds: Object(error).retryAfter })],
 ])("a backoff that %s works for jobs, batches and steps", async ([, backoff]) => {
   const job = defineJob({ payload, backoff });
   const jobs = { job, batch: job, inherited: job, own: defineJob({ payload }) };
@@ -56,15 +55,13 @@ test.for<[string, BackoffOption]>([
 
 test("a delay until a time that has passed is zero, but a negative setting is an error", async () => {
   const delay = { hours: -1 };
-  for (const options of [{ delay }, { delayMs: -3_600_000 }]) {
-    expect(new SnoozeJob(options).delayMs).toBe(0);
-    await queue.enqueueNow(fixture.db, "count", "", options);
-  }
+  expect(new SnoozeJob({ delay }).delayMs).toBe(0);
+  await queue.enqueueNow(fixture.db, "count", "", { delay });
   const { id } = await queue.enqueueNow(fixture.db, "count", "", { delay: { days: 1 } });
   await createAdmin({ queue }).reschedule(fixture.db, id, { delay });
   const due =
     "select from queue_jobs where available_at between now() - interval '1 minute' and now()";
-  expect(await fixture.rows(due)).toHaveLength(3);
+  expect(await fixture.rows(due)).toHaveLength(2);
   expect(() => defineJob({ payload, backoff: delay })).toThrow("0 or more");
   expect(() =>
     defineJob({ payload, orderingKey: (key) => key, debounce: { delay, maxDelay: { hours: 1 } } }),

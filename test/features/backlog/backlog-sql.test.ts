@@ -19,7 +19,7 @@ import {
   isAccepted,
 } from "./backlog-cases.js";
 
-const { atMost, createQueue, defineJob } = library;
+const { createQueue, defineJob } = library;
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -213,10 +213,6 @@ describe("backlog statistics", () => {
 
 test("rejects invalid backlog limits up front", () => {
   const jobs = { note: defineJob({ payload: z.object({}) }) };
-  expect(() => atMost({})).toThrow("has no limit");
-  expect(() => atMost({ jobs: 0 })).toThrow("jobs must be a number from 1 to 10000000");
-  expect(() => atMost({ bytes: 1.5 })).toThrow("bytes must be an integer");
-  expect(() => atMost({ jobs: 1, whenFull: "drop" as never })).toThrow('"refuse" or "report"');
   expect(() => createApp(library, { jobs: 1, whenFull: "report" })).toThrow("there is no listener");
   for (const waiting of [null, 5] as never[])
     expect(() => createQueue({ jobs, limits: { default: { waiting } } })).toThrow(

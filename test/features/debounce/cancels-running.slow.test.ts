@@ -281,15 +281,9 @@ test.for(["chains", "triggers"])(
   },
 );
 
-test("rejects cancelsRunning with a batch handler, with incomplete delays or as a non-boolean", () => {
+test("rejects cancelsRunning with a batch handler", () => {
   const handlers = { answer: { batch: { max: 2 }, run: () => undefined } };
   expect(() => createWorker({ queue, db: fixture.db, only: ["answer"], handlers })).toThrow(
     "has cancelsRunning",
   );
-  // @ts-expect-error
-  expect(() => ({ cancelsRunning: true, delay: { milliseconds: 5 } })).toThrow("maxDelayMs");
-  // @ts-expect-error
-  expect(() => ({ cancelsRunning: false })).toThrow("delayMs");
-  // @ts-expect-error
-  expect(() => ({ cancelsRunning: "yes" })).toThrow("cancelsRunning");
 });

@@ -1,5 +1,5 @@
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, FailJob, failedJob, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, FailJob, failedJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
@@ -13,8 +13,9 @@ import { BACKDATE_SQL, PAST_YEARS_CRON } from "../schedules/user-schedules-fixtu
 const payload = z.object({ product: z.string().nullable(), price: z.int() });
 type Change = z.output<typeof payload>;
 const delays = { delay: { minutes: 1 }, maxDelay: { minutes: 5 } };
-const reindex = defineJob({ payload, debounce: { key: ({ product }) => product, ...delays } });
-const subscriber = defineJob({ payload, debounce: reindex.debounce, on: "changed" });
+const byProduct = { key: ({ product }: Change) => product, ...delays };
+const reindex = defineJob({ payload, debounce: byProduct });
+const subscriber = defineJob({ payload, debounce: byProduct, on: "changed" });
 const queue = createQueue({
   messages: { changed: payload },
   jobs: {
@@ -136,14 +137,14 @@ test("keeps one debounced job per tenant and key, which findJobs finds by tenant
 });
 
 test("a renamed job keeps its debounce key", async () => {
-  const search = defineJob({ payload, debounce: reindex.debounce, earlierNames: ["reindex"] });
+  const search = defineJob({ payload, debounce: byProduct, earlierNames: ["reindex"] });
   await queue.enqueueNow(fixture.db, "reindex", tea);
   await createQueue({ jobs: { search } }).enqueueNow(fixture.db, "search", tea);
   expect(await queuedKeys()).toEqual(Array(2).fill('["reindex","tea"]'));
 });
 
-test("accepts an array as the debounce key, also combined with keepLatest()", async () => {
-  const debounce = { ...{ cancelsRunning: true }, key: () => ["tea", 7] };
+test("accepts an array as the debounce key", async () => {
+  const debounce = { cancelsRunning: true, key: () => ["tea", 7] } as const;
   const jobs = { deploy: defineJob({ payload, debounce }) };
   await createQueue({ jobs }).enqueueNow(fixture.db, "deploy", tea);
   expect(await queuedKeys()).toEqual(['["deploy","tea",7]']);
@@ -167,6 +168,6 @@ test.for([
 ] as const)(
   "defineJob rejects an invalid debounce key or an option that conflicts with it (case %#)",
   ([options, text]) => {
-    expect(() => defineJob({ ...reindex, ...options } as never)).toThrow(text);
+    expect(() => defineJob({ payload, debounce: byProduct, ...options } as never)).toThrow(text);
   },
 );

@@ -7,35 +7,32 @@ import { createTestContext } from "../../support/worker-context.js";
 beforeEach(() => void vi.useFakeTimers());
 afterEach(() => void vi.useRealTimers());
 
-const EMPTY = { rows: 0, lockedRows: 0, hasFunction: false, isDown: false, statements: 0 };
+const EMPTY = { rows: 0, lockedRows: 0, isDown: false, statements: 0 };
 
 /** Starts the conversion task against a fake database. */
-function start(initial: Partial<typeof EMPTY>, limits = {}) {
+function start(initial: Partial<typeof EMPTY>) {
   const database = { ...EMPTY, ...initial };
   const run: Executor["run"] = async ({ text }) => {
     database.statements += 1;
     if (database.isDown) throw new Error("connection refused");
-    if (text.includes("has_rows"))
-      return [{ has_rows: database.rows > 0, has_function: database.hasFunction }];
+    if (text.includes("has_rows")) return [{ has_rows: database.rows > 0 }];
     const rows = Math.min(1_000, database.rows - database.lockedRows);
     database.rows -= rows;
     return [{ rows, open: 0 }];
   };
   const context = createTestContext({
-    limits,
     connectionFor: (() => ({ run })) as unknown as WorkerContext["connectionFor"],
   });
-  const feature = legacyRowsWorker(context);
+  legacyRowsWorker(context);
   context.tasks.start();
-  return { database, feature, runner: context.tasks };
+  return { database, runner: context.tasks };
 }
 
 test("a worker converts all 0.2.0 job rows at startup, then stops querying for them", async () => {
-  const { database, feature, runner } = start({ rows: 2_500 });
+  const { database, runner } = start({ rows: 2_500 });
   while (runner.hasWork()) await vi.advanceTimersToNextTimerAsync();
   expect(database.rows).toBe(0);
   database.statements = 0;
-  feature.onWake?.();
   await vi.advanceTimersByTimeAsync(3_600_000);
   expect(database.statements).toBe(0);
 });
@@ -61,18 +58,3 @@ test("a drain triggers the conversion of 0.2.0 job rows written after startup", 
   await vi.advanceTimersByTimeAsync(10);
   expect(database.rows).toBe(0);
 });
-
-test.for([
-  { limits: { fair: { perKey: { running: 1 } } }, withinMs: 1_300 },
-  { limits: {}, withinMs: 73_000 },
-])(
-  "converts a new 0.2.0 job row within $withinMs ms if the 0.2.0 enqueue function existed at startup",
-  async ({ limits, withinMs }) => {
-    const { database } = start({ hasFunction: true }, limits);
-    database.hasFunction = false;
-    await vi.advanceTimersByTimeAsync(2 * withinMs);
-    database.rows = 1;
-    await vi.advanceTimersByTimeAsync(withinMs);
-    expect(database.rows).toBe(0);
-  },
-);

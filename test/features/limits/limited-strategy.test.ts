@@ -1,5 +1,5 @@
 import { describe, expect, test } from "vitest";
-import type { QueueLimits } from "../../../src/define/queue-limits.js";
+import type { CheckedLimits } from "../../../src/define/queue-limits.js";
 import {
   type ClaimStrategies,
   createClaimStrategies,
@@ -29,7 +29,7 @@ const strategyOptions = (queues: readonly string[], needsFastPolling = false) =>
   hasPausedQueues: () => false,
 });
 
-function createStrategies(limits: QueueLimits, queues = ["calls"]): ClaimStrategies {
+function createStrategies(limits: CheckedLimits, queues = ["calls"]): ClaimStrategies {
   const options = strategyOptions(queues);
   const strategies = createClaimStrategies(options, createLimitedStrategies(options, limits));
   // A limited queue sends its first claim once it has a job.
@@ -38,7 +38,7 @@ function createStrategies(limits: QueueLimits, queues = ["calls"]): ClaimStrateg
 }
 
 /** Creates the claim strategy for the "calls" queue alone, without the poller. */
-function createQueueStrategy(limits: QueueLimits, needsFastPolling = false) {
+function createQueueStrategy(limits: CheckedLimits, needsFastPolling = false) {
   const [strategy] = createLimitedStrategies(strategyOptions(["calls"], needsFastPolling), limits);
   if (strategy === undefined) throw new Error("The queue has no limit.");
   return strategy;

@@ -71,7 +71,7 @@ describe("queue.send", () => {
       const { tx, sent } = withStatementCounter(transaction);
       const sending = queue.send(tx, "paid", "a", A);
       expect(sent()).toBe(1);
-      expect(await sending).toBeUndefined();
+      expect(await sending).toEqual({ created: true });
       expect(sent()).toBe(1);
     });
     expect(await listCommittedRows()).toEqual(ROWS_FOR_A);

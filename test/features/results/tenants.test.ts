@@ -195,7 +195,7 @@ test.each([
     create role ${role};
     grant select on queue_processed_keys to ${role};
     grant select (id, name, status, available_at, idempotency_key, ordering_key, finished_at, blockers,
-      started_at, lease_version, result, last_error, progress ${columns}) on queue_jobs to ${role}`);
+      started_at, lease_version, result, last_error, error_history, progress, created_at ${columns}) on queue_jobs to ${role}`);
     const pool = new pg.Pool({ connectionString: fixture.url, options: `-c role=${role}` });
     const db = drizzle(pool);
     const statusFor = async (org: string, allTenants = false): Promise<string | undefined> => {

@@ -198,7 +198,7 @@ describe("waitForJob argument validation", () => {
     [
       "an invalid timeout",
       () => queue.waitForJob(fixture.db, job, { timeout: { seconds: 0 } }),
-      "timeoutMs",
+      "timeout must be a duration from",
     ],
     [
       "an invalid signal",

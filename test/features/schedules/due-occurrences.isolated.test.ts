@@ -91,7 +91,7 @@ describe("a schedule", () => {
     expect((await readSchedule("tick"))?.last_due_at.getTime()).toBe(dueMs);
   });
 
-  test("skips an occurrence that is overdue by more than maxLateMs", async () => {
+  test("skips an occurrence that is overdue by more than maxLate", async () => {
     const schedule = {
       job: "note",
       cron: "0 0 0 1 1 * 2024,2070",

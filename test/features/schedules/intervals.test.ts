@@ -1,7 +1,7 @@
 import { checkJobs, createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { observeSchedules } from "drizzle-queue/otel";
-import { type AnySchedules, createScheduler } from "drizzle-queue/scheduler";
+import { createScheduler, type Schedules } from "drizzle-queue/scheduler";
 import fc from "fast-check";
 import { afterAll, afterEach, expect, onTestFinished, test, vi } from "vitest";
 import { drizzleExecutor } from "../../../src/db/executor.js";
@@ -39,13 +39,13 @@ const store = (timing: object) =>
       { key: "ada", every, dueAtField: "at", ...timing },
     ),
   );
-const inCode = (timing: object): AnySchedules<typeof queue.jobs> => ({
+const inCode = (timing: object): Schedules<typeof queue.jobs> => ({
   sync: { job: "digest", every, payload, ...timing },
 });
 const backdate = () =>
   fixture.rows(`with code as (update queue_schedules set last_due_at = '2019-06-01Z')
-    update queue_user_schedules set last_due_at = '2019-06-01Z', extended_due_at = '2020-01-01Z'`);
-async function run(schedules: AnySchedules<typeof queue.jobs> = {}) {
+    update queue_user_schedules set last_due_at = '2019-06-01Z', next_due_at = '2020-01-01Z'`);
+async function run(schedules: Schedules<typeof queue.jobs> = {}) {
   await using scheduler = createScheduler({ queue, db, schedules, userSchedules: true });
   await scheduler.start();
 }
@@ -260,7 +260,7 @@ test("a gauge reports schedules that nothing runs, unless they are paused", asyn
   await run(inCode(future));
   expect(await readDays()).toEqual([0]);
   await fixture.rows(`update queue_schedules set next_due_at = now() - interval '3 days';
-    update queue_user_schedules set extended_due_at = now() - interval '2 days'`);
+    update queue_user_schedules set next_due_at = now() - interval '2 days'`);
   expect(await readDays()).toEqual([3]);
   await admin.pauseSchedule(db, "sync");
   expect(await readDays()).toEqual([2]);

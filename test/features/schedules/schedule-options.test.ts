@@ -55,7 +55,11 @@ describe("invalid createScheduler() options", () => {
       "when its job is due",
     ],
     ["an unknown overlap value", withSchedule({ ...valid, overlap: "wait" }), "overlap must be"],
-    ["maxLateMs below a second", withSchedule({ ...valid, maxLateMs: 5 }), "maxLateMs must be"],
+    [
+      "maxLate below a second",
+      withSchedule({ ...valid, maxLate: { milliseconds: 5 } }),
+      "maxLate must be",
+    ],
     [
       "a missing cron pattern",
       withSchedule({ ...valid, cron: undefined }),

@@ -82,7 +82,7 @@ describe("user schedules", () => {
       ["digest", ada, { maxMissed: 3 }, "INVALID_OPTION", 'needs missed: "all"'],
       ["digest", ada, { missed: "all", maxMissed: 1_001 }, "INVALID_OPTION", "1 to 1000"],
       ["digest", ada, { missed: "all", overlap: "skip" }, "INVALID_OPTION", "orderingKey"],
-      ["digest", ada, { options: { delayMs: 1 } }, "INVALID_OPTION", "delayMs"],
+      ["digest", ada, { options: { delay: { seconds: 1 } } }, "INVALID_OPTION", "delay"],
       ["digest", ada, { dueAtField: "when" }, "INVALID_OPTION", 'no field "when"'],
       ["bill", ada, {}, "INVALID_OPTION", "same idempotency key"],
     ] as const;

@@ -38,15 +38,15 @@ type AllHandlers = Handlers<
 
 const role = uniqueRole("web");
 let fixture: Fixture;
-/** Connects as a role with only the grants that the 0.2.0 docs listed for `waitForJob`. */
-let legacyRolePool: pg.Pool;
+/** Connects as a role with only the grants that `waitForJob` requires. */
+let narrowRolePool: pg.Pool;
 beforeAll(async () => {
   fixture = await openFixture();
   await fixture.rows(`create role ${role};
     grant select (id, queue, name, status, available_at, idempotency_key, input_hash, ordering_key, finished_at, blockers,
-      started_at, lease_version, result, last_error, progress) on queue_jobs to ${role};
+      started_at, lease_version, result, last_error, error_history, progress, created_at) on queue_jobs to ${role};
     grant select (name, idempotency_key, job_id, input_hash, expires_at, result) on queue_processed_keys to ${role}`);
-  legacyRolePool = new pg.Pool({
+  narrowRolePool = new pg.Pool({
     connectionString: fixture.url,
     options: `-c role=${role}`,
     allowExitOnIdle: true,
@@ -54,14 +54,14 @@ beforeAll(async () => {
 });
 afterEach(() => fixture.clear());
 afterAll(async () => {
-  await legacyRolePool.end();
+  await narrowRolePool.end();
   await fixture.close();
   await dropRoles(role);
 });
 
 async function startWorker(
   handlers: Partial<AllHandlers>,
-  settings: Pick<WorkerSettings, "pollIntervalMs"> & { only?: ["parent"] } = {},
+  settings: Pick<WorkerSettings, "pollInterval"> & { only?: ["parent"] } = {},
 ) {
   const worker = createWorker({
     queue,
@@ -165,12 +165,14 @@ describe("errors of child jobs", () => {
     },
   );
 
-  test("waitForJob omits the error's code and cause if the role has only the privileges that 0.2.0 required", async () => {
+  test("waitForJob returns the error's code and cause under the narrowest role", async () => {
     const outcome = await runParent({ parent: () => Promise.reject(cardError("declined")) });
     const { id = 0 } = outcome ?? {};
     const line = { id, status: "failed", error: `declined: Refused "4242".` };
     expect(outcome).toEqual({ ...line, code: "declined", cause: storedCardError("declined") });
-    expect(await queue.waitForJob(drizzle(legacyRolePool), { id, name: "parent" })).toEqual(line);
+    expect(await queue.waitForJob(drizzle(narrowRolePool), { id, name: "parent" })).toEqual(
+      outcome,
+    );
   });
 
   test.for(["declined", "SEQUENCE_BEHIND"])(
@@ -268,12 +270,12 @@ describe("the progress of a parent", () => {
     expect(await getProgress(id)).toBeNull();
   });
 
-  test("omits the number of child jobs if the database role has only the privileges that 0.2.0 required", async () => {
+  test("omits the number of child jobs if the database role may not read them", async () => {
     const id = await runUntilSuspended(({ step, progress }) => {
       progress({ note: "Reading" });
       return step.jobs("child", [1, 2]);
     });
-    await using browser = await watch(drizzle(legacyRolePool), id);
+    await using browser = await watch(drizzle(narrowRolePool), id);
     expect(await browser.next()).toEqual({ note: "Reading" });
   });
 });

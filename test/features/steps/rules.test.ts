@@ -43,7 +43,7 @@ async function startWorker(
   return worker;
 }
 
-const approve = (user: string, db: Fixture["db"] = fixture.db): Promise<void> =>
+const approve = (user: string, db: Fixture["db"] = fixture.db) =>
   db.transaction((tx) => queue.send(tx, "approved", user, `yes to ${user}`));
 
 interface MisuseCase {

@@ -35,7 +35,7 @@ afterEach(async () => {
 });
 afterAll(() => fixture.close());
 
-const oldWorker = (change: { readonly pollIntervalMs?: number } = {}) => {
+const oldWorker = (change: { readonly pollInterval?: { minutes: number } } = {}) => {
   oldSpy = createEventSpy();
   return createWorker({
     queue: oldQueue,
@@ -99,7 +99,7 @@ test("a worker that cannot parse a payload releases the job to a newer worker, w
 });
 
 test("a job promptly reaches the only one of many workers that can parse its payload", async () => {
-  const workers = Array.from({ length: 8 }, () => oldWorker({ pollIntervalMs: 60_000 }));
+  const workers = Array.from({ length: 8 }, () => oldWorker({ pollInterval: { minutes: 1 } }));
   await using upgraded = newWorker();
   try {
     for (const worker of [...workers, upgraded]) await worker.start();

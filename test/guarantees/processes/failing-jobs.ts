@@ -2,7 +2,7 @@ import { createQueue, defineJob, defineJobs, failedJob } from "drizzle-queue";
 import { z } from "zod";
 
 const payload = z.object({ n: z.number() });
-const defaults = { payload, leaseMs: 500, maxAttempts: 2, backoff: { seconds: 0 } };
+const defaults = { payload, lease: { milliseconds: 500 }, maxAttempts: 2, backoff: { seconds: 0 } };
 
 /** The jobs that the test and its worker processes share. */
 export const failingJobs = createQueue({

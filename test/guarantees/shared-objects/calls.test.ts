@@ -149,10 +149,10 @@ const ADMIN_ROWS: Record<string, (() => unknown[])[]> = {
   ],
 };
 
-/** Admin methods that take only strings, and deprecated names of methods above. */
+/** Admin methods that take only strings. */
 const WITHOUT_ROWS = `
   listPausedQueues listSchedules listWorkers pauseQueue resumeQueue pauseSchedule resumeSchedule
-  removeSchedule clearThrottle listSaturatedKeys listBlockedKeys listThrottles`;
+  removeSchedule`;
 
 const STORED_SQL = `select json_build_array(
   (select json_agg(job order by id) from (

@@ -8,8 +8,7 @@ import { afterTest, timeLeftMs } from "../current-test.js";
 export * from "../../../src/testing/index.js";
 
 export const drainJobs: typeof drain = (options) => {
-  const usesDefault =
-    options instanceof Object && options.timeout === undefined && options.timeoutMs === undefined;
+  const usesDefault = options instanceof Object && options.timeout === undefined;
   const report = drain(
     usesDefault ? { ...options, timeout: { milliseconds: timeLeftMs() } } : options,
   );

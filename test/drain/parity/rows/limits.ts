@@ -111,13 +111,6 @@ export const LIMIT_ROWS: readonly Row[] = [
     effect: secondDone("plain"),
   },
   {
-    name: "clear a queue's throttle with the deprecated clearThrottle",
-    app: { jobs: ["plain"] },
-    before: throttleQueue,
-    change: (op) => op.admin.clearThrottle(op.db, { queue: "default" }),
-    effect: secondDone("plain"),
-  },
-  {
     name: "clear a key's throttle",
     app: keyedFreely,
     before: throttleKey,
