@@ -22,7 +22,7 @@ function resolves(page: Page, target: string): boolean {
   if (anchor === undefined) return true;
   if (!path.endsWith(".md") || !statSync(join(projectFolder, path)).isFile()) return false;
   const linked = readPage(path);
-  return headingAnchors(linked).includes(anchor) || linked.text.includes(`<a id="${anchor}"></a>`);
+  return headingAnchors(linked).includes(anchor);
 }
 
 /** Duplicate headings get a numeric suffix, as on GitHub. */

@@ -8,7 +8,6 @@ const listed = manualPages();
 
 test("the contents list each user-facing page in docs/ exactly once", () => {
   const pages = readPages()
-    .filter(({ text }) => !/^This page has moved to /m.test(text))
     .map(({ path }) => path)
     .filter((path) => /^docs\/(?!contributing\/|README)/.test(path));
   expect(listed.map(({ path }) => path).sort()).toEqual([...pages, "docs/api/README.md"].sort());
