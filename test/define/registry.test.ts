@@ -27,7 +27,7 @@ describe("defineJob", () => {
     });
   });
 
-  test("accepts timeoutMs: null for no timeout", () => {
+  test("accepts timeout: null for no timeout", () => {
     expect(defineJob({ payload, timeout: null }).timeoutMs).toBeNull();
   });
 

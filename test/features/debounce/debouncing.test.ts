@@ -209,7 +209,7 @@ describe("the due time of a debounced job", () => {
     expect(await secondsUntilDue()).toEqual([0]);
   });
 
-  test("an enqueue with delayMs: 0 makes the job due now and wakes a worker", async () => {
+  test("an enqueue with a delay of 0 makes the job due now and wakes a worker", async () => {
     const { id } = await enqueueIndex(1);
     await using worker = createWorker({
       queue,

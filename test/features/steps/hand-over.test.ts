@@ -71,7 +71,7 @@ const enqueue = async (name: "free" | "limited", seconds: number[]): Promise<num
 const waitUntilDone = (id: number) => fixture.spy.next("job.done", ({ jobId }) => jobId === id);
 const releaseReasons = () => fixture.spy.all("job.released").map(({ handOver }) => handOver);
 
-describe("releasing a job between steps before timeoutMs expires", () => {
+describe("releasing a job between steps before its timeout expires", () => {
   const cases = [
     { is: "once half of the timeout has elapsed", seconds: [20, 20, 20, 49], runs: "|012|3" },
     { is: "if its longest step would not fit", seconds: [45, 45, 45], runs: "|0|1|2" },

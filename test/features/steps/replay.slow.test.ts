@@ -84,7 +84,7 @@ test("step.jobs first called with no payloads enqueues nothing on replay, even i
   expect(await app.fixture.rows("select from queue_jobs where name = 'child'")).toEqual([]);
 });
 
-test("time spent suspended does not count towards timeoutMs", async () => {
+test("time spent suspended does not count towards the timeout", async () => {
   await using _worker = await app.start(async ({ step }) => {
     await step.waitFor("approved", "ada");
     return pause(50, "in time");
