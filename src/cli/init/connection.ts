@@ -29,7 +29,7 @@ const urlVariablesIn = (code: string): string[] =>
   );
 
 /** Returns the variable from which `code` takes its URL, unless there is any doubt. */
-export function findUrlVariable(code: string): string | undefined {
+function findUrlVariable(code: string): string | undefined {
   const names = urlVariablesIn(code);
   if (names.length === 0 && code.includes("drizzle-orm/vercel-postgres")) return "POSTGRES_URL";
   return names.length === 1 ? names[0] : undefined;

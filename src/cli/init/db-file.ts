@@ -6,10 +6,10 @@ import { normalizeCode } from "../loader/analyze.js";
 import { readCode, SOURCE_EXTENSION, type Sources } from "./app-files.js";
 import { isV1 } from "./app-package.js";
 import type { CodeStyle } from "./code-style.js";
-import { type Connection, findUrlVariable, fromVariable, planConnection } from "./connection.js";
+import { type Connection, fromVariable, planConnection } from "./connection.js";
 import { DRIZZLE_ADAPTERS, type Driver, findConnectingCode } from "./db-module.js";
 import type { KitConfig } from "./kit-config.js";
-import { planRelationsStep, planTlsStep, readCandidates } from "./manual-steps.js";
+import { planRelationsStep, planTlsStep, readAppFiles } from "./manual-steps.js";
 import { listSchemaFiles } from "./schema-file.js";
 
 export interface DbFileRequest {
@@ -38,10 +38,8 @@ export async function planDbFile(request: DbFileRequest): Promise<DbFile> {
     throw new UsageError(
       `Found no db for the worker, and cannot write one for the driver "${config.driver}" of ${configFile}. Pass --db <file>, naming a module with: export const db = drizzle(…)`,
     );
-  const modules = new Map<string, string>();
-  for (const [file, code] of findConnectingCode(sources))
-    modules.set(file, await normalizeCode(code));
-  const appCode = [...modules.values()].join("");
+  const modules = [...findConnectingCode(sources).values()];
+  const appCode = (await Promise.all(modules.map(normalizeCode))).join("");
   const start = configFile.endsWith(".json") ? "export default " : "";
   const configCode = await normalizeCode(start + readCode(configFile));
   const found = { credentials: config.dbCredentials ?? {}, configCode, appCode };
@@ -49,13 +47,11 @@ export async function planDbFile(request: DbFileRequest): Promise<DbFile> {
     ? fromVariable(request.urlVariable)
     : planConnection(found);
   const { options, urlVariable } = connection;
-  const hasUrl = urlVariable !== undefined && urlVariable === findUrlVariable(appCode);
-  const candidates = await readCandidates(request, modules, hasUrl);
-  const tlsStep = planTlsStep(candidates, request.driver);
-  const steps = [tlsStep, await planRelationsStep(candidates, request)].flatMap(
-    (step) => step ?? [],
-  );
-  const isUnprepared = candidates.flat().some(([, code]) => /\bprepare"?:\s*false/.test(code));
+  const files = await readAppFiles(sources, configFile);
+  const tlsStep = planTlsStep(files, request.driver);
+  const relationsStep = planRelationsStep(files, listSchemaFiles(sources, config));
+  const steps = [tlsStep, relationsStep].flatMap((step) => step ?? []);
+  const isUnprepared = [...files.values()].some((code) => /\bprepare"?:\s*false/.test(code));
   const code = formatFile(request, { options, isUnprepared }, importSchema(request, appCode));
   const todo = formatSteps(path, steps);
   return {
@@ -77,7 +73,7 @@ const formatSteps = (path: string, steps: readonly string[]): string[] =>
     : [
         `The worker cannot start until you finish the drizzle() call in ${path}:`,
         ...steps.map((step) => `- ${step}`),
-        "Skip anything that your app does not use for this database. Then delete the throw at the end of the file.",
+        "Then delete the throw at the end of the file. init only searched for words such as ssl and relations, so if those files are about something else, just delete the throw.",
       ];
 
 /** It ends the file, so that no code is unreachable, and deleting it leaves nothing unused. */

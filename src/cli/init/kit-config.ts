@@ -29,7 +29,6 @@ export interface KitConfig {
     readonly url?: string;
     readonly host?: string;
     readonly port?: number;
-    readonly ssl?: unknown;
   };
   readonly entities?: { readonly roles?: { readonly provider?: string } };
 }

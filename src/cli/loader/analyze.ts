@@ -1,6 +1,4 @@
 /** Examines the app's code without running it. */
-import { resolve } from "node:path";
-import process from "node:process";
 import * as esbuild from "esbuild";
 import { buildOptions, createBuildCache } from "./build-options.js";
 
@@ -38,16 +36,6 @@ export async function listImportedFiles(files: readonly string[]): Promise<strin
   const cache = createBuildCache(true, [{ name: "list-files", setup }]);
   await esbuild.build(buildOptions(files, cache)).catch(() => undefined);
   return found;
-}
-
-/** Lists the names that `files` export or re-export, or none if they do not build. */
-export async function listExports(files: readonly string[]): Promise<string[]> {
-  const contents = files.map((file) => `export * from ${JSON.stringify(resolve(file))};`).join("");
-  const stdin = { contents, resolveDir: process.cwd() };
-  const result = await esbuild
-    .build({ ...buildOptions(files), stdin, metafile: true })
-    .catch(() => undefined);
-  return Object.values(result?.metafile.outputs ?? {}).flatMap(({ exports }) => exports);
 }
 
 /** Finds an import such as `cloudflare:workers` that the file needs, and the loader cannot supply. */

@@ -21,7 +21,7 @@ async function readSteps(...args: string[]): Promise<Steps> {
   expect({ code, errors }).toEqual({ code: 0, errors: "" });
   const text = read("queue/db.ts");
   const message = /^throw new Error\(`([^]*)`\);?\n$/m.exec(text)?.[1];
-  const printed = /The worker cannot start.*end of the file\./.exec(oneLine(output))?.[0];
+  const printed = /The worker cannot start.*just delete the throw\./.exec(oneLine(output))?.[0];
   expect(printed).toBe(message && oneLine(message));
   expect(text + output).not.toContain("hunter2");
   const steps = {
@@ -122,25 +122,44 @@ export const connect = (given) => drizzle({ client: ${client(url, pool)}, ${orm}
       [
         "the app, and a weaker config",
         { ...app({ pool: "ssl: true" }), ...configWith(", ssl: { rejectUnauthorized: false }") },
-        DB,
+        `${DB}, ${CONFIG}`,
+      ],
+      [
+        "a URL in a file of settings",
+        { ...injected, "config/db.yml": "url: postgres://db/app?sslmode=require\nmax: 5\n" },
+        "config/db.yml",
       ],
     ])("throws for TLS in %s", async (_, files, named) => {
       expect(await stepsOf({ ...orm, ...files })).toEqual({ tls: named });
     });
 
-    test.each<[string, Files]>([
-      ["sslmode in its variable", app({})],
-      ["injected options without TLS", injected],
-      ["comments", app({ before: "/* relations, ssl: true */", pool: "\n// ssl: true,\nmax: 5" })],
-      ["ssl: false", app({ pool: "ssl: false" })],
-      ["ssl: false in a file of settings", { ...injected, "config/db.json": '{ "ssl": false }' }],
-      ["sslmode=disable", app({ url: 'process.env.DATABASE_URL + "?sslmode=disable"' })],
+    test.each<[string, Files, Steps]>([
+      ["ssl: false", app({ pool: "ssl: false" }), { tls: DB }],
+      [
+        "ssl: false in a file of settings",
+        { ...injected, "config/db.json": '{ "ssl": false }' },
+        { tls: "config/db.json" },
+      ],
+      [
+        "sslmode=disable",
+        app({ url: 'process.env.DATABASE_URL + "?sslmode=disable"' }),
+        { tls: DB },
+      ],
       [
         "sslmode in a default URL",
         app({ url: 'process.env.DATABASE_URL ?? "postgres://localhost/app?sslmode=require"' }),
+        { tls: DB },
       ],
-      ["TLS that only drizzle-kit uses", { ...app({}), ...configWith(', ssl: "require"') }],
-      ["TLS for another service", { ...app({}), "src/kafka.ts": "new Kafka({ ssl: true });" }],
+      [
+        "TLS that only drizzle-kit uses",
+        { ...app({}), ...configWith(', ssl: "require"') },
+        { tls: CONFIG },
+      ],
+      [
+        "TLS for another service",
+        { ...app({}), "src/kafka.ts": "new Kafka({ ssl: true });" },
+        { tls: "src/kafka.ts" },
+      ],
       [
         "the words in text and in paths",
         {
@@ -148,6 +167,7 @@ export const connect = (given) => drizzle({ client: ${client(url, pool)}, ${orm}
           "vite.config.ts": 'import plugin from "@vitejs/plugin-basic-ssl"; use(plugin);',
           "src/page.tsx": 'export default <a href="/ssl">Free ssl for investor relations</a>;',
         },
+        { tls: "src/page.tsx, vite.config.ts", relations: "src/page.tsx" },
       ],
       [
         "columns with those names",
@@ -155,7 +175,24 @@ export const connect = (given) => drizzle({ client: ${client(url, pool)}, ${orm}
           ...app({ before: 'import * as schema from "./schema"; use(schema);' }),
           "src/db/schema.ts": SCHEMA.replace("id:", "ssl: boolean(), relations: jsonb(), id:"),
         },
+        {
+          tls: "src/db/schema.ts",
+          relations: version === "0.45.0" ? undefined : "src/db/schema.ts",
+        },
       ],
+    ])("also throws for a mere mention, as in %s", async (_, files, steps) => {
+      expect(await stepsOf({ ...orm, ...files })).toEqual(steps);
+    });
+
+    test.each<[string, Files]>([
+      ["sslmode in its variable", app({})],
+      ["injected options without TLS", injected],
+      ["comments", app({ before: "/* relations, ssl: true */", pool: "\n// ssl: true,\nmax: 5" })],
+      [
+        "parts of other words",
+        app({ before: "use(classList, losslessly, relationship, correlations);" }),
+      ],
+      ["tls without Bun's driver", { ...app({}), "src/redis.ts": "new Redis({ tls: {} });" }],
     ])("does not throw for %s", async (_, files) => {
       expect(await stepsOf({ ...orm, ...files })).toEqual({});
     });
@@ -179,47 +216,60 @@ export const connect = (given) => drizzle({ client: ${client(url, pool)}, ${orm}
       "src/db/b.ts": "export const b = defineRelationsPart({});",
     };
     const before = 'import { a } from "./a"; import { b } from "./b";';
+    const DEFINED = "src/db/a.ts, src/db/b.ts";
     const MERGED = `${before} export default { relations: { ...a, ...b } };`;
 
     test.each<[string, Files, string]>([
-      ["imported", app({ before: 'import { a as relations } from "./a";', orm: "relations" }), DB],
-      ["defined in place", app({ orm: "relations: defineRelations(schema)" }), DB],
-      ["merged in place", app({ before, orm: "relations: { ...a, ...b }" }), DB],
-      ["merged by a call", app({ before, orm: "relations: Object.assign({}, a, b)" }), DB],
+      [
+        "imported",
+        app({ before: 'import { a as relations } from "./a";', orm: "relations" }),
+        `${DB}, ${DEFINED}`,
+      ],
+      ["defined in place", app({ orm: "relations: defineRelations(schema)" }), `${DB}, ${DEFINED}`],
+      ["merged in place", app({ before, orm: "relations: { ...a, ...b }" }), `${DB}, ${DEFINED}`],
+      [
+        "merged by a call",
+        app({ before, orm: "relations: Object.assign({}, a, b)" }),
+        `${DB}, ${DEFINED}`,
+      ],
       [
         "merged in a constant",
         app({ before: `${before} const relations = { ...a, ...b };`, orm: "relations" }),
-        DB,
+        `${DB}, ${DEFINED}`,
       ],
       [
         "merged in shared options",
         app({ before: `${before} const o = { relations: { ...a, ...b } };`, orm: "...o" }),
-        DB,
+        `${DB}, ${DEFINED}`,
       ],
-      ["a parameter", app({ orm: "relations: given" }), DB],
+      ["a parameter", app({ orm: "relations: given" }), `${DB}, ${DEFINED}`],
       [
         "merged in imported options",
         { ...app({ before: 'import o from "./o";', orm: "...o" }), "src/db/o.ts": MERGED },
-        "src/db/o.ts",
+        `${DEFINED}, src/db/o.ts`,
       ],
       [
         "merged in injected options",
         { ...app({ orm: "...given" }), "src/db/o.ts": MERGED },
-        "src/db/o.ts",
+        `${DEFINED}, src/db/o.ts`,
       ],
-      ["merged for a framework that connects", { "src/db/o.ts": MERGED }, "src/db/o.ts"],
-      ["passed under another name", app({ orm: "[key]: 1, ...given" }), "src/db/a.ts, src/db/b.ts"],
+      [
+        "merged for a framework that connects",
+        { "src/db/o.ts": MERGED },
+        `${DEFINED}, src/db/o.ts`,
+      ],
+      ["passed under another name", app({ orm: "[key]: 1, ...given" }), DEFINED],
+      ["not used by the app", app({}), DEFINED],
     ])("throws for relations that are %s", async (_, files, named) => {
       expect(await stepsOf({ ...PARTS, ...files })).toEqual({ relations: named });
     });
 
-    test("does not throw for relations that the app does not use", async () => {
-      expect(await stepsOf({ ...PARTS, ...app({}) })).toEqual({});
-    });
-
     test("names both steps in one throw", async () => {
       const files = app({ before, pool: "ssl: true", orm: "relations: a" });
-      expect(await stepsOf({ ...PARTS, ...files })).toEqual({ tls: DB, relations: DB });
+      expect(await stepsOf({ ...PARTS, ...files })).toEqual({
+        tls: DB,
+        relations: `${DB}, ${DEFINED}`,
+      });
     });
 
     test("uses the app's own db, whatever its options", async () => {
@@ -255,17 +305,39 @@ export const postsRelations = relations(posts, () => ({}));`;
           [FILE]: RELATIONS,
           "src/db/schema.ts": `${SCHEMA}export * from "./relations";`,
         },
+        FILE,
       ],
       [
         "in another file of the config's schema",
+        { ...plain, [FILE]: RELATIONS, ...config('schema: ["src/db/schema.ts", "src/db/r*.ts"]') },
+      ],
+      [
+        "in the config's schema, and also merged by name",
         {
           ...merging,
           [FILE]: RELATIONS,
           ...config('schema: ["src/db/schema.ts", "src/db/r*.ts"]'),
         },
+        DB,
       ],
-      ["left unused by drizzle-kit pull", { ...plain, "drizzle/relations.ts": RELATIONS }],
-      ["merged from outside the config's schema", { ...merging, [FILE]: RELATIONS }, FILE],
+      [
+        "in the schema file, but exported only inside an object",
+        {
+          ...plain,
+          "src/db/schema.ts": `${SCHEMA}${RELATIONS.replace("export ", "")} export const all = { postsRelations };`,
+        },
+        "src/db/schema.ts",
+      ],
+      [
+        "left unused by drizzle-kit pull",
+        { ...plain, "drizzle/relations.ts": RELATIONS },
+        "drizzle/relations.ts",
+      ],
+      [
+        "merged from outside the config's schema",
+        { ...merging, [FILE]: RELATIONS },
+        `${DB}, ${FILE}`,
+      ],
       [
         "defined through an alias",
         {
@@ -275,7 +347,7 @@ export const postsRelations = relations(posts, () => ({}));`;
             "= r",
           ),
         },
-        FILE,
+        `${DB}, ${FILE}`,
       ],
       [
         "in a file that the schema imports, but does not export",
@@ -285,13 +357,16 @@ export const postsRelations = relations(posts, () => ({}));`;
           [FILE]: RELATIONS,
           "src/db/schema.ts": `${SCHEMA}import "./relations";`,
         },
-        FILE,
+        `${DB}, ${FILE}`,
       ],
       ["defined beside the db", app({ before: RELATIONS, orm: "schema: { postsRelations }" }), DB],
       ["injected", { ...app({ orm: "schema: given" }), [FILE]: RELATIONS }, FILE],
-    ])("for relations that are %s, names what schema lacks", async (_, files, named) => {
-      expect(await stepsOf(files)).toEqual({ relations: named });
-    });
+    ])(
+      "for relations that are %s, names any other mention than a schema file's export",
+      async (_, files, named) => {
+        expect(await stepsOf(files)).toEqual({ relations: named });
+      },
+    );
   });
 });
 
@@ -333,6 +408,14 @@ test.each([
   enterApp({ ...configWith(', ssl: "require"'), "package.json": manifest });
   await init();
   expect(read("src/queue/db.ts").includes("Replace a mode")).toBe(isReplaced);
+});
+
+test("names five files, starting with the one that connects, and counts the rest", async () => {
+  const others = ["a", "b", "c", "d", "e", "f"].map((name) => [`src/${name}.ts`, "use({ ssl });"]);
+  const files = { ...Object.fromEntries(others), [DB]: 'import pg from "pg"; pg.Pool({ ssl });' };
+  expect(await stepsOf(files)).toEqual({
+    tls: `${DB}, src/a.ts, src/b.ts, src/c.ts, src/d.ts and 2 more`,
+  });
 });
 
 test("keeps prepare: false from imported options", async () => {
