@@ -46,16 +46,12 @@ function deploy({ queue: { createQueue, defineJob, FailJob }, admin, testing }: 
   return { queue, admin: admin.createAdmin({ queue }), work };
 }
 
-/** Marks a deleted job only by a tombstone in `result`. */
-const older = deploy(await importRelease("0.4.0"));
 const previous = deploy(await importRelease(PREVIOUS_VERSION));
 const current = deploy(currentRelease);
 
 describe.for([
   [`${PREVIOUS_VERSION} reads a key that this release deleted`, current, previous],
   [`this release reads a key that ${PREVIOUS_VERSION} deleted`, previous, current],
-  ["this release reads a key that 0.5.0 deleted", deploy(await importRelease("0.5.0")), current],
-  ["this release reads a key that 0.4.0 deleted", older, current],
 ] as const)("%s", ([, deleter, reader]) => {
   test.for([
     ["done", "a 10", /no longer stored/],
@@ -79,26 +75,4 @@ describe.for([
     });
     expect(sent).toEqual(status === "done" ? [text] : []);
   });
-});
-
-test("a key whose row 0.4.0 has reused reports the new job's outcome and result", async () => {
-  const { id } = await previous.queue.enqueueNow(db, "invoice", "a");
-  await previous.work();
-  await previous.admin.deleteJob(db, id);
-  expect(await previous.admin.deleteJob(db, id, { freeKey: true })).toBe("deleted");
-
-  const corrected = await older.queue.enqueueNow(db, "invoice", "a 10");
-  await older.work();
-  await pool.query("delete from queue_jobs");
-  expect((await pool.query("select deleted_outcome from queue_processed_keys")).rows).toEqual([
-    { deleted_outcome: "failed" },
-  ]);
-
-  const duplicate = await current.queue.enqueueNow(db, "invoice", "a 10");
-  expect(duplicate).toMatchObject({ id: corrected.id, created: false, status: "done" });
-  const order = await current.queue.enqueueNow(db, "order", "a 10");
-  await current.work();
-  for (const job of [duplicate, order])
-    expect(await current.queue.waitForJob(db, job)).toMatchObject({ result: "a 10" });
-  expect(sent).toEqual(["a 10"]);
 });

@@ -41,7 +41,7 @@ async function runUntil(release: Release, type: "job.waits" | "job.failed" | "jo
   const worker = release.worker.createWorker({
     queue: queueFor(release),
     db: database.db,
-    pollIntervalMs: 20,
+    pollInterval: { milliseconds: 20 },
     instrumentation: spy.listener,
     handlers: {
       async pay({ payload, step }) {
@@ -75,16 +75,6 @@ async function runOnReleases(id: number, releases: readonly Release[]): Promise<
   }
   return (await adminFor(currentRelease).getJob(database.db, id))?.result;
 }
-
-test("a step whose caught error 0.2.0 did not store reruns once after the upgrade, and never again", async () => {
-  const paid = await runOnReleases(await add("falls back"), [
-    await importRelease("0.2.0"),
-    currentRelease,
-    currentRelease,
-    currentRelease,
-  ]);
-  expect([paid, log]).toEqual(["invoice", ["card", "invoice", "card"]]);
-});
 
 test.for([
   { writer: PREVIOUS_VERSION, releases: [previous, currentRelease, previous, currentRelease] },

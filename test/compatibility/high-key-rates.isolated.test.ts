@@ -3,13 +3,7 @@ import { z } from "zod";
 import { createGate, openFixture } from "../support/fixture.js";
 import { seedKeyStarts } from "../support/key-starts.js";
 import { waitUntil } from "../support/wait-until.js";
-import {
-  currentRelease,
-  importDrain,
-  importRelease,
-  PREVIOUS_VERSION,
-  type Release,
-} from "./releases.js";
+import { currentRelease, importRelease, PREVIOUS_VERSION, type Release } from "./releases.js";
 
 const previous = await importRelease(PREVIOUS_VERSION);
 
@@ -52,7 +46,7 @@ test(`an override of 10,000 starts per key is exact beside a ${PREVIOUS_VERSION}
   } finally {
     await Promise.all(workers.map((worker) => worker.stop()));
   }
-  const { createDrain } = await importDrain(PREVIOUS_VERSION);
+  const { createDrain } = previous.drain;
   await createDrain({ ...optionsOf(previous), maxDuration: { minutes: 1 } }).now();
   expect(callers).toHaveLength(60);
 });

@@ -3,7 +3,7 @@ import { createDrain } from "drizzle-queue/drain";
 import { expect, test, vi } from "vitest";
 import { z } from "zod";
 import { createReleasedTables, upgradeTables } from "./released-tables.js";
-import { importDrain, importRelease, PREVIOUS_VERSION } from "./releases.js";
+import { importRelease, PREVIOUS_VERSION } from "./releases.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
@@ -19,9 +19,8 @@ test(`a drain of ${PREVIOUS_VERSION} honours the retention that this release sto
   await createDrain({ ...options, queue, handlers: { invoice() {}, mail() {} } }).now();
   await pool.query("update queue_jobs set finished_at = now() - interval '100 days'");
 
-  const { queue: previous } = await importRelease(PREVIOUS_VERSION);
+  const { queue: previous, drain } = await importRelease(PREVIOUS_VERSION);
   const old = previous.createQueue({ jobs: { mail: previous.defineJob({ payload }) } });
-  const drain = await importDrain(PREVIOUS_VERSION);
   await drain.createDrain({ ...options, queue: old, handlers: { mail() {} } }).now();
   expect((await pool.query("select name from queue_jobs")).rows).toEqual([{ name: "invoice" }]);
 });

@@ -1,20 +1,9 @@
-import { readFileSync } from "node:fs";
-import { join } from "node:path";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { BACKDATE_SQL, PAST_YEARS_CRON } from "../features/schedules/user-schedules-fixture.js";
 import { createEventSpy } from "../support/events.js";
-import { releasedEnqueueSql } from "./database-0.2.0.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
-import {
-  currentRelease,
-  getReleaseFolder,
-  importRelease,
-  PREVIOUS_VERSION,
-  printReleasedSql,
-  VERSIONS,
-  type Version,
-} from "./releases.js";
+import { currentRelease, importRelease, PREVIOUS_VERSION, printReleasedSql } from "./releases.js";
 import {
   CREATE_BOOKINGS_SQL,
   createExternalState,
@@ -93,7 +82,7 @@ describe.each([
     world.isBroken = false;
     await admin.requeue(db, parent.id);
     await admin.requeue(db, holder.id);
-    await admin.requeue(db, failed.id, { anew: true });
+    await admin.requeue(db, failed.id, { fromStart: true });
     await until("job.done", [parent, failed, held]);
 
     expect(await count("queue_jobs where name = 'pack'")).toBe(1);
@@ -179,31 +168,17 @@ test("a scheduler of the previous release skips a paused schedule that was creat
   expect(rows).toEqual([{ payload: { key: "other", n: 0 } }]);
 });
 
-/** SQL that creates a role with the grants that a release prints, from 0.5.0 on. */
-const createPrintedRoleSql = (version: Version, grants: string, role: string): string =>
+/** SQL that creates a role with the grants that the previous release prints. */
+const createPrintedRoleSql = (grants: string, role: string): string =>
   `create role ${role} login password 'test';
-  ${printReleasedSql(version, "--grants", grants, "--to", role)}`;
+  ${printReleasedSql(PREVIOUS_VERSION, "--grants", grants, "--to", role)}`;
 
-/** SQL that creates the roles of a worker and a web app. Before 0.5.0, the manual listed them. */
-function createRolesSql(version: Version, prefix: string): string {
-  if (VERSIONS.indexOf(version) >= VERSIONS.indexOf("0.5.0"))
-    return (
-      createPrintedRoleSql(version, "worker", `${prefix}_worker`) +
-      createPrintedRoleSql(version, "app", `${prefix}_web`)
-    );
-  const page = readFileSync(join(getReleaseFolder(version), "docs/schema.md"), "utf8");
-  const grants = [...page.matchAll(/```sql\n(create role.*?)```/gs)].map(([, block]) => block);
-  return grants
-    .join("")
-    .replaceAll("app_", `${prefix}_`)
-    .replaceAll("login", "login password 'test'");
-}
-
-describe.for(VERSIONS.slice(1))("roles with the grants documented for %s", (version) => {
+describe(`a worker and an app with the grants that ${PREVIOUS_VERSION} prints`, () => {
   /** Creates the roles of the release under unique names, and connects as each. */
   async function connectRoles() {
     const { name, pool, url } = database;
-    await pool.query(createRolesSql(version, name));
+    await pool.query(createPrintedRoleSql("worker", `${name}_worker`));
+    await pool.query(createPrintedRoleSql("app", `${name}_web`));
     await pool.query(`grant insert on bookings to ${name}_worker`);
     const connect = (role: string) =>
       drizzle(Object.assign(new URL(url), { username: `${name}_${role}`, password: "test" }).href);
@@ -220,13 +195,13 @@ describe.for(VERSIONS.slice(1))("roles with the grants documented for %s", (vers
   }
 
   test("can still run jobs, and enqueue them from TypeScript or through that release's SQL function", async () => {
-    await database.pool.query(releasedEnqueueSql(version));
+    await database.pool.query(printReleasedSql(PREVIOUS_VERSION, "--enqueue"));
     await using roles = await connectRoles();
     const shop = createShop(currentRelease);
     await roles.web.$client.query(
       `select queue_enqueue('apply', '{"key": "a"}', idempotency_key => 'a', ordering_key => 'a')`,
     );
-    const limits = { default: { waiting: currentRelease.queue.atMost({ jobs: 1 }) } };
+    const limits = { default: { waiting: { jobs: 1 } } };
     const limited = currentRelease.queue.createQueue({
       jobs: { digest: shop.jobs.digest },
       limits,
@@ -267,7 +242,7 @@ describe.for(VERSIONS.slice(1))("roles with the grants documented for %s", (vers
   });
 });
 
-describe.for(VERSIONS.slice(4))("a role with the grants that %s prints", (version) => {
+describe(`a role with the grants that ${PREVIOUS_VERSION} prints`, () => {
   const shop = createShop(currentRelease);
   const admin = currentRelease.admin.createAdmin({ queue: shop });
   const payload = { key: "a" };
@@ -275,7 +250,7 @@ describe.for(VERSIONS.slice(4))("a role with the grants that %s prints", (versio
   async function connectAs(grants: string) {
     const { name, pool, url } = database;
     const username = `${name}_${grants}`;
-    await pool.query(createPrintedRoleSql(version, grants, username));
+    await pool.query(createPrintedRoleSql(grants, username));
     const db = drizzle(Object.assign(new URL(url), { username, password: "test" }).href);
     return {
       db,
@@ -351,7 +326,7 @@ describe.for(VERSIONS.slice(4))("a role with the grants that %s prints", (versio
     expect(await admin.deleteJob(role.db, id, { freeKey: true })).toBe("deleted");
   });
 
-  test("operator: updates a job, runs a schedule, and from 0.6.0 on removes it", async () => {
+  test("operator: updates a job, runs a schedule, and removes it", async () => {
     await using role = await connectAs("operator");
     const { id } = await shop.enqueueNow(role.db, "charge", payload);
     expect(await admin.updateJob(role.db, id, { payload: { ...payload, n: 2 } })).toBe("updated");
@@ -367,7 +342,6 @@ describe.for(VERSIONS.slice(4))("a role with the grants that %s prints", (versio
     expect(await admin.runSchedule(role.db, "tick", { schedules })).toMatchObject({
       outcome: "enqueued",
     });
-    const removal = await admin.removeSchedule(role.db, "tick").catch(String);
-    expect(removal).toMatch(version === "0.5.0" ? /permission denied|grant/i : /^removed$/);
+    expect(await admin.removeSchedule(role.db, "tick")).toBe("removed");
   });
 });

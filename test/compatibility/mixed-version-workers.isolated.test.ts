@@ -48,7 +48,7 @@ async function deploy(release: Release, pollIntervalMs = 50): Promise<Deployed> 
     queue: app,
     db: database.db,
     concurrency: 2,
-    pollIntervalMs,
+    pollInterval: { milliseconds: pollIntervalMs },
     instrumentation: spy.listener,
     handlers: {
       plain: work,
@@ -164,14 +164,16 @@ describe.each(directions)("with mixed versions ($title)", ({ act, on }) => {
   test("a worker recovers the job of a dead worker", async () => {
     const { db, pool } = database;
     const gone = await deploy(act);
-    const { id } = await gone.app.enqueueNow(db, "latest", { key: "a" }, { delayMs: 0 });
+    const { id } = await gone.app.enqueueNow(db, "latest", { key: "a" }, { delay: { seconds: 0 } });
     await gone.spy.next("job.started");
-    expect(await gone.worker.stop({ gracePeriodMs: 0 })).toMatchObject({ abandoned: [id] });
+    expect(await gone.worker.stop({ gracePeriod: { seconds: 0 } })).toMatchObject({
+      abandoned: [id],
+    });
     await pool.query("update queue_jobs set lease_until = now()");
     const { worker, spy } = await deploy(on);
     expect(await spy.next("lease.expired")).toMatchObject({ jobId: id, retried: true });
     expect(await spy.next("job.started")).toMatchObject({ jobId: id, attempt: 2 });
-    await worker.stop({ gracePeriodMs: 0 });
+    await worker.stop({ gracePeriod: { seconds: 0 } });
   });
 
   test("a worker of one release obeys pause, resume and cancel calls made by the other release", async () => {
@@ -184,7 +186,7 @@ describe.each(directions)("with mixed versions ($title)", ({ act, on }) => {
     await admin.resumeQueue(db, "paused");
     await spy.next("job.started");
     expect(await admin.cancel(db, id)).toBe("requested");
-    await worker.stop({ gracePeriodMs: 20_000 });
+    await worker.stop({ gracePeriod: { seconds: 20 } });
     expect(spy.all("job.cancelled")).toMatchObject([{ jobId: id }]);
   });
 });

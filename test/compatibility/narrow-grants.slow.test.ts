@@ -52,7 +52,7 @@ test("the enqueue-only role can enqueue, but cannot read payloads or modify jobs
   const queue = createQueue({ jobs });
   await db.transaction(async (tx) => {
     expect(await queue.enqueue(tx, "plain", { n: 1 })).toMatchObject({ created: true });
-    const delayed = await queue.enqueue(tx, "plain", { n: 1 }, { delayMs: 60_000 });
+    const delayed = await queue.enqueue(tx, "plain", { n: 1 }, { delay: { minutes: 1 } });
     expect(delayed).toMatchObject({ created: true, status: "queued" });
     const first = await queue.enqueue(tx, "keyed", { n: 1 });
     expect(await queue.enqueue(tx, "keyed", { n: 1 })).toMatchObject({ id: first.id });
@@ -135,14 +135,10 @@ test("extra grants let the enqueue-only role use keepKey and cancelsRunning", as
 test("extra grants let the enqueue-only role call waitForJob", async () => {
   const db = connectAs(WEB);
   const queue = createQueue({ jobs });
-  const job = await queue.enqueueNow(db, "keyed", { n: 77 }, { delayMs: 60_000 });
+  const job = await queue.enqueueNow(db, "keyed", { n: 77 }, { delay: { minutes: 1 } });
   await expect(queue.waitForJob(db, job)).rejects.toMatchObject({ cause: { code: "42501" } });
   await grantWeb("wait");
-  expect(await queue.waitForJob(db, job, { timeoutMs: 200 })).toBeUndefined();
-  // Roles set up for 0.2.0 cannot read `created_at`, and must keep working.
-  await database.pool.query(`revoke select (created_at) on queue_jobs from ${WEB}`);
-  expect(await createQueue({ jobs }).waitForJob(db, job, { timeoutMs: 200 })).toBeUndefined();
-  await database.pool.query(`grant select (created_at) on queue_jobs to ${WEB}`);
+  expect(await queue.waitForJob(db, job, { timeout: { milliseconds: 200 } })).toBeUndefined();
   await database.pool.query("delete from queue_jobs where id = $1", [job.id]);
   await expect(queue.waitForJob(db, job)).rejects.toMatchObject({ code: "JOB_DELETED" });
 });
@@ -220,7 +216,7 @@ test.each([{ done: "keep" }, { done: 0 }] as const)(
     for (const n of [1, 2, 3]) await db.transaction((tx) => queue.enqueue(tx, "ordered", { n }));
     for (let done = 0; done < 3; done += 1)
       await spy.next("job.done", ({ jobName }) => jobName === "ordered");
-    await worker.stop({ gracePeriodMs: 1_000 });
+    await worker.stop({ gracePeriod: { seconds: 1 } });
     expect(spy.all("statement.errored")).toEqual([]);
   },
 );

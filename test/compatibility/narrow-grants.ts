@@ -1,4 +1,4 @@
-/** Grants that the manual of 0.4.0 listed for each feature. Roles that have them must keep working. */
+/** The least that a role needs for each feature, as an app finds it by following the errors. */
 
 const ALL = "select, insert, update, delete";
 

@@ -1,6 +1,7 @@
 import { fileURLToPath } from "node:url";
 import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
+import type pg from "pg";
 import { createEmptyDatabase, type TestDatabase } from "../support/database.js";
 import { getMigrationsPath, type Version } from "./versions.js";
 
@@ -32,9 +33,7 @@ export const upgradeTables = ({ db }: ReleasedTables): Promise<void> =>
   migrate(db, { migrationsFolder: currentMigrations });
 
 /** Reads every row of every queue table. */
-export async function dumpTables({
-  pool,
-}: ReleasedTables): Promise<Record<string, readonly object[]>> {
+export async function readTables(pool: pg.Pool): Promise<Record<string, readonly object[]>> {
   const { rows } = await pool.query<{ name: string }>(
     "select tablename as name from pg_tables where tablename like 'queue\\_%'",
   );

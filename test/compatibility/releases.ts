@@ -5,19 +5,20 @@ import { fileURLToPath } from "node:url";
 import * as queue from "drizzle-queue";
 import * as admin from "drizzle-queue/admin";
 import * as dashboard from "drizzle-queue/dashboard";
-import type * as drain from "drizzle-queue/drain";
+import * as drain from "drizzle-queue/drain";
 import * as scheduler from "drizzle-queue/scheduler";
 import * as testing from "drizzle-queue/testing";
 import * as worker from "drizzle-queue/worker";
 import { z } from "zod";
-import { isAtLeast, PREVIOUS_VERSION, VERSIONS, type Version } from "./versions.js";
+import type { Version } from "./versions.js";
 
-export { PREVIOUS_VERSION, VERSIONS, type Version } from "./versions.js";
+export { PREVIOUS_VERSION, type Version } from "./versions.js";
 
 /** The entry points of a release that access the database. */
 export interface Release {
   readonly queue: typeof queue;
   readonly worker: typeof worker;
+  readonly drain: typeof drain;
   readonly admin: typeof admin;
   readonly scheduler: typeof scheduler;
   readonly dashboard: typeof dashboard;
@@ -25,33 +26,33 @@ export interface Release {
 }
 
 /** The code in `src/`. */
-export const currentRelease: Release = { queue, worker, admin, scheduler, dashboard, testing };
+export const currentRelease: Release = {
+  queue,
+  worker,
+  drain,
+  admin,
+  scheduler,
+  dashboard,
+  testing,
+};
 
-/**
- * The releases that populate the database for a test of the data that `first` added: that release
- * and the newest. `.ci/release` sets `ALL_RELEASES`, which adds those in between.
- */
-export const listWriters = (first: Version): readonly Version[] =>
-  process.env["ALL_RELEASES"]
-    ? VERSIONS.filter((version) => isAtLeast(version, first))
-    : [...new Set([first, PREVIOUS_VERSION])];
-
-/** The folder into which npm has installed a release. */
+/** The folder into which npm has installed the packed release. */
 export const getReleaseFolder = (version: Version): string =>
   fileURLToPath(new URL(`../../node_modules/drizzle-queue-${version}`, import.meta.url));
 
-/** Returns a release's output of `drizzle-queue sql`. */
+/** Returns the packed release's output of `drizzle-queue sql`. */
 export function printReleasedSql(version: Version, ...flags: readonly string[]): string {
   const program = join(getReleaseFolder(version), "dist/cli/main.js");
   return execFileSync(process.execPath, [program, "sql", ...flags], { encoding: "utf8" });
 }
 
-/** Imports a release, typed with the current types, which are backward compatible. */
+/** Imports the packed release. It gets the current types, so use only what both have. */
 export async function importRelease(version: Version): Promise<Release> {
   const importEntry = (path: string) => import(`drizzle-queue-${version}${path}`);
   return {
     queue: await importEntry(""),
     worker: await importEntry("/worker"),
+    drain: await importEntry("/drain"),
     admin: await importEntry("/admin"),
     scheduler: await importEntry("/scheduler"),
     dashboard: await importEntry("/dashboard"),
@@ -59,30 +60,26 @@ export async function importRelease(version: Version): Promise<Release> {
   };
 }
 
-/** Imports a release's drain, which `Release` omits because 0.1.0 has none. */
-export const importDrain = (version: Version): Promise<typeof drain> =>
-  import(`drizzle-queue-${version}/drain`);
-
+const TEN_MINUTES = { minutes: 10 };
 const payload = z.object({ key: z.string(), n: z.number().default(0) });
 const keyOf = ({ key }: z.output<typeof payload>): string => key;
 
-/** Creates an app that uses only 0.1.0 features, on any release. */
-export function createApp({
-  queue: { createQueue, defineJob, defineJobs, fixed, keepLatest },
-}: Release) {
+/** Creates an app without steps, on any release. */
+export function createApp({ queue: { createQueue, defineJob, defineJobs } }: Release) {
+  const basic = { payload, queue: "basic" } as const;
   const jobs = defineJobs({
-    plain: defineJob({ payload, backoff: fixed({ delayMs: 600_000 }) }),
-    keyed: defineJob({ payload, idempotencyKey: keyOf, result: z.object({ n: z.number() }) }),
-    ordered: defineJob({ payload, orderingKey: keyOf }),
+    plain: defineJob({ ...basic, backoff: TEN_MINUTES }),
+    keyed: defineJob({ ...basic, idempotencyKey: keyOf, result: z.object({ n: z.number() }) }),
+    ordered: defineJob({ ...basic, orderingKey: keyOf }),
     latest: defineJob({
-      payload,
+      ...basic,
       orderingKey: keyOf,
-      debounce: keepLatest({ delayMs: 600_000, maxDelayMs: 600_000 }),
+      debounce: { delay: TEN_MINUTES, maxDelay: TEN_MINUTES },
     }),
     limited: defineJob({ payload, queue: "limited" }),
-    paused: defineJob({ payload, queue: "paused", leaseMs: 1_000 }),
+    paused: defineJob({ payload, queue: "paused", lease: { seconds: 1 } }),
   });
-  const limits = { limited: { running: 1, starts: { count: 2, perMs: 600_000 } } };
+  const limits = { limited: { running: 1, starts: { count: 2, per: TEN_MINUTES } } };
   return createQueue({ jobs, limits });
 }
 

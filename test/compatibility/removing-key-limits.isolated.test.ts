@@ -28,7 +28,7 @@ const workerWithoutKeys = () =>
   createWorker({
     queue: withoutKeys,
     db: fixture.db,
-    pollIntervalMs: 20,
+    pollInterval: { milliseconds: 20 },
     instrumentation: fixture.spy.listener,
     handlers: { sync: () => undefined },
   });
@@ -61,7 +61,7 @@ test("the documented SQL lets a worker without per-key limits claim jobs that we
   await fixture.rows("delete from queue_limits");
   await using worker = workerWithoutKeys();
   await worker.start();
-  const later = await withKeys.enqueueNow(db, "sync", tenant, { delayMs: 3_600_000 });
+  const later = await withKeys.enqueueNow(db, "sync", tenant, { delay: { hours: 1 } });
   const due = await withKeys.enqueueNow(db, "sync", tenant);
   const admin = createAdmin({ queue: withKeys });
   const dueTimes = () =>

@@ -1,5 +1,5 @@
 import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
-import { atMost, createQueue, defineJob, defineJobs, keepLatest } from "drizzle-queue";
+import { type BacklogOptions, createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { checkJobs, createAdmin } from "drizzle-queue/admin";
 import { createDashboard } from "drizzle-queue/dashboard";
 import { createDrain } from "drizzle-queue/drain";
@@ -12,15 +12,16 @@ import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { createEventSpy } from "../support/events.js";
 import { dropRoles, uniqueRole } from "../support/roles.js";
-import { createTenantApp, createTenantWorker } from "./database-0.3.0.js";
 import { currentRelease } from "./releases.js";
 import { CREATE_BOOKINGS_SQL, createExternalState, createShop, startShop } from "./shop.js";
+import { createTenantApp, createTenantWorker } from "./tenant-app.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
-// The grants of docs/operations.md of 0.1.0 and docs/schema.md of 0.2.0.
+// Handwritten grants, which are narrower than those of the printed roles.
 const ALL = "select, insert, update, delete";
-const WORKER_GRANTS_0_1 = [
+/** Too few to run a worker. */
+const PARTIAL_WORKER_GRANTS = [
   `${ALL} on queue_jobs, queue_workers, queue_processed_keys`,
   "select on queue_controls",
   "select, insert, update on queue_limits",
@@ -28,10 +29,11 @@ const WORKER_GRANTS_0_1 = [
   "insert on bookings",
 ];
 const WORKER_GRANTS = [
-  ...WORKER_GRANTS_0_1,
+  ...PARTIAL_WORKER_GRANTS,
   `${ALL} on queue_steps, queue_messages, queue_activity, queue_journal`,
+  "delete on queue_limits",
+  "select, insert, delete on queue_output",
 ];
-/** Identical in 0.1.0 and 0.2.0, as are the debounce grants. */
 const WEB_GRANTS = [
   "insert on queue_jobs",
   "select (id, queue, name, status, available_at, idempotency_key, input_hash, ordering_key, finished_at, blockers) on queue_jobs",
@@ -47,7 +49,7 @@ const KEYED_DEBOUNCE_GRANTS = [...DEBOUNCE_GRANTS, "update (limit_key) on queue_
 const SEND_GRANTS = [...WEB_GRANTS, "insert, select (id) on queue_messages"];
 const WAIT_GRANTS = [
   ...WEB_GRANTS,
-  "select (started_at, lease_version, result, last_error, progress) on queue_jobs",
+  "select (started_at, lease_version, result, last_error, error_history, progress, created_at) on queue_jobs",
   "select (result) on queue_processed_keys",
 ];
 const USER_SCHEDULE_GRANTS = [...WEB_GRANTS, `${ALL} on queue_user_schedules`];
@@ -125,7 +127,7 @@ async function getDoctorGrants(db: NodePgDatabase): Promise<readonly string[]> {
 
 const enqueueAll: Operation = async (db) => {
   const names = ["digest", "charge", "sync", "post", "apply"] as const;
-  for (const options of [{}, { delayMs: 60_000 }, { runAt: FAR_FUTURE }]) {
+  for (const options of [{}, { delay: { minutes: 1 } }, { runAt: FAR_FUTURE }]) {
     const key = crypto.randomUUID();
     for (const name of [...names, ...names])
       await shop.enqueueNow(db, name as "digest", { key }, options);
@@ -144,7 +146,7 @@ const debounce =
     const latest = defineJob({
       payload: z.number(),
       orderingKey: () => "one",
-      debounce: keepLatest({ delayMs: 60_000, maxDelayMs: 120_000 }),
+      debounce: { delay: { minutes: 1 }, maxDelay: { minutes: 2 } },
       ...(limitKey && { limitKey }),
     });
     const limits = limitKey ? { default: { perKey: { running: 1 } } } : {};
@@ -166,7 +168,7 @@ const send: Operation = (db) => db.transaction((tx) => shop.send(tx, "approved",
 
 const wait: Operation = async (db) => {
   const job = await shop.enqueueNow(owner, "charge", { key: crypto.randomUUID() });
-  expect(await shop.waitForJob(db, job, { timeoutMs: 100 })).toBeUndefined();
+  expect(await shop.waitForJob(db, job, { timeout: { milliseconds: 100 } })).toBeUndefined();
   await admin.cancel(owner, job.id);
   expect(await shop.waitForJob(db, job)).toMatchObject({ status: "cancelled" });
 };
@@ -209,7 +211,7 @@ const drain: Operation = async (db) => {
   await shop.enqueueNow(owner, "digest", { key: "a" });
   const handlers = { digest: () => undefined };
   const options = { queue: shop, db, only: ["digest"] as const, handlers, instrumentation: [] };
-  const { done } = await createDrain({ ...options, maxDurationMs: 20_000 }).now();
+  const { done } = await createDrain({ ...options, maxDuration: { seconds: 20 } }).now();
   expect(done).toBeGreaterThan(0);
 };
 
@@ -237,19 +239,19 @@ const operate: Operation = async (db) => {
   for (const id of ids) expect(await admin.explainJob(db, id)).toBeDefined();
   expect(await getDoctorGrants(db)).toEqual([]);
   expect(await checkJobs({ queue: shop, db })).toMatchObject({ userSchedules: null });
-  await admin.listFullKeys(db);
+  await admin.listSaturatedKeys(db);
   for (const id of ids) await admin.reschedule(db, id, { delay: { days: 1 } });
   await admin.runNowMany(db, ids);
   await admin.cancelMany(db, ids);
   await admin.requeueMany(db, [...ids, 1_000_000]);
   await admin.cancelMany(db, ids);
-  await admin.requeueMany(db, ids, { anew: true });
+  await admin.requeueMany(db, ids, { fromStart: true });
   await admin.skipMany(db, ids);
   await admin.pauseQueue(db, "default");
   expect(await admin.resumeQueue(db, "default")).toBe(true);
 };
 
-describe("a role with the grants documented for 0.1.0 or 0.2.0", () => {
+describe("a role with the narrow grants of one task", () => {
   test.for<[string, readonly string[], Operation]>([
     ["enqueues every kind of job", WEB_GRANTS, enqueueAll],
     [
@@ -263,8 +265,8 @@ describe("a role with the grants documented for 0.1.0 or 0.2.0", () => {
     ["stores user schedules", USER_SCHEDULE_GRANTS, storeSchedule],
     ["runs schedules", SCHEDULER_GRANTS, runSchedules],
     ["reads the journal", JOURNAL_GRANTS, (db) => admin.listJournal(db)],
-    ["runs a worker with 0.2.0 grants", WORKER_GRANTS, work],
-    ["runs a drain with 0.2.0 grants", WORKER_GRANTS, drain],
+    ["runs a worker", WORKER_GRANTS, work],
+    ["runs a drain", WORKER_GRANTS, drain],
     ["operates the queue", OPERATOR_GRANTS, operate],
   ])("gets no permission error when it %s", async ([, grants, operation]) => {
     await expect(operation((await createRole(grants)).db).then(() => "works")).resolves.toBe(
@@ -273,8 +275,12 @@ describe("a role with the grants documented for 0.1.0 or 0.2.0", () => {
   });
 
   describe.for<[string, readonly string[], Operation]>([
-    ["runs a worker with 0.1.0 grants", [...WORKER_GRANTS_0_1, `${ALL} on queue_journal`], work],
-    ["runs a drain with 0.1.0 grants", WORKER_GRANTS_0_1, drain],
+    [
+      "runs a worker with too few grants",
+      [...PARTIAL_WORKER_GRANTS, `${ALL} on queue_journal`],
+      work,
+    ],
+    ["runs a drain with too few grants", PARTIAL_WORKER_GRANTS, drain],
     ["debounces jobs with limit keys", KEYED_DEBOUNCE_GRANTS, debounce(() => "tenant")],
   ])("%s", ([, grants, operation]) => {
     test("succeeds after the GRANT that the error suggests", async () => {
@@ -292,15 +298,10 @@ describe("a role with the grants documented for 0.1.0 or 0.2.0", () => {
   });
 });
 
-describe("a role with the grants documented for 0.3.0", () => {
+describe("a role with narrow grants for tenants, keys and output", () => {
   const app = createTenantApp(currentRelease);
   const appAdmin = createAdmin({ queue: app });
   const context = { org: "acme" };
-  const worker = [
-    ...WORKER_GRANTS,
-    "delete on queue_limits",
-    "select, insert, delete on queue_output",
-  ];
   const debounces = [
     ...DEBOUNCE_GRANTS,
     "update (fair_key, line_checked_at, unshifted_at) on queue_jobs",
@@ -310,14 +311,10 @@ describe("a role with the grants documented for 0.3.0", () => {
     "select (keep_key_ms), update (idempotency_key, freed_key) on queue_jobs",
     "select (id, processed_at), update (idempotency_key, expires_at) on queue_processed_keys",
   ];
-  const waits = [...WAIT_GRANTS, "select (error_history, created_at) on queue_jobs"];
 
   test.for<[string, readonly string[], Operation]>([
-    ["runs a worker", worker, work],
-    ["runs a drain", worker, drain],
     ["debounces jobs with limit keys", debounces, debounce(() => "tenant")],
     ["debounces in a batch with a far-future job", debounces, debounceBesideFarJob],
-    ["waits for jobs", waits, wait],
   ])("gets no permission error when it %s", async ([, grants, operation]) => {
     await expect(operation((await createRole(grants)).db).then(() => "works")).resolves.toBe(
       "works",
@@ -326,7 +323,7 @@ describe("a role with the grants documented for 0.3.0", () => {
 
   test.for([
     ["unique", keepsKeys],
-    ["latest", [...DEBOUNCE_GRANTS, "update (start_by, context, tags, tag_hashes) on queue_jobs"]],
+    ["newest", [...DEBOUNCE_GRANTS, "update (start_by, context, tags, tag_hashes) on queue_jobs"]],
   ] as const)(
     "can enqueue a duplicate of a tenant's job, and gets the existing id (job: %s)",
     async ([name, grants]) => {
@@ -367,19 +364,19 @@ describe("a role with the grants documented for 0.3.0", () => {
     const job = await web.enqueueNow(owner, "flow", "retries");
     await appAdmin.cancel(owner, job.id);
     await expect(
-      expectSuggestedGrantWorks((db) => web.waitForJob(db, job), await createRole(waits)),
+      expectSuggestedGrantWorks((db) => web.waitForJob(db, job), await createRole(WAIT_GRANTS)),
     ).resolves.toBeUndefined();
   });
 
   test("can write and stream a job's output", async () => {
     const { db } = await createRole([
-      ...waits,
+      ...WAIT_GRANTS,
       "select (context, tags) on queue_jobs",
       "select on queue_output",
     ]);
     const web = createTenantApp(currentRelease, () => context);
     const job = await web.enqueueNow(db, "flow", "retries");
-    await using running = createTenantWorker(currentRelease, (await createRole(worker)).db, {
+    await using running = createTenantWorker(currentRelease, (await createRole(WORKER_GRANTS)).db, {
       isBroken: false,
       calls: [],
     });
@@ -404,7 +401,7 @@ describe("a role with the grants documented for 0.3.0", () => {
     expect(await appAdmin.setLimit(limiter.db, target, { running: 1 })).toBe(true);
     expect(await appAdmin.setLimit(limiter.db, target, null)).toBe(true);
     expect(
-      await appAdmin.endHold(
+      await appAdmin.clearThrottle(
         (await createRole([...WEB_GRANTS, "select, delete on queue_limits"])).db,
         target,
       ),
@@ -412,7 +409,7 @@ describe("a role with the grants documented for 0.3.0", () => {
   });
 });
 
-describe("a role with the grants documented for 0.4.0", () => {
+describe("a role with narrow grants, and deleted jobs", () => {
   const app = createTenantApp(currentRelease);
   const appAdmin = createAdmin({ queue: app });
   const context = { org: "acme" };
@@ -430,10 +427,10 @@ describe("a role with the grants documented for 0.4.0", () => {
 
   test.for([
     ["no further column", [], "done"],
-    ["one of the two new columns", ["select (deleted_outcome) on queue_processed_keys"], "done"],
+    ["one of the two columns", ["select (deleted_outcome) on queue_processed_keys"], "done"],
     ["results", ["select (result) on queue_processed_keys"], "cancelled"],
     [
-      "the new columns",
+      "both columns",
       ["select (deleted_outcome, deleted_job_id) on queue_processed_keys"],
       "cancelled",
     ],
@@ -473,8 +470,8 @@ describe("a role with the grants documented for 0.4.0", () => {
 });
 
 describe("the GRANT suggested by a permission error", () => {
-  const limitedBy = (limit: Parameters<typeof atMost>[0]): Operation => {
-    const limits = { default: { waiting: atMost(limit) } };
+  const limitedBy = (limit: BacklogOptions): Operation => {
+    const limits = { default: { waiting: limit } };
     return (db) =>
       createQueue({ jobs: { digest: shop.jobs.digest }, limits }).enqueueNow(db, "digest", {
         key: "a",
@@ -514,7 +511,7 @@ describe("the GRANT suggested by a permission error", () => {
 });
 
 test("doctor prints the grants that its role lacks, both to run doctor and to run a worker", async () => {
-  const role = await createRole(WORKER_GRANTS_0_1);
+  const role = await createRole(PARTIAL_WORKER_GRANTS);
   const remedies = await getDoctorGrants(role.db);
   expect(remedies).toHaveLength(2);
   for (const remedy of remedies) await runGrants(remedy, role);

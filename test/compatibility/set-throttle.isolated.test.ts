@@ -4,9 +4,15 @@ import { z } from "zod";
 import { browse } from "../dashboard/fixture.js";
 import { openFixture } from "../support/fixture.js";
 import { waitUntil } from "../support/wait-until.js";
-import { currentRelease, importRelease, printReleasedSql, type Release } from "./releases.js";
+import {
+  currentRelease,
+  importRelease,
+  PREVIOUS_VERSION,
+  printReleasedSql,
+  type Release,
+} from "./releases.js";
 
-const previous = await importRelease("0.12.0");
+const previous = await importRelease(PREVIOUS_VERSION);
 
 const define = ({ queue: { createQueue, defineJob } }: Release) =>
   createQueue({
@@ -18,7 +24,7 @@ const admin = currentRelease.admin.createAdmin({ queue });
 const acme = { queue: "default", limitKey: "acme" };
 
 test.each([acme, { queue: "default" }])(
-  "a worker of 0.12.0 and a current one start no job until the throttle of %j ends",
+  `a worker of ${PREVIOUS_VERSION} and a current one start no job until the throttle of %j ends`,
   async (target) => {
     const fixture = await openFixture();
     onTestFinished(() => fixture.close());
@@ -49,7 +55,7 @@ test.each([acme, { queue: "default" }])(
   },
 );
 
-test("the operator role of 0.12.0 is told the one grant that setThrottle needs", async () => {
+test("an operator role that may not insert limits is told the one grant that it lacks", async () => {
   const fixture = await openFixture();
   const role = `operator_${crypto.randomUUID().slice(0, 8)}`;
   await fixture.rows(`create role ${role}`);
@@ -59,7 +65,8 @@ test("the operator role of 0.12.0 is told the one grant that setThrottle needs",
     await fixture.rows(`drop owned by ${role}; drop role ${role}`);
     await fixture.close();
   });
-  await fixture.rows(printReleasedSql("0.12.0", "--grants", "operator", "--to", role));
+  await fixture.rows(printReleasedSql(PREVIOUS_VERSION, "--grants", "operator", "--to", role));
+  await fixture.rows(`revoke insert on queue_limits from ${role}`);
   await client.query(`set role ${role}`);
   const db = drizzle(client);
   const hold = () => admin.setThrottle(db, acme, { duration: { hours: 1 } });

@@ -5,7 +5,7 @@ import { z } from "zod";
 import { createEventSpy } from "../support/events.js";
 import type { Release } from "./releases.js";
 
-const DAY_MS = 86_400_000;
+const DAY = { days: 1 };
 
 /** The application table that the shop's durable functions write to in `step.commit`. */
 export const CREATE_BOOKINGS_SQL = "create table bookings (booking text not null)";
@@ -28,11 +28,11 @@ const order = z.enum([
 ]);
 export type Order = z.output<typeof order>;
 
-/** Creates an app that uses the features added in 0.2.0, on that release or a later one. */
+/** Creates an app with durable functions, messages and every kind of key. */
 export function createShop({ queue: api }: Release) {
-  const { createQueue, defineJob, defineJobs, failedJob, fixed, keepLatest } = api;
+  const { createQueue, defineJob, defineJobs, failedJob } = api;
   const jobs = defineJobs({
-    order: defineJob({ payload: order, result: z.unknown(), backoff: fixed({ delayMs: DAY_MS }) }),
+    order: defineJob({ payload: order, result: z.unknown(), backoff: DAY }),
     pack: defineJob({ payload: z.enum(["quick", "slow", "broken"]), result: z.string() }),
     charge: defineJob({ payload: keyedPayload, idempotencyKey: keyOf, result: z.number() }),
     sync: defineJob({ payload: keyedPayload, queue: "fair", limitKey: keyOf }),
@@ -47,7 +47,7 @@ export function createShop({ queue: api }: Release) {
     index: defineJob({
       payload: keyedPayload,
       orderingKey: keyOf,
-      debounce: keepLatest({ delayMs: DAY_MS, maxDelayMs: DAY_MS }),
+      debounce: { delay: DAY, maxDelay: DAY },
     }),
     digest: defineJob({ payload: keyedPayload }),
   });
@@ -71,12 +71,14 @@ export const createExternalState = (): ExternalState => ({
   log: [],
 });
 
+type ShopJob = keyof ReturnType<typeof createShop>["jobs"];
+
 /** Starts a worker of the shop on a release. */
 export async function startShop(
   release: Release,
   db: NodePgDatabase,
   world: ExternalState,
-  settings: WorkerSettings = {},
+  settings: WorkerSettings & { readonly only?: readonly ShopJob[] } = {},
 ) {
   const { FailJob, SnoozeJob } = release.queue;
   const spy = createEventSpy();
@@ -93,7 +95,7 @@ export async function startShop(
   const worker = release.worker.createWorker({
     queue: createShop(release),
     db,
-    pollIntervalMs: 20,
+    pollInterval: { milliseconds: 20 },
     instrumentation: spy.listener,
     ...settings,
     handlers: {
@@ -106,7 +108,7 @@ export async function startShop(
         if (does("sleeps") || payload === "has its message") await step.sleep("nap", { days: 1 });
         if (does("waits") || payload === "has its message")
           results.push(await step.waitFor("approved", payload, { days: 7 }));
-        if (does("has a child")) results.push(await step.job("pack", "quick", { delayMs: DAY_MS }));
+        if (does("has a child")) results.push(await step.job("pack", "quick", { delay: DAY }));
         if (payload === "has a failed child") results.push(await step.job("pack", "broken"));
         if (payload === "fans out")
           for (const end of await step.jobs("pack", ["quick", "slow"]))
@@ -122,7 +124,7 @@ export async function startShop(
         return results;
       },
       pack({ payload }) {
-        if (world.isBroken && payload === "slow") throw new SnoozeJob({ delayMs: DAY_MS });
+        if (world.isBroken && payload === "slow") throw new SnoozeJob({ delay: DAY });
         if (world.isBroken && payload === "broken") throw new FailJob("It is broken.");
         return `packed ${payload}`;
       },

@@ -8,33 +8,15 @@ import { PgTable } from "drizzle-orm/pg-core";
 import * as schema from "drizzle-queue/schema";
 import { afterAll, beforeAll, expect, test, vi } from "vitest";
 import { createDatabase, type TestDatabase } from "../support/database.js";
-import { createDatabase010 } from "./database-0.1.0.js";
-import { createDatabase020 } from "./database-0.2.0.js";
-import { createDatabase030 } from "./database-0.3.0.js";
-import { createDatabase040 } from "./database-0.4.0.js";
-import { createDatabase050 } from "./database-0.5.0.js";
-import { createDatabase060 } from "./database-0.6.0.js";
 import { createReleasedTables, getMigrationsFolder, upgradeTables } from "./released-tables.js";
-import { getReleaseFolder, PREVIOUS_VERSION, VERSIONS, type Version } from "./releases.js";
+import { getReleaseFolder, PREVIOUS_VERSION, type Version } from "./releases.js";
+import { readDump } from "./stored-data/dump.js";
+import { loadDump } from "./stored-data/load-dump.js";
+import { FORMAT_VERSIONS } from "./versions.js";
 
 vi.setConfig({ testTimeout: 120_000 });
 
 const tables = Object.fromEntries(Object.entries(schema).filter(([, part]) => is(part, PgTable)));
-
-const DATABASE_FACTORIES = {
-  "0.1.0": createDatabase010,
-  "0.2.0": createDatabase020,
-  "0.3.0": createDatabase030,
-  "0.4.0": createDatabase040,
-  "0.5.0": createDatabase050,
-  "0.6.0": createDatabase060,
-  "0.7.0": () => createDatabase060("0.7.0"),
-  "0.8.0": () => createDatabase060("0.8.0"),
-  "0.9.0": () => createDatabase060("0.9.0"),
-  "0.10.0": () => createDatabase060("0.10.0"),
-  "0.11.0": () => createDatabase060("0.11.0"),
-  "0.12.0": () => createDatabase060("0.12.0"),
-};
 
 let fresh: TestDatabase;
 beforeAll(async () => {
@@ -86,8 +68,8 @@ test.for(["0.4.0", "0.5.0"] as const)(
   },
 );
 
-test.for(VERSIONS.slice(5))("the tables of %s need no migration", async (version) => {
-  expect(await generateUpgrade(version)).toEqual([]);
+test(`the tables of ${PREVIOUS_VERSION} need no migration`, async () => {
+  expect(await generateUpgrade(PREVIOUS_VERSION)).toEqual([]);
 });
 
 test(`the doctor of ${PREVIOUS_VERSION} finds nothing missing in the migrated tables`, async () => {
@@ -103,17 +85,18 @@ test(`the doctor of ${PREVIOUS_VERSION} finds nothing missing in the migrated ta
   expect(findings).not.toContainEqual(expect.objectContaining({ check: "tables" }));
 });
 
-test.for(VERSIONS)(
+test.for(FORMAT_VERSIONS)(
   "the migration that drizzle-kit generates upgrades the tables of %s to the current schema",
   async (version) => {
-    await using upgraded = await DATABASE_FACTORIES[version]();
+    await using upgraded = await createReleasedTables(version);
     const { db, pool } = upgraded;
+    await loadDump(pool, readDump(version));
     // A changed filenode would reveal a table rewrite, which locks the table throughout.
     const jobs = "select count(*), pg_relation_filenode('queue_jobs') from queue_jobs";
     const { rows: before } = await pool.query(jobs);
     for (const statement of await generateUpgrade(version)) await pool.query(statement);
     // Exclude the application table from the comparison.
-    await pool.query("drop table if exists bookings");
+    await pool.query("drop table bookings");
 
     const definitions = await readDefinitions(upgraded);
     expect(definitions.length).toBeGreaterThan(60);

@@ -38,7 +38,7 @@ describe.for(["0.1.0", "0.2.0", "0.4.0", "0.5.0"] as const)(
 
     test.for<[string, () => Promise<unknown>]>([
       ["a worker", () => createWorker(options()).start()],
-      ["a drain", () => createDrain({ ...options(), maxDurationMs: 20_000 }).now()],
+      ["a drain", () => createDrain({ ...options(), maxDuration: { seconds: 20 } }).now()],
       ["drainJobs", () => drainJobs(options())],
       ["a scheduler", () => createScheduler({ queue, db: database.db, schedules }).start()],
     ])("%s throws an error that names the migration commands", async ([, call]) => {
@@ -101,7 +101,7 @@ describe.for(["0.1.0", "0.2.0", "0.4.0", "0.5.0"] as const)(
       await using own = await createReleasedTables(version);
       await own.db.transaction((tx) => queue.enqueue(tx, "digest", payload));
       await upgradeTables(own);
-      const drain = createDrain({ ...options(), db: own.db, maxDurationMs: 20_000 });
+      const drain = createDrain({ ...options(), db: own.db, maxDuration: { seconds: 20 } });
       expect(await drain.now()).toMatchObject({ done: 1 });
     });
   },

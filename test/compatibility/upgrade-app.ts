@@ -1,7 +1,7 @@
 import type * as entry from "drizzle-queue";
 import { z } from "zod";
 
-/** An app for `upgrade.test.ts`, which uses nothing newer than 0.2.0. */
+/** An app for `upgrade.test.ts`, on any release. */
 export function createUpgradeApp({ createQueue, defineJob }: typeof entry) {
   const options = { payload: z.string(), result: z.string() };
   return createQueue({

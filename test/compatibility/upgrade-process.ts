@@ -1,4 +1,4 @@
-/** Uses the release in RELEASE to leave a done, a suspended and a queued job, and exits. */
+/** Uses the previous release to leave a done, a suspended and a queued job, and exits. */
 import process from "node:process";
 import { drizzle } from "drizzle-orm/node-postgres";
 import type * as entry from "drizzle-queue";
@@ -6,8 +6,9 @@ import type * as workerEntry from "drizzle-queue/worker";
 import pg from "pg";
 import { createEventSpy } from "../support/events.js";
 import { createUpgradeApp } from "./upgrade-app.js";
+import { PREVIOUS_VERSION } from "./versions.js";
 
-const name = `drizzle-queue-${process.env["RELEASE"]}`;
+const name = `drizzle-queue-${PREVIOUS_VERSION}`;
 const release: typeof entry = await import(name);
 const { createWorker }: typeof workerEntry = await import(`${name}/worker`);
 

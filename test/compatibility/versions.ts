@@ -1,6 +1,6 @@
 // This file imports nothing, so that tools can use it without loading the library.
 
-/** The releases whose packages are frozen in `fixtures/`, the oldest first. */
+/** Every release, the oldest first. Each has a dump in `fixtures/`. */
 export const VERSIONS = [
   "0.1.0",
   "0.2.0",
@@ -17,7 +17,7 @@ export const VERSIONS = [
   "0.13.0",
 ] as const;
 export type Version = (typeof VERSIONS)[number];
-/** The only release whose processes may run beside those of the source. */
+/** The only release that is packed, and whose processes may run beside those of the source. */
 export const PREVIOUS_VERSION = VERSIONS.at(-1) as Version;
 
 /** The first release of each table format. Only their fixtures have a migration. */

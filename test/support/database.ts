@@ -66,7 +66,7 @@ async function createFromTemplate(serverUrl: string, template: string): Promise<
     name,
     pool,
     async drop() {
-      await pool.end();
+      if (!pool.ending) await pool.end();
       await withServerClient(serverUrl, async (client) => {
         const leaked = await findLeakedSessions(client, name);
         await client.query(`drop database if exists ${name} with (force)`);

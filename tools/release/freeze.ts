@@ -1,27 +1,25 @@
 /**
- * Freezes the checked-out commit as the compatibility fixture of the version in package.json, and
- * prints what remains to be written by hand.
+ * Makes the checked-out commit the packed release, in place of the previous one, and has it write
+ * its dump. Then prints what remains to be done by hand.
  *
  *     npm run release:freeze
  */
 import { execFileSync } from "node:child_process";
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import process from "node:process";
 import manifest from "../../package.json" with { type: "json" };
-import { COMMANDS, COMMON_OPTIONS } from "../../src/cli/command-list.js";
-import { listOptions } from "../../test/compatibility/command-options.js";
 import {
   getMigrationsPath,
   PREVIOUS_VERSION,
   VERSIONS,
 } from "../../test/compatibility/versions.js";
-import { compareAddedTypes } from "./type-comparisons.js";
 
 const { version } = manifest;
 const FIXTURES = "test/compatibility/fixtures";
 const VERSIONS_FILE = "test/compatibility/versions.ts";
 const folder = `${FIXTURES}/${version}`;
-const packageName = `drizzle-queue-${version}`;
+const toName = (release: string): string => `drizzle-queue-${release}`;
+const toTarball = (release: string): string => `${FIXTURES}/${toName(release)}.tgz`;
 
 const read = (path: string): string => readFileSync(path, "utf8");
 const writeJson = (path: string, value: unknown): void =>
@@ -46,12 +44,15 @@ const readLastTimestamp = (migrations: string): number =>
   JSON.parse(read(`${migrations}/meta/_journal.json`)).entries.at(-1).when;
 
 /** Packs the release, and installs it under its own name without running its build script. */
-function freezePackage(): void {
-  const spec = `file:${FIXTURES}/${packageName}.tgz`;
+function replacePackage(): void {
+  const spec = `file:${toTarball(version)}`;
   run("npm", "pack", "--loglevel=warn", "--pack-destination", FIXTURES);
+  run("npm", "pkg", "delete", `devDependencies[${toName(PREVIOUS_VERSION)}]`);
+  run("npm", "pkg", "delete", `allowScripts[file:${toTarball(PREVIOUS_VERSION)}]`);
   run("npm", "pkg", "set", "--json", `allowScripts[${spec}]=false`);
   const flags = ["--save-dev", "--ignore-scripts", "--omit-lockfile-registry-resolved"];
-  run("npm", "install", ...flags, `${packageName}@${spec}`);
+  run("npm", "install", ...flags, `${toName(version)}@${spec}`);
+  rmSync(toTarball(PREVIOUS_VERSION));
 }
 
 /**
@@ -71,41 +72,29 @@ function freezeTables(): void {
   appendVersion("FORMAT_VERSIONS");
 }
 
-function describeRemainingWork(previous: string, omittedTypes: readonly string[]): string {
-  return `
-Froze ${version}. What remains is in test/compatibility, unless a path is given.
-Follow the files of ${previous}, and cover only what ${version} added.
+const REMAINING_WORK = `
+Froze ${version}, which tests and tools now get as PREVIOUS_VERSION. What remains:
 
-1. Write programs/${version}/, which uses every new function, option and event.
-2. Write database-${version}.ts, which stores every new kind of row, and a test that reads them.
-3. In fixtures/${version}/fits.ts, compare generic types with realistic arguments.
-   These have no default arguments and are still missing: ${omittedTypes.join(", ") || "none"}.
-4. Add ${version} to each table of versions that \`npm run typecheck\` reports.
-5. Tests and tools now run beside ${version}, through PREVIOUS_VERSION. Remove what only processes
-   of ${previous} needed, such as exceptions in tools/crash/checker. This lists those that name it:
-   git grep -nF ${previous} -- src tools ':!*.json' ':!*.md'
-6. Update the upgrade pages, and the others that name the previous release:
-   git grep -nF ${previous} -- docs
-7. Run these, and commit:
+1. Rename test/compatibility/programs/${PREVIOUS_VERSION}/ to ${version}/. Change the version in its
+   files, and empty its list of intended breaks.
+2. Remove what only processes of ${PREVIOUS_VERSION} needed. This lists the code that names it:
+   git grep -nF ${PREVIOUS_VERSION} -- src test tools ':!*.json' ':!*.md' ':!${FIXTURES}'
+3. Update the upgrade pages, and the others that name the previous release:
+   git grep -nF ${PREVIOUS_VERSION} -- docs
+4. Run these, and commit:
    npx vitest run test/compatibility/
-   FROZEN_RELEASE=${version} npx vitest run test/compatibility/programs/${version}/
+   FROZEN_RELEASE=${version} npx vitest run test/compatibility/programs/
 `;
-}
 
 if (VERSIONS.some((frozen) => frozen === version))
   refuse(`${version} is already frozen. Check out the release that you want to freeze.`);
 if (execFileSync("git", ["status", "--porcelain"]).length > 0)
   refuse("There are uncommitted changes, and the fixture must equal the release.");
 
-freezePackage();
-mkdirSync(folder, { recursive: true });
+replacePackage();
 freezeTables();
-writeJson(`${folder}/commands.json`, await listOptions(COMMANDS, COMMON_OPTIONS));
-const types = compareAddedTypes(
-  `node_modules/${packageName}`,
-  `node_modules/drizzle-queue-${PREVIOUS_VERSION}`,
-);
-writeFileSync(`${folder}/fits.ts`, types.source);
 appendVersion("VERSIONS");
+// In a process of its own, which reads the new list of versions.
+run("npx", "tsx", "tools/release/write-dump.ts");
 run("npx", "biome", "check", "--write", "package.json", VERSIONS_FILE, folder);
-process.stdout.write(describeRemainingWork(PREVIOUS_VERSION, types.omitted));
+process.stdout.write(REMAINING_WORK);
