@@ -142,6 +142,8 @@ test("a step without options gets its second argument, and no function that expe
   // @ts-expect-error it would get `{ attempt, signal }` as `options`
   void step.commit("", withOptions);
   void step("", (key) => withDefault(key));
+  void step.commit("", (tx) => withOptions(tx));
+  void (<F extends (tx: unknown) => Promise<number>>(run: F) => step.commit("", run));
 });
 
 test("a step with options passes attempt details to its function", () => {
