@@ -53,6 +53,8 @@ const NEVER_COPIED = /\.([cm]?tsx?|[cm]?[jt]s\.map)$/;
 const UNUSED_BY_WORKER =
   /^(esbuild|acorn|@vercel\/nft|pg|postgres|drizzle-orm\/(node-postgres|postgres-js))$|^\.\/commands\/(?!worker)/;
 
+const isDotenv = (path: string): boolean => /[\\/]node_modules[\\/]dotenv[\\/]/.test(path);
+
 export async function traceFiles(
   nft: typeof Nft,
   { sources, entries, main, out }: TraceRequest,
@@ -107,6 +109,8 @@ export async function traceFiles(
     const path = join(root, name);
     const parents = [...names].map((parent) => join(root, parent));
     if (virtual.has(path) || !result.fileList.has(name)) continue;
+    // The worker reads its env files where it is started, so the default path of dotenv is not needed.
+    if (!isInstalled(path) && parents.length > 0 && parents.every(isDotenv)) continue;
     // What a package finds in the app's folder is configuration, which may hold secrets.
     const isConfiguration = type.includes("asset") && parents.every(isInstalled);
     if (type.includes("initial")) files.set(path, [path, ...parents]);

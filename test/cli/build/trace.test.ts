@@ -107,3 +107,17 @@ test.each([
   });
   expect([...files.keys()]).toContain(resolve("node_modules/wasm/glue.js"));
 });
+
+test("the .env that dotenv would read by default is not something that the worker needs", async () => {
+  const launcher = "node_modules/drizzle-queue/dist/cli/launcher.js";
+  writeAppFiles(app, {
+    ".env": "A=1",
+    [launcher]: `import "dotenv";`,
+    "node_modules/dotenv/package.json": `{ "main": "main.js" }`,
+    "node_modules/dotenv/main.js": `require("fs").readFileSync(require("path").resolve(process.cwd(), ".env"));`,
+  });
+  const options = { sources: [], entries: [], main: resolve(launcher), out: resolve(".worker") };
+  const { files, skipped } = await traceFiles(await importTracer(), options);
+  expect(files.has(resolve("node_modules/dotenv/main.js"))).toBe(true);
+  expect([...files.keys(), ...skipped]).not.toContain(resolve(".env"));
+});
