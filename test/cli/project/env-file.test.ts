@@ -79,6 +79,7 @@ test.each([
   ['A=\n  "b"', { A: "b" }],
   ["A: 1", { A: "1" }],
   ['A="mail:\n  key\n=="\nB=1', { A: "mail:\n  key\n==", B: "1" }],
+  ['A=1\nB="x\nA:\ny"', { A: "1", B: "x\nA:\ny" }],
 ])("parses the env file %j into the variables %j", (text, expected) => {
   expect(parseEnvFile(Buffer.from(text))).toEqual(expected);
 });
