@@ -8,7 +8,7 @@ import {
 } from "drizzle-queue";
 import { createDashboard } from "drizzle-queue/dashboard";
 import { createScheduler, type Occurrence, type Schedules } from "drizzle-queue/scheduler";
-import { createWorker } from "drizzle-queue/worker";
+import { createWorker, type WorkerOptions } from "drizzle-queue/worker";
 import pg from "pg";
 import { describe, expectTypeOf, test } from "vitest";
 import { z } from "zod";
@@ -38,6 +38,9 @@ test("Schedules takes either cron or every", () => {
   };
   createWorker({ queue, db, only: ["tick"], handlers: { tick() {} }, schedules });
   createDashboard({ queue, db, basePath: "/", authorize: () => true, schedules });
+  type Declared = NonNullable<WorkerOptions<typeof jobs, typeof db, "tick">["schedules"]>;
+  expectTypeOf<Declared[string]["timeZone"]>().toEqualTypeOf<string | undefined>();
+  void ((declared: Declared): Schedules<typeof jobs> => declared);
 });
 
 describe("createScheduler", () => {
