@@ -5,7 +5,6 @@ import {
   type Duration,
   defineJob,
   defineJobs,
-  type EnqueueOptions,
   type JobSettings,
   type QueueLimits,
   SnoozeJob,
@@ -13,7 +12,7 @@ import {
 } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
-import { createWorker, type Retention, type StepOptions } from "drizzle-queue/worker";
+import { createWorker, type StepOptions } from "drizzle-queue/worker";
 import pg from "pg";
 import { expectTypeOf, test } from "vitest";
 import { z } from "zod";

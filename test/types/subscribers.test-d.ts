@@ -5,7 +5,6 @@ import {
   type JobMap,
   type MessageMap,
   type PgTransaction,
-  type SendMessage,
   type Sent,
 } from "drizzle-queue";
 import { expectTypeOf, test } from "vitest";

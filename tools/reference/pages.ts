@@ -7,12 +7,11 @@ import {
   getSection,
   getVisibleMembers,
   INSTANCE_NAMES,
-  isOpaque,
   SECTIONS,
 } from "./kinds.js";
 import { addHeadings, type LinkContext, links } from "./links.js";
 import { type Api, ENTRY_POINTS, isExported } from "./read-api.js";
-import { membersOfType, sourcePosition } from "./shapes.js";
+import { sourcePosition } from "./shapes.js";
 import { COMPUTED_PLACEHOLDER, referencedUnexportedTypes } from "./type-text.js";
 
 /** Relative to the project root. */

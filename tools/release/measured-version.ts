@@ -10,9 +10,8 @@ export function describeGitRevision(): string {
   return `${git("rev-parse", "--short", "HEAD")}${isChanged ? " with changes" : ""}`;
 }
 
-/** @param release A frozen release that was measured instead of the source. */
-export const describeMeasuredSource = (release?: string): string =>
-  `Measured on drizzle-queue ${release ?? `${manifest.version} at commit ${describeGitRevision()}`}`;
+export const describeMeasuredSource = (): string =>
+  `Measured on drizzle-queue ${manifest.version} at commit ${describeGitRevision()}`;
 
 export const listMeasuredVersions = (report: string): readonly string[] =>
   report.match(/(?<=Measured on drizzle-queue )\d+\.\d+\.\d+/g) ?? [];

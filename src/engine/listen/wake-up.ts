@@ -107,8 +107,8 @@ export function createWakeUpListener(
   /** The payload prefix of job notifications for this worker. The job's id and queue follow. */
   const payloadPrefix = `${workerId} `;
 
-  const wakeFeatures = (isOneJob = false): void => {
-    for (const feature of features) feature.onWake?.(isOneJob);
+  const wakeFeatures = (): void => {
+    for (const feature of features) feature.onWake?.();
   };
 
   const poll = (): void => {
@@ -120,7 +120,7 @@ export function createWakeUpListener(
   const wake = (job?: NotifiedJob): void =>
     context.inContext(() => {
       loops.wake(job);
-      wakeFeatures(job !== undefined);
+      wakeFeatures();
     });
 
   const onNotification = (payload: string): void => {
