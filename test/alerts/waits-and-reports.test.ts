@@ -16,7 +16,7 @@ afterAll(() => fixture.close());
 
 /** Ages are rounded down to ten minutes, since the test takes some time too. */
 async function listBacklogs() {
-  return (await admin.listBacklogs(db)).map(({ queue, jobs, readyAgeMs = Number.NaN }) => ({
+  return (await admin.listBacklogs(db)).map(({ queue, jobs, readyAgeMs }) => ({
     queue,
     jobs,
     readyMinutes: Math.floor(readyAgeMs / 600_000) * 10,

@@ -11,6 +11,8 @@ beforeEach(() =>
   fixture.database.pool.query("truncate queue_jobs, queue_processed_keys, queue_workers"),
 );
 
+const getDelayMs = ({ delay }: EnqueueOptions): number => delay?.milliseconds ?? 0;
+
 describe.each(["node-postgres", "postgres.js"] as const)("inserting jobs on %s", (driver) => {
   test("enqueue inserts one row with the definition's settings in one statement", async () => {
     const result = await fixture.drivers[driver].transaction(async (transaction) => {
@@ -121,8 +123,7 @@ describe.each(["node-postgres", "postgres.js"] as const)("inserting jobs on %s",
       expect(age_ms).toBeLessThan(10_000);
       const dueMs = options.runAt?.getTime() ?? Number(available_ms);
       expect(available_ms).toBe(dueMs);
-      const delayMs =
-        options.runAt === undefined ? (options.delay?.milliseconds ?? 0) : Number(delay_ms);
+      const delayMs = options.runAt === undefined ? getDelayMs(options) : Number(delay_ms);
       expect(delay_ms).toBeCloseTo(delayMs, 1);
       found.push(rest);
     }
@@ -234,7 +235,7 @@ describe.each(["node-postgres", "postgres.js"] as const)("inserting jobs on %s",
               priority: options.priority ?? (name === "keyed" ? 5 : 7),
               max_attempts: options.maxAttempts ?? (name === "keyed" ? 10 : 2),
               idempotency_key: options.idempotencyKey,
-              due: options.runAt?.getTime() ?? options.delay?.milliseconds ?? 0,
+              due: options.runAt?.getTime() ?? getDelayMs(options),
             }),
           ),
         );

@@ -199,7 +199,7 @@ test("waitFor with a timeout resolves to true for a void message", () => {
       expectTypeOf(heard).toEqualTypeOf<true | undefined>();
       const first = await race([waitFor("stop", "k", { days: 1 })]);
       expectTypeOf(first).toEqualTypeOf<true | undefined>();
-      const [one] = await Promise.all([waitFor("stop", "k", { days: 1 })]);
+      const [one] = await Promise.all([waitFor("stop", "k", { days: 1 }), Promise.resolve()]);
       expectTypeOf(one).toEqualTypeOf<true | undefined>();
       const flag: boolean | undefined = await waitFor("stop", "k", { days: 1 });
       // @ts-expect-error: the result may be `true`.

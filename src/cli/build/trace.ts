@@ -53,7 +53,11 @@ const NEVER_COPIED = /\.([cm]?tsx?|[cm]?[jt]s\.map)$/;
 const UNUSED_BY_WORKER =
   /^(esbuild|acorn|@vercel\/nft|pg|postgres|drizzle-orm\/(node-postgres|postgres-js))$|^\.\/commands\/(?!worker)/;
 
-const isDotenv = (path: string): boolean => /[\\/]node_modules[\\/]dotenv[\\/]/.test(path);
+/** The `.env` that dotenv names is not needed: a worker reads its env files where it is started. */
+const isDotenvDefault = (path: string, parents: readonly string[]): boolean =>
+  basename(path).startsWith(".env") &&
+  parents.length > 0 &&
+  parents.every((parent) => /[\\/]node_modules[\\/]dotenv[\\/]/.test(parent));
 
 export async function traceFiles(
   nft: typeof Nft,
@@ -108,9 +112,7 @@ export async function traceFiles(
   for (const [name, { type, parents: names }] of result.reasons) {
     const path = join(root, name);
     const parents = [...names].map((parent) => join(root, parent));
-    if (virtual.has(path) || !result.fileList.has(name)) continue;
-    // The worker reads its env files where it is started, so the default path of dotenv is not needed.
-    if (!isInstalled(path) && parents.length > 0 && parents.every(isDotenv)) continue;
+    if (virtual.has(path) || !result.fileList.has(name) || isDotenvDefault(path, parents)) continue;
     // What a package finds in the app's folder is configuration, which may hold secrets.
     const isConfiguration = type.includes("asset") && parents.every(isInstalled);
     if (type.includes("initial")) files.set(path, [path, ...parents]);

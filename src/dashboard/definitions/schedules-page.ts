@@ -74,7 +74,7 @@ function actionsCell(
 }
 
 function nameCell(schedule: Schedule, now: Date): Markup {
-  const { name, nextDueAt, pausedAt = null } = schedule;
+  const { name, nextDueAt, pausedAt } = schedule;
   const user = "key" in schedule ? schedule : undefined;
   const overdue = user
     ? "Overdue: no scheduler with userSchedules: true is running for this job."
@@ -95,8 +95,8 @@ ${name && html`<small class="reason"><a href="${paths.listUrl({ name })}">All ${
 
 function scheduleRow(request: PageRequest, schedule: Schedule, job: LatestJob): Markup {
   const { now, mayAct } = request;
-  const { name, nextDueAt, pausedAt = null } = schedule;
-  const lastDueAt = getLastOccurrence({ ...schedule, pausedAt });
+  const { name, nextDueAt, pausedAt } = schedule;
+  const lastDueAt = getLastOccurrence(schedule);
   return html`<tr>
 ${nameCell(schedule, now)}
 <td>${pausedAt === null && nextDueAt && relativeTime(nextDueAt, now)}</td>

@@ -185,7 +185,7 @@ describe("backlog statistics", () => {
 
   test("a new job with an old runAt neither raises the ready age nor hides a late job", async () => {
     const readHours = async () =>
-      (await admin.listBacklogs(fixture.db)).map(({ readyAgeMs = 0 }) =>
+      (await admin.listBacklogs(fixture.db)).map(({ readyAgeMs }) =>
         Math.round(readyAgeMs / 3_600_000),
       );
     const { id } = await queue.enqueueNow(fixture.db, "plain", {});
