@@ -1,5 +1,5 @@
 import { createQueue } from "drizzle-queue";
-import { createAdmin } from "drizzle-queue/admin";
+import { createAdmin, type Problem } from "drizzle-queue/admin";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import type { Finding } from "../../src/admin-shared/finding.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
@@ -14,6 +14,15 @@ beforeAll(async () => {
 });
 beforeEach(() => fixture.clear());
 afterAll(() => fixture.close());
+
+/** The checks of `doctor` that report a kind of problem in their own words. */
+const COVERING_CHECKS: Readonly<Record<Problem["kind"], readonly Finding["check"][]>> = {
+  late: ["workers", "lost_jobs", "backlog", "holds", "paused_queues", "payloads"],
+  paused: ["paused_queues"],
+  blocked: ["held_keys"],
+  schedule: ["schedules"],
+  failing: ["failures", "lost_jobs"],
+};
 
 const withoutSeconds = (text: string): string => text.replaceAll(/ \d+ s\b/g, "");
 
@@ -35,18 +44,17 @@ describe.each(RUNNERS)("with a %s", (runner) => {
         fixture.db,
       );
       const findings = await runDoctor(fixture);
-      const printed = findings.filter(
-        ({ check, fact }) => check === "problems" || /have all failed|keep dying/.test(fact),
-      );
-      // A problem that another check also found shares that check's remedy.
-      const shared = (finding: Finding): boolean =>
-        findings.some((other) => other !== finding && other.remedy === finding.remedy);
-      const starts = printed.map((each) => `${each.fact} ${shared(each) ? "" : each.remedy}`);
-      expect(byDefault.map((each) => withoutSeconds(each.text))).toEqual(
-        [...new Set(starts)].map((start) => expect.stringContaining(withoutSeconds(start))),
-      );
+      const isWordedAs = ({ text }: Problem, { fact, remedy }: Finding): boolean =>
+        withoutSeconds(text) === withoutSeconds(`${fact} ${remedy}`);
+      const reports = (problem: Problem, finding: Finding): boolean =>
+        isWordedAs(problem, finding) || COVERING_CHECKS[problem.kind].includes(finding.check);
       expect(
-        printed.filter(({ check, level }) => check === "problems" && level !== "hint"),
+        byDefault.filter((problem) => !findings.some((each) => reports(problem, each))),
       ).toEqual([]);
+      const own = findings.filter(({ check }) => check === "problems");
+      expect(own.filter((each) => !byDefault.some((problem) => isWordedAs(problem, each)))).toEqual(
+        [],
+      );
+      expect(own.filter(({ level }) => level !== "hint")).toEqual([]);
     });
 });

@@ -96,7 +96,7 @@ describe("a schedule", () => {
       job: "note",
       cron: "0 0 0 1 1 * 2024,2070",
       payload: dueAtPayload,
-      maxLateMs: 60_000,
+      maxLate: { minutes: 1 },
     } as const;
     await fixture.backdate("yearly", 50 * 365 * 86_400);
     await fixture.create({ yearly: schedule }).start();
