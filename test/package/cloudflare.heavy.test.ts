@@ -54,8 +54,8 @@ const db = {
 export default {
   async fetch(request) {
     status = new URL(request.url).pathname.slice(1);
-    const timeoutMs = status === "done" ? 3_000 : 10;
-    const end = await queue.waitForJob(db, { id: 1, name: "report" }, { timeoutMs });
+    const timeout = { milliseconds: status === "done" ? 3_000 : 10 };
+    const end = await queue.waitForJob(db, { id: 1, name: "report" }, { timeout });
     return new Response(end?.status ?? "timed out");
   },
 };`,

@@ -140,7 +140,7 @@ test("reports a failed job that blocks its ordering key, until the job is skippe
   await sql(`insert into queue_jobs (queue, name, payload, ordering_key, holds_key, status, outcome, finished_at)
     values ('default', 'book', '{}', 'ada', true, 'failed', 'failed', now())`);
   const { found, text } = await runDoctor(database.url);
-  expect(found).toEqual(["warning held_keys", "hint problems"]);
+  expect(found).toEqual(["warning held_keys"]);
   expect(text).toContain("drizzle-queue skip 1");
   expect(await runCommand(["skip", "1"], { databaseUrl: database.url })).toMatchObject({ code: 0 });
   expect((await runDoctor(database.url)).found).toEqual([]);
