@@ -98,7 +98,7 @@ describe("the list of one state", () => {
     expect(ids).toEqual(await selectIds(`${condition} and status = 'done'`, LATEST_FIRST));
   });
 
-  test("continues from a cursor of 0.12.0, which may point at another name's job", async () => {
+  test("continues from a cursor that points at another name's job", async () => {
     const at = String(Number(since) * 1_000);
     const after = JSON.stringify([["done", null, "nightly"], 0, at, "default", 5]);
     const { jobs } = await admin.listJobs(fixture.db, { status: "done", name: "nightly", after });
