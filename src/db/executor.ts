@@ -39,6 +39,8 @@ export type Row = Readonly<Record<string, unknown>>;
 /** Runs statements on a dedicated worker connection, or on a Drizzle database or transaction. */
 export interface Executor {
   run(statement: Statement): Promise<readonly Row[]>;
+  /** Set in a job's transaction, whose last statement checks that the app has not rolled it back. */
+  readonly transactionId?: string | null;
 }
 
 /**

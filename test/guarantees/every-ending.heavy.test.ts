@@ -60,16 +60,13 @@ interface Endings {
   readonly several: readonly string[];
   readonly single: readonly string[];
   /** If durable functions differ from `several`. */
-  readonly steps?: readonly string[];
   readonly singleSteps?: readonly string[];
 }
 
 const all = (ending: string) => REACTIONS.map(() => ending);
 const AT_SHUTDOWN: Endings = {
-  several: [AGAIN, AGAIN, AGAIN, ONCE, ONCE],
+  several: [AGAIN, AGAIN, AGAIN, ONCE, AGAIN],
   single: [AGAIN, FAILED, FAILED, ONCE, ONCE],
-  // No step starts after the abort, not even `step.commit`.
-  steps: [AGAIN, AGAIN, AGAIN, ONCE, AGAIN],
 };
 /** These abort nothing by themselves, so only handlers that use the database notice them. */
 const AT_DATABASE_FAULT: Endings = {
@@ -98,12 +95,14 @@ type Interruption = keyof typeof ENDINGS;
 const isDoneByOption = (interruption: Interruption, { kind, reaction }: Case) =>
   ["shutdown", "deadline", "lost lease"].includes(interruption) &&
   kind !== "step" &&
-  (reaction === "returns early" || reaction === "swallows errors");
+  (reaction === "returns early" ||
+    reaction === "swallows errors" ||
+    (reaction === "commits" && interruption !== "lost lease"));
 
 function expectedEnding(interruption: Interruption, { kind, reaction, maxAttempts }: Case) {
-  const { several, single, steps = several, singleSteps = steps }: Endings = ENDINGS[interruption];
-  const [ofSingle, ofSeveral] = kind === "step" ? [singleSteps, steps] : [single, several];
-  return (maxAttempts === 1 ? ofSingle : ofSeveral)[REACTIONS.indexOf(reaction)];
+  const { several, single, singleSteps = several }: Endings = ENDINGS[interruption];
+  const ofSingle = kind === "step" ? singleSteps : single;
+  return (maxAttempts === 1 ? ofSingle : several)[REACTIONS.indexOf(reaction)];
 }
 
 async function createScene(

@@ -62,6 +62,7 @@ async function runJobs(throughPooler = false): Promise<void> {
       queue,
       db,
       throughPooler,
+      isolationLevel: "read committed",
       handlers: {
         effect: ({ payload, job, commit }) => {
           if (payload.n % 10 === 0 && job.attempt === 1) throw new Error("once");

@@ -112,6 +112,8 @@ export interface TransactionInfo {
   readonly transactionId: string | null;
   /** The `role` setting at the start: "none", unless the app has run SET ROLE. */
   readonly role: string;
+  /** The default isolation level of the session. */
+  readonly defaultLevel?: unknown;
 }
 
 /**
@@ -146,6 +148,7 @@ const TRANSACTION_SETUP = serverStatement(
   select pg_backend_pid() as backend,
     case current_setting('transaction_read_only') when 'off' then pg_current_xact_id()::text end as transaction,
     'read committed' not in (current_setting('default_transaction_isolation'), current_setting('transaction_isolation')) as strict,
+    current_setting('default_transaction_isolation') as level,
     ${SAVE_ROLE_SQL} as role, ${CAP_TIMEOUTS_SQL}`,
 );
 
@@ -157,13 +160,14 @@ export const transactionSetupStatement = (limitMs: number): Statement =>
   TRANSACTION_SETUP({ ms: Math.max(1, limitMs) });
 
 /** Parses the result of {@link transactionSetupStatement}. */
-export function parseTransactionInfo({ backend, transaction, role }: Row): TransactionInfo {
+export function parseTransactionInfo({ backend, transaction, role, level }: Row): TransactionInfo {
   if (backend === undefined)
     throw new TypeError("Unexpected response when beginning a transaction.");
   return {
     backendPid: Number(backend),
     transactionId: transaction as string | null,
     role: String(role),
+    defaultLevel: level,
   };
 }
 

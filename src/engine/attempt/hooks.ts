@@ -107,8 +107,8 @@ export interface Hooks<Tx, C = unknown, D = unknown, N extends string = string> 
     | ((tx: Tx, hooked: HookedRun<NoInfer<C>, NoInfer<N>>) => PromiseLike<unknown>)
     | undefined;
   /**
-   * The isolation level of each `commit` and `step.commit` that does not pass its own. If you omit
-   * it and the database's default is stricter, the worker warns with `isolation_level.ignored`.
+   * The isolation level of each `commit` and `step.commit` that does not pass its own. It is required
+   * if the database's default is stricter than READ COMMITTED: without it, the worker does not start.
    *
    * @default "read committed"
    */

@@ -11,6 +11,7 @@ import {
 } from "../../db/statements/sql-assert.js";
 import { statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { FailJob } from "../../errors.js";
 import { keyOutcomeSql } from "../../row/deleted-key.js";
 import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
 import { RELEASED_KEY_RETENTION, RELEASED_KEY_SQL } from "../../row/outcome-sql.js";
@@ -87,6 +88,32 @@ export interface CommitGuard {
 /** The reasons for which the check just before COMMIT can abort a handler's transaction. */
 export const LEASE_LOST = "lease lost";
 export const ALREADY_PROCESSED = "already processed";
+const ROLLED_BACK = "rolled back";
+
+/**
+ * The condition of a guard, which raises an error unless `verdict` passes and the transaction `$xid`
+ * has not been rolled back. After a raw ROLLBACK the guard would autocommit, without the app's writes.
+ * A raw COMMIT passes, since a retry would repeat them.
+ */
+export const assertGuardSql = (verdict: string): string =>
+  assertSql(
+    `case pg_xact_status($xid::text::xid8) when 'aborted' then ${assertFailSql(ROLLED_BACK)} else ${verdict} end`,
+  );
+
+/**
+ * Returns the reason for which a guard has raised this error.
+ *
+ * @throws the error itself if the guard did not raise it.
+ * @throws {FailJob} after a raw ROLLBACK. Later writes may have autocommitted, and must not repeat.
+ */
+export function getGuardReason(error: unknown): string {
+  const reason = assertionReason(error);
+  if (reason === undefined) throw error;
+  if (reason !== ROLLED_BACK) return reason;
+  throw new FailJob(
+    "A commit's callback sent ROLLBACK, which undid its writes, so the commit failed. Throw to roll back the whole commit, or use tx.transaction() to undo only a part.",
+  );
+}
 
 /**
  * Selects the optional writes of the statement that checks the lease before COMMIT. They are left
@@ -116,7 +143,7 @@ const GUARD = statementByShape(
   -- Record the key after the job. Otherwise an attempt frozen in between would block other writers
   -- of the key.
   ${recordsKey ? `, recorded as (${insertProcessedKeysSql("done")})` : ""}
-  select where ${assertSql(`coalesce((select ${recordsKey ? ASSERT_KEY_RECORDED : ASSERT_PASS_SQL} from done), ${assertFailSql(LEASE_LOST)})`)}`,
+  select where ${assertGuardSql(`coalesce((select ${recordsKey ? ASSERT_KEY_RECORDED : ASSERT_PASS_SQL} from done), ${assertFailSql(LEASE_LOST)})`)}`,
   "guard",
 );
 
@@ -127,14 +154,18 @@ export function createCommitGuard(tables: TableNames, keyTtlMs: number | null = 
       const { hasIdempotencyKey: recordsKey, result } = attempt;
       const progress = attempt.progress === undefined ? null : JSON.stringify(attempt.progress);
       const shape = { recordsKey, hasResultOrProgress: result !== null || progress !== null };
-      const values = { ...fenceValues(attempt), result, progress, processed_keys_ms: keyTtlMs };
+      const values = {
+        ...fenceValues(attempt),
+        result,
+        progress,
+        processed_keys_ms: keyTtlMs,
+        xid: executor.transactionId ?? null,
+      };
       try {
         await executor.run(GUARD(tables, shape, values));
         return "leased";
       } catch (error) {
-        const reason = assertionReason(error);
-        if (reason === undefined) throw error;
-        return reason === LEASE_LOST ? "lost" : "already_processed";
+        return getGuardReason(error) === LEASE_LOST ? "lost" : "already_processed";
       }
     },
   };

@@ -6,8 +6,10 @@
  * lease version.
  */
 
+import type { Emit } from "../../base/events.js";
 import type { Executor } from "../../db/executor.js";
 import type { AttemptErrorCode } from "../../errors.js";
+import { assertCommitCompletes } from "../attempt/stopped-early.js";
 import { runCommitCallback } from "../lease/act-as-job.js";
 import { attemptError, type LeasedJob, throwIfAborted } from "../lease/leased-job.js";
 import { type CommitOptions, parseCommitOptions } from "./commit-callback.js";
@@ -20,6 +22,7 @@ export interface CommitDeps {
   readonly guard: CommitGuard;
   /** Validates a result and returns the JSON to store, or null. Throws if the result is invalid. */
   readonly serializeResult: (leased: LeasedJob, result: unknown) => string | null;
+  readonly emit: Emit;
 }
 
 /**
@@ -43,6 +46,7 @@ export function createCommit(options: CommitDeps): CommitJobFn {
   return async (leased, effect, commitOptions) => {
     const isolationLevel = parseCommitOptions(commitOptions);
     assertCanCommit(leased);
+    assertCommitCompletes(options.emit, [leased]);
     leased.recordCommit("committing");
     leased.output?.onHandlerEnd();
     const transaction = await options.jobTransactions.run(leased, {
@@ -73,11 +77,12 @@ function assertCanCommit(leased: LeasedJob): void {
 
 /** @throws {AttemptError} if the lease is lost or the idempotency key was already processed. */
 async function completeJob(
-  { guard, serializeResult }: CommitDeps,
+  { guard, serializeResult, emit }: CommitDeps,
   leased: LeasedJob,
   executor: Executor,
   result: unknown,
 ): Promise<void> {
+  assertCommitCompletes(emit, [leased]);
   const { id, leaseVersion, claimedUs, idempotencyKey } = leased.job;
   const status = await guard.run(executor, {
     id,

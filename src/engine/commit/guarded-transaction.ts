@@ -20,6 +20,7 @@ import {
 } from "../../db/errors/sql-errors.js";
 import type { Executor, PgTransaction, Row, Statement } from "../../db/executor.js";
 import { assertionReason } from "../../db/statements/sql-assert.js";
+import { assertPlainDefault } from "../../db/transactions/default-isolation.js";
 import type { IsolationLevel } from "../../db/transactions/isolation-level.js";
 import { SWAP_ROLES } from "../../db/transactions/transaction-settings.js";
 import type {
@@ -35,6 +36,8 @@ import { saveQueueRole, withQueueRole } from "./queue-role.js";
 export interface GuardedTransactionOptions {
   readonly writeTransactions: WriteTransactions;
   readonly getCommitStatus: GetCommitStatus;
+  /** The worker's default. */
+  readonly isolationLevel?: IsolationLevel | undefined;
   /** A dedicated connection. This and `pool` are undefined on PGlite, which has no outages. */
   readonly workerConnection?: Executor | undefined;
   readonly pool?: PoolMonitor | undefined;
@@ -257,7 +260,7 @@ interface OpenCall<T> {
 
 /** Runs the effect and the guard, and returns the effect's result. */
 async function runWork<T>(
-  { getQueueRole }: GuardedTransactionOptions,
+  { getQueueRole, isolationLevel }: GuardedTransactionOptions,
   leased: LeaseState,
   work: GuardedWork<T>,
   { tx, call, state }: OpenCall<T>,
@@ -269,6 +272,8 @@ async function runWork<T>(
   // The attempt may have been aborted while it waited for a pooled connection.
   throwIfAborted(leased);
   assertActive();
+  // The check at startup misses a database that was down, and connect hooks behind a pooler.
+  if (work.guard && !(work.isolationLevel ?? isolationLevel)) assertPlainDefault(link.defaultLevel);
   const hasAppRole = await saveQueueRole(link, getQueueRole);
   const executor = withQueueRole(link, hasAppRole);
   const effectNeedsQueueRole = hasAppRole && work.guard === undefined;

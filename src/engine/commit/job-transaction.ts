@@ -15,7 +15,7 @@
  */
 import { isReadOnlyError } from "../../db/connections/read-only.js";
 import { isOutage, sqlState } from "../../db/errors/sql-errors.js";
-import { type IsolationLevel, isStrictLevel } from "../../db/transactions/isolation-level.js";
+import { isStrictLevel } from "../../db/transactions/isolation-level.js";
 import { type LeaseState, mustNotRerun } from "../lease/leased-job.js";
 import {
   type GuardedTransactionOptions,
@@ -27,10 +27,7 @@ import {
 import { PoolWait } from "./pool-wait.js";
 import { type LockingWork, type LockOptions, runInTurn, withRowLocks } from "./strict-commit.js";
 
-interface JobTransactionOptions extends GuardedTransactionOptions, Pick<LockOptions, "tables"> {
-  /** The worker's default. */
-  readonly isolationLevel?: IsolationLevel | undefined;
-}
+type JobTransactionOptions = GuardedTransactionOptions & Pick<LockOptions, "tables">;
 
 /** The class, or a decorator of it in `features/debounce/worker.ts` or the test kit. */
 export type JobTransactions = Pick<JobTransactionRunner, "run">;

@@ -30,12 +30,13 @@ export async function saveQueueRole(
  * @param runTogether Sends all three statements at once.
  */
 export function withQueueRole(
-  { executor, pipelinesQueries }: WriteTransactionConnection,
+  { executor, pipelinesQueries, transactionId }: WriteTransactionConnection,
   hasAppRole: boolean,
   runTogether?: RunBeforeCommit,
 ): Executor {
   const toQueueRole = hasAppRole ? SWAP_ROLES : RESTORE_ORIGINAL_ROLE;
   return {
+    transactionId,
     async run(statement) {
       if (runTogether !== undefined)
         return (await runTogether([toQueueRole, statement, SWAP_ROLES]))[1] ?? [];

@@ -3,17 +3,14 @@
  * filter that lets a worker claim extra jobs to fill its batches.
  */
 import type { Executor } from "../../db/executor.js";
-import {
-  ASSERT_PASS_SQL,
-  assertFailSql,
-  assertionReason,
-  assertSql,
-} from "../../db/statements/sql-assert.js";
+import { ASSERT_PASS_SQL, assertFailSql } from "../../db/statements/sql-assert.js";
 import { readIntegers, statement, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { PrefetchRule } from "../../engine/claim/request.js";
 import {
   ALREADY_PROCESSED,
+  assertGuardSql,
+  getGuardReason,
   IDEMPOTENCY_COLUMNS,
   insertProcessedKeysSql,
   LEASE_LOST,
@@ -94,7 +91,7 @@ const COMPLETE_BATCH = statementByShape(
     returning id${isFull ? `, ${IDEMPOTENCY_COLUMNS}, result` : ""}
   )
   ${isFull ? `, recorded as (${insertProcessedKeysSql("completed")})` : ""}
-  select where ${assertSql(isFull ? `coalesce(${DUPLICATE_KEYS_ERROR_SQL}, ${ASSERT_ALL_DONE_SQL})` : ASSERT_ALL_DONE_SQL)}`,
+  select where ${assertGuardSql(isFull ? `coalesce(${DUPLICATE_KEYS_ERROR_SQL}, ${ASSERT_ALL_DONE_SQL})` : ASSERT_ALL_DONE_SQL)}`,
   "complete_batch",
 );
 
@@ -129,14 +126,13 @@ export async function completeBatch(
     results: `{${results.join(",")}}`,
     progress: JSON.stringify(Object.fromEntries(progressEntries)),
     processed_keys_ms: processedKeysMs,
+    xid: executor.transactionId ?? null,
   };
   try {
     await executor.run(COMPLETE_BATCH(tables, isFull, values));
     return { isComplete: true, alreadyProcessedIds: [] };
   } catch (error) {
-    const reason = assertionReason(error);
-    if (reason === undefined) throw error;
-    const [, ids] = reason.split(`${ALREADY_PROCESSED} `);
+    const [, ids] = getGuardReason(error).split(`${ALREADY_PROCESSED} `);
     return { isComplete: false, alreadyProcessedIds: readIntegers(ids) };
   }
 }

@@ -53,6 +53,7 @@ async function startWorker(options: object = {}, extras: { url?: string } = {}) 
   const worker = createWorker({
     queue,
     db,
+    isolationLevel: "read committed",
     pollInterval: { milliseconds: 50 },
     instrumentation: fixture.spy.listener,
     handlers: {

@@ -114,6 +114,7 @@ async function startWorker({ db, queue }: App) {
   const worker = createWorker({
     queue,
     db,
+    isolationLevel: "read committed",
     pollInterval: { milliseconds: 20 },
     instrumentation: spy.listener,
     handlers: {

@@ -157,9 +157,9 @@ test("by default, a return after a lost lease warns and does not finish the job"
   expect(warnings()).toEqual([RETURNED]);
 });
 
-test("a job that enqueues its rest inside commit leaves one open job at each deploy", async () => {
+test("with doneOnReturn, a job that enqueues its rest inside commit leaves one open job at each deploy", async () => {
   setTiming({ poolPauseMs: NEVER_MS });
-  const { deploy } = createApp({}, "hands over");
+  const { deploy } = createApp({ doneOnReturn: true }, "hands over");
   await deploy(0);
   await deploy();
   expect([await statuses(), warnings()]).toEqual([["done", "done", "queued"], []]);

@@ -29,6 +29,7 @@ async function run(handler: Handler, { leased = leaseJob(), guard, ...setup }: S
   const commit = createCommit({
     guard: { run: async () => guard ?? "leased" },
     serializeResult: () => null,
+    emit: undefined,
     jobTransactions: { run: fakeTransaction({ run: fail }) },
   });
   const handlers: RunJobOptions["handlers"] = { report: (context) => handler(context, leased) };

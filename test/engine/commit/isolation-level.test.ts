@@ -11,6 +11,8 @@ import { z } from "zod";
 import { checkServer, readServerInfo } from "../../../src/admin/doctor/check-server.js";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { OCCUPIES_SLOT_SQL } from "../../../src/features/limits/queue-row-sql.js";
+import { createDatabase } from "../../support/database.js";
+import { DRIVERS } from "../../support/drivers.js";
 import { createGate, openFixture } from "../../support/fixture.js";
 import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
 import { NEVER_MS, setTiming } from "../../support/timing.js";
@@ -287,18 +289,57 @@ test.each([
         client.query("set default_transaction_isolation = serializable"),
     },
   ],
-])("a stricter default from %s is reported until the app chooses", async (_, config) => {
+])("a stricter default from %s is refused until the app chooses", async (_, config) => {
   const client = new pg.Pool({ connectionString: fixture.url, ...config });
   onTestFinished(() => client.end());
-  const setup = { ...shared(), queue, db: drizzle({ client }), handlers: { work() {} } };
-  await createWorker({ ...setup, isolationLevel: "read committed" }).start();
-  expect(fixture.spy.all("isolation_level.ignored")).toEqual([]);
-  await createWorker(setup).start();
+  const strictDb = drizzle({ client });
+  const handlers = defineHandlers(queue, strictDb, { work: ({ commit }) => commit(() => {}) });
+  const setup = { queue, db: strictDb, handlers };
   const remedy = expect.stringContaining('isolationLevel: "serializable"');
-  expect(fixture.spy.all("isolation_level.ignored")).toMatchObject([{ remedy }]);
+  const refusal = { code: "INVALID_OPTION", message: remedy };
+  await expect(createWorker(setup).start()).rejects.toMatchObject(refusal);
+  const attempt = { ...setup, name: "work", payload: undefined } as const;
+  expect(await runHandler(attempt)).toMatchObject({ kind: "retry", error: refusal });
+
+  // A drain cannot see a connect hook's setting until it commits.
+  await queue.enqueueNow(db, "work", undefined, { maxAttempts: 1 });
+  await createDrain({ ...setup, maxDuration: { minutes: 1 } })
+    .now()
+    .catch(() => undefined);
+  expect(await fixture.rows("select from queue_jobs where status = 'done'")).toEqual([]);
+
+  const chosen = { isolationLevel: "read committed" } as const;
+  expect(await runHandler({ ...attempt, ...chosen })).toMatchObject({ kind: "done" });
+  await queue.enqueueNow(db, "work", undefined);
+  await createWorker({ ...shared(), ...setup, ...chosen }).start();
+  await fixture.spy.next("job.done");
   const findings = checkServer(
     await readServerInfo(drizzleExecutor(setup.db), queue.tables),
     false,
   );
   expect(findings).toContainEqual(expect.objectContaining({ check: "isolation_level", remedy }));
 });
+
+test.each(DRIVERS)(
+  "on $driver, a worker that started during an outage refuses to commit under a stricter default",
+  async ({ open }) => {
+    const database = await createDatabase();
+    const app = open(database.url);
+    onTestFinished(() => app.close().then(database.drop));
+    const alter = (change: string) =>
+      fixture.rows(`alter database ${new URL(database.url).pathname.slice(1)} ${change}`);
+    await queue.enqueueNow(drizzle({ client: database.pool }), "work", undefined);
+    await alter("set default_transaction_isolation = serializable");
+    await alter("allow_connections false");
+    await using worker = createWorker({
+      ...shared(),
+      queue,
+      db: app.db,
+      handlers: { work: ({ commit }) => commit(() => {}) },
+    });
+    await worker.start();
+    await alter("allow_connections true");
+    const { error } = await fixture.spy.next("attempt.errored");
+    expect(error.message).toContain("default to serializable");
+  },
+);

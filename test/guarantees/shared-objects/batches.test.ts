@@ -1,12 +1,20 @@
-/** A batch handler in JavaScript may sort or empty `jobs` and `held`, although they are readonly. */
+/** A batch handler in JavaScript may try to sort or empty `jobs` and `held`, although they are readonly. */
 import { createQueue, defineJob, FailJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs, runBatch } from "drizzle-queue/testing";
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { openFixture } from "../../support/fixture.js";
 
 const queue = createQueue({
-  jobs: { double: defineJob({ payload: z.number(), result: z.number(), backoff: () => 0 }) },
+  jobs: {
+    double: defineJob({
+      payload: z.number(),
+      result: z.number(),
+      backoff: () => 0,
+      maxAttempts: 2,
+    }),
+  },
 });
 const fixture = await openFixture();
 const { db } = fixture;
@@ -43,30 +51,11 @@ async function inTestKit(run: Run) {
 }
 
 const ROWS: Record<string, Run> = {
-  "takes the jobs off jobs": ({ jobs }) => jobs.splice(0).map(double),
-  "takes the jobs off jobs, and commits": ({ jobs, commit }) => {
-    jobs.splice(0, 2);
-    return commit((_, held) => held.map(double));
-  },
-  "takes the jobs off held": ({ commit }) => commit((_, held) => held.splice(0).map(double)),
-  "sorts held": ({ commit }) => commit((_, held) => held.sort(descending).map(double)),
-  "sorts jobs, and commits": ({ jobs, commit }) => {
-    jobs.sort(descending);
-    return commit(() => jobs.map(double));
-  },
-  "sorts jobs, and places its results by index": ({ jobs }) => {
+  "sorts a copy, and places its results by index": ({ jobs }) => {
     const results: number[] = [];
-    for (const job of jobs.sort(descending)) results[job.index] = double(job);
+    for (const job of jobs.toSorted(descending)) results[job.index] = double(job);
     return results;
   },
-  "sorts and maps jobs": ({ jobs }) => jobs.sort(descending).map(double),
-  "maps jobs, and then sorts them": ({ jobs }) => {
-    const results = jobs.map(double);
-    jobs.sort(descending);
-    return results;
-  },
-  "sorts and maps jobs, and restores the order of its results": ({ jobs }) =>
-    jobs.sort(descending).map(double).reverse(),
   "changes the jobs' ids, and commits": ({ jobs, commit }) => {
     for (const { job } of jobs) job.id += 100;
     return commit((_, held) => held.map(double));
@@ -82,66 +71,50 @@ describe.each([
   });
 });
 
-test("a handler that sorts and maps its jobs fails the one that it meant", async () => {
-  const failFirst: Run = ({ jobs }) =>
-    jobs.sort(descending).map((job) => (job.payload === 1 ? new FailJob("No.") : double(job)));
-  expect(await onWorker(failFirst)).toEqual({ sizes: [3], results: [null, 4, 6] });
-});
-
-test.each<[string, Run]>([
-  [
-    "takes it off jobs",
-    ({ jobs }) => {
-      jobs.shift()?.reject(new FailJob("No."));
-      return jobs.map(double);
-    },
-  ],
-  [
-    "commits a result for every job",
-    ({ jobs, commit }) => {
-      jobs[0]?.reject(new FailJob("No."));
-      return commit(() => jobs.map(double));
-    },
-  ],
-])("the results do not shift if a handler rejects a job and %s", async (_, run) => {
+test("the results do not shift if a handler rejects a job, and commits a result for every job", async () => {
+  const run: Run = ({ jobs, commit }) => {
+    jobs[0]?.reject(new FailJob("No."));
+    return commit(() => jobs.map(double));
+  };
   expect(await onWorker(run)).toEqual({ sizes: [3], results: [null, 4, 6] });
 });
 
-test.each<[string, Run, number]>([
-  ["are from jobs.map", ({ jobs }) => jobs.sort(descending).map(double), 0],
-  ["are from jobs that nobody sorted", ({ jobs }) => Array.from(jobs, double), 0],
-  ["may be in either order", ({ jobs }) => Array.from(jobs.sort(descending), double), 1],
-])(
-  "sorting in place warns only if the results' order is unknown: they %s",
-  async (_, run, count) => {
-    const [end] = await runBatch({ ...toSetup(run).setup, name: "double", payloads });
-    expect(end?.warnings?.filter(({ advice }) => advice.includes("job.index")) ?? []).toHaveLength(
-      count,
-    );
-  },
-);
+const REORDERED = { code: "INVALID_OPTION", message: expect.stringContaining("toSorted") };
 
-test.each<[string, (jobs: Job[]) => unknown]>([
-  ["adds one to jobs again", (jobs) => jobs.push(...jobs.slice(0, 1))],
-  ["overwrites one with another", (jobs) => jobs.copyWithin(0, 1, 2)],
-])("held has each job once if the handler %s", async (_, edit) => {
-  let seen: number[] = [];
-  const { results } = await inTestKit(({ jobs, commit }) => {
-    edit(jobs);
-    return commit((_tx, held) => {
-      seen = held.map(({ payload }) => payload);
-      return held.map(double);
-    });
+describe.each([[[1]], [payloads]])("in a batch of %j", (given) => {
+  test.each<[string, (jobs: Job[]) => unknown, object]>([
+    ["sort", (jobs) => jobs.sort(descending), REORDERED],
+    ["reverse", (jobs) => jobs.reverse(), REORDERED],
+    ["shift", (jobs) => jobs.shift(), { name: "TypeError" }],
+    ["splice", (jobs) => jobs.splice(0), { name: "TypeError" }],
+    ["push", (jobs) => jobs.push(...jobs), { name: "TypeError" }],
+  ])("%s throws on jobs and on held", async (_, edit, error) => {
+    for (const run of [
+      ({ jobs }) => edit(jobs) && Array.from(jobs, double),
+      ({ commit }) => commit((_tx, held) => edit(held) && Array.from(held, double)),
+    ] satisfies Run[]) {
+      const ends = await runBatch({ ...toSetup(run).setup, name: "double", payloads: given });
+      expect(ends).toMatchObject(given.map(() => ({ kind: "retry", error })));
+    }
   });
-  expect({ seen, results }).toEqual({ seen: payloads, results: [2, 4, 6] });
 });
 
-test.each<[string, Run, unknown[]]>([
-  ["returns only undefined", ({ jobs }) => Array.from(jobs, () => undefined), [null, null, null]],
-  ["takes it off jobs", ({ jobs }) => jobs.splice(0, 1) && jobs.map(double), [null, 4, 6]],
-])("a job has no result if its handler %s", async (_, run, results) => {
+test("on a worker, no job gets another's result from a handler that sorts its jobs", async () => {
+  await onWorker(({ jobs }) => Array.from(jobs.sort(descending), double)).catch(() => undefined);
+  const rows = await fixture.rows("select status, result, last_error from queue_jobs");
+  const refused = { status: "failed", result: null, last_error: REORDERED.message };
+  expect(rows).toEqual(payloads.map(() => refused));
+  const ids = await createAdmin({ queue }).listJobIds(db, { status: "failed" });
+  await createAdmin({ queue }).requeueMany(db, ids);
+  await drainJobs(toSetup(({ jobs }) => jobs.map(double)).setup);
+  expect(await fixture.rows("select result from queue_jobs order by id")).toEqual(
+    [2, 4, 6].map((result) => ({ result })),
+  );
+});
+
+test("a job has no result if its handler returns only undefined", async () => {
   const jobs = { double: defineJob({ payload: z.number(), result: z.unknown() }) };
-  const setup = { ...toSetup(run).setup, queue: createQueue({ jobs }) };
-  const ends = await runBatch({ ...setup, name: "double", payloads });
-  expect(ends).toMatchObject(results.map((result) => ({ kind: "done", result })));
+  const { setup } = toSetup((context) => Array.from(context.jobs, () => undefined));
+  const ends = await runBatch({ ...setup, queue: createQueue({ jobs }), name: "double", payloads });
+  expect(ends).toMatchObject(payloads.map(() => ({ kind: "done", result: null })));
 });

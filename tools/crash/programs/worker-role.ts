@@ -85,6 +85,8 @@ export async function runWorker(config: ProcessConfig): Promise<void> {
     db: isOnPostgresJs ? await openPostgresJs(config) : pools.db,
     concurrency: level.concurrency,
     retention: { done: getDoneRetention(index) },
+    // A fault makes SERIALIZABLE the default.
+    isolationLevel: "read committed",
     instrumentation,
     handlers,
   });

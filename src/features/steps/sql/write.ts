@@ -4,12 +4,7 @@
  */
 
 import type { Executor, Row } from "../../../db/executor.js";
-import {
-  ASSERT_PASS_SQL,
-  assertFailSql,
-  assertionReason,
-  assertSql,
-} from "../../../db/statements/sql-assert.js";
+import { ASSERT_PASS_SQL, assertFailSql } from "../../../db/statements/sql-assert.js";
 import {
   pgIntArray,
   pgTextArray,
@@ -17,7 +12,7 @@ import {
   statementByShape,
 } from "../../../db/statements/statement.js";
 import type { TableNames } from "../../../db/table-names.js";
-import { LEASE_LOST } from "../../../engine/commit/commit-sql.js";
+import { assertGuardSql, getGuardReason, LEASE_LOST } from "../../../engine/commit/commit-sql.js";
 import type { FeatureSettlementSql } from "../../../engine/settle/sql.js";
 import { FENCE, fenceValues } from "../../../row/fence.js";
 import type { NewJob } from "../../../row/insert.js";
@@ -268,7 +263,7 @@ const LEASE_CHECK_SQL = `coalesce(
  */
 const insertOrRaiseSql = (insert: string): string => `
   written as (${insert})
-  select written.* from (select) as one left join written on true where ${assertSql(LEASE_CHECK_SQL)}`;
+  select written.* from (select) as one left join written on true where ${assertGuardSql(LEASE_CHECK_SQL)}`;
 
 const writeStepSql = (hasOpenWaits: boolean): string => `
   with ${lockJobCte(", attempts > 1 or expired_leases > 0 as has_failures")}, ${resetAttemptsCte()}, ${insertOrRaiseSql(`
@@ -307,14 +302,16 @@ export async function writeStep(
   const withoutWaits =
     write.hasCommittedStep && write.step.position !== null ? WRITE_NEXT_STEP : WRITE_STEP;
   const bind = write.hasOpenWaits ? WRITE_STEP_BESIDE_WAITS : withoutWaits;
-  const values = { ...fenceValues(write.attempt), ...toStepParams(write) };
+  const values = {
+    ...fenceValues(write.attempt),
+    ...toStepParams(write),
+    xid: executor.transactionId ?? null,
+  };
   try {
     const [row] = await executor.run(bind(tables, values));
     return row && readWrittenStep(row);
   } catch (error) {
-    const reason = assertionReason(error);
-    if (reason === undefined) throw error;
-    return reason === CANCELLED_REASON ? reason : undefined;
+    return getGuardReason(error) === CANCELLED_REASON ? CANCELLED_REASON : undefined;
   }
 }
 
