@@ -160,7 +160,9 @@ describe("a job's context", () => {
       await step.job("plain", {});
       await step.job("keyed", {});
       await step.commit("send", (tx) => queue.send(tx, "happened", "key", {}));
-      await queue.enqueueNow(fixture.db, "latest", {}, { delay: { seconds: 0 } });
+      await step.commit("enqueue", (tx) =>
+        queue.enqueue(tx, "latest", {}, { delay: { seconds: 0 } }),
+      );
       throw new FailJob("no");
     });
     const names = ["plain", "keyed", "subscriber", "latest", "failed"];
@@ -187,8 +189,8 @@ describe("a job's context", () => {
 
   test("a job enqueued in a handler inherits its context, even through a second createQueue() object", async () => {
     await queue.enqueueNow(fixture.db, "parent", {}, { context: ADA });
-    const received = await requestContext.run(BEN, drain, async () => {
-      await strictQueue.enqueueNow(fixture.db, "plain", {});
+    const received = await requestContext.run(BEN, drain, async ({ context }) => {
+      await requestContext.run(context, () => strictQueue.enqueueNow(fixture.db, "plain", {}));
     });
     expect(received).toEqual([["plain", ADA]]);
   });
@@ -232,7 +234,13 @@ describe("a job's context", () => {
       name: "plain",
       payload: {},
       context: "ada",
-      handlers: { plain: ({ context }) => enqueue().then(() => store.run(context, enqueue)) },
+      db: fixture.db,
+      handlers: {
+        async plain({ context, commit }) {
+          await store.run(context, enqueue);
+          await commit(async (tx) => void (await transformingQueue.enqueue(tx, "plain", {})));
+        },
+      },
     });
     expect([outcome.kind, await storedContexts()]).toEqual(["done", ["ada", "ada"]]);
   });

@@ -363,7 +363,7 @@ describe("tenants in handlers", () => {
   test("an enqueue inherits the job's tenant, even if the worker was created in another tenant's request", async () => {
     const outcomes = [
       await run(ADA, () => requestContext.run(ADA, enqueue)),
-      await requestContext.run(BEN, run, ADA, () => enqueue()),
+      await requestContext.run(BEN, run, ADA, () => requestContext.run(ADA, enqueue)),
     ];
     expect(outcomes.map(({ kind }) => kind)).toEqual(["done", "done"]);
     expect(await readColumn("idempotency_key")).toEqual([ADA_KEY]);

@@ -153,7 +153,7 @@ export function createChecker({ db, queue, admin, ledger }: App, retention: Rete
       ledger.failures.has(id) || ledger.cancelledOrSkipped.has(id) || ledger.outdated.has(ref);
     ledger.check("no job is lost", isDone || isFailedOrCancelled, `${name} ${id}`);
     const reported = await queue
-      .waitForJob(db, { id, name: name as "order" }, { timeout: { seconds: 20 } })
+      .waitForJob(db, { id, name: name as "order" }, { timeout: { seconds: 20 }, allTenants: true })
       .then(
         (end) => end?.status ?? "a time-out",
         (error: Error & { code?: string }) => error.code ?? error.message,

@@ -55,6 +55,21 @@ test("the context schema types both the enqueue option and the handler's context
   expectTypeOf(queue).toExtend<Queue<typeof jobs>>();
 });
 
+test("the context schema types the option of waitForJob and watch", () => {
+  const job = { id: 1, name: "mail" } as const;
+  void queue.waitForJob(db, job, { context: { tenant: "ada" } });
+  queue.watch(db, job, { context: null });
+  queue.watch(db, 1, { context: { tenant: "ada" }, showOutput: true });
+  // @ts-expect-error The tenant is missing.
+  void queue.waitForJob(db, job, { context: { plan: "pro" } });
+  // @ts-expect-error The tenant is missing.
+  queue.watch(db, job, { context: { plan: "pro" } });
+  // @ts-expect-error A context is not a tenant's id.
+  queue.watch(db, job, { context: "ada", showOutput: true });
+  // @ts-expect-error This queue has no context.
+  void createQueue({ jobs }).waitForJob(db, job, { context: { tenant: "ada" } });
+});
+
 test("handlers infer their dependencies from the around hook", () => {
   createWorker({
     queue,

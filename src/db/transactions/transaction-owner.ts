@@ -14,6 +14,8 @@ export type AsOwner = <T>(call: () => T) => T;
 
 interface Owner {
   readonly asOwner: AsOwner;
+  /** Whether the current async context is that of the job. */
+  readonly isRunning: () => boolean;
   readonly tx: object;
 }
 
@@ -24,18 +26,18 @@ const globals = globalThis as { [KEY]?: WeakMap<object, Set<Owner>> };
 const getOptions = (tx: object): object => Reflect.get(getSession(tx), "options");
 const getDepth = (tx: object): number => Reflect.get(tx, "nestedIndex") ?? 0;
 
-/** Calls a commit's callback as its job. Until it ends, {@link findOwner} finds that job by `tx`. */
+/** Calls a commit's callback. Until it ends, {@link findOwner} finds its job by `tx`. */
 export async function ownTransaction(
   tx: unknown,
-  asOwner: AsOwner,
+  job: Omit<Owner, "tx">,
   callback: () => unknown,
 ): Promise<unknown> {
   // The app's wrapper or mock may throw for Drizzle's private members.
   const owners = tryOrUndefined(() => (isTransaction(tx) ? getOwners(tx as object) : undefined));
-  const owner = { asOwner, tx: tx as object };
+  const owner = { ...job, tx: tx as object };
   owners?.add(owner);
   try {
-    return await asOwner(callback);
+    return await callback();
   } finally {
     owners?.delete(owner);
   }
@@ -51,15 +53,21 @@ function getOwners(tx: object): Set<Owner> | undefined {
   return ownersByOptions.set(options, new Set()).get(options);
 }
 
+/** In a test, several commits can be savepoints of one transaction, or even share one `tx`. */
+function chooseOwner(owners: readonly Owner[], target: unknown): Owner | undefined {
+  if (owners.length <= 1) return owners[0];
+  const exact = owners.filter(({ tx }) => tx === target);
+  return exact.length === 1 ? exact[0] : owners.find(({ isRunning }) => isRunning());
+}
+
 /** Returns undefined unless `target` is the transaction of an open commit, or a savepoint of it. */
 export const findOwner = (target: unknown): AsOwner | undefined =>
   // If the app's proxy throws, the method that was called should reject with that error.
   tryOrUndefined(() => {
     if (!isTransaction(target)) return undefined;
-    const owners = globals[KEY]?.get(getOptions(target as object));
-    // A transaction that several commits share, as in some tests, identifies none of them.
-    if (owners?.size !== 1) return undefined;
-    const [{ tx, asOwner }] = [...owners] as [Owner];
+    const owner = chooseOwner([...(globals[KEY]?.get(getOptions(target as object)) ?? [])], target);
+    if (owner === undefined) return undefined;
+    const { tx, asOwner } = owner;
     // In a test, a commit can be a savepoint, whose session also serves the test's other savepoints.
     const depth = getDepth(tx);
     return depth === 0 || target === tx || getDepth(target as object) > depth ? asOwner : undefined;

@@ -4,7 +4,7 @@
  */
 import { type AsOwner, ownTransaction } from "../../db/transactions/transaction-owner.js";
 import { withOriginalDbRole } from "../../db/transactions/transaction-settings.js";
-import { returnToJob } from "../../define/job-context.js";
+import { isInRunOf, returnToJob, runAsOwnCall } from "../../define/job-context.js";
 import { returnToOwnKeys } from "../../enqueue/own-key-guard.js";
 import { awaitCallback } from "../commit/commit-callback.js";
 import type { LeasedJob } from "./leased-job.js";
@@ -20,8 +20,11 @@ export function runCommitCallback(
   effect: () => unknown,
 ): Promise<unknown> {
   const beforeCommit = leased.hooks?.beforeCommit;
-  const asOwner: AsOwner = (call) =>
+  const asJob: AsOwner = (call) =>
     actAsJob(leased, beforeCommit ? () => withOriginalDbRole(tx, call) : call);
+  // The callback may contain a limiter, so only the calls on `tx` are known to be the job's own.
+  const asOwner: AsOwner = (call) => asJob(() => runAsOwnCall(call));
+  const isRunning = (): boolean => isInRunOf(leased.hooks?.runningJob);
   const callback = beforeCommit ? () => beforeCommit(tx).then(effect) : effect;
-  return awaitCallback(() => ownTransaction(tx, asOwner, callback));
+  return awaitCallback(() => ownTransaction(tx, { asOwner, isRunning }, () => asJob(callback)));
 }

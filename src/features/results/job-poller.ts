@@ -192,7 +192,7 @@ export interface JobSubscriber extends JobPollRequest {
    */
   readonly onUpdate: (job: JobSnapshot | "missing", page?: OutputPage) => void;
   /**
-   * Set if the reader is scoped to a tenant. A job that fails this check is reported as missing.
+   * Set unless the reader may see all jobs. A job that fails this check is reported as missing.
    */
   readonly isVisibleToTenant?: VisibilityCheck | undefined;
   /**

@@ -92,7 +92,7 @@ export function watchJob<T>(
 
 function checkWatchOptions(options: WatchOptions): void {
   const flags = ["showResult", "showError", "showOutput"] as const;
-  assertKnownOptions(METHOD_NAME, options, [...flags, "after", "signal", "allTenants"]);
+  assertKnownOptions(METHOD_NAME, options, [...flags, "after", "signal", "context", "allTenants"]);
   for (const name of flags)
     if (options[name] !== undefined) checkBoolean(`${METHOD_NAME}: ${name}`, options[name]);
   const { after = null, signal, showOutput } = options;

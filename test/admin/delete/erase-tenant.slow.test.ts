@@ -184,8 +184,10 @@ test("wakes other tenants' jobs that wait behind or for an erased job", async ()
     async () => (await fixture.rows(suspended)).length === 2,
   );
   expect(await admin.eraseTenant(db, "acme")).toMatchObject({ rows: { jobs: 2 } });
-  expect(await queue.waitForJob(db, behind)).toMatchObject({ status: "done" });
-  expect(await queue.waitForJob(db, parent)).toMatchObject({
+  expect(await queue.waitForJob(db, behind, { context: "globex" })).toMatchObject({
+    status: "done",
+  });
+  expect(await queue.waitForJob(db, parent, { context: "globex" })).toMatchObject({
     status: "failed",
     error: expect.stringContaining("deleted"),
   });

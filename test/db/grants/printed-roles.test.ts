@@ -167,9 +167,14 @@ test.for(["app", "worker", "operator"] as const)(
     const db = as[role];
     const { work, failing, parent, debounced } = await populate(db);
     await drain(owner);
-    expect(await queue.waitForJob(db, work)).toMatchObject({ status: "done", result: "text" });
+    const reader = { context: "acme" };
+    expect(await queue.waitForJob(db, work, reader)).toMatchObject({
+      status: "done",
+      result: "text",
+    });
     const updates = [];
-    for await (const update of queue.watch(db, work, { showOutput: true })) updates.push(update);
+    for await (const update of queue.watch(db, work, { ...reader, showOutput: true }))
+      updates.push(update);
     expect(updates.flatMap(({ output }) => output.chunks)).toEqual(["text"]);
     const again = await queue.enqueueNow(db, "unique", "text", { context: "acme" });
     expect(again.created).toBe(true);

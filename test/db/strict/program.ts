@@ -175,9 +175,12 @@ async function runJobs(app: App): Promise<void> {
   const db = app.app;
   const keyed = await queue.enqueueNow(app.enqueue, "keyed", text, options);
   await enqueueDuplicates(app, text);
-  expect(await queue.waitForJob(db, keyed)).toMatchObject({ status: "done", result: text });
+  expect(await queue.waitForJob(db, keyed, options)).toMatchObject({
+    status: "done",
+    result: text,
+  });
   const chunks = [];
-  for await (const { output } of queue.watch(db, keyed, { showOutput: true }))
+  for await (const { output } of queue.watch(db, keyed, { ...options, showOutput: true }))
     chunks.push(...output.chunks);
   expect(chunks).toEqual([text]);
 
@@ -267,7 +270,7 @@ async function removeJobs(app: App): Promise<void> {
     const job = await queue.enqueueNow(app.app, "keyed", `${done}-${text}`, options);
     await drain(app, done);
     await enqueueDuplicates(app, `${done}-${text}`);
-    expect(await queue.waitForJob(app.app, job)).toMatchObject({ status: "done" });
+    expect(await queue.waitForJob(app.app, job, options)).toMatchObject({ status: "done" });
   }
   const { id } = await queue.enqueueNow(app.app, "keyed", `deleted-${text}`, options);
   expect(await admin.cancel(app.app, id)).toBe("cancelled");

@@ -29,7 +29,7 @@ const mailNow = (tenant: string) => queue.enqueueNow(fixture.db, "mail", tenant)
 test.for(Object.entries(LIBRARIES))("a commit inside %s acts as its job", async ([, create]) => {
   const limit = createLimiter(create(fixture.pool));
   const lost: string[] = [];
-  const spy = await runForEachTenant(fixture.db, ({ payload, commit }: Args) =>
+  await runForEachTenant(fixture.db, ({ payload, commit }: Args) =>
     limit(() => {
       if (requests.getStore()?.tenant !== payload) lost.push(payload);
       return commit(mail(payload));
@@ -37,7 +37,6 @@ test.for(Object.entries(LIBRARIES))("a commit inside %s acts as its job", async 
   );
   expect(lost.length, "the library loses the async context").toBeGreaterThan(0);
   expect(await listAdded(fixture.db)).toEqual(EACH_AS_ITSELF);
-  expect(spy.all("handler.context_lost")).toEqual([]);
 });
 
 describe("inside p-queue", () => {
@@ -164,10 +163,10 @@ describe("in the async context of a request", () => {
   const FOR_VISITOR = TENANTS.map((tenant) => `${tenant} as visitor`);
 
   test.for([
-    ["a tenant's job acts as itself", {}, EACH_AS_ITSELF],
-    ["a shared job serves the request's tenant", { name: "shared" }, FOR_VISITOR],
-    ["a job without a tenant serves the request's tenant", { hasTenant: false }, FOR_VISITOR],
-  ] as const)("%s", async ([, scenario, expected]) => {
+    ["a tenant's job", {}, EACH_AS_ITSELF],
+    ["a shared job", { name: "shared" }, EACH_AS_ITSELF],
+    ["a job without a tenant", { hasTenant: false }, TENANTS.map((tenant) => `${tenant} as `)],
+  ] as const)("the commit of %s acts as that job", async ([, scenario, expected]) => {
     await runForEachTenant(fixture.db, handler, scenario);
     expect(await listAdded(fixture.db)).toEqual(expected);
   });
@@ -183,7 +182,7 @@ describe("in the async context of a request", () => {
     expect(await listAdded(fixture.db)).toEqual(FOR_VISITOR);
   });
 
-  test("a job of an app without tenants passes on the request's context", async () => {
+  test("a job of an app without tenants passes on its own context", async () => {
     await fixture.clear();
     const context = { schema: z.object({ tenant: z.string() }), tenant: false } as const;
     const current = () => requests.getStore() as { tenant: string };
@@ -199,10 +198,10 @@ describe("in the async context of a request", () => {
         work: ({ commit }) => inRequest(() => commit((tx) => plain.enqueue(tx, "mail", "sent"))),
       },
     });
-    expect(await listAdded(fixture.db)).toEqual(["sent as visitor"]);
+    expect(await listAdded(fixture.db)).toEqual(["sent as own"]);
   });
 
-  test("a job of an app without tenants passes on the context of the job that uses its tx", async () => {
+  test("a tx acts as its job in an app without tenants, even if another job uses it", async () => {
     await fixture.clear();
     const context = { schema: z.object({ tenant: z.string() }), tenant: false } as const;
     const jobs = { work: defineJob({ payload: z.null() }), mail: queue.jobs.mail };
@@ -219,7 +218,7 @@ describe("in the async context of a request", () => {
       context: { tenant: "owner" },
       handlers: { work: ({ commit }) => commit(async (tx) => void (await useInOtherJob(tx))) },
     });
-    expect(await listAdded(fixture.db)).toEqual(["sent as caller"]);
+    expect(await listAdded(fixture.db)).toEqual(["sent as owner"]);
   });
 
   test("a test's transaction does not belong to the job whose commit is a savepoint of it", async () => {
@@ -249,13 +248,12 @@ describe("in the async context of a request", () => {
 test("an enqueue that outlives its handler inherits the job's context", async () => {
   const ended = createGate();
   const enqueues: Promise<unknown>[] = [];
-  const spy = await runForEachTenant(fixture.db, ({ payload }: Args) => {
+  await runForEachTenant(fixture.db, ({ payload }: Args) => {
     enqueues.push(ended.opened.then(() => fixture.db.transaction(mail(payload))));
   });
   ended.open();
   await Promise.all(enqueues);
   expect(await listAdded(fixture.db)).toEqual(EACH_AS_ITSELF);
-  expect(spy.all("handler.context_lost")).toEqual([]);
 });
 
 const throwing = (message: string) =>

@@ -4,13 +4,14 @@ import { createQueue, defineJob, type JobReference } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
-import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
+import { DRIVERS } from "../../support/drivers.js";
 import { type Fixture, forEveryJob, openFixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 const schema = z.object({ org: z.string(), requestId: z.string() });
-const requests = new AsyncLocalStorage<z.input<typeof schema>>();
+const requests = new AsyncLocalStorage<z.input<typeof schema> | undefined>();
 const asTenant = <T>(org: string, run: () => T): T => requests.run({ org, requestId: "r" }, run);
 
 const base = { payload: z.object({}), result: z.string(), output: z.string() };
@@ -82,6 +83,25 @@ async function expectHiddenFromTenantB({ id, name }: JobReference<Name>): Promis
   expect((await response.text()).match(/(?<=data: ).*/g)).toEqual([JSON.stringify(byId[0])]);
 }
 
+const NO_TENANT = {
+  code: "INVALID_OPTION",
+  message: expect.stringContaining("the caller has no tenant"),
+};
+
+async function expectRefusedWithoutTenant(job: JobReference<Name>): Promise<void> {
+  const { db } = fixture;
+  const reads = await Promise.allSettled([
+    queue.waitForJob(db, job),
+    collect(queue.watch(db, job.id, SHOW_ALL)),
+    queue
+      .watch(db, job, SHOW_ALL)
+      .toResponse()
+      .then((response) => response.text()),
+    asTenant("a", () => queue.waitForJob(db, job, { context: null })),
+  ]);
+  expect(reads).toMatchObject(reads.map(() => ({ reason: NO_TENANT })));
+}
+
 test.each([
   ["plain", "keep"],
   ["plain", "journal"],
@@ -91,13 +111,14 @@ test.each([
   const job = await enqueue(name);
   await runJob(done);
   await expectHiddenFromTenantB(job);
+  await expectRefusedWithoutTenant(job);
   const visible = [{ status: "done", output: { chunks: ["chunk"] } }];
   expect(
     await Promise.all([
       watchAs("a", job.id),
       watchAs("b", job.id),
       watchAs("b", job.id, true),
-      collect(queue.watch(fixture.db, job.id, SHOW_ALL)),
+      collect(queue.watch(fixture.db, job.id, { ...SHOW_ALL, allTenants: true })),
     ]),
   ).toMatchObject([visible, [{ status: "deleted" }], visible, visible]);
 });
@@ -159,17 +180,76 @@ test.each([
   },
 );
 
-test("watch inside a handler is scoped to the running job's tenant", async () => {
+test.each([
+  ["a job with sharedKeys", () => enqueue("shared")],
+  ["a job without a tenant", () => queue.enqueueNow(fixture.db, "keyed", {})],
+])("a caller without a tenant reads %s, even after it is deleted", async (_, create) => {
+  const job: JobReference<Name> = await create();
+  await runJob(0);
+  expect(await queue.waitForJob(fixture.db, job)).toMatchObject({ result: "secret" });
+  expect(await collect(queue.watch(fixture.db, job.id, SHOW_ALL))).toMatchObject([
+    { result: "secret", output: { chunks: ["chunk"] } },
+  ]);
+});
+
+test.for(DRIVERS)(
+  "a script reads as the tenant of its context option, on $driver",
+  async ({ open }) => {
+    const job = await enqueue("plain");
+    await runJob();
+    const { db, close } = open(fixture.url);
+    onTestFinished(close);
+    await expect(queue.waitForJob(db, job)).rejects.toMatchObject(NO_TENANT);
+    const of = (org: string) => ({ context: { org, requestId: "script" } });
+    const reads = await Promise.allSettled([
+      queue.waitForJob(db, job, of("a")),
+      collect(queue.watch(db, job, of("a"))),
+      asTenant("b", () => queue.waitForJob(db, job, of("a"))),
+      asTenant("a", () => queue.waitForJob(db, job, of("b"))),
+      collect(queue.watch(db, job, of("b"))),
+      queue.waitForJob(db, job, { context: { org: "a" } as never }),
+      createQueue({ jobs: queue.jobs }).waitForJob(db, job, of("a") as never),
+    ]);
+    expect(reads).toMatchObject([
+      { value: { result: "secret" } },
+      { value: [{ status: "done" }] },
+      { value: { result: "secret" } },
+      { reason: { code: "JOB_DELETED" } },
+      { value: [{ status: "deleted" }] },
+      { reason: { code: "INVALID_PAYLOAD" } },
+      { reason: { message: expect.stringContaining("createQueue() has no context") } },
+    ]);
+  },
+);
+
+test.for([
+  ["a tenant's job whose store is set reads as its tenant", "plain", true, "deleted"],
+  ["a tenant's job whose store is not set is refused", "plain", false, "INVALID_OPTION"],
+  ["a shared job is refused", "shared", true, "INVALID_OPTION"],
+] as const)("in a handler, %s", async ([, name, setsStore, expected]) => {
   const job = await enqueue("plain");
   await runJob();
-  await asTenant("b", () => queue.enqueueNow(fixture.db, "plain", {}));
-  const updates: unknown[] = [];
+  await asTenant("b", () => queue.enqueueNow(fixture.db, name as "plain", {}));
+  const seen: unknown[] = [];
   const handlers = forEveryJob(queue, async () => {
-    updates.push(...(await collect(queue.watch(fixture.db, job))));
+    const updates = collect(queue.watch(fixture.db, job));
+    seen.push(
+      await updates.then(
+        ([update]) => update?.status,
+        ({ code }) => code,
+      ),
+    );
     return "";
   });
-  await asTenant("a", () => drainJobs({ queue, db: fixture.db, handlers }));
-  expect(updates).toMatchObject([{ status: "deleted" }]);
+  await asTenant("a", () =>
+    drainJobs({
+      queue,
+      db: fixture.db,
+      handlers,
+      around: ({ context }, run) => (setsStore ? requests.run(context, run) : run()),
+    }),
+  );
+  expect(seen).toEqual([expected]);
 });
 
 test("neither an invalid context nor an invalid allTenants disables the tenant check", async () => {
@@ -237,7 +317,9 @@ test("hides a deleted job from other tenants even if only its tag named the owne
   await runJob(0);
   await waitUntil("the job is deleted", async () => (await fixture.job(job.id)) === undefined);
   await fixture.rows("delete from queue_output");
-  expect(await tagged.waitForJob(fixture.db, job)).toMatchObject({ result: "secret" });
+  await expect(tagged.waitForJob(fixture.db, job)).rejects.toMatchObject(NO_TENANT);
+  const end = await tagged.waitForJob(fixture.db, job, { allTenants: true });
+  expect(end).toMatchObject({ result: "secret" });
   await expect(asTenant("b", () => tagged.waitForJob(fixture.db, job))).rejects.toMatchObject({
     code: "JOB_DELETED",
   });
