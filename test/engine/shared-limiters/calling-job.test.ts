@@ -226,7 +226,7 @@ describe.each([
     const outcome = await runTogether(stored, (args) =>
       store.run({ user: "other" }, () => mailNow(stored, args.payload)),
     );
-    const error = hasTenants ? expect.stringContaining("different tenants") : REFUSED;
+    const error = expect.stringContaining(hasTenants ? "different tenants" : "cannot tell");
     expect(outcome).toEqual({ added: [], errors: USERS.map(() => error) });
   });
 
