@@ -94,8 +94,18 @@ const QUEUE_ROWS: Record<string, (() => unknown[])[]> = {
   unschedule: [() => ["mail", { key: ["on"], context: context() }]],
   pauseSchedule: [() => ["mail", { key: ["on"], context: context() }]],
   resumeSchedule: [() => ["mail", { key: ["off"], context: context() }]],
-  waitForJob: [() => [{ id: done, name: "work" }, { timeout: { minutes: 1 } }]],
-  watch: [() => [{ id: done, name: "work" }, { showResult: true }]],
+  waitForJob: [
+    () => [
+      { id: done, name: "work" },
+      { timeout: { minutes: 1 }, context: context() },
+    ],
+  ],
+  watch: [
+    () => [
+      { id: done, name: "work" },
+      { showResult: true, context: context() },
+    ],
+  ],
 };
 
 const ADMIN_ROWS: Record<string, (() => unknown[])[]> = {
