@@ -133,13 +133,13 @@ test("a step without options gets its second argument, and no function that expe
   void step.commit("", async (_tx, thisTry) => void expectTypeOf(thisTry).toEqualTypeOf<StepTry>());
   const withDefault = async (_first: unknown, retries = 3) => retries;
   const withOptions = async (_first: unknown, options: { dryRun?: boolean } = {}) => options;
-  // @ts-expect-error it would get `{ attempt, signal }` as `retries`
+  // @ts-expect-error it would get a `StepTry` as `retries`
   void step("", withDefault);
-  // @ts-expect-error it would get `{ attempt, signal }` as `options`
+  // @ts-expect-error it would get a `StepTry` as `options`
   void step("", withOptions);
-  // @ts-expect-error it would get `{ attempt, signal }` as `retries`
+  // @ts-expect-error it would get a `StepTry` as `retries`
   void step.commit("", withDefault);
-  // @ts-expect-error it would get `{ attempt, signal }` as `options`
+  // @ts-expect-error it would get a `StepTry` as `options`
   void step.commit("", withOptions);
   void step("", (key) => withDefault(key));
   void step.commit("", (tx) => withOptions(tx));
@@ -216,4 +216,16 @@ test("a test may call a defined handler with a context that has no `defer`", () 
   expectTypeOf<Before & { step: never; commit: never }>().toExtend<
     Parameters<typeof handlers.b>[0]
   >();
+});
+
+test("a step's output takes the job's chunks, and a helper need not name their type", () => {
+  type None = Record<never, never>;
+  const streaming = {} as Step<None, None, unknown, never, string>;
+  void streaming("", (_key, { output }) => output.write("text"));
+  void streaming.commit("", async (_tx, { output }) => output.write("text"));
+  // @ts-expect-error a chunk is a string
+  void streaming("", (_key, { output }) => output.write(1));
+  // @ts-expect-error the job has no output schema
+  void step("", (_key, { output }) => output.write("text"));
+  expectTypeOf(streaming).toExtend<typeof step>();
 });

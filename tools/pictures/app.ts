@@ -61,7 +61,7 @@ export const createHandlers = (
   const isFirstTry = (what: string): boolean => !tried.has(what) && tried.add(what).has(what);
 
   return defineHandlers(queue, db, {
-    "write-report": async ({ job, payload: { topic }, step, output, log }) => {
+    "write-report": async ({ job, payload: { topic }, step, log }) => {
       const files = await step("find documents", () =>
         resolveAfter(
           450,
@@ -87,7 +87,7 @@ export const createHandlers = (
         resolveAfter(900, ["Summary", "Findings", "What to do next"]),
       );
       await step.waitFor("approved", topic, { days: 3, as: "approval" });
-      await step("write the report", async () => {
+      await step("write the report", async (_key, { output }) => {
         log.info("Calling the model", { model: "large" });
         for (const word of TEXT.split(/(?<= )/)) output.write(await resolveAfter(30, word));
         if (REPORTS[topic] === "failed")

@@ -23,9 +23,13 @@ const LOG_FULL_MESSAGE = "The log has reached its limit of 1 MiB. Further lines 
  */
 const getDedupeKey = ({ level, message }: LogLine): string => `${level} ${message}`;
 
+/** Lines that a step may have logged, even if they name none. A replay does not repeat those. */
+const linesOfSteps = new WeakSet<LogLine>();
+
 /** Returns whether the line is an expected repeat, and if so decrements its count. */
 function consumeRepeat(repeats: Map<string, number>, line: LogLine): boolean {
-  const expected = line.step === undefined ? repeats.get(getDedupeKey(line)) : 0;
+  const isOutsideSteps = line.step === undefined && !linesOfSteps.has(line);
+  const expected = isOutsideSteps ? repeats.get(getDedupeKey(line)) : 0;
   if (expected) repeats.set(getDedupeKey(line), expected - 1);
   return Boolean(expected);
 }
@@ -56,9 +60,14 @@ export class LogBuffer {
     return this.#totalBytes >= MAX_LOG_BYTES;
   }
 
-  add(metadata: Pick<LogLine, "level" | "attempt" | "step">, args: readonly unknown[]): void {
+  add(
+    metadata: Pick<LogLine, "level" | "attempt" | "step">,
+    args: readonly unknown[],
+    mayBeInStep: boolean,
+  ): void {
     if (this.#isFull && !this.#emit) return;
     const line = { at: new Date().toISOString(), ...metadata, ...parseLogArguments(args) };
+    if (mayBeInStep) linesOfSteps.add(line);
     if (consumeRepeat(this.#repeatsToSkip, line)) return;
     this.#append(line);
     if (this.#pausedLines) this.#pausedLines.push(line);

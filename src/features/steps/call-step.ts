@@ -14,9 +14,10 @@ import {
 } from "../../db/errors/sql-errors.js";
 import { type Backoff, callBackoff, DEFAULT_BACKOFF, parseBackoff } from "../../define/backoff.js";
 import type { RetryDecision } from "../../define/job-definition.js";
+import type { Output } from "../../define/output.js";
 import { callRetryIf, classifyError, isOutOfResources } from "../../engine/attempt/outcome.js";
 import { attemptEventFields, type LeasedJob } from "../../engine/lease/leased-job.js";
-import type { StepExecution } from "../../engine/lease/run-output.js";
+import { noOutputError, type StepExecution } from "../../engine/lease/run-output.js";
 import { errorKind, isAttemptError, isQueueError } from "../../errors.js";
 import type { StepOptions, StepTry } from "./define.js";
 import type { StoredFailure } from "./errors/error-record.js";
@@ -57,22 +58,28 @@ interface RetryPolicy {
 /** The timeout and abort signal for one try of a step. */
 export class StepTimeout {
   /** The second argument of the step's callback. */
-  readonly context: StepTry;
+  readonly context: StepTry<unknown>;
   readonly timeoutMs: number | undefined;
   /** Undefined if the step has no timeout. */
   readonly #controller: AbortController | undefined;
 
-  constructor(leased: LeasedJob, step: string, attempt: number, timeoutMs: number | undefined) {
+  constructor(
+    leased: LeasedJob,
+    currentTry: StepExecution,
+    attempt: number,
+    timeoutMs: number | undefined,
+  ) {
     if (timeoutMs !== undefined) this.#controller = new AbortController();
     const timeoutSignal = this.#controller?.signal;
     let signal: AbortSignal | undefined;
     this.timeoutMs = timeoutMs;
     this.context = {
       attempt,
+      output: leased.output?.startStep(currentTry) ?? missingOutput(leased),
       // A getter, to detect that the step uses the signal. Such a step may return a partial result
       // after an abort, so that result is not stored.
       get signal(): AbortSignal {
-        recordSignalUse(leased, step);
+        recordSignalUse(leased, currentTry.name);
         signal ??= createStepSignal(leased, timeoutSignal);
         return signal;
       },
@@ -108,6 +115,14 @@ export class StepTimeout {
   }
 }
 
+/** The `output` of a step whose job has no writer, and therefore no `output` schema. */
+function missingOutput({ job }: LeasedJob): Output {
+  const refuse = (): never => {
+    throw noOutputError(job.name);
+  };
+  return { write: refuse, pipe: refuse };
+}
+
 /**
  * Runs a step's callback, unless an earlier run stored a value or an error to replay.
  *
@@ -133,27 +148,37 @@ export function callStep(
 
   const tryOnce = async (policy: RetryPolicy | undefined): Promise<FinishedStep | undefined> => {
     const attempt = (lastPause()?.attempts ?? 0) + 1;
-    const currentTry: StepExecution = { name, hasFailed: false };
+    const currentTry: StepExecution = { name, state: "running" };
     let startedAtMs: number | undefined;
     try {
       return await run.startNewStep(() => {
         startedAtMs = monotonicMs();
-        leased.output?.discard(name);
         if (policy !== undefined) run.attempts.recordTry(name, attempt >= policy.maxAttempts);
         // A step without options has no tries of its own: the job's next attempt runs it again.
         const number = policy === undefined ? leased.job.attempts : attempt;
-        return runAndRecord(currentTry, new StepTimeout(leased, name, number, policy?.timeoutMs));
+        return runAndRecord(
+          currentTry,
+          new StepTimeout(leased, currentTry, number, policy?.timeoutMs),
+        );
       }, "function");
-    } catch (error) {
-      if (startedAtMs === undefined) throw error;
-      currentTry.hasFailed = true;
-      if (isInfrastructureError(error, leased)) run.endWithError(error);
-      if (run.endedWithError(error)) throw error;
-      leased.output?.onStepError(name);
+    } catch (thrown) {
+      if (startedAtMs === undefined) throw thrown;
+      const error = failTry(currentTry, thrown);
       if (errorKind(error) !== "SnoozeJob")
         return handleFailure(error, startedAtMs, attempt, policy);
       return isAbandoned() ? handleFailure(error, startedAtMs, attempt, undefined) : snooze(error);
     }
+  };
+
+  /** Marks the try as failed, and returns its error. Throws that instead if it ends the run. */
+  const failTry = (currentTry: StepExecution, thrown: unknown): unknown => {
+    currentTry.state = "failed";
+    // A misuse ends the run, or a `catch` around the step would turn it into a fallback.
+    const error = currentTry.misuse ?? thrown;
+    if (currentTry.misuse || isInfrastructureError(error, leased)) run.endWithError(error);
+    if (run.endedWithError(error)) throw error;
+    leased.output?.onStepError(name);
+    return error;
   };
 
   /**

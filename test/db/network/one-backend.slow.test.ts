@@ -86,11 +86,13 @@ describe.runIf(hasPgBouncer())("through PgBouncer with one backend", () => {
       let calls = 0;
       await start(
         async ({ step, output, progress, commit }) => {
-          const effect = (name: string) => (tx: Tx) => {
-            progress({ done: ++calls });
-            output.write(name);
-            return write(name)(tx);
-          };
+          const effect =
+            (name: string) =>
+            (tx: Tx, own = { output }) => {
+              progress({ done: ++calls });
+              own.output.write(name);
+              return write(name)(tx);
+            };
           await step.commit("step", effect("step"));
           await step.job("child", "key");
           output.write("before");

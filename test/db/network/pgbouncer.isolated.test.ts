@@ -103,8 +103,8 @@ describe.skipIf(!hasPgBouncer()).each(DRIVERS)(
         pollInterval: { milliseconds: 50 },
         handlers: {
           async chat({ output, log, step, commit, job: { attempt } }) {
-            await step.commit("first", () => output.write('a "b" \\ \0'));
-            await step("second", async () => {
+            await step.commit("first", async (_tx, own) => own.output.write('a "b" \\ \0'));
+            await step("second", async (_key, { output }) => {
               log.info("tried");
               output.write(`try ${attempt}`);
               await waitUntil("the watcher has received the chunk", () =>

@@ -1,28 +1,23 @@
-import { AsyncResource } from "node:async_hooks";
 import { setImmediate, setTimeout as sleep } from "node:timers/promises";
-import { awaitAllCallbacks } from "@langchain/core/callbacks/promises";
+import { awaitAllCallbacks, consumeCallback } from "@langchain/core/callbacks/promises";
 import { FakeListChatModel } from "@langchain/core/utils/testing";
 import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
-import { createWorker } from "drizzle-queue/worker";
-import pLimit from "p-limit";
+import { createWorker, type Output } from "drizzle-queue/worker";
 import PQueue from "p-queue";
-import { afterAll, afterEach, beforeAll, expect, test, vi } from "vitest";
+import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import * as example from "../../../examples/langchain/answer.js";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 import type { Args } from "./app.js";
-import { createLimiter, createPQueue, type Limiter, TENANTS } from "./limiters.js";
+import { createLimiter, createPQueue, LIBRARIES, type Limiter, TENANTS } from "./limiters.js";
 
 let fixture: Fixture;
 beforeAll(async () => {
   fixture = await openFixture();
 });
-afterEach(() => {
-  vi.unstubAllEnvs();
-  return fixture.clear();
-});
+afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
 const DRAIN = { runsScheduled: true, timeout: { seconds: 25 } };
@@ -30,51 +25,62 @@ const admin = createAdmin({ queue: example.queue });
 const readTexts = (ids: readonly number[]) =>
   Promise.all(ids.map(async (id) => (await admin.readOutput(fixture.db, id))?.chunks.join("")));
 
-/** The warning comes once per name and process, so each test has names of its own. */
-let nameCount = 0;
+const answer = defineJob({ payload: z.string(), output: z.string() });
+const jobs = { answer, other: answer };
 
-/** Runs `write` in three jobs, which then sleep and are replayed. */
-async function run(write: (args: Args) => unknown, { hasOneName = true } = {}) {
-  const names = TENANTS.map((_, at) => `answer${hasOneName && at > 0 ? nameCount : ++nameCount}`);
-  const forEachName = <T>(value: () => T) => Object.fromEntries(names.map((n) => [n, value()]));
-  const jobs = forEachName(() => defineJob({ payload: z.string(), output: z.string() }));
-  const queue = createQueue({ jobs, instrumentation: fixture.spy.listener });
+/** Runs `write` in three jobs, which then sleep and are replayed. `names` are those of the jobs. */
+async function run(write: (args: Args) => unknown, names: readonly (keyof typeof jobs)[] = []) {
+  const { db, spy } = fixture;
+  const queue = createQueue({ jobs, instrumentation: spy.listener });
   const ids: number[] = [];
   for (const [at, tenant] of TENANTS.entries())
-    ids.push((await queue.enqueueNow(fixture.db, names[at] as string, tenant)).id);
-  const handlers = forEachName(() => async (args: Args) => {
+    ids.push((await queue.enqueueNow(db, names[at] ?? "answer", tenant)).id);
+  const handler = async (args: Args) => {
     await write(args);
     await args.step.sleep("pause", { hours: 1 });
-  });
-  const { db, spy } = fixture;
-  await drainJobs({ queue, db, handlers: handlers as never, concurrency: 3, ...DRAIN });
-  expect(spy.all("job.done")).toHaveLength(TENANTS.length);
-  return { texts: await readTexts(ids), warnings: spy.all("handler.context_lost") };
+  };
+  const handlers = { answer: handler, other: handler } as never;
+  await drainJobs({ queue, db, handlers, concurrency: 3, ...DRAIN });
+  const failures = spy.all("job.failed").map(({ error }) => error.code);
+  return { ids, texts: await readTexts(ids), failures };
 }
+
+const WHOLE = { texts: TENANTS, failures: [] };
+const REFUSED = { failures: TENANTS.map(() => "STEP_MISUSED") };
 
 async function* streamOf(text: string) {
   yield await Promise.resolve(text);
 }
 
-test.for(["write", "pipe"])("warns once if output.%s runs in another job's step", async (way) => {
-  const limit = createPQueue();
-  const { warnings } = await run(({ payload, step, output }) =>
-    step("ask", () =>
-      limit(() => (way === "write" ? output.write(payload) : output.pipe(streamOf(payload)))),
+test.for(Object.entries(LIBRARIES))("a step keeps what it writes inside %s", async ([, create]) => {
+  const limit = createLimiter(create(fixture.pool));
+  const result = await run(({ payload, step }) =>
+    step("ask", (_key, { output }) =>
+      limit(() => {
+        output.write(payload.slice(0, 2));
+        return output.pipe(streamOf(payload.slice(2)));
+      }),
     ),
   );
-  expect(warnings).toEqual([
-    expect.objectContaining({ advice: expect.stringContaining("AsyncResource.bind") }),
-  ]);
+  expect(result).toMatchObject(WHOLE);
 });
 
+test.for(["write", "pipe"])(
+  "every job is refused whose step calls the handler's output.%s in a limiter",
+  async (way) => {
+    const limit = createPQueue();
+    const result = await run(({ payload, step, output }) =>
+      step("ask", () =>
+        limit(() => (way === "write" ? output.write(payload) : output.pipe(streamOf(payload)))),
+      ),
+    );
+    expect(result).toMatchObject(REFUSED);
+  },
+);
+
 const HEALTHY: Record<string, (args: Args, limit: Limiter) => Promise<unknown>> = {
-  "binds its function": ({ payload, step, output }, limit) =>
-    step("ask", () => limit(AsyncResource.bind(() => output.write(payload)))),
-  "writes after it has awaited the limiter": ({ payload, step, output }, limit) =>
-    step("ask", async () => output.write(await limit(() => payload))),
-  "calls the step inside the limiter": ({ payload, step, output }, limit) =>
-    limit(() => step("ask", () => output.write(payload))),
+  "calls the step inside the limiter": ({ payload, step }, limit) =>
+    limit(() => step("ask", (_key, { output }) => output.write(payload))),
   "writes in the limiter, between its steps": async ({ payload, step, output }, limit) => {
     await step("ask", () => payload);
     await limit(() => output.write(payload));
@@ -85,71 +91,111 @@ const HEALTHY: Record<string, (args: Args, limit: Limiter) => Promise<unknown>> 
 
 test.for(Object.entries(HEALTHY))("keeps the output of a job that %s", async ([, handler]) => {
   const limit = createPQueue();
-  expect(await run((args) => handler(args, limit))).toEqual({ texts: TENANTS, warnings: [] });
+  expect(await run((args) => handler(args, limit))).toMatchObject(WHOLE);
 });
 
-test("keeps the output that is written inside p-limit 7, which restores the context", async () => {
-  const limit = createLimiter(pLimit(1));
-  const result = await run(({ payload, step, output }) =>
-    step("ask", () => limit(() => output.write(payload))),
-  );
-  expect(result).toEqual({ texts: TENANTS, warnings: [] });
+test("a handler may write in the context of a finished step, while another step runs", async () => {
+  const result = await run(async ({ payload, step, output }) => {
+    const limiter = new PQueue({ concurrency: 1 });
+    const hasWritten = createGate();
+    const slow = step("slow", () => hasWritten.opened);
+    const isQueued = createGate();
+    await step("ask", () => void limiter.add(() => isQueued.opened));
+    const written = limiter.add(() => output.write(payload));
+    isQueued.open();
+    await Promise.all([written.finally(hasWritten.open), slow]);
+  });
+  expect(result).toMatchObject(WHOLE);
 });
 
-test("does not warn if only the steps of another kind of job use the limiter", async () => {
+test("a handler may write in the context of a step of another kind of job", async () => {
   const limit = createPQueue();
   const hasSlot = createGate();
-  const { warnings } = await run(
+  const replayed = new Set<string>();
+  const isWaiting = TENANTS.slice(1).map(() => createGate());
+  const result = await run(
     async ({ payload, step, output }) => {
       if (payload === "acme")
-        return step("ask", () => {
+        return step("ask", async (_key, own) => {
           hasSlot.open();
-          return limit(() => 1);
+          await limit(() => Promise.all(isWaiting.map(({ opened }) => opened)));
+          own.output.write(payload);
         });
       await hasSlot.opened;
-      const written = limit(() => output.write(payload));
-      return step("wait", () => written);
+      const gate = isWaiting[TENANTS.indexOf(payload) - 1];
+      // The replay has no limiter to wait for.
+      const written = replayed.has(payload)
+        ? output.write(payload)
+        : limit(() => output.write(payload));
+      replayed.add(payload);
+      return step("ask", () => (gate?.open(), written));
     },
-    { hasOneName: false },
+    ["other"],
   );
-  expect(warnings).toEqual([]);
+  expect(result).toMatchObject(WHOLE);
+});
+
+test("a line that a step logs in a limiter is not mistaken for the replay of an earlier one", async () => {
+  const limiters = [createPQueue(), createPQueue()];
+  const { ids } = await run(async ({ step, log }) => {
+    for (const [round, limit] of limiters.entries()) {
+      await step(`ask ${round}`, () => limit(() => log.info("Asked")));
+      await step.sleep(`read ${round}`, { hours: 1 });
+    }
+  });
+  const logs = await Promise.all(ids.map((id) => admin.readOutput(fixture.db, id)));
+  expect(logs.map((each) => each?.log.length)).toEqual([2, 2, 2]);
 });
 
 const ANSWER = "The quick brown fox";
+const ANSWERS = { texts: TENANTS.map(() => ANSWER), failures: [] };
 const slowCallback = { handleLLMEnd: () => sleep(30) };
 
-function streamWithCallback({ payload, step, output }: Args) {
+async function streamWithCallback(output: Output<string>, options = {}) {
   const model = new FakeListChatModel({ responses: [ANSWER], sleep: 1, callbacks: [slowCallback] });
-  const callbacks = [
-    { handleLLMStart: () => sleep(3), handleLLMNewToken: (token: string) => output.write(token) },
-  ];
-  return step("ask", async () => {
-    for await (const _ of await model.stream(payload, { callbacks })) await setImmediate();
-  });
+  const callbacks = [{ ...options, handleLLMNewToken: (token: string) => output.write(token) }];
+  for await (const _ of await model.stream("Why?", { callbacks })) await setImmediate();
 }
 
-test("warns if LangChain's background callbacks write the output", async () => {
-  const { warnings } = await run(streamWithCallback);
-  await awaitAllCallbacks();
-  expect(warnings).toHaveLength(1);
+test("keeps the tokens that LangChain's background queue delivers after their step", async () => {
+  const stepsEnded = TENANTS.map(() => createGate());
+  void consumeCallback(() => Promise.all(stepsEnded.map(({ opened }) => opened)), false);
+  const result = await run(async ({ payload, step }) => {
+    const ended = stepsEnded[TENANTS.indexOf(payload)];
+    await step("ask", (_key, { output }) => streamWithCallback(output)).finally(ended?.open);
+    await awaitAllCallbacks();
+  });
+  expect(result).toMatchObject(ANSWERS);
 });
 
-test("keeps every token if LangChain awaits its callbacks", async () => {
-  vi.stubEnv("LANGCHAIN_CALLBACKS_BACKGROUND", "false");
-  expect(await run(streamWithCallback)).toEqual({ texts: TENANTS.map(() => ANSWER), warnings: [] });
+test("keeps every token of a callback with awaitHandlers, however late LangChain's queue is", async () => {
+  const jobsEnded = createGate();
+  void consumeCallback(() => jobsEnded.opened, false);
+  const result = await run(({ step }) =>
+    step("ask", (_key, { output }) => streamWithCallback(output, { awaitHandlers: true })),
+  ).finally(jobsEnded.open);
+  await awaitAllCallbacks();
+  expect(result).toMatchObject(ANSWERS);
+});
+
+test("refuses the handler's output in a callback, although LangChain swallows the error", async () => {
+  const warn = vi.spyOn(console, "warn").mockImplementation(() => undefined);
+  onTestFinished(() => warn.mockRestore());
+  const result = await run(({ step, output }) =>
+    step("ask", () => streamWithCallback(output).then(awaitAllCallbacks)),
+  );
+  expect(result).toMatchObject(REFUSED);
 });
 
 test("the LangChain example keeps every token of ten answers, beside a slow callback", async () => {
-  const { db, spy } = fixture;
+  const { db } = fixture;
   const model = new FakeListChatModel({ responses: [ANSWER], sleep: 1, callbacks: [slowCallback] });
   const ids: number[] = [];
   while (ids.length < 10) ids.push((await example.queue.enqueueNow(db, "answer", "Why?")).id);
   const handlers = example.createHandlers(db, model);
-  const queue = { ...example.queue, instrumentation: spy.listener };
-  await drainJobs({ queue, db, handlers, concurrency: 10, ...DRAIN });
+  await drainJobs({ queue: example.queue, db, handlers, concurrency: 10, ...DRAIN });
   await awaitAllCallbacks();
   expect(await readTexts(ids)).toEqual(ids.map(() => ANSWER + ANSWER));
-  expect(spy.all("handler.context_lost")).toEqual([]);
 });
 
 test.for([

@@ -11,7 +11,11 @@ import { openFixture } from "../../support/fixture.js";
 
 function logFields(fields: unknown): LogLine["fields"] {
   const lines: LogLine[] = [];
-  new LogBuffer((line) => lines.push(line)).add({ level: "info", attempt: 1 }, ["x", fields]);
+  new LogBuffer((line) => lines.push(line)).add(
+    { level: "info", attempt: 1 },
+    ["x", fields],
+    false,
+  );
   return lines[0]?.fields;
 }
 

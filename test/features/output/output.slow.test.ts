@@ -11,7 +11,7 @@ import {
 } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
-import { createWorker, defineHandlers, type Handlers } from "drizzle-queue/worker";
+import { createWorker, defineHandlers, type Handlers, type StepTry } from "drizzle-queue/worker";
 import {
   afterAll,
   afterEach,
@@ -146,12 +146,12 @@ test.for([{}, { maxAttempts: 1 }])(
     let isFixed = false;
     const id = await enqueue();
     await using _ = await startWorker(async ({ output, step }) => {
-      const makeWritingStep = (name: string) => () => {
+      const makeWritingStep = (name: string) => (_: string, own: StepTry<string>) => {
         if (isFixed) return;
-        output.write(name);
+        own.output.write(name);
         throw new FailJob("no");
       };
-      await step("head", () => output.write("head"));
+      await step("head", (_, { output }) => output.write("head"));
       await step("first", makeWritingStep("first"), options).catch(() => undefined);
       await step("second", makeWritingStep("second"), options).catch(async (error) => {
         output.write("sorry");
@@ -175,8 +175,8 @@ describe("the output of a failed step", () => {
       JSON.parse(chunks ?? "[]"),
     );
   const makeWritingStep =
-    ({ output, job }: Context, error: Error) =>
-    async (): Promise<void> => {
+    ({ job }: Context, error: Error) =>
+    async (_: unknown, { output }: StepTry<string>): Promise<void> => {
       output.write("half");
       await waitForChunks(job.id, "half");
       throw error;
@@ -232,9 +232,9 @@ describe("the output of a failed step", () => {
   test("is not stored twice if the step fails in the job's last attempt", async () => {
     const { id } = await run(
       (context) =>
-        context.step("talk", () =>
+        context.step("talk", (key, thisTry) =>
           context.job.isLastAttempt
-            ? makeWritingStep(context, new Error("no"))()
+            ? makeWritingStep(context, new Error("no"))(key, thisTry)
             : Promise.reject(new Error("no")),
         ),
       "failed",
@@ -243,14 +243,14 @@ describe("the output of a failed step", () => {
   });
 
   test("is not stored twice if a parallel step keeps writing", async () => {
-    const { id } = await run(async ({ step, output, job }) => {
+    const { id } = await run(async ({ step, job }) => {
       await Promise.all([
-        step("talk", async () => {
+        step("talk", async (_, { output }) => {
           output.write("half");
           await waitForChunks(job.id, "half", "one");
           throw new FailJob("no");
         }),
-        step("other", async () => {
+        step("other", async (_, { output }) => {
           output.write("one");
           await fixture.spy.next("step.errored");
           output.write("two");
@@ -330,7 +330,7 @@ test("retrying one of two parallel steps neither duplicates nor loses the job's 
     await Promise.all([
       step(
         "flaky",
-        async (_, { attempt }) => {
+        async (_, { attempt, output }) => {
           output.write(`flaky ${attempt}`);
           log.warn("tried");
           if (attempt > 1) return;
@@ -339,7 +339,7 @@ test("retrying one of two parallel steps neither duplicates nor loses the job's 
         },
         { maxAttempts: 2 },
       ),
-      step("sound", () => output.write("sound")),
+      step("sound", (_, { output }) => output.write("sound")),
     ]);
     output.write("middle");
     await step.sleep("nap", { seconds: 0.03 });
@@ -351,8 +351,8 @@ test("retrying one of two parallel steps neither duplicates nor loses the job's 
 
 test("ignores output from a step attempt that has timed out", async () => {
   const gate = createGate();
-  const result = await run(async ({ output, step }) => {
-    const write = async (_: string, { attempt }: { attempt: number }) => {
+  const result = await run(async ({ step }) => {
+    const write = async (_: string, { attempt, output }: StepTry<string>) => {
       if (attempt === 2) gate.open();
       await gate.opened;
       output.write(`try ${attempt}`);
@@ -367,7 +367,7 @@ test("step.restart keeps the earlier output and log", async () => {
   const result = await run(async ({ output, log, step }) => {
     output.write("round");
     log.info("round");
-    if ((await step("count", () => (output.write("step"), (rounds += 1)))) < 2)
+    if ((await step("count", (_, { output }) => (output.write("step"), (rounds += 1)))) < 2)
       return step.restart(undefined);
   });
   expect(result).toMatchObject({
@@ -378,8 +378,8 @@ test("step.restart keeps the earlier output and log", async () => {
 
 test("a job that restarts repeatedly keeps its latest output and log in a bounded number of rows", async () => {
   let round = 0;
-  const result = await run(async ({ output, log, step }) => {
-    await step("talk", () => {
+  const result = await run(async ({ log, step }) => {
+    await step("talk", (_, { output }) => {
       round += 1;
       // The first round reaches the size limits of both the output and the log.
       const times = round === 1 ? 300 : 100;
@@ -433,9 +433,9 @@ test.for([
     let generation = 1;
     const id = await enqueue();
     await using _ = await startWorker(async ({ output, step }) => {
-      await step("a", () => output.write(`a ${generation}`));
+      await step("a", (_, { output }) => output.write(`a ${generation}`));
       output.write("between");
-      await step("b", () => output.write(`b ${generation}`));
+      await step("b", (_, { output }) => output.write(`b ${generation}`));
       if (generation === 1) throw new Error("no");
     });
     await waitForStatus(id, "failed");
@@ -449,7 +449,7 @@ test.for([
 test("output written inside commit is committed with it, and only logging is allowed afterwards", async () => {
   let atCommit: unknown;
   const result = await run(async ({ output, log, commit, step, job }) => {
-    const failingCommit = step.commit("refused", () => {
+    const failingCommit = step.commit("refused", (_, { output }) => {
       output.write("rolled back");
       throw new Error("no");
     });
@@ -478,7 +478,9 @@ test("cancelling a job closes the stream that it is piping, and keeps the output
     },
     cancel: () => void (isClosed = true),
   });
-  await using _ = await startWorker(({ output, step }) => step("talk", () => output.pipe(stream)));
+  await using _ = await startWorker(({ step }) =>
+    step("talk", (_, { output }) => output.pipe(stream)),
+  );
   await waitForChunks(id, "so");
   await fixture.rows("update queue_jobs set cancel_requested_at = now()");
   gate.open();
@@ -528,7 +530,7 @@ test.for([
     const id = await enqueue();
     await using _ = await startWorker(async ({ output, step, job }) => {
       output.write("head");
-      await step("talk", () => output.write("step"));
+      await step("talk", (_, { output }) => output.write("step"));
       if (last === "a wait") {
         output.write("before the wait");
         if (job.attempt === 1) await waitForChunks(id, kept);
@@ -553,8 +555,8 @@ test("step.commit waits for an unawaited output.pipe before it records the step"
     yield "b";
   }
   let atRecord: unknown;
-  await run(async ({ output, step, job }) => {
-    await step.commit("talk", () => void output.pipe(words()));
+  await run(async ({ step, job }) => {
+    await step.commit("talk", async (_, { output }) => void output.pipe(words()));
     atRecord = (await readOutput(job.id)).chunks;
   });
   expect(atRecord).toEqual(["a", "b"]);
@@ -588,13 +590,15 @@ test("after random crashes and errors, only the output of successful attempts re
           if (roll < 0.07) await fixture.rows(REVOKE_LEASE_SQL, [job.id]);
           if (roll < 0.14) throw new Error("no");
         };
-        const makeWritingStep = (name: string) => async () => {
-          const chunk = `${name} ${(tries += 1)}`;
-          output.write(chunk);
-          await injectFault();
-          output.write(chunk);
-          return chunk;
-        };
+        const makeWritingStep =
+          (name: string) =>
+          async (_?: unknown, own = { output }) => {
+            const chunk = `${name} ${(tries += 1)}`;
+            own.output.write(chunk);
+            await injectFault();
+            own.output.write(chunk);
+            return chunk;
+          };
         const head = `head ${(tries += 1)}`;
         output.write(head);
         const pair = await Promise.all([
@@ -729,7 +733,7 @@ describe("runHandler", () => {
     const handlers = defineHandlers(queue, {
       async tell({ output, log, step }) {
         log.info("begun");
-        await step("talk", () => void output.pipe(words()));
+        await step("talk", (_, { output }) => void output.pipe(words()));
         await step.sleep("nap", { days: 1 });
         output.write("c");
       },

@@ -20,9 +20,9 @@ test("output is readable while a job runs, and a retry replaces only that of the
     db,
     instrumentation: fixture.spy.listener,
     handlers: {
-      async tell({ step, output, log, job }) {
-        await step("greet", () => output.write("Hello"));
-        await step("answer", async () => {
+      async tell({ step, log, job }) {
+        await step("greet", (_key, { output }) => output.write("Hello"));
+        await step("answer", async (_key, { output }) => {
           log.info(`attempt ${job.attempt}`);
           output.write(job.attempt === 1 ? "wrong" : "right");
           await gate.opened;

@@ -57,9 +57,9 @@ await drainJobs({
   db,
   only: ["work", "ordered"],
   handlers: {
-    async work({ payload: { to }, step, output }) {
+    async work({ payload: { to }, step }) {
       if (to[0] === "bad") throw new Error("No.");
-      await step("write", () => output.write("text"));
+      await step("write", (_key, { output }) => output.write("text"));
       return { to };
     },
     ordered: () => Promise.reject(new Error("No.")),

@@ -86,9 +86,9 @@ const ROWS: Record<string, Row> = {
       call(loose(step), "a", () => Promise.reject(new Error("No.")), { backoff: { days: 2 } }),
   },
   "step: its value, while output is written": {
-    async handler({ step, output }) {
+    async handler({ step }) {
       const value = order();
-      await step("a", () => {
+      await step("a", (_key, { output }) => {
         output.write(order());
         setImmediate(change, value);
         return value;

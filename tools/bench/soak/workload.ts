@@ -93,8 +93,8 @@ export function createHandlers(db: Database, onStart: (waitedMs: number) => void
     failing() {
       throw new Error(PLANNED_FAILURE);
     },
-    async durable({ payload: own, step, output, commit }) {
-      await step("write", () => output.write("some output"));
+    async durable({ payload: own, step, commit }) {
+      await step("write", (_key, { output }) => output.write("some output"));
       await step.sleep("nap", { seconds: 1 });
       await step.job("child", own);
       await step.waitFor("answer", String(own.n));

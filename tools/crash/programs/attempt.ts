@@ -34,7 +34,7 @@ export interface Payload {
 }
 
 /** The `step` API of a test job. */
-export type CrashStep = Step<CrashQueue["jobs"], CrashQueue["messages"], Tx, Payload>;
+export type CrashStep = Step<CrashQueue["jobs"], CrashQueue["messages"], Tx, Payload, string>;
 
 /** The handler context of a test job. */
 export interface Context {
