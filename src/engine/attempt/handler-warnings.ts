@@ -2,7 +2,7 @@
 import type { Emit } from "../../base/events.js";
 import { attemptEventFields, type LeasedJob, mustNotRerun } from "../lease/leased-job.js";
 
-type Warning = "handler.repeated" | "handler.context_lost";
+type Warning = "handler.repeated";
 
 /** Kept for the process, since a drain starts a new worker for each call. */
 const warned = new Set<string>();
