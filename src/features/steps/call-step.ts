@@ -250,6 +250,7 @@ export function callStep(
         (begin) => ({ type: "step", ...attemptEventFields(leased), step: name, run: begin }),
       );
       hasThrown = false;
+      currentTry.state = "returned";
       const tookMs = Math.round(monotonicMs() - startedAtMs);
       emit?.({ type: "step.done", ...attemptEventFields(leased), step: name, durationMs: tookMs });
       return ended;

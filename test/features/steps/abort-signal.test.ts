@@ -1,3 +1,4 @@
+import { AsyncLocalStorage } from "node:async_hooks";
 import process from "node:process";
 import { addAbortSignal, PassThrough } from "node:stream";
 import { finished } from "node:stream/promises";
@@ -173,6 +174,18 @@ describe("a step that returns after its job was aborted", () => {
       );
     });
     expect(outcome).toEqual({ kind: "release", recorded: ["before"] });
+  });
+
+  test("is not recorded if it read the signal in the async context of a finished step, as in a limiter", async () => {
+    const outcome = await runUntilStopped((stop) => async (context) => {
+      let inLimiter = AsyncLocalStorage.snapshot();
+      await context.step("before", () => void (inLimiter = AsyncLocalStorage.snapshot()));
+      await inLimiter(() => context.step("between", () => undefined));
+      await context.step("answer", () =>
+        inLimiter(() => Promise.all([resolveOnAbort(context.signal), stop()]).then(partialResult)),
+      );
+    });
+    expect(outcome).toEqual({ kind: "release", recorded: ["before", "between"] });
   });
 
   test("is not recorded if it read its own abort signal, since its result may be partial", async () => {
