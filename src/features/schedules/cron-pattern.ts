@@ -35,9 +35,6 @@ export function parseCron(option: string, cron: unknown): ParsedCron {
   // croner would interpret a string with a colon as a date.
   if (text.includes(":")) throw invalidCronError(option, text);
   try {
-    // croner 11.0 does not check where a step starts. It reads `60/5` as no minute at all, and then
-    // searches for an occurrence for many seconds. So parse the pattern without such steps first.
-    void new CronPattern(text.replace(/(?<=(?:^|[\s,])\d+)\/\d+/g, ""), undefined, CRON_SYNTAX);
     const times = new Cron(text, { utcOffset: 0, paused: true, ...CRON_SYNTAX });
     const hours = new CronPattern(text, undefined, CRON_SYNTAX).hour.filter(Boolean).length;
     const fields = text.split(/\s+/);
@@ -133,6 +130,30 @@ function convertQuartzFields(fields: readonly string[]): string {
   const named = fields.map((field, index) => (index === 5 ? weekdayNumbersToNames(field) : field));
   const all = named.map((field) => field.replace("?", "*"));
   return (all[0] === "0" && all[6] === "*" ? all.slice(1, 6) : all).join(" ");
+}
+
+/**
+ * Explains a weekday such as `1/2`, whose steps reach 7. cron-parser then runs on Sunday too, but
+ * croner stops at Saturday, so we cannot know which is meant.
+ *
+ * @param cron A pattern that {@link parseCron} accepts. Undefined for an interval.
+ * @returns Undefined if the pattern has no such weekday.
+ */
+export function findAmbiguousWeekdayError(
+  option: string,
+  cron: string = "",
+): QueueError | undefined {
+  const fields = cron.trim().split(/\s+/);
+  const weekdays = fields[fields.length === 5 ? 4 : 5] ?? "";
+  for (const [item, start = "", step] of weekdays.matchAll(/(?<=^\+?|,)(\w+)\/(\d+)/g)) {
+    const named = WEEKDAYS.findIndex((name) => name === start.toUpperCase());
+    const day = named < 0 ? Number(start) : named;
+    if (day > 0 && day < 7 && (7 - day) % Number(step) === 0)
+      return usageError(
+        `${option} has the weekday "${item}", which includes Sunday in some cron libraries and not in others. Write "${day}-7/${step}" to run on Sunday too, or "${day}-6/${step}" not to.`,
+      );
+  }
+  return undefined;
 }
 
 const MAX_ZONE_BYTES = 64;
