@@ -1,3 +1,4 @@
+import { isPermissionDenied } from "../db/errors/sql-errors.js";
 import type { Executor } from "../db/executor.js";
 import { pgTextArray, statementByShape } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
@@ -25,6 +26,7 @@ import {
   createNextOccurrenceQuery,
   nextScheduleDueSql,
   type SchedulePatterns,
+  userSchedulesDueFragment,
 } from "../features/schedules/sql.js";
 import { nextStartDeadlineSql } from "../features/start-within/sql.js";
 import { namesWithStartWithin } from "../features/start-within/worker.js";
@@ -59,7 +61,7 @@ export interface NextDueOptions extends ServedJobs {
    * access to it.
    */
   readonly schedules?: SchedulePatterns | undefined;
-  /** For these job names, also check the schedules that `queue.schedule` created at run time. */
+  /** The job names whose user schedules a scheduler runs, as with `userSchedules: true`. */
   readonly userScheduleJobs?: readonly string[] | undefined;
 }
 
@@ -82,6 +84,12 @@ export const toNextDueOptions = (
  * with blocked jobs and every step that waits for child jobs. `quick` reads only the first few.
  */
 export type DueQueryDepth = "quick" | "full";
+
+type NextDueQuery = (
+  executor: Executor,
+  mode: DueQueryDepth,
+  names?: readonly string[],
+) => Promise<NextDue>;
 
 const QUICK_CHECK_MAX_ROWS = 50;
 
@@ -121,10 +129,11 @@ export function createNextDueQuery(
   tables: TableNames,
   options: NextDueOptions,
   fragments: readonly NextDueFragment[] = nextDueSqlFragments(options),
-): (executor: Executor, mode: DueQueryDepth, names?: readonly string[]) => Promise<NextDue> {
+  statementName = "find_next_due",
+): NextDueQuery {
   // The statement is built for each worker, because its SQL depends on the worker's options.
   const find = statementByShape<readonly string[]>(
-    (included) => ["find_next_due", ...included].join("_"),
+    (included) => [statementName, ...included].join("_"),
     (included) => withoutJit(nextDueSql(fragments, included), "found"),
     "find_next_due",
   );
@@ -150,12 +159,43 @@ export function createNextDueQuery(
 }
 
 /**
+ * Like {@link createNextDueQuery}, for a worker that runs user schedules in a background task. If the
+ * role may not read them, they are left out from then on. Asking first would cost every cold drain
+ * a round trip.
+ */
+export function createNextDueQueryWithUserSchedules(
+  tables: TableNames,
+  options: NextDueOptions,
+): NextDueQuery {
+  const fragments = nextDueSqlFragments(options);
+  // Both may be prepared on one connection, so their names must differ.
+  const without = createNextDueQuery(tables, options, fragments, "find_next_due_narrow");
+  let find = createNextDueQuery(tables, options, [
+    ...fragments,
+    userSchedulesDueFragment(tables, options.names),
+  ]);
+  return (...args) => {
+    if (find === without) return without(...args);
+    return find(...args).catch(async (error: unknown) => {
+      if (!isPermissionDenied(error)) throw error;
+      // This rejects too if the error was about another table.
+      const nextDue = await without(...args);
+      find = without;
+      return nextDue;
+    });
+  };
+}
+
+/**
  * Creates the queries that tell an idle worker how long it may stop polling: until its next job is
  * due, or until a schedule (possibly in another process) enqueues one.
  */
 export function createIdleModeQueries(context: WorkerContext): IdleModeQueries {
   const { tables, names, settings } = context;
-  const findDue = createNextDueQuery(tables, {
+  const create = context.userScheduleQueue
+    ? createNextDueQueryWithUserSchedules
+    : createNextDueQuery;
+  const findDue = create(tables, {
     ...toNextDueOptions(context, { queues: settings.queues, names }),
     unreadableTo: () => [context.workerId],
   });

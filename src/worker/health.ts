@@ -25,8 +25,8 @@ export interface WorkerHealth {
    *
    * It is false while the worker claims no jobs because its `db` cannot begin a transaction.
    *
-   * With `schedules` or `userSchedules`, it is also false while the worker cannot read or create
-   * its schedules. An error of one schedule does not count, and only emits `schedule.errored`.
+   * With `schedules` or `userSchedules: true`, it is also false while the worker cannot read or
+   * create those schedules. An error of one schedule only emits `schedule.errored`.
    */
   readonly isReady: boolean;
   /**

@@ -9,6 +9,7 @@ import {
   type SchedulerQueue,
   type SchedulerRun,
 } from "../features/schedules/create-scheduler.js";
+import type { UserScheduleQueue } from "../features/schedules/run-user-schedules.js";
 import type { WorkerSettings } from "./options.js";
 import type { RunningWorker } from "./start.js";
 
@@ -43,6 +44,13 @@ export function prepareWorkerScheduler(
   };
   return prepareScheduler("createWorker()", { ...source, letDatabaseSleep, instrumentation });
 }
+
+/** Returns the queue if the worker runs user schedules by default, in a task and with no scheduler. */
+export const getQueueForScheduleTask = ({
+  queue,
+  userSchedules,
+}: WorkerScheduleOptions): UserScheduleQueue | undefined =>
+  userSchedules === undefined && "enqueueMany" in queue ? (queue as UserScheduleQueue) : undefined;
 
 /** How long after the grace period `stop` waits for the scheduler's transaction. */
 const WAIT_AFTER_GRACE_MS = 2_000;

@@ -10,7 +10,7 @@ import { waitUntil } from "../support/wait-until.js";
 
 const MEASUREMENT_MS = 30_000;
 
-test("an idle worker sends at most 70 statements per minute", {
+test("an idle worker sends at most 82 statements per minute", {
   timeout: 90_000,
 }, async () => {
   const fixture = await openFixture();
@@ -35,7 +35,7 @@ test("an idle worker sends at most 70 statements per minute", {
   );
   const perMinute = ((statements.sent() - before) * 60_000) / MEASUREMENT_MS;
   expect(perMinute).toBeGreaterThan(20);
-  expect(perMinute).toBeLessThanOrEqual(70);
+  expect(perMinute).toBeLessThanOrEqual(82);
   await worker.stop();
   await pool.end();
   await statements.close();

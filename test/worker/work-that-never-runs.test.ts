@@ -1,10 +1,8 @@
 import { format } from "node:util";
-import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, FailJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
-import pg from "pg";
 import {
   afterAll,
   afterEach,
@@ -16,12 +14,8 @@ import {
   vi,
 } from "vitest";
 import { z } from "zod";
-import { createInternalWorker } from "../../src/worker/create-worker.js";
 import { runInProcess } from "../cli/in-process.js";
 import { openFixture } from "../support/fixture.js";
-import { uniqueRole } from "../support/roles.js";
-import { createSkippableClock } from "../support/timing.js";
-import { waitUntil } from "../support/wait-until.js";
 
 const fixture = await openFixture();
 const { db } = fixture;
@@ -101,82 +95,13 @@ describe("an enqueue that meets a finished job's key", () => {
   });
 });
 
-describe("an overdue user schedule", () => {
-  beforeEach(async () => {
-    await db.transaction((tx) =>
-      plain.schedule(tx, "digest", "ada", { key: "ada", cron: "@daily" }),
-    );
-    await fixture.rows(
-      "update queue_user_schedules set next_due_at = next_due_at - interval '2 days', last_due_at = last_due_at - interval '2 days'",
-    );
-  });
-
-  /** Lets a worker without `userSchedules` check three times, and returns its warnings. */
-  async function watch(afterEachCheck: () => unknown = () => {}, workerDb = db) {
-    const clock = createSkippableClock(fixture.spy);
-    const options = {
-      ...app,
-      db: workerDb,
-      queues: ["idle"],
-      instrumentation: fixture.spy.listener,
-    };
-    const { worker, workload } = createInternalWorker({ purpose: "app" }, options);
-    await worker.start();
-    for (const _ of [1, 2, 3]) {
-      workload()?.runTasksNow();
-      await waitUntil("the check has run", () => workload()?.hasWork() === false);
-      await afterEachCheck();
-      clock.skip(31_000);
-    }
-    await worker.stop();
-    return fixture.spy.all("schedule.unserved");
-  }
-
-  test("is reported once by a worker, and by doctor", async () => {
-    expect(await watch()).toMatchObject([{ jobName: "digest" }]);
-    const { output } = await runInProcess(["doctor"], fixture.url);
-    expect(output.replaceAll(/\s+/g, " ")).toMatch(
-      /overdue.*digest.*userSchedules: true on a worker/,
-    );
-  });
-
-  test("is not reported if the one worker that runs it starts late", async () => {
-    const runOther = async (): Promise<void> => {
-      const other = createWorker({ ...app, userSchedules: true });
-      await other.start();
-      await expect.poll(() => fixture.rows("select from queue_jobs")).not.toEqual([]);
-      await other.stop();
-    };
-    expect(await watch(vi.fn<() => Promise<void>>().mockImplementationOnce(runOther))).toEqual([]);
-  });
-
-  test.each([
-    ["a scheduler is catching up", "next_due_at = next_due_at + interval '1 minute'"],
-    ["it is paused", "paused_at = now()"],
-    [
-      "it is only a little late",
-      "next_due_at = now() - interval '1 minute' where next_due_at < now() - interval '1 hour'",
-    ],
-  ])("is not reported while %s", async (_, change) => {
-    expect(await watch(() => fixture.rows(`update queue_user_schedules set ${change}`))).toEqual(
-      [],
-    );
-  });
-
-  test("causes no error in a worker that may not read it", async () => {
-    const role = uniqueRole("worker");
-    await fixture.pool.query(`create role ${role};
-      grant all on all tables in schema public to ${role}; revoke all on queue_user_schedules from ${role}`);
-    const pool = new pg.Pool({ connectionString: fixture.url, options: `-c role=${role}` });
-    onTestFinished(async () => {
-      await pool.end();
-      await fixture.pool.query(`drop owned by ${role}; drop role ${role}`);
-    });
-    expect(await watch(undefined, drizzle(pool))).toEqual([]);
-    expect(fixture.spy.all("statement.errored").map(({ error }) => error.code)).not.toContain(
-      "42501",
-    );
-  });
+test("doctor reports an overdue user schedule", async () => {
+  await db.transaction((tx) => plain.schedule(tx, "digest", "ada", { key: "ada", cron: "@daily" }));
+  await fixture.rows(
+    "update queue_user_schedules set next_due_at = next_due_at - interval '2 days', last_due_at = last_due_at - interval '2 days'",
+  );
+  const { output } = await runInProcess(["doctor"], fixture.url);
+  expect(output.replaceAll(/\s+/g, " ")).toMatch(/overdue.*digest.*Run a worker or drain/);
 });
 
 test.each([

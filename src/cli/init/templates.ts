@@ -110,8 +110,7 @@ import { handlers } from "${style.specifier(folder, file("handlers"))}";
 ${importQueue}
 
 // Started by \`drizzle-queue dev\`, and in production by \`drizzle-queue worker\`.
-// userSchedules runs the schedules that your app stores with queue.schedule().
-export const worker = createWorker({ queue, db, handlers, userSchedules: true });
+export const worker = createWorker({ queue, db, handlers });
 `,
   };
   const taken = [...Object.keys(files).map(file), folder + style.extension].filter(existsSync);

@@ -34,7 +34,11 @@ import {
   ERROR_BACKOFF,
   readScheduleRows,
 } from "./run-code-schedules.js";
-import { createUserScheduleRunner, type UserScheduleQueue } from "./run-user-schedules.js";
+import {
+  createUserScheduleRunner,
+  USER_SCHEDULE_POLL_INTERVAL_MS,
+  type UserScheduleQueue,
+} from "./run-user-schedules.js";
 import { createStallCheck } from "./stall-check.js";
 
 interface ScheduleLoopOptions extends Pick<SchedulerContext, "db" | "tables"> {
@@ -230,8 +234,6 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
 
 /** Poll even when nothing is due, because clocks drift and operators resume schedules. */
 const POLL_INTERVAL_MS = 30_000;
-/** Schedulers are not notified of new user schedules, so they poll for them more often. */
-const USER_SCHEDULE_POLL_INTERVAL_MS = 5_000;
 /**
  * `letDatabaseSleep` makes the scheduler poll rarely. After this process uses the queue, it polls
  * at the normal rate for this long, in case the app is about to commit a new schedule.

@@ -11,9 +11,10 @@ import { assertRowsVisible } from "../../db/grants/row-security.js";
 import { getDefinition } from "../../define/define-jobs.js";
 import { allJobNames, currentJobName } from "../../define/earlier-names.js";
 import type { PrepareJobConfig } from "../../enqueue/prepare-job.js";
+import type { Enqueued } from "../../enqueue/types.js";
 import { isQueueError } from "../../errors.js";
 import { MAX_KEY_LOCKS_PER_TX } from "../../row/heads.js";
-import { checkStoredRules, type UserScheduleDeps } from "./define.js";
+import { checkStoredRules } from "./define.js";
 import {
   type DueOccurrences,
   enqueueOccurrences,
@@ -28,15 +29,19 @@ import { createCachedCronParser, type Occurrences } from "./occurrences.js";
 import {
   advanceUserSchedules,
   type DueUserSchedule,
+  type EarliestUserSchedule,
   findEarliestUserSchedules,
   lockDueUserSchedules,
   type UserScheduleUpdate,
 } from "./sql.js";
 
 /** The queue whose user schedules a scheduler runs. */
-export interface UserScheduleQueue extends UserScheduleDeps {
-  readonly enqueueMany: (tx: never, jobs: never) => Promise<readonly ScheduledJob[]>;
+export interface UserScheduleQueue extends PrepareJobConfig {
+  readonly enqueueMany: (tx: never, jobs: never) => Promise<readonly Enqueued[]>;
 }
+
+/** Nothing notifies a process of a new user schedule, so it polls. */
+export const USER_SCHEDULE_POLL_INTERVAL_MS = 5_000;
 
 const INITIAL_SCHEDULES_PER_TX = 100;
 /** Pages grow during a burst, because each costs about ten round trips whatever its size. */
@@ -47,6 +52,25 @@ const MAX_SCHEDULES_PER_TX = 1_000;
  */
 const LOCKED_OR_FULL_RETRY_MS = 1_000;
 
+/** Like {@link createDueScheduleRunner}, but polls for all of the queue's jobs on the app's pool. */
+export function createUserScheduleRunner(
+  context: SchedulerContext,
+  queue: UserScheduleQueue,
+): () => Promise<number> {
+  const { tables } = context;
+  const names = Object.keys(queue.jobs).flatMap((name) => allJobNames(queue.jobs, name));
+  const runDue = createDueScheduleRunner(context, queue);
+  let isTableVisible = false;
+  const pollDueTimes = async (executor: Executor): Promise<readonly EarliestUserSchedule[]> => {
+    const dueTimes = await findEarliestUserSchedules(executor, tables, names);
+    if (dueTimes.length === 0 && !isTableVisible)
+      await assertRowsVisible(executor, tables, "userSchedules");
+    isTableVisible = true;
+    return dueTimes;
+  };
+  return async () => runDue(await transactWithTimeout(context, pollDueTimes));
+}
+
 /**
  * Creates a function that runs one page of due user schedules per job name. Thousands of
  * simultaneously due schedules therefore do not delay other jobs or code-defined schedules.
@@ -54,12 +78,11 @@ const LOCKED_OR_FULL_RETRY_MS = 1_000;
  * The function returns the monotonic time of its next call. It throws database errors that are not
  * caused by a particular schedule.
  */
-export function createUserScheduleRunner(
+export function createDueScheduleRunner(
   context: SchedulerContext,
   queue: UserScheduleQueue,
-): () => Promise<number> {
+): (dueTimes: readonly EarliestUserSchedule[]) => Promise<number> {
   const { tables, emit } = context;
-  const names = Object.keys(queue.jobs).flatMap((name) => allJobNames(queue.jobs, name));
   /**
    * How many schedules to process per transaction, by job name. An error halves the number until
    * the failing schedule is found. Each success doubles it again.
@@ -104,17 +127,7 @@ export function createUserScheduleRunner(
     }
   };
 
-  let isTableVisible = false;
-  const pollDueTimes = async (executor: Executor): ReturnType<typeof findEarliestUserSchedules> => {
-    const dueTimes = await findEarliestUserSchedules(executor, tables, names);
-    if (dueTimes.length === 0 && !isTableVisible)
-      await assertRowsVisible(executor, tables, "userSchedules");
-    isTableVisible = true;
-    return dueTimes;
-  };
-
-  return async () => {
-    const dueTimes = await transactWithTimeout(context, pollDueTimes);
+  return async (dueTimes) => {
     const polledAtMs = monotonicMs();
     let nextRunInMs = Infinity;
     for (const { name, dueInMs } of dueTimes) {

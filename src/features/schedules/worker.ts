@@ -1,40 +1,55 @@
-/** Warns of user schedules that nobody runs. */
-import { monotonicMs } from "../../base/time.js";
-import { pgTextArray } from "../../db/statements/statement.js";
-import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
-import { canReadTable } from "../../row/installed.js";
-import { FIND_OVERDUE_USER_SCHEDULES } from "./sql.js";
-
-const CHECK_INTERVAL_MS = 300_000;
-const RECHECK_DELAY_MS = 30_000;
-
 /**
- * Warns once per job name, if two checks in a row find the same overdue occurrence. One check is
- * not enough: after downtime, the worker that runs the schedules may start later than this one.
+ * Runs the user schedules of a worker's jobs, unless the app has set `userSchedules`.
+ *
+ * A scheduler polls through the app's pool, which may be busy, and needs grants that the role may
+ * lack. This task polls on the worker's own connection, and uses the pool only for a schedule that
+ * is due. Its errors do not affect the worker's start or its readiness.
  */
-export function watchUserSchedules(context: WorkerContext): WorkerFeature {
-  const { tables, workerId, isSingleVersion, emit } = context;
-  const unreported = new Set(context.names);
-  let lastOverdue = new Map<string, unknown>();
-  let nextCheckMs = 0;
-  return {
-    async check(connection) {
-      // A drain usually ends before the second check.
-      const isDrain = context.deadline().drainBudgetMs < Infinity;
-      if (isSingleVersion || isDrain || monotonicMs() < nextCheckMs) return;
-      nextCheckMs = monotonicMs() + CHECK_INTERVAL_MS;
-      if (!(await canReadTable(connection, tables, "userSchedules"))) return;
-      const names = pgTextArray([...unreported]);
-      const rows = await connection.run(FIND_OVERDUE_USER_SCHEDULES(tables, { names }));
-      const overdue = new Map(rows.map(({ name, due }) => [String(name), due]));
-      for (const [jobName, due] of overdue) {
-        if (lastOverdue.get(jobName) !== due) continue;
-        unreported.delete(jobName);
-        const advice = `User schedules of "${jobName}" are overdue. Only a worker, drain or scheduler with userSchedules: true runs them. Ignore this if an infrequent drain does.`;
-        emit?.({ type: "schedule.unserved", workerId, jobName, advice });
-      }
-      lastOverdue = overdue;
-      if (overdue.size > 0) nextCheckMs = monotonicMs() + RECHECK_DELAY_MS;
-    },
+import { monotonicMs } from "../../base/time.js";
+import { WriteTransactionRunner } from "../../db/transactions/write-transaction.js";
+import type { WorkerContext } from "../../engine/context.js";
+import type { SchedulerContext } from "./due.js";
+import { createDueScheduleRunner, USER_SCHEDULE_POLL_INTERVAL_MS } from "./run-user-schedules.js";
+import { findEarliestUserSchedules, mayRunUserSchedules, USER_SCHEDULES_TASK } from "./sql.js";
+
+export function addUserSchedulesTask(context: WorkerContext): void {
+  const { db, driver, tables, names, tasks, connections, userScheduleQueue: queue } = context;
+  if (queue === undefined) return;
+  const scheduler: SchedulerContext = {
+    db,
+    tables,
+    emit: (event) => context.emit?.(event),
+    writeTransactions: new WriteTransactionRunner(db, driver, connections.readOnlyMonitor.check),
+    isStopped: tasks.isStopping,
   };
+  const runDue = createDueScheduleRunner(scheduler, queue);
+  let skipsPoll = context.drain?.isTaskIdle(USER_SCHEDULES_TASK) === true;
+  let isPermitted = false;
+
+  const runOnce = async (markBusy: () => void): Promise<number> => {
+    const connection = context.connectionFor("background");
+    isPermitted ||= await mayRunUserSchedules(connection, tables);
+    if (!isPermitted) return Infinity;
+    const dueTimes = await findEarliestUserSchedules(connection, tables, names);
+    if (dueTimes.some(({ dueInMs }) => dueInMs <= 0)) markBusy();
+    return (await runDue(dueTimes)) - monotonicMs();
+  };
+
+  tasks.add({
+    name: USER_SCHEDULES_TASK,
+    pollsForWork: true,
+    isAwaitedAtShutdown: true,
+    async run({ isRequested, markBusy }) {
+      const isSkipped = (skipsPoll && !isRequested) || tasks.isStopping();
+      skipsPoll = false;
+      if (isSkipped) return USER_SCHEDULE_POLL_INTERVAL_MS;
+      try {
+        return Math.min(await runOnce(markBusy), USER_SCHEDULE_POLL_INTERVAL_MS);
+      } catch (error) {
+        // The grants may have been revoked.
+        isPermitted = false;
+        throw error;
+      }
+    },
+  });
 }

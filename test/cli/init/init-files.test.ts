@@ -84,7 +84,7 @@ test("the example greets a name more than once, and its worker runs user schedul
   enterApp(DB);
   await init();
   expect(read("src/queue/index.ts")).not.toContain("idempotencyKey:");
-  expect(read("src/queue/worker.ts")).toContain("userSchedules: true");
+  expect(read("src/queue/worker.ts")).toContain("createWorker({ queue, db, handlers });");
 });
 
 test.each<[boolean, Files, string[]]>([

@@ -6,14 +6,14 @@ import { type InvariantResult, startInvariantCheck } from "../verdict.js";
 
 /**
  * An idle worker polls once a second for jobs, for each of the two queues with per-key limits, and
- * for messages.
+ * for messages. It polls for user schedules every five seconds.
  */
-const MAX_STATEMENTS_PER_MINUTE = 255;
+const MAX_STATEMENTS_PER_MINUTE = 267;
 
 /** Pruning and wake-up statements sent once a minute. All may fall within a short observation. */
 const MAINTENANCE_STATEMENTS = 13;
 const MAINTENANCE_PATTERN =
-  /^(find_old_|find_unserved_jobs|may_read|find_overdue_|read_key_limits|read_retention|prune_|expire_deleted_keys|recover_lost_wake_ups)/;
+  /^(find_old_|find_unserved_jobs|read_key_limits|read_retention|prune_|expire_deleted_keys|recover_lost_wake_ups)/;
 
 /**
  * Tolerance for a short observation: a poll on its boundary, and infrequent statements such as the
@@ -22,7 +22,7 @@ const MAINTENANCE_PATTERN =
 const STATEMENT_TOLERANCE = 6;
 
 /**
- * An idle worker has 3 sockets and up to 8 timers. The limits allow for a reconnect in progress.
+ * An idle worker has 3 sockets and up to 9 timers. The limits allow for a reconnect in progress.
  */
 const MAX_RESOURCES: Readonly<Record<string, number>> = { TCPSocketWrap: 6, Timeout: 10 };
 
