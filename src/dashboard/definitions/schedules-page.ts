@@ -77,7 +77,7 @@ function nameCell(schedule: Schedule, now: Date): Markup {
   const { name, nextDueAt, pausedAt } = schedule;
   const user = "key" in schedule ? schedule : undefined;
   const overdue = user
-    ? "Overdue: no scheduler with userSchedules: true is running for this job."
+    ? "Overdue: no worker, drain or scheduler runs the user schedules of this job."
     : "Overdue: no scheduler is running, or the schedule was removed from the code.";
   const problem = isOverdue({ pausedAt, nextDueAt }, now) ? overdue : user?.lastError;
   return html`<th scope="row">${name}${user && html` <small>${formatKey(user.key)}</small>`}${pausedBadge(pausedAt, now)}

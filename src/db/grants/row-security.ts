@@ -55,12 +55,11 @@ export interface RowSecurityReport {
   readonly inaccessible: readonly string[];
   /** The tables in which the role can read no rows. */
   readonly unreadable: readonly string[];
+  /** The tables in which the role may not be able to read every row. Includes `unreadable`. */
+  readonly filtered: readonly string[];
   /** A message that names the role and the affected tables. */
   readonly summary: string;
-  /**
-   * The suggested fix, ending with SQL that gives the role access to all rows without affecting
-   * other roles.
-   */
+  /** The suggested fix. If it has SQL, it ends with that. */
   readonly remedy: string;
 }
 
@@ -79,7 +78,8 @@ const FIND_HIDDEN_ROWS = statement(
   "find_hidden_rows",
   `
   select name, quote_ident(current_user) as role, bool_or(letter <> 'd' and not ${hasPermissivePolicySql(scope)}) as inaccessible,
-    bool_or(letter = 'r' and not ${hasPermissivePolicySql(scope)}) as unreadable
+    bool_or(letter = 'r' and not ${hasPermissivePolicySql(scope)}) as unreadable,
+    bool_or(letter = 'r') as filtered, bool_or(${hasPermissivePolicySql(scope)}) as conditional
   from unnest($tables::text::text[]) with ordinality as queue_table (name, ordinal),
     (values ('r', 'select'), ('w', 'update'), ('d', 'delete')) as command (letter, privilege)
   where row_security_active(to_regclass(name)) and not ${allowsAllRowsSql(scope)} and case letter
@@ -87,6 +87,9 @@ const FIND_HIDDEN_ROWS = statement(
   end
   group by name, ordinal order by ordinal`,
 );
+
+const OTHER_ROLE_HINT =
+  "Leave this role's policies as they are, and connect as another role that sees every row: see docs/reference/roles.md#row-level-security in drizzle-queue.";
 
 /**
  * Queries the catalog for tables in which row-level security hides rows from the current role.
@@ -104,11 +107,18 @@ export async function findHiddenRows(
   const names = rows.map(({ name }) => String(name));
   const policy = `"queue_${role.replaceAll('"', "")}"`;
   const fixes = names.map((name) => `create policy ${policy} on ${name} to ${role} using (true);`);
+  const namesWhere = (column: string): readonly string[] =>
+    names.filter((_, index) => rows[index]?.[column] === true);
   return {
-    inaccessible: names.filter((_, index) => rows[index]?.["inaccessible"] === true),
-    unreadable: names.filter((_, index) => rows[index]?.["unreadable"] === true),
+    inaccessible: namesWhere("inaccessible"),
+    unreadable: namesWhere("unreadable"),
+    filtered: namesWhere("filtered"),
     summary: `Row-level security hides rows from the role ${role} in ${names.join(", ")}.`,
-    remedy: `Connect as the table owner, unless row-level security is forced. Or have the owner run: ${fixes.join(" ")}`,
+    // A condition may keep tenants apart, and a policy for all rows would override it.
+    remedy:
+      namesWhere("conditional").length > 0
+        ? OTHER_ROLE_HINT
+        : `Connect as the table owner, unless row-level security is forced. Or have the owner run: ${fixes.join(" ")}`,
   };
 }
 

@@ -155,9 +155,6 @@ export function createMaintenanceTask(
   const passes = [
     { statement: "check row security", pass: watchRowSecurity(connection, context) },
     { statement: "check queues", pass: watchUnservedQueues(connection, context) },
-    ...features
-      .filter((feature) => "check" in feature)
-      .map((feature) => ({ statement: "check", pass: async () => feature.check?.(connection) })),
     { statement: "set storage", pass: configureStorage },
     ...prunePasses.map((pass) => ({ statement: "prune", pass })),
   ];

@@ -80,7 +80,11 @@ test("a worker starts with a warning if a row-level security policy may hide som
   await worker.start();
   const { remedy } = await fixture.spy.next("row_security.found");
   expect(fixture.spy.all("job.done")).toEqual([]);
-  await fixture.rows(extractSql(remedy));
+  // If the web server shares the role, such a policy would show it every tenant's jobs.
+  expect(remedy).not.toContain("using (true)");
+  expect(remedy).toContain("connect as another role");
+  await using owner = createTestWorker(fixture.db);
+  await owner.start();
   await fixture.spy.next("job.done");
 });
 
