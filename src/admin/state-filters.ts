@@ -46,15 +46,14 @@ export interface StateFilters extends TimeRange {
   readonly enqueuedUntil?: Date | undefined;
   /**
    * Only jobs whose stored payload contains this JSON, such as `{ customer: { id: 42 } }`. Types
-   * must match, and an array matches any array that has its elements. An undefined field or an
-   * empty object or array is rejected, because it would accidentally match every job.
-   * But `payload: undefined` counts as omitting the filter, so check a variable before you pass it.
+   * must match, and an array matches any array that has its elements. An undefined value or
+   * field, or an empty object or array, is rejected, because it would accidentally match every job.
    * @default any payload
    */
   readonly payload?: unknown;
   /**
    * Filters by payload as operators type it: `customer.id=42 plan=pro`. All conditions must hold.
-   * `42` finds the number and the string, and `"42"` only the string.
+   * `42` finds the number and the string, and `"42"` only the string. Undefined is rejected.
    * @default any payload
    */
   readonly where?: string | undefined;

@@ -1,6 +1,7 @@
 /** Types for defining CLI commands, and parsers for numeric and time arguments. */
 
 import type { QueueAdmin } from "../admin/index.js";
+import type { AnyJobDefinitions } from "../admin-shared/arguments.js";
 import type { Duration } from "../base/duration.js";
 import { parseTimeSpan } from "../base/time-units.js";
 import type { PgDatabase, PgExecutor } from "../db/executor.js";
@@ -64,9 +65,11 @@ export type TransactionRunner = <T>(
   callback: (tx: PgExecutor, session: SessionInfo) => Promise<T>,
 ) => Promise<T>;
 
-/** The CLI's connection to the queue tables. The app's job definitions are not available. */
+/** The CLI's connection to the queue tables. The app's code is not available. */
 export interface QueueConnection {
   readonly admin: QueueAdmin;
+  /** What workers have stored about their jobs. Empty unless the command selects by a job's name. */
+  readonly jobs: AnyJobDefinitions;
   /** The host and port in the URL. Empty if the URL has no single host. */
   readonly host: string;
   /**
@@ -80,6 +83,8 @@ export interface QueueConnection {
   readonly writeTransaction: TransactionRunner;
   /** @throws {QueueError} `TABLES_HIDDEN` if row-level security hides all jobs from the role. */
   assertJobsVisible(): Promise<void>;
+  /** Reads `jobs`, and returns this connection with an admin that knows them. */
+  withStoredJobs(): Promise<QueueConnection>;
   close(): Promise<void>;
 }
 

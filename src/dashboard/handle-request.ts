@@ -4,7 +4,12 @@ import { explainJobAsQueue } from "../admin-shared/job-as-queue.js";
 import { eventError } from "../base/event-error.js";
 import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
 import { isQueueError, QueueError, usageError } from "../errors.js";
-import { notEnabledPage, performAction, previewBulkAction } from "./actions/actions.js";
+import {
+  assertNoBlankFilter,
+  notEnabledPage,
+  performAction,
+  previewBulkAction,
+} from "./actions/actions.js";
 import { withRescheduleForm } from "./actions/reschedule-form.js";
 import { addFormTokens, type Submission, submitOnce, takeToken } from "./actions/submit-once.js";
 import { definitionsPage } from "./definitions/definitions-page.js";
@@ -130,6 +135,7 @@ async function postAction(
 ): Promise<Page | Response> {
   const { form, token } = submission;
   // A script sends no token, and expects its request to act.
+  if (token === undefined) assertNoBlankFilter(page.query, form);
   const preview = token === undefined ? undefined : await previewBulkAction(page, form, route);
   const result =
     preview ?? (await submitOnce(page, submission, () => performAction(page, form, route)));

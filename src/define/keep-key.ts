@@ -3,23 +3,29 @@ import { type Duration, durationMs } from "../base/duration.js";
 import { checkBoolean, invalidOption, isObject, optionError } from "../base/options.js";
 import { usageError } from "../errors.js";
 
-/** How long a job reserves its idempotency key: until it finishes, or for a duration after that. */
-export type KeepKey = "while open" | Duration;
+/**
+ * How long a job reserves its idempotency key: until it finishes, for a duration after that, or for
+ * as long as the job or its processed key is stored.
+ */
+export type KeepKey = "while open" | Duration | "always";
 
 /** The `defineJob` options needed to validate `keepKey`. */
 type KeepKeySpec = { readonly keepKey?: KeepKey | undefined } & {
   readonly [Other in "debounce" | "holdKeyWhenFailed" | "on"]?: unknown;
 };
 
+const freesKey = (keepKey: KeepKey | undefined): keepKey is Exclude<KeepKey, "always"> =>
+  keepKey !== undefined && keepKey !== "always";
+
 /**
  * Returns how many milliseconds the idempotency key stays reserved after the job finishes, or null
- * without `keepKey`.
+ * if there is no such limit.
  *
  * @throws {QueueError} `INVALID_OPTION` when `keepKey` is invalid or conflicts with another option.
  */
 export function parseKeepKeyMs(spec: KeepKeySpec): number | null {
   const { keepKey, debounce, holdKeyWhenFailed, on } = spec;
-  if (keepKey === undefined) return null;
+  if (!freesKey(keepKey)) return null;
   const option = "defineJob(): keepKey";
   // A debounced job cannot have an idempotency key.
   if (debounce !== undefined) throw optionError(option, "used without debounce");
@@ -29,12 +35,16 @@ export function parseKeepKeyMs(spec: KeepKeySpec): number | null {
   if (holdKeyWhenFailed) throw optionError(option, "used without holdKeyWhenFailed");
   if (on !== undefined)
     throw usageError(
-      `${option} cannot be used with on, since messages would be lost while a job has the key. Use debounce instead if only the latest message matters. Otherwise remove keepKey.`,
+      `${option} cannot be used with on, since messages would be lost while a job has the key. Use debounce instead if only the latest message matters. Otherwise use keepKey: "always".`,
     );
   if (keepKey === "while open") return 0;
   const ms = isObject(keepKey) ? durationMs(option, keepKey) : undefined;
   if (ms === undefined)
-    throw invalidOption(option, '"while open", or a duration such as { minutes: 5 }', keepKey);
+    throw invalidOption(
+      option,
+      '"while open", "always" or a duration such as { minutes: 5 }',
+      keepKey,
+    );
   return Math.ceil(ms);
 }
 
@@ -46,7 +56,7 @@ export function parseComparePayloads(
   if (comparePayloads === undefined) return {};
   const option = "defineJob(): comparePayloads";
   checkBoolean(option, comparePayloads);
-  if (comparePayloads && keepKey !== undefined)
+  if (comparePayloads && freesKey(keepKey))
     throw optionError(option, "false or omitted with keepKey, which never compares payloads");
   return { comparePayloads };
 }

@@ -7,6 +7,7 @@ import { openFixture } from "../support/fixture.js";
 const pay = defineJob({
   payload: z.object({ account: z.string(), n: z.number() }),
   idempotencyKey: ({ account, n }) => [account, n],
+  keepKey: "always",
   orderingKey: ({ account }) => account,
 });
 const queue = createQueue({ jobs: { pay, refund: pay } });

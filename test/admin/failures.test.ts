@@ -144,7 +144,7 @@ test("listJobs and listJobIds return the jobs of a failure group", async () => {
   const letters = await insertFailed(["Error: no paper 99"], { queue: "mails", name: "letter" });
   await insertFailed(["Error: no ink"]);
   const { groups } = await admin.listFailures(fixture.db, { limit: 2 });
-  const error = groups.find(({ jobs }) => jobs === 13)?.error;
+  const error = groups.find(({ jobs }) => jobs === 13)?.error ?? "";
   const listedIds: number[] = [];
   let after: string | undefined;
   do {
@@ -201,7 +201,7 @@ test("marks an error group's job count as a lower bound if not all failed jobs w
   const countInkFailures = async (scanLimit: number) => {
     const { groups } = await admin.listFailures(fixture.db, { scanLimit });
     const ink = groups.find(({ latest }) => latest.lastError === "Error: no ink");
-    const ids = await admin.listJobIds(fixture.db, { status: "failed", error: ink?.error });
+    const ids = await admin.listJobIds(fixture.db, { status: "failed", error: ink?.error ?? "" });
     return { told: ink?.jobs, isAtLeast: ink?.isAtLeast, changed: ids.length };
   };
   expect(await countInkFailures(10)).toEqual({ told: 1, isAtLeast: true, changed: 2 });
@@ -213,7 +213,7 @@ test("combines the job name filter with the failure group filter", async () => {
   const filter = { status: "failed", name: "report" } as const;
   const queryLists = async () => {
     const { groups } = await admin.listFailures(fixture.db, { name: "report" });
-    const error = groups.find(({ jobs }) => jobs === 2)?.error;
+    const error = groups.find(({ jobs }) => jobs === 2)?.error ?? "";
     const listIds = async (more: { readonly error?: string | undefined }) =>
       (await admin.listJobs(fixture.db, { ...filter, ...more })).jobs.map(({ id }) => id);
     return [

@@ -12,7 +12,7 @@ const base = { payload: z.null(), output: z.string() };
 const queue = createQueue({
   jobs: {
     work: defineJob(base),
-    shared: defineJob({ ...base, sharedKeys: true, earlierNames: ["former"] }),
+    shared: defineJob({ ...base, sharedKeys: true, keepKey: "always", earlierNames: ["former"] }),
     tagged: defineJob({ ...base, tags: () => ({ tenant: "acme" }) }),
     labelled: defineJob({ ...base, tags: () => ({ kind: "report" }) }),
   },

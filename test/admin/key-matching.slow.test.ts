@@ -15,9 +15,9 @@ afterAll(() => fixture.close());
 const payload = z.unknown();
 const queue = createQueue({
   jobs: {
-    pay: defineJob({ payload }),
-    bill: defineJob({ payload, earlierNames: ["invoice"] }),
-    shared: defineJob({ payload, sharedKeys: true }),
+    pay: defineJob({ payload, keepKey: "always" }),
+    bill: defineJob({ payload, keepKey: "always", earlierNames: ["invoice"] }),
+    shared: defineJob({ payload, keepKey: "always", sharedKeys: true }),
   },
   context: { schema: z.string().optional(), tenant: (tenant) => tenant },
 });

@@ -181,8 +181,15 @@ test("the dashboard counts a renamed job's jobs beyond the first page", async ()
     expect((await open(`/jobs?name=mail&status=${list}`)).text).toContain("63 in total");
 });
 
-test.each(["jobs --status done", "failures", "cancel", "requeue", "run-now", "delete --yes"])(
-  "the command %s does not import the app, and selects only the stored name",
+test.each([
+  "jobs --status done",
+  "failures",
+  "cancel --include-scheduled",
+  "requeue",
+  "run-now --include-scheduled",
+  "delete --yes",
+])(
+  "the command %s selects only the stored name, if it is given an earlier one",
   async (command) => {
     const { output } = await runInProcess(
       `${command} --name sendMail --json`.split(" "),
@@ -194,12 +201,12 @@ test.each(["jobs --status done", "failures", "cancel", "requeue", "run-now", "de
   },
 );
 
-test("the dashboard advises one command for each name if it cannot requeue a group", async () => {
+test("the dashboard advises a command if it cannot requeue a group", async () => {
   await fixture.rows(
     `insert into queue_jobs (queue, name, payload, status, outcome, finished_at)
      select 'default', 'sendMail', '{}', 'failed', 'failed', now() from generate_series(0, $1::int)`,
     [MAX_JOBS_PER_ACTION],
   );
   const { text } = await open("/jobs?status=failed&name=mail&count=all");
-  expect(text).toMatch(/requeue --error (\w+) --name mail; [^;]* --error \1 --name sendMail; /);
+  expect(text).toMatch(/requeue --error \w+ --name mail(?!;)/);
 });

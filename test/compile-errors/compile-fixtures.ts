@@ -31,6 +31,7 @@ const fixturePath = (fixture: string): string =>
 export function compileFixtures(
   major: DrizzleMajor,
   fixtures: readonly string[],
+  overrides: ts.CompilerOptions = {},
 ): ReadonlyMap<string, CompileError[]> {
   const options = projectOptions();
   const projectPaths = Object.entries(options.paths ?? {}).map(([name, [path]]) => [
@@ -39,6 +40,7 @@ export function compileFixtures(
   ]);
   const program = ts.createProgram(fixtures.map(fixturePath), {
     ...options,
+    ...overrides,
     paths: {
       ...(Object.fromEntries(projectPaths) as ts.MapLike<string[]>),
       ...drizzlePaths(major),

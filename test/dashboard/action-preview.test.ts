@@ -110,7 +110,7 @@ async function cancelInCli({ name, filter, relatives, includesScheduled }: Case)
   const line = [
     "cancel --status queued",
     ...flags,
-    includesScheduled ? "include-scheduled" : "yes",
+    includesScheduled ? "include-scheduled" : "skip-scheduled",
   ].join(" --");
   const dryRun = async (more = ""): Promise<{ selected: number[]; preview: PreviewRow[] }> =>
     JSON.parse(await run(`${line}${more} --dry-run --json`));
@@ -180,7 +180,7 @@ test("cancelling one tenant's part of a fan-out says how far each option reaches
   expect(offers).toMatch(/wake after their other children +1 +region/);
   expect(offers).toMatch(/parents and children would add +5 +bill \(4\), region \(1\)/);
   for (const flag of ["--dry-run", "--yes"]) {
-    const output = await run(`${line} --with-parents --with-children ${flag}`);
+    const output = await run(`${line} --with-parents --with-children --include-scheduled ${flag}`);
     expect(output).toMatch(/Added: children +4 +bill +b \(1\), c \(1\), d \(1\) and 1 more +4/);
     expect(output).toMatch(/4 jobs of other tenants.*follow-up for 5 jobs/s);
   }

@@ -178,7 +178,8 @@ test.each([
   ],
   ["cancel --retrying --include-scheduled", "dueRetry retry stepRetry retryAndSleep", "cancelled"],
   ["cancel --name report --skip-scheduled", READY, "left alone"],
-  ["run-now --name report", QUEUED, "Those were included"],
+  ["run-now --name report", "", "needs a flag"],
+  ["run-now --name report --include-scheduled", QUEUED, "Selected"],
   ["run-now --name report --dry-run", "", "8 jobs selected, of which 3 are"],
   [
     "requeue --since 2020-01-01T03:00+01:00 --until 2020-01-01T02:40",

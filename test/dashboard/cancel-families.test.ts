@@ -19,7 +19,12 @@ const queue = createQueue({
   jobs: {
     account: defineJob({ payload }),
     renew: defineJob({ payload }),
-    charge: defineJob({ payload, queue: "unserved", idempotencyKey: (key) => key }),
+    charge: defineJob({
+      payload,
+      queue: "unserved",
+      idempotencyKey: (key) => key,
+      keepKey: "always",
+    }),
     remind: defineJob({ payload }),
   },
 });
@@ -105,7 +110,7 @@ test("included children bring up another parent that shares them", async () => {
     .toContain("second");
   const page = await submit(await preview("name=account"), { include: "children:ticked" });
   expect(page.text).toContain("Include the parents 1 renew");
-  await cancel("--name account --with-children --with-parents");
+  await cancel("--name account --with-children --with-parents --include-scheduled");
   expect(await listCancelled()).toBe(`${FAMILY} second`);
 });
 
@@ -125,10 +130,10 @@ test("a parent that was replayed after the count is still cancelled with its chi
 test.each([
   ["--since 2020-01-01T00:00", FAMILY, "The rest"],
   ["--status queued --skip-scheduled", "old new", "error handling"],
-  ["--name charge", "old new", "error handling"],
+  ["--name charge --include-scheduled", "old new", "error handling"],
   ["--name charge --key old --with-parents", "old account renewal", "--with-children"],
   ["--name charge --key old --with-parents --with-children", FAMILY, ""],
-  ["--name account --with-children", FAMILY, ""],
+  ["--name account --with-children --include-scheduled", FAMILY, ""],
 ])("cancel %s cancels [%s], as its dry run says", async (line, cancelled, text) => {
   const { selected, remarks } = JSON.parse((await cancel(`${line} --dry-run --json`)).output);
   expect([await list(`id in (${selected})`), await listCancelled()]).toEqual([cancelled, ""]);
@@ -145,7 +150,7 @@ test.each([
   ["--name account", "y", "account"],
   ["--name account --with-parents", "y n y", "account"],
   ["--name account --with-parents", "y y", FAMILY],
-  ["--name account --yes", "", "account"],
+  ["--name account --yes --include-scheduled", "", "account"],
   ["--name charge --key new", "", "new"],
   ["--name charge --since 2020-01-01", "", "old new"],
   ["--name account --include-scheduled", "", "account"],
@@ -165,7 +170,9 @@ test.each([
 test("the descendants of a locked parent are not cancelled", async () => {
   await db.transaction(async (tx) => {
     await tx.execute("select from queue_jobs where name = 'account' for update");
-    expect((await cancel("--status queued")).output.match(/ busy /g)).toHaveLength(4);
+    expect(
+      (await cancel("--status queued --include-scheduled")).output.match(/ busy /g),
+    ).toHaveLength(4);
   });
   expect(await listCancelled()).toBe("reminder");
 });
@@ -173,7 +180,7 @@ test("the descendants of a locked parent are not cancelled", async () => {
 test("parents go first, and the jobs of an ordering key go together", async () => {
   await fixture.rows(`update queue_jobs set queue = 'unserved', ordering_key = 'ada', blockers = (name = 'charge')::int
     where payload in ('"reminder"', '"new"')`);
-  await cancel("--status queued");
+  await cancel("--status queued --include-scheduled");
   const rounds = await fixture.rows(
     "select string_agg(payload #>> '{}', ' ' order by id) as jobs from queue_jobs group by finished_at order by finished_at",
   );

@@ -97,6 +97,8 @@ test("confirming spares a new child that another job awaits, and reports it", as
 
 test("a filter adds no job that it has not counted, and names it", async () => {
   await startChildOnCancel(ORDER);
-  expect((await cancel("--name order")).output).toContain("Child jobs started meanwhile: 4.");
+  expect((await cancel("--name order --include-scheduled")).output).toContain(
+    "Child jobs started meanwhile: 4.",
+  );
   expect(await listOpen()).toEqual(["batch", "late"]);
 });

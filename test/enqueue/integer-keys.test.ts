@@ -15,6 +15,7 @@ const createApp = (key: KeyInput) =>
         payload,
         queue: "limited",
         idempotencyKey: () => key,
+        keepKey: "always",
         orderingKey: () => key,
         limitKey: () => key,
       }),

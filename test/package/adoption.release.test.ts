@@ -155,7 +155,7 @@ describe.skipIf(!isLinux || chromiumPath === undefined)("in Chromium", () => {
       app.write({ ".env.local": `DATABASE_URL=${first.url}` });
       await insertJob(first, "Ben");
       await insertJob(second, "Cy");
-      const cancel = app.start(`${bunx} drizzle-queue cancel --name greet`);
+      const cancel = app.start(`${bunx} drizzle-queue cancel --name greet --include-scheduled`);
       expect(await cancel.exited, cancel.output()).toBe(2);
       for (const name of [".env.local", first.name, second.name])
         expect(cancel.output()).toContain(name);

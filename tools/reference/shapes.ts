@@ -13,6 +13,7 @@ import { isExported } from "./read-api.js";
 /** Utility types that are displayed as their first type argument. */
 export const TRANSPARENT_TYPES: ReadonlySet<string> = new Set([
   "Awaited",
+  "DefinedFilter",
   "NoInfer",
   "NonNullable",
   "Omit",

@@ -158,7 +158,8 @@ function unexportedText(target: DeclarationReflection, type: ReferenceType): str
   const [signature] = target.signatures ?? [];
   if (signature !== undefined) return functionText(signature);
   // A computed type only validates or narrows its first type argument, so show that argument.
-  return typeText(isComputed(type) ? type.typeArguments?.[0] : target.type);
+  const showsArgument = isComputed(type) || TRANSPARENT_TYPES.has(target.name);
+  return typeText(showsArgument ? type.typeArguments?.[0] : target.type);
 }
 
 const functionText = (signature: SignatureReflection): string =>

@@ -25,6 +25,7 @@ import { countKeysInUse } from "../../admin/search/search-jobs.js";
 import { cancelJobs, runJobsNow, skipBlockingJobs } from "../../admin/sql/change-jobs.js";
 import { updateJobs } from "../../admin/update-job.js";
 import {
+  assertCancellableByKey,
   DEFAULT_STATES,
   parseIdempotencyKeySelector,
   toExecutor,
@@ -36,6 +37,7 @@ import { withAuditLog } from "../audit-log.js";
 import { BUNDLE_OPTION, parseDuration, UsageError } from "../command.js";
 import { defineJobChangeCommand } from "../job-change/define.js";
 import type { JobChangeCommand, JobCommandRequest } from "../job-change/types.js";
+import { findJobIds } from "../options/find-jobs.js";
 import { chooseRequeueTime } from "../options/scheduled-jobs.js";
 import { confirm, confirmDeletion, isInteractive } from "../terminal/confirm.js";
 import { toPrintable } from "../terminal/output.js";
@@ -61,11 +63,12 @@ export const cancel = defineJobChangeCommand({
   name: "cancel",
   about: `Cancel queued jobs, and request cancellation of running jobs.
 Without --status, --ordering-key and --tag select queued jobs, running jobs, and failed jobs that
-block their ordering key.`,
+block their ordering key.
+--key requires that the job is defined with keepKey. Otherwise pass its id, which "job" shows.`,
   examples: [
     "cancel 4711 4712",
-    "cancel --name report --queue default",
-    "cancel --tag tenant=acme",
+    "cancel --name report --queue default --skip-scheduled",
+    "cancel --tag tenant=acme --include-scheduled",
   ],
   states: ["queued", "running"],
   defaultStatusFilter: DEFAULT_STATES.cancel,
@@ -77,6 +80,10 @@ block their ordering key.`,
     },
     { name: "yes", about: "Do not ask for confirmation" },
   ],
+  findByKey(request, key) {
+    assertCancellableByKey(request.jobs, key.name);
+    return findJobIds(request, key, []);
+  },
   prepare: () => cancelJobs,
   change({ db, tables, ids, flags, singleId }) {
     const root = flags.has(WITH_CHILDREN_FLAG) ? ids.find((id) => id === singleId) : undefined;
@@ -319,11 +326,11 @@ Without --status, --ordering-key and --tag select done, failed and cancelled job
       about: "Also free the idempotency keys, so the jobs can be enqueued again",
     },
   ],
-  findByKey: ({ db, tables }, key) =>
+  findByKey: ({ db, tables, jobs }, key) =>
     findLatestKeyUse(
       toExecutor("delete", db),
       tables,
-      parseIdempotencyKeySelector("delete()", key, { jobs: {} }),
+      parseIdempotencyKeySelector("delete()", key, { jobs }),
     ),
   prepare: ({ flags }) => deleteOperation(false, flags.has("free-key"), []),
   async change({ db, tables, ids, isExplicitSelection, flags }) {

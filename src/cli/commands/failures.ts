@@ -38,16 +38,16 @@ Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to
     const filter = { name: options.name, queue: options.queue, ...parseTimeFilters(options) };
     const limit = parseIntegerOption("--limit", options.limit);
     const offset = parseIntegerOption("--offset", options.offset);
-    const request = checkFailuresFilter({}, { ...filter, limit, scanLimit: MAX_SCANNED_JOBS });
     const page: GroupPage = {
       groupOrder: "json" in options ? "latest" : "both",
       groupOffset: offset ?? ((limit ?? options.name) === undefined ? null : 0),
     };
-    const { readTransaction } = await open();
+    const { jobs, readTransaction } = await open();
+    const request = checkFailuresFilter(jobs, { ...filter, limit, scanLimit: MAX_SCANNED_JOBS });
     return readTransaction(async (tx, { now }) => {
       const executor = drizzleExecutor(tx);
       const listRetrying = async () => {
-        const selection = parseJobIdsFilter({ ...filter, status: "queued", retrying: true }, {});
+        const selection = parseJobIdsFilter({ ...filter, status: "queued", retrying: true }, jobs);
         const limits = { ...page, groupLimit: request.limit, scanLimit: MAX_SCANNED_JOBS };
         const survey = await listRetries(executor, tables, selection, limits);
         return { ...survey, count: survey.groupCount };

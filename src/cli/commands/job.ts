@@ -54,7 +54,7 @@ To find a job by an order number or an address in its payload, use "jobs --menti
         "job requires one id, or --name and --key. Example: drizzle-queue job 4711",
       );
     const showPayload = options.payload === true;
-    const { admin, readTransaction } = await open();
+    const { admin, jobs, readTransaction } = await open();
     const report = await readTransaction(async (tx, { now }) => {
       const details = await (typeof selector === "number"
         ? admin.getJob(tx, selector)
@@ -76,7 +76,7 @@ To find a job by an order number or an address in its payload, use "jobs --menti
           (await describeJournalEntry(admin, tx, selector)) ??
           (typeof selector === "number"
             ? describeRemovedId(tx, tables, selector)
-            : describeRemovedJob(tx, tables, selector)),
+            : describeRemovedJob(tx, { tables, jobs }, selector)),
       );
       return { data: null, text: () => toPrintable(remains ?? text), isFailure: true };
     }

@@ -30,6 +30,7 @@ import { JOB_STATES, type JobState } from "../../row/types.js";
 import {
   type CommandResult,
   type OptionValues,
+  parseInteger,
   parseIntegerOption,
   type QueueConnection,
   stringOption,
@@ -109,7 +110,7 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
       throw new UsageError("--after requires the same --status and filters as the previous page.");
     const limit = parseIntegerOption("--limit", options.limit);
     const after = decodeCursor(options.after);
-    const { admin, readTransaction } = await open();
+    const { admin, jobs: definitions, readTransaction } = await open();
     const { pages, now } = await readTransaction(async (tx, session) => {
       const filter = { ...filters, after, fillMs: PAGE_SCAN_BUDGET_MS };
       const readCounts = (): Promise<QueueCounts> => readQueueCounts(drizzleExecutor(tx), tables);
@@ -120,7 +121,7 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
           admin,
           tx,
           { ...filter, status: each, limit: pageSize },
-          { readCounts },
+          { definitions, readCounts },
         );
         const next = page.next === null ? null : encodeCursor(page.next);
         const listed = await addPreviews(tx, tables, page.jobs, options);
@@ -150,7 +151,7 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
 });
 
 async function listJobsByKeyOrTags(
-  { admin, readTransaction }: QueueConnection,
+  { admin, jobs: definitions, readTransaction }: QueueConnection,
   tables: TableNames,
   key: JobSelector,
   page: OptionValues<typeof PAGE_OPTIONS & typeof keyOptions & typeof PAYLOAD_OPTION>,
@@ -161,7 +162,9 @@ async function listJobsByKeyOrTags(
     const matches = await findByKeyOrTags(admin, tx, key, { limit, afterId });
     const found = await addPreviews(tx, tables, matches, page);
     const isMissing = "idempotencyKey" in key && found.length === 0;
-    const removed = isMissing ? await describeRemovedJob(tx, tables, key) : undefined;
+    const removed = isMissing
+      ? await describeRemovedJob(tx, { tables, jobs: definitions }, key)
+      : undefined;
     if (removed !== undefined) return { data: { jobs: [], next: null }, text: () => removed };
     const next = "idempotencyKey" in key ? null : (found[limit - 1]?.id.toString() ?? null);
     const more =
@@ -188,10 +191,11 @@ async function listMentions(
   checkInteger("--limit", limit, 1, 1_000);
   const before = parseIntegerOption("--after", options.after) ?? Number.MAX_SAFE_INTEGER;
   const request = { text, name, before, limit, budgetMs: MENTIONS_BUDGET_MS };
-  return (await open()).readTransaction(async (tx, { now }) => {
+  const { jobs: definitions, readTransaction } = await open();
+  return readTransaction(async (tx, { now }) => {
     const { jobs, reached } = await findMentions(
       drizzleExecutor(tx),
-      { tables, jobs: {} },
+      { tables, jobs: definitions },
       request,
     );
     const found = jobs.map((job) => hidePayloads(job, options.payload === true));
@@ -365,9 +369,9 @@ the journal by workers with retention: { done: "journal" }.`,
   async run({ options, open }) {
     const { id, name, key, before, limit = "20", after } = options;
     const filter = {
-      id: parseIntegerOption("--id", id),
+      ...(id !== undefined && { id: parseInteger("--id", id) }),
       name,
-      idempotencyKey: key,
+      ...(key !== undefined && { idempotencyKey: key }),
       ...parseTagOption(options),
       before: before === undefined ? undefined : parseTimestamp("--before", before),
       limit: parseIntegerOption("--limit", limit),

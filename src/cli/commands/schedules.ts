@@ -64,11 +64,14 @@ export const userSchedules = defineCommand({
   examples: ["user-schedules --key ada", "user-schedules --stuck"],
   async run({ options, open }) {
     const { name, key, tenant, stuck } = options;
-    const anyTenant = tenant === undefined;
+    const owner = {
+      ...(key !== undefined && { key }),
+      ...(tenant === undefined ? { anyTenant: true } : { tenant }),
+    };
     const limit = parseIntegerOption("--limit", options.limit) ?? 50;
     const { admin, readTransaction } = await open();
     const { found, now } = await readTransaction(async (tx, session) => ({
-      found: await admin.listUserSchedules(tx, { name, key, tenant, anyTenant, stuck, limit }),
+      found: await admin.listUserSchedules(tx, { name, ...owner, stuck, limit }),
       now: session.now,
     }));
     const next = ({ nextDueAt, pausedAt }: StoredUserSchedule): string => {

@@ -1,9 +1,9 @@
 /** The `studio` command, which serves the dashboard until the process is interrupted. */
 import process from "node:process";
-import { createAdmin } from "../../admin/index.js";
 import type { DashboardOptions } from "../../dashboard/index.js";
 import { drizzleExecutor } from "../../db/executor.js";
 import { assertRowsVisible } from "../../db/grants/row-security.js";
+import type { TableNames } from "../../db/table-names.js";
 import { isQueueError } from "../../errors.js";
 import { type Command, defineCommand, type QueueConnection, UsageError } from "../command.js";
 import { loadApp } from "../project/load-app.js";
@@ -32,26 +32,21 @@ To reload it on save and run your jobs too, use drizzle-queue dev.`,
   },
   examples: ["studio", "studio src/queue.ts --open", "studio --env .env.production --read-only"],
   async run(context) {
-    const {
-      args,
-      options,
-      target: { tables },
-      open,
-    } = context;
+    const { args, options, target, open } = context;
     const port = parsePort(options.port);
     // Registered before the app's modules can add handlers that would delay the exit.
     for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit());
     const hasApp = args.length > 0;
-    const { queue, schedules } = hasApp
-      ? await loadApp(args, context)
-      : { queue: { jobs: {}, tables }, schedules: undefined };
+    const loaded = hasApp ? await loadApp(args, context) : undefined;
     const connection = await open({ allowHiddenRows: true });
-    const database = await checkDatabase(connection, queue, hasApp);
+    const { tables } = target;
+    const database = await checkDatabase(connection, tables, hasApp);
+    const queue = loaded?.queue ?? { jobs: await readRenamedJobs(connection), tables };
     const access = options["read-only"] === true ? "read-only" : true;
     const token = createToken();
     const app = {
       queue,
-      schedules,
+      schedules: loaded?.schedules,
       db: connection.db,
       name: database,
       environment: connection.host.slice(0, 128),
@@ -66,19 +61,22 @@ To reload it on save and run your jobs too, use drizzle-queue dev.`,
   },
 });
 
+/** Leaves out the other stored jobs, since the app may have removed them long ago. */
+async function readRenamedJobs(connection: QueueConnection): Promise<StudioQueue["jobs"]> {
+  const { jobs } = await connection.withStoredJobs();
+  return Object.fromEntries(Object.entries(jobs).filter(([, job]) => job.earlierNames?.length));
+}
+
 /** Checks that the jobs can be read, and returns the name of the database. */
 async function checkDatabase(
   connection: QueueConnection,
-  { tables }: StudioQueue,
+  tables: TableNames,
   hasApp: boolean,
 ): Promise<string> {
   try {
     return await connection.readTransaction(async (tx, { database }) => {
       await assertRowsVisible(drizzleExecutor(tx), tables, "jobs", "unreadable");
-      await createAdmin({ queue: { jobs: {}, tables } }).listJobs(tx, {
-        status: "failed",
-        limit: 1,
-      });
+      await connection.admin.listJobs(tx, { status: "failed", limit: 1 });
       return database;
     });
   } catch (error) {

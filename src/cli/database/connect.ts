@@ -2,6 +2,7 @@
 
 import { assembleAdmin } from "../../admin/create-admin.js";
 import { FIND_QUEUE_TABLES } from "../../admin/doctor/check-tables.js";
+import type { AnyJobDefinitions } from "../../admin-shared/arguments.js";
 import { createDeferringReporter } from "../../admin-shared/report-action.js";
 import {
   DEFAULT_MAX_PIPELINE,
@@ -14,6 +15,7 @@ import { assertRowsVisible } from "../../db/grants/row-security.js";
 import { labelSql } from "../../db/statements/statement.js";
 import type { TableNames, TableOptions } from "../../db/table-names.js";
 import { setTransactionTimeouts } from "../../db/transactions/transaction-settings.js";
+import { readStoredDefinitions } from "../../engine/prune/stored-retention.js";
 import { setAuditTarget, withAuditLog } from "../audit-log.js";
 import { type QueueConnection, type TransactionRunner, UsageError } from "../command.js";
 import { announceDatabase } from "./find-database.js";
@@ -67,15 +69,18 @@ export async function connectToQueue(url: string, tables: TableNames): Promise<Q
       );
       return result as Awaited<ReturnType<typeof callback>>;
     };
-  return {
-    admin: assembleAdmin({ ...reporter, jobs: {}, tables }),
+  const withJobs = (jobs: AnyJobDefinitions): QueueConnection => ({
+    admin: assembleAdmin({ ...reporter, jobs, tables }),
+    jobs,
     host: URL.canParse(url) ? new URL(url).host : "",
     db,
     readTransaction: createTransactionRunner({ accessMode: "read only" }),
     writeTransaction: createTransactionRunner({ accessMode: "read write" }),
     assertJobsVisible: () => assertRowsVisible(drizzleExecutor(db), tables, "jobs", "unreadable"),
+    withStoredJobs: async () => withJobs(await readStoredDefinitions(drizzleExecutor(db), tables)),
     close,
-  };
+  });
+  return withJobs({});
 }
 
 /** A Drizzle database backed by a single connection. */

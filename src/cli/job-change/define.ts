@@ -70,7 +70,8 @@ same options when the command starts. --status defaults to ${command.states[0]}.
       assertIdsOrFilter(command, ids.length > 0, isFiltered);
       checkFlags(passedFlags, isExplicitSelection);
       const connection = await connect(context as CommandContext);
-      const request = { ...connection, isExplicitSelection, flags };
+      const status = state ?? command.states[0];
+      const request = { ...connection, isExplicitSelection, status, flags };
       const getSingleId = (jobIds: readonly number[]): number | undefined =>
         isExplicitSelection && jobIds.length === 1 ? jobIds[0] : undefined;
       const change = (
@@ -90,7 +91,7 @@ same options when the command starts. --status defaults to ${command.states[0]}.
         if (found.length > 0) return change(found);
         return withTenantKeyHint(isSingleJob ? NOT_FOUND_RESULT : await change(found), options);
       }
-      const filter = { status: state ?? command.states[0], ...filters };
+      const filter = { status, ...filters };
       return change(await request.admin.listJobIds(request.db, filter), filter);
     },
   });
@@ -98,12 +99,12 @@ same options when the command starts. --status defaults to ${command.states[0]}.
 /** If the app is imported for `--payload`, its queue has the tables and the earlier names. */
 async function connect(
   context: CommandContext,
-): Promise<Pick<JobCommandRequest, "admin" | "db" | "tables" | "correction">> {
+): Promise<Pick<JobCommandRequest, "admin" | "db" | "tables" | "jobs" | "correction">> {
   const correction = await loadCorrectedPayload(context);
-  const { db } = await context.open();
+  const { db, jobs: stored } = await context.open();
   const { tables } = context.target;
-  const jobs = correction?.queue.jobs ?? {};
-  return { admin: assembleAdmin(withAuditLog({ jobs, tables })), db, tables, correction };
+  const jobs = correction?.queue.jobs ?? stored;
+  return { admin: assembleAdmin(withAuditLog({ jobs, tables })), db, tables, jobs, correction };
 }
 
 const findSelectedIds = <A extends string>(

@@ -1,7 +1,11 @@
 import type { ByTags, JobResult, QueueAdmin } from "../../admin/index.js";
 import type { ResultMessages } from "../../admin/report/result-messages.js";
 import type { JobOperation } from "../../admin/sql/change-jobs.js";
-import type { ByIdempotencyKey, StateFilter } from "../../admin-shared/arguments.js";
+import type {
+  AnyJobDefinitions,
+  ByIdempotencyKey,
+  StateFilter,
+} from "../../admin-shared/arguments.js";
 import type { PgDatabase } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { JobState } from "../../row/types.js";
@@ -12,9 +16,12 @@ export interface JobCommandRequest {
   readonly admin: QueueAdmin;
   readonly db: PgDatabase;
   readonly tables: TableNames;
+  readonly jobs: AnyJobDefinitions;
   readonly ids: readonly number[];
   /** True if the jobs were selected individually by id or idempotency key, not by a filter. */
   readonly isExplicitSelection: boolean;
+  /** The state that a filter selects: `--status`, or else the first of the command's `states`. */
+  readonly status: JobState;
   /** The job, if exactly one was selected by id or key. `ids` may also have its relatives. */
   readonly singleId?: number | undefined;
   /** Whether to leave a job alone that has begun to sleep since it was selected. */

@@ -9,6 +9,7 @@ import {
 } from "../../admin/search/search-jobs.js";
 import { findTaggedIds, parseTagSelector } from "../../admin/tag-lookup.js";
 import {
+  type AdminQueueConfig,
   parseIdempotencyKeySelector,
   parseOrderingKeySelector,
   type StateFilter,
@@ -24,32 +25,32 @@ import type { JobSelector } from "./job-options.js";
  * @param defaultStates The states that an ordering key or tags match if no status is given.
  */
 export async function findJobIds(
-  { admin, db, tables }: Pick<QueueConnection, "admin" | "db"> & { readonly tables: TableNames },
+  { admin, db, jobs, tables }: Pick<QueueConnection, "admin" | "db"> & AdminQueueConfig,
   key: JobSelector,
   defaultStates: readonly StateFilter[],
 ): Promise<readonly number[]> {
   if ("tags" in key) {
-    const request = parseTagSelector("findJobs()", key, { jobs: {} }, defaultStates);
+    const request = parseTagSelector("findJobs()", key, { jobs }, defaultStates);
     return findTaggedIds(drizzleExecutor(db), tables, request);
   }
   if ("idempotencyKey" in key) {
     const job = await admin.findJob(db, key);
     return job === undefined ? [] : [job.id];
   }
-  const request = parseOrderingKeySelector("findJobs()", key, { jobs: {} }, defaultStates);
+  const request = parseOrderingKeySelector("findJobs()", key, { jobs }, defaultStates);
   return findIdsByKey(drizzleExecutor(db), tables, request);
 }
 
 /** Says what became of the job with this key, if only its processed key remains. */
 export const describeRemovedJob = (
   db: PgExecutor,
-  tables: TableNames,
+  { tables, jobs }: AdminQueueConfig,
   key: ByIdempotencyKey,
 ): Promise<string | undefined> =>
   describeProcessedKey(
     drizzleExecutor(db),
     tables,
-    parseIdempotencyKeySelector("--key", key, { jobs: {} }),
+    parseIdempotencyKeySelector("--key", key, { jobs }),
   );
 
 /** Says what became of the job with this id, if only its processed key remains. */

@@ -118,7 +118,11 @@ async function userScheduleList(request: PageRequest): Promise<Markup | undefine
   const key = query.get("key") || undefined;
   const find = (searchKey: string | undefined): Promise<readonly StoredUserSchedule[]> =>
     admin
-      .listUserSchedules(db, { key: searchKey, anyTenant: true, limit: PAGE_SIZE })
+      .listUserSchedules(db, {
+        ...(searchKey && { key: searchKey }),
+        anyTenant: true,
+        limit: PAGE_SIZE,
+      })
       .catch(emptyIfNotGranted);
   let first = await find(key);
   // If the key matches nothing as typed, retry without its leading and trailing whitespace.

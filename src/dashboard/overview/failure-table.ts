@@ -3,7 +3,6 @@
 import type { FailureGroup } from "../../admin/index.js";
 import type { TenantFailures } from "../../admin/sql/list-failures.js";
 import { formatCommand, shellQuote } from "../../admin-shared/format.js";
-import { allJobNames } from "../../define/earlier-names.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
@@ -67,7 +66,7 @@ ${mayAct && html`<td class="end act">${isAtLeast ? renderCountAllOption(request,
  * that requeues the group.
  */
 function renderCountAllOption(
-  { paths, query, tables, appQueue }: PageRequest,
+  { paths, query, tables }: PageRequest,
   groupFilter: ErrorGroupFilter,
 ): Markup {
   if (query.get("count") !== "all")
@@ -76,11 +75,8 @@ function renderCountAllOption(
     value === undefined
       ? []
       : `--${flag.replace(/[A-Z]/g, "-$&").toLowerCase()} ${shellQuote(value)}`;
-  // The command does not know the definitions, so each of a renamed job's names needs its own.
-  const { name: current } = groupFilter;
-  const names = current === undefined ? [current] : allJobNames(appQueue.jobs, current);
-  const flags = names.map((name) => Object.entries({ ...groupFilter, name }).flatMap(toFlag));
-  return html`<code>${flags.map((each) => [formatCommand("requeue", tables), ...each].join(" ")).join("; ")}</code>`;
+  const flags = Object.entries(groupFilter).flatMap(toFlag);
+  return html`<code>${[formatCommand("requeue", tables), ...flags].join(" ")}</code>`;
 }
 
 /**

@@ -18,7 +18,7 @@ import {
 } from "./stored-retention.js";
 
 export interface RetentionPolicy {
-  /** Stores this worker's periods, and reads those of the others. */
+  /** Stores this worker's periods and definitions, and reads the periods of the others. */
   readonly refresh: (executor: Executor) => Promise<void>;
   /** False until a refresh has succeeded. No job may be deleted before that. */
   readonly isKnown: () => boolean;
@@ -65,7 +65,7 @@ export function createRetentionPolicy(setup: PolicySetup): RetentionPolicy {
     async refresh(executor) {
       // `drainJobs` deletes nothing, since a test may inspect the rows.
       if (setup.isSingleVersion) return;
-      stored = await shareRetention(executor, tables, declared, omitted);
+      stored = await shareRetention(executor, tables, { ...declared, definitions: jobs }, omitted);
       doneMsByName = new Map(
         Object.keys(jobs).map((name) => [name, getPeriodMs("done", jobKind("done", name))]),
       );

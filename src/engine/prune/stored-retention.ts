@@ -8,7 +8,9 @@
 import type { Executor } from "../../db/executor.js";
 import { readJson, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import type { JobMap } from "../../define/job-definition.js";
 import type { JobOutcome } from "../../row/types.js";
+import { mergeDefinitions, pickDefinitions, type StoredDefinition } from "./stored-definitions.js";
 
 /** Identifies the jobs with one outcome and name. `retention_idx` indexes the same expression. */
 export const jobKind = (outcome: JobOutcome, name: string): string => `${outcome} ${name}`;
@@ -25,7 +27,7 @@ interface Period {
 type Periods = Readonly<Record<string, Period>>;
 
 export interface StoredRetention {
-  /** The periods from job definitions, by {@link jobKind}. */
+  /** The periods from job definitions, by {@link jobKind}. See also `stored-definitions.ts`. */
   readonly jobs: Periods;
   /** The longest period for each setting of the workers' `retention`. */
   readonly defaults: Periods;
@@ -61,15 +63,21 @@ const STORE_RETENTION = statement(
   returning queue`,
 );
 
+/** What a worker shares. */
+interface Declared extends Readonly<Record<keyof StoredRetention, DeclaredPeriods>> {
+  readonly definitions?: JobMap;
+}
+
 /**
- * Merges a worker's periods into the stored ones, and returns the result. Rarely has to write.
+ * Merges a worker's periods and definitions into the stored ones, and returns the result. Rarely
+ * has to write.
  *
  * @param omitted The defaults that the worker did not state, which never replace a longer period.
  */
 export async function shareRetention(
   executor: Executor,
   tables: TableNames,
-  declared: Readonly<Record<keyof StoredRetention, DeclaredPeriods>>,
+  declared: Declared,
   omitted: readonly string[] = [],
 ): Promise<StoredRetention> {
   for (;;) {
@@ -78,7 +86,7 @@ export async function shareRetention(
     const { jobs, defaults } = { jobs: {}, defaults: {}, ...readJson<StoredRetention>(previous) };
     const nowMs = Number(row?.["now_ms"]);
     const merged: StoredRetention = {
-      jobs: mergePeriods(jobs, declared.jobs, nowMs),
+      jobs: mergePeriods(mergeDefinitions(jobs, declared.definitions ?? {}), declared.jobs, nowMs),
       defaults: mergePeriods(defaults, declared.defaults, nowMs, omitted),
     };
     const retention = JSON.stringify(merged);
@@ -86,6 +94,15 @@ export async function shareRetention(
     const written = await executor.run(STORE_RETENTION(tables, { retention, previous }));
     if (written.length > 0) return merged;
   }
+}
+
+/** Reads what workers have stored about their jobs, by job name. */
+export async function readStoredDefinitions(
+  executor: Executor,
+  tables: TableNames,
+): Promise<Readonly<Record<string, StoredDefinition>>> {
+  const [row] = await executor.run(READ_RETENTION(tables));
+  return pickDefinitions(readJson<StoredRetention>(row?.["retention"])?.jobs ?? {});
 }
 
 function mergePeriods(

@@ -224,7 +224,7 @@ const family = createQueue({
   jobs: {
     own: defineJob({ payload }),
     shared: defineJob({ payload, sharedKeys: true, whenFailed: "cleanUp" }),
-    child: defineJob({ payload, idempotencyKey: () => "k" }),
+    child: defineJob({ payload, idempotencyKey: () => "k", keepKey: "always" }),
     leaf: defineJob({ payload }),
     cleanUp: defineJob({ payload: failedJob(payload) }),
   },

@@ -84,7 +84,7 @@ describe("changing jobs by filter", () => {
     );
     const listed = await run("jobs", "--queue", "payouts", "--status", "queued", "--limit", "1000");
     expect(listed.output.match(/^\d+ +blocked/gm)).toHaveLength(180);
-    const { code, output } = await run("cancel", "--queue", "payouts");
+    const { code, output } = await run("cancel", "--queue", "payouts", "--include-scheduled");
     expect({ code, output }).toEqual({
       code: 0,
       output:

@@ -3,7 +3,10 @@ import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { get, type IncomingMessage } from "node:http";
 import { join } from "node:path";
 import process from "node:process";
+import { createQueue, defineJob } from "drizzle-queue";
+import { createDrain } from "drizzle-queue/drain";
 import { afterAll, expect, onTestFinished, test } from "vitest";
+import { z } from "zod";
 import { createAppFolder, installOwnPackage } from "../../support/app-folder.js";
 import { createDatabase } from "../../support/database.js";
 import { openFixture } from "../../support/fixture.js";
@@ -62,6 +65,15 @@ test("serves the database of ./.env, only to requests with its token, host and o
   ).toBe(403);
   expect(await getStatus(url, { origin: "http://127.0.0.1" })).toBe(403);
   expect((await fetch(url)).headers.get("referrer-policy")).toBe("same-origin");
+});
+
+test("without the app's file, a filter by name finds the earlier names that a drain has stored", async () => {
+  const letter = defineJob({ payload: z.unknown(), earlierNames: ["mail"], queue: "letters" });
+  const app = { queue: createQueue({ jobs: { letter } }), handlers: { letter() {} } };
+  await createDrain({ ...app, db: fixture.db, maxDuration: { minutes: 1 } }).now();
+  onTestFinished(async () => void (await fixture.rows("delete from queue_limits")));
+  const { url } = await studio();
+  expect(await read(`${url}jobs?status=queued&name=letter`)).toContain('jobs/1"');
 });
 
 test("a second studio picks a free port and its own token, unless --port is given", async () => {

@@ -29,7 +29,7 @@ test("finds and changes jobs by idempotency key or ordering key", {
   expect(page).toMatchObject({ jobs: [{ id: 2 }], next: "2" });
   expect(missing).toMatchObject({ code: 1, output: expect.stringContaining("No job found") });
   expect(wrong).toMatchObject({ code: 2, errors: expect.stringContaining("requires --queue") });
-  expect(await runJson("cancel --queue q --ordering-key ada")).toEqual({
+  expect(await runJson("cancel --queue q --ordering-key ada --include-scheduled")).toEqual({
     jobs: [1, 2].map((id) => ({ id, answer: "cancelled" })),
   });
   expect(await runJson("requeue --name pay --key b --from-start")).toEqual({
@@ -50,7 +50,7 @@ test("prints a hint about the tenant key format if a key matches nothing", {
     "job --name pay --key z",
     "jobs --queue q --ordering-key z",
     "requeue --name pay --key z",
-    "cancel --queue q --ordering-key z",
+    "cancel --queue q --ordering-key z --include-scheduled",
     "journal --name pay --key z",
   ];
   for (const { output } of await Promise.all(lines.map(run)))

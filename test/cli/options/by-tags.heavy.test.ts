@@ -27,10 +27,12 @@ test("CLI commands can select the jobs to list or change by tag", {
     /\n2 +queued .* order=1 tenant=acme .* worker\n1 +queued [^\n]*\n$/,
   );
   expect(empty).toMatchObject({ code: 2, errors: expect.stringContaining("tags.tenant") });
-  expect(await runJson("cancel --tag tenant=acme")).toEqual({
+  expect(await runJson("cancel --tag tenant=acme --include-scheduled")).toEqual({
     jobs: [1, 2].map((id) => ({ id, answer: "cancelled" })),
   });
-  expect(await runJson("requeue --status cancelled --tag tenant=acme --tag order=1")).toEqual({
+  expect(
+    await runJson("requeue --status cancelled --tag tenant=acme --tag order=1 --include-scheduled"),
+  ).toEqual({
     jobs: [{ id: 2, answer: "requeued" }],
   });
   expect(await runJson("journal --tag tenant=acme")).toMatchObject({ entries: [{ id: 1 }] });

@@ -39,7 +39,7 @@ const DISAGREEING = {
   ".env": `DATABASE_URL=${shared.url}`,
   ".env.local": `DATABASE_URL=${local.url}`,
 };
-const CANCEL = ["cancel", "--name", "mail"];
+const CANCEL = ["cancel", "--name", "mail", "--include-scheduled"];
 
 test.each([
   [CANCEL],

@@ -18,7 +18,7 @@ const key = (): string => "key";
 const queue = createQueue({
   messages: { heard: payload, unheard: payload },
   jobs: {
-    plain: defineJob({ payload, tags: () => ({ tenant: "acme" }) }),
+    plain: defineJob({ payload, keepKey: "always", tags: () => ({ tenant: "acme" }) }),
     ordered: defineJob({ payload, orderingKey: key }),
     subscriber: defineJob({ payload, orderingKey: key, on: "heard" }),
     capped: defineJob({ payload, orderingKey: key, queue: "capped" }),

@@ -523,9 +523,11 @@ test("a schedule accepts a job with a constant idempotency key if it has keepKey
 
 test("rejects an unknown string or a number as keepKey", () => {
   // @ts-expect-error
-  expect(() => defineJob({ ...sync, keepKey: "while queued" })).toThrow('"while open", or a');
+  expect(() => defineJob({ ...sync, keepKey: "while queued" })).toThrow(
+    '"while open", "always" or a',
+  );
   // @ts-expect-error
-  expect(() => defineJob({ ...sync, keepKey: 300_000 })).toThrow('"while open", or a');
+  expect(() => defineJob({ ...sync, keepKey: 300_000 })).toThrow('"while open", "always" or a');
 });
 
 test.for([

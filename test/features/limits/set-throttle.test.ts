@@ -93,7 +93,7 @@ const HINT = '"charge" is a job, in the queue "pay".';
 test.each([
   ["pause-queue charge", 1],
   ["resume-queue charge", 0],
-  ["cancel --queue charge", 0],
+  ["cancel --queue charge --skip-scheduled", 0],
   ["jobs --queue charge", 0],
   ["set-throttle charge --for 1h", 0],
   ["clear-throttle charge", 0],
