@@ -17,7 +17,7 @@ const payload = z.object({ n: z.number().default(0) });
 const key = () => "k";
 const jobs = {
   plain: defineJob({ payload }),
-  keyed: defineJob({ payload, idempotencyKey: key, on: "happened" }),
+  keyed: defineJob({ payload, idempotencyKey: key, keepKey: "always", on: "happened" }),
   shared: defineJob({
     payload,
     idempotencyKey: key,

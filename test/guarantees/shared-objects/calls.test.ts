@@ -15,7 +15,7 @@ import { type Change, inDays, keep, scramble, withoutClock } from "./scramble.js
 const payload = z.object({ to: z.array(z.string()) });
 const queue = createQueue({
   jobs: {
-    mail: defineJob({ payload, tags: () => ({ kind: "mail" }), on: "signup" }),
+    mail: defineJob({ payload, tags: () => ({ kind: "mail" }), on: "signup", keepKey: "always" }),
     work: defineJob({ payload, result: payload, output: z.string(), maxAttempts: 1 }),
     ordered: defineJob({
       payload,
