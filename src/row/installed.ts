@@ -173,7 +173,7 @@ export function describeMissingGrants(
 
 /**
  * Checks that this version's migration has run, and that the session's role has the grants for the
- * given operations. Missing indexes are only returned, since an operator may be rebuilding one.
+ * given operations. Missing indexes are only returned, since most of them affect only speed.
  *
  * @throws {QueueError} `TABLES_MISSING`, naming what is missing and the remedy. For missing grants,
  * the cause has SQLSTATE 42501 (insufficient privilege).

@@ -105,7 +105,7 @@ test("doctor reports an overdue user schedule", async () => {
 });
 
 test.each([
-  ["names every missing unique index", true],
+  ["refuses to run without the unique indexes, and names each", true],
   ["leaves other missing indexes to doctor", false],
 ])("a starting worker %s", async (_, isUnique) => {
   const indexes = await fixture.rows<{ name: string; sql: string }>(
@@ -118,9 +118,8 @@ test.each([
   onTestFinished(
     async () => void (await fixture.pool.query(indexes.map(({ sql }) => sql).join(";"))),
   );
-  const worker = createWorker({ ...app, instrumentation: fixture.spy.listener });
-  await worker.start();
-  await worker.stop();
-  const reported = fixture.spy.all("indexes.missing").map((event) => [...event.indexes].sort());
-  expect(reported).toEqual(isUnique ? [names] : []);
+  await using worker = createWorker(app);
+  const error = await worker.start().catch((thrown: Error) => thrown);
+  const reported = error?.message.match(/queue_\w+/g) ?? [];
+  expect([...reported].sort()).toEqual(isUnique ? names : []);
 });
