@@ -101,12 +101,76 @@ test.each([
   ["pa$sword ${UNSET} $constructor", "pa$sword ${UNSET} $constructor"],
   [String.raw`\$B`, "$B"],
   ["${A:-itself}", "itself"],
+  ["${UNSET:-${B}} ${B:-${CHAIN}}", "b b"],
+  ["${UNSET-${OTHER:-$B/c}}/d", "b/c/d"],
+  ["${UNSET:-${OTHER}}", "${OTHER}"],
+  ["${UNSET:-{}} ${B:-{}}", "{} b"],
+  ["${B:+?key=${B}}${UNSET:+c}", "?key=b"],
+  ["pa$$B $$ $${B} ${UNSET:-pa$$word}", "pa$$B $$ $b pa$$word"],
+  ["} ${UNSET:-$B", "} ${UNSET:-b"],
 ])("expands %j to %j", (value, expected) => {
   const files = [
     { A: "old", B: "b", SHELL_WINS: "file" },
     { A: value, CHAIN: "$B!" },
   ];
   expect(layerVariables(files, { SHELL_WINS: "shell" })["A"]).toBe(expected);
+});
+
+test("a default that is not used does not affect the variables to which it refers", () => {
+  expect(layerVariables([{ A: "${C:-$B}", B: "$A", C: "c" }], {})).toEqual({
+    A: "c",
+    B: "c",
+    C: "c",
+  });
+});
+
+test("expands references at any depth, and never expands a result again", () => {
+  const shell: Record<string, string> = { SET: "a", EMPTY: "", PASSWORD: "$SET}${SET:-" };
+  const name = fc.constantFrom(...Object.keys(shell), "UNSET");
+  const literal = fc.constantFrom("/b", ":-", "+", "-", " ", "\n", "ü", "$$c", "$ ", "\\/", "😀");
+  // Each value is the text in the file, and what it means.
+  const { sequence } = fc.letrec<Record<"part" | "sequence", readonly [string, string]>>((tie) => ({
+    sequence: fc
+      .array(tie("part"), { maxLength: 3 })
+      .map((parts) => [
+        parts.map(([text]) => text).join(""),
+        parts.map(([, value]) => value).join(""),
+      ]),
+    part: fc.oneof(
+      { maxDepth: 4 },
+      literal.map((text) => [text, text] as const),
+      name.map((each) => [`\\$${each}`, `$${each}`] as const),
+      name.map((each) => [`$${each}.`, `${shell[each] ?? `$${each}`}.`] as const),
+      name.map((each) => [`\${${each}}`, shell[each] ?? `\${${each}}`] as const),
+      tie("sequence").map(([text, value]) => [`{${text}}`, `{${value}}`] as const),
+      fc
+        .tuple(name, fc.constantFrom(":-", "-"), tie("sequence"))
+        .map(
+          ([each, sign, [text, value]]) =>
+            [`\${${each}${sign}${text}}`, shell[each] || value] as const,
+        ),
+      fc
+        .tuple(name, fc.constantFrom(":+", "+"), tie("sequence"))
+        .map(
+          ([each, sign, [text, value]]) =>
+            [`\${${each}${sign}${text}}`, shell[each] ? value : ""] as const,
+        ),
+    ),
+  }));
+  const property = fc.property(sequence, ([text, value]) => {
+    expect(layerVariables([{ A: text }], shell)).toEqual({ A: value });
+  });
+  fc.assert(property, { seed: 1, numRuns: 1_000 });
+});
+
+test("leaves any text as it is if it has no default, escape or variable that is set", () => {
+  const property = fc.property(
+    fc.string({ unit: fc.constantFrom(..."${}:ab1 ".split("")) }),
+    (text) => {
+      expect(layerVariables([{ A: text }], {})).toEqual({ A: text });
+    },
+  );
+  fc.assert(property, { seed: 1, numRuns: 1_000 });
 });
 
 test.each([
