@@ -5,7 +5,6 @@ import process from "node:process";
 import { pathToFileURL } from "node:url";
 import { isFile } from "../loader/app-paths.js";
 import { BUILT_APP_KEY, type BuiltApp, LOAD_ADVICE } from "../loader/built-app.js";
-import type { Variable } from "../project/environment.js";
 import { readSettings } from "../project/settings.js";
 import { type AppBundle, bundleApp, listStaticVariables, type Source } from "./bundle-app.js";
 import { describeLostMetadata } from "./decorator-warning.js";
@@ -13,8 +12,8 @@ import { describeUncopied, describeUntracedReads, describeWrites } from "./file-
 import { listIncluded } from "./includes.js";
 import { mergeModules } from "./merge-modules.js";
 import { assertReplaceable, isAppManifest, writeFolder } from "./output-folder.js";
-import { contains, formatArgument, isCode, isInstalled } from "./paths.js";
-import { listPublicVariables } from "./public-variables.js";
+import { contains, formatArgument, isInstalled } from "./paths.js";
+import type { PublicVariables } from "./public-variables.js";
 import type { SecretTest } from "./secrets.js";
 import { importTracer, traceFiles } from "./trace.js";
 import { listLoadedByName } from "./untraceable-packages.js";
@@ -27,8 +26,7 @@ export interface BuildRequest {
   /** The executable of the command line. */
   readonly main: string;
   readonly isSecret: SecretTest;
-  /** The variables that a production build of the web app would see. */
-  readonly definedVariables: readonly Variable[];
+  readonly publicVariables: PublicVariables;
 }
 
 /** Paths are relative to the current folder. */
@@ -59,13 +57,6 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
   const isOwn = (path: string): boolean =>
     !isInstalled(path) && !contains(join(main, "../.."), path);
   const ownSources = sources.filter(({ path }) => isOwn(path));
-  const publicVariables = listPublicVariables(
-    request.definedVariables,
-    ownSources.map(({ code }) => code),
-    bundles
-      .flatMap(({ outputs }) => outputs.filter(({ path }) => isCode(path)))
-      .map(({ text }) => text),
-  );
 
   process.stderr.write("Tracing the files that it needs…\n");
   // Naming a single file is the way to overrule the test.
@@ -81,6 +72,7 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
       ...included.filter((path) => !isWithheld(path)),
       ...data.filter(isAppManifest),
     ],
+    worker: resolve(file),
     main,
     out,
   });
@@ -92,10 +84,7 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
   );
 
   process.stderr.write(`Copying ${copies.length} files…\n`);
-  const entry = {
-    path: join(root, "worker.mjs"),
-    text: formatEntry(request, root, bundles, publicVariables),
-  };
+  const entry = { path: join(root, "worker.mjs"), text: formatEntry(request, root, bundles) };
   // An included folder may be empty, for the worker to write to.
   const folders = includes
     .map((name) => resolve(name))
@@ -120,6 +109,7 @@ export async function buildWorker(request: BuildRequest): Promise<BuildReport> {
     warnings: [
       ...new Set([
         ...bundles.flatMap(({ warnings }) => warnings),
+        ...request.publicVariables.warnings,
         ...describeLostMetadata(ownSources),
         ...describeSkipped(toNames(trace.skipped.filter((path) => !isSecret(path)))),
         ...trace.warnings,
@@ -163,17 +153,16 @@ function listImplicitImports(file: string, sources: readonly Source[]): readonly
 }
 
 function formatEntry(
-  { file, main }: BuildRequest,
+  { file, main, publicVariables }: BuildRequest,
   root: string,
   bundles: readonly AppBundle[],
-  publicVariables: readonly string[],
 ): string {
   const app: Omit<BuiltApp, "url"> = {
     origin: pathToFileURL(join(root, sep)).href,
     appFolder: relative(root, "."),
     bundles: bundles.map(({ name }) => name),
     variables: [...new Set(bundles.flatMap(({ sources }) => sources).flatMap(listStaticVariables))],
-    publicVariables,
+    defaults: publicVariables.defaults,
     urlVariable: readSettings().urlVariable,
   };
   return `// Written by drizzle-queue build. It takes the options of drizzle-queue worker.

@@ -1,35 +1,36 @@
-/** Finds the variables that Next.js and Vite inline, which a deployment may set only at the build. */
-import { listNodes, parseCode } from "../loader/syntax.js";
-import type { Variable } from "../project/environment.js";
+/** Reads the variables that Next.js and Vite inline, which a deployment may set only at the build. */
+import { basename } from "node:path";
+import process from "node:process";
+import { type EnvVariables, layerVariables } from "../project/env-files.js";
+import type { Environment } from "../project/environment.js";
 
-const PUBLIC_NAME = /\b(NEXT_PUBLIC|VITE)_\w+/g;
+const PUBLIC_NAME = /^(NEXT_PUBLIC|VITE)_/;
+const LOCAL_FILE = /\.local(\.|$)/;
 
-/**
- * Any identifier, key or whole string counts as a read, because apps also pass `process.env` to a
- * schema, or a name to a function. A comment or a sentence does not.
- */
-function listReadNames(code: string): readonly string[] {
-  const mentioned = code.match(PUBLIC_NAME) ?? [];
-  const program = mentioned.length > 0 ? parseCode(code) : undefined;
-  if (program === undefined) return mentioned;
-  const words: readonly unknown[] = listNodes(program)
-    .flatMap((node) => [node, Object(node).key, Object(node).property])
-    .map((node) => node?.name ?? node?.value?.cooked ?? node?.value);
-  return mentioned.filter((name) => words.includes(name));
+export interface PublicVariables {
+  /** All of them, since a package or a computed name may read any. */
+  readonly defaults: EnvVariables;
+  readonly warnings: readonly string[];
 }
 
-/**
- * @param defined An empty one is left out, because the web app has no value for it either.
- * @param sources The code of the app's own files.
- * @param bundles The bundled code, which lacks most functions that only the web app calls.
- */
-export function listPublicVariables(
-  defined: readonly Variable[],
-  sources: readonly string[],
-  bundles: readonly string[],
-): readonly string[] {
-  const read = new Set(sources.flatMap(listReadNames));
-  const kept = new Set(bundles.flatMap((code) => code.match(PUBLIC_NAME) ?? []));
-  const names = defined.filter(({ value }) => value !== "").map(({ name }) => name);
-  return names.filter((name) => read.has(name) && kept.has(name)).sort();
+/** A `.local` file describes the machine that builds, so no value comes from it, even in part. */
+export function readPublicVariables({ files, layers }: Environment): PublicVariables {
+  const shared = layers.filter((_, index) => !LOCAL_FILE.test(basename(files[index] ?? "")));
+  const [stored, inlined] = [selectPublic(shared), selectPublic(layers)];
+  const local = Object.keys(inlined).filter((name) => inlined[name] !== stored[name]);
+  // Without the file, a reference to one of its variables is left unexpanded.
+  const isIncomplete = (name: string, value: string): boolean =>
+    local.includes(name) && /\$[{\w]/.test(value);
+  const warning = `The worker gets no value from a .local file, so it may differ from your web app in ${local.join(", ")}. If that file has the values for production, set them in the shell of the build, or where the worker runs.`;
+  return {
+    defaults: Object.fromEntries(Object.entries(stored).filter((each) => !isIncomplete(...each))),
+    warnings: local.length === 0 ? [] : [warning],
+  };
 }
+
+const selectPublic = (layers: readonly EnvVariables[]): EnvVariables =>
+  Object.fromEntries(
+    Object.entries({ ...layerVariables(layers), ...process.env })
+      .filter(([name]) => PUBLIC_NAME.test(name))
+      .map(([name, value = ""]) => [name, value]),
+  );

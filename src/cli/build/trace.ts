@@ -1,6 +1,6 @@
 /** Asks `@vercel/nft` which files the bundles need at run time. */
 import { existsSync, readFileSync, realpathSync } from "node:fs";
-import { basename, dirname, join, relative } from "node:path";
+import { basename, dirname, join, relative, sep } from "node:path";
 import process from "node:process";
 import type * as Nft from "@vercel/nft";
 import { listConditions } from "../loader/build-options.js";
@@ -25,6 +25,8 @@ export interface TraceRequest {
   readonly sources: readonly Source[];
   /** Files that are loaded as they are. */
   readonly entries: readonly string[];
+  /** The file that exports the worker. */
+  readonly worker: string;
   /** The executable of the command line. */
   readonly main: string;
   readonly out: string;
@@ -61,7 +63,7 @@ const isDotenvDefault = (path: string, parents: readonly string[]): boolean =>
 
 export async function traceFiles(
   nft: typeof Nft,
-  { sources, entries, main, out }: TraceRequest,
+  { sources, entries, worker, main, out }: TraceRequest,
 ): Promise<Trace> {
   const virtual = new Map(sources.map((source) => [source.path + SOURCE_SUFFIX, source]));
   const starts = [...new Set([main, ...entries, ...virtual.keys()])];
@@ -75,20 +77,23 @@ export async function traceFiles(
     basename(path) === "package.json" ||
     (contains(project, path) && !isConfiguration);
   const unresolved: { readonly id: string; readonly parent: string }[] = [];
-  const globEndings: string[] = [];
+  const spansApp = createGlobTest(root, worker);
+  let hasAppGlob = false;
+  const readFile = async (path: string): Promise<string | null> =>
+    virtual.get(path)?.code ??
+    orNone(() => untagStrings(readFileSync(path, "utf8")) + getTracerHints(path))[0] ??
+    null;
   const result = await nft.nodeFileTrace(starts, {
     base: root,
     processCwd: process.cwd(),
     conditions: ["node", ...listConditions()],
     mixedModules: true,
     ignore: (name) => {
-      if (isAppGlob(join(root, name))) globEndings.push(name.slice(name.lastIndexOf("*") + 1));
-      return contains(out, join(root, name)) || NEVER_COPIED.test(name);
+      if (contains(out, join(root, name)) || NEVER_COPIED.test(name)) return true;
+      hasAppGlob ||= spansApp(name);
+      return spansApp(name);
     },
-    readFile: async (path) =>
-      virtual.get(path)?.code ??
-      orNone(() => untagStrings(readFileSync(path, "utf8")) + getTracerHints(path))[0] ??
-      null,
+    readFile,
     resolve: async (id, parent, job, isRequire) => {
       const source = virtual.get(parent);
       if (
@@ -119,26 +124,21 @@ export async function traceFiles(
     else if (isWanted(path, isConfiguration)) files.set(path, parents);
     else skipped.push(path);
   }
-  const isGlobbed = (path: string): boolean => globEndings.some((end) => path.endsWith(end));
-  const hasMatch = [...files.keys()].some((path) => !isPackaged(path) && isGlobbed(path));
-  const globbers = hasMatch ? await findAppGlobbers(nft, root, virtual) : [];
-  // Such a glob also matches the configs and scripts of tools, whose imports the worker never runs.
-  const isNeeded = (path: string): boolean =>
-    globbers.length === 0 ||
-    !isGlobbed(path) ||
-    starts.includes(path) ||
-    (files.get(path) ?? []).some((parent) => starts.includes(parent) && !globbers.includes(parent));
   const toName = (path: string): string => relative(".", virtual.get(path)?.path ?? path);
-  const warnings = unresolved
-    .filter(({ parent }) => isNeeded(parent))
-    .map(
+  const ownCode = [...virtual.keys(), ...files.keys()].filter(
+    (path) => hasAppGlob && isCode(path) && !isPackaged(path),
+  );
+  const globbers = await findGlobbers(nft, ownCode, { root, readFile, spansApp });
+  const warnings = [
+    ...unresolved.map(
       ({ id, parent }) =>
         `${toName(parent)}: "${id}" was not found. If the worker needs it, install it and build again.`,
-    );
-  if (globbers.length > 0)
-    warnings.push(
-      `Files from your whole app were copied, which may include private ones, because a path in ${globbers.map(toName).join(", ")} can lead to any folder. Write its first folder as a string, as in join(process.cwd(), "templates", name). For a volume, use a relative path, as in join(folder, name).`,
-    );
+    ),
+    ...globbers.map(
+      (path) =>
+        `${toName(path)} has a path that can lead anywhere in your app, so nothing was copied for it. If it reads files that belong in the build, such as templates, pass --include for their folder. Files on a volume need nothing.`,
+    ),
+  ];
   return {
     root,
     project,
@@ -158,32 +158,47 @@ export async function traceFiles(
 const untagStrings = (code: string): string =>
   code.replaceAll(/(?<![\w$.])String\.raw(?=\s*`([^`\\$]|\$\{\w+\}){1,300}`)/g, "");
 
-/** The tracer turns `join(process.cwd(), folder, name)` into a glob that spans the whole app. */
-function isAppGlob(path: string): boolean {
-  const [, folder] = /^([^*]*)\*\*[\\/*]*\*[^\\/]*$/.exec(path) ?? [];
-  return folder !== undefined && contains(folder, ".") && !NEVER_COPIED.test(path);
+/**
+ * The tracer turns `join(process.cwd(), folder, name)` into a glob that spans the app, and would
+ * copy private files. The test takes a path or a glob, relative to `root`.
+ */
+function createGlobTest(root: string, worker: string): (name: string) => boolean {
+  const ownPackage = foldersUpwards(dirname(worker)).find((folder) =>
+    existsSync(join(folder, "package.json")),
+  );
+  const apps = [process.cwd(), ownPackage ?? process.cwd()].map((folder) => join(folder, sep));
+  return (name) => {
+    const [fixed = "", ...rest] = join(root, name).split("*");
+    return rest.length > 0 && apps.some((app) => app.startsWith(fixed));
+  };
 }
 
-/** The tracer does not say where a glob comes from, so this shows it one source at a time. */
-async function findAppGlobbers(
+interface GlobSearch {
+  readonly root: string;
+  readonly readFile: (path: string) => Promise<string | null>;
+  readonly spansApp: (name: string) => boolean;
+}
+
+/** The tracer does not say where a glob comes from, so this shows it one file at a time. */
+async function findGlobbers(
   nft: typeof Nft,
-  root: string,
-  virtual: ReadonlyMap<string, Source>,
+  paths: readonly string[],
+  { root, readFile, spansApp }: GlobSearch,
 ): Promise<readonly string[]> {
   const found = new Set<string>();
-  for (const [path, { code }] of virtual)
+  for (const path of paths)
     await nft.nodeFileTrace([path], {
       base: root,
       processCwd: process.cwd(),
       mixedModules: true,
       ignore: (name) => {
-        if (isAppGlob(join(root, name))) found.add(path);
+        if (spansApp(name) && !NEVER_COPIED.test(name)) found.add(path);
         return name.includes("*");
       },
-      readFile: async (each) => (each === path ? code : ""),
+      readFile: async (each) => (each === path ? readFile(path) : ""),
       resolve: async () => [],
     });
-  return [...found].filter((path) => !isInstalled(path));
+  return [...found];
 }
 
 const findProject = (start: string): string =>

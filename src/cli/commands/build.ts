@@ -2,6 +2,7 @@
 import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { buildWorker } from "../build/build-worker.js";
+import { readPublicVariables } from "../build/public-variables.js";
 import { formatReport } from "../build/report.js";
 import { createSecretTest } from "../build/secrets.js";
 import { type Command, defineCommand, stringOption, UsageError } from "../command.js";
@@ -39,8 +40,8 @@ Start the worker with node .worker/worker.mjs, which takes the options of the wo
       includes,
       out: resolve(out),
       main: fileURLToPath(new URL("../main.js", import.meta.url)),
-      isSecret: createSecretTest(target.environment.variables),
-      definedVariables: production.variables,
+      isSecret: createSecretTest([...target.environment.variables, ...production.variables]),
+      publicVariables: readPublicVariables(production),
     });
     return { data: { out, ...report }, text: () => formatReport(out, report) };
   },

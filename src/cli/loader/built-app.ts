@@ -10,8 +10,8 @@ export interface BuiltApp {
   readonly bundles: readonly string[];
   /** The names that the app imports from SvelteKit's `$env/static`. */
   readonly variables: readonly string[];
-  /** The `NEXT_PUBLIC_*` and `VITE_*` names that the app reads, and that had a value at the build. */
-  readonly publicVariables: readonly string[];
+  /** The values that `NEXT_PUBLIC_*` and `VITE_*` had at the build. */
+  readonly defaults: Readonly<Record<string, string>>;
   readonly urlVariable: string | undefined;
 }
 

@@ -6,11 +6,11 @@ import { inspect } from "node:util";
 import { UsageError } from "../usage-error.js";
 import { type BuiltApp, LOAD_ADVICE } from "./built-app.js";
 import type { LoadOptions, ModuleExports } from "./import-modules.js";
-import { installRuntime, warn } from "./runtime.js";
+import { installRuntime } from "./runtime.js";
 
 /** @throws {UsageError} If a variable is missing, or a bundle fails. */
 export async function importBuiltApp(
-  { url, origin, appFolder, bundles, variables, publicVariables }: BuiltApp,
+  { url, origin, appFolder, bundles, variables, defaults }: BuiltApp,
   options: LoadOptions,
 ): Promise<readonly ModuleExports[]> {
   if (options["no-bundle"])
@@ -29,6 +29,7 @@ export async function importBuiltApp(
   process.chdir(join(now, appFolder));
   process.setSourceMapsEnabled?.(true);
   let modules: readonly ModuleExports[] = [];
+  const settleDefaults = offerDefaults(defaults);
   try {
     for (const name of bundles)
       modules = (await import(pathToFileURL(join(now, appFolder, name)).href)).default;
@@ -36,12 +37,29 @@ export async function importBuiltApp(
     throw new UsageError(
       `The built worker could not be loaded:\n${inspect(error)}\n${LOAD_ADVICE}`,
     );
+  } finally {
+    settleDefaults();
   }
-  // The app may have set them while it loaded, as with dotenv.
-  const unset = publicVariables.filter((name) => !process.env[name]);
-  if (unset.length > 0)
-    warn(
-      `Your code reads variables that were defined at the build, but are unset or empty here: ${unset.join(", ")}. Unlike your web app, the worker has no inlined values. Set those that your jobs need, unless they are empty on purpose. In Docker, repeat their ARG and ENV lines in the worker's stage, and pass --build-arg.`,
-    );
   return modules;
+}
+
+/**
+ * The app may set variables while it loads, but dotenv overwrites none. So `process.env` only
+ * inherits the defaults, until the returned function sets those that are still needed.
+ */
+function offerDefaults(defaults: BuiltApp["defaults"]): () => void {
+  const { env } = process;
+  const prototype: object = Object.getPrototypeOf(env);
+  // Docker and Compose make a variable empty if nobody supplies its value.
+  const unset = Object.keys(defaults).filter((name) => !env[name]);
+  for (const name of unset) delete env[name];
+  Object.setPrototypeOf(env, Object.assign(Object.create(prototype), defaults));
+  // In Deno, `process.env` inherits nothing.
+  for (const name of unset) env[name] ??= defaults[name];
+  return () => {
+    Object.setPrototypeOf(env, prototype);
+    for (const name of unset) env[name] ||= defaults[name];
+    const used = unset.filter((name) => env[name] === defaults[name]);
+    if (used.length > 0) process.stderr.write(`Using the build's values of ${used.join(", ")}.\n`);
+  };
 }

@@ -1,5 +1,5 @@
 import { rmSync } from "node:fs";
-import { resolve } from "node:path";
+import { relative, resolve } from "node:path";
 import process from "node:process";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { importTracer, traceFiles } from "../../../src/cli/build/trace.js";
@@ -15,7 +15,8 @@ beforeAll(() => {
     "deploy/compose.yml": "",
     "templates/en/mail.html": "",
     "eslint.config.js": `import "absent-plugin";`,
-    "src/thread.mjs": `import "absent-codec";`,
+    "src/thread.mjs": `import "absent-codec"; import { readFileSync } from "fs";
+      export const read = (folder, name) => readFileSync(process.cwd() + "/" + folder + "/" + name);`,
     "node_modules/wasm/glue.js": "",
   });
   process.chdir(app);
@@ -36,10 +37,12 @@ async function traceReads(...paths: readonly string[]) {
       bundled: [],
     })),
     entries: [],
+    worker: resolve("src/0.ts"),
     main: resolve(MAIN),
     out: resolve(".worker"),
   });
-  return { hasCompose: files.has(resolve("deploy/compose.yml")), warnings };
+  const copied = [...files.keys()].map((path) => relative(app, path).replaceAll("\\", "/"));
+  return { data: copied.filter((name) => /\.(yml|html)$/.test(name)), warnings };
 }
 
 const ANY_PATH = "join(process.cwd(), folder, name)";
@@ -52,40 +55,49 @@ test.each([
   "join(process.cwd(), folder, `#{name}.yml`)",
   "`#{process.cwd()}/#{folder}/#{name}`",
   'process.cwd() + "/" + folder + "/" + name',
-])("%s copies from the whole app, and one warning names its file", async (path) => {
+  'join(process.cwd(), folder, "compose.yml")',
+  'join(process.cwd(), folder, "en", name)',
+  "join(process.cwd(), `#{name}.yml`)",
+])("%s copies nothing, and one warning says how to add files", async (path) => {
   expect(await traceReads(path, 'join(process.cwd(), "package.json")')).toEqual({
-    hasCompose: true,
-    warnings: [expect.stringMatching(/whole app.* in src.0\.ts can .*first folder as a string/)],
+    data: [],
+    warnings: [expect.stringMatching(/^src.0\.ts .*nothing was copied.*--include/)],
   });
 });
 
 test.each([
-  'join(process.cwd(), "templates", folder, name)',
-  'join(process.cwd(), folder, "mail.html")',
-  "join(process.cwd(), name)",
-  "join(process.cwd(), folder, `#{name}.ts`)",
-  "join(process.cwd(), folder, `#{name}.pdf`)",
-  "join(folder, name)",
-])("%s neither copies the whole app nor warns", async (path) => {
-  expect(await traceReads(path)).toEqual({ hasCompose: false, warnings: [] });
+  ['join(process.cwd(), "templates", folder, name)', ["templates/en/mail.html"]],
+  ['join(process.cwd(), "deploy/compose.yml")', ["deploy/compose.yml"]],
+  ["join(process.cwd(), name)", []],
+  ["join(process.cwd(), folder, `#{name}.ts`)", []],
+  ["join(folder, name)", []],
+])("%s copies %j, and does not warn", async (path, data) => {
+  expect(await traceReads(path)).toEqual({ data, warnings: [] });
 });
 
-test("several such paths share a warning, which hides no package that the worker lacks", async () => {
-  const thread = 'join(__dirname, "thread.mjs")';
-  const { warnings } = await traceReads(ANY_PATH, ANY_PATH, 'require("absent")', thread);
-  expect(warnings.toSorted()).toEqual([
-    expect.stringMatching(/ in src.0\.ts, src.1\.ts can /),
-    expect.stringContaining('"absent" was not found'),
+test("each file with such a path is named, and the files of other paths are still copied", async () => {
+  const others = ['join(__dirname, "thread.mjs")', 'join(root, "templates", name)'];
+  const { data, warnings } = await traceReads(ANY_PATH, ...others);
+  expect(data).toEqual(["templates/en/mail.html"]);
+  expect(warnings).toEqual([
     expect.stringContaining('"absent-codec" was not found'),
+    expect.stringMatching(/^src.0\.ts .*nothing was copied/),
+    expect.stringMatching(/^src.thread\.mjs .*nothing was copied/),
   ]);
 });
 
-test("a file that the glob does not match keeps its warning", async () => {
-  const paths =
-    'join(process.cwd(), folder, `#{name}.yml`)) + readFileSync(join(__dirname, "thread.mjs")';
-  expect((await traceReads(paths)).warnings).toContainEqual(
-    expect.stringContaining("absent-codec"),
-  );
+test("a path that spans the worker's package copies nothing if build runs above that", async () => {
+  writeAppFiles(app, { "web/package.json": "{}", "web/exports/customers.csv": "" });
+  const worker = resolve("web/src/worker.ts");
+  const code = `require("fs").readFileSync(require("path").join(__dirname, "..", folder, name));`;
+  const { files } = await traceFiles(await importTracer(), {
+    sources: [{ path: worker, code, bundled: [] }],
+    entries: [],
+    worker,
+    main: resolve(MAIN),
+    out: resolve(".worker"),
+  });
+  expect([...files.keys()]).not.toContain(resolve("web/exports/customers.csv"));
 });
 
 test.each([
@@ -102,6 +114,7 @@ test.each([
   const { files } = await traceFiles(await importTracer(), {
     sources: [],
     entries: [resolve("node_modules/wasm/index.js")],
+    worker: resolve("src/0.ts"),
     main: resolve(MAIN),
     out: resolve(".worker"),
   });
@@ -116,7 +129,13 @@ test("the .env that dotenv would read by default is not something that the worke
     "node_modules/dotenv/package.json": `{ "main": "main.js" }`,
     "node_modules/dotenv/main.js": `require("fs").readFileSync(require("path").resolve(process.cwd(), ".env"));`,
   });
-  const options = { sources: [], entries: [], main: resolve(launcher), out: resolve(".worker") };
+  const options = {
+    sources: [],
+    entries: [],
+    worker: resolve("src/0.ts"),
+    main: resolve(launcher),
+    out: resolve(".worker"),
+  };
   const { files, skipped } = await traceFiles(await importTracer(), options);
   expect(files.has(resolve("node_modules/dotenv/main.js"))).toBe(true);
   expect([...files.keys(), ...skipped]).not.toContain(resolve(".env"));

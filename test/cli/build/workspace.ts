@@ -50,8 +50,8 @@ const SOURCES = {
     export const read = (name: string) => readFileSync(__dirname + "/data/" + name, "utf8");
     export const db = drizzle(process.env.DATABASE_URL!);`,
   "web/.env": `MAIL_TOKEN=${SECRET}`,
-  "web/.env.production": `VITE_UNSET=${SECRET}\nVITE_EMPTY=a\nVITE_OPTIONAL=\nVITE_SET=a\nVITE_LOADED=a\nVITE_UNREAD=a`,
-  "web/.env.development": "VITE_DEBUG=a",
+  "web/.env.production": "VITE_FILE=file",
+  "web/.env.local": `VITE_LOCAL=${SECRET}`,
   "web/settings.ini": SECRET.toUpperCase(),
   "web/tsconfig.json": `{ "compilerOptions": { "paths": { "@/*": ["./src/*"] } } }`,
   "web/templates/mail.html": "included",
@@ -82,8 +82,7 @@ const SOURCES = {
     import { MAIL_TOKEN, ONLY_LATER } from "$env/static/private";
     import account from "./account.json" with { type: "json" };
     console.log("App loaded", globalThis.preloaded, stack);
-    process.env.VITE_LOADED = "by the app";
-    export const { NEXT_PUBLIC_SHELL, VITE_UNSET, VITE_EMPTY, VITE_OPTIONAL, VITE_SET, VITE_DEBUG } = process.env;
+    console.log("Public", process.env.NEXT_PUBLIC_SHELL, import.meta.env.VITE_FILE);
     export const load = (path: string) => import(path);
     const translate = (locale: string) => import(\`@/messages/\${locale}.json\`);
     const render = (path: string) => readFileSync(path, "utf8");

@@ -46,7 +46,7 @@ test.each(["npm", "pnpm"])(
       "node_modules/drizzle-queue/dist/cli/main.js",
     );
     const build = (...args: string[]): Promise<string> =>
-      run(app, [cli, "build", ...args], { NEXT_PUBLIC_SHELL: SECRET });
+      run(app, [cli, "build", ...args], { NEXT_PUBLIC_SHELL: "shell" });
     expect(await build()).toMatch(new RegExp(`Run: ${manager} \\w+ -D @vercel/nft\nexit 2`));
     linkTool(join(folder, "machine"), "@vercel");
 
@@ -66,6 +66,7 @@ test.each(["npm", "pnpm"])(
     expect(report).toContain("  src/messages/project-1a2b.json\n");
     expect(report.match(/Warning: .*/g)).toEqual([
       expect.stringMatching(/import\(path\).*--include/),
+      expect.stringMatching(/\.local file.* in VITE_LOCAL\./),
       expect.stringMatching(/reads .* src\/worker.ts.*--include/),
       expect.stringMatching(/src\/worker.ts names .*--include public\/locales$/),
       expect.stringMatching(/is imported.*--include src\/account.json$/),
@@ -94,10 +95,8 @@ test.each(["npm", "pnpm"])(
       /left out src\/account.json as a secret.*--include src\/account.json.*MODULE_NOT_FOUND.*exit 2/s,
     );
     writeFileSync(join(image, "web/src/account.json"), `{ "type": "mounted" }`);
-    const output = await run(folder, start, { ONLY_LATER: "later", VITE_EMPTY: "", VITE_SET: "b" });
-    expect(output.match(/(?<=unset or empty here: )[^.]*/g)).toEqual([
-      "NEXT_PUBLIC_SHELL, VITE_EMPTY, VITE_UNSET",
-    ]);
+    const output = await run(folder, start, { ONLY_LATER: "later" });
+    expect(output).toContain("Public shell file");
     expect(output).toMatch(/App loaded preloaded Error:? ?\n.*web\/src\/worker\.ts:1:/);
     expect(output).toContain("Job saw computed beside included thread mounted token later");
     expect(output).toMatch(/Job finished.*Worker stopped.*exit 0/s);
