@@ -1,18 +1,36 @@
 /**
- * Finds the import cycles that behave differently in a bundle, by following its top-level code.
- * Cycles whose files use each other only inside functions, as schema files do, are harmless.
- *
- * - esbuild declares constants with `var`, so an early read gives undefined where Node throws.
- * - It wraps each file that a lazy import can reach in a function. After a top-level await, two
- *   such functions can wait for each other forever.
+ * Finds the files in import cycles, and the cycles that hang in a bundle. esbuild wraps each file
+ * that a lazy import can reach in a function. After a top-level await, two such functions can wait
+ * for each other forever.
  */
-import type { AnyNode, Comment, FunctionExpression, Program } from "acorn";
-import type { Draft } from "./final-build.js";
+import type { AnyNode, Comment, FunctionExpression, Identifier, Program } from "acorn";
+import type { ImportGraph } from "./load-order.js";
 import { childrenOf, parseCode } from "./syntax.js";
+
+/** Returns the files that import themselves, through any number of others (Tarjan's algorithm). */
+export function findCyclicFiles(graph: ImportGraph): readonly string[] {
+  const cyclic: string[] = [];
+  const stack: string[] = [];
+  const depths = new Map<string, number>();
+  /** Returns the lowest position in the stack to which the file leads back. */
+  const visit = (file: string): number => {
+    const known = depths.get(file);
+    if (known !== undefined) return known;
+    const depth = stack.push(file) - 1;
+    depths.set(file, depth);
+    const imports = (graph[file]?.imports ?? []).filter(({ kind }) => kind === "import-statement");
+    const lowest = Math.min(...imports.map(({ path }) => visit(path)));
+    if (lowest <= depth) cyclic.push(file);
+    if (lowest >= depth) for (const done of stack.splice(depth)) depths.set(done, Infinity);
+    return lowest;
+  };
+  for (const file of Object.keys(graph)) visit(file);
+  return cyclic;
+}
 
 /** Something that a file does while it loads. To read the name of a wrapped file is to load it. */
 interface Effect {
-  readonly type: "read" | "set" | "await";
+  readonly type: "read" | "await";
   readonly name: string;
   readonly file: string;
 }
@@ -27,17 +45,12 @@ interface Bundle {
   readonly startup: readonly Effect[];
   /** By the name of their function. */
   readonly wrapped: ReadonlyMap<string, WrappedFile>;
-  /** The file that initialises each top-level variable. */
-  readonly owners: ReadonlyMap<string, string>;
 }
 
-const HANGS = "In a bundle, importing them never finishes.";
-export const isHangWarning = (warning: string): boolean => warning.includes(HANGS);
-
-/** Returns a warning for each harmful cycle. */
-export function checkCycles({ code, inputs }: Draft): readonly string[] {
+/** Follows the top-level code of a bundle, and returns a warning for each cycle that would hang. */
+export function findHangs(code: string, inputs: ImportGraph): readonly string[] {
   const comments: Comment[] = [];
-  const program = hasCycle(inputs) ? parseCode(code, comments) : undefined;
+  const program = findCyclicFiles(inputs).length > 0 ? parseCode(code, comments) : undefined;
   if (program === undefined) return [];
   // esbuild names each file in a comment.
   const bundle = readBundle(
@@ -58,20 +71,7 @@ export function checkCycles({ code, inputs }: Draft): readonly string[] {
   return [...new Set(warnings)];
 }
 
-function hasCycle(inputs: Draft["inputs"]): boolean {
-  const isOpen = new Map<string, boolean>();
-  const closesCycle = (file: string): boolean => {
-    if (isOpen.has(file)) return isOpen.get(file) === true;
-    isOpen.set(file, true);
-    for (const { path, kind } of inputs[file]?.imports ?? [])
-      if (kind === "import-statement" && closesCycle(path)) return true;
-    isOpen.set(file, false);
-    return false;
-  };
-  return Object.keys(inputs).some(closesCycle);
-}
-
-/** Applies effects in order, adding the variables and files that they finish to `ready`. */
+/** Applies effects in order, adding the files that they finish to `ready`. */
 function follow(start: readonly Effect[], bundle: Bundle, ready: Set<string>): string[] {
   const warnings: string[] = [];
   let awaits = 0;
@@ -87,21 +87,13 @@ function follow(start: readonly Effect[], bundle: Bundle, ready: Set<string>): s
       // Before its first await, the function has not yet returned a promise to wait for.
     } else if (isAsync && awaitsBefore.get(name) !== awaits)
       warnings.push(
-        `${importer} and ${file} are in an import cycle that depends on a top-level await. ${HANGS} Break the cycle, or pass --no-bundle.`,
+        `${importer} and ${file} are in an import cycle that depends on a top-level await. In a bundle, importing them never finishes. Break the cycle, or pass --no-bundle.`,
       );
   };
   const apply = (effect: Effect): void => {
-    const { type, name, file } = effect;
-    if (type === "await") awaits += 1;
-    if (type === "set") ready.add(name);
-    if (type !== "read" || ready.has(name)) return;
-    const wrapped = bundle.wrapped.get(name);
-    const owner = bundle.owners.get(name) ?? file;
-    if (wrapped !== undefined) load(effect, wrapped);
-    else if (owner !== file)
-      warnings.push(
-        `${file} reads ${name} before ${owner} has set it, because of an import cycle. It gets undefined. Break the cycle, or pass --no-bundle to get Node's error.`,
-      );
+    if (effect.type === "await") awaits += 1;
+    const wrapped = bundle.wrapped.get(effect.name);
+    if (wrapped !== undefined && !ready.has(effect.name)) load(effect, wrapped);
   };
   start.forEach(apply);
   return warnings;
@@ -117,46 +109,27 @@ function readBundle(program: Program, headings: Comment[]): Bundle {
   for (const part of parts) {
     while (headings[0] !== undefined && headings[0].start < part.start)
       file = String(headings.shift()?.value.slice(1));
-    const wrapper = findWrapper(part);
+    const [name, wrapper] = findWrapper(part) ?? [""];
     const effects = listEffects(wrapper?.body ?? part, file);
     if (wrapper === undefined) for (const effect of effects) startup.push(effect);
-    else wrapped.set(listDeclared(part).join(), { file, isAsync: wrapper.async, effects });
+    else wrapped.set(name, { file, isAsync: wrapper.async, effects });
   }
-  const variables = new Set(parts.flatMap(listDeclared));
-  const sets = [startup, ...[...wrapped.values()].map(({ effects }) => effects)]
-    .flat()
-    .filter(({ type, name }) => type === "set" && variables.has(name));
-  return { startup, wrapped, owners: new Map(sets.map((set) => [set.name, set.file])) };
-}
-
-const listDeclared = (node: AnyNode): readonly string[] =>
-  node.type === "VariableDeclarator" ? listTargets(node.id) : [];
-
-function listTargets(pattern: AnyNode): readonly string[] {
-  if (pattern.type === "Identifier") return [pattern.name];
-  if (pattern.type === "AssignmentPattern") return listTargets(pattern.left);
-  return pattern.type === "MemberExpression" ? [] : childrenOf(pattern).flatMap(listTargets);
+  return { startup, wrapped };
 }
 
 /** Recognises `init_file = __esm({ "file.ts"() { … } })`. */
-function findWrapper(node: AnyNode): FunctionExpression | undefined {
+function findWrapper(node: AnyNode): readonly [name: string, FunctionExpression] | undefined {
   if (node.type !== "VariableDeclarator" || node.init?.type !== "CallExpression") return undefined;
   const { callee, arguments: args } = node.init;
   if (callee.type !== "Identifier" || callee.name !== "__esm") return undefined;
-  return args.flatMap(childrenOf).flatMap(childrenOf)[0] as FunctionExpression;
+  const [wrapper] = args.flatMap(childrenOf).flatMap(childrenOf);
+  return [(node.id as Identifier).name, wrapper as FunctionExpression];
 }
 
 function listEffects(root: AnyNode, file: string): readonly Effect[] {
   const effects: Effect[] = [];
-  const assign = (target: AnyNode, value: AnyNode | null | undefined): void => {
-    if (!value) return;
-    visit(value);
-    for (const name of listTargets(target)) effects.push({ type: "set", name, file });
-  };
   const visit = (node: AnyNode): void => {
     if (node.type === "Identifier") effects.push({ type: "read", name: node.name, file });
-    else if (node.type === "VariableDeclarator") assign(node.id, node.init);
-    else if (node.type === "AssignmentExpression") assign(node.left, node.right);
     else if (runsAtLoad(node)) childrenOf(node).forEach(visit);
     if (node.type === "AwaitExpression") effects.push({ type: "await", name: "", file });
   };

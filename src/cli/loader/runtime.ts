@@ -25,7 +25,25 @@ export const installRuntime = (
     loadPackage: (url: string, names: readonly ImportedName[]) => loadPackage(relocate(url), names),
     linkPackage: (url: string, standIn: object) => linkPackage(relocate(url), standIn),
     relocate,
+    unset: (name: string, file: string) => new Unset(name, file),
+    assertSet: Unset.reject,
+    assertImports,
   });
+
+/** The value of a constant in an import cycle, until its file sets it. See early-reads.ts. */
+class Unset {
+  readonly #message: string;
+
+  constructor(name: string, file: string) {
+    this.#message = `Cannot access '${name}' before initialization. ${file} declares it, and is in an import cycle. Move it to a file outside the cycle.`;
+  }
+
+  /** Unlike `instanceof`, this test runs no trap of a proxy, such as a lazy `db`. */
+  static reject(this: void, value: unknown): void {
+    if (typeof value === "object" && value !== null && #message in value)
+      throw new ReferenceError(value.#message);
+  }
+}
 
 /** The bundled files that one computed import may mean, by path and by alias. */
 type ImportTable = Readonly<Record<string, () => unknown>>;
@@ -130,7 +148,13 @@ const META_ENV: Record<string, unknown> = new Proxy(
     set: (_, name, value) => Reflect.set(process.env, name, value),
     deleteProperty: (_, name) => Reflect.deleteProperty(process.env, name),
     has: (_, name: string) => META_ENV[name] !== undefined,
-    ownKeys: () => Object.keys({ ...readViteConstants(), ...process.env }),
+    // While a built worker loads, `process.env` inherits the values of the build.
+    ownKeys: () =>
+      Object.keys({
+        ...readViteConstants(),
+        ...Object.getPrototypeOf(process.env),
+        ...process.env,
+      }),
     getOwnPropertyDescriptor: (_, name: string) =>
       name in META_ENV
         ? { value: META_ENV[name], enumerable: true, configurable: true, writable: true }
@@ -139,6 +163,8 @@ const META_ENV: Record<string, unknown> = new Proxy(
 );
 
 const loadedPackages = new Map<string, object>();
+/** The error of each lazily imported file that imports a name which a package lacks. */
+const missingImports = new Map<string, string>();
 
 export const warn = (text: string): boolean => process.stderr.write(`Warning: ${text}\n`);
 
@@ -172,10 +198,15 @@ async function loadPackage(url: string, imported: readonly ImportedName[]): Prom
   for (const { name, file, isLazy } of imported.filter((each) => !(each.name in namespace))) {
     const text = `${file}: "${specifier ?? url}" does not provide an export named "${name}".`;
     if (!isLazy) throw new SyntaxError(text);
-    warn(text);
+    missingImports.set(file, text);
   }
   loadedPackages.set(url, namespace);
   return namespace;
+}
+
+/** Runs first in a lazily imported file. As in Node, a missing export fails only its import. */
+function assertImports(file: string): void {
+  if (missingImports.has(file)) throw new SyntaxError(missingImports.get(file));
 }
 
 /** Shortens the URL of a package's file to that of the node_modules that holds the package. */

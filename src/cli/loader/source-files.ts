@@ -34,7 +34,10 @@ export const createSourceLoader = (followsAllImports: boolean): SourceLoader =>
   });
 
 /** Returns a file as plain JavaScript, or undefined after an error, which the bundle will report. */
-async function compile(path: string, build: esbuild.PluginBuild): Promise<string | undefined> {
+export async function compile(
+  path: string,
+  build: esbuild.PluginBuild,
+): Promise<string | undefined> {
   const { target = [] } = build.initialOptions;
   const result = await build.esbuild
     .build({

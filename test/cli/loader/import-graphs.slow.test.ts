@@ -57,14 +57,15 @@ test("files run in Node's order, wherever packages and variables come between th
   await fc.assert(property, RUNS);
 });
 
-test("an early read warns exactly where Node throws", async () => {
+test("an early read throws exactly where Node does", async () => {
   const outcomes = new Set<boolean>();
   const property = fc.asyncProperty(graphs, fc.boolean(), async (graph, isLazy) => {
-    const read = (ids: number[]) => `order.push(${ids.map((id) => `value${id}`).join()});`;
-    const { runFiles, warnings } = await loadGraph(graph, isLazy, read);
-    const throws = (await runFiles().catch(String)).includes("before initialization");
-    outcomes.add(throws);
-    expect(warnings.includes("has set it")).toBe(throws);
+    const read = (ids: number[]) =>
+      `try { order.push(${ids.map((id) => `value${id}`).join()}); } catch (error) { order.push(error.name); }`;
+    const { runBundle, runFiles } = await loadGraph(graph, isLazy, read);
+    const expected = await runFiles();
+    outcomes.add(expected.includes("ReferenceError"));
+    expect(await runBundle()).toEqual(expected);
   });
   await fc.assert(property, RUNS);
   expect(outcomes.size).toBe(2);

@@ -131,12 +131,14 @@ test.each([
   expect(output).not.toMatch(/tsx|external/);
 });
 
-test("an import that the bundle cannot follow loads through tsx, and asks for --no-bundle", async () => {
+test("an import that the bundle cannot follow asks for --no-bundle, and then loads through tsx", async () => {
   const source = `console.log("ran"); console.log(require(require("node:path").join(__dirname, "jobs", "mail")).name);`;
   const { code, output } = await load(source);
-  expect({ code, output }).toEqual({ code: 0, output: expect.stringMatching(/^mail$/m) });
+  expect({ code, output }).toEqual({
+    code: 2,
+    output: expect.stringContaining("computes its path"),
+  });
   expect(output).toMatch(/main\.ts: require\(.*--no-bundle/);
-  expect(output).toContain("Production needs tsx too");
   const unbundled = await load(source, ["--no-bundle"]);
   expect(unbundled.output.match(/^(ran$|mail$|Warning)/gm)).toEqual(["ran", "mail"]);
 });

@@ -1,6 +1,6 @@
 import { createRequire } from "node:module";
 import { join } from "node:path";
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { importModule } from "../../../src/cli/loader/import-modules.js";
 import { loadFiles } from "./in-process.js";
 
@@ -97,4 +97,31 @@ test.each([
     "main.ts": `import { cache } from "react"; export const user = cache(() => "Ada")();`,
   });
   expect(exports["user"]).toBe(expected);
+});
+
+test("a missing export fails the lazy import of each file that names it, and no other", async () => {
+  const { exports } = await loadFiles({
+    "node_modules/dates/index.mjs": "export const today = 1;",
+    "a.ts": `import { gone } from "dates/index.mjs"; export const value = gone + 1;`,
+    "b.ts": `export { gone as value } from "dates/index.mjs";`,
+    "c.ts": `import * as dates from "dates/index.mjs"; export const value = dates.gone ?? dates.today;`,
+    "main.ts": `const loading = [import("./a"), import("./b"), import("./c")];
+      export const results = await Promise.all(loading.map((each) => each.then((m) => m.value, String)));`,
+  });
+  expect(exports["results"]).toEqual([
+    expect.stringMatching(/^SyntaxError: .*a\.ts: .* export named "gone"/),
+    expect.stringMatching(/^SyntaxError: .*b\.ts: .* export named "gone"/),
+    1,
+  ]);
+});
+
+test("no module runs twice if the bundle fails after it has started", async () => {
+  const onStart = vi.fn<() => void>();
+  vi.stubGlobal("onStart", onStart);
+  onTestFinished(() => void vi.unstubAllGlobals());
+  const loading = loadFiles({
+    "main.ts": `onStart(); await import(["./absent.mjs"].join());`,
+  });
+  await expect(loading).rejects.toThrow("computes its path, pass --no-bundle");
+  expect(onStart).toHaveBeenCalledOnce();
 });
