@@ -16,7 +16,7 @@ import { z } from "zod";
 import { nextEvent } from "../support/next-event.js";
 import { openExample } from "../support/open-example.js";
 
-const letter = defineJob({ payload: z.object({ to: z.string() }), maxAttempts: 1 });
+const letter = defineJob({ payload: z.object({ to: z.string() }), retryIf: () => false });
 const queue = createQueue({ jobs: { letter } });
 
 await using example = await openExample(queueSchema);

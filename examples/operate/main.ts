@@ -11,7 +11,7 @@ import { openExample } from "../support/open-example.js";
 const letter = defineJob({
   payload: z.object({ to: z.string() }),
   queue: "letters",
-  maxAttempts: 1,
+  retryIf: () => false,
 });
 const queue = createQueue({ jobs: { letter } });
 const admin = createAdmin({ queue });

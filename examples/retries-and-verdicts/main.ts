@@ -23,7 +23,7 @@ const jobs = {
   }),
   failsForGood: defineJob(retry),
   waitsForItsTurn: defineJob(retry),
-  takesTooLong: defineJob({ ...retry, timeout: { milliseconds: 50 }, maxAttempts: 1 }),
+  takesTooLong: defineJob({ ...retry, timeout: { milliseconds: 50 }, retryIf: () => false }),
 };
 const queue = createQueue({ jobs });
 

@@ -2,6 +2,7 @@ import { createDrain } from "drizzle-queue/drain";
 import { drainJobs } from "drizzle-queue/testing";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { type Fixture, openFixture } from "../support/fixture.js";
+import { quickSingleAttempts } from "../support/longest-run.js";
 import {
   createHandlers,
   only,
@@ -22,7 +23,12 @@ const options = () => ({ queue, db: fixture.db, handlers: createHandlers(fixture
 /** Creates a drain and makes its first call, which takes longer because it prunes old rows. */
 async function warmDrain() {
   const instrumentation = fixture.spy.listener;
-  const drain = createDrain({ ...options(), maxDuration: { seconds: 25 }, instrumentation });
+  const drain = createDrain({
+    ...options(),
+    longestRun: quickSingleAttempts(queue),
+    maxDuration: { seconds: 25 },
+    instrumentation,
+  });
   await drain.now();
   return drain;
 }

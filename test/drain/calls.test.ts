@@ -1,4 +1,5 @@
 import { AsyncLocalStorage, createHook } from "node:async_hooks";
+import { once } from "node:events";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createDrain } from "drizzle-queue/drain";
 import { createWorker } from "drizzle-queue/worker";
@@ -115,9 +116,19 @@ describe("concurrent drain calls", () => {
 });
 
 describe("maxDuration", () => {
-  test("at the deadline, running jobs return to the queue without a delay and without using an attempt", async () => {
+  test("at the deadline, a job that has finished a step returns to the queue without a delay and without using an attempt", async () => {
     const { id } = await queue.enqueueNow(fixture.db, "endless", {});
-    const drain = createTestDrain(fixture, { maxDuration: { seconds: 5 } });
+    const drain = createTestDrain(fixture, {
+      maxDuration: { seconds: 5 },
+      handlers: {
+        ...handlers,
+        async endless({ step, signal }) {
+          await step("first", () => null);
+          if (!signal.aborted) await once(signal, "abort");
+          signal.throwIfAborted();
+        },
+      },
+    });
     const result = await raceAgainstTimer(5_000, drain.now());
     expect(result).toMatchObject({ ...EMPTY_RESULT, cutOff: 1, nextDueAt: expect.any(Date) });
     expect(result.nextDueAt?.getTime()).toBeLessThanOrEqual(Date.now());

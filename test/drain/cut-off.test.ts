@@ -1,6 +1,6 @@
 import { once } from "node:events";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, type Instrumentation, SnoozeJob } from "drizzle-queue";
 import { createDrain } from "drizzle-queue/drain";
 import { defineHandlers } from "drizzle-queue/worker";
 import pg from "pg";
@@ -22,6 +22,8 @@ const queue = createQueue({
 });
 
 const CALL_MINUTES = 50;
+/** With less than four fifths of each call left, no abort counts as a timeout. */
+const STARTUP_MINUTES = 15;
 
 /** What happens to the report in one call. */
 type Run =
@@ -39,6 +41,9 @@ async function listAdvice(runs: readonly Run[]): Promise<string[]> {
   setTiming({ drainGraceMs: 0, afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
   const clock = createSkippableClock(spy);
   await queue.enqueueNow(db, "report", null);
+  const slowStartup: Instrumentation = {
+    event: ({ type }) => void (type === "worker.started" && clock.skip(STARTUP_MINUTES * 60_000)),
+  };
   const advice: string[] = [];
   for (const [index, run] of runs.entries()) {
     if (run === "prefetched") {
@@ -59,14 +64,20 @@ async function listAdvice(runs: readonly Run[]): Promise<string[]> {
           await step(`part ${index}`, () => clock.skip(30 * 60_000));
           await step("next", () => null);
         }
-        clock.skip((CALL_MINUTES - lateMinutes) * 60_000);
+        clock.skip((CALL_MINUTES - STARTUP_MINUTES - lateMinutes) * 60_000);
         await once(signal, "abort");
         signal.throwIfAborted();
       },
     });
     if (lateMinutes > 0) await queue.enqueueNow(db, "urgent", null);
     const maxDuration = { minutes: CALL_MINUTES };
-    const options = { queue, db, handlers, maxDuration, instrumentation: spy.listener };
+    const options = {
+      queue,
+      db,
+      handlers,
+      maxDuration,
+      instrumentation: [spy.listener, slowStartup],
+    };
     const result = await createDrain({ ...options, concurrency: 1 }).now();
     expect(result.cutOff).toBe(run.startsWith("aborted") ? 1 : 0);
     advice.push(result.advice?.join() ?? "");

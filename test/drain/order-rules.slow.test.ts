@@ -8,6 +8,7 @@ import {
   queue,
 } from "../features/ordering/order-rules-fixture.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
+import { quickSingleAttempts } from "../support/longest-run.js";
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -20,6 +21,7 @@ const options = () => ({
   queue,
   db: fixture.db,
   maxDuration: { seconds: 25 },
+  longestRun: quickSingleAttempts(queue),
   instrumentation: fixture.spy.listener,
 });
 

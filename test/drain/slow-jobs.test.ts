@@ -84,6 +84,7 @@ function createScene(concurrency = 1) {
     handlers,
     concurrency,
     maxDuration,
+    longestRun: { single: { minutes: 15 } },
     instrumentation: spy.listener,
   });
   function call() {

@@ -10,13 +10,10 @@ import { type Fixture, openFixture } from "../support/fixture.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { raceAgainstTimer } from "../support/timing.js";
 
-const queue = createQueue({
-  jobs: defineJobs({ long: defineJob({ payload: z.object({ steps: z.boolean() }) }) }),
-});
-/** Runs until aborted. If `payload.steps` is set, completes a new step in each run. */
+const queue = createQueue({ jobs: defineJobs({ long: defineJob({ payload: z.null() }) }) });
+/** Runs until aborted. */
 const handlers = defineHandlers(queue, {
-  long: async ({ payload, signal, job, step }) => {
-    if (payload.steps) await step(`part ${job.createdAt.getTime()} ${Math.random()}`, () => 1);
+  long: async ({ signal }) => {
     await new Promise((_, reject) => {
       signal.addEventListener("abort", () => reject(signal.reason));
     });
@@ -31,32 +28,8 @@ beforeAll(async () => {
 afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
-test("advises raising maxDuration for a job that repeatedly hits the deadline without completing a step", async () => {
-  const { id } = await queue.enqueueNow(fixture.db, "long", { steps: false });
-  await queue.enqueueNow(fixture.db, "long", { steps: true });
-  const instrumentation = fixture.spy.listener;
-  const drain = createDrain({
-    queue,
-    db: fixture.db,
-    handlers,
-    maxDuration: { milliseconds: maxDurationMs },
-    instrumentation,
-  });
-  const first = await drain.now();
-  expect(first).toMatchObject({ done: 0, cutOff: 2 });
-  expect(first).not.toHaveProperty("advice");
-  const second = await drain.now();
-  expect(fixture.spy.all("job.cut_off")).toMatchObject([
-    { jobId: id, jobName: "long", attempt: 1, leaseVersion: 2 },
-  ]);
-  expect(second).toMatchObject({
-    cutOff: 2,
-    advice: [expect.stringMatching(/was cut off again, after [45] s\. Raise maxDuration, /)],
-  });
-});
-
 test("drain.now() returns within maxDuration even if the database stops responding", async () => {
-  await queue.enqueueNow(fixture.db, "long", { steps: false });
+  await queue.enqueueNow(fixture.db, "long", null);
   const proxy = await createTcpProxy(fixture.url);
   const pool = new pg.Pool({ connectionString: proxy.url });
   pool.on("error", () => undefined);
@@ -103,9 +76,9 @@ test("a query that never gets a response does not block the next drain call", as
     },
   });
   await drain.now();
-  await queue.enqueueNow(fixture.db, "long", { steps: false });
+  await queue.enqueueNow(fixture.db, "long", null);
   expect(await drain.now()).toMatchObject({ done: 1, nextDueAt: expect.any(Date) });
-  await queue.enqueueNow(fixture.db, "long", { steps: false });
+  await queue.enqueueNow(fixture.db, "long", null);
   expect(await drain.now()).toMatchObject({ done: 1, nextDueAt: null });
   proxy.cut();
   await pool.end();

@@ -13,6 +13,7 @@ import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../support/fixture.js";
+import { quickSingleAttempts } from "../support/longest-run.js";
 import { waitUntil } from "../support/wait-until.js";
 import { registerTelemetry, type Telemetry, unregisterTelemetry } from "./telemetry.js";
 
@@ -90,7 +91,13 @@ describe.each([
   {
     runner: "a drain",
     async runUntilFinished(jobs: number) {
-      const drain = createDrain({ queue, db: fixture.db, handlers, maxDuration: { minutes: 5 } });
+      const drain = createDrain({
+        queue,
+        db: fixture.db,
+        handlers,
+        longestRun: quickSingleAttempts(queue),
+        maxDuration: { minutes: 5 },
+      });
       await waitUntil("all jobs have finished", async () => {
         await drain.now();
         return (await countFinishedJobs()) === jobs;

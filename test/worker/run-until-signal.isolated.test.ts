@@ -23,7 +23,7 @@ import { bundle, spawnWorkerProcess, type WorkerProcess } from "../support/worke
 const SCRIPT = fileURLToPath(new URL("./signal-process.ts", import.meta.url));
 const RELEASED = { status: "queued", attempts: 0 };
 const payload = z.object({ waitsIn: z.string() });
-const queue = createQueue({ jobs: { slow: defineJob({ payload, maxAttempts: 1 }) } });
+const queue = createQueue({ jobs: { slow: defineJob({ payload, maxAttempts: 2 }) } });
 
 let fixture: Fixture;
 beforeAll(async () => {

@@ -13,7 +13,7 @@ timing.releaseMs = Number(process.env["RELEASE_MS"] ?? 600_000);
 
 const db = drizzle(process.env["DATABASE_URL"] ?? "");
 const payload = z.object({ waitsIn: z.string() });
-const queue = createQueue({ jobs: { slow: defineJob({ payload, maxAttempts: 1 }) } });
+const queue = createQueue({ jobs: { slow: defineJob({ payload }) } });
 const handlers = defineHandlers(queue, db, {
   async slow({ payload: { waitsIn }, job, commit, step, defer }) {
     // Ignores the abort signal. The test ends the wait with SIGUSR2.

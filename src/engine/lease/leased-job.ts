@@ -20,9 +20,6 @@ export type AttemptPhase = "waiting" | "running" | "settling" | "finished";
 /** The state of the app's transaction that completes the job. `unknown`: COMMIT is in doubt. */
 type CommitState = "none" | "committing" | "committed" | "unknown";
 
-/** `commitAbandoned`: it still runs, but the worker gave up waiting to begin its transaction. */
-type HandlerState = "uncalled" | "called" | "returned" | "commitAbandoned";
-
 /** The allowed phase transitions of a leased job. */
 const PHASE_TRANSITIONS = {
   start: { from: ["waiting"], to: "running" },
@@ -62,7 +59,9 @@ export class LeasedJob {
   #startDeadlineMs: number | undefined;
   #isThrottled = false;
   #startedAtMs: number | undefined;
-  #handlerState: HandlerState = "uncalled";
+  #wasHandlerCalled = false;
+  #hasStoredStep = false;
+  #hadWholeCall = false;
   #handlerDurationMs: number | undefined;
   #priorRunsElapsedMs = 0;
   #isErrorSourceUnclear = false;
@@ -135,8 +134,13 @@ export class LeasedJob {
   }
 
   /** Whether the worker aborted the handler for reasons of its own. */
-  get isReleased(): boolean {
+  get isInterrupted(): boolean {
     return this.#hasGivenUpLease || this.#abortReason?.code === "WORKER_STOPPING";
+  }
+
+  /** Whether that abort returns the job to its queue without using an attempt. */
+  get isReleased(): boolean {
+    return this.isInterrupted && !mustNotRerun(this) && !this.hasOutlastedCall;
   }
 
   /** The jobs that share this lease. A handler batch has several. */
@@ -186,12 +190,12 @@ export class LeasedJob {
 
   // Members that are used while the job's handler runs.
 
-  get handlerState(): HandlerState {
-    return this.#handlerState;
+  get wasHandlerCalled(): boolean {
+    return this.#wasHandlerCalled;
   }
 
-  recordHandlerState(state: HandlerState): void {
-    this.#handlerState = state;
+  markHandlerCalled(): void {
+    this.#wasHandlerCalled = true;
   }
 
   /**
@@ -232,6 +236,7 @@ export class LeasedJob {
    * progress by storing a new step.
    */
   resetAttempts(): void {
+    this.#hasStoredStep = true;
     if (this.#job.attempts === 1 && this.#job.expiredLeases === 0) return;
     this.#job = { ...this.#job, attempts: 1, expiredLeases: 0 };
   }
@@ -313,6 +318,23 @@ export class LeasedJob {
     this.#abortReason = attemptError(this, code, message, cause);
     this.#abortController?.abort(this.#abortReason);
     this.#usageTrackedSignal?.abort(this.#abortReason);
+  }
+
+  /**
+   * Aborts the handler for a shutdown or a drain's deadline. It may still finish its work.
+   *
+   * @param wholeCallMs In a drain, a run of this length has had all that a call can give it.
+   */
+  abortForStop(wholeCallMs = Infinity): void {
+    // A batch that is too long is split instead, since each of its jobs may fit.
+    const ranAlone = this.#wasHandlerCalled && !this.#isErrorSourceUnclear;
+    this.#hadWholeCall = ranAlone && monotonicMs() - this.startedAtMs >= wholeCallMs;
+    this.abort("WORKER_STOPPING", "the worker is stopping.");
+  }
+
+  /** Whether a whole call of a drain was not enough for the job, or for one of its steps. */
+  get hasOutlastedCall(): boolean {
+    return this.#hadWholeCall && !this.#hasStoredStep;
   }
 
   get abortReason(): AttemptError | undefined {
@@ -400,8 +422,8 @@ export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>
  * Whether the app relies on `maxAttempts: 1` to keep this handler from starting again. A durable
  * function may resume, since its stored steps do not repeat.
  */
-export const mustNotRerun = ({ job, handlerState, steps }: LeasedJob): boolean =>
-  job.maxAttempts === 1 && handlerState !== "uncalled" && !steps?.isDurable;
+export const mustNotRerun = ({ job, wasHandlerCalled, steps }: LeasedJob): boolean =>
+  job.maxAttempts === 1 && wasHandlerCalled && !steps?.isDurable;
 
 /** The lease of one job, or the combined lease of a handler batch. */
 export interface LeaseState extends Pick<LeasedJob, "jobs" | "leasedAtMs" | "abortReason"> {

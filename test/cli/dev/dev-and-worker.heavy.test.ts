@@ -27,7 +27,7 @@ const queueFile = (
   field: string,
 ): string => `import { createQueue, defineJob } from "drizzle-queue";
   import { z } from "zod";
-  const greet = defineJob({ payload: z.object({ ${field}: z.string().optional() }), maxAttempts: 1 });
+  const greet = defineJob({ payload: z.object({ ${field}: z.string().optional() }) });
   export const queue = createQueue({ jobs: { greet } });`;
 const handlersFile = (body: string): string =>
   `export const handlers = { greet: async ({ signal }) => { ${body} } };`;
@@ -60,7 +60,7 @@ const sees = (cli: CliProcess, text: string) => expect.poll(cli.output, SLOW).to
 const jobs = () => fixture.rows("select status, attempts from queue_jobs order by id");
 const insertJob = () =>
   fixture.rows(`insert into queue_jobs (queue, name, payload, max_attempts)
-    values ('default', 'greet', '{}', 1)`);
+    values ('default', 'greet', '{}', 2)`);
 const read = async (url: string): Promise<string> => (await fetch(url)).text();
 
 describe("dev", () => {

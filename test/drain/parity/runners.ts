@@ -7,6 +7,7 @@ import { createDrain, type DrainResult } from "drizzle-queue/drain";
 import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
 import postgres from "postgres";
+import { quickSingleAttempts } from "../../support/longest-run.js";
 import { waitUntil } from "../../support/wait-until.js";
 import { createApp, type VersionName, type Versions } from "./app.js";
 import { type ClockKind, replaceClocks } from "./clock.js";
@@ -120,10 +121,11 @@ function createDrainRunner(setup: RunnerSetup): Runner {
   const isCron = setup.kind === "cron drain";
   const clock = setup.clock && replaceClocks(setup.clock);
   const maxDuration = { seconds: setup.callSeconds };
-  const drains = {
-    old: createDrain({ ...getOptions("old"), maxDuration }),
-    new: createDrain({ ...getOptions("new"), maxDuration }),
+  const create = (name: VersionName) => {
+    const options = getOptions(name);
+    return createDrain({ ...options, maxDuration, longestRun: quickSingleAttempts(options.queue) });
   };
+  const drains = { old: create("old"), new: create("new") };
   const pending = new Set<Promise<void>>();
   const failedCalls: string[] = [];
   let deployed: readonly VersionName[] = [];

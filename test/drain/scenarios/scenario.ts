@@ -21,7 +21,7 @@ export interface JobKind {
   readonly watched?: number;
   readonly queue?: string;
   readonly priority?: 0 | 4 | 9;
-  readonly maxAttempts?: 1;
+  readonly maxAttempts?: number;
   readonly limitKeys?: number;
   /** Its own limit holds it back, so less urgent jobs may rightly go first. */
   readonly isHeldBack?: true;

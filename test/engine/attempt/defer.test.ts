@@ -9,6 +9,7 @@ import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
+import { quickSingleAttempts } from "../../support/longest-run.js";
 
 const queue = createQueue({
   jobs: defineJobs({
@@ -164,6 +165,7 @@ describe("deferred functions", () => {
         });
         await commit(() => undefined);
       }),
+      longestRun: quickSingleAttempts(queue),
       maxDuration: { seconds: 20 },
     });
     expect(await drain.now()).toMatchObject({ done: 1 });

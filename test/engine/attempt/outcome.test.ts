@@ -175,7 +175,7 @@ test.for([
   const job = leaseJob({ leaseVersion, maxAttempts: 1 });
   markFromOwnServer(error);
   expect(classifyError(error, job)).toEqual({ ...expected, error });
-  job.recordHandlerState("called");
+  job.markHandlerCalled();
   expect(classifyError(error, job)).toEqual({ kind: "fail", error });
 });
 

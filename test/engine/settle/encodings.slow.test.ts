@@ -10,6 +10,7 @@ import { z } from "zod";
 import { createTextEscaper } from "../../../src/db/encoding.js";
 import { createEventSpy } from "../../support/events.js";
 import { openFixture } from "../../support/fixture.js";
+import { quickSingleAttempts } from "../../support/longest-run.js";
 import { migrationsFolder } from "../../support/migrations.js";
 
 const fixture = await openFixture();
@@ -88,7 +89,12 @@ test.for(["worker", "drain"])("on WIN1252, a %s writes each outcome", async (run
   const options = { queue, db, handlers, instrumentation: spy.listener };
   await using worker = createWorker(options);
   if (runner === "worker") await worker.start();
-  else await createDrain({ ...options, maxDuration: { minutes: 1 } }).now();
+  else
+    await createDrain({
+      ...options,
+      longestRun: quickSingleAttempts(queue),
+      maxDuration: { minutes: 1 },
+    }).now();
   await expect.poll(() => spy.all("job.done").length, { timeout: 20_000 }).toBe(7);
 
   const { rows } = await db.$client.query(

@@ -5,6 +5,7 @@ import { createWorker } from "drizzle-queue/worker";
 import { expect, onTestFinished } from "vitest";
 import { type AppDatabase, DRIVERS } from "../../support/drivers.js";
 import type { Fixture } from "../../support/fixture.js";
+import { quickSingleAttempts } from "../../support/longest-run.js";
 import { spawnWorkerProcess } from "../../support/worker-process.js";
 
 export type Runner = "worker" | "drain";
@@ -31,7 +32,11 @@ export async function start(runner: Runner, recipe: object): Promise<() => Promi
     await worker.start();
     return async () => void (await worker.stop());
   }
-  const drain = createDrain({ ...options, maxDuration: { minutes: 5 } });
+  const drain = createDrain({
+    ...options,
+    longestRun: quickSingleAttempts(options.queue),
+    maxDuration: { minutes: 5 },
+  });
   const stopped = new AbortController();
   const calls = (async () => {
     while (!stopped.signal.aborted) await drain.now().then(() => sleep(30));

@@ -188,6 +188,8 @@ test("a drain continues the job after an earlier call's deadline", async () => {
     await withPatientShutdown(() => createDrain({ ...app, maxDuration: { seconds: 5 } }).now());
     return incidents.size === 0;
   });
+  // Unless it started late, the job has timed out, and waits for its backoff.
+  await fixture.rows("update queue_jobs set available_at = least(available_at, now())");
   await createDrain({ ...app, maxDuration: { minutes: 1 } }).now();
   expect(log).toEqual([1, 2, 3, 4, 5, 6, 7, 8]);
   expect(await fixture.rows("select status from queue_jobs")).toEqual([{ status: "done" }]);

@@ -5,6 +5,7 @@ import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
+import { quickSingleAttempts } from "../../support/longest-run.js";
 
 /** The payload lists the duration of each step, in seconds. */
 const settings = { payload: z.array(z.number()), maxAttempts: 1, lease: { hours: 1 } };
@@ -198,7 +199,12 @@ describe("a stopping worker", () => {
 
 describe("a drain with a 100 s time budget", () => {
   const createTestDrain = (flow: Flow = runTimedSteps) =>
-    createDrain({ ...workerOptions(flow), maxDuration: { seconds: 103 }, concurrency: 1 });
+    createDrain({
+      ...workerOptions(flow),
+      longestRun: quickSingleAttempts(queue),
+      maxDuration: { seconds: 103 },
+      concurrency: 1,
+    });
 
   test("needs three invocations for five 35 s steps", async () => {
     await enqueue("free", [35, 35, 35, 35, 35]);
