@@ -66,7 +66,7 @@ interface Endings {
 const all = (ending: string) => REACTIONS.map(() => ending);
 const AT_SHUTDOWN: Endings = {
   several: [AGAIN, AGAIN, AGAIN, ONCE, AGAIN],
-  single: [AGAIN, FAILED, FAILED, ONCE, ONCE],
+  single: [FAILED, FAILED, FAILED, ONCE, ONCE],
 };
 /** These abort nothing by themselves, so only handlers that use the database notice them. */
 const AT_DATABASE_FAULT: Endings = {
@@ -75,7 +75,8 @@ const AT_DATABASE_FAULT: Endings = {
 };
 const ENDINGS = {
   shutdown: AT_SHUTDOWN,
-  deadline: AT_SHUTDOWN,
+  // Each job has had the whole call, so an abort uses an attempt.
+  deadline: { ...AT_SHUTDOWN, singleSteps: [FAILED, FAILED, FAILED, ONCE, FAILED] },
   timeout: {
     several: all(AGAIN),
     single: all(FAILED),

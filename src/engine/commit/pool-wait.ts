@@ -70,7 +70,6 @@ export class PoolWait {
 
   /** Returns the error with which the transaction fails. */
   giveUp(): unknown {
-    for (const job of this.#lease.jobs) job.recordHandlerState("commitAbandoned");
     // A job whose timeout is shorter than its lease never waits long enough to tell.
     if (this.#lease.abortReason?.code === "ATTEMPT_TIMED_OUT") {
       this.#pool.pauseClaims(this.#waitedMs);

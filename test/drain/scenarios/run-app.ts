@@ -40,6 +40,7 @@ const defineKind = (
     maxAttempts,
     lease: { days: 1 },
     timeout: null,
+    backoff: { seconds: 0 },
     ...(limitKeys && { limitKey: (nth: number) => `key ${(nth - 1) % limitKeys}` }),
   });
 

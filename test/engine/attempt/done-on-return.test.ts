@@ -89,7 +89,7 @@ test.for([
   ["returns", { doneOnReturn: false, maxAttempts: 1 }, "failed", []],
   ["returns", { doneOnReturn: true, maxAttempts: 1 }, "done", []],
   ["throws", {}, "queued", []],
-  ["throws", { doneOnReturn: true, maxAttempts: 1 }, "queued", ["handler.repeated"]],
+  ["throws", { doneOnReturn: true, maxAttempts: 1 }, "failed", []],
   ["steps", { doneOnReturn: true, maxAttempts: 1 }, "queued", []],
 ] as const)(
   "at a shutdown, a handler that %s with %o leaves its job %s, and two workers warn with %o",
@@ -143,7 +143,7 @@ test("a worker without listeners stores the same outcomes at a shutdown", async 
   await createApp({ maxAttempts: 1 }, "throws", []).deploy(0);
   await createApp({ maxAttempts: 1 }, "returns", []).deploy(0);
   expect(await fixture.rows("select status, last_error from queue_jobs order by id")).toEqual([
-    { status: "queued", last_error: null },
+    { status: "failed", last_error: expect.stringMatching(/stopping|shut/i) },
     { status: "failed", last_error: expect.stringMatching(/stopping|shut/i) },
   ]);
 });

@@ -228,7 +228,7 @@ describe("a long wait for a connection", () => {
     "outlasts $code if the job has one attempt",
     async (error) => {
       const job = leaseJob({ maxAttempts: 1 });
-      job.recordHandlerState("called");
+      job.markHandlerCalled();
       const connect = vi.fn<() => Promise<void>>(rejecting(error));
       const { pool, result } = begin({ connect, jobs: [job] });
       await passLeases(12);

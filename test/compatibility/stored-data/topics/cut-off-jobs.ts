@@ -2,6 +2,7 @@ import { once } from "node:events";
 import { expect } from "vitest";
 import { z } from "zod";
 import { FUTURE_CRON, FUTURE_DUE_AT } from "../../../features/schedules/user-schedules-fixture.js";
+import { skipTime } from "../../../support/timing.js";
 import { type Deployment, defineTopic } from "../topic.js";
 
 const schedules = { yearly: { job: "report", cron: FUTURE_CRON, payload: null } } as const;
@@ -21,16 +22,18 @@ interface ReportWork {
   readonly rows: string;
   /** Whether its last step runs until the drain's deadline aborts it. */
   readonly hangs: boolean;
+  /** Whether that step skips the clock to the deadline, and so has had a whole call. */
+  readonly skipsCall?: boolean;
 }
 
 /** Makes one call of a drain. A report runs a step, sleeps, and runs another step. */
-async function drainReports(deployment: Deployment, { rows, hangs }: ReportWork) {
+async function drainReports(deployment: Deployment, { rows, hangs, skipsCall }: ReportWork) {
   const keys: string[] = [];
   const drain = deployment.release.drain.createDrain({
     queue: open(deployment).queue,
     db: deployment.db,
     schedules,
-    maxDuration: hangs ? { seconds: 5 } : { minutes: 1 },
+    maxDuration: hangs ? { seconds: skipsCall ? 20 : 5 } : { minutes: 1 },
     instrumentation: { event() {} },
     handlers: {
       async report({ step, signal }) {
@@ -38,6 +41,7 @@ async function drainReports(deployment: Deployment, { rows, hangs }: ReportWork)
         await step.sleep("pause", { days: 1 });
         return step("render", async (key) => {
           keys.push(key);
+          if (skipsCall) skipTime(16_000);
           if (hangs && !signal.aborted) await once(signal, "abort");
           signal.throwIfAborted();
           return `${fetched} rows`;
@@ -69,9 +73,10 @@ export const cutOffJobs = defineTopic({
       );
     },
 
-    async "the job gets advice at its next abort, and resumes with its step key"(upgraded, notes) {
-      const aborted = await drainReports(upgraded, { rows: "new", hangs: true });
-      expect(aborted).toMatchObject({ cutOff: 1, advice: [expect.any(String)] });
+    async "the job times out in its next call, and resumes with its step key"(upgraded, notes) {
+      const aborted = await drainReports(upgraded, { rows: "new", hangs: true, skipsCall: true });
+      expect(aborted).toMatchObject({ cutOff: 0, retrying: 1 });
+      await open(upgraded).admin.runNow(upgraded.db, notes.id);
       const { keys } = await drainReports(upgraded, { rows: "new", hangs: false });
       expect(keys).toEqual(notes.keys);
       const job = await open(upgraded).admin.getJob(upgraded.db, notes.id);

@@ -147,7 +147,12 @@ export const deletedKeys = defineTopic({
       const { release, db } = upgraded;
       const { app } = openBilling(upgraded);
       await db.execute("update queue_processed_keys set processed_at = now() - interval '31 days'");
-      const options = { queue: app, db, maxDuration: { minutes: 1 } };
+      const options = {
+        queue: app,
+        db,
+        maxDuration: { minutes: 1 },
+        longestRun: { refund: { seconds: 1 } },
+      };
       const handlers = { refund: () => undefined };
       await release.drain.createDrain({ ...options, only: ["refund"], handlers }).now();
       const enqueues = Object.values(DELETED).map((n) => app.enqueueNow(db, "invoice", n));

@@ -31,7 +31,12 @@ const handlers = {
   release(): void {},
   hook(): void {},
 };
-const settings = { handlers, maxDuration: { minutes: 1 }, instrumentation: { event(): void {} } };
+const settings = {
+  handlers,
+  maxDuration: { minutes: 1 },
+  longestRun: { print: { seconds: 1 } },
+  instrumentation: { event(): void {} },
+};
 
 export const seats = defineTopic({
   title: "unread follow-ups, uncompared payloads and high rates",
