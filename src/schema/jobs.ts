@@ -86,6 +86,9 @@ export type QueueJobsColumns = {
   tagHashes: IntList;
   payloadEditedAt: Instant;
   supersededAt: Instant;
+  firstDueAt: Instant;
+  releasedAt: Instant;
+  cutOffAt: Instant;
 };
 
 /** The jobs table. */
@@ -100,10 +103,10 @@ const toSqlList = (states: readonly string[]): string =>
  * Defines the jobs table.
  *
  * A claim, a renewal and a release change `status`, `lease_until`, `lease_version`, `locked_by`,
- * `attempts`, `expired_leases` and `started_at`. No index may use one of these columns, neither as
- * a key nor in its predicate. Then these updates are HOT ("heap-only tuples"): they write half as
- * much to the write-ahead log, and leave no dead index entries behind (ADR 0009). They also need
- * free space in the row's page: see `row/storage.ts`.
+ * `attempts`, `expired_leases`, `started_at`, `released_at` and `first_due_at`. No index may use
+ * one of these columns, neither as a key nor in its predicate. Then these updates are HOT
+ * ("heap-only tuples"): they write half as much to the write-ahead log, and leave no dead index
+ * entries behind (ADR 0009). They also need free space in the row's page: see `row/storage.ts`.
  */
 export function defineJobsTable<Name extends string>(
   table: typeof pgTable,
@@ -282,7 +285,6 @@ function jobsColumns() {
     waitsFor: text("waits_for").$type<WaitsFor>(),
     // Version 0.2.0 hid jobs from claims by adding centuries to `available_at`. If a job really is
     // due that far ahead, its due time is copied here, so that it is not mistaken for a hidden job.
-    // In a job that is due, this is the start of the first run that a drain's deadline cut off.
     unshiftedAt: timestamptz("unshifted_at"),
     // The deadline for starting the job. Null once its handler has been called.
     startBy: timestamptzWithInfinity("start_by"),
@@ -302,6 +304,13 @@ function jobsColumns() {
     // When a later job with the same ordering key was deleted. A debounced job must not be requeued
     // after such a job, and this is the only trace of it.
     supersededAt: timestamptz("superseded_at"),
+    // When the job became due, before retries and snoozes replaced `available_at`.
+    firstDueAt: timestamptz("first_due_at"),
+    // When the job is back in its queue after a run: at once if a worker has handed it back, and
+    // after the delay of a retry or snooze.
+    releasedAt: timestamptz("released_at"),
+    // The start of the first of the runs in a row for which a drain has run out of time.
+    cutOffAt: timestamptz("cut_off_at"),
   };
 }
 
