@@ -6,6 +6,7 @@
  */
 import { realDueAtSql, unshiftedDueAtSql } from "./legacy-due-times.js";
 import { BLOCKED, NEVER_DUE } from "./states.js";
+import { EARLIER_CUT_OFF_AT_SQL, FIRST_DUE_AT_SQL } from "./wait-times.js";
 
 /**
  * SQL for a job's new status: `cancelled` if it has a cancel request, even one that its worker has
@@ -129,7 +130,7 @@ export const setRequeued = (keepsTime: string): string => `
   ),
   blockers = case when ordering_key is null then 0 else ${BLOCKED} end,
   attempts = 0, expired_leases = 0, cancel_requested_at = null, followed_up_at = null, started_at = null, locked_by = null,
-  replaced_at = null`;
+  replaced_at = null, first_due_at = null, released_at = null, cut_off_at = null`;
 
 // Due times
 
@@ -154,15 +155,26 @@ export function setDueAt(at: string, waitsFor = "null", condition?: string): str
 }
 
 /**
- * Stores the start of the first run that a drain's deadline aborted without progress, or clears it
- * unless `isCutOff`. It uses `unshifted_at`, which a job that has been due does not otherwise need,
- * and which a retry, snooze, wait or requeue clears together with the due time.
+ * Stores when a job is back in its queue after a run, and keeps the time when it first became due.
+ * The two are always written together, because the former shows whether the latter still applies.
  */
-export const setCutOffAt = (isCutOff: string): string =>
-  `unshifted_at = case when ${isCutOff} then coalesce(unshifted_at, started_at) end`;
+export const setReleasedAt = (at: string, condition: string): string =>
+  `${setColumn("released_at", at, condition)}, ${setColumn("first_due_at", FIRST_DUE_AT_SQL, condition)}`;
 
-/** SQL condition: {@link setCutOffAt} has stored a run before the job's latest. */
-export const WAS_CUT_OFF_BEFORE = "unshifted_at < started_at";
+/** Makes a job due earlier, without starting its wait anew. */
+export const setDueEarly = (at: string): string =>
+  `${setDueAt(at)}, ${setReleasedAt(at, "released_at = available_at")}`;
+
+/**
+ * Notes that a drain has run out of time for a job's latest run, or clears the note unless
+ * `isCutOff`. From the second such run on, the release is backdated to the run's start, so that
+ * handing the job back in every call does not hide how long it has waited.
+ */
+export const setCutOffAt = (isCutOff: string): string => `
+  cut_off_at = case when ${isCutOff} then least(${EARLIER_CUT_OFF_AT_SQL}, started_at) end,
+  ${setReleasedAt("started_at", `${isCutOff} and ${EARLIER_CUT_OFF_AT_SQL} < started_at`)},
+  -- Release 0.13.0 would take its own note for current, although the job has made progress.
+  ${setColumn("unshifted_at", "null", `not (${isCutOff})`)}`;
 
 /**
  * Moves a job that has not started, and its start deadline. A time in the past counts as now, since

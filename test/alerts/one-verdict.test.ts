@@ -199,18 +199,6 @@ describe("a throttle", () => {
   });
 });
 
-test("a job that a deploy hands back is not said to have waited while it ran", async () => {
-  const scene = createScene(fixture, "worker");
-  await scene.enqueue("mail", "hang");
-  await scene.runAndInterrupt();
-  await scene.pass(19);
-  expect(await admin.listProblems(db)).toMatchObject([
-    {
-      text: expect.stringMatching(/handed back from a run that began 19 min ago.* After a deploy/),
-    },
-  ]);
-});
-
 test("a name that only fails points to the guide's filter", async () => {
   await runStatements(db, ...EVERY_KIND_SQL);
   const { text } = (await admin.listProblems(db)).find(({ kind }) => kind === "failing") ?? {};

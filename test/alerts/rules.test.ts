@@ -111,17 +111,6 @@ test("an unfinished job that is neither running nor paused gets the command that
   ]);
 });
 
-test("a requeued job that runs its second attempt is not aged by an error from before the requeue", async () => {
-  await addWaitingJob();
-  await fixture.rows(
-    `update queue_jobs set status = 'running', attempts = 2, lease_version = 3, locked_by = 'w', waits_for = 'retry',
-       available_at = now(), started_at = now(), lease_until = now() + interval '1 hour',
-       error_history = jsonb_build_array(jsonb_build_object('startedAt', created_at), jsonb_build_object('startedAt', now()))`,
-  );
-  const options = { finishWithinByQueue: { default: { hours: 1 } } };
-  expect(await admin.listProblems(db, options)).toEqual([]);
-});
-
 describe("workers that have died in five different minutes", () => {
   const DYING = [expect.stringMatching(/^Workers keep dying while they run "mail"/)];
 

@@ -458,7 +458,7 @@ const LIMITS: readonly Situation[] = [
       await scene.enqueue("render", "hang");
       await scene.pass(20);
       await scene.fixture.rows(
-        "update queue_jobs set unshifted_at = created_at, started_at = now()",
+        "update queue_jobs set cut_off_at = available_at, started_at = now(), released_at = now()",
       );
     },
     { says: /Drains keep running out of time/ },
@@ -504,7 +504,7 @@ const FINISH_WITHIN: readonly Situation[] = [
       await rerun(scene, 7, 10);
       await scene.run();
     },
-    within("api", /keeps snoozing, .* an estimated 70 min/),
+    within("api", /has snoozed, and is still unfinished after 70 min/),
   ),
   situation(
     "a provider has answered 429 three times",

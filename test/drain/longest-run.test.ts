@@ -105,7 +105,7 @@ test.each(["job.claimed", "job.started"])(
     for (let calls = 0; calls < 2; calls += 1) {
       await queue.enqueueNow(db, "other", 0, { priority: 0 });
       expect(await drain.now()).toEqual(expect.not.objectContaining({ advice: expect.anything() }));
-      const columns = ["created_at", "available_at", "started_at", "unshifted_at"];
+      const columns = ["created_at", "available_at", "started_at", "released_at", "cut_off_at"];
       const moved = columns.map((column) => `${column} = ${column} - interval '10 minutes'`);
       await fixture.rows(`update queue_jobs set ${moved.join()}`);
     }

@@ -21,7 +21,7 @@ import {
   isUnfinished,
 } from "../../row/states.js";
 import { endSleepsSql, IS_SLEEP, isSuspendedInWait } from "../../row/steps.js";
-import { SET_CANCELLED, setBlocked, setDueAt } from "../../row/transitions.js";
+import { SET_CANCELLED, setBlocked, setDueEarly } from "../../row/transitions.js";
 
 export interface JobChangeRequest {
   readonly ids: readonly number[];
@@ -238,7 +238,7 @@ const runNowSql = (isExempt: string, retriesOnly: boolean): string => `
   changed as (
     update {jobs} as job
     -- A job with an unreadable payload is already due. A new due time makes all workers retry it.
-    set ${setDueAt(`case when ${IS_PAYLOAD_INVALID_SQL} then statement_timestamp() else least(available_at, statement_timestamp()) end`)}
+    set ${setDueEarly(`case when ${IS_PAYLOAD_INVALID_SQL} then statement_timestamp() else least(available_at, statement_timestamp()) end`)}
     where id = any(array(select id from locked_jobs))
     returning id, queue, name, blockers
   )

@@ -29,6 +29,7 @@ import {
   setAttemptEnded,
   setDone,
   setDueAt,
+  setReleasedAt,
   setReplacedAt,
   TRIMMED_ERROR_HISTORY_SQL,
 } from "../../row/transitions.js";
@@ -337,6 +338,7 @@ const RESULT_TO_STORE_SQL = `coalesce(${OUTCOME_FIELD_SQL.json("result")}, resul
 const SET_PROGRESS_SQL =
   "progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)";
 const DELAY_MS_SQL = `${OUTCOME_FIELD_SQL.text("delayMs")}::bigint`;
+const DELAY_END_SQL = `statement_timestamp() + interval '1 millisecond' * coalesce(${DELAY_MS_SQL}, 0)::float8`;
 /** SQL for why a job is delayed: 'retry' if the attempt had an error, and otherwise 'snooze'. */
 const DELAY_REASON_SQL = `case when ${OUTCOME_FIELD_SQL.json("error")} is null then 'snooze' else 'retry' end`;
 /**
@@ -410,7 +412,8 @@ function buildSetClause(kind: SettlementKind, shape: SettleVariant): string {
     OUTCOME_FIELD_SQL.json("facts"),
   );
   return `${setAttemptEnded(OUTCOME_FIELD_SQL.text("status"), keepsJournal)}, ${setReplacedAt(IS_CANCELLED_BY_NEWER_JOB)},
-      ${setDueAt(`statement_timestamp() + interval '1 millisecond' * ${DELAY_MS_SQL}::float8`, DELAY_REASON_SQL, `${DELAY_MS_SQL} is not null`)},
+      ${setDueAt(DELAY_END_SQL, DELAY_REASON_SQL, `${DELAY_MS_SQL} is not null`)},
+      ${setReleasedAt(DELAY_END_SQL, `${OUTCOME_FIELD_SQL.text("status")} = 'queued'`)},
       attempts = attempts - (${OUTCOME_FIELD_SQL.json("isUncounted")} is not null)::int,
       ${incrementExpiredLeases(`${OUTCOME_FIELD_SQL.json("hasLostLease")} is not null`)},
       last_error = coalesce(${OUTCOME_FIELD_SQL.text("errorLine")}, last_error),

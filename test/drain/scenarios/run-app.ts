@@ -122,7 +122,7 @@ function createApp(scenario: Scenario, db: AppDatabase["db"], clock: SimulatedCl
     /** The database's clock is real, so this moves the jobs' times instead. */
     async passTenMinutes(): Promise<void> {
       if (scenario.bounds.late === undefined) return;
-      const columns = ["created_at", "available_at", "started_at", "unshifted_at"];
+      const columns = ["created_at", "available_at", "started_at", "released_at", "cut_off_at"];
       const moved = columns.map((column) => `${column} = ${column} - interval '10 minutes'`);
       await db.execute(sql.raw(`update queue_jobs set ${moved.join(", ")}`));
     },
