@@ -68,8 +68,12 @@ test.for(["0.4.0", "0.5.0"] as const)(
   },
 );
 
-test(`the tables of ${PREVIOUS_VERSION} need no migration`, async () => {
-  expect(await generateUpgrade(PREVIOUS_VERSION)).toEqual([]);
+test("the migration from 0.13.0 only adds three nullable columns", async () => {
+  expect(await generateUpgrade("0.13.0")).toEqual(
+    ["first_due_at", "released_at", "cut_off_at"].map(
+      (column) => `ALTER TABLE "queue_jobs" ADD COLUMN "${column}" timestamp with time zone;`,
+    ),
+  );
 });
 
 test(`the doctor of ${PREVIOUS_VERSION} finds nothing missing in the migrated tables`, async () => {

@@ -19,7 +19,7 @@ const payload = { key: "a" };
 const REMEDY = "run drizzle-kit generate and migrate";
 
 // 0.3.0 has the tables of 0.4.0.
-describe.for(["0.1.0", "0.2.0", "0.4.0", "0.5.0"] as const)(
+describe.for(["0.1.0", "0.2.0", "0.4.0", "0.5.0", "0.13.0"] as const)(
   "unmigrated tables of %s",
   (version) => {
     let database: ReleasedTables;
@@ -72,7 +72,7 @@ describe.for(["0.1.0", "0.2.0", "0.4.0", "0.5.0"] as const)(
         message: expect.stringContaining(REMEDY),
       });
       expect(await admin.deleteJob(db, 1_000).catch((e: unknown) => e)).toEqual(
-        version === "0.5.0" ? "missing" : missing,
+        isAtLeast(version, "0.5.0") ? "missing" : missing,
       );
     });
 

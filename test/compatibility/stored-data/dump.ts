@@ -1,6 +1,7 @@
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { isAtLeast, PREVIOUS_VERSION } from "../versions.js";
 
 /** A database as a release left it, with what the app knew at that time. */
 export interface Dump {
@@ -15,6 +16,12 @@ export interface Dump {
 
 const getFolder = (version: string): string =>
   fileURLToPath(new URL(`../fixtures/${version}`, import.meta.url));
+
+/** The next release, if its tables are new, so that the source has written a dump in its name. */
+export const findUnreleasedVersion = (): string | undefined =>
+  readdirSync(getFolder("")).find(
+    (name) => /^[\d.]+$/.test(name) && !isAtLeast(PREVIOUS_VERSION, name),
+  );
 
 export function readDump(version: string): Dump {
   const read = (name: string): string => readFileSync(join(getFolder(version), name), "utf8");

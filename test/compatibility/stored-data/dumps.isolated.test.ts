@@ -7,7 +7,7 @@ import { currentRelease } from "../releases.js";
 import { createShop } from "../shop.js";
 import { isAtLeast, VERSIONS } from "../versions.js";
 import { createUpgrader } from "./drizzle-kit.js";
-import { type Dump, readDump } from "./dump.js";
+import { type Dump, findUnreleasedVersion, readDump } from "./dump.js";
 import { loadDump, moveToPresent } from "./load-dump.js";
 import { takeReadings } from "./readings.js";
 import type { Upgraded } from "./topic.js";
@@ -24,6 +24,8 @@ afterAll(() => upgrader.remove());
 interface Origin {
   readonly writer: string;
   readonly isWrittenSince: (version: string) => boolean;
+  /** Set if the dump may predate a topic of its own release. */
+  readonly hasTopic?: (title: string) => boolean;
   readonly getDump: () => Dump | Promise<Dump>;
   readonly createTables: () => Promise<TestDatabase>;
   readonly upgrade: (url: string) => Promise<void>;
@@ -35,6 +37,16 @@ const releases: readonly Origin[] = VERSIONS.map((version) => ({
   getDump: () => readDump(version),
   createTables: () => createReleasedTables(version),
   upgrade: (url) => upgrader.upgrade(version, url),
+}));
+
+/** A dump of tables that no release has yet. `release:freeze` replaces it with the release's own. */
+const drafts: readonly Origin[] = [findUnreleasedVersion() ?? []].flat().map((version) => ({
+  writer: `the unreleased ${version}`,
+  isWrittenSince: () => true,
+  hasTopic: (title) => title in readDump(version).notes,
+  getDump: () => readDump(version),
+  createTables: createDatabase,
+  upgrade: async () => undefined,
 }));
 
 /** Tests the code that will write the next release's dump, and the topics that no dump has yet. */
@@ -55,9 +67,9 @@ const source: Origin = {
   upgrade: async () => undefined,
 };
 
-describe.each([...releases, source].map((origin) => [origin.writer, origin] as const))(
+describe.each([...releases, ...drafts, source].map((origin) => [origin.writer, origin] as const))(
   "the dump of %s",
-  (_, { isWrittenSince, getDump, createTables, upgrade }) => {
+  (_, { isWrittenSince, hasTopic = () => true, getDump, createTables, upgrade }) => {
     let dump: Dump;
     let stored: Awaited<ReturnType<typeof readTables>>;
     let migrated: TestDatabase;
@@ -104,7 +116,7 @@ describe.each([...releases, source].map((origin) => [origin.writer, origin] as c
       });
     });
 
-    const topics = TOPICS.filter(({ since }) => isWrittenSince(since));
+    const topics = TOPICS.filter(({ since, title }) => isWrittenSince(since) && hasTopic(title));
     describe.each(topics.map((topic) => [topic.title, topic] as const))(
       "%s",
       (title, { tests }) => {

@@ -15,7 +15,15 @@ export async function loadDump(pool: pg.Pool, { sql }: Dump): Promise<void> {
  * Schedules need no entry, since their tests use fixed years.
  */
 const MOVING_TIMES: Readonly<Record<string, readonly string[]>> = {
-  queue_jobs: ["available_at", "lease_until", "start_by", "finished_at"],
+  queue_jobs: [
+    "available_at",
+    "lease_until",
+    "start_by",
+    "finished_at",
+    "first_due_at",
+    "released_at",
+    "cut_off_at",
+  ],
   queue_steps: ["due_at"],
   queue_messages: ["sent_at", "delivered_at"],
   queue_processed_keys: ["processed_at", "expires_at"],

@@ -13,6 +13,7 @@ import { stepErrors } from "./topics/step-errors.js";
 import { tenants } from "./topics/tenants.js";
 import { throttles } from "./topics/throttles.js";
 import { userSchedules } from "./topics/user-schedules.js";
+import { waitTimes } from "./topics/wait-times.js";
 
 /** Everything that a dump holds, in the order in which it is written. */
 export const TOPICS: readonly Topic[] = [
@@ -31,4 +32,5 @@ export const TOPICS: readonly Topic[] = [
   cutOffJobs,
   postponedJobs,
   throttles,
+  waitTimes,
 ];

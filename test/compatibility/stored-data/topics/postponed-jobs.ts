@@ -51,12 +51,18 @@ async function drainRenders(deployment: Deployment, work: RenderWork): Promise<v
 }
 
 /**
- * Makes the job's latest run this old, and moves the note of its first postponement with it. A job
- * cannot be late before it was created, and this one does not use its step keys.
+ * Dates the postponed run ten minutes back, with whichever notes its release has left. A job cannot
+ * be late before it was created, and this one does not use its step keys.
  */
-const AGE_SQL = `update queue_jobs set started_at = now() - $2::interval,
-  unshifted_at = now() - $2::interval - (started_at - unshifted_at),
-  available_at = now() - interval '1 hour', created_at = least(created_at, now() - interval '1 hour')
+const DATE_RUN_SQL = `
+  with steps as (update queue_steps set ended_at = least(ended_at, now() - interval '1 hour') where job_id = $1)
+  update queue_jobs set started_at = run.at,
+    ${["unshifted_at", "cut_off_at", "released_at"].map((note) => `${note} = case when ${note} is not null then run.at end`).join()},
+    available_at = now() - interval '1 hour', created_at = least(created_at, now() - interval '1 hour')
+  from (select now() - interval '10 minutes' as at) as run where id = $1`;
+
+const PASS_TEN_MINUTES_SQL = `update queue_jobs set
+  ${["started_at", "cut_off_at", "released_at"].map((time) => `${time} = ${time} - interval '10 minutes'`).join()}
   where id = $1`;
 
 export const postponedJobs = defineTopic({
@@ -75,10 +81,10 @@ export const postponedJobs = defineTopic({
       const { db, pool } = upgraded;
       const { admin } = open(upgraded);
       const late = expect.objectContaining({ kind: "late", jobName: "render" });
-      await pool.query(AGE_SQL, [id, "10 minutes"]);
+      await pool.query(DATE_RUN_SQL, [id]);
       await drainRenders(upgraded, { rows: "new", runsOutOfTime: true });
       expect(await admin.listProblems(db)).not.toContainEqual(late);
-      await pool.query(AGE_SQL, [id, "10 minutes"]);
+      await pool.query(PASS_TEN_MINUTES_SQL, [id]);
       expect(await admin.listProblems(db)).toContainEqual(late);
 
       await drainRenders(upgraded, { rows: "new", runsOutOfTime: false });
