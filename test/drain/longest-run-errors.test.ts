@@ -103,7 +103,6 @@ const WORKS_WITH_A_COPY: Row[] = [
 
 test.each<Row>([
   ...WORKS_WITH_A_COPY,
-  ["tests an unlisted class", (error) => error instanceof Unlisted, unlisted],
   ["compares errors with ===", (error) => error === plain, plain],
   ["reads a variable that the step has set", (_, { hasRun }) => hasRun(), plain],
   ["reads it after a step with options", (_, { hasRun }) => hasRun(), plain, { maxAttempts: 1 }],
@@ -117,6 +116,12 @@ test.each<Row>([
     expect(await runCalls(handler, error)).toBe("primary fallback: done");
   },
 );
+
+test("a handler that tests an unlisted class is refused before its fallback", async () => {
+  const handler: Handler = ({ primary, step }) =>
+    primary().catch((caught: unknown) => caught instanceof Unlisted && step("fallback"));
+  expect(await runCalls(handler, unlisted)).toBe("primary: failed");
+});
 
 test("a cleanup step sees the variable that a call's failed first step has set", async () => {
   const seen: boolean[] = [];

@@ -110,7 +110,7 @@ interface TrackedStep {
  * Swallowed, it would let the job continue without the step.
  */
 export class StepPromises {
-  readonly #onStepSettled: (failure?: Failure) => void;
+  readonly #onError: (error: unknown) => void;
   readonly #steps: TrackedStep[] = [];
   /**
    * The current group of steps: those that the handler starts in the same microtask, such as the
@@ -118,9 +118,9 @@ export class StepPromises {
    */
   #stepsStartedTogether: TrackedStep["group"] | undefined;
 
-  /** @param onEnd Called when a step settles, before the handler sees the result. */
-  constructor(onEnd: (failure?: Failure) => void) {
-    this.#onStepSettled = onEnd;
+  /** @param onError Called when a step rejects, before the handler sees the error. */
+  constructor(onError: (error: unknown) => void) {
+    this.#onError = onError;
   }
 
   /** Starts a step, and returns the tracked promise for the handler. */
@@ -130,15 +130,12 @@ export class StepPromises {
     const group = (this.#stepsStartedTogether ??= { hasSettled: false });
     const step: TrackedStep = { callState: new StepCallState(), group };
     const promise = StepPromise.of(start(step.callState), step.callState);
-    const onSettled = (failure?: Failure): void => {
-      group.hasSettled = true;
-      this.#onStepSettled(failure);
-    };
     thenWithoutTracking(
       promise,
-      () => onSettled(),
+      () => (group.hasSettled = true),
       (error) => {
-        onSettled({ error });
+        group.hasSettled = true;
+        this.#onError(error);
         // Remember the error, so that it fails the attempt if the step is never awaited. A failed
         // child job is exempt, because its own row records the failure.
         if (errorKind(error) !== "JobFailedError" && !isAttemptError(error, "RUN_ENDED"))

@@ -65,7 +65,6 @@ export function stepsWorker(context: WorkerContext & Pick<StepsDeps, "watchStep"
   const deps: StepsDeps = {
     ...context,
     pollIntervalMs: settings.pollIntervalMs,
-    warnedErrorClasses: new Set(),
     warnedErrorFields,
     statements: {
       ...statements,

@@ -16,7 +16,7 @@ import { sanitizeError } from "../../../src/base/sanitize-error.js";
 import type { ErrorClasses } from "../../../src/define/messages.js";
 import { errorKind } from "../../../src/errors.js";
 import { deserializeError } from "../../../src/features/steps/errors/deserialize.js";
-import { findUnknownClass, serializeError } from "../../../src/features/steps/errors/serialize.js";
+import { serializeError } from "../../../src/features/steps/errors/serialize.js";
 import { collectErrorChain } from "../../../src/features/steps/errors/untracked-reads.js";
 
 class PaymentError extends Error {
@@ -36,14 +36,17 @@ class CardDeclined extends PaymentError {
 }
 
 /**
- * Serializes and restores an error, as a replay does. `onMiss` fires when code accesses a class or
- * field that was not preserved.
+ * Serializes and restores an error, as a replay does. `onMiss` fires when code tests a class or
+ * reads a field that was not preserved.
  */
 function replay<T>(thrown: T, classes: ErrorClasses = {}, replayClasses = classes) {
   const stored = JSON.stringify(serializeError(thrown, classes));
   const onMiss = vi.fn<() => void>();
   return {
-    error: deserializeError(JSON.parse(stored), replayClasses, onMiss) as T,
+    error: deserializeError(JSON.parse(stored), replayClasses, {
+      onMiss,
+      onLostClass: onMiss,
+    }) as T,
     stored,
     onMiss,
   };
@@ -70,7 +73,7 @@ describe("a step error restored on replay", () => {
     expect(error).toStrictEqual(thrown);
     expect(errorKind(error)).toBe(errorKind(thrown));
     expect(isQueueError(error)).toBe(isQueueError(thrown));
-    expect(findUnknownClass(serializeError(thrown, {}))).toBeUndefined();
+    expect(JSON.stringify(serializeError(thrown, {}))).not.toContain("lostClass");
     expect(onMiss).not.toHaveBeenCalled();
   });
 
@@ -83,7 +86,7 @@ describe("a step error restored on replay", () => {
   test("restores a built-in error from another realm with this realm's class", () => {
     const thrown: unknown = runInNewContext('new TypeError("foreign")');
     expect(replay(thrown).error).toBeInstanceOf(TypeError);
-    expect(findUnknownClass(serializeError(thrown, {}))).toBeUndefined();
+    expect(serializeError(thrown, {}).lostClass).toBeUndefined();
   });
 
   test("restores a class listed in errorClasses, with its methods and getter values", () => {
@@ -95,7 +98,7 @@ describe("a step error restored on replay", () => {
 
   test("falls back to the nearest superclass in errorClasses if its own class is not listed", () => {
     const thrown = new Error("outer", { cause: new CardDeclined("no") });
-    expect(findUnknownClass(serializeError(thrown, { PaymentError }))).toBe("CardDeclined");
+    expect(serializeError(thrown, { PaymentError }).cause?.lostClass).toBe("CardDeclined");
     const { error, onMiss } = replay(thrown, { PaymentError });
     const cause = error.cause as CardDeclined;
     expect([cause.status, cause.reason, cause.isFinal()]).toEqual([402, "stolen", true]);
@@ -116,7 +119,7 @@ describe("a step error restored on replay", () => {
     expect(onMiss).toHaveBeenCalledOnce();
   });
 
-  test("reports when the app reads an object-valued field, which is never stored", () => {
+  test("reports when the app reads an object-valued field that was not stored", () => {
     const request = { status: 404, headers: { authorization: "secret" } };
     const { error, stored, onMiss } = replay(Object.assign(new CardDeclined("no"), { request }));
     expect(stored).not.toContain("secret");
@@ -153,7 +156,6 @@ describe("a step error restored on replay", () => {
     const { code, constraint } = error.cause as pg.DatabaseError;
     expect([code, constraint]).toEqual(["23505", "users_email"]);
     expect(sanitizeError(error)).toMatchObject({ code: "23505", message: "duplicate key" });
-    expect(findUnknownClass(serializeError(thrown, {}))).toBeUndefined();
     expect(onMiss).not.toHaveBeenCalled();
     const listed = replay(thrown, { DatabaseError: pg.DatabaseError });
     expect(listed.error.cause).toBeInstanceOf(pg.DatabaseError);

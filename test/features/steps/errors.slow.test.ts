@@ -15,7 +15,6 @@ type Context = Parameters<Flow>[0];
 
 class Declined extends Error {
   readonly code = "DECLINED";
-  readonly payment = { status: 402 };
 }
 
 let log: string[] = [];
@@ -269,13 +268,14 @@ describe("a caught step error that still ends the attempt", () => {
     expect(await app.error(await app.enqueue("ada", "retried"))).toMatchObject({ step: "a" });
   });
 
-  test("emits step.not_repeated for an earlier failed step that the job's retry will skip", async () => {
-    await using _worker = await app.start(async (context) => {
-      for (const name of ["a", "b"]) await runStep(context, name, 1).catch(String);
-      throw new Error("Some have failed.");
+  test("retries an earlier failed step too, if the handler still throws after the last one", async () => {
+    const result = await run(async (context) => {
+      let failures = 0;
+      for (const name of ["a", "b"]) await runStep(context, name, 1).catch(() => (failures += 1));
+      if (failures > 0) throw new Error("Some have failed.");
+      return "all";
     });
-    await app.error(await app.enqueue());
-    expect(app.fixture.spy.all("step.not_repeated")).toMatchObject([{ step: "a" }]);
+    expect([result, log.join(" ")]).toEqual(["all", "a b b a"]);
   });
 
   test("runHandler retries the step in the next run, as a worker does", async () => {
@@ -298,26 +298,6 @@ describe("a caught step error that still ends the attempt", () => {
     expect(log.join(" ")).toBe("card log card card");
   });
 });
-
-test.for([
-  ["class", (error: unknown) => error instanceof Declined],
-  ["nested field", (error: unknown) => (error as Partial<Declined>).payment?.status === 402],
-] as const)(
-  "reruns a failed step if its catch block checks a %s that was lost when the error was stored",
-  async ([, isDeclined]) => {
-    await run(async (context) => {
-      await runStep(context, "card", 2).catch((error) =>
-        runStep(context, isDeclined(error) ? "invoice" : "alert"),
-      );
-      await nap(context);
-      return null;
-    });
-    expect([log.join(" "), repeatedSteps()]).toEqual(["card invoice card", ["card"]]);
-    expect(app.fixture.spy.all("step.error_class_unlisted")).toMatchObject([
-      { errorClass: "Declined", advice: expect.stringContaining("errorClasses: { Declined }") },
-    ]);
-  },
-);
 
 test("a database error while recording a successful step fails the job without running its fallback step", async () => {
   await app.fixture.rows("alter table queue_steps add constraint no_card check (name <> 'card')");

@@ -203,7 +203,7 @@ class Simulation {
    * it caught may rerun. Any other warning is a violation.
    */
   #onWarning({ type, step }: { type: string; step: string }, fault: Fault | undefined): void {
-    if (!type.endsWith("repeated") || fault !== "own error") this.faults.push(`${type} ${step}`);
+    if (type !== "step.repeated" || fault !== "own error") this.faults.push(`${type} ${step}`);
     if (type !== "step.repeated") return;
     this.#ranAgain = this.#ranAgain.filter((name) => name.split("#")[0] !== step);
     this.isWarned = true;

@@ -39,31 +39,39 @@ export const KNOWN_CLASSES: ErrorClasses = {
 export const MAX_NAME_LENGTH = 100;
 const MAX_SUPERCLASSES = 20;
 
-/**
- * A deserialized error whose class is not in `errorClasses` gets a placeholder prototype. This maps
- * each placeholder to the name of the original class.
- */
-const classNameByPlaceholder = new WeakMap<object, string>();
+export interface ClassNames {
+  /** The nearest class in the error's prototype chain that is built in or in `errorClasses`. */
+  readonly class?: string;
+  /** The error's own class, if that is another one. */
+  readonly lostClass?: string;
+  /** The classes between those two. */
+  readonly lostParents?: readonly string[];
+}
 
-export function identifyClass(
-  error: object,
-  classes: ErrorClasses,
-): { readonly class: string; readonly lostClass?: string } {
-  const [own, ...ancestors] = getPrototypeChain(error);
-  if (own === undefined) return { class: "Object" };
-  const known = findClassName(classes, own);
-  if (known !== undefined) return { class: known };
-  const name =
-    classNameByPlaceholder.get(own) ?? tryGetProperty(tryGetProperty(own, "constructor"), "name");
+/** The error's classes that are not in `classes`, up to the first one that is. */
+export function listLostClasses(error: object, classes: ErrorClasses): readonly unknown[] {
+  const chain = getPrototypeChain(error);
+  const kept = chain.findIndex((each) => findClassName(classes, each) !== undefined);
+  return chain.slice(0, Math.max(0, kept)).map((each) => tryGetProperty(each, "constructor"));
+}
+
+export function identifyClass(error: object, classes: ErrorClasses): ClassNames {
+  const [lostClass, ...lostParents] = listLostClasses(error, classes).map((each) => {
+    const given = tryGetProperty(each, "name");
+    const name = (typeof given === "string" && sanitizeString(given, MAX_NAME_LENGTH)) || "?";
+    // Two SDKs can each have an `APIError`. The copy must not become the one that is listed.
+    return Object.hasOwn(classes, name) ? `${name} (unlisted)` : name;
+  });
+  const names = getPrototypeChain(error).map((each) => findClassName(classes, each));
   return {
-    class: ancestors.map((each) => findClassName(classes, each)).find(Boolean) ?? "Object",
-    lostClass: (typeof name === "string" && sanitizeString(name, MAX_NAME_LENGTH)) || "(anonymous)",
+    class: names.find(Boolean) ?? "Object",
+    ...(lostClass && { lostClass }),
+    ...(lostParents.length > 0 && { lostParents }),
   };
 }
 
 /** The name of the class that has this prototype. */
 export function findClassName(classes: ErrorClasses, prototype: object): string | undefined {
-  if (classNameByPlaceholder.has(prototype)) return undefined;
   const ctor: unknown = Object.hasOwn(prototype, "constructor") && prototype.constructor;
   // Match built-in classes by name, because under Jest, Node's errors come from another realm.
   const isBuiltIn = typeof ctor === "function" && Object.hasOwn(BUILT_IN_CLASSES, ctor.name);
@@ -79,25 +87,21 @@ export function getPrototypeChain(error: object): readonly object[] {
   return ancestors;
 }
 
+/**
+ * The prototype for a copy, from the classes that are listed now. Each of the `lost` classes is
+ * replaced by an empty one of the same name.
+ */
 export function resolvePrototype(
-  copy: { readonly class?: string; readonly lostClass?: string },
+  { lostClass, lostParents = [], class: kept = "Error" }: ClassNames,
   classes: ErrorClasses,
-  miss: () => void,
-): object {
-  const name = copy.class ?? "Error";
-  const known = Object.hasOwn(classes, name) ? (classes[name]?.prototype as object) : undefined;
-  if (known !== undefined && copy.lostClass === undefined) return known;
-  const ancestor = known ?? Error.prototype;
-  const placeholder = new Proxy(Object.create(ancestor) as object, {
-    getPrototypeOf(): object {
-      miss();
-      return ancestor;
-    },
-    get(target: object, key: PropertyKey, receiver: unknown): unknown {
-      if (key === "constructor") miss();
-      return Reflect.get(target, key, receiver);
-    },
-  });
-  classNameByPlaceholder.set(placeholder, copy.lostClass ?? name);
-  return placeholder;
+): { readonly prototype: object; readonly lost: readonly string[] } {
+  const names = [lostClass ?? [], lostParents, kept, "Error"].flat();
+  const known = names.findIndex((name) => Object.hasOwn(classes, name));
+  const lost = names.slice(0, known);
+  const extend = (parent: object, name: string): object =>
+    Object.setPrototypeOf(
+      Object.defineProperty(class {}, "name", { value: name }).prototype,
+      parent,
+    );
+  return { prototype: lost.reduceRight(extend, classes[String(names[known])]?.prototype), lost };
 }

@@ -97,7 +97,7 @@ export const findSecretsForMessage: FindSecrets = findInHeadersExcept(/cookie/i)
 export const findSecretsForFields: FindSecrets = findInHeadersExcept(/cookie/i, ID_NAME);
 
 /** Google's `key` is a credential. The key of a file or a ticket is not. */
-const isCredential = (name: string, text: string, isHeader: boolean): boolean =>
+export const isCredential = (name: string, text: string, isHeader: boolean): boolean =>
   name === "key"
     ? text.startsWith("AIza")
     : SECRET_NAME.test(name) && (isHeader || !ID_NAME.test(name));

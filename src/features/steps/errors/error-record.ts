@@ -23,6 +23,8 @@ export interface StoredFailure {
   readonly next?: string | undefined;
   /** Set if the step threw in the job's last attempt. */
   readonly isOfLastAttempt?: true | undefined;
+  /** Whether `error` has the fields that the handler read. 0.13.0 and earlier did not store them. */
+  readonly hasReadFields?: true;
 }
 
 /** A step error that was thrown or replayed in this run. */
@@ -36,7 +38,7 @@ export interface ErrorRecord {
   readonly row: string;
   readonly position: number;
   /** The error thrown to the handler. */
-  readonly error: unknown;
+  error: unknown;
   /** The stored form, from which later runs reconstruct the error. */
   readonly copy: SerializedError;
   readonly attempts: number | undefined;
@@ -47,11 +49,16 @@ export interface ErrorRecord {
    * When the step's callback started and threw, on the monotonic clock. Undefined for a replayed
    * error.
    */
-  readonly ranMs: readonly [from: number, until: number] | undefined;
-  readonly unknownClass: string | undefined;
+  readonly ranMs?: readonly [from: number, until: number];
+  /** The size of `copy` when it was thrown or last written. The handler's reads add parts. */
+  size?: { readonly bytes: number; readonly parts: number };
+  /** An unlisted class that the handler has matched with the original error. */
+  matchedClass?: string;
+  /** A field that the handler has read from the copy, and that differs from the original's. */
+  changedField?: string;
   /** True if the handler received this error during the job's last allowed attempt. */
-  isFromLastAttempt: boolean;
-  next: string | undefined;
+  isFromLastAttempt?: boolean | undefined;
+  next?: string | undefined;
   isStored: boolean;
 }
 
@@ -72,6 +79,15 @@ export const isFinal = ({ attempts }: ErrorRecord): boolean => attempts !== unde
  */
 export const mustStoreError = (thrown: ErrorRecord): boolean =>
   isFinal(thrown) || thrown.callState.hasLostRace;
+
+export const countParts = ({ parts = {}, cause, errors = [] }: SerializedError): number =>
+  [cause ?? [], errors]
+    .flat()
+    .reduce((sum, each) => sum + countParts(each), Object.keys(parts).length);
+
+/** Whether the handler has read another field since the error was stored. */
+export const isOutdated = ({ isStored, size, copy }: ErrorRecord): boolean =>
+  isStored && size?.parts !== countParts(copy);
 
 /** Whether the handler called a different step after the error. */
 export const calledAnotherStep = ({ step, next }: ErrorRecord): boolean =>
@@ -95,6 +111,7 @@ export function toErrorRow(thrown: ErrorRecord, mustEscape: boolean): NewStepErr
     tries,
     next,
     isOfLastAttempt,
+    hasReadFields: true,
     ...(mustEscape && escapeError(error)),
   };
   const nowMs = monotonicMs();

@@ -11,7 +11,7 @@ import {
   withoutCredentials,
 } from "../../../base/sanitize-error.js";
 import { BUILT_IN_CLASSES, findClassName, getPrototypeChain, MAX_NAME_LENGTH } from "./classes.js";
-import { getMembers, isDroppedField } from "./untracked-reads.js";
+import { getMembers } from "./untracked-reads.js";
 
 /** The maximum JSON length of one stored field of an error. */
 const MAX_FIELD_LENGTH = 500;
@@ -108,10 +108,8 @@ function listFieldKeys(error: object, kept: object): readonly (readonly [string,
     .filter((key) => typeof tryGetProperty(error, key) !== "function" || !(key in kept));
   const isStandardKey = (key: FieldKey): boolean =>
     key === "errors" ? getMembers(error) !== undefined : STANDARD_ERROR_KEYS.has(key);
-  const exists = (key: FieldKey): boolean =>
-    tryGetProperty(error, key) !== undefined || isDroppedField(error, key);
   return [...new Set(["code", ...Reflect.ownKeys(error), ...inherited])]
-    .filter((key) => !isStandardKey(key) && exists(key))
+    .filter((key) => !isStandardKey(key) && tryGetProperty(error, key) !== undefined)
     .flatMap((key) => {
       const name = typeof key === "string" ? key : Symbol.keyFor(key);
       const isStorable = name !== undefined && name === sanitizeString(name, MAX_NAME_LENGTH);

@@ -9,17 +9,15 @@ const SILENT_KEYS = new Set([...STATUS_KEYS, ...BODY_KEYS, "then", "toJSON"]);
 const DROPPED_OBJECT_KEYS = new Set(["config", "request", "req", "timings"]);
 const BODY_MEMBERS = new Set(["json", "text", "arrayBuffer", "bytes", "blob", "body", "bodyUsed"]);
 
-/** Rebuilds a field that `outlineResponse` stored. */
+/** Rebuilds one of an error's `parts`. A response is the only object that is stored without `keys`. */
 export function restorePart(part: Outline, path: string, miss: OnMiss): unknown {
-  if (!RESPONSE_KEYS.includes(path)) return fromOutline(part, path, miss);
-  const { headers = {}, json, ...fields } = part.fields ?? {};
+  if (path === "headers" && part.keys) return restoreHeaders(part, path, miss);
+  if (!RESPONSE_KEYS.includes(path) || !part.fields || part.keys || part.as)
+    return fromOutline(part, path, miss);
+  const { headers = {}, json, ...fields } = part.fields;
   const stored = fromOutline({ fields }, path, miss) as object;
-  defineLazyField(stored, "headers", () => restoreHeaders(headers, `${path}.headers`, miss));
+  defineLazyField(stored, "headers", () => restoreHeaders(headers, `${path}.headers`, miss), true);
   return new Proxy(stored, {
-    getPrototypeOf(): object {
-      miss();
-      return Object.prototype;
-    },
     get(target: object, key: string | symbol, self: unknown): unknown {
       if (typeof key === "symbol" || key in target) return Reflect.get(target, key);
       if (json && key in Response.prototype)

@@ -9,7 +9,7 @@ import {
   withoutCredentials,
 } from "../../../base/sanitize-error.js";
 import type { ErrorClasses } from "../../../define/messages.js";
-import { identifyClass, KNOWN_CLASSES } from "./classes.js";
+import { type ClassNames, identifyClass, KNOWN_CLASSES } from "./classes.js";
 import {
   createRedactor,
   type FindSecrets,
@@ -22,43 +22,31 @@ import { isNonStringScalar, isObject, partitionFields } from "./flat-fields.js";
 import type { Outlines } from "./outline.js";
 import { MAX_BODY_BYTES } from "./store-body.js";
 import { findUnreadResponse, outlineResponse } from "./store-response.js";
-import {
-  collectErrorChain,
-  getMembers,
-  isDroppedField,
-  partsByCopy,
-  readUntracked,
-} from "./untracked-reads.js";
+import { collectErrorChain, getMembers, readUntracked } from "./untracked-reads.js";
 
 /**
- * A serialized step error: JSON of bounded size that contains no database row data.
+ * A serialized step error: JSON of bounded size. Only its `parts` may have private data.
  *
  * `name`, `message` and `code` are shown in step listings. For a failed query, they come from the
  * driver's error.
  */
-export interface SerializedError extends SanitizedError {
+export interface SerializedError extends SanitizedError, ClassNames {
   readonly cause?: SerializedError;
   readonly errors?: readonly SerializedError[];
   /** The thrown value, if it was a primitive. Empty for `undefined`. */
   readonly primitive?: readonly [] | readonly [unknown];
-  /**
-   * The name of the class to restore the error as. It is the nearest class in the error's prototype
-   * chain that is built in or listed in the `errorClasses` option.
-   */
-  readonly class?: string;
-  /**
-   * The name of the error's actual class, if it is not in `errorClasses` and cannot be restored.
-   */
-  readonly lostClass?: string;
   /** The error's primitive and array fields, such as `status`. */
   readonly fields?: Fields;
   /** Fields keyed by `Symbol.for`, which some libraries use to recognize their errors. */
   readonly brands?: Fields;
-  /** The names of the fields that were not stored. */
+  /** The names of the other fields. */
   readonly lostFields?: readonly string[];
-  /** The fields with an HTTP response. Their names are in `lostFields` too. */
-  readonly parts?: Outlines;
+  /** Those `lostFields` that have an HTTP response, or that the handler has read. */
+  parts?: Outlines;
 }
+
+/** What each error that the handler gets as a copy was built from, in case a step throws it again. */
+export const storedByCopy: WeakMap<object, SerializedError> = new WeakMap();
 
 type Fields = Readonly<Record<string, unknown>>;
 
@@ -68,19 +56,23 @@ const CAUSE_MAX_LENGTHS = { message: 500, stack: 300 };
 /** The maximum number of stored causes, across all nesting levels. */
 const MAX_CAUSES = 10;
 
-/** Converts any value that a step has thrown to storable JSON. Never throws. */
+/**
+ * Converts any value that a step has thrown to storable JSON. Never throws.
+ *
+ * @param visit Called for the error and each of its causes, unless it is itself a copy.
+ */
 export function serializeError(
   thrown: unknown,
   classes: ErrorClasses,
   maxBodyBytes: number = MAX_BODY_BYTES,
+  visit?: SerializerState["visit"],
 ): SerializedError {
-  const allClasses = { ...KNOWN_CLASSES, ...classes };
-  const redact = credentialFilter(thrown);
   const state = {
-    classes: allClasses,
-    redact,
+    classes: { ...KNOWN_CLASSES, ...classes },
+    redact: credentialFilter(thrown),
     redactField: fieldFilter(thrown),
     maxBodyBytes,
+    visit,
     path: [],
     remainingCauses: MAX_CAUSES,
   };
@@ -123,7 +115,7 @@ export const findUnreadResponses = (thrown: unknown): readonly Response[] =>
   [...collectErrorChain(thrown)]
     .slice(0, MAX_CAUSES + 1)
     .flatMap((each) =>
-      partsByCopy.has(each as object) ? [] : (readUntracked(() => findUnreadResponse(each)) ?? []),
+      storedByCopy.has(each as object) ? [] : (readUntracked(() => findUnreadResponse(each)) ?? []),
     );
 
 interface SerializerState {
@@ -131,6 +123,7 @@ interface SerializerState {
   readonly redact: Redact;
   readonly redactField: Redact;
   readonly maxBodyBytes: number;
+  readonly visit: ((error: object, stored: SerializedError) => void) | undefined;
   /** The errors from the root down to the current cause, for cycle detection. */
   readonly path: unknown[];
   remainingCauses: number;
@@ -148,30 +141,42 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
   state.path.push(thrown);
   const causes = serializeCauses(thrown, state);
   state.path.pop();
-  const classInfo = identifyClass(thrown, state.classes);
-  const kept = state.classes[classInfo.class]?.prototype as object;
-  const parts = findParts(thrown, state.maxBodyBytes);
-  const { fields, brands, lost } = partitionFields(thrown, summary, kept, parts);
-  const redactItem = (item: unknown): unknown =>
-    typeof item === "string" ? state.redactField(item) : item;
-  const redacted = fields.map(([name, value]) => [
-    name,
-    Array.isArray(value) ? value.map(redactItem) : redactItem(value),
-  ]);
-  const lostFields = [...causes.lost, ...lost];
-  return {
+  const stored = {
     ...summary,
-    ...classInfo,
     ...causes.kept,
-    ...(fields.length > 0 && { fields: Object.fromEntries(redacted) }),
+    ...serializeFields(thrown, summary, causes.lost, state),
+  };
+  if (!storedByCopy.has(thrown)) state.visit?.(thrown, stored);
+  return stored;
+}
+
+function serializeFields(
+  error: object,
+  summary: SanitizedError,
+  lostCauses: readonly string[],
+  { classes, maxBodyBytes, redactField }: SerializerState,
+): Partial<SerializedError> {
+  const names = identifyClass(error, classes);
+  const kept = classes[String(names.class)]?.prototype as object;
+  const { parts, lostFields: lostEarlier = [] } = storedByCopy.get(error) ?? {
+    parts: tryOrUndefined(() => outlineResponse(error as Fields, maxBodyBytes)),
+  };
+  const { fields, brands, lost } = partitionFields(error, summary, kept, parts);
+  const redact = (value: unknown): unknown => {
+    if (Array.isArray(value)) return value.map(redact);
+    return typeof value === "string" ? redactField(value) : value;
+  };
+  const lostFields = [...new Set([...lostCauses, ...lost, ...lostEarlier])];
+  return {
+    ...names,
+    ...(fields.length > 0 && {
+      fields: Object.fromEntries(fields.map(([name, value]) => [name, redact(value)])),
+    }),
     ...(brands.length > 0 && { brands: Object.fromEntries(brands) }),
     ...(lostFields.length > 0 && { lostFields }),
     ...(parts && { parts }),
   };
 }
-
-const findParts = (error: object, maxBytes: number): Outlines | undefined =>
-  partsByCopy.get(error) ?? tryOrUndefined(() => outlineResponse(error as Fields, maxBytes));
 
 function summarizeError(
   thrown: unknown,
@@ -210,23 +215,10 @@ function serializeCauses(
   const [rawCause, members] = [tryGetProperty(error, "cause"), getMembers(error)];
   const [cause] = copyOne(rawCause);
   const errors = members?.flatMap(copyOne);
-  const lacksCause =
-    cause === undefined && (rawCause !== undefined || isDroppedField(error, "cause"));
+  const lacksCause = cause === undefined && rawCause !== undefined;
   const lacksErrors = errors?.length !== members?.length;
   return {
     kept: { ...(cause && { cause }), ...(errors && { errors }) },
     lost: [...(lacksCause ? ["cause"] : []), ...(lacksErrors ? ["errors"] : [])],
   };
-}
-
-/**
- * Returns the name of the first class, among the error and its causes, that is in neither
- * `errorClasses` nor `KNOWN_CLASSES`. Ignores errors from the database driver and from Node's own
- * modules, which apps identify by `code`.
- */
-export function findUnknownClass(copy: SerializedError): string | undefined {
-  const isKnownByCode =
-    typeof copy.fields?.["severity"] === "string" || /^(UND_ERR|ABORT_ERR)/.test(copy.code ?? "");
-  const causes = [...(copy.cause ? [copy.cause] : []), ...(copy.errors ?? [])];
-  return (isKnownByCode ? undefined : copy.lostClass) ?? causes.map(findUnknownClass).find(Boolean);
 }

@@ -1,18 +1,25 @@
 import { Buffer } from "node:buffer";
 import { sanitizeError } from "../../../base/sanitize-error.js";
 import { monotonicMs } from "../../../base/time.js";
-import { isLastAttempt, type LeasedJob } from "../../../engine/lease/leased-job.js";
+import {
+  attemptEventFields,
+  isLastAttempt,
+  type LeasedJob,
+} from "../../../engine/lease/leased-job.js";
 import type { ErrorStepFields } from "../../../engine/lease/step-tracker.js";
 import { errorKind, StepFailedError } from "../../../errors.js";
 import type { JobStepStore, StepsDeps } from "../run-step-store.js";
 import type { StepRef } from "../sql/write.js";
 import type { ResultSequencer, StepCallState } from "../step-promises.js";
 import { toStepId } from "../step-rules.js";
+import { changedFieldAdvice, lostClassMessage, lostFieldMessage, REPEAT_ADVICE } from "./advice.js";
 import { deserializeError } from "./deserialize.js";
 import {
   calledAnotherStep,
+  countParts,
   type ErrorRecord,
   isFinal,
+  isOutdated,
   MAX_STORED_ERRORS,
   MAX_TOTAL_ERROR_BYTES,
   mustStoreError,
@@ -20,11 +27,21 @@ import {
   type StoredFailure,
   toErrorRow,
 } from "./error-record.js";
-import { findUnknownClass, type SerializedError, serializeError } from "./serialize.js";
+import { type SerializedError, serializeError } from "./serialize.js";
+import { MAX_BODY_BYTES } from "./store-body.js";
 import { collectErrorChain } from "./untracked-reads.js";
-import { STEP_NOT_RETRIED_ADVICE, STEP_RETRY_ADVICE, StepErrorWarnings } from "./warnings.js";
+import { watchClassOfOriginal } from "./watch-classes.js";
+import { watchFields } from "./watch-fields.js";
 
 const UNTRANSLATABLE_CHARACTER = "22P05";
+
+/** The parts of a `StepRun` that its errors need. */
+interface Run {
+  readonly steps: JobStepStore;
+  readonly order: ResultSequencer;
+  /** Fails the job with `STEP_MISUSED` and throws, unless the handler has ended. */
+  refuse(message: string): void;
+}
 
 /**
  * Stores and replays step errors, so that a handler that catches one takes the same path in every
@@ -37,9 +54,7 @@ const UNTRANSLATABLE_CHARACTER = "22P05";
 export class StepErrors {
   readonly #leased: LeasedJob;
   readonly #deps: StepsDeps;
-  readonly #steps: JobStepStore;
-  readonly #resultOrder: ResultSequencer;
-  readonly #warnings: StepErrorWarnings;
+  readonly #run: Run;
   /** How many errors each step has had. */
   readonly #errorCounts = new Map<string, number>();
   /** The errors delivered to the handler, in order. */
@@ -48,12 +63,8 @@ export class StepErrors {
   readonly #unsavedErrors = new Set<ErrorRecord>();
   #totalBytes = 0;
   #errorsSinceLastStep: ErrorRecord[] = [];
-  /**
-   * What the handler did next after it read a class or field that a replayed error had lost in JSON
-   * serialization. Used to detect that it took a different branch than with the original error.
-   * Keyed by the name of the error's row.
-   */
-  readonly #actionAfterMissingField = new Map<string, NextHandlerAction>();
+  /** The copy from which the handler has read a changed field in this turn of the event loop. */
+  #justRead: ErrorRecord | undefined;
   readonly #calledStepIds = new Set<string>();
   /**
    * Errors that running a step again would not fix: permanent step failures, failed children and
@@ -71,12 +82,10 @@ export class StepErrors {
    */
   #currentError: ErrorRecord | undefined;
 
-  constructor(leased: LeasedJob, deps: StepsDeps, steps: JobStepStore, order: ResultSequencer) {
+  constructor(leased: LeasedJob, deps: StepsDeps, run: Run) {
     this.#leased = leased;
     this.#deps = deps;
-    this.#steps = steps;
-    this.#resultOrder = order;
-    this.#warnings = new StepErrorWarnings(leased, deps);
+    this.#run = run;
   }
 
   /** The number of step errors delivered to the handler. */
@@ -85,7 +94,7 @@ export class StepErrors {
   }
 
   get hasUnsavedErrors(): boolean {
-    return this.#unsavedErrors.size > 0;
+    return this.#unsavedErrors.size > 0 || this.#thrown.some(isOutdated);
   }
 
   /**
@@ -99,11 +108,7 @@ export class StepErrors {
     return (matching ?? this.#currentError)?.isFromLastAttempt === true;
   }
 
-  /**
-   * Whether `error` comes from a step that has no retries left. Do not use `instanceof` here:
-   * replayed errors record such checks to detect a handler that depends on their class, and ours
-   * would be mistaken for the handler's.
-   */
+  /** Whether `error` comes from a step that has no retries left. */
   isFinal(error: unknown): boolean {
     return this.#thrown.some((each) => each.error === error && isFinal(each));
   }
@@ -113,16 +118,9 @@ export class StepErrors {
     if (this.#currentError !== undefined && id === toStepId("step", this.#currentError.step))
       this.#currentError = undefined;
     this.#calledStepIds.add(id);
-    this.#recordHandlerAction("called a step");
     this.#hasJustFailed = false;
     for (const thrown of this.#errorsSinceLastStep) thrown.next = id;
     this.#errorsSinceLastStep = [];
-  }
-
-  /** Called just before the handler receives a step's value or error. */
-  onStepSettled(failure: { readonly error: unknown } | undefined): void {
-    this.#recordHandlerAction("awaited other things");
-    if (failure !== undefined) this.onFailure(failure.error);
   }
 
   /**
@@ -148,39 +146,16 @@ export class StepErrors {
     callState: StepCallState,
   ): Promise<never> | undefined {
     const row = this.#nextErrorRowName(step);
-    const stored = this.#steps.ended(toStepId("error", row));
+    const stored = this.#run.steps.ended(toStepId("error", row));
     if (stored === undefined) return undefined;
-    const {
-      error: plain,
-      escaped,
-      attempts,
-      next,
-      isOfLastAttempt: isFromLastAttempt = false,
-    } = stored.value as StoredFailure;
-    const copy: SerializedError = escaped === undefined ? plain : JSON.parse(escaped);
-    const error =
-      attempts === undefined
-        ? deserializeError(copy, this.#deps.errorClasses, (field) => {
-            this.#onMissingFieldRead(row);
-            this.#warnings.warnDroppedField(step, field);
-          })
-        : this.#stepFailedError(step, attempts, copy);
-    const { position } = stored;
-    return this.#throwToHandler({
-      callState,
-      step,
-      row,
-      position,
-      error,
-      copy,
-      attempts,
-      priorErrorCount,
-      next,
-      ranMs: undefined,
-      unknownClass: undefined,
-      isFromLastAttempt,
-      isStored: true,
-    });
+    const { error, escaped, attempts, next, isOfLastAttempt, hasReadFields } =
+      stored.value as StoredFailure;
+    const copy: SerializedError = escaped === undefined ? error : JSON.parse(escaped);
+    const call = { callState, step, row, position: stored.position, priorErrorCount };
+    const record: ErrorRecord = { ...call, error, copy, attempts, next, isStored: true };
+    record.isFromLastAttempt = isOfLastAttempt;
+    record.error = this.#restore(record, hasReadFields === true);
+    return this.#throwToHandler(record);
   }
 
   /**
@@ -189,29 +164,21 @@ export class StepErrors {
    */
   add(
     step: string,
-    thrown: unknown,
-    { priorErrorCount, startedAtMs, attempts, tries }: FailedTry,
+    error: unknown,
+    { startedAtMs, ...tried }: FailedTry,
     callState: StepCallState,
   ): Promise<never> {
-    const maxBodyBytes = this.#totalBytes > MAX_TOTAL_ERROR_BYTES ? SHORT_BODY_BYTES : undefined;
-    const copy = serializeError(thrown, this.#deps.errorClasses, maxBodyBytes);
-    const error = attempts === undefined ? thrown : this.#stepFailedError(step, attempts, copy);
-    return this.#throwToHandler({
-      callState,
-      step,
-      row: this.#nextErrorRowName(step),
-      position: this.#resultOrder.nextErrorPosition(),
-      error,
-      copy,
-      attempts,
-      tries,
-      priorErrorCount,
-      next: undefined,
-      ranMs: [startedAtMs, monotonicMs()],
-      unknownClass: findUnknownClass(copy),
-      isFromLastAttempt: false,
-      isStored: false,
+    const maxBytes = this.#totalBytes > MAX_TOTAL_ERROR_BYTES ? SHORT_BODY_BYTES : MAX_BODY_BYTES;
+    const { errorClasses } = this.#deps;
+    const copy = serializeError(error, errorClasses, maxBytes, (original, stored) => {
+      watchClassOfOriginal(original, errorClasses, (name) => (record.matchedClass ??= name));
+      watchFields(original, stored, maxBytes);
     });
+    const [row, position] = [this.#nextErrorRowName(step), this.#run.order.nextErrorPosition()];
+    const call = { callState, step, row, position, ranMs: [startedAtMs, monotonicMs()] as const };
+    const record: ErrorRecord = { ...call, ...tried, error, copy, isStored: false };
+    if (isFinal(record)) record.error = this.#restore(record, true);
+    return this.#throwToHandler(record);
   }
 
   /** Stores all caught errors, before the handler continues. */
@@ -229,28 +196,27 @@ export class StepErrors {
   }
 
   /**
-   * Finds a replayed error that sent the handler down a different branch than the original error
-   * did. The sign is that the handler read something missing from the stored copy, and then skipped
-   * the step that it originally called next.
+   * Says why the handler must stop, if a copy would send it down another branch, or has done so:
    *
-   * @param isAtEnd Whether the handler has finished. If not, a read counts only if a step call
-   * followed it immediately, because later calls may come from parallel code.
+   * - It has matched an original error with a class that the copy lacks, and starts a step.
+   * - It has read a changed field of a copy, and skipped the step that it originally called next.
+   *   Before its end, that counts only directly after the read, as parallel code calls steps too.
    */
-  findReplayMismatch(isAtEnd: boolean): ErrorRecord | undefined {
-    const rows = new Set<string>();
-    for (const [row, action] of this.#actionAfterMissingField)
-      if (isAtEnd || action === "called a step") rows.add(row);
-    if (rows.size === 0) return undefined;
-    return this.#thrown.find((each) => rows.has(each.row) && this.#hasReplayMismatch(each));
+  findMisuse(isAtEnd: boolean): string | undefined {
+    for (const thrown of this.#thrown) {
+      const { step, matchedClass, changedField, next } = thrown;
+      if (matchedClass !== undefined && !isAtEnd) return lostClassMessage(step, matchedClass);
+      if (changedField === undefined || next === undefined || this.#calledStepIds.has(next))
+        continue;
+      if (isAtEnd || thrown === this.#justRead) return lostFieldMessage(thrown, changedField);
+    }
+    return undefined;
   }
 
-  /**
-   * Deletes a step's stored errors, so that it runs again. Used when the handler took a different
-   * branch on the stored copy of an error than on the original.
-   */
-  discardStepErrors({ step }: ErrorRecord): Promise<void> {
-    this.#warnings.warn(step, STEP_RETRY_ADVICE.diverged);
-    return this.#discardErrors(this.#thrown.filter((each) => each.step === step));
+  /** The step that followed the handler's latest errors never starts, so it undoes nothing. */
+  onStepRefused(): void {
+    for (const thrown of this.#unsavedErrors)
+      if (!this.#run.steps.ended(String(thrown.next))) thrown.next = undefined;
   }
 
   /**
@@ -260,6 +226,7 @@ export class StepErrors {
    * - If `error` is or wraps a step's error: those of that step and of the steps called after it.
    * - If the handler created `error` itself, as in `if (failures > 0) throw`: all of them.
    * - If `error` follows a failure that a retry cannot fix, such as a failed child job: none.
+   * - If `error` follows a new step error: none, since that step alone may have caused it.
    *
    * @param lastDelivered The sequence number of the last step result that the handler received.
    */
@@ -270,7 +237,9 @@ export class StepErrors {
     // must stay: the step will not run again, so only the stored copy can reproduce the error.
     const handled = this.#thrown.filter(
       (each) =>
-        each.isStored && !mustStoreError(each) && !this.#steps.ended(toStepId("step", each.step)),
+        each.isStored &&
+        !mustStoreError(each) &&
+        !this.#run.steps.ended(toStepId("step", each.step)),
     );
     const areAllReplayed = this.#thrown.every(({ ranMs }) => ranMs === undefined);
     const none: FailureAnalysis = {
@@ -285,16 +254,12 @@ export class StepErrors {
     }
     const isOther =
       this.#hasJustFailed || [...chain].some((each) => this.#nonRetryableErrors.has(each));
-    if (isOther || handled.length === 0) return none;
-    if (this.hasUnsavedErrors) {
-      this.#warnings.warnForEachStep(handled, STEP_NOT_RETRIED_ADVICE, "step.not_repeated");
-      return none;
-    }
+    if (isOther || handled.length === 0 || this.#unsavedErrors.size > 0) return none;
     // The handler caught step errors and then threw an error of its own. `FailJob` and `SnoozeJob`
     // are deliberate, so assume that the step errors caused them. Any other error may be unrelated.
     const mayBeUnrelated = errorKind(error) === undefined;
     const discard = (): Promise<void> =>
-      this.#discardErrors(this.#warnings.warnForEachStep(handled, STEP_RETRY_ADVICE.ownError));
+      this.#discardErrors(this.#warnOfRepeat(handled, REPEAT_ADVICE.ownError));
     return { mayBeUnrelated, areAllReplayed: mayBeUnrelated && areAllReplayed, discard };
   }
 
@@ -310,18 +275,14 @@ export class StepErrors {
     const steps = new Set(matching.map(({ step }) => step));
     const first = this.#thrown.indexOf(matching[0] as ErrorRecord);
     const later = handled.filter((each) => each.priorErrorCount > first && !steps.has(each.step));
-    for (const thrown of matching.filter((each) => each.isStored && calledAnotherStep(each))) {
-      if (this.#hasReplayMismatch(thrown))
-        this.#warnings.warn(thrown.step, STEP_RETRY_ADVICE.diverged);
-      // Warn about a late rethrow: the handler caught this error, received another step's result,
-      // and only then rethrew. Merely starting another step does not count, since a limiter such as
-      // p-limit does that automatically.
-      else if (thrown.position < lastDelivered)
-        this.#warnings.warn(thrown.step, STEP_RETRY_ADVICE.rethrown);
-    }
+    // Warn if the handler received another step's result before it rethrew. Merely starting another
+    // step does not count, since a limiter such as p-limit does that automatically.
+    const isLate = (each: ErrorRecord): boolean =>
+      each.isStored && calledAnotherStep(each) && each.position < lastDelivered;
+    this.#warnOfRepeat(matching.filter(isLate), REPEAT_ADVICE.rethrown);
     return [
       ...this.#thrown.filter(({ step }) => steps.has(step)),
-      ...this.#warnings.warnForEachStep(later, STEP_RETRY_ADVICE.laterError),
+      ...this.#warnOfRepeat(later, REPEAT_ADVICE.laterError),
     ];
   }
 
@@ -344,47 +305,67 @@ export class StepErrors {
     };
   }
 
-  #onMissingFieldRead(row: string): void {
-    if (this.#actionAfterMissingField.has(row)) return;
-    this.#actionAfterMissingField.set(row, "nothing yet");
-    setImmediate(() => this.#recordHandlerAction("awaited other things"));
-  }
-
-  #recordHandlerAction(action: NextHandlerAction): void {
-    for (const [row, recorded] of this.#actionAfterMissingField)
-      if (recorded === "nothing yet") this.#actionAfterMissingField.set(row, action);
-  }
-
   #nextErrorRowName(step: string): string {
     return `${(this.#errorCounts.get(step) ?? 0) + 1} ${step}`;
   }
 
-  #stepFailedError(step: string, attempts: number, copy: SerializedError): StepFailedError {
-    const cause = deserializeError(copy, this.#deps.errorClasses, (field) =>
-      this.#warnings.warnDroppedField(step, field),
-    );
-    return new StepFailedError(step, attempts, cause);
+  /**
+   * Builds the error that the handler gets in place of the original. A use of what it lacks throws
+   * on the spot, because it may be inside a step that would act on the wrong answer.
+   */
+  #restore(record: ErrorRecord, hasReadFields: boolean): unknown {
+    const { step, attempts, copy } = record;
+    const error = deserializeError(copy, this.#deps.errorClasses, {
+      onLostClass: (name) => this.#run.refuse(lostClassMessage(step, name)),
+      onMiss: (field, isOmitted) =>
+        isOmitted && hasReadFields
+          ? this.#run.refuse(lostFieldMessage(record, field))
+          : this.#onChangedField(record, field),
+    });
+    return attempts === undefined ? error : new StepFailedError(step, attempts, error);
+  }
+
+  /** Only warns, since a handler that logs responses must not fail on one that is long. */
+  #onChangedField(record: ErrorRecord, field: string): void {
+    record.changedField ??= field;
+    this.#justRead = record;
+    setImmediate(() => (this.#justRead = undefined));
+    const { warnedErrorFields, emit } = this.#deps;
+    // A body counts as one field, since its keys are unbounded. So are the names of steps.
+    const key = `${this.#leased.job.name} ${field.split(".", field.startsWith("data.") ? 1 : 2).join()}`;
+    if (warnedErrorFields.has(key)) return;
+    warnedErrorFields.add(key);
+    const details = { step: record.step, field, advice: changedFieldAdvice(field) };
+    emit?.({ type: "step.error_field_dropped", ...attemptEventFields(this.#leased), ...details });
+  }
+
+  #warnOfRepeat(records: readonly ErrorRecord[], advice: string): readonly ErrorRecord[] {
+    const event = { type: "step.repeated", ...attemptEventFields(this.#leased), advice } as const;
+    for (const step of new Set(records.map((each) => each.step)))
+      this.#deps.emit?.({ ...event, step });
+    return records;
   }
 
   async #throwToHandler(thrown: ErrorRecord): Promise<never> {
-    const { step, position, isStored, unknownClass } = thrown;
-    this.#totalBytes += Buffer.byteLength(JSON.stringify(thrown.copy));
+    const { step, position, isStored } = thrown;
+    this.#measure(thrown);
     this.#errorCounts.set(step, (this.#errorCounts.get(step) ?? 0) + 1);
-    await this.#resultOrder.waitForEarlier(position, true);
+    await this.#run.order.waitForEarlier(position, true);
     thrown.callState.position = position - 0.5;
     this.#leased.ensureStepTracker().recordStepError(this);
     this.#thrown.push(thrown);
     this.#currentError = thrown;
     thrown.isFromLastAttempt ||= isLastAttempt(this.#leased.job);
-    if (isFinal(thrown)) this.#warnings.warnUnknownClass(step, unknownClass);
     if (thrown.next === undefined) this.#errorsSinceLastStep.push(thrown);
     if (!isStored && this.count <= MAX_STORED_ERRORS) this.#unsavedErrors.add(thrown);
-    if (this.count === MAX_STORED_ERRORS + 1) this.#warnings.warn(step, STEP_RETRY_ADVICE.tooMany);
+    if (this.count === MAX_STORED_ERRORS + 1) this.#warnOfRepeat([thrown], REPEAT_ADVICE.tooMany);
     throw thrown.error;
   }
 
-  #hasReplayMismatch({ next }: ErrorRecord): boolean {
-    return next !== undefined && !this.#calledStepIds.has(next);
+  #measure(thrown: ErrorRecord): void {
+    const bytes = Buffer.byteLength(JSON.stringify(thrown.copy));
+    this.#totalBytes += bytes - (thrown.size?.bytes ?? 0);
+    thrown.size = { bytes, parts: countParts(thrown.copy) };
   }
 
   #discardErrors(records: readonly ErrorRecord[]): Promise<void> {
@@ -401,13 +382,18 @@ export class StepErrors {
     discard: readonly ErrorRecord[],
     mustEscape: boolean = false,
   ): Promise<void> {
-    const written = this.#steps.change(() => {
-      const stored = [...this.#unsavedErrors].filter(shouldStore);
+    const written = this.#run.steps.change(() => {
+      const outdated = this.#thrown.filter((each) => isOutdated(each) && !discard.includes(each));
+      const stored = [...new Set([...this.#unsavedErrors, ...outdated])].filter(shouldStore);
+      for (const thrown of stored) {
+        this.#unsavedErrors.add(thrown);
+        this.#measure(thrown);
+      }
       const discarded = discard.filter(({ isStored }) => isStored);
       return {
         errors: stored.map((thrown) => ({
           ...toErrorRow(thrown, mustEscape),
-          afterPosition: this.#steps.lastResultBefore("error", thrown.step),
+          afterPosition: this.#run.steps.lastResultBefore("error", thrown.step),
         })),
         discarded: [
           ...discarded.map(({ row }): StepRef => ({ kind: "error", name: row })),
@@ -418,7 +404,6 @@ export class StepErrors {
           for (const thrown of stored) {
             thrown.isStored = true;
             this.#unsavedErrors.delete(thrown);
-            this.#warnings.warnUnknownClass(thrown.step, thrown.unknownClass);
           }
         },
       };
@@ -430,8 +415,6 @@ export class StepErrors {
     });
   }
 }
-
-type NextHandlerAction = "nothing yet" | "called a step" | "awaited other things";
 
 /** How the error that ends an attempt relates to the stored step errors. */
 export interface FailureAnalysis {

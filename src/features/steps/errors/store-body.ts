@@ -9,6 +9,8 @@ import { fromOutline, type Outline } from "./outline.js";
 export interface BodyRules {
   readonly redact: Redact;
   readonly maxBytes: number;
+  /** Outlines a field in a way of its own, or returns undefined. */
+  readonly override?: (key: string, value: unknown) => Outline | undefined;
 }
 
 export const MAX_BODY_BYTES = 100_000;
@@ -36,7 +38,7 @@ const truncate = (text: string, maxBytes: number): string =>
     ? text
     : text.slice(0, new TextEncoder().encodeInto(text, new Uint8Array(maxBytes)).read);
 
-function outlineString(copy: string, original: string): Outline {
+export function outlineString(copy: string, original: string): Outline {
   const value = sanitizeString(copy, Infinity);
   return {
     value,
@@ -79,21 +81,24 @@ function outlineValue(value: unknown, rules: BodyRules, depth: number): Outline 
   return isData ? outlineObject(value, rules, depth) : { lost: true };
 }
 
-function outlineObject(value: object, { redact, maxBytes }: BodyRules, depth: number): Outline {
+const outlineItem = (key: string, value: unknown, rules: BodyRules, depth: number): Outline =>
+  rules.override?.(key, value) ?? outlineValue(value, rules, depth + 1);
+
+function outlineObject(value: object, rules: BodyRules, depth: number): Outline {
   const { request, toJSON } = Object(value);
   // An app may have put a client's error or response here, both of which hold the request.
   if (value instanceof Error ? isHttpClientError(value) : request instanceof Stream)
     return UNREADABLE_BODY;
   // An interceptor may have put a `Date` or a decimal here. A step's result would have its JSON too.
   if (typeof toJSON === "function")
-    return { ...outlineValue(toJSON.call(value), { redact, maxBytes }, depth), lost: true };
-  const allotted = allotBytes(value, depth < MAX_BODY_DEPTH ? maxBytes : 0);
+    return { ...outlineValue(toJSON.call(value), rules, depth), lost: true };
+  const allotted = allotBytes(value, depth < MAX_BODY_DEPTH ? rules.maxBytes : 0);
   const fields = new Map<string, Outline>();
   const keys = Object.keys(value);
   for (const key of keys.filter((each) => allotted.has(each))) {
-    const rules = { redact, maxBytes: Number(allotted.get(key)) };
-    const field = outlineValue(Reflect.get(value, key), rules, depth + 1);
-    fields.set(sanitizeString(redact(key), Infinity), field);
+    const item: unknown = Reflect.get(value, key);
+    const field = outlineItem(key, item, { ...rules, maxBytes: Number(allotted.get(key)) }, depth);
+    fields.set(sanitizeString(rules.redact(key), Infinity), field);
   }
   const isLost = Symbol.toStringTag in value || keys.some((key) => !fields.has(key));
   return {

@@ -113,7 +113,7 @@ const hideSecretsInList = (list: readonly unknown[]): readonly unknown[] =>
     return at % 2 === 1 && SECRET_NAME.test(String(list[at - 1])) ? REDACTED : item;
   });
 
-function outlineHeaders(headers: unknown, rules: BodyRules): Outline {
+export function outlineHeaders(headers: unknown, rules: BodyRules): Outline {
   if (typeof headers === "string") return UNREADABLE_BODY;
   const hide = (value: unknown): unknown => (Array.isArray(value) ? value.map(hide) : REDACTED);
   const visible = Array.isArray(headers)

@@ -1,39 +1,20 @@
-/** Inspects an error that may be a copy, without the reports that the app's own reads cause. */
+/** Inspects a step's error or its copy, without the reports that the app's own reads cause. */
 import { getAggregatedErrors, tryGetProperty, tryOrUndefined } from "../../../base/safe-read.js";
-import type { OnMiss, Outlines } from "./outline.js";
 
 const MAX_ERRORS_IN_CHAIN = 1_000;
 
-/** The getters that a deserialized error has in place of fields that were not stored. */
-export const droppedFieldGetters = new WeakSet<object>();
-
-/** The stored parts of each deserialized error, in case another step throws it. */
-export const partsByCopy = new WeakMap<object, Outlines>();
-
-/**
- * A deserialized error reports when the app reads a field that was not stored. This flag turns that
- * reporting off while the library itself reads the error.
- */
-let isReadTrackingOff = false;
+/** Errors and their copies report the app's reads. This is false while the library reads them. */
+export let isTracking: boolean = true;
 
 export function readUntracked<T>(read: () => T): T | undefined {
-  const before = isReadTrackingOff;
-  isReadTrackingOff = true;
+  const before = isTracking;
+  isTracking = false;
   const result = tryOrUndefined(read);
-  isReadTrackingOff = before;
+  isTracking = before;
   return result;
 }
 
-export const whileTracking =
-  (onMiss: OnMiss | undefined): OnMiss =>
-  (field) =>
-    void (isReadTrackingOff || onMiss?.(field));
-
-/** True if `error` was rebuilt from a stored step error, and this field had not been stored. */
-export const isDroppedField = (error: object, key: PropertyKey): boolean =>
-  droppedFieldGetters.has(Reflect.getOwnPropertyDescriptor(error, key)?.get ?? error);
-
-/** The members of an `AggregateError`. Call it untracked, since a copy reports `instanceof`. */
+/** The members of an `AggregateError`. */
 export const getMembers = (error: unknown): readonly unknown[] | undefined =>
   tryOrUndefined(() =>
     getAggregatedErrors(error, MAX_ERRORS_IN_CHAIN, error instanceof AggregateError),

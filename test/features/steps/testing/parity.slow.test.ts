@@ -169,11 +169,11 @@ const SCENARIOS: Readonly<Record<string, readonly [Scenario, ...string[]]>> = {
       const listed = await step("card", fail(new Declined())).catch((error: unknown) => error);
       const other = await step("bank", fail(new Unlisted())).catch((error: unknown) => error);
       await step.sleep("nap", { hours: 1 });
-      note([listed instanceof Declined, other instanceof Unlisted]);
+      note(listed instanceof Declined);
+      note(other instanceof Unlisted);
     },
-    "true,false at 1, attempt 1",
-    "done",
-    "step.error_class_unlisted",
+    "true at 1, attempt 1",
+    "fail",
   ],
   "a step that runs again though its error was caught": [
     async ({ step, job }, note) => {
@@ -239,7 +239,7 @@ test("createTestSteps reports a step in retry backoff as waiting, but not a step
   const outcome = await run();
   const dueInMs = expect.closeTo(HOUR_MS, -5);
   expect(outcome).toStrictEqual({ kind: "wait", dueInMs });
-  expect(outcome.warnings).toMatchObject([{ step: "bank", errorClass: "Unlisted" }]);
+  expect(outcome.warnings).toEqual([]);
   expect(steps.taken).toEqual([{ kind: "sleep", name: "limit" }]);
   const pause = { attempts: 1, error: { name: "Error", message: "No." } };
   expect(steps.waits).toEqual([{ kind: "sleep", name: "card", dueInMs, pause }]);
