@@ -23,6 +23,8 @@ export interface MissingObjects {
   readonly tables: readonly string[];
   /** The missing columns and indexes of each existing table. */
   readonly columnsAndIndexes: readonly TableStructure[];
+  /** Those missing indexes that are unique. None of a table whose indexes were only renamed. */
+  readonly uniqueIndexes: readonly string[];
   /** The required grants that the role lacks, wholly or in part. */
   readonly grants: readonly Grant[];
   readonly lacksSchemaUsage: boolean;
@@ -78,7 +80,8 @@ const FIND_MISSING_OBJECTS = statement(
       select json_build_object(
         'name', relname,
         'columns', array(select attname from pg_attribute where attrelid = found.oid and attnum > 0),
-        'indexes', array(select (select relname from pg_class where oid = indexrelid) from pg_index where indrelid = found.oid)
+        'indexes', array(select (select relname from pg_class where oid = indexrelid) from pg_index where indrelid = found.oid),
+        'uniqueCount', (select count(*) from pg_index where indrelid = found.oid and indisunique and not indisprimary)
       ) from found
     ),
     'denied', array(
@@ -99,7 +102,7 @@ interface CatalogQueryResult {
   readonly hasCitus: boolean;
   /** Null if there is no such schema. */
   readonly hasSchemaUsage: boolean | null;
-  readonly tables: readonly TableStructure[];
+  readonly tables: readonly (TableStructure & { readonly uniqueCount: number })[];
   /** The array indexes of the requested grants that the role lacks. */
   readonly denied: readonly number[];
 }
@@ -137,6 +140,12 @@ export async function findMissingObjects(
         columns: columns.filter((column) => !table.columns.includes(column)),
         indexes: indexes.filter((index) => !table.indexes.includes(index)),
       };
+    }),
+    uniqueIndexes: expected.flatMap(({ name, indexes }) => {
+      const table = found.get(name);
+      const unique = indexes.filter((index) => index.endsWith("_unique"));
+      if (table === undefined || table.uniqueCount >= unique.length) return [];
+      return unique.filter((index) => !table.indexes.includes(index));
     }),
     grants: grants.filter((_, nth) => installed.denied.includes(nth)),
     lacksSchemaUsage: installed.hasSchemaUsage === false,

@@ -11,10 +11,10 @@ import { NEVER_MS, setTiming } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 
 const later = defineJob({ payload: z.object({}), queue: "later" });
-const queueWithLease = (leaseMs: number) =>
+const queueWithLease = (leaseMs: number, doneOnReturn?: boolean) =>
   createQueue({
     jobs: defineJobs({
-      work: defineJob({ payload: z.object({}), lease: { milliseconds: leaseMs } }),
+      work: defineJob({ payload: z.object({}), lease: { milliseconds: leaseMs }, doneOnReturn }),
       later,
     }),
   });
@@ -165,7 +165,7 @@ describe("stop", () => {
     await expectCleanShutdown();
   });
 
-  test("allows a handler to commit after shutdown has aborted its signal", async () => {
+  test("allows a handler with doneOnReturn to commit after shutdown has aborted its signal", async () => {
     setTiming({ poolPauseMs: NEVER_MS, afterAbortMs: NEVER_MS });
     const work: WorkHandler = async ({ signal, commit }) => {
       await new Promise((resolve) => signal.addEventListener("abort", resolve));
@@ -173,7 +173,10 @@ describe("stop", () => {
         await tx.execute(sql`select 1`);
       });
     };
-    const worker = createTestWorker(work, 4, fixture.db, longLeaseQueue);
+    const jobs = {
+      work: defineJob({ payload: longLeaseQueue.jobs.work.payload, doneOnReturn: true }),
+    };
+    const worker = createTestWorker(work, 4, fixture.db, createQueue({ jobs }));
     await worker.start();
     await enqueue(1);
     await fixture.spy.next("job.started");

@@ -15,6 +15,7 @@ import { afterAll, beforeEach, expect, test } from "vitest";
 import { z } from "zod";
 import { buildCancelFollowUp } from "../../../src/features/follow-ups/worker.js";
 import { openFixture } from "../../support/fixture.js";
+import { quickSingleAttempts } from "../../support/longest-run.js";
 
 const fixture = await openFixture();
 const { db } = fixture;
@@ -54,6 +55,7 @@ function buildApp(payload: z.ZodType, { isBatch = false, options = {} } = {}) {
       ...app,
       ...(only && { only }),
       maxDuration: { minutes: 1 },
+      longestRun: quickSingleAttempts(queue),
       instrumentation: [],
     }).now();
   return { app, queue, seen, drain };

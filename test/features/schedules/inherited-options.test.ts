@@ -75,7 +75,7 @@ describe.each([
       { id: jobs[0]?.id, priority: 3, context },
     ]);
     const job = inherit({ id: jobs[0]?.id ?? 0, name: "mail" as const });
-    const end = await queue.waitForJob(db, job, inherit({ timeout: { milliseconds: 1 } }));
+    const end = await queue.waitForJob(db, job, inherit({ timeout: { milliseconds: 1 }, context }));
     expect(end).toBeUndefined();
   });
 });

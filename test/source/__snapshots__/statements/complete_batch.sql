@@ -13,4 +13,8 @@ with completed as (
   returning id
 )
 select
-where ((select case count(*) when $count::int then 't' else 'drizzle_queue: lease lost' end from completed))::boolean
+where (
+  case pg_xact_status($xid::text::xid8)
+  when 'aborted' then 'drizzle_queue: rolled back'
+  else (select case count(*) when $count::int then 't' else 'drizzle_queue: lease lost' end from completed) end
+)::boolean

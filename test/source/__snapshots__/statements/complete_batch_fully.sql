@@ -53,12 +53,14 @@ recorded as (
 )
 select
 where (
-  coalesce(
+  case pg_xact_status($xid::text::xid8)
+  when 'aborted' then 'drizzle_queue: rolled back'
+  else coalesce(
     (
       select 'drizzle_queue: already processed ' || string_agg(id::text, ',')
       from completed
       where idempotency_key is not null and id not in (select job_id from recorded)
     ),
     (select case count(*) when $count::int then 't' else 'drizzle_queue: lease lost' end from completed)
-  )
+  ) end
 )::boolean

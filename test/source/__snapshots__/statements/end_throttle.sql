@@ -33,7 +33,7 @@ end_item as materialized (
   and ordering_key is not null then statement_timestamp()
   else replaced_at end,
   available_at = case
-  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint::float8
+  when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * coalesce(((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint, 0)::float8
   else available_at end,
   waits_for = case
   when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then case
@@ -43,6 +43,17 @@ end_item as materialized (
   unshifted_at = case
   when ((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint is not null then null
   else unshifted_at end,
+  released_at = case
+  when ((select by_id from settlement_fields) -> job.id::text ->> 'status') = 'queued' then statement_timestamp() + interval '1 millisecond' * coalesce(((select by_id from settlement_fields) -> job.id::text ->> 'delayMs')::bigint, 0)::float8
+  else released_at end,
+  first_due_at = case
+  when ((select by_id from settlement_fields) -> job.id::text ->> 'status') = 'queued' then coalesce(
+    case
+    when released_at between available_at
+    and greatest(available_at, statement_timestamp()) then first_due_at end,
+    greatest(available_at, created_at)
+  )
+  else first_due_at end,
   attempts = attempts - (((select by_id from settlement_fields) -> job.id::text -> 'isUncounted') is not null)::int,
   expired_leases = least(
     expired_leases + (((select by_id from settlement_fields) -> job.id::text -> 'hasLostLease') is not null)::int,

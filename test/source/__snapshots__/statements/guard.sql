@@ -13,4 +13,8 @@ with done as (
   returning id
 )
 select
-where (coalesce((select 't' from done), 'drizzle_queue: lease lost'))::boolean
+where (
+  case pg_xact_status($xid::text::xid8)
+  when 'aborted' then 'drizzle_queue: rolled back'
+  else coalesce((select 't' from done), 'drizzle_queue: lease lost') end
+)::boolean

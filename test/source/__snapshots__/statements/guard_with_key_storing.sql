@@ -53,7 +53,9 @@ recorded as (
 )
 select
 where (
-  coalesce(
+  case pg_xact_status($xid::text::xid8)
+  when 'aborted' then 'drizzle_queue: rolled back'
+  else coalesce(
     (
       select case
       when idempotency_key is null
@@ -62,5 +64,5 @@ where (
       from done
     ),
     'drizzle_queue: lease lost'
-  )
+  ) end
 )::boolean

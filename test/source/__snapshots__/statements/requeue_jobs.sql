@@ -256,6 +256,9 @@ requeued as (
   started_at = null,
   locked_by = null,
   replaced_at = null,
+  first_due_at = null,
+  released_at = null,
+  cut_off_at = null,
   parent_id = ((select by_id from new_parents) ->> job.id::text)::bigint
   where id = any(array(select id from job_actions where action in ('resume', 'from_start', 'rewind')))
   returning queue, name
