@@ -173,10 +173,7 @@ describe("stop", () => {
         await tx.execute(sql`select 1`);
       });
     };
-    const jobs = {
-      work: defineJob({ payload: longLeaseQueue.jobs.work.payload, doneOnReturn: true }),
-    };
-    const worker = createTestWorker(work, 4, fixture.db, createQueue({ jobs }));
+    const worker = createTestWorker(work, 4, fixture.db, queueWithLease(30_000, true));
     await worker.start();
     await enqueue(1);
     await fixture.spy.next("job.started");
