@@ -148,6 +148,7 @@ export async function runGuardedTransaction<T>(
     idleTimeoutAtMs = Math.min(leaseEndMs(leased), monotonicMs() + (work.limitMs ?? Infinity));
     return idleTimeoutAtMs - monotonicMs();
   };
+  const hasNoLevel = work.guard && !(work.isolationLevel ?? options.isolationLevel);
   let unwatch: (() => void) | undefined;
   const onCall = async (tx: PgTransaction, link: WriteTransactionConnection): Promise<unknown> => {
     const call: Call<T> = { link, idleTimeoutAtMs };
@@ -156,6 +157,8 @@ export async function runGuardedTransaction<T>(
     unwatch?.();
     if (!state.isAbandoned) unwatch = abortWhenOver(options, link, leased.definition.leaseMs);
     try {
+      // The check at startup misses a database that was down, and connect hooks behind a pooler.
+      if (hasNoLevel) assertPlainDefault(link.defaultLevel);
       const result = await runWork(options, leased, work, { tx, call, state });
       // A wrapper that we did not detect would also resolve with nothing if it hid an error.
       call.returned = link.isWrapped ? result : (result ?? {});
@@ -260,7 +263,7 @@ interface OpenCall<T> {
 
 /** Runs the effect and the guard, and returns the effect's result. */
 async function runWork<T>(
-  { getQueueRole, isolationLevel }: GuardedTransactionOptions,
+  { getQueueRole }: GuardedTransactionOptions,
   leased: LeaseState,
   work: GuardedWork<T>,
   { tx, call, state }: OpenCall<T>,
@@ -272,8 +275,6 @@ async function runWork<T>(
   // The attempt may have been aborted while it waited for a pooled connection.
   throwIfAborted(leased);
   assertActive();
-  // The check at startup misses a database that was down, and connect hooks behind a pooler.
-  if (work.guard && !(work.isolationLevel ?? isolationLevel)) assertPlainDefault(link.defaultLevel);
   const hasAppRole = await saveQueueRole(link, getQueueRole);
   const executor = withQueueRole(link, hasAppRole);
   const effectNeedsQueueRole = hasAppRole && work.guard === undefined;
