@@ -19,10 +19,10 @@ export interface HandlerJob<N extends string = string> {
    */
   readonly isLastAttempt: boolean;
   /**
-   * The idempotency key. Pass it to other services so that they can deduplicate calls. With
-   * `keepKey`, the job's id and enqueue time are appended, so that the next job with the same key
-   * is not treated as a duplicate. A tenant's key has a prefix such as `tenant:"acme":`. Encode it
-   * with `encodeURIComponent` before using it in a header.
+   * The idempotency key. Pass it to other services so that they can deduplicate calls. With a
+   * `keepKey` other than `"always"`, the job's id and enqueue time are appended, so that the next
+   * job with the same key is not treated as a duplicate. A tenant's key has a prefix such as
+   * `tenant:"acme":`. Encode it with `encodeURIComponent` before using it in a header.
    */
   readonly idempotencyKey: string | null;
   readonly createdAt: Date;
