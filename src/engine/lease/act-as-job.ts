@@ -4,7 +4,7 @@
  */
 import { type AsOwner, ownTransaction } from "../../db/transactions/transaction-owner.js";
 import { withOriginalDbRole } from "../../db/transactions/transaction-settings.js";
-import { isInRunOf, returnToJob, runAsOwnCall } from "../../define/job-context.js";
+import { isInRunOf, returnToJob, runAsOwnCall } from "../../define/calling-job.js";
 import { returnToOwnKeys } from "../../enqueue/own-key-guard.js";
 import { awaitCallback } from "../commit/commit-callback.js";
 import type { LeasedJob } from "./leased-job.js";

@@ -1,4 +1,4 @@
-import type { RunningJob } from "../../define/job-context.js";
+import type { RunningJob } from "../../define/calling-job.js";
 
 /**
  * The state of the app's hooks during one handler call, such as extra properties for the handler's
