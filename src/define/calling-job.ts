@@ -33,6 +33,8 @@ export interface RunningJob extends CallingJob {
   readonly outer: unknown;
   /** Whether the `around` hook has set the app's store. See {@link noteAppStore}. */
   hasAppStore: boolean;
+  /** What `current()` returned when `around` started the handler. */
+  initial?: unknown;
   /** Set on copies: the object with which the run began. */
   readonly original?: RunningJob;
   /** What `current()` returned when {@link returnToJob} made this copy. */
@@ -78,10 +80,20 @@ export function runWithJobContext<T>(
   return runningJob.run(job, () => run(job));
 }
 
+/**
+ * The queues whose `around` hook has left another job's value in the app's store. A string from
+ * before the run looks as if the hook had set it, until a job with another context starts.
+ */
+const withUnsetStore = new WeakSet<JobContext>();
+
 /** Called where `around` starts the handler. A job without a context has nothing to store. */
 export function noteAppStore(job: RunningJob | undefined): void {
   if (job?.jobContext.current === undefined) return;
-  job.hasAppStore = job.stored === "null" || isSetInRun(job, readCurrent(job.jobContext));
+  const current = readCurrent(job.jobContext);
+  job.initial = current;
+  job.hasAppStore = job.stored === "null" || isSetInRun(job, current);
+  if (job.outer != null && job.stored !== "null" && !agrees(job, current))
+    withUnsetStore.add(job.jobContext);
 }
 
 /** Only an object can be recognized as the value from before the run. */
@@ -139,9 +151,12 @@ function isConfirmed(job: RunningJob, current: unknown): boolean {
   if (job.stored === "null") return job.hasAppStore;
   if (!isSetInRun(job, current) || !agrees(job, current)) return false;
   // A string, or an object that `current()` builds anew each time, may be from before the run.
-  const hasIdentity = isObject(current) && current === readCurrent(job.jobContext);
-  return job.hasAppStore || hasIdentity || job.outer == null || !agrees(job, job.outer);
+  if (job.outer == null || hasIdentity(job, current) || !agrees(job, job.outer)) return true;
+  return job.hasAppStore && !withUnsetStore.has(job.jobContext);
 }
+
+const hasIdentity = ({ jobContext }: RunningJob, current: unknown): boolean =>
+  isObject(current) && current === readCurrent(jobContext);
 
 /** Whether a value of `current()` has the job's tenant or, without tenants, its whole context. */
 function agrees({ jobContext, stored }: CallingJob, current: unknown): boolean {
@@ -188,6 +203,12 @@ export function currentTenant(jobContext: JobContext): string | null {
   return isOwn ? (job?.expected[0] ?? null) : current;
 }
 
+/** Whether a shared job has set the store itself, even if to the tenant that enqueued it. */
+const isVisitingTenant = (job: RunningJob, current: unknown): boolean =>
+  job.sharedKeys &&
+  hasIdentity(job, current) &&
+  ![job.outer, job.initial, job.foreign].includes(current);
+
 /**
  * The tenant that `watch` and `waitForJob` read as by default, or null if there is none or it is
  * unknown. In a handler this is the job's tenant, unless the handler has switched to another.
@@ -195,7 +216,8 @@ export function currentTenant(jobContext: JobContext): string | null {
 export function tenantForReads(jobContext: JobContext | undefined): string | null {
   if (!jobContext?.tenant) return null;
   const job = runningJob.get();
-  if (job === undefined) return readTenant(jobContext, readCurrent(jobContext));
+  const current = readCurrent(jobContext);
+  if (job === undefined || isVisitingTenant(job, current)) return readTenant(jobContext, current);
   const caller = findCallingJob(job);
   if (caller === undefined) return getSwitchedTenant(job);
   return caller.sharedKeys ? null : tryGetTenant(jobContext, () => JSON.parse(caller.stored));

@@ -136,7 +136,7 @@ export async function traceFiles(
     ),
     ...globbers.map(
       (path) =>
-        `${toName(path)} has a path that can lead anywhere in your app, so nothing was copied for it. If it reads files that belong in the build, such as templates, pass --include for their folder. Files on a volume need nothing.`,
+        `${toName(path)} has a path that can lead anywhere in your app, so nothing was copied for it. If it reads files that belong in the build, such as templates, pass --include for each file, or for a folder that has nothing private. Files on a volume need nothing.`,
     ),
   ];
   return {

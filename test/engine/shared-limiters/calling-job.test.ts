@@ -1,5 +1,6 @@
 /** Which job's context a call in a handler inherits, and when it is refused instead. */
 import { AsyncLocalStorage } from "node:async_hooks";
+import { setImmediate } from "node:timers/promises";
 import { createQueue, defineJob, FailJob, failedJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
@@ -8,7 +9,7 @@ import { createWorker, type HandlerContext } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { DRIVERS } from "../../support/drivers.js";
-import { type Fixture, openFixture } from "../../support/fixture.js";
+import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 import type { Db, Tx } from "./app.js";
 import { createPQueue, type Limiter, TENANTS as USERS } from "./limiters.js";
 
@@ -261,6 +262,26 @@ describe.each([
 
     test("does not take the request for a store that was set", async () => {
       expect(await runInRequest({})).toEqual(ALL_REFUSED);
+    });
+
+    test("gives no job the request's context if around only injects dependencies", async () => {
+      const queue = createApp(hasTenants, current);
+      const limit = createPQueue();
+      const allStarted = createGate();
+      let started = 0;
+      async function work({ payload: user }: Args) {
+        // The request's own user comes first, so the later tasks start in its async context.
+        if (user !== "acme") await setImmediate();
+        const sent = limit(() => allStarted.opened.then(() => mailNow(queue, user)));
+        if ((started += 1) === USERS.length) allStarted.open();
+        await sent;
+      }
+      await enqueueForEachUser(queue);
+      const options = setUp(queue, work, { around: (_: unknown, run: Run) => run({}) });
+      await store.run({ user: "acme" }, () =>
+        createDrain({ ...options, maxDuration: { seconds: 30 } }).now(),
+      );
+      expect(await readOutcome()).toEqual(ALL_REFUSED);
     });
 
     test("passes on each job's context if around sets the store", async () => {

@@ -252,6 +252,27 @@ test.for([
   expect(seen).toEqual([expected]);
 });
 
+test("a shared job reads as each tenant that it visits, also as the one that enqueued it", async () => {
+  const job = await enqueue("plain");
+  await runJob();
+  await enqueue("shared");
+  const seen: unknown[] = [];
+  const handlers = forEveryJob(queue, async () => {
+    for (const org of ["a", "b"]) {
+      const [update] = await asTenant(org, () => collect(queue.watch(fixture.db, job)));
+      seen.push(update?.status);
+    }
+    return "";
+  });
+  await drainJobs({
+    queue,
+    db: fixture.db,
+    handlers,
+    around: ({ context }, run) => requests.run(context, run),
+  });
+  expect(seen).toEqual(["done", "deleted"]);
+});
+
 test("neither an invalid context nor an invalid allTenants disables the tenant check", async () => {
   const job = await enqueue("plain");
   const wait = requests.run({ org: "b" } as never, () => queue.waitForJob(fixture.db, job));
