@@ -145,7 +145,7 @@ const MUST_ALERT: readonly Situation[] = [
   situation("a stopped stored schedule", STORED_SCHEDULE, async (scene) => {
     await storeSchedule(scene);
     await scene.pass(60);
-    await scene.run();
+    await scene.run({ userSchedules: false });
   }),
   situation("a stored schedule that keeps failing", STORED_SCHEDULE, async (scene) => {
     await storeSchedule(scene);

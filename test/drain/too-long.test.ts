@@ -7,7 +7,7 @@ import { defineHandlers } from "drizzle-queue/worker";
 import { afterAll, afterEach, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { DRIVERS, type DriverUnderTest } from "../support/drivers.js";
-import { openFixture } from "../support/fixture.js";
+import { createGate, openFixture } from "../support/fixture.js";
 import { createSkippableClock, NEVER_MS, setTiming } from "../support/timing.js";
 
 const fixture = await openFixture();
@@ -187,3 +187,36 @@ test("work that ends just after the abort is kept, and is no timeout", async () 
   expect(await call()).toMatchObject({ done: 1, cutOff: 1, retrying: 0 });
   expect(await fixture.job(id)).toMatchObject({ status: "queued", attempts: 0 });
 });
+
+test.for([
+  ["waits for its turn behind a job that finishes late", 30, { cutOff: 1, retrying: 0 }],
+  ["runs beside a quick job of its name", 1, { cutOff: 0, retrying: 1 }],
+] as const)(
+  "only a job that is too long uses an attempt: one that %s",
+  async ([, minutes, expected]) => {
+    setTiming({ drainGraceMs: 0, afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
+    const clock = createSkippableClock(fixture.spy);
+    const { id } = await queue.enqueueNow(fixture.db, "throws", null);
+    await queue.enqueueNow(fixture.db, "throws", null);
+    const bothStarted = createGate();
+    const result = await createDrain({
+      queue,
+      db: fixture.db,
+      only: ["throws"],
+      maxDuration: { minutes: CALL_MINUTES },
+      instrumentation: fixture.spy.listener,
+      handlers: {
+        async throws({ job, signal }) {
+          if (job.id === id)
+            return void (await bothStarted.opened.then(() => clock.skip(minutes * 60_000)));
+          bothStarted.open();
+          await fixture.spy.next("job.done");
+          clock.skip((CALL_MINUTES - minutes) * 60_000 - 3_000);
+          await once(signal, "abort");
+          signal.throwIfAborted();
+        },
+      },
+    }).now();
+    expect(result).toMatchObject({ done: 1, ...expected });
+  },
+);

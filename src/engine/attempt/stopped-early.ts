@@ -37,7 +37,9 @@ export function assertCommitCompletes(
   jobs: readonly LeasedJob[],
   batch: readonly LeasedJob[] = jobs,
 ): void {
-  const aborted = jobs.find(({ abortReason }) => abortReason !== undefined);
+  // The cancel of one job does not abort a batch's signal, and must not repeat the others' work.
+  const uncancelled = jobs.filter(({ abortReason }) => abortReason?.code !== "JOB_CANCELLED");
+  const aborted = (uncancelled.length > 0 ? uncancelled : jobs).find((job) => job.abortReason);
   if (aborted?.abortReason === undefined) return;
   // A job that cannot run again would only lose the record of the work that it has done.
   if (aborted.definition.doneOnReturn ?? mustNotRerun(aborted)) return;

@@ -218,3 +218,38 @@ test("the refusal says what to do, also in the test kit's batches", async () => 
     message: expect.stringContaining("set doneOnReturn: true"),
   });
 });
+
+test("the cancel of one job does not undo the commit of its batch", async () => {
+  const job = defineJob({ payload: z.void(), lease: { hours: 4 } });
+  const queue = createQueue({
+    jobs: { batch: job, bystander: job },
+    instrumentation: fixture.spy.listener,
+  });
+  const { db } = fixture;
+  const { id } = await queue.enqueueNow(db, "batch", undefined);
+  await queue.enqueueNow(db, "batch", undefined);
+  const bystander = await queue.enqueueNow(db, "bystander", undefined);
+  const sizes: number[] = [];
+  const handlers = defineHandlers(queue, db, {
+    bystander: ({ signal }) => once(signal, "abort").then(() => undefined),
+    batch: {
+      batch: { max: 2 },
+      async run({ jobs, signal, commit }) {
+        sizes.push(jobs.length);
+        signal.throwIfAborted();
+        await fixture.rows("update queue_jobs set cancel_requested_at = now() where id = $1", [id]);
+        await commit(async (tx) => {
+          await save(tx, jobs.length);
+          // The worker looks for cancels only now, when the batch has locked its jobs.
+          await createAdmin({ queue }).cancel(db, bystander.id);
+          const cancelled = jobs.find((each) => each.job.id === id)?.signal;
+          if (cancelled?.aborted === false) await once(cancelled, "abort");
+        });
+      },
+    },
+  });
+  await using worker = createWorker({ queue, db, handlers });
+  await worker.start();
+  await fixture.spy.next("job.done");
+  expect(sizes).toEqual([2]);
+});
