@@ -1,6 +1,6 @@
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
 import type { Instrumentation } from "drizzle-queue";
-import type { Worker } from "drizzle-queue/worker";
+import type { StepTry, Worker } from "drizzle-queue/worker";
 import { z } from "zod";
 import type { Release } from "./releases.js";
 
@@ -67,10 +67,11 @@ export function createTenantWorker(
         if (payload === "restarts") return step.restart("retries");
         const call =
           (name: string) =>
-          (key: string): string => {
+          (key: string, thisTry?: Partial<StepTry<string>>): string => {
             service.calls.push({ id: job.id, step: name, key });
             if (service.isBroken && name !== "first") throw new Error("Unavailable.");
-            output.write(name);
+            // Before 0.14.0, a step has no output of its own.
+            (thisTry?.output ?? output).write(name);
             log.info(name);
             return name;
           };
