@@ -303,10 +303,11 @@ export function createApp(
       await step.job("book", { ref: `${ref}/credit`, account: to });
       await commit(effect(ref));
     },
-    relay: async ({ job, payload: { ref, account }, commit }) => {
+    relay: async ({ job, payload: { ref, account }, context: jobContext, commit }) => {
       observer.recordStart(job, ref);
+      const options = { idempotencyKey: ref, ...(hasContext && { context: jobContext }) };
       await db.transaction(
-        (tx) => queue.enqueue(tx, "book", { ref: `${ref}/book`, account }, { idempotencyKey: ref }),
+        (tx) => queue.enqueue(tx, "book", { ref: `${ref}/book`, account }, options),
         { isolationLevel: "serializable" },
       );
       await commit(effect(ref));

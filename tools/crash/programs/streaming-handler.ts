@@ -15,8 +15,10 @@ export async function writeOutput(attempt: Attempt): Promise<void> {
   /** @returns The random marker contained in every chunk of this step attempt. */
   const writeChunks = async (name: string, thisTry: StepTry<string>): Promise<string> => {
     const mark = randomUUID();
+    // The previous release, which runs beside the source, has only the handler's output.
+    const stepOutput = (thisTry as Partial<StepTry<string>>).output ?? output;
     for (const word of buildStepChunks(name, mark)) {
-      thisTry.output.write(word);
+      stepOutput.write(word);
       await pauseFor(CHUNK_INTERVAL_MS, undefined, { signal });
     }
     return mark;
