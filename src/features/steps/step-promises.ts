@@ -110,7 +110,7 @@ interface TrackedStep {
  * Swallowed, it would let the job continue without the step.
  */
 export class StepPromises {
-  readonly #onError: (error: unknown) => void;
+  readonly #onStepSettled: (failure?: Failure) => void;
   readonly #steps: TrackedStep[] = [];
   /**
    * The current group of steps: those that the handler starts in the same microtask, such as the
@@ -118,9 +118,9 @@ export class StepPromises {
    */
   #stepsStartedTogether: TrackedStep["group"] | undefined;
 
-  /** @param onError Called when a step rejects, before the handler sees the error. */
-  constructor(onError: (error: unknown) => void) {
-    this.#onError = onError;
+  /** @param onEnd Called when a step settles, before the handler sees the result. */
+  constructor(onEnd: (failure?: Failure) => void) {
+    this.#onStepSettled = onEnd;
   }
 
   /** Starts a step, and returns the tracked promise for the handler. */
@@ -130,12 +130,15 @@ export class StepPromises {
     const group = (this.#stepsStartedTogether ??= { hasSettled: false });
     const step: TrackedStep = { callState: new StepCallState(), group };
     const promise = StepPromise.of(start(step.callState), step.callState);
+    const onSettled = (failure?: Failure): void => {
+      group.hasSettled = true;
+      this.#onStepSettled(failure);
+    };
     thenWithoutTracking(
       promise,
-      () => (group.hasSettled = true),
+      () => onSettled(),
       (error) => {
-        group.hasSettled = true;
-        this.#onError(error);
+        onSettled({ error });
         // Remember the error, so that it fails the attempt if the step is never awaited. A failed
         // child job is exempt, because its own row records the failure.
         if (errorKind(error) !== "JobFailedError" && !isAttemptError(error, "RUN_ENDED"))

@@ -1,14 +1,15 @@
-/** A `catch` takes the same branch in every run, or the job is refused before it takes another. */
+/** A `catch` takes the same branch in every run, or its step runs again, or the job is refused. */
 import { Console } from "node:console";
 import { PassThrough } from "node:stream";
+import { setImmediate } from "node:timers/promises";
 import { inspect } from "node:util";
-import { createQueue, defineJob, FailJob } from "drizzle-queue";
+import { createQueue, defineJob, FailJob, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import pLimit from "p-limit";
-import { afterAll, afterEach, beforeEach, describe, expect, test } from "vitest";
+import { afterAll, afterEach, beforeEach, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { importRelease, PREVIOUS_VERSION } from "../../compatibility/releases.js";
 import { openFixture } from "../../support/fixture.js";
@@ -162,6 +163,25 @@ const onlyAfterWait =
 const isDeclined: Read = (error) => error instanceof CardDeclined;
 const LIST_IT = /^STEP_MISUSED: .*step "card".*errorClasses: \{ CardDeclined \}/;
 const withFields = (fields: object): Error => Object.assign(new Error("No."), fields);
+/** Ends the first run, as a deploy or a busy drain would: the handler asks for no wait. */
+function handOverOnce(): (step: Step) => Promise<unknown> {
+  let isFirst = true;
+  return (step) =>
+    step("busy", () => {
+      if (!isFirst) return;
+      isFirst = false;
+      throw new SnoozeJob({ delay: { seconds: 0 } });
+    });
+}
+/** Calls a step that depends on the error, and another one after a wait. */
+const branching =
+  (error: unknown, read: Read): Handler =>
+  async ({ step }) => {
+    const seen = read(await charge(step, error));
+    await step(`note ${String(seen)}`, () => void log.push(seen));
+    await nap(step);
+    await mail(step, seen);
+  };
 const mails = (): unknown[] => log.filter((each) => each !== "card");
 
 describe.each([
@@ -189,6 +209,36 @@ describe.each([
       expect([await finish(start(), handler), log]).toEqual(["done", ["card", "stolen"]]);
     },
   );
+
+  test("a field that holds an error keeps that error's class", async () => {
+    const handler = beforeWait(withFields({ original: new CardDeclined() }), (e) =>
+      isDeclined(e.original),
+    );
+    expect([await finish(start(), handler, { CardDeclined }), log]).toEqual([
+      "done",
+      ["card", true],
+    ]);
+  });
+
+  const item = { sku: 7 };
+  test.each<[string, object, Read]>([
+    ["a Map", { seats: new Map([[1, 2]]) }, (e) => e.seats?.size === 1],
+    ["a method of a Map", { by: { seats: new Map([[1, 2]]) } }, (e) => e.by.seats.has(1)],
+    ["a bigint", { by: { cents: 5n } }, (e) => e.by?.cents === 5n],
+    ["a credential", { by: { token: "planted" } }, (e) => e.by?.token === "planted"],
+    ["a request", { config: { timeout: 5 } }, (e) => e.config?.timeout === 5],
+    ["an error in a list", { tries: [new TypeError()] }, (e) => e.tries?.[0] instanceof TypeError],
+    ["an object's identity", { item }, (e) => e.item === item],
+    ["a constructor", { cause: new RateLimited() }, (e) => e.cause.constructor === RateLimited],
+    [
+      "the end of a long body",
+      { response: { status: 502, data: `${"x".repeat(200_000)}declined` } },
+      (e) => e.response.data.endsWith("declined"),
+    ],
+  ])("the step runs again if the branch depends on %s", async (_what, fields, read) => {
+    const [run, handler] = [start(), branching(withFields(fields), read)];
+    expect([await finish(run, handler), log]).toEqual(["done", ["card", true, "card", true]]);
+  });
 
   test("a field that was not stored is refused, and the job finishes without that read", async () => {
     const [run, error] = [start(), withFields({ decline: { reason: "stolen" } })];
@@ -240,6 +290,100 @@ describe("a class", () => {
     const other = new (class CardDeclined extends Error {})();
     await finish(inKit(), beforeWait(other, isDeclined), { CardDeclined });
     expect(mails()).toEqual([false]);
+  });
+
+  test.each([false, true])(
+    "stays false if it only shares its name, even once it is listed (options: %s)",
+    async (hasOptions) => {
+      const other = new (class CardDeclined extends Error {})();
+      const handler: Handler = async ({ step }) => {
+        const seen = isDeclined(await charge(step, other, hasOptions));
+        await nap(step);
+        await mail(step, seen);
+      };
+      for (const listed of [{}, { CardDeclined }] as Classes[]) {
+        const run = inKit();
+        expect([await run(handler), await run(handler, listed)]).toEqual(["wait", "done"]);
+      }
+      expect(mails()).toEqual([false, false]);
+    },
+  );
+
+  test("is refused if it is unlisted, and a field holds its instance", async () => {
+    const error = withFields({ original: new CardDeclined() });
+    expect(await inKit()(beforeWait(error, (e) => isDeclined(e.original)))).toMatch(LIST_IT);
+  });
+
+  test.each(Object.entries({ "before a wait": beforeWait, "after a wait": onlyAfterWait }))(
+    "is kept for Zod's errors, tested %s",
+    async (_, createHandler) => {
+      const { error } = z.string().safeParse(1);
+      const handler = createHandler(error, (e) => [
+        e instanceof z.ZodError,
+        e instanceof z.ZodType,
+      ]);
+      const end = await finish(inKit(), handler, { ZodError: z.ZodError });
+      expect([end, log]).toEqual(["done", ["card", [true, false]]]);
+    },
+  );
+
+  test("is refused if the handler tests it after awaiting something else", async () => {
+    const end = await inKit()(async ({ step }) => {
+      const error = await charge(step, new CardDeclined());
+      await setImmediate();
+      await mail(step, isDeclined(error));
+    });
+    expect([end, log]).toEqual([expect.stringMatching(LIST_IT), ["card"]]);
+  });
+
+  test.each<[string, (error: unknown) => Handler, unknown]>([
+    [
+      "in its step",
+      (error) =>
+        async ({ step }) =>
+          void (await step("push", () => !isDeclined(error))),
+      "done",
+    ],
+    ["without steps", (error) => async () => void isDeclined(error), "done"],
+    [
+      "as its step's error",
+      (error) => beforeWait(error, isDeclined),
+      expect.stringMatching(LIST_IT),
+    ],
+  ])(
+    "need not be listed for a job whose error another job tests %s",
+    async (_, createOther, otherEnd) => {
+      const error = new CardDeclined();
+      let other: Promise<string> | undefined;
+      let start = (): void => {};
+      const started = new Promise<void>((resolve) => (start = resolve)).then(() =>
+        inKit()(createOther(error)),
+      );
+      const end = await inKit()(async ({ step }) => {
+        await charge(step, error);
+        await step("from cache", async () => {
+          await setImmediate();
+          start();
+          other = started;
+          await started;
+        });
+        await mail(step, "reported");
+      });
+      expect([end, await other, mails()]).toEqual(["done", otherEnd, ["reported"]]);
+    },
+  );
+
+  test("need not be listed if the handler logs the error without stack traces", async () => {
+    const { stackTraceLimit } = Error;
+    onTestFinished(() => void (Error.stackTraceLimit = stackTraceLimit));
+    Error.stackTraceLimit = 0;
+    let runs = 0;
+    const end = await inKit()(async ({ step }) => {
+      runs += 1;
+      inspect(await charge(step, new CardDeclined()));
+      await mail(step, Error.stackTraceLimit);
+    });
+    expect([end, runs, log]).toEqual(["done", 1, ["card", 0]]);
   });
 
   const silent = new Console(new PassThrough().resume());
@@ -295,28 +439,42 @@ describe("a nested field", () => {
     expect([end, log]).toEqual(["done", ["card", seen]]);
   });
 
-  test.each<[string, object, Read]>([
-    ["seats", { seats: new Map([[1, 2]]) }, (e) => e.seats?.size],
-    ["by.cents", { by: { cents: 5n } }, (e) => e.by?.cents],
-    ["by.token", { by: { token: SECRET } }, (e) => e.by?.token],
-    ["config.headers", { config }, (e) => e.config?.headers],
-  ])("is refused if it cannot be stored: %s", async (field, fields, read) => {
-    const end = await finish(inKit(), beforeWait(withFields(fields), read));
-    expect([end, log]).toEqual([
-      expect.stringMatching(`^STEP_MISUSED: .*reads ${field} `),
-      ["card"],
-    ]);
+  test.each<[string, Read]>([
+    ["a request's settings", (e) => e.config?.baseURL],
+    ["a request's header", (e) => e.config?.headers["x-pin"]],
+    ["the response's URL", (e) => e.response.url],
+    ["every property", (e) => JSON.stringify(e, Object.getOwnPropertyNames(e))],
+  ])("neither fails the job nor repeats its step if the handler logs %s", async (_, read) => {
+    const response = { status: 404, url: "/pay" };
+    const error = withFields({ config: { ...config, baseURL: "/" }, response, by: { a: 1 } });
+    const end = await finish(
+      inKit(),
+      beforeWait(error, (e) => void read(e)),
+    );
+    expect([end, log]).toEqual(["done", ["card", undefined]]);
   });
 
-  test("is refused if it was shortened, and the handler then skips its fallback", async () => {
-    const response = { status: 502, data: `${"x".repeat(200_000)}declined` };
-    const end = await finish(inKit(), async ({ step }) => {
-      const { data } = (await charge(step, withFields({ response }))).response;
-      await step(data.endsWith("declined") ? "invoice" : "alert", () => void log.push(data.length));
+  test("is not refused if a handover came before its first read", async () => {
+    const [run, handOver] = [inKit(), handOverOnce()];
+    const handler: Handler = async ({ step }) => {
+      const error = await charge(step, withFields({ by: { a: 1 } }));
+      await handOver(step);
+      await step("audit", () => void error.by?.a);
       await nap(step);
+      await mail(step, error.by?.a);
+    };
+    const ends = [await run(handler), await run(handler), await run(handler)];
+    expect(ends).toEqual(["snooze", "wait", "done"]);
+  });
+
+  test("is refused after a wait, even if a step came before that wait", async () => {
+    const end = await finish(inKit(), async ({ step }) => {
+      const error = await charge(step, withFields({ by: { a: 1 } }));
+      await step("audit", () => null);
+      await nap(step);
+      await mail(step, error.by?.a);
     });
-    expect(end).toMatch(/^STEP_MISUSED: .*reads response\.data /);
-    expect(log).toEqual(["card", 200_008]);
+    expect([end, log]).toEqual([expect.stringMatching(/^STEP_MISUSED: .*reads by /), ["card"]]);
   });
 
   test("can be fetched again by requeuing from its step, as the refusal says", async () => {
@@ -324,7 +482,7 @@ describe("a nested field", () => {
     expect(
       await finish(
         run,
-        beforeWait(error, (e) => e.seats?.size),
+        onlyAfterWait(error, (e) => e.seats?.size),
       ),
     ).toContain('--from "card"');
     const [{ id } = {}] = await fixture.rows("select id from queue_jobs");
@@ -402,10 +560,26 @@ describe(`an error that ${PREVIOUS_VERSION} has stored`, () => {
     expect([await run(handler, { CardDeclined }), log]).toEqual(["done", ["card", true]]);
   });
 
+  test("runs its step again if the branch depends on a nested field", async () => {
+    const handler = branching(withFields({ by: { a: 1 } }), (e) => e.by?.a);
+    const run = await storeWithPreviousRelease(handler);
+    const earlier = spy.all("step.repeated").length;
+    expect([await run(handler), log]).toEqual(["done", ["card", 1, "card", 1]]);
+    expect(spy.all("step.repeated").slice(earlier)).toMatchObject([{ step: "card" }]);
+  });
+
+  test("runs its step again if a listed class of the same name leads to another step", async () => {
+    const handler = branching(new (class CardDeclined extends Error {})(), isDeclined);
+    const run = await storeWithPreviousRelease(handler);
+    expect(await run(handler, { CardDeclined })).toBe("done");
+    expect(log).toEqual(["card", false, "card", false]);
+  });
+
   test("replays without the nested field that was read, and warns", async () => {
     const handler = beforeWait(withFields({ by: { a: 1 } }), (e) => e.by?.a);
     const run = await storeWithPreviousRelease(handler);
+    const earlier = spy.all("step.error_field_dropped").length;
     expect([await run(handler), log]).toEqual(["done", ["card", undefined]]);
-    expect(spy.all("step.error_field_dropped")).toMatchObject([{ field: "by" }]);
+    expect(spy.all("step.error_field_dropped").slice(earlier)).toMatchObject([{ field: "by" }]);
   });
 });

@@ -45,6 +45,7 @@ function replay<T>(thrown: T, classes: ErrorClasses = {}, replayClasses = classe
   return {
     error: deserializeError(JSON.parse(stored), replayClasses, {
       onMiss,
+      onUse: () => {},
       onLostClass: onMiss,
     }) as T,
     stored,

@@ -46,27 +46,39 @@ export interface ClassNames {
   readonly lostClass?: string;
   /** The classes between those two. */
   readonly lostParents?: readonly string[];
+  /** The names among those that the app uses for another class, as two SDKs do for `APIError`. */
+  namesakes?: readonly string[];
 }
+
+export const listLostNames = ({ lostClass, lostParents = [] }: ClassNames): readonly string[] =>
+  [lostClass ?? [], lostParents].flat();
 
 /** The error's classes that are not in `classes`, up to the first one that is. */
 export function listLostClasses(error: object, classes: ErrorClasses): readonly unknown[] {
   const chain = getPrototypeChain(error);
   const kept = chain.findIndex((each) => findClassName(classes, each) !== undefined);
-  return chain.slice(0, Math.max(0, kept)).map((each) => tryGetProperty(each, "constructor"));
+  const lost = chain.slice(0, Math.max(0, kept));
+  return [...new Set(lost.map((each) => tryGetProperty(each, "constructor")))];
 }
 
-export function identifyClass(error: object, classes: ErrorClasses): ClassNames {
-  const [lostClass, ...lostParents] = listLostClasses(error, classes).map((each) => {
+/** @param known The namesakes that are known already, if `error` is itself a copy. */
+export function identifyClass(
+  error: object,
+  classes: ErrorClasses,
+  known: readonly string[] = [],
+): ClassNames {
+  const lost = listLostClasses(error, classes).map((each) => {
     const given = tryGetProperty(each, "name");
-    const name = (typeof given === "string" && sanitizeString(given, MAX_NAME_LENGTH)) || "?";
-    // Two SDKs can each have an `APIError`. The copy must not become the one that is listed.
-    return Object.hasOwn(classes, name) ? `${name} (unlisted)` : name;
+    return (typeof given === "string" && sanitizeString(given, MAX_NAME_LENGTH)) || "?";
   });
+  const [lostClass, ...lostParents] = lost;
+  const namesakes = lost.filter((name) => Object.hasOwn(classes, name) || known.includes(name));
   const names = getPrototypeChain(error).map((each) => findClassName(classes, each));
   return {
     class: names.find(Boolean) ?? "Object",
     ...(lostClass && { lostClass }),
     ...(lostParents.length > 0 && { lostParents }),
+    ...(namesakes.length > 0 && { namesakes }),
   };
 }
 
@@ -88,20 +100,37 @@ export function getPrototypeChain(error: object): readonly object[] {
 }
 
 /**
- * The prototype for a copy, from the classes that are listed now. Each of the `lost` classes is
- * replaced by an empty one of the same name.
+ * The prototype for a copy, from the classes that are listed now. Each of the others is replaced by
+ * an empty one of the same name.
+ *
+ * @param onUse Called when code looks at such a replacement, as any `instanceof` does.
  */
 export function resolvePrototype(
-  { lostClass, lostParents = [], class: kept = "Error" }: ClassNames,
+  stored: ClassNames,
   classes: ErrorClasses,
-): { readonly prototype: object; readonly lost: readonly string[] } {
-  const names = [lostClass ?? [], lostParents, kept, "Error"].flat();
-  const known = names.findIndex((name) => Object.hasOwn(classes, name));
-  const lost = names.slice(0, known);
+  onUse: () => void,
+): object {
+  const isListed = (name: string): boolean => Object.hasOwn(classes, name);
+  const names = listLostNames(stored);
+  const mended = names.find((name) => isListed(name) && !stored.namesakes?.includes(name));
+  const lost = mended === undefined ? names : names.slice(0, names.indexOf(mended));
+  const kept = mended ?? stored.class ?? "Error";
   const extend = (parent: object, name: string): object =>
     Object.setPrototypeOf(
       Object.defineProperty(class {}, "name", { value: name }).prototype,
       parent,
     );
-  return { prototype: lost.reduceRight(extend, classes[String(names[known])]?.prototype), lost };
+  const prototype = lost.reduceRight(extend, classes[isListed(kept) ? kept : "Error"]?.prototype);
+  // A class that was found by its name alone may be the wrong one, so it counts as a replacement.
+  if (names.length === 0 && isListed(kept)) return prototype;
+  return new Proxy(Object.create(prototype) as object, {
+    getPrototypeOf(): object {
+      onUse();
+      return prototype;
+    },
+    get(target: object, key: PropertyKey, receiver: unknown): unknown {
+      if (key === "constructor") onUse();
+      return Reflect.get(target, key, receiver);
+    },
+  });
 }

@@ -5,19 +5,23 @@ import { tryGetProperty } from "../../../base/safe-read.js";
 import { findDetails } from "../../../base/sanitize-error.js";
 import type { ErrorClasses } from "../../../define/messages.js";
 import { KNOWN_CLASSES, resolvePrototype } from "./classes.js";
-import { defineField, type OnMiss } from "./outline.js";
+import { defineField } from "./outline.js";
 import { restorePart } from "./restore-response.js";
 import { type SerializedError, storedByCopy } from "./serialize.js";
 import { isTracking, readUntracked } from "./untracked-reads.js";
 import { type OnLostClass, watchClassOfCopy } from "./watch-classes.js";
-import { readOriginal } from "./watch-fields.js";
+import { findOriginal } from "./watch-fields.js";
 
 /** Loggers and promises read these from any error, so a read does not show that the app needs it. */
 const PROBED_KEYS = new Set(["cause", "errors", "code", "toJSON", "inspect", "then"]);
 
-/** What to do when the app uses something that a copy lacks. Both may throw. */
+/** What to do when the app uses something that a copy lacks. */
 export interface CopyListeners {
-  readonly onMiss: OnMiss;
+  /** It has used a part that may differ from the original's, if only in its identity. */
+  readonly onUse: () => void;
+  /** It has read a value that does differ. `isUnstored`: no earlier read was stored. May throw. */
+  readonly onMiss: (field: string, isUnstored?: boolean) => void;
+  /** May throw. */
   readonly onLostClass: OnLostClass;
 }
 
@@ -28,7 +32,11 @@ export function deserializeError(
   listeners: CopyListeners,
 ): unknown {
   if (copy.primitive !== undefined) return copy.primitive[0];
-  const { prototype, lost } = resolvePrototype(copy, { ...KNOWN_CLASSES, ...classes });
+  const onUse = (): void => void (isTracking && listeners.onUse());
+  const onMiss: CopyListeners["onMiss"] = (...read) =>
+    void (isTracking && listeners.onMiss(...read));
+  const known = { ...KNOWN_CLASSES, ...classes };
+  const prototype = resolvePrototype(copy, known, onUse);
   const error = errorWithFields(copy, prototype);
   const restore = (each: SerializedError): unknown => deserializeError(each, classes, listeners);
   if (copy.cause) defineField(error, "cause", restore(copy.cause), false);
@@ -36,22 +44,41 @@ export function deserializeError(
   // A class that has been listed since then brings its methods back.
   for (const key of copy.lostFields ?? [])
     if (typeof tryGetProperty(prototype, key) !== "function")
-      defineLostField(error, key, copy, listeners.onMiss);
+      defineLostField(error, key, copy, { onUse, onMiss, restore });
   if (copy.lostFields) allowLogging(error, prototype);
-  watchClassOfCopy(error, lost, listeners.onLostClass);
+  watchClassOfCopy(
+    error,
+    { stored: copy, original: findOriginal(copy) },
+    known,
+    listeners.onLostClass,
+  );
   storedByCopy.set(error, copy);
   return error;
 }
 
-function defineLostField(error: object, key: string, copy: SerializedError, onMiss: OnMiss): void {
-  const miss: OnMiss = (...read) => void (isTracking && onMiss(...read));
+type FieldListeners = Pick<CopyListeners, "onUse" | "onMiss"> & {
+  readonly restore: (nested: SerializedError) => unknown;
+};
+
+const getOwn = <T>(record: Readonly<Record<string, T>> | undefined, key: string): T | undefined =>
+  Object.hasOwn(Object(record), key) ? record?.[key] : undefined;
+
+function defineLostField(
+  error: object,
+  key: string,
+  copy: SerializedError,
+  { onUse, onMiss, restore }: FieldListeners,
+): void {
   const members: unknown = key === "errors" ? tryGetProperty(error, key) : undefined;
   let restored: unknown;
   const get = (): unknown => {
-    readOriginal(copy, key);
-    const part = Object.hasOwn(Object(copy.parts), key) && copy.parts?.[key];
-    if (part) return (restored ??= restorePart(part, key, miss));
-    if (!PROBED_KEYS.has(key)) miss(key, true);
+    // Reading the original's field adds it to `parts`.
+    tryGetProperty(findOriginal(copy), key);
+    const [part, nested] = [getOwn(copy.parts, key), getOwn(copy.nested, key)];
+    if (part === undefined || part.isRead) onUse();
+    if (nested) return (restored ??= restore(nested));
+    if (part) return (restored ??= restorePart(part, key, onMiss));
+    if (!PROBED_KEYS.has(key)) onMiss(key, true);
     return members;
   };
   const set = (value: unknown): void => defineField(error, key, value);

@@ -23,8 +23,11 @@ export interface StoredFailure {
   readonly next?: string | undefined;
   /** Set if the step threw in the job's last attempt. */
   readonly isOfLastAttempt?: true | undefined;
-  /** Whether `error` has the fields that the handler read. 0.13.0 and earlier did not store them. */
-  readonly hasReadFields?: true;
+  /**
+   * Set if the run that had the original went on to a wait, so `error` has each field that the
+   * handler reads before that wait. Never set by 0.13.0 and earlier.
+   */
+  readonly hasReadFields?: true | undefined;
 }
 
 /** A step error that was thrown or replayed in this run. */
@@ -50,12 +53,15 @@ export interface ErrorRecord {
    * error.
    */
   readonly ranMs?: readonly [from: number, until: number];
-  /** The size of `copy` when it was thrown or last written. The handler's reads add parts. */
-  size?: { readonly bytes: number; readonly parts: number };
+  /** The size of `copy` when it was thrown or last written. See {@link countAdditions}. */
+  size?: { readonly bytes: number; readonly additions: number };
+  hasReadFields?: StoredFailure["hasReadFields"];
   /** An unlisted class that the handler has matched with the original error. */
   matchedClass?: string;
-  /** A field that the handler has read from the copy, and that differs from the original's. */
-  changedField?: string;
+  /** Some code has matched the original with an unlisted class. It may not have been the handler. */
+  mayHaveMatched?: boolean;
+  /** The handler has waited since it received the error, so from now on every run has the copy. */
+  isAfterWait?: boolean;
   /** True if the handler received this error during the job's last allowed attempt. */
   isFromLastAttempt?: boolean | undefined;
   next?: string | undefined;
@@ -80,14 +86,26 @@ export const isFinal = ({ attempts }: ErrorRecord): boolean => attempts !== unde
 export const mustStoreError = (thrown: ErrorRecord): boolean =>
   isFinal(thrown) || thrown.callState.hasLostRace;
 
-export const countParts = ({ parts = {}, cause, errors = [] }: SerializedError): number =>
-  [cause ?? [], errors]
+/** A stored error, and all errors within it. */
+const flatten = (copy: SerializedError): readonly SerializedError[] => [
+  copy,
+  ...[copy.cause ?? [], copy.errors ?? [], Object.values(copy.nested ?? {})]
     .flat()
-    .reduce((sum, each) => sum + countParts(each), Object.keys(parts).length);
+    .flatMap(flatten),
+];
 
-/** Whether the handler has read another field since the error was stored. */
-export const isOutdated = ({ isStored, size, copy }: ErrorRecord): boolean =>
-  isStored && size?.parts !== countParts(copy);
+export const hasLostFields = (copy: SerializedError): boolean =>
+  flatten(copy).some(({ lostFields }) => lostFields !== undefined);
+
+/** Counts what an error's row gains as the handler reads fields, tests classes and waits. */
+export const countAdditions = ({ copy, hasReadFields }: ErrorRecord): number =>
+  flatten(copy).reduce(
+    (sum, { parts = {}, namesakes = [] }) => sum + Object.keys(parts).length + namesakes.length,
+    hasReadFields ? 1 : 0,
+  );
+
+export const isOutdated = (thrown: ErrorRecord): boolean =>
+  thrown.isStored && thrown.size?.additions !== countAdditions(thrown);
 
 /** Whether the handler called a different step after the error. */
 export const calledAnotherStep = ({ step, next }: ErrorRecord): boolean =>
@@ -111,7 +129,7 @@ export function toErrorRow(thrown: ErrorRecord, mustEscape: boolean): NewStepErr
     tries,
     next,
     isOfLastAttempt,
-    hasReadFields: true,
+    hasReadFields: thrown.hasReadFields,
     ...(mustEscape && escapeError(error)),
   };
   const nowMs = monotonicMs();

@@ -9,7 +9,7 @@ import {
   withoutCredentials,
 } from "../../../base/sanitize-error.js";
 import type { ErrorClasses } from "../../../define/messages.js";
-import { type ClassNames, identifyClass, KNOWN_CLASSES } from "./classes.js";
+import { type ClassNames, identifyClass, KNOWN_CLASSES, MAX_NAME_LENGTH } from "./classes.js";
 import {
   createRedactor,
   type FindSecrets,
@@ -43,6 +43,8 @@ export interface SerializedError extends SanitizedError, ClassNames {
   readonly lostFields?: readonly string[];
   /** Those `lostFields` that have an HTTP response, or that the handler has read. */
   parts?: Outlines;
+  /** Those `lostFields` that are errors themselves, such as `original` or `lastError`. */
+  readonly nested?: Readonly<Record<string, SerializedError>>;
 }
 
 /** What each error that the handler gets as a copy was built from, in case a step throws it again. */
@@ -140,14 +142,49 @@ function serializeWithCauses(thrown: unknown, state: SerializerState): Serialize
   }
   state.path.push(thrown);
   const causes = serializeCauses(thrown, state);
+  const fields = serializeFields(thrown, summary, causes.lost, state);
+  const nested = (fields.lostFields ?? [])
+    .filter((key) => !Object.hasOwn(Object(fields.parts), key))
+    .flatMap((key) => serializeNested(thrown, key, state));
   state.path.pop();
   const stored = {
     ...summary,
     ...causes.kept,
-    ...serializeFields(thrown, summary, causes.lost, state),
+    ...fields,
+    ...(nested.length > 0 && { nested: Object.fromEntries(nested) }),
   };
   if (!storedByCopy.has(thrown)) state.visit?.(thrown, stored);
   return stored;
+}
+
+/** A field that holds another error is stored like a cause, so that it keeps its class. */
+function serializeNested(
+  error: object,
+  key: string,
+  state: SerializerState,
+): readonly (readonly [string, SerializedError])[] {
+  const value = tryGetProperty(error, key);
+  if (!(value instanceof Error) || state.remainingCauses === 0 || state.path.includes(value))
+    return [];
+  // It is no cause, so the filters do not know the credentials of its request yet.
+  const [redact, redactField] = [credentialFilter(value), fieldFilter(value)];
+  const inner: SerializerState = {
+    ...state,
+    redact: (text) => redact(state.redact(text)),
+    redactField: (text) => redactField(state.redactField(text)),
+    remainingCauses: state.remainingCauses - 1,
+  };
+  const stored = serializeWithCauses(value, inner);
+  state.remainingCauses = inner.remainingCauses;
+  return [[key, stored]];
+}
+
+/** Zod answers `instanceof` from the names in `_zod.traits`, and not from the prototype. */
+function outlineZodTraits(error: object): Outlines | undefined {
+  const traits = tryGetProperty(tryGetProperty(error, "_zod"), "traits");
+  if (!(traits instanceof Set)) return undefined;
+  const members = [...traits].map((each) => sanitizeString(String(each), MAX_NAME_LENGTH));
+  return { _zod: { fields: { traits: { members, lost: true } } } };
 }
 
 function serializeFields(
@@ -156,10 +193,12 @@ function serializeFields(
   lostCauses: readonly string[],
   { classes, maxBodyBytes, redactField }: SerializerState,
 ): Partial<SerializedError> {
-  const names = identifyClass(error, classes);
+  const names = identifyClass(error, classes, storedByCopy.get(error)?.namesakes);
   const kept = classes[String(names.class)]?.prototype as object;
   const { parts, lostFields: lostEarlier = [] } = storedByCopy.get(error) ?? {
-    parts: tryOrUndefined(() => outlineResponse(error as Fields, maxBodyBytes)),
+    parts: tryOrUndefined(
+      () => outlineZodTraits(error) ?? outlineResponse(error as Fields, maxBodyBytes),
+    ),
   };
   const { fields, brands, lost } = partitionFields(error, summary, kept, parts);
   const redact = (value: unknown): unknown => {

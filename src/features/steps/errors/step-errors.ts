@@ -8,16 +8,19 @@ import {
 } from "../../../engine/lease/leased-job.js";
 import type { ErrorStepFields } from "../../../engine/lease/step-tracker.js";
 import { errorKind, StepFailedError } from "../../../errors.js";
+import { isWaitStepKind, type StepKind } from "../../../row/steps.js";
 import type { JobStepStore, StepsDeps } from "../run-step-store.js";
 import type { StepRef } from "../sql/write.js";
 import type { ResultSequencer, StepCallState } from "../step-promises.js";
-import { toStepId } from "../step-rules.js";
+import { stepMisusedError, toStepId } from "../step-rules.js";
 import { changedFieldAdvice, lostClassMessage, lostFieldMessage, REPEAT_ADVICE } from "./advice.js";
+import { BranchGuard } from "./branch-guard.js";
 import { deserializeError } from "./deserialize.js";
 import {
   calledAnotherStep,
-  countParts,
+  countAdditions,
   type ErrorRecord,
+  hasLostFields,
   isFinal,
   isOutdated,
   MAX_STORED_ERRORS,
@@ -39,6 +42,10 @@ const UNTRANSLATABLE_CHARACTER = "22P05";
 interface Run {
   readonly steps: JobStepStore;
   readonly order: ResultSequencer;
+  readonly hasHandlerThrown: boolean;
+  hasEnded(): boolean;
+  endWithError(error: unknown): void;
+  endWithRerun(write: () => Promise<void>): Promise<void>;
   /** Fails the job with `STEP_MISUSED` and throws, unless the handler has ended. */
   refuse(message: string): void;
 }
@@ -63,9 +70,7 @@ export class StepErrors {
   readonly #unsavedErrors = new Set<ErrorRecord>();
   #totalBytes = 0;
   #errorsSinceLastStep: ErrorRecord[] = [];
-  /** The copy from which the handler has read a changed field in this turn of the event loop. */
-  #justRead: ErrorRecord | undefined;
-  readonly #calledStepIds = new Set<string>();
+  readonly #branches = new BranchGuard();
   /**
    * Errors that running a step again would not fix: permanent step failures, failed children and
    * failed commits.
@@ -117,10 +122,22 @@ export class StepErrors {
   onStepCalled(id: string): void {
     if (this.#currentError !== undefined && id === toStepId("step", this.#currentError.step))
       this.#currentError = undefined;
-    this.#calledStepIds.add(id);
+    this.#branches.onStepCalled(id);
     this.#hasJustFailed = false;
     for (const thrown of this.#errorsSinceLastStep) thrown.next = id;
     this.#errorsSinceLastStep = [];
+  }
+
+  /** Called just before the handler receives a step's value or error. */
+  onStepSettled(failure: { readonly error: unknown } | undefined): void {
+    if (this.count > 0) this.#branches.onStepSettled();
+    if (failure !== undefined) this.onFailure(failure.error);
+  }
+
+  /** Beside other steps, a wait can end within the run, so only one that ran alone counts. */
+  onCallEnded(kind: StepKind, id: string): void {
+    if (this.#branches.onCallEnded(id) && isWaitStepKind(kind))
+      for (const thrown of this.#thrown) thrown.isAfterWait = true;
   }
 
   /**
@@ -154,7 +171,8 @@ export class StepErrors {
     const call = { callState, step, row, position: stored.position, priorErrorCount };
     const record: ErrorRecord = { ...call, error, copy, attempts, next, isStored: true };
     record.isFromLastAttempt = isOfLastAttempt;
-    record.error = this.#restore(record, hasReadFields === true);
+    record.hasReadFields = hasReadFields;
+    record.error = this.#restore(record);
     return this.#throwToHandler(record);
   }
 
@@ -171,13 +189,19 @@ export class StepErrors {
     const maxBytes = this.#totalBytes > MAX_TOTAL_ERROR_BYTES ? SHORT_BODY_BYTES : MAX_BODY_BYTES;
     const { errorClasses } = this.#deps;
     const copy = serializeError(error, errorClasses, maxBytes, (original, stored) => {
-      watchClassOfOriginal(original, errorClasses, (name) => (record.matchedClass ??= name));
       watchFields(original, stored, maxBytes);
+      if (tried.attempts !== undefined) return;
+      watchClassOfOriginal(original, errorClasses, {
+        leased: this.#leased,
+        stored,
+        isRunning: () => this.#branches.isHandlerRunning,
+        onMatch: (name, isCertain) => this.#onClassMatched(record, name, isCertain),
+      });
     });
     const [row, position] = [this.#nextErrorRowName(step), this.#run.order.nextErrorPosition()];
     const call = { callState, step, row, position, ranMs: [startedAtMs, monotonicMs()] as const };
     const record: ErrorRecord = { ...call, ...tried, error, copy, isStored: false };
-    if (isFinal(record)) record.error = this.#restore(record, true);
+    if (isFinal(record)) record.error = this.#restore(record);
     return this.#throwToHandler(record);
   }
 
@@ -195,28 +219,50 @@ export class StepErrors {
     return this.#writeChanges(mustStoreError, []);
   }
 
-  /**
-   * Says why the handler must stop, if a copy would send it down another branch, or has done so:
-   *
-   * - It has matched an original error with a class that the copy lacks, and starts a step.
-   * - It has read a changed field of a copy, and skipped the step that it originally called next.
-   *   Before its end, that counts only directly after the read, as parallel code calls steps too.
-   */
-  findMisuse(isAtEnd: boolean): string | undefined {
-    for (const thrown of this.#thrown) {
-      const { step, matchedClass, changedField, next } = thrown;
-      if (matchedClass !== undefined && !isAtEnd) return lostClassMessage(step, matchedClass);
-      if (changedField === undefined || next === undefined || this.#calledStepIds.has(next))
-        continue;
-      if (isAtEnd || thrown === this.#justRead) return lostFieldMessage(thrown, changedField);
-    }
-    return undefined;
+  /** Ends the run if the copy of an error has changed the handler's branch, or would do so. */
+  async beforeNewStep(isWait: boolean): Promise<void> {
+    for (const thrown of isWait ? this.#thrown : [])
+      if (thrown.ranMs && !thrown.hasReadFields && hasLostFields(thrown.copy))
+        thrown.hasReadFields = true;
+    const repeated = this.repeatDivergedStep(false);
+    if (repeated !== undefined) return repeated;
+    if (this.#thrown.some((each) => each.matchedClass || each.mayHaveMatched))
+      await this.#refuseLostClass();
   }
 
-  /** The step that followed the handler's latest errors never starts, so it undoes nothing. */
-  onStepRefused(): void {
+  /** If a copy has led to another branch, ends the run, so that its step throws an original again. */
+  repeatDivergedStep(isAtEnd: boolean): Promise<void> | undefined {
+    const diverged = this.#branches.findDiverged(isAtEnd);
+    if (diverged === undefined || this.#run.hasEnded()) return undefined;
+    return this.#run.endWithRerun(() => this.#discardStep(diverged));
+  }
+
+  /** The same, for a handler that has thrown. Returns whether a step will run again. */
+  async discardDiverged(): Promise<boolean> {
+    const diverged = this.#branches.findDiverged(true);
+    if (diverged === undefined) return false;
+    return this.#discardStep(diverged).then(
+      () => true,
+      () => false,
+    );
+  }
+
+  #discardStep(diverged: ErrorRecord): Promise<void> {
+    this.#warnOfRepeat([diverged], REPEAT_ADVICE.diverged);
+    return this.#discardErrors(this.#thrown.filter(({ step }) => step === diverged.step));
+  }
+
+  async #refuseLostClass(): Promise<void> {
+    // A limiter starts its next step while an error is still on its way out of the handler.
+    await new Promise(setImmediate);
+    if (this.#run.hasHandlerThrown || this.#run.hasEnded()) return;
+    const { step, matchedClass } = this.#thrown.find((each) => each.matchedClass) ?? {};
+    // A replay has a copy of its own, which shows whether it is this handler that tests the class.
+    if (!step || !matchedClass) return this.#run.endWithRerun(() => this.store());
+    // The step that followed the latest errors never starts, so it undoes nothing.
     for (const thrown of this.#unsavedErrors)
       if (!this.#run.steps.ended(String(thrown.next))) thrown.next = undefined;
+    this.#run.endWithError(stepMisusedError(lostClassMessage(step, matchedClass)));
   }
 
   /**
@@ -275,11 +321,15 @@ export class StepErrors {
     const steps = new Set(matching.map(({ step }) => step));
     const first = this.#thrown.indexOf(matching[0] as ErrorRecord);
     const later = handled.filter((each) => each.priorErrorCount > first && !steps.has(each.step));
+    const continued = matching.filter((each) => each.isStored && calledAnotherStep(each));
+    const diverged = continued.filter((each) => this.#branches.hasSkippedNext(each));
+    this.#warnOfRepeat(diverged, REPEAT_ADVICE.diverged);
     // Warn if the handler received another step's result before it rethrew. Merely starting another
     // step does not count, since a limiter such as p-limit does that automatically.
-    const isLate = (each: ErrorRecord): boolean =>
-      each.isStored && calledAnotherStep(each) && each.position < lastDelivered;
-    this.#warnOfRepeat(matching.filter(isLate), REPEAT_ADVICE.rethrown);
+    const late = continued.filter(
+      (each) => !diverged.includes(each) && each.position < lastDelivered,
+    );
+    this.#warnOfRepeat(late, REPEAT_ADVICE.rethrown);
     return [
       ...this.#thrown.filter(({ step }) => steps.has(step)),
       ...this.#warnOfRepeat(later, REPEAT_ADVICE.laterError),
@@ -309,27 +359,36 @@ export class StepErrors {
     return `${(this.#errorCounts.get(step) ?? 0) + 1} ${step}`;
   }
 
+  #onClassMatched(record: ErrorRecord, name: string, isCertain: boolean): void {
+    // The handler cannot have tested an error that it has not received yet.
+    if (!this.#thrown.includes(record)) return;
+    if (isCertain) record.matchedClass ??= name;
+    else record.mayHaveMatched = record.isStored || this.#unsavedErrors.has(record);
+  }
+
   /**
-   * Builds the error that the handler gets in place of the original. A use of what it lacks throws
-   * on the spot, because it may be inside a step that would act on the wrong answer.
+   * Builds the error that the handler gets in place of the original. Load alone can cause a replay,
+   * so the copy refuses only what would be refused in every run. It throws on the spot, because the
+   * caller may be a step that would act on the wrong answer.
    */
-  #restore(record: ErrorRecord, hasReadFields: boolean): unknown {
+  #restore(record: ErrorRecord): unknown {
     const { step, attempts, copy } = record;
+    // A step that has failed for good never runs again, and has thrown a copy in every run.
+    const onUse = (): void => void (isFinal(record) || this.#branches.onCopyUsed(record));
     const error = deserializeError(copy, this.#deps.errorClasses, {
+      onUse,
       onLostClass: (name) => this.#run.refuse(lostClassMessage(step, name)),
-      onMiss: (field, isOmitted) =>
-        isOmitted && hasReadFields
-          ? this.#run.refuse(lostFieldMessage(record, field))
-          : this.#onChangedField(record, field),
+      onMiss: (field, isUnstored) => {
+        if (isUnstored && record.hasReadFields && record.isAfterWait)
+          return this.#run.refuse(lostFieldMessage(record, field));
+        onUse();
+        this.#warnOfChangedField(record, field);
+      },
     });
     return attempts === undefined ? error : new StepFailedError(step, attempts, error);
   }
 
-  /** Only warns, since a handler that logs responses must not fail on one that is long. */
-  #onChangedField(record: ErrorRecord, field: string): void {
-    record.changedField ??= field;
-    this.#justRead = record;
-    setImmediate(() => (this.#justRead = undefined));
+  #warnOfChangedField(record: ErrorRecord, field: string): void {
     const { warnedErrorFields, emit } = this.#deps;
     // A body counts as one field, since its keys are unbounded. So are the names of steps.
     const key = `${this.#leased.job.name} ${field.split(".", field.startsWith("data.") ? 1 : 2).join()}`;
@@ -365,7 +424,7 @@ export class StepErrors {
   #measure(thrown: ErrorRecord): void {
     const bytes = Buffer.byteLength(JSON.stringify(thrown.copy));
     this.#totalBytes += bytes - (thrown.size?.bytes ?? 0);
-    thrown.size = { bytes, parts: countParts(thrown.copy) };
+    thrown.size = { bytes, additions: countAdditions(thrown) };
   }
 
   #discardErrors(records: readonly ErrorRecord[]): Promise<void> {

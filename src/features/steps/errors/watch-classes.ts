@@ -1,16 +1,29 @@
 /**
- * Notices an `instanceof` that is true for a step's error and false for its copy. Only
+ * Notices an `instanceof` whose answer for a step's error is not the answer for its copy. Only
  * `Symbol.hasInstance` learns which class is tested. Ours never changes the answer (ADR 0047).
  */
 import { tryGetProperty } from "../../../base/safe-read.js";
 import type { ErrorClasses } from "../../../define/messages.js";
-import { KNOWN_CLASSES, listLostClasses } from "./classes.js";
+import type { LeasedJob } from "../../../engine/lease/leased-job.js";
+import { runOfCurrentStep } from "../step-rules.js";
+import { type ClassNames, KNOWN_CLASSES, listLostClasses, listLostNames } from "./classes.js";
 import { isTracking } from "./untracked-reads.js";
 
 export type OnLostClass = (name: string) => void;
 type Class = { readonly name: string };
 
+/** A run whose step has thrown an error. Jobs can share one, as with a cached promise. */
+export interface ErrorHolder {
+  readonly leased: LeasedJob;
+  readonly stored: ClassNames;
+  /** Whether the handler has received the outcome of a step, and has not yet yielded since. */
+  isRunning(): boolean;
+  /** @param isCertain False if the test may have come from other code that shares the error. */
+  onMatch(name: string, isCertain: boolean): void;
+}
+
 const listeners = new WeakMap<object, (tested: Class, isInstance: boolean) => void>();
+const holdersByError = new WeakMap<object, readonly ErrorHolder[]>();
 const ordinaryHasInstance = Function.prototype[Symbol.hasInstance];
 
 function hasInstance(this: Class, value: unknown): boolean {
@@ -26,23 +39,62 @@ function observe(errorClass: unknown): void {
   Reflect.defineProperty(Object(errorClass), Symbol.hasInstance, descriptor);
 }
 
+/** `console.log` tests an object against its own class, to find its name. */
+function isInspecting(): boolean {
+  const limit = Error.stackTraceLimit;
+  Reflect.set(Error, "stackTraceLimit", 10);
+  const error = new Error();
+  Reflect.set(Error, "stackTraceLimit", limit);
+  return String(error.stack).includes("node:internal/util/inspect");
+}
+
+/** The error is no instance of the tested class, so its copy must not become one by that name. */
+function noteNamesake(stored: ClassNames, { name }: Class): void {
+  if (listLostNames(stored).includes(name) && !stored.namesakes?.includes(name))
+    stored.namesakes = [...(stored.namesakes ?? []), name];
+}
+
+function reportMatch(holders: readonly ErrorHolder[], name: string): void {
+  const inStep = runOfCurrentStep();
+  const running = new Set(holders.filter((each) => each.isRunning()).map(({ leased }) => leased));
+  const tester = inStep ?? (running.size === 1 ? [...running][0] : undefined);
+  for (const holder of holders)
+    if (inStep === undefined || inStep === holder.leased)
+      holder.onMatch(name, tester === holder.leased);
+}
+
 export function watchClassOfOriginal(
   error: object,
   listed: ErrorClasses,
-  report: OnLostClass,
+  holder: ErrorHolder,
 ): void {
   const lost = listLostClasses(error, { ...KNOWN_CLASSES, ...listed });
-  lost.forEach(observe);
-  listeners.set(error, (tested) => {
-    // `console.log` tests an object against its own class, to find its name.
-    if (lost.includes(tested) && !new Error().stack?.includes("node:internal/util/inspect"))
-      report(tested.name);
+  if (lost.length === 0) return;
+  [Error, ...lost].forEach(observe);
+  const others = holdersByError.get(error)?.filter(({ leased }) => leased.phase === "running");
+  const holders = [...(others ?? []), holder];
+  holdersByError.set(error, holders);
+  listeners.set(error, (tested, isInstance) => {
+    if (!isInstance) for (const { stored } of holders) noteNamesake(stored, tested);
+    else if (lost.includes(tested) && !isInspecting()) reportMatch(holders, tested.name);
   });
 }
 
 /** This process may never have seen the lost classes, so it knows only their names and `Error`. */
-export function watchClassOfCopy(copy: object, lost: readonly string[], report: OnLostClass): void {
+export function watchClassOfCopy(
+  copy: object,
+  { stored, original }: { readonly stored: ClassNames; readonly original: object | undefined },
+  classes: ErrorClasses,
+  report: OnLostClass,
+): void {
+  const { class: kept = "Error" } = stored;
+  const lost = [...listLostNames(stored), ...(Object.hasOwn(classes, kept) ? [] : [kept])];
   if (lost.length === 0) return;
   observe(Error);
-  listeners.set(copy, ({ name }, isInstance) => !isInstance && lost.includes(name) && report(name));
+  listeners.set(copy, (tested, isInstance) => {
+    if (isInstance) return;
+    if (original && !ordinaryHasInstance.call(tested, original)) noteNamesake(stored, tested);
+    const { name } = tested;
+    if (lost.includes(name) && !stored.namesakes?.includes(name)) report(name);
+  });
 }

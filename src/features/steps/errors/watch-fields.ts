@@ -25,22 +25,25 @@ const originalByStored = new WeakMap<SerializedError, object>();
 /** From now on, `stored.parts` gains each field as it is at its first read. */
 export function watchFields(error: object, stored: SerializedError, maxBytes: number): void {
   const isUnstored = (key: string): boolean =>
-    !Object.hasOwn(Object(stored.parts), key) && typeof tryGetProperty(error, key) !== "function";
+    !Object.hasOwn({ ...stored.parts, ...stored.nested }, key) &&
+    typeof tryGetProperty(error, key) !== "function";
+  originalByStored.set(stored, error);
   const keys = stored.lostFields?.filter(isUnstored) ?? [];
   if (keys.length === 0 || !Object.isExtensible(error)) return;
   const parts = Object.assign(partsByError.get(error) ?? Object.create(null), stored.parts);
-  const add = (key: string): void =>
-    void (parts[key] = readUntracked(() => outlineField(error, key, maxBytes)) ?? OMITTED);
+  const add = (key: string): void => {
+    const outline = readUntracked(() => outlineField(error, key, maxBytes)) ?? OMITTED;
+    parts[key] = { ...outline, isRead: true };
+  };
   if (partsByError.has(error)) keys.filter((key) => key in parts).forEach(add);
   else interceptReads(error, keys, (key) => key in parts || add(key));
   partsByError.set(error, parts);
-  originalByStored.set(stored, error);
   stored.parts = parts;
 }
 
-/** Passes on a read from the copy that a step with options throws in its first run. */
-export const readOriginal = (stored: SerializedError, key: string): void =>
-  void tryGetProperty(originalByStored.get(stored), key);
+/** The error behind the copy that a step with options throws in its first run. */
+export const findOriginal = (stored: SerializedError): object | undefined =>
+  originalByStored.get(stored);
 
 function interceptReads(
   error: object,
@@ -106,7 +109,7 @@ function outlineInstance(key: string, value: object, rules: BodyRules): Outline 
   if (value instanceof Date) return { value: value.toJSON(), type: "Date" };
   if (REQUEST_KEY.test(key)) return outlineRequest(value);
   if (value instanceof Error)
-    return toBodyOutline({ ...Object(value), ...sanitizeError(value) }, rules);
+    return { ...toBodyOutline({ ...Object(value), ...sanitizeError(value) }, rules), lost: true };
   const isPlain = Reflect.getPrototypeOf(Reflect.getPrototypeOf(value) ?? value) === null;
   return isPlain ? undefined : OMITTED;
 }
@@ -115,7 +118,9 @@ function outlineInstance(key: string, value: object, rules: BodyRules): Outline 
 function outlineRequest(request: object): Outline {
   const keys = [...Object.keys(request).slice(0, 100), "method", "url", "headers", "body"];
   const outline = (key: string): readonly [string, Outline] => {
-    if (key !== "method" && key !== "url") return [key, OMITTED];
+    // Empty, so that a read such as `config?.headers.accept` does not throw.
+    if (key !== "method" && key !== "url")
+      return [key, { ...OMITTED, ...(isObject(tryGetProperty(request, key)) && { fields: {} }) }];
     const text = String(tryGetProperty(request, key));
     return [key, outlineString(withoutCredentials(text).replace(/\?.*/s, ""), text)];
   };
