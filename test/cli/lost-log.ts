@@ -156,7 +156,7 @@ export async function createLoggingApp(): Promise<LoggingApp> {
     enqueue: (ending) =>
       fixture.rows(
         `insert into queue_jobs (queue, name, payload, max_attempts)
-          values ('default', 'work', jsonb_build_object('ending', $1::text), 1)`,
+          values ('default', 'work', jsonb_build_object('ending', $1::text), 2)`,
         [ending],
       ),
     jobs: () => fixture.rows("select status, attempts from queue_jobs order by id"),
