@@ -21,13 +21,14 @@ afterAll(() => fixture.close());
 const PAGE_MS = 6_000;
 const PAGES = { from: 1, to: 8 };
 const payload = z.object({ from: z.int(), to: z.int() });
+const importOptions = {
+  payload,
+  idempotencyKey: ({ from, to }: z.output<typeof payload>) => `${from}-${to}`,
+  orderingKey: () => "acme",
+};
 const queue = createQueue({
   jobs: {
-    importPages: defineJob({
-      payload,
-      idempotencyKey: ({ from, to }) => `${from}-${to}`,
-      orderingKey: () => "acme",
-    }),
+    importPages: defineJob(importOptions),
     parent: defineJob({ payload }),
     next: defineJob({ payload: z.void(), orderingKey: () => "acme" }),
     note: defineJob({ payload: z.string() }),
@@ -208,7 +209,10 @@ test("the job takes turns with a backlog that keeps refilling", async () => {
 test("a job that the old recipe has handed over continues", async () => {
   setTiming({ poolPauseMs: NEVER_MS });
   await queue.enqueueNow(db, "importPages", PAGES);
-  await abortAt(3, { ...app, handlers: oldHandlers });
+  // It commits after the abort, which its definition must allow.
+  const importPages = defineJob({ ...importOptions, doneOnReturn: true });
+  const oldQueue = createQueue({ jobs: { ...queue.jobs, importPages } });
+  await abortAt(3, { ...app, queue: oldQueue as never, handlers: oldHandlers });
   await abortAt(3);
   await finish();
   expect(log).toEqual([1, 2, 3, 4, 5, 6, 7, 8]);
