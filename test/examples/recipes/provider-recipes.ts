@@ -213,7 +213,7 @@ export const RECIPES: readonly Recipe[] = [
   },
   {
     name: "Abort a step",
-    block: ["docs/guide/steps.md", "args.signal"],
+    block: ["docs/guide/steps.md", 'step("email", sendInvoice)'],
     async start({ run, call, provider: { fetch } }) {
       const sendInvoice = (key: string) => call("POST", "/invoice", key);
       return enqueueReports(await run({ queue, fetch, sendInvoice }, "handlers"));

@@ -100,7 +100,7 @@ test.for([HOURLY_QUOTA, { ...HOURLY_QUOTA, seconds: 60, sendsRetryAfter: false }
   },
 );
 
-test("the table has every block of the manual that calls fetch, except a best-effort one", () => {
+test("the table has every block of the manual that calls fetch", () => {
   const missing = readPages()
     .filter(({ path }) => /^(README|docs\/(guide|reference)\/)/.test(path))
     .flatMap(codeBlocks)
@@ -108,5 +108,5 @@ test("the table has every block of the manual that calls fetch, except a best-ef
     .filter(({ page, code }) =>
       RECIPES.every(({ block }) => block?.[0] !== page || !code.includes(block[1])),
     );
-  expect(missing.map(({ code }) => code)).toEqual([expect.stringContaining("warms a cache")]);
+  expect(missing.map(({ code }) => code)).toEqual([]);
 });
