@@ -207,8 +207,7 @@ test.for([
       instrumentation: fixture.spy.listener,
       handlers: {
         async throws({ job, signal }) {
-          if (job.id === id)
-            return void (await bothStarted.opened.then(() => clock.skip(minutes * 60_000)));
+          if (job.id === id) return bothStarted.opened.then(() => clock.skip(minutes * 60_000));
           bothStarted.open();
           await fixture.spy.next("job.done");
           clock.skip((CALL_MINUTES - minutes) * 60_000 - 3_000);
