@@ -4,7 +4,7 @@ import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
-import { createWorker, defineHandlers, type HandlerFor } from "drizzle-queue/worker";
+import { createWorker, defineHandlers, type HandlerFor, type StepTry } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
@@ -159,9 +159,9 @@ test("a step outlasts its lease beside progress, output and other steps, and kee
   const { id } = await limited.enqueueNow(db, "work", undefined);
   await limited.enqueueNow(db, "work", undefined);
   const locked = createGate();
-  const work: Handler = async ({ job, step, progress, output }) => {
+  const work: Handler = async ({ job, step, progress }) => {
     if (job.id !== id) return;
-    const slow = async (tx: Tx): Promise<void> => {
+    const slow = async (tx: Tx, { output }: StepTry<string>): Promise<void> => {
       locked.open();
       progress({ done: 1 });
       output.write("chunk");
