@@ -22,14 +22,24 @@ export interface ErrorHolder {
   onMatch(name: string, isCertain: boolean): void;
 }
 
-const listeners = new WeakMap<object, (tested: Class, isInstance: boolean) => void>();
+type Listener = (tested: Class, isInstance: boolean) => void;
+
+const KEY = Symbol.for("drizzle-queue.class-listeners");
+/** A class has one test, but after a hot reload the process has several copies of this module. */
+const globals = globalThis as { [KEY]?: WeakMap<object, Listener> };
 const holdersByError = new WeakMap<object, readonly ErrorHolder[]>();
 const ordinaryHasInstance = Function.prototype[Symbol.hasInstance];
 
 function hasInstance(this: Class, value: unknown): boolean {
   const isInstance = ordinaryHasInstance.call(this, value);
-  if (isTracking) listeners.get(value as object)?.(this, isInstance);
+  globals[KEY]?.get(value as object)?.(this, isInstance);
   return isInstance;
+}
+
+function listen(error: object, listener: Listener): void {
+  (globals[KEY] ??= new WeakMap()).set(error, (tested, isInstance) => {
+    if (isTracking) listener(tested, isInstance);
+  });
 }
 
 /** Covers the subclasses too. Leaves a class with a test of its own, which may accept the copy. */
@@ -74,7 +84,7 @@ export function watchClassOfOriginal(
   const others = holdersByError.get(error)?.filter(({ leased }) => leased.phase === "running");
   const holders = [...(others ?? []), holder];
   holdersByError.set(error, holders);
-  listeners.set(error, (tested, isInstance) => {
+  listen(error, (tested, isInstance) => {
     if (!isInstance) for (const { stored } of holders) noteNamesake(stored, tested);
     else if (lost.includes(tested) && !isInspecting()) reportMatch(holders, tested.name);
   });
@@ -91,7 +101,7 @@ export function watchClassOfCopy(
   const lost = [...listLostNames(stored), ...(Object.hasOwn(classes, kept) ? [] : [kept])];
   if (lost.length === 0) return;
   observe(Error);
-  listeners.set(copy, (tested, isInstance) => {
+  listen(copy, (tested, isInstance) => {
     if (isInstance) return;
     if (original && !ordinaryHasInstance.call(tested, original)) noteNamesake(stored, tested);
     const { name } = tested;
