@@ -4,13 +4,9 @@ import { explainJobAsQueue } from "../admin-shared/job-as-queue.js";
 import { eventError } from "../base/event-error.js";
 import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
 import { isQueueError, QueueError, usageError } from "../errors.js";
-import {
-  assertNoBlankFilter,
-  notEnabledPage,
-  performAction,
-  previewBulkAction,
-} from "./actions/actions.js";
+import { notEnabledPage, performAction } from "./actions/actions.js";
 import { withRescheduleForm } from "./actions/reschedule-form.js";
+import { assertNoBlankFilter, previewBulkAction } from "./actions/select-jobs.js";
 import { addFormTokens, type Submission, submitOnce, takeToken } from "./actions/submit-once.js";
 import { definitionsPage } from "./definitions/definitions-page.js";
 import { schedulesPage } from "./definitions/schedules-page.js";

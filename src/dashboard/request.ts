@@ -4,10 +4,10 @@ import type {
   ByTags,
   JobPhase,
   JobSelection,
-  QueueAdmin,
   StateFilters,
 } from "../admin/index.js";
 import type { ProblemRules } from "../admin/problems/diagnosis.js";
+import type { AdminScope } from "../admin/scope.js";
 import { getImpliedStatus } from "../admin/state-filters.js";
 import { formatUtc, parseTagPairs } from "../admin-shared/format.js";
 import type { ActionReporter } from "../admin-shared/report-action.js";
@@ -59,10 +59,7 @@ export interface AppQueue extends ActionReporter {
 }
 
 /** Dependencies and settings shared by all requests. */
-export interface DashboardDeps {
-  readonly admin: QueueAdmin;
-  readonly db: PgExecutor;
-  readonly tables: TableNames;
+export interface DashboardDeps extends AdminScope {
   readonly getPaths: (url: URL) => Paths;
   readonly showPayloads: boolean;
   /** The enabled {@link OPT_IN_ACTIONS}. */

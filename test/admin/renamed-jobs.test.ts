@@ -3,7 +3,7 @@ import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { MAX_JOBS_PER_ACTION } from "../../src/dashboard/actions/actions.js";
+import { MAX_JOBS_PER_ACTION } from "../../src/dashboard/actions/select-jobs.js";
 import { tagColumns } from "../../src/row/insert.js";
 import { runInProcess } from "../cli/in-process.js";
 import { browse, hiddenFields, type PageResponse, resolveLink } from "../dashboard/fixture.js";

@@ -127,7 +127,7 @@ test.each([
   ["`running` of a queue", "define/queue-limits.ts", "MAX_LIMIT_VALUE", count],
   ["`perKey.starts.count`", "define/queue-limits.ts", "MAX_KEY_STARTS", count],
   ["a cron pattern", "features/schedules/cron-pattern.ts", "MAX_CRON_BYTES", bytes],
-  ["jobs that one action", "dashboard/actions/actions.ts", "MAX_JOBS_PER_ACTION", count],
+  ["jobs that one action", "dashboard/actions/select-jobs.ts", "MAX_JOBS_PER_ACTION", count],
 ] as const)(
   "the limit for %s in docs/reference/limits.md equals the constant in the source (%s, %s)",
   (what, path, name, written) => {

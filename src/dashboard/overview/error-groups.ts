@@ -10,7 +10,7 @@ import { hasSearchFilter } from "../../admin/state-filters.js";
 import { isTagSelector, parseTagSelector } from "../../admin/tag-lookup.js";
 import { checkInteger } from "../../base/options.js";
 import { drizzleExecutor } from "../../db/executor.js";
-import { MAX_JOBS_PER_ACTION } from "../actions/actions.js";
+import { MAX_JOBS_PER_ACTION } from "../actions/select-jobs.js";
 import { type JobsQuery, type PageRequest, toJobSelection } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { failureTable } from "./failure-table.js";

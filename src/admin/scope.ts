@@ -1,0 +1,11 @@
+/** What the dashboard and the command line pass to the admin layer, which runs their statements. */
+import type { PgExecutor } from "../db/executor.js";
+import type { TableNames } from "../db/table-names.js";
+import type { QueueAdmin } from "./admin.js";
+
+export interface AdminScope {
+  readonly admin: QueueAdmin;
+  /** The database, or the transaction of a command or a form. */
+  readonly db: PgExecutor;
+  readonly tables: TableNames;
+}
