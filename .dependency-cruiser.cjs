@@ -51,6 +51,15 @@ const PACKAGES = {
  */
 const ON_NODE = "(engine|worker|testing|cli)/|features/steps/";
 
+/** The modules that contain SQL, or make the executor without which no statement can run. */
+const STATEMENTS = [
+  "db/(?!errors/|destination|table-names|drivers/max-pipeline)",
+  "row/(?!types)",
+  "engine/",
+  "admin-shared/arguments",
+  "(admin|features)/.*sql",
+];
+
 const NPM = ["npm", "npm-dev", "npm-peer", "npm-optional", "npm-no-pkg", "npm-unknown"];
 const AT_RUN_TIME = { dependencyTypesNot: ["type-only"] };
 const inSource = (...paths) => `^src/(${paths.join("|")})`;
@@ -89,6 +98,12 @@ module.exports = {
       "of a feature, only admin.ts imports admin-shared",
       { path: inSource("features/"), pathNot: "/admin\\.ts$" },
       { path: inSource("admin-shared/") },
+    ),
+    forbid(
+      "the dashboard and the command line leave statements to the admin layer",
+      // `sql` prints statements for a migration, and has no database.
+      { path: inSource("(cli|dashboard)/"), pathNot: inSource("cli/commands/sql") },
+      { path: inSource(...STATEMENTS), ...AT_RUN_TIME },
     ),
     forbid(
       "no other package is loaded",
