@@ -1,10 +1,8 @@
 /** Types for defining CLI commands, and parsers for numeric and time arguments. */
 
-import type { QueueAdmin } from "../admin/index.js";
-import type { AnyJobDefinitions } from "../admin-shared/arguments.js";
+import type { Session } from "../admin/session.js";
 import type { Duration } from "../base/duration.js";
 import { parseTimeSpan } from "../base/time-units.js";
-import type { PgDatabase, PgExecutor } from "../db/executor.js";
 import type { Target } from "./database/target.js";
 import type { Terminal } from "./terminal/output.js";
 import { UsageError } from "./usage-error.js";
@@ -61,37 +59,11 @@ export interface CommandContext<O extends CommandOptions = CommandOptions> {
 }
 
 /** Runs a callback in a transaction, passing it the database's name and current time. */
-export type TransactionRunner = <T>(
-  callback: (tx: PgExecutor, session: SessionInfo) => Promise<T>,
-) => Promise<T>;
-
 /** The CLI's connection to the queue tables. The app's code is not available. */
-export interface QueueConnection {
-  readonly admin: QueueAdmin;
-  /** What workers have stored about their jobs. Empty unless the command selects by a job's name. */
-  readonly jobs: AnyJobDefinitions;
+export interface QueueConnection extends Session {
   /** The host and port in the URL. Empty if the URL has no single host. */
   readonly host: string;
-  /**
-   * Runs statements outside a transaction. Job updates use it: they skip locked rows, so they need
-   * no timeout for lock waits.
-   */
-  readonly db: PgDatabase;
-  /** Runs a callback in a read-only transaction with a statement timeout. */
-  readonly readTransaction: TransactionRunner;
-  /** Runs a callback in a read-write transaction. The timeout also covers lock waits. */
-  readonly writeTransaction: TransactionRunner;
-  /** @throws {QueueError} `TABLES_HIDDEN` if row-level security hides all jobs from the role. */
-  assertJobsVisible(): Promise<void>;
-  /** Reads `jobs`, and returns this connection with an admin that knows them. */
-  withStoredJobs(): Promise<QueueConnection>;
   close(): Promise<void>;
-}
-
-export interface SessionInfo {
-  readonly database: string;
-  /** The current time by the database clock. */
-  readonly now: Date;
 }
 
 export interface CommandResult {

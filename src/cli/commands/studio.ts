@@ -1,9 +1,6 @@
 /** The `studio` command, which serves the dashboard until the process is interrupted. */
 import process from "node:process";
 import type { DashboardOptions } from "../../dashboard/index.js";
-import { drizzleExecutor } from "../../db/executor.js";
-import { assertRowsVisible } from "../../db/grants/row-security.js";
-import type { TableNames } from "../../db/table-names.js";
 import { isQueueError } from "../../errors.js";
 import { type Command, defineCommand, type QueueConnection, UsageError } from "../command.js";
 import { loadApp } from "../project/load-app.js";
@@ -40,7 +37,7 @@ To reload it on save and run your jobs too, use drizzle-queue dev.`,
     const loaded = hasApp ? await loadApp(args, context) : undefined;
     const connection = await open({ allowHiddenRows: true });
     const { tables } = target;
-    const database = await checkDatabase(connection, tables, hasApp);
+    const database = await checkDatabase(connection, hasApp);
     const queue = loaded?.queue ?? { jobs: await readRenamedJobs(connection), tables };
     const access = options["read-only"] === true ? "read-only" : true;
     const token = createToken();
@@ -68,14 +65,10 @@ async function readRenamedJobs(connection: QueueConnection): Promise<StudioQueue
 }
 
 /** Checks that the jobs can be read, and returns the name of the database. */
-async function checkDatabase(
-  connection: QueueConnection,
-  tables: TableNames,
-  hasApp: boolean,
-): Promise<string> {
+async function checkDatabase(connection: QueueConnection, hasApp: boolean): Promise<string> {
   try {
+    await connection.assertJobsVisible();
     return await connection.readTransaction(async (tx, { database }) => {
-      await assertRowsVisible(drizzleExecutor(tx), tables, "jobs", "unreadable");
       await connection.admin.listJobs(tx, { status: "failed", limit: 1 });
       return database;
     });

@@ -3,6 +3,7 @@ import { once } from "node:events";
 import process from "node:process";
 import { setTimeout } from "node:timers/promises";
 import { inspect } from "node:util";
+import { readDatabaseName } from "../../admin/database-info.js";
 import { awaitAtMost } from "../../base/time.js";
 import { getClient } from "../../db/destination.js";
 import type { StopOptions, StopReport } from "../../worker/index.js";
@@ -13,11 +14,11 @@ import {
   parseDuration,
   stringOption,
 } from "../command.js";
-import { announceStart, readDatabaseName } from "../database/session.js";
 import { type HealthAddress, parseHealthAddress, serveHealth } from "../health-server.js";
 import { type AppWorker, assertNoDatabaseFlags, loadWorker } from "../project/load-app.js";
 import { findWorkerModule } from "../project/settings.js";
 import { type HeldSignals, holdSignals } from "../signals.js";
+import { announceStart } from "../terminal/output.js";
 
 const HEALTH_POLL_MS = 250;
 const APP_CLEANUP_MS = 5_000;

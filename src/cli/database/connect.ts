@@ -1,30 +1,18 @@
 /** Connects the CLI to the database, using whichever driver the app has installed. */
 
-import { assembleAdmin } from "../../admin/create-admin.js";
-import { FIND_QUEUE_TABLES } from "../../admin/doctor/check-tables.js";
-import type { AnyJobDefinitions } from "../../admin-shared/arguments.js";
-import { createDeferringReporter } from "../../admin-shared/report-action.js";
+import { createSession, ping } from "../../admin/session.js";
 import {
   DEFAULT_MAX_PIPELINE,
   isPostgresJs3,
   warnOfLowMaxPipeline,
 } from "../../db/drivers/max-pipeline.js";
-import { isPermissionDenied } from "../../db/errors/sql-errors.js";
-import { drizzleExecutor, type PgDatabase } from "../../db/executor.js";
-import { assertRowsVisible } from "../../db/grants/row-security.js";
-import { labelSql } from "../../db/statements/statement.js";
+import type { PgDatabase } from "../../db/executor.js";
 import type { TableNames, TableOptions } from "../../db/table-names.js";
-import { setTransactionTimeouts } from "../../db/transactions/transaction-settings.js";
-import { readStoredDefinitions } from "../../engine/prune/stored-retention.js";
 import { setAuditTarget, withAuditLog } from "../audit-log.js";
-import { type QueueConnection, type TransactionRunner, UsageError } from "../command.js";
+import { type QueueConnection, UsageError } from "../command.js";
 import { announceDatabase } from "./find-database.js";
-import { readSession } from "./session.js";
 import type { Target } from "./target.js";
 import { isTlsRejection, resolveTlsMode, type TlsMode, withStandardTlsMode } from "./tls-mode.js";
-
-/** A scheduler may keep a row locked for ten seconds, so the CLI must be able to wait longer. */
-const STATEMENT_TIMEOUT_MS = 15_000;
 
 /** Opens a command's first connection. It names the target, even if it cannot connect. */
 export async function connectToTarget(
@@ -38,7 +26,7 @@ export async function connectToTarget(
   let sets: readonly TableOptions[] = [];
   try {
     queue = await open();
-    sets = await drizzleExecutor(queue.db).run(FIND_QUEUE_TABLES()).catch(ignoreHiddenCatalog);
+    sets = await queue.listTableSets();
   } finally {
     const hasOthers = sets.some(
       (set) => set.schema !== tables.schema || set.prefix !== tables.prefix,
@@ -49,38 +37,9 @@ export async function connectToTarget(
   return queue;
 }
 
-function ignoreHiddenCatalog(error: unknown): readonly never[] {
-  if (!isPermissionDenied(error)) throw error;
-  return [];
-}
-
 export async function connectToQueue(url: string, tables: TableNames): Promise<QueueConnection> {
-  const reporter = createDeferringReporter(withAuditLog({}));
-  const { db, close } = await connect(url);
-  const createTransactionRunner =
-    (config: object): TransactionRunner =>
-    async (callback) => {
-      let result: Awaited<ReturnType<typeof callback>> | undefined;
-      await reporter.afterCommit(() =>
-        db.transaction(async (tx) => {
-          await setTransactionTimeouts(drizzleExecutor(tx), STATEMENT_TIMEOUT_MS);
-          result = await callback(tx, await readSession(tx, tables));
-        }, config),
-      );
-      return result as Awaited<ReturnType<typeof callback>>;
-    };
-  const withJobs = (jobs: AnyJobDefinitions): QueueConnection => ({
-    admin: assembleAdmin({ ...reporter, jobs, tables }),
-    jobs,
-    host: URL.canParse(url) ? new URL(url).host : "",
-    db,
-    readTransaction: createTransactionRunner({ accessMode: "read only" }),
-    writeTransaction: createTransactionRunner({ accessMode: "read write" }),
-    assertJobsVisible: () => assertRowsVisible(drizzleExecutor(db), tables, "jobs", "unreadable"),
-    withStoredJobs: async () => withJobs(await readStoredDefinitions(drizzleExecutor(db), tables)),
-    close,
-  });
-  return withJobs({});
+  const host = URL.canParse(url) ? new URL(url).host : "";
+  return createSession({ ...(await connect(url)), host }, tables, withAuditLog({}));
 }
 
 /** A Drizzle database backed by a single connection. */
@@ -105,7 +64,7 @@ async function connect(url: string): Promise<Connection> {
   if (mode !== "try") return connectWithInstalledDriver(address, mode);
   const secure = await connectWithInstalledDriver(address, mode);
   try {
-    await secure.db.execute(labelSql("connect", "select 1") as never);
+    await ping(secure.db);
     return secure;
   } catch (error) {
     await secure.close();

@@ -1,15 +1,13 @@
 /** The child process of `dev`, which runs one version of the app's code. */
 import process from "node:process";
 import { setTimeout } from "node:timers/promises";
+import { describeMissingTables, readDatabaseName } from "../../admin/database-info.js";
 import type { Instrumentation } from "../../base/instrumentation.js";
-import { drizzleExecutor } from "../../db/executor.js";
-import { isQueueError } from "../../errors.js";
-import { requireInstalled } from "../../row/installed.js";
 import type { CommandContext } from "../command.js";
 import { createStudio, listenLocally } from "../commands/studio-server.js";
-import { announceStart, readDatabaseName } from "../database/session.js";
 import { type AppWorker, loadWorker } from "../project/load-app.js";
 import { holdSignals } from "../signals.js";
+import { announceStart } from "../terminal/output.js";
 import { closeInspector, TOKEN_VARIABLE } from "./supervisor.js";
 
 /** Runs the worker and the studio until the parent process disconnects. */
@@ -61,15 +59,10 @@ export async function runApp(file: string, token: string, context: CommandContex
 
 const TABLES_POLL_MS = 1_000;
 
-/** A migration changes no file that `dev` watches. The worker reports any other error. */
-async function waitForTables({ db, queue }: AppWorker["options"]): Promise<void> {
-  const findProblem = (): Promise<string | undefined> =>
-    requireInstalled(drizzleExecutor(db), queue.tables, []).then(
-      () => undefined,
-      (error: unknown) => (isQueueError(error, "TABLES_MISSING") ? error.message : undefined),
-    );
-  const problem = await findProblem();
+/** A migration changes no file that `dev` watches. */
+async function waitForTables(app: AppWorker["options"]): Promise<void> {
+  const problem = await describeMissingTables(app);
   if (problem === undefined) return;
   process.stderr.write(`${problem}\nWaiting for you to run drizzle-kit migrate or push.\n`);
-  while ((await findProblem()) !== undefined) await setTimeout(TABLES_POLL_MS);
+  while ((await describeMissingTables(app)) !== undefined) await setTimeout(TABLES_POLL_MS);
 }

@@ -1,4 +1,5 @@
 /** Terminal formatting: colours and paragraphs. */
+import process from "node:process";
 import { inspect } from "node:util";
 import { replaceControls } from "./characters.js";
 
@@ -83,3 +84,8 @@ export function wrapText(output: Terminal, text: string, indent = ""): string {
   }
   return lines.join(`\n${indent}`);
 }
+
+export const announceStart = (database: string | undefined): boolean =>
+  process.stderr.write(
+    `Worker started${database === undefined ? "" : ` on the database ${toPrintable(database)}`}.\n`,
+  );
