@@ -1,6 +1,7 @@
 /** The "Run now" action of the schedules page. */
 import { SCHEDULE_RUN_MESSAGES } from "../../admin/report/schedule-run.js";
 import { runAndReport } from "../../admin/schedule-actions.js";
+import { encodeFacts } from "../../admin/seen/facts.js";
 import { checkFunction } from "../../base/options.js";
 import type { PgDatabase } from "../../db/executor.js";
 import { currentJobName } from "../../define/earlier-names.js";
@@ -68,13 +69,21 @@ export async function runSchedule(
 }
 
 /** The form fixes the run's `dueAt`, by which a second submission is recognized. */
-function confirmRun(request: PageRequest, schedule: ScheduleToRun): Page {
+async function confirmRun(request: PageRequest, schedule: ScheduleToRun): Promise<Page> {
+  const { admin, db, now } = request;
   const { name } = schedule;
-  const dueAt = request.now.toISOString();
-  const form = new URLSearchParams({ action: "run-schedule", name, dueAt });
-  if ("key" in schedule) form.set("key", schedule.key);
-  const label = "key" in schedule ? `${name} ${formatKey(schedule.key)}` : name;
-  const text = html`Enqueue one extra job of the schedule ${label}, due at ${timeElement(request.now)}? Its regular runs do not change.`;
+  const key = "key" in schedule ? schedule.key : undefined;
+  const stored = await (key === undefined
+    ? admin.listSchedules(db)
+    : admin.listUserSchedules(db, { name, key }));
+  const { pausedAt = null } = stored.find((each) => each.name === name) ?? {};
+  const fields = { name, dueAt: now.toISOString(), seen: encodeFacts({ pausedAt }) };
+  const form = new URLSearchParams({ action: "run-schedule", ...fields, ...(key && { key }) });
+  const label = key === undefined ? name : `${name} ${formatKey(key)}`;
+  const pause =
+    pausedAt &&
+    html` <b>The schedule has been paused</b> since ${timeElement(pausedAt)}, and stays paused.`;
+  const text = html`Enqueue one extra job of the schedule ${label}, due at ${timeElement(now)}? Its regular runs do not change.${pause}`;
   return confirmationPage(request, form, "run", text);
 }
 

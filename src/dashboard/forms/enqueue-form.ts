@@ -19,7 +19,7 @@ export function enqueueForm(request: PageRequest): JsonForm {
   return {
     verb: "Enqueue",
     name,
-    intro: html`<p class="none">Adds a job to the queue <b>${definition.queue}</b>. Prefilled ${id ? `from job ${id}` : "with sample values"}.</p>`,
+    intro: html`<p class="none">Adds a job to the queue <b>${definition.queue}</b>. Prefilled ${id ? `from job ${id}` : "with a sample payload"}.</p>`,
     backUrl: paths.to(id ? { page: "job", id } : { page: "definitions" }),
     fields: [["payload", definition.payload], ...(context ? [["context", context] as const] : [])],
     async prefill() {

@@ -51,7 +51,9 @@ export async function showForm(form: JsonForm): Promise<Page> {
   const texts = new URLSearchParams();
   const values = (await form.prefill?.(texts)) ?? {};
   for (const [name, schema] of form.fields) {
-    const value = name in values ? toCurrentInput(schema, values[name]) : sampleInput(schema);
+    // A made-up context would be accepted, and give the job a tenant that does not exist.
+    const sample = name === "context" ? undefined : sampleInput(schema);
+    const value = name in values ? toCurrentInput(schema, values[name]) : sample;
     const text = value === undefined ? "" : toSanitizedJson(value);
     texts.set(name, text.length > MAX_INDENTED_CHARS ? toSanitizedJson(value, 0) : text);
   }

@@ -1,68 +1,59 @@
 /** The form that sends the message that a job waits for: `/send?job=7&message=approved&key=42`. */
 
 import type { StoredJob, StoredStep } from "../../admin/index.js";
-import { reportAction } from "../../admin-shared/report-action.js";
-import { toCurrentInput } from "../../admin-shared/typed-input.js";
-import type { ActionDetails } from "../../base/action-event.js";
-import type { PgDatabase } from "../../db/executor.js";
-import { transactWithLimit } from "../../db/transactions/transaction-settings.js";
+import { encodeFacts, getMessageWaits, toWait } from "../../admin/seen/facts.js";
+import { type SendToJobResult, sendToJob } from "../../admin/seen/send-to-job.js";
 import { messageSchema } from "../../define/messages.js";
-import { resolveTenant } from "../../define/tenant.js";
-import { callDefinition } from "../../enqueue/definition-errors.js";
+import { unlessChanged } from "../actions/seen.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";
-import { type JsonForm, type Rejection, resultUrl } from "./json-form.js";
+import { hiddenInput } from "../ui/widgets.js";
+import { type JsonForm, resultUrl } from "./json-form.js";
 
-export function sendForm({ appQueue, query, paths, admin, db }: PageRequest): JsonForm {
+export function sendForm(request: PageRequest): JsonForm {
+  const { appQueue, query, paths, admin, db } = request;
   const id = parseJobId(query.get("job"));
-  const [name, key] = [query.get("message") ?? "", query.get("key") ?? ""];
+  const ref = { message: query.get("message") ?? "", key: query.get("key") ?? "" };
   const { jobContext, messages = {} } = appQueue;
+  const subject = { kind: "job", id, action: "send", message: ref } as const;
   return {
     verb: "Send",
-    name,
-    intro: html`<p>Message <b>${name}</b> with key <b>${key}</b>, for job ${id}.</p>
+    name: ref.message,
+    intro: html`<p>Message <b>${ref.message}</b> with key <b>${ref.key}</b>, for job ${id}.</p>
 <p class="none">Its subscribers and other jobs that wait for this key receive it too. ${jobContext?.tenant && "It is sent as this job's tenant."}</p>`,
     backUrl: paths.to({ page: "job", id }),
-    fields: [["value", messageSchema(messages, name)]],
-    async submit({ value }, texts) {
-      const job = await admin.getJob(db, id);
+    fields: [["value", messageSchema(messages, ref.message)]],
+    async prefill(texts) {
+      // The link names the wait that the job's page showed, which may have ended before the click.
+      if (query.has("seen")) return {};
       const { steps } = await admin.listSteps(db, id, { maxValueBytes: 0 });
-      if (!job || !openWaits(job, steps).some((wait) => wait.message === name && wait.key === key))
-        return {
-          status: 409,
-          message: `Not sent: job ${id} is no longer waiting for this message.`,
-        };
-      const allTenants =
-        Boolean(jobContext?.tenant) &&
-        callDefinition(() => resolveTenant(jobContext, job.context)).tenant === null;
-      if (allTenants && !texts.has("allTenants")) return CONFIRM_ALL_TENANTS;
-      const options = jobContext && {
-        context: toCurrentInput(jobContext.schema, job.context) ?? null,
-        allTenants,
+      texts.set("seen", encodeWait(getMessageWaits(await admin.getJob(db, id), steps, ref)));
+      return {};
+    },
+    controls: (texts) => hiddenInput("seen", texts.get("seen") ?? query.get("seen") ?? ""),
+    async submit({ value }, texts) {
+      const choices = {
+        allTenants: texts.has("allTenants"),
+        isOnlyAnswer: Boolean(texts.get("seen")),
       };
-      const describe = (): ActionDetails => ({ action: "send", target: name });
-      await reportAction(appQueue, db, describe, async ({ jobIds }) => {
-        await transactWithLimit(db as PgDatabase, (tx) =>
-          appQueue.send(tx, name, key, value, options),
-        );
-        jobIds.add(id);
-      });
-      return resultUrl(paths, id, "sent");
+      const result = await unlessChanged(request, texts, subject, (locked) =>
+        sendToJob(locked, id, { ...ref, ...choices, value }),
+      );
+      if (result === "sent") return resultUrl(paths, id, result);
+      return typeof result === "string" ? { status: 409, message: REFUSALS[result] } : result;
     },
   };
 }
 
-const CONFIRM_ALL_TENANTS: Rejection = {
-  status: 409,
-  message: html`Not sent: this job has no tenant, so the message would reach every tenant's jobs that wait for this key.
+const REFUSALS: Readonly<Record<Exclude<SendToJobResult, "sent">, HtmlValue>> = {
+  not_waiting: "Not sent: the job is no longer waiting for this message.",
+  answered:
+    "Not sent: this message has already been sent, and the job will read it when it next runs.",
+  no_tenant: html`Not sent: this job has no tenant, so the message would reach every tenant's jobs that wait for this key.
 <label><input type="checkbox" name="allTenants" required> Send to all tenants</label>`,
 };
 
-const openWaits = (
-  { finishedAt }: StoredJob,
-  steps: readonly StoredStep[],
-): readonly StoredStep[] =>
-  finishedAt ? [] : steps.filter(({ kind, endedAt }) => kind === "message" && endedAt === null);
+const encodeWait = ([first]: readonly StoredStep[]): string => encodeFacts({ wait: toWait(first) });
 
 /** A job can have thousands of open waits. */
 const MAX_LINKS = 20;
@@ -73,10 +64,11 @@ export function sendLinks(
   job: StoredJob,
   steps: readonly StoredStep[],
 ): HtmlValue {
-  const waits = mayUse(request, "send") ? openWaits(job, steps).slice(0, MAX_LINKS) : [];
+  const waits = mayUse(request, "send") ? getMessageWaits(job, steps).slice(0, MAX_LINKS) : [];
   return waits.map(({ message, key }) => {
     if (message === null || key === null || !request.appQueue.messages?.[message]) return undefined;
-    const url = request.paths.formUrl("send", { job: String(job.id), message, key });
+    const seen = encodeWait(getMessageWaits(job, waits, { message, key }));
+    const url = request.paths.formUrl("send", { job: String(job.id), message, key, seen });
     return html`<p class="actions"><a class="button" href="${url}">Send ${message}${waits.length > 1 && html` <small>${key}</small>`}</a></p>`;
   });
 }

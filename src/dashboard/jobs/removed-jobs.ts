@@ -1,12 +1,17 @@
 /** Shows the jobs that are deleted or pruned, and frees their idempotency keys. */
-import { describeRemoval, findPrunedJobs, type PrunedJob } from "../../admin/search/search-jobs.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
-import { describeJournalEntry } from "../../features/journal/admin.js";
-import { epochMsToDate } from "../../row/read.js";
+import { readRemovedJob } from "../../admin/removed-job.js";
+import { describeRemoval, type PrunedJob } from "../../admin/search/search-jobs.js";
 import { mayUse, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";
-import { button, confirmationPage, hiddenInput, messagePage, relativeTime } from "../ui/widgets.js";
+import {
+  button,
+  confirmationPage,
+  hiddenInput,
+  messagePage,
+  relativeTime,
+  renderKey,
+} from "../ui/widgets.js";
 import { keyLine } from "./job-table.js";
 
 export const prunedTable = (request: PageRequest, pruned: readonly PrunedJob[]): Markup =>
@@ -17,7 +22,7 @@ export const prunedTable = (request: PageRequest, pruned: readonly PrunedJob[]):
     (job) => html`<tr>
 <td>${job.name} <small>#${job.id}</small>${keyLine(job.key)}<small class="reason">${describeRemoval(job)}</small>${job.isKeyInUse && mayUse(request, "delete") && freeKeyForm(job)}</td>
 <td class="end"><span class="badge ${job.outcome}">${job.outcome}</span></td>
-<td class="end">${relativeTime(epochMsToDate(job.finishedMs), request.now)}</td>
+<td class="end">${relativeTime(new Date(job.finishedMs), request.now)}</td>
 </tr>`,
   )}</tbody>
 </table>`;
@@ -27,10 +32,8 @@ const freeKeyForm = ({ id }: PrunedJob): Markup =>
 
 /** The page of an id that has no row in the jobs table. */
 export async function missingJobPage(request: PageRequest, id: number): Promise<Page> {
-  const { admin, db, tables, query } = request;
-  const pruned = await findPrunedJobs(toExecutor("dashboard", db), tables, id);
-  const entry = await describeJournalEntry(admin, db, id);
-  const wasJustDeleted = /^(deleted|key_freed)-1$/.test(query.get("told") ?? "");
+  const { pruned, entry } = await readRemovedJob(request, id);
+  const wasJustDeleted = /^(deleted|key_freed)-1$/.test(request.query.get("told") ?? "");
   const title = `Job ${id}`;
   if (pruned.length > 0) {
     const content = html`<h1>${title}</h1>${entry && html`<p>${entry}</p>`}${prunedTable(request, pruned)}`;
@@ -51,8 +54,14 @@ export async function freeKey(
   const { admin, db } = request;
   if ((await admin.getJob(db, id)) !== undefined)
     return messagePage(409, "Key not freed", `The id ${id} belongs to a job that is still stored.`);
-  const warning = `The same work can then be enqueued again, even if job ${id} has done it. Its stored result and journal entry are deleted.`;
-  if (!form.has("confirmed")) return confirmationPage(request, form, "free key", warning);
+  if (!form.has("confirmed")) {
+    const { pruned } = await readRemovedJob(request, id);
+    const keys = pruned.map(
+      ({ name, key }) => key && html`Free the key ${renderKey(key)} of <b>${name}</b>? `,
+    );
+    const warning = `The same work can then be enqueued again, even if job ${id} has done it. Its stored result and journal entry are deleted.`;
+    return confirmationPage(request, form, "free key", [keys, warning]);
+  }
   const answer = await admin.deleteJob(db, id, { freeKey: true });
   return encodeResults([answer === "deleted" ? "key_freed" : answer]);
 }

@@ -187,13 +187,27 @@ export async function setTransactionTimeouts(executor: Executor, limitMs: number
 export const transactWithLimit = <T>(
   db: PgDatabase,
   work: (tx: PgTransaction) => Promise<T>,
+  config?: object,
 ): Promise<T> =>
-  runRealTransaction(db, async (tx) => {
-    // In a savepoint, the limit would stay on the app's own transaction.
-    if (!isTransaction(db))
-      await setTransactionTimeouts(drizzleExecutor(tx), timing.responseTimeoutMs);
-    return work(tx);
-  }) as Promise<T>;
+  runRealTransaction(
+    db,
+    async (tx) => {
+      // In a savepoint, the limit would stay on the app's own transaction.
+      if (!isTransaction(db))
+        await setTransactionTimeouts(drizzleExecutor(tx), timing.responseTimeoutMs);
+      return work(tx);
+    },
+    config,
+  ) as Promise<T>;
+
+const LIMIT_LOCK_WAITS = serverStatement(
+  "limit_lock_waits",
+  `select ${capTimeoutSql("lock_timeout", "$wait_ms")}`,
+);
+
+/** Keeps an operator from waiting for a lock that an app's transaction may hold for a long time. */
+export const limitLockWaits = (tx: PgTransaction): Promise<unknown> =>
+  drizzleExecutor(tx).run(LIMIT_LOCK_WAITS({ wait_ms: 2_000 }));
 
 /**
  * Prevents JIT compilation of a query that reads a bounded number of rows.

@@ -8,14 +8,8 @@
 
 import { isLockTimeout } from "../../db/errors/sql-errors.js";
 import { drizzleExecutor, type PgDatabase, type PgTransaction } from "../../db/executor.js";
-import {
-  pgTextArray,
-  readJson,
-  serverStatement,
-  statement,
-  type Values,
-} from "../../db/statements/statement.js";
-import { capTimeoutSql, transactWithLimit } from "../../db/transactions/transaction-settings.js";
+import { pgTextArray, readJson, statement, type Values } from "../../db/statements/statement.js";
+import { limitLockWaits, transactWithLimit } from "../../db/transactions/transaction-settings.js";
 import { allJobNames, currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";
@@ -51,13 +45,6 @@ export type RunScheduleResult =
 
 /** A code-defined schedule, or the job name and stored key of a user schedule. */
 export type ScheduleToRun = ValidSchedule | { readonly name: string; readonly key: string };
-
-const LOCK_TIMEOUT_MS = 2_000;
-
-const LIMIT_LOCK_WAITS = serverStatement(
-  "limit_lock_waits",
-  `select ${capTimeoutSql("lock_timeout", "$wait_ms")}`,
-);
 
 const REQUESTED_AT_SQL = fromEpochMsSql("$requestedMs");
 
@@ -165,7 +152,7 @@ async function lockAndEnqueue(
   const { tables } = queue;
   const executor = drizzleExecutor(tx);
   const { lock, setLastJob, target } = selectStatements(queue, schedule);
-  await executor.run(LIMIT_LOCK_WAITS({ wait_ms: LOCK_TIMEOUT_MS }));
+  await limitLockWaits(tx);
   await executor.run(WAIT_FOR_MIGRATION(tables));
   const [locked] = await executor.run(lock(tables, { ...target, requestedMs }));
   const row = readJson<LockedSchedule>(locked?.["schedule"]);
