@@ -123,7 +123,7 @@ test.for(Object.keys(queue.jobs))("enqueues the sample of %s, and shows the job"
   const form = await browser.get(`/enqueue?name=${name}`);
   const { text } = await enqueue(name, field(form, "payload"), field(form, "context"));
   expect(text).toContain(`Enqueued. ${name} #`);
-  expect(await jobs()).toMatchObject([{ context: { org: "text" } }]);
+  expect(await jobs()).toMatchObject([{ context: null }]);
 });
 
 test.for([

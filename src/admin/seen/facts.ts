@@ -14,11 +14,11 @@ type Wait = Pick<StoredStep, "name" | "startedAt">;
 export interface Facts {
   /** Distinguishes a job from a later one that reuses its id. */
   readonly createdAt?: Date;
-  readonly end?: { readonly status: JobState; readonly at: Date } | null;
+  readonly end?: { readonly status: JobState; readonly at: Date } | null | undefined;
   /** Whether the job has failed, and blocks its ordering key. */
   readonly holdsKey?: boolean;
   /** Identifies a failure on a page that knows only when its attempt started. */
-  readonly startedAt?: Date | null;
+  readonly startedAt?: Date | null | undefined;
   readonly editedAt?: Date | null;
   /** The latest of the job's open sleeps. */
   readonly sleep?: Wait | null | undefined;
@@ -28,9 +28,9 @@ export interface Facts {
   readonly wait?: Wait | null | undefined;
   readonly pausedAt?: Date | null;
   /** The end of a throttle. */
-  readonly until?: Date | null;
+  readonly until?: Date | null | undefined;
   /** A limit override. */
-  readonly limit?: StoredLimit | null;
+  readonly limit?: StoredLimit | null | undefined;
 }
 
 export const toWait = (step: StoredStep | undefined): Wait | null =>

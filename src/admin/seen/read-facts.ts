@@ -114,7 +114,9 @@ async function readJobFacts(
   if (job === undefined) return {};
   const { steps } = await listStepsIfAny(admin, db, job, 0);
   const { sleep, dueAt, ...own } = getJobFacts(job, steps);
-  const facts = { ...own, holdsKey: row?.["holds"] === true, startedAt: job.startedAt };
+  // Only its loss counts, since a page may not know of a second failed job that holds the same key.
+  const hold = row?.["holds"] !== true && { holdsKey: false };
+  const facts = { ...own, ...hold, startedAt: job.startedAt };
   if (message) return { ...facts, wait: toWait(getMessageWaits(job, steps, message)[0]) };
   if (action === "reschedule") return { ...facts, dueAt };
   if (action !== "run-now") return facts;

@@ -8,6 +8,7 @@ import { statement, type Values } from "../../db/statements/statement.js";
 import { transactWithLimit } from "../../db/transactions/transaction-settings.js";
 import { addTenantPrefix, resolveTenant } from "../../define/tenant.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";
+import type { StoredStep } from "../../features/steps/admin.js";
 import { UNREAD_MESSAGES_SQL } from "../../features/steps/sql/messages.js";
 import { canReadTable } from "../../row/installed.js";
 import { getMessageWaits, type MessageRef } from "./facts.js";
@@ -35,34 +36,48 @@ export async function sendToJob(
   { value, isOnlyAnswer, ...answer }: Answer,
 ): Promise<SendToJobResult> {
   const { admin, appQueue, db } = scope;
-  const { jobContext } = appQueue;
   const { message, key } = answer;
   const job = await admin.getJob(db, id);
   const { steps } = await admin.listSteps(db, id, { maxValueBytes: 0 });
   const [wait] = getMessageWaits(job, steps, answer);
   if (job === undefined || wait === undefined) return "not_waiting";
-  const { tenant } = callDefinition(() => resolveTenant(jobContext, job.context));
-  const allTenants = Boolean(jobContext?.tenant) && tenant === null;
-  if (allTenants && !answer.allTenants) return "no_tenant";
-  // Waits that begin together have the same start, and are answered in turn.
-  const turn = steps.filter((step) => step.endedAt && step.message === message && step.key === key);
-  const waitKey = `answer:${id}:${Number(wait.startedAt)}:${turn.length}`;
-  const idempotencyKey = isOnlyAnswer ? withTenant(tenant, waitKey) : null;
-  if (isOnlyAnswer && (await isAnswered(scope, { id, step: wait.name, message, idempotencyKey })))
+  const { tenant, ...sender } = getSender(appQueue, job.context);
+  if (sender.allTenants && !answer.allTenants) return "no_tenant";
+  const idempotencyKey = isOnlyAnswer ? getAnswerKey(id, tenant, wait, steps) : null;
+  if (idempotencyKey && (await isAnswered(scope, { id, step: wait.name, message, idempotencyKey })))
     return "answered";
-  const context = jobContext && (toCurrentInput(jobContext.schema, job.context) ?? null);
   const describe = (): ActionDetails => ({ action: "send", target: message });
   await reportAction(appQueue, db, describe, async ({ jobIds }) => {
     await transactWithLimit(db as PgDatabase, (tx) =>
-      appQueue.send(tx, message, key, value, { context, allTenants, idempotencyKey }),
+      appQueue.send(tx, message, key, value, { ...sender, idempotencyKey }),
     );
     jobIds.add(id);
   });
   return "sent";
 }
 
-const withTenant = (tenant: string | null, key: string): string =>
-  tenant === null ? key : addTenantPrefix(tenant, key);
+function getSender(
+  { jobContext }: ActingScope["appQueue"],
+  stored: unknown,
+): Readonly<{ tenant: string | null; context: unknown; allTenants: boolean }> {
+  const { tenant } = callDefinition(() => resolveTenant(jobContext, stored));
+  const context = jobContext && (toCurrentInput(jobContext.schema, stored) ?? null);
+  return { tenant, context, allTenants: Boolean(jobContext?.tenant) && tenant === null };
+}
+
+/** Waits that begin together have the same start, so the key also says whose turn it is. */
+function getAnswerKey(
+  id: number,
+  tenant: string | null,
+  wait: StoredStep,
+  steps: readonly StoredStep[],
+): string {
+  const ended = steps.filter(
+    (step) => step.endedAt && step.message === wait.message && step.key === wait.key,
+  );
+  const key = `answer:${id}:${Number(wait.startedAt)}:${ended.length}`;
+  return tenant === null ? key : addTenantPrefix(tenant, key);
+}
 
 const FIND_UNREAD_MESSAGE = statement(
   "find_unread_message",

@@ -3,6 +3,8 @@ import type { StoredJob } from "../../admin/index.js";
 import { reportAction } from "../../admin-shared/report-action.js";
 import type { ActionDetails } from "../../base/action-event.js";
 import { currentJobName } from "../../define/earlier-names.js";
+import { parseAnyVersion } from "../../define/parse-payload.js";
+import { callDefinition } from "../../enqueue/definition-errors.js";
 import { CONFLICTING_JOB_ID, usageError } from "../../errors.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";
@@ -27,7 +29,16 @@ export function enqueueForm(request: PageRequest): JsonForm {
       if (job === undefined) throw usageError(`Job ${id} was not found. It may have been pruned.`);
       return job;
     },
-    submit: (values) => enqueue(request, name, values),
+    async submit(values) {
+      // The queue's own error would advise an option that this form does not have.
+      if (
+        context &&
+        values.context == null &&
+        !callDefinition(() => parseAnyVersion(context, null)).ok
+      )
+        return { status: 400, field: "context", message: "Context is required. Fill it in." };
+      return enqueue(request, name, values);
+    },
   };
 }
 
