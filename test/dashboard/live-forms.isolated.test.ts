@@ -41,6 +41,6 @@ test.skipIf(chromiumPath === undefined)(
 
     expect(await field.inputValue()).toBe("2090-01-01 10:00");
     await page.getByRole("button", { name: "Set due time" }).click();
-    expect(await page.getByRole("alert").textContent()).toContain("The due time has changed");
+    expect(await page.getByRole("alert").textContent()).toContain("the due time has changed");
   },
 );

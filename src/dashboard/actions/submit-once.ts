@@ -23,7 +23,13 @@ const TOKEN_FIELD = "once";
 const MAX_FORM_AGE_DAYS = 7;
 
 /** Fields that the dashboard fills in, and that differ if the browser loads a page again. */
-const VOLATILE_FIELDS: ReadonlySet<string> = new Set(["shown", "preview", "dueAt", "retryOnly"]);
+const VOLATILE_FIELDS: ReadonlySet<string> = new Set([
+  "seen",
+  "shown",
+  "preview",
+  "dueAt",
+  "retryOnly",
+]);
 
 const REFUSALS: ReadonlySet<string> = new Set([
   "INVALID_OPTION",

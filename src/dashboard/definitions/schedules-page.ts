@@ -7,6 +7,7 @@ import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import { canReadTable } from "../../row/installed.js";
 import { epochMsToDate } from "../../row/read.js";
 import { findRunnableSchedule } from "../actions/run-schedule.js";
+import { seenInput } from "../actions/seen.js";
 import { getQueryParam, mayUse, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { button, formatKey, hiddenInput, relativeTime } from "../ui/widgets.js";
@@ -70,7 +71,7 @@ function actionsCell(
   const runButton =
     mayRun &&
     html`${hiddenInput("ask", "yes")}${button("run-schedule", "Run now", `Run now: ${scheduleLabel}`)} `;
-  return html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${keyField}${runButton}${button(action, label, `${label} ${scheduleLabel}`)}</form></td>`;
+  return html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${keyField}${seenInput({ pausedAt })}${runButton}${button(action, label, `${label} ${scheduleLabel}`)}</form></td>`;
 }
 
 function nameCell(schedule: Schedule, now: Date): Markup {

@@ -10,12 +10,14 @@ import type { StoredJob, StoredJobDetails } from "../../admin/index.js";
 import { REQUEUE_MESSAGES, UPDATE_MESSAGES } from "../../admin/report/result-messages.js";
 import { type JobToCorrect, readJobToCorrect } from "../../admin/requeue/correction.js";
 import { getFailureHookWarning, requeueCorrected } from "../../admin/requeue/requeue.js";
+import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
 import { updateJobs } from "../../admin/update-job.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
 import { toSanitizedJson } from "../../admin-shared/json-text.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { Schema } from "../../define/schema.js";
 import { usageError } from "../../errors.js";
+import { unlessChanged } from "../actions/seen.js";
 import { hashText } from "../actions/submit-once.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";
@@ -37,6 +39,8 @@ export function editPayloadForm(request: PageRequest): JsonForm {
     stored = await admin.getJob(db, id);
     if (stored && job.hasSteps && !isWaiting) await loadStepNames(request, stored, texts);
     if (!texts.get("shown")) texts.set("shown", await hashText(job.payloadText));
+    if (stored && !texts.get("seen"))
+      texts.set("seen", encodeFacts({ end: getJobFacts(stored).end }));
     return job;
   };
   return {
@@ -49,7 +53,7 @@ export function editPayloadForm(request: PageRequest): JsonForm {
     fields: [["payload", schema]],
     prefill: loadJob,
     controls: (texts) =>
-      html`${hiddenInput("shown", texts.get("shown") ?? "")}${(texts.has("hasSteps") || texts.has("steps")) && stepsChoice(texts)}${texts.has("confirmed") && html`<input type="hidden" name="confirmed">`}`,
+      html`${["shown", "seen"].map((field) => hiddenInput(field, texts.get(field) ?? ""))}${(texts.has("hasSteps") || texts.has("steps")) && stepsChoice(texts)}${texts.has("confirmed") && html`<input type="hidden" name="confirmed">`}`,
     async submit({ payload }, texts) {
       const job = await loadJob(texts);
       const rejection = await rejectIfChanged(job, texts);
@@ -57,7 +61,9 @@ export function editPayloadForm(request: PageRequest): JsonForm {
       if (isWaiting) return update(request, job, payload);
       if (job.hasSteps && !texts.has("steps"))
         return { status: 400, message: "Choose what happens to the job's steps." };
-      return requeue(request, job, payload, texts);
+      return unlessChanged(request, texts, { kind: "job", id, action: "requeue" }, (locked) =>
+        requeue(locked, job, payload, texts),
+      );
     },
   };
 }
@@ -70,6 +76,7 @@ async function rejectIfChanged(
   const hash = await hashText(job.payloadText);
   if (texts.get("shown") === hash) return undefined;
   texts.set("shown", hash);
+  texts.delete("seen");
   const message = html`Not saved: the payload has changed since you opened this form. Add that change to your text below, and submit again. The payload is now <code>${toSanitizedJson(job.payload, 0)}</code>`;
   return { status: 409, message };
 }

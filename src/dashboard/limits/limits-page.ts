@@ -7,6 +7,7 @@ import { type Count, describeCount, exactly } from "../../admin-shared/count.js"
 import { formatCommand } from "../../admin-shared/format.js";
 import { formatLimit, formatLimitTarget, THROTTLE_NOTES } from "../../features/limits/admin.js";
 import { countWaitingJobs, MAX_COUNTED_JOBS } from "../../features/limits/state-sql.js";
+import { seenInput } from "../actions/seen.js";
 import { COUNTED_JOBS, type JobsQuery, mayUse, type Page, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { absoluteTime, button, relativeTime } from "../ui/widgets.js";
@@ -112,7 +113,7 @@ function renderOverrideAndThrottle(request: PageRequest, entry: LimitRow): Marku
   const { mayAct, now } = request;
   const { queue, limitKey, saturated, until, limit, current } = entry;
   const undoable = (text: Markup, action: string, label: string): Markup =>
-    html`<div>${text} ${mayAct && html`<form method="post"><input type="hidden" name="name" value="${queue}">${limitKey !== null && html`<input type="hidden" name="key" value="${limitKey}">`}${button(action, label, `${label}: ${formatLimitTarget(entry)}`)}</form>`}</div>`;
+    html`<div>${text} ${mayAct && html`<form method="post"><input type="hidden" name="name" value="${queue}">${limitKey !== null && html`<input type="hidden" name="key" value="${limitKey}">`}${seenInput({ until, limit })}${button(action, label, `${label}: ${formatLimitTarget(entry)}`)}</form>`}</div>`;
   return html`${current && html`<div><span>${formatLimit(current)}</span> ${mayUse(request, "set-limit") && changeLimitLink(queue, current)}</div>`}${limit ? undoable(html`<span>override: ${formatLimit(limit)}</span>`, "reset-limit", "Reset") : saturated && html`<div>${saturated.maxRunning} at once</div>`}
 ${until && undoable(html`<span><span class="badge paused">throttled</span> ends ${relativeTime(until, now)}</span>`, "clear-throttle", "Clear throttle")}`;
 }

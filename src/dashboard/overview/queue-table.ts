@@ -1,6 +1,7 @@
 /** The table of queues, with their counts and the trend of their backlogs. */
 import { type Count, describeCount } from "../../admin-shared/count.js";
 import { formatDuration } from "../../admin-shared/format.js";
+import { seenInput } from "../actions/seen.js";
 import { COUNTED_JOBS, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, DIMMED_ZERO, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
@@ -99,7 +100,7 @@ ${held.length > 0 && html` <a class="badge paused" href="${paths.to({ page: "lim
 
 function pauseForm({ queue, pausedAt }: QueueSummary): Markup {
   const [action, label] = pausedAt ? ["resume-queue", "Resume"] : ["pause-queue", "Pause"];
-  return html`<form method="post">${hiddenInput("name", queue)}${button(action, label, `${label} ${queue}`)}</form>`;
+  return html`<form method="post">${hiddenInput("name", queue)}${seenInput({ pausedAt })}${button(action, label, `${label} ${queue}`)}</form>`;
 }
 
 /** The queue and job name of a row. */

@@ -8,12 +8,14 @@ import type {
 } from "../../admin/index.js";
 import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
 import { formatJobOutput, parseModelToken } from "../../admin/report/job-output.js";
+import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
 import { formatUtc } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import { toSanitizedJson } from "../../admin-shared/json-text.js";
 import { listStepsIfAny } from "../../features/steps/admin.js";
 import type { JobState } from "../../row/types.js";
 import { rescheduleForm } from "../actions/reschedule-form.js";
+import { seenInput } from "../actions/seen.js";
 import { editPayloadHint, editPayloadLink } from "../forms/edit-payload-form.js";
 import { enqueueAgainLink } from "../forms/enqueue-form.js";
 import { sendLinks } from "../forms/send-form.js";
@@ -194,11 +196,13 @@ function runNowButton(
 
 /** Renders the action buttons, omitting those that would have no effect. */
 function actionButtons(
-  { id, status, waitsFor }: StoredJobDetails,
+  job: StoredJobDetails,
   steps: readonly StoredStep[],
   reasons: readonly JobReason[],
   editLink: HtmlValue,
 ): HtmlValue {
+  const { status, waitsFor } = job;
+  const holdsKey = hasReason(reasons, "holds_key");
   const sleeps = steps.some(({ kind, endedAt }) => kind === "sleep" && endedAt === null);
   const isNoOp: Readonly<Record<string, boolean>> = {
     "run-now":
@@ -209,7 +213,7 @@ function actionButtons(
     requeue: hasReason(reasons, "replaced"),
   };
   const actions = ACTIONS_BY_STATUS[status].filter(([action]) => isNoOp[action] !== true);
-  if (hasReason(reasons, "holds_key")) actions.push(["skip", "Skip"], ["cancel", "Cancel"]);
+  if (holdsKey) actions.push(["skip", "Skip"], ["cancel", "Cancel"]);
   if (steps.some(({ children }) => children !== null && children.open > 0))
     actions.push(["cancel-with-children", "Cancel with children"]);
   const buttons = actions.map(([action, text]) =>
@@ -217,8 +221,8 @@ function actionButtons(
   );
   const canRestart = steps.length > 0 && mayBeRequeued(status) && !hasReason(reasons, "replaced");
   const submit = button("requeue-from-start", "Repeat all steps");
-  const restartForm = canRestart && rerunStepsForm(id, "Requeue from start", "All steps", submit);
-  return html`${buttons.length > 0 && jobActionForm(id, [buttons, editLink])}${restartForm}`;
+  const restartForm = canRestart && rerunStepsForm(job, "Requeue from start", "All steps", submit);
+  return html`${buttons.length > 0 && jobActionForm(job, [buttons, editLink], { ...getJobFacts(job, steps), holdsKey })}${restartForm}`;
 }
 
 /** Renders the form that the `allow` option enables for a job in this state, if any. */
@@ -230,32 +234,39 @@ function optInForm(
   const { id, availableAt, finishedAt } = job;
   if (!mayAct) return undefined;
   if (finishedAt !== null)
-    return allow.has("delete") && jobActionForm(id, button("delete", "Delete"));
+    return allow.has("delete") && jobActionForm(job, button("delete", "Delete"));
   if (hasStarted(job, steps) || !allow.has("reschedule")) return undefined;
-  const fields = { job: `${id}`, runAt: formatUtc(availableAt), shown: `${Number(availableAt)}` };
+  const fields = {
+    job: `${id}`,
+    runAt: formatUtc(availableAt),
+    seen: encodeFacts(getJobFacts(job)),
+  };
   return html`<details class="asks" id="reschedule"><summary>Reschedule</summary>${rescheduleForm(new URLSearchParams(fields))}</details>`;
 }
 
 /** A form that repeats steps, in a collapsed section that warns about duplicate side effects. */
-const rerunStepsForm = (id: number, title: string, steps: string, fields: Markup): Markup =>
-  html`<details class="asks"><summary>${title}</summary><p>${steps} will run again with new step keys, including completed steps. Side effects such as payments or emails may happen twice.</p>${jobActionForm(id, fields)}</details>`;
+const rerunStepsForm = (
+  job: StoredJobDetails,
+  title: string,
+  steps: string,
+  fields: Markup,
+): Markup =>
+  html`<details class="asks"><summary>${title}</summary><p>${steps} will run again with new step keys, including completed steps. Side effects such as payments or emails may happen twice.</p>${jobActionForm(job, fields)}</details>`;
 
-const jobActionForm = (id: number, fields: HtmlValue): Markup =>
-  html`<form method="post" class="actions"><input type="hidden" name="job" value="${id}">${fields}</form>`;
+const jobActionForm = (job: StoredJobDetails, fields: HtmlValue, seen = getJobFacts(job)): Markup =>
+  html`<form method="post" class="actions"><input type="hidden" name="job" value="${job.id}">${seenInput(seen)}${fields}</form>`;
 
 /**
  * Renders the "Run again from this step" form for a failed or cancelled job. The step must be
  * stored, or named in the job's last error.
  */
-function rerunFromStepForm(
-  { id, status, errors }: StoredJobDetails,
-  { kind, name, steps }: TimelineRow,
-): HtmlValue {
+function rerunFromStepForm(job: StoredJobDetails, { kind, name, steps }: TimelineRow): HtmlValue {
+  const { status, errors } = job;
   const isKnown = steps.length > 0 || (kind === "step" && errors.at(-1)?.step === name);
   if (!isKnown || !mayBeRequeued(status)) return undefined;
   const text = "Repeat these steps";
   const fields = html`<input type="hidden" name="step" value="${name}">${button("requeue-from", text, `${text}: from ${name}`)}`;
-  return rerunStepsForm(id, "Run again from this step", "This step and all later steps", fields);
+  return rerunStepsForm(job, "Run again from this step", "This step and all later steps", fields);
 }
 
 /** True if some failed attempts may be missing from the stored error history. */
