@@ -18,6 +18,7 @@ export type TextSegment =
   | { readonly kind: "time"; readonly at: Date }
   | { readonly kind: "progress"; readonly progress: Progress }
   | { readonly kind: "job"; readonly id: number; readonly name: string; readonly status?: JobState }
+  | { readonly kind: "id"; readonly id: number }
   | { readonly kind: "jobs"; readonly text: string; readonly filter: JobLinkFilter }
   | { readonly kind: "tags"; readonly tags: StoredJob["tags"] }
   | { readonly kind: "schedules"; readonly text: string };
@@ -30,11 +31,24 @@ export interface JobLinkFilter {
   readonly phase?: "leased" | "lost" | "unreadable";
 }
 
-/** Template tag that builds a message from literal text and typed segments. */
+type TextPart = TextSegment | number | Date;
+
+/** Template tag that builds a message from literal text, numbers, times and typed segments. */
 export const richText = (
   texts: TemplateStringsArray,
-  ...parts: readonly (TextSegment | readonly TextSegment[])[]
-): readonly TextSegment[] => texts.flatMap((text, index) => [text, parts[index] ?? []].flat());
+  ...parts: readonly (TextPart | readonly TextSegment[])[]
+): readonly TextSegment[] =>
+  texts.flatMap((text, index) => [text, parts[index] ?? []].flat().map(toSegment));
+
+function toSegment(part: TextPart): TextSegment {
+  if (typeof part === "number") return String(part);
+  if (!(part instanceof Date)) return part;
+  return isInfiniteDate(part) ? formatUtc(part) : { kind: "time", at: part };
+}
+
+/** Lists jobs by their ids, which the dashboard links. */
+export const jobIds = (...ids: readonly number[]): readonly TextSegment[] =>
+  ids.flatMap((id): TextSegment[] => [", ", { kind: "id", id }]).slice(1);
 
 /** The units of `formatDuration` with their lengths in milliseconds, the smallest first. */
 const ROUNDED_UNITS: readonly (readonly [unit: string, ms: number])[] = [

@@ -20,10 +20,15 @@ import { withoutJit } from "../db/transactions/transaction-settings.js";
 import { allJobNames } from "../define/earlier-names.js";
 import type { TagFilter } from "../define/job-definition.js";
 import { PAUSED_QUEUES_SQL } from "../engine/claim/request.js";
-import { isLimitedOrThrottled } from "../features/limits/state-sql.js";
+import {
+  KEY_USAGE_SQL,
+  type LimitUsageJson,
+  parseLimitUsage,
+  QUEUE_USAGE_SQL,
+} from "../features/limits/state-sql.js";
 import { allTaggedJobsSql, newestTaggedIdsSql, tagQueryParams } from "../features/tags/sql.js";
 import { hasErrorSql } from "../row/error-fingerprint.js";
-import type { StoredJob } from "../row/read.js";
+import { epochMsToDate, type StoredJob } from "../row/read.js";
 import {
   displayLimitKeySql,
   displayWaitReasonSql,
@@ -31,6 +36,7 @@ import {
   isFailedAndBlocksKey,
 } from "../row/states.js";
 import { JOB_STATES, type JobOutcome, type JobState, type WaitsFor } from "../row/types.js";
+import { findWaitCauses } from "./diagnosis/wait-cause.js";
 import { type JobSelection, parseErrorHash } from "./job-pages.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./sql/stored-job.js";
 import { hasRetryErrorSql } from "./sql/survey-waiting.js";
@@ -170,15 +176,15 @@ const findTaggedJobsSql = (filter: string): string => `
     where id = any(array(${newestTaggedIdsSql("{jobs}", filter, "$limit::int")}))
   ),
   -- Evaluated once per limit key, since checking a limit counts the running jobs.
-  due_wait_reason as materialized (
-    select queue, display_key,
-      case when queue in (${PAUSED_QUEUES_SQL}) then 'pause' when ${isLimitedOrThrottled("waiting.queue", "waiting.display_key")} then 'limit' else 'worker' end as reason
-    from (select distinct queue, display_key from page where ${displayWaitReasonSql("'due'")} = 'due') as waiting
+  due_wait as materialized (
+    select queue, key, json_build_array(${QUEUE_USAGE_SQL}, case when key is not null then ${KEY_USAGE_SQL} end) as limits
+    from (select distinct queue, display_key as key from page where ${displayWaitReasonSql("'due'")} = 'due') as target
   )
   select to_json(row)::text as job
   from (
-    select ${STORED_JOB_COLUMNS},
-      ${displayWaitReasonSql("(select reason from due_wait_reason where queue = page.queue and display_key is not distinct from page.display_key)")} as wait
+    select ${STORED_JOB_COLUMNS}, date_part('epoch', statement_timestamp()) * 1000::float8 as now,
+      ${displayWaitReasonSql(`case when queue in (${PAUSED_QUEUES_SQL}) then 'pause' else 'worker' end`)} as wait,
+      (select limits from due_wait where queue = page.queue and key is not distinct from page.display_key) as limits
     from page
   ) as row
   order by row.id desc`;
@@ -203,8 +209,21 @@ export async function findTaggedJobs(
   const rows = await executor.run(FIND_TAGGED_JOBS(tables, hasRetryError(request), values));
   return (await addChildProgress(executor, tables, rows)).map((row) => ({
     ...readStoredJob(row),
-    waitsFor: JSON.parse(String(row["job"])).wait,
+    waitsFor: readWaitsFor(JSON.parse(String(row["job"]))),
   }));
+}
+
+interface WaitJson {
+  readonly wait: TaggedJob["waitsFor"];
+  readonly now: number;
+  readonly limits: readonly (LimitUsageJson | null)[];
+}
+
+function readWaitsFor({ wait, now, limits }: WaitJson): TaggedJob["waitsFor"] {
+  if (wait !== "worker") return wait;
+  const usage = limits.flatMap((each) => (each === null ? [] : parseLimitUsage(each)));
+  const [{ reason }] = findWaitCauses({ now: epochMsToDate(now), limits: usage });
+  return reason === "due" ? wait : "limit";
 }
 
 const FIND_TAGGED_IDS = statementByShape<boolean>(

@@ -1,6 +1,5 @@
 import { expect, test } from "vitest";
-import { explainJob } from "../../src/admin/report/explain-job.js";
-import type { JobDiagnostics } from "../../src/admin/sql/job-diagnostics.js";
+import { explainJob, type JobEvidence, toJobReason } from "../../src/admin/report/explain-job.js";
 import { formatDuration, formatTime } from "../../src/admin-shared/format.js";
 import type { StoredStep } from "../../src/features/steps/admin.js";
 import type { StoredJob } from "../../src/row/read.js";
@@ -11,7 +10,7 @@ const secondsFromNow = (seconds: number): Date => new Date(Number(now) + seconds
 /** Explains a job that, unless overridden, is due and next in its queue. */
 const getReasons = (
   job: Partial<StoredJob>,
-  circumstances: Partial<JobDiagnostics> = {},
+  circumstances: Partial<JobEvidence> = {},
 ): string[] => {
   const waiting: StoredJob = {
     id: 7,
@@ -40,7 +39,6 @@ const getReasons = (
   const waits = { steps: [], parent: null };
   const noObstacles = {
     pausedAt: null,
-    throttledUntil: null,
     head: null,
     blockingJobId: null,
     errorStep: null,
@@ -49,12 +47,27 @@ const getReasons = (
     key: null,
     unreadable: null,
   };
-  const defaults = { ...noObstacles, hasLiveWorker: true, waits };
+  const defaults = { ...noObstacles, workers: [{ queues: ["default"], names: ["report"] }], waits };
   const input = { now, ahead: 0, ...defaults, ...circumstances, job: { ...waiting, ...job } };
-  return explainJob(input).map(({ reason, text }) => `${reason}: ${text}`);
+  return explainJob(input)
+    .map((each) => toJobReason(each, now))
+    .map(({ reason, text }) => `${reason}: ${text}`);
 };
 
-const limit = { running: 4, maxRunning: 5, maxStarts: 100, perMs: 60_000, nextStartAt: null };
+const full = { limitKey: null, running: { max: 5, used: 5, usedLately: 5 } };
+const held = { limitKey: null, throttledUntil: secondsFromNow(9) };
+/** A queue with a rate limit of 100 starts a minute. */
+const rated = (used: number, usedLately: number, waiting?: number) => ({
+  limitKey: null,
+  waiting,
+  starts: {
+    max: 100,
+    perMs: 60_000,
+    used,
+    usedLately,
+    nextStartAt: used < 100 ? null : secondsFromNow(30),
+  },
+});
 const runningJob = { status: "running", attempts: 1, lockedBy: "host:1:a" } as const;
 
 /** The due time of a job that waits without a timeout (`infinity` in PostgreSQL). */
@@ -81,13 +94,13 @@ const childJobsStep = (count: number, open: number): StoredStep => {
 };
 const waiting = (...steps: StoredStep[]) => ({ steps, parent: null });
 
-test.each<[Partial<StoredJob>, Partial<JobDiagnostics>, string[]]>([
+test.each<[Partial<StoredJob>, Partial<JobEvidence>, string[]]>([
   [{}, {}, ["due: .* it is next for its queue"]],
   [{}, { ahead: 23_564 }, ["due: .* ahead of it for its queue: 23,564.$"]],
   [{}, { ahead: 100_000 }, ["due: .* ahead of it for its queue: at least 100,000.$"]],
   [
     {},
-    { ahead: 3, throttledUntil: secondsFromNow(9), limit: { ...limit, running: 5 } },
+    { ahead: 3, limit: { ...held, ...full } },
     [
       "held: .* is throttled until [^.]*.$",
       "limited: .* running. Due jobs ahead of it for its queue: 3.$",
@@ -95,14 +108,10 @@ test.each<[Partial<StoredJob>, Partial<JobDiagnostics>, string[]]>([
   ],
   [
     { availableAt: secondsFromNow(5) },
-    { ahead: 3, throttledUntil: secondsFromNow(9) },
+    { ahead: 3, limit: held },
     ["scheduled: ", "held: .* is throttled until [^.]*.$"],
   ],
-  [
-    { isBlocked: true },
-    { ahead: 3, limit: { ...limit, running: 5 } },
-    ["blocked: ", "limited: .* running.$"],
-  ],
+  [{ isBlocked: true }, { ahead: 3, limit: full }, ["blocked: ", "limited: .* running.$"]],
   [
     { availableAt: secondsFromNow(600) },
     {},
@@ -115,18 +124,19 @@ test.each<[Partial<StoredJob>, Partial<JobDiagnostics>, string[]]>([
     ["blocked: Waiting for job 3, .* and is running", 'paused: Queue "default"'],
   ],
   [{ isBlocked: true }, {}, ["blocked: .* A worker is about to unblock it"]],
-  [{}, { hasLiveWorker: false }, ['unserved: .* serves "report" in queue "default"']],
+  [{}, { workers: [] }, ['unserved: .* serves "report" in queue "default"']],
+  [{}, { limit: full }, ['limited: Queue "default" has reached its limit: 5 of 5 jobs running.']],
+  [{}, { limit: rated(100, 100) }, ["limited: .* 100 starts per 1 min. The next job .* .in 30 s."]],
+  [{}, { limit: rated(99, 100, 1) }, ["due: "]],
+  [{}, { limit: rated(99, 100, 2) }, ["limited: .* has reached its limit: 100 starts per 1 min.$"]],
+  [{}, { limit: rated(50, 50, 51) }, ["limited: .* is near its limit: 100 starts per 1 min.$"]],
+  [{}, { limit: rated(49, 49, 1_000) }, ["due: "]],
+  [{}, { limit: { ...full, running: { max: 5, used: 4, usedLately: 4 } } }, ["due: "]],
   [
     {},
-    { limit: { ...limit, running: 5 } },
-    ['limited: Queue "default" has reached its limit: 5 of 5 jobs running.'],
+    { limit: { ...full, running: { max: 5, used: 4, usedLately: 5 } } },
+    ["limited: .* 5 at once.$"],
   ],
-  [
-    {},
-    { limit: { ...limit, nextStartAt: secondsFromNow(30) } },
-    ["limited: .* 100 starts per 1 min. The next job .* .in 30 s."],
-  ],
-  [{}, { limit: { ...limit, nextStartAt: secondsFromNow(-1) } }, ["due: "]],
   [
     {},
     { unreadable: { since: secondsFromNow(-7_200), workers: 3 } },
@@ -134,7 +144,7 @@ test.each<[Partial<StoredJob>, Partial<JobDiagnostics>, string[]]>([
       "unreadable: Its payload .* .3 since .*2 h ago.* will fail after 2026-11-02 10:00:00 UTC .in 22 h.",
     ],
   ],
-  [{ availableAt: secondsFromNow(600) }, { limit: { ...limit, running: 5 } }, ["scheduled: "]],
+  [{ availableAt: secondsFromNow(600) }, { limit: full }, ["scheduled: "]],
   [
     { availableAt: secondsFromNow(60) },
     {

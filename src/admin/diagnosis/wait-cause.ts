@@ -1,5 +1,10 @@
 /** The rule for why due jobs do not start, which incidents and a job's explanation share. */
-import type { Allowance, LimitUsage, RateAllowance } from "../../features/limits/state-sql.js";
+import {
+  type Allowance,
+  BUSY_RATE_SHARE,
+  type LimitUsage,
+  type RateAllowance,
+} from "../../features/limits/state-sql.js";
 
 /** What is known about the waiting jobs of one queue. Whatever is unknown is omitted. */
 export interface WaitEvidence {
@@ -45,20 +50,21 @@ function findLimitCauses(usage: LimitUsage, startAt: Date, now: Date): readonly 
   const { limitKey, throttledUntil, running, starts } = usage;
   const causes: WaitCause[] = [];
   const outlasts = (end: Date | null | undefined): end is Date => Number(end) > Number(startAt);
-  // Today's usage says nothing about a job that is due later.
-  const isBinding = (allowance: Allowance): boolean =>
-    startAt <= now && isUsedUp(allowance, usage.waiting);
+  // The present usage says nothing about jobs that are due later.
+  const isBinding = (allowance: Allowance, share: number): boolean =>
+    startAt <= now && isUsedUp(allowance, share, usage.waiting);
   if (outlasts(throttledUntil)) causes.push({ reason: "held", limitKey, until: throttledUntil });
-  if (running && isBinding(running)) causes.push({ reason: "limited", limitKey, running });
-  if (starts && (outlasts(starts.nextStartAt) || isBinding(starts)))
+  if (running && isBinding(running, 1)) causes.push({ reason: "limited", limitKey, running });
+  if (starts && (outlasts(starts.nextStartAt) || isBinding(starts, BUSY_RATE_SHARE)))
     causes.push({ reason: "limited", limitKey, starts });
   return causes;
 }
 
 /**
  * A limit that holds jobs back keeps freeing a little room, which workers take a moment to fill. So
- * it also counts as used up if most of it was just in use, and the room is too small for the jobs.
- * Where workers use less than half of a limit, it is their slots that jobs wait for.
+ * it also counts as used up if `share` of it was just in use, and the jobs do not fit into the room.
  */
-const isUsedUp = ({ max, used, usedLately }: Allowance, waiting = Infinity): boolean =>
-  used >= max || (usedLately * 2 >= max && used + waiting > max);
+const isUsedUp = (allowance: Allowance, share: number, waiting = Infinity): boolean => {
+  const { max, used, usedLately } = allowance;
+  return used >= max || (usedLately >= max * share && used + waiting > max);
+};

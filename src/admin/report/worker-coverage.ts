@@ -37,7 +37,7 @@ export async function readUnregisteredRuns(
   const { workers } = evidence;
   if (workers.some(({ isAlive }) => isAlive) && findUnregistered(evidence).length === 0) return [];
   const runs = await readRecentRuns(executor, tables);
-  // Queues are not compared, because a worker removes paused queues from its registration.
+  // Queues are not compared, because older workers omit paused ones: see `isServed`.
   const mayHaveRun = ({ isAlive, names, seenAt }: StoredWorker, run: RecentRuns): boolean =>
     names.includes(run.name) && (isAlive || run.lastRunMs < Number(seenAt) + HEARTBEAT_SLACK_MS);
   return runs.filter((run) => !workers.some((worker) => mayHaveRun(worker, run)));
@@ -67,14 +67,24 @@ export function describeUnregisteredWorkers(evidence: WorkerEvidence): string | 
   return `No worker is registered, but a job ran ${formatRelativeTime(new Date(lastRunMs), now)}. Drains and workers behind a pooler do not register.`;
 }
 
+/**
+ * Whether any of these workers claims such jobs. Workers of release 0.13.0 and earlier omit paused
+ * queues from their registration, so only the name is compared during a pause.
+ */
+export const isServed = (
+  liveWorkers: readonly Pick<StoredWorker, "queues" | "names">[],
+  { queue, name, isPaused }: Pick<JobCounts, "queue" | "name" | "isPaused">,
+): boolean =>
+  liveWorkers.some(
+    ({ queues, names }) => names.includes(name) && (isPaused || queues.includes(queue)),
+  );
+
 /** The pairs with unfinished jobs that no live, registered worker serves. */
 function findUnregistered(evidence: Pick<WorkerEvidence, "counts" | "workers">): JobCounts[] {
   const alive = evidence.workers.filter(({ isAlive }) => isAlive);
-  const isServed = ({ queue, name, isPaused }: JobCounts): boolean =>
-    alive.some(({ queues, names }) => names.includes(name) && (isPaused || queues.includes(queue)));
   return evidence.counts
     .filter(({ due, scheduled, blocked, lost }) => due + scheduled + blocked + lost > 0)
-    .filter((count) => !isServed(count));
+    .filter((count) => !isServed(alive, count));
 }
 
 /** Twice the usual gap, so that it adapts to how often a drain is called. */

@@ -1,23 +1,18 @@
 /** Reads the data that `explainJob` needs to explain why a job is running or waiting. */
-import type { Executor, Row } from "../../db/executor.js";
+import type { Executor } from "../../db/executor.js";
 import { pgIntArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
-import { PAUSED_QUEUES_SQL, THROTTLED_QUEUES_SQL } from "../../engine/claim/request.js";
 import { WORKER_IS_ALIVE } from "../../enqueue/wake.js";
 import {
-  LIMIT_STATE_SQL,
   type LimitKeyState,
-  type LimitState,
+  type LimitUsage,
+  type LimitUsageJson,
   MAX_COUNTED_JOBS_AHEAD,
+  parseLimitUsage,
+  QUEUE_USAGE_SQL,
   readLimitKeyStates,
 } from "../../features/limits/state-sql.js";
-import {
-  type ListStepsOptions,
-  listSteps,
-  NO_STEPS,
-  type StoredSteps,
-} from "../../features/steps/admin.js";
 import {
   IS_PAYLOAD_INVALID_SQL,
   PAYLOAD_INVALID_SINCE_SQL,
@@ -36,7 +31,7 @@ import {
   isUnfinished,
 } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
-import { isOutdatedJob } from "./outdated-job.js";
+import type { StoredWorker } from "./queue-controls.js";
 import {
   HAS_STEPS_SQL,
   readStoredJob,
@@ -55,25 +50,17 @@ export interface JobDiagnostics {
   readonly now: Date;
   /** When the job's queue was paused. Null if it is not paused. */
   readonly pausedAt: Date | null;
-  /** When the throttle on the job's queue ends. Null if the queue is not throttled. */
-  readonly throttledUntil: Date | null;
-  /**
-   * Whether a live worker handles this job's name and queue. If the queue is paused, only the name
-   * is compared, because workers remove paused queues from their registration.
-   */
-  readonly hasLiveWorker: boolean;
+  /** The live workers that have a handler for the job's name. */
+  readonly workers: readonly Pick<StoredWorker, "queues" | "names">[];
   /** Whether such a job has just completed, the only trace of a worker that does not register. */
   readonly hasRunLately?: boolean;
   /** The earlier job with the same ordering key that blocks this job. Null if there is none. */
   readonly head: { readonly id: number; readonly status: JobState } | null;
   /** The failed job that blocks this job's ordering key, if any. It may be this job itself. */
   readonly blockingJobId: number | null;
-  /** Usage of the queue's concurrency or rate limit at the last claim. Null if it has no limit. */
-  readonly limit: LimitState | null;
-  /**
-   * How much of the per-key concurrency or rate limit is in use for the job's limit key, and how
-   * many jobs with that key are ahead of it. Null if the job has no limit key.
-   */
+  /** The throttle and limits of the job's queue. Null if the job has finished. */
+  readonly limit: LimitUsage | null;
+  /** Those of its limit key, and its place among the key's jobs. Null also if it has no key. */
   readonly key: LimitKeyState | null;
   /** How many workers failed to parse the payload, and since when. Null if none did. */
   readonly unreadable: { readonly since: Date; readonly workers: number } | null;
@@ -87,10 +74,8 @@ export interface JobDiagnostics {
    * urgent priority in use, or the job has no limit key and takes turns with those that have one.
    */
   readonly mayBeOvertaken?: boolean;
-  /** The job's pending steps, and its parent job. */
-  readonly waits: StoredSteps;
-  /** Whether the job is debounced and has ended, and a later job has newer data. */
-  readonly isOutdated?: boolean;
+  /** Whether the job has stored steps, or was enqueued by one. */
+  readonly hasSteps?: boolean;
 }
 
 const LATELY_RUN_SQL = `
@@ -107,24 +92,24 @@ const MAY_BE_OVERTAKEN_SQL = `(
       )`;
 
 const JOB_DIAGNOSTICS_SQL = `
-  with lately_run as materialized (${LATELY_RUN_SQL})
+  with lately_run as materialized (${LATELY_RUN_SQL}),
+  queue_usage as materialized (
+    select queue, ${QUEUE_USAGE_SQL} as usage
+    from (select queue from {jobs} where id = any($ids::text::bigint[]) group by queue having bool_or(${isUnfinished()})) as target
+  )
   select to_json(found)::text as job from (
-    select ${STORED_JOB_COLUMNS}, error_history -> -1 ->> 'step' as error_step, ${START_DEADLINE_SQL} as start_by,
+    select ${STORED_JOB_COLUMNS}, error_history -> -1 ->> 'step' as "errorStep", ${START_DEADLINE_SQL} as "startBy",
       date_part('epoch', statement_timestamp()) * 1000::float8 as now,
-      (select date_part('epoch', paused_at) * 1000::float8 from {controls} as control where control.queue = job.queue) as paused_at,
-      (select date_part('epoch', max(held_until)) * 1000::float8 from (${THROTTLED_QUEUES_SQL}) as throttle where throttle.queue = job.queue) as throttled_until,
-      exists (
-        select from {workers} where ${WORKER_IS_ALIVE} and job.name = any(names)
-          -- A worker removes paused queues from its row.
-          and (job.queue = any(queues) or job.queue in (${PAUSED_QUEUES_SQL}))
-      ) as is_served,
-      ${isUnfinished("job.")} and (job.queue, job.name) in (select queue, name from lately_run) as has_run_lately,
+      (select date_part('epoch', paused_at) * 1000::float8 from {controls} as control where control.queue = job.queue) as "pausedAt",
+      (select coalesce(jsonb_agg(distinct jsonb_build_object('queues', queues, 'names', array[job.name])), '[]')
+        from {workers} where ${WORKER_IS_ALIVE} and job.name = any(names)) as workers,
+      ${isUnfinished("job.")} and (job.queue, job.name) in (select queue, name from lately_run) as "hasRunLately",
       (select json_build_object('id', head.id, 'status', head.status)
         from (${firstJobOfKeySql("job.queue", "job.ordering_key", 0, "id, status")}) as head
         where ${isBlocked("job.")}) as head,
       case when ${isFailedAndBlocksKey()} then id
-        when ordering_key is not null then (${blockingFailedJobSql("job.queue", "job.ordering_key")}) end as blocking_job_id,
-      ${LIMIT_STATE_SQL} as queue_limit,
+        when ordering_key is not null then (${blockingFailedJobSql("job.queue", "job.ordering_key")}) end as "blockingJobId",
+      (select usage from queue_usage where queue = job.queue) as "limit",
       case when ${IS_PAYLOAD_INVALID_SQL} then json_build_object(
         'since', date_part('epoch', ${PAYLOAD_INVALID_SINCE_SQL}) * 1000::float8, 'workers', ${triedWorkerCountSql}
       ) end as unreadable,
@@ -139,41 +124,32 @@ const JOB_DIAGNOSTICS_SQL = `
             and (available_at, id) < (bound.at, bound.id) and ${hasNoLease()} and fair_key is null
           order by available_at, id limit (select ${MAX_COUNTED_JOBS_AHEAD})
         ) as earlier limit ${MAX_COUNTED_JOBS_AHEAD}
-      ) as earlier where $is_detailed::boolean) as ahead,
-      $is_detailed::boolean and ${MAY_BE_OVERTAKEN_SQL} as may_be_overtaken,
-      $is_detailed::boolean and ${HAS_STEPS_SQL} as has_steps, fair_key is not null as has_fair_key
+      ) as earlier where $is_detailed::boolean and ${isUnfinished("job.")}) as ahead,
+      $is_detailed::boolean and ${MAY_BE_OVERTAKEN_SQL} is true as "mayBeOvertaken",
+      $is_detailed::boolean and ${HAS_STEPS_SQL} as "hasSteps", fair_key is not null and ${isUnfinished()} as "hasKey"
     from {jobs} as job where id = any($ids::text::bigint[])
   ) as found`;
 
 const READ_DIAGNOSTICS = statement("read_diagnostics", withoutJit(JOB_DIAGNOSTICS_SQL, "job"));
 
-/** The fields that the diagnostics query returns in addition to the job's columns. */
-interface JobDiagnosticsRow extends Pick<JobDiagnostics, "head" | "ahead"> {
-  readonly id: number;
-  readonly error_step: string | null;
-  readonly start_by: number | string | null;
+type Converted = "job" | "startBy" | "now" | "pausedAt" | "limit" | "key" | "unreadable";
+
+/** What the statement returns besides the job's columns. Times are milliseconds since 1970. */
+interface DiagnosticsJson extends Omit<JobDiagnostics, Converted> {
+  readonly startBy: number | string | null;
   readonly now: number;
-  readonly paused_at: number | string | null;
-  readonly throttled_until: number | string | null;
-  readonly is_served: boolean;
-  readonly has_run_lately: boolean;
-  readonly blocking_job_id: number | null;
-  readonly queue_limit:
-    | (Omit<LimitState, "nextStartAt"> & { readonly nextStartAt: number | null })
-    | null;
+  readonly pausedAt: number | string | null;
+  readonly limit: LimitUsageJson | null;
+  readonly hasKey: boolean;
   readonly unreadable: { readonly since: number; readonly workers: number } | null;
-  readonly may_be_overtaken: boolean | null;
-  readonly has_steps: boolean;
-  readonly has_fair_key: boolean;
 }
 
-const ONLY_PENDING_STEPS: ListStepsOptions = { onlyOpen: true, maxValueBytes: 0 };
-
 /**
- * Reads jobs and everything that determines whether they can run. Takes no locks.
+ * Reads jobs and everything that determines whether they can run, in at most two statements. Takes
+ * no locks.
  *
- * @param isDetailed Whether to read `waits` and `isOutdated`, and count the jobs `ahead`, which is too expensive for
- * a list. Without it, any number of jobs takes at most two statements.
+ * @param isDetailed Whether to read `hasSteps` and count the jobs `ahead`, which is too expensive
+ * for a list.
  */
 export async function readJobDiagnostics(
   executor: Executor,
@@ -183,43 +159,23 @@ export async function readJobDiagnostics(
 ): Promise<readonly JobDiagnostics[]> {
   const values = { ids: pgIntArray(ids), is_detailed: isDetailed };
   const rows = await executor.run(READ_DIAGNOSTICS(tables, values));
-  const parsed = rows.map((row): [Row, JobDiagnosticsRow] => [row, JSON.parse(String(row["job"]))]);
-  const keyedIds = parsed.flatMap(([, json]) => (json.has_fair_key ? json.id : []));
-  const keys = await readLimitKeyStates(executor, tables, keyedIds, isDetailed);
-  const found: JobDiagnostics[] = [];
-  for (const [row, json] of parsed) {
-    const diagnostics = parseDiagnostics(row, json);
-    found.push({
-      ...diagnostics,
-      isOutdated: isDetailed && (await isOutdatedJob(executor, tables, diagnostics.job)),
-      key: keys.find(({ id }) => id === json.id) ?? null,
-      waits: json.has_steps
-        ? await listSteps(executor, tables, json.id, ONLY_PENDING_STEPS)
-        : NO_STEPS,
-    });
-  }
-  return found;
-}
-
-function parseDiagnostics(
-  row: Row,
-  json: JobDiagnosticsRow,
-): Omit<JobDiagnostics, "key" | "waits"> {
-  const { queue_limit: limit, unreadable } = json;
-  return {
+  const found = rows.map((row) => ({
     job: readStoredJob(row),
-    errorStep: json.error_step,
-    startBy: epochMsToDateOrNull(json.start_by),
+    json: JSON.parse(String(row["job"])) as DiagnosticsJson,
+  }));
+  const keyedIds = found.flatMap(({ job, json }) => (json.hasKey ? job.id : []));
+  const keys = await readLimitKeyStates(executor, tables, keyedIds, isDetailed);
+  return found.map(({ job, json }) => ({
+    ...json,
+    job,
+    startBy: epochMsToDateOrNull(json.startBy),
     now: epochMsToDate(json.now),
-    pausedAt: epochMsToDateOrNull(json.paused_at),
-    throttledUntil: epochMsToDateOrNull(json.throttled_until),
-    hasLiveWorker: json.is_served,
-    hasRunLately: json.has_run_lately,
-    head: json.head,
-    blockingJobId: json.blocking_job_id,
-    limit: limit && { ...limit, nextStartAt: epochMsToDateOrNull(limit.nextStartAt) },
-    unreadable: unreadable && { ...unreadable, since: epochMsToDate(unreadable.since) },
-    ahead: json.ahead,
-    mayBeOvertaken: json.may_be_overtaken === true,
-  };
+    pausedAt: epochMsToDateOrNull(json.pausedAt),
+    limit: json.limit && parseLimitUsage(json.limit),
+    key: keys.get(job.id) ?? null,
+    unreadable: json.unreadable && {
+      ...json.unreadable,
+      since: epochMsToDate(json.unreadable.since),
+    },
+  }));
 }

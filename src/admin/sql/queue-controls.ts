@@ -96,7 +96,7 @@ export interface StoredWorker {
    * The worker's id, as `host:pid:random`. Jobs that the worker has leased show it in `lockedBy`.
    */
   readonly id: string;
-  /** The queues that the worker claims from, excluding paused queues. */
+  /** The queues that the worker serves, whether or not they are paused. */
   readonly queues: readonly string[];
   /** The job names that the worker serves. */
   readonly names: readonly string[];

@@ -1,23 +1,17 @@
 /** The `job` command, which shows one job's details, steps, errors and logs. */
 
-import type {
-  StoredChildren,
-  StoredJobDetails,
-  StoredLogLine,
-  StoredOutput,
-  StoredStep,
-  StoredSteps,
-} from "../../admin/index.js";
-import type { JobReason } from "../../admin/report/explain-job.js";
+import type { StoredChildren, StoredLogLine, StoredOutput, StoredStep } from "../../admin/index.js";
+import { toJobReason } from "../../admin/report/explain-job.js";
 import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
 import { formatJobOutput } from "../../admin/report/job-output.js";
+import { type JobReport, readJobReport } from "../../admin/report/job-report.js";
 import { formatPreciseDuration, formatTime } from "../../admin-shared/format.js";
 import { hidePayloads, type Shown } from "../../admin-shared/hidden-data.js";
 import { escapeJsonLine } from "../../admin-shared/json-text.js";
 import { stringifyAnyDepth } from "../../base/stringify-any-depth.js";
 import { flattenCauses } from "../../errors.js";
 import { describeJournalEntry } from "../../features/journal/admin.js";
-import { formatStepError, formatStepState, listStepsIfAny } from "../../features/steps/admin.js";
+import { formatStepError, formatStepState } from "../../features/steps/admin.js";
 import type { StoredCause, StoredError } from "../../row/types.js";
 import { type CommandResult, defineCommand, stringOption, UsageError } from "../command.js";
 import { describeRemovedId, describeRemovedJob } from "../options/find-jobs.js";
@@ -56,14 +50,12 @@ To find a job by an order number or an address in its payload, use "jobs --menti
     const showPayload = options.payload === true;
     const { admin, jobs, readTransaction } = await open();
     const report = await readTransaction(async (tx, { now }) => {
-      const details = await (typeof selector === "number"
-        ? admin.getJob(tx, selector)
-        : admin.findJob(tx, selector));
-      const reasons = details && (await admin.explainJob(tx, details.id));
-      if (details === undefined || reasons === undefined) return undefined;
-      const steps = await listStepsIfAny(admin, tx, details, showPayload ? undefined : 0);
-      const jobOutput = await admin.readOutput(tx, details.id);
-      return { details, reasons, now, ...steps, jobOutput };
+      const found = await readJobReport(
+        { admin, db: tx, tables },
+        selector,
+        showPayload ? undefined : 0,
+      );
+      return found && { ...found, now, jobOutput: await admin.readOutput(tx, found.job.id) };
     });
     if (report === undefined) {
       const hint =
@@ -84,15 +76,13 @@ To find a job by an order number or an address in its payload, use "jobs --menti
   },
 });
 
-interface JobReport extends StoredSteps {
-  readonly details: StoredJobDetails;
-  readonly reasons: readonly JobReason[];
+interface CommandReport extends JobReport {
   readonly now: Date;
   readonly jobOutput: StoredOutput;
 }
 
-function buildCommandResult(report: JobReport, showPayload: boolean): CommandResult {
-  const { details, reasons, parent, jobOutput } = report;
+function buildCommandResult(report: CommandReport, showPayload: boolean): CommandResult {
+  const { job: details, parent, now, jobOutput } = report;
   const { payload, context, result, hasSteps: _, ...shown } = hidePayloads(details, showPayload);
   const contents =
     payload === undefined ? {} : { payload, ...(context !== null && { context }), result };
@@ -103,7 +93,7 @@ function buildCommandResult(report: JobReport, showPayload: boolean): CommandRes
     data: {
       ...shown,
       ...contents,
-      reasons,
+      reasons: report.reasons.map((reason) => toJobReason(reason, now)),
       steps,
       parent,
       ...(chunks !== undefined && chunks.length > 0 && { output: chunks }),
@@ -120,8 +110,8 @@ function buildCommandResult(report: JobReport, showPayload: boolean): CommandRes
 
 const LABEL_WIDTH = 15;
 
-function formatJob(output: Terminal, report: JobReport, contents: object): string {
-  const { details, reasons, steps, parent, now } = report;
+function formatJob(output: Terminal, report: CommandReport, contents: object): string {
+  const { job: details, reasons, steps, parent, now } = report;
   const fields = [
     ...getJobFields(details, parent, now),
     ...Object.entries(contents).map(
@@ -131,7 +121,9 @@ function formatJob(output: Terminal, report: JobReport, contents: object): strin
   const lines = fields.map(({ name, text, isInline }) =>
     isInline ? `, ${name} ${text}` : `\n  ${name.padEnd(LABEL_WIDTH)}  ${toPrintable(text)}`,
   );
-  const reasonLines = reasons.map(({ text }) => `  ${wrapText(output, toPrintable(text), "  ")}`);
+  const reasonLines = reasons.map(
+    (each) => `  ${wrapText(output, toPrintable(toJobReason(each, now).text), "  ")}`,
+  );
   return [
     output.applyStyle("bold", toPrintable(`Job ${details.id}, ${details.name}: ${details.status}`)),
     ...reasonLines,

@@ -1,16 +1,15 @@
 /** The operator-facing explanation for a job whose stored payload fails validation. */
-import { formatTime } from "../../admin-shared/format.js";
+import { richText, type TextSegment } from "../../admin-shared/format.js";
 import { BAD_PAYLOAD_TIMEOUT_MS, ORIGINAL_PAYLOAD } from "./sql.js";
 
 /** Describes how many workers have rejected the payload, since when, and when the job will fail. */
 export function describeUnreadablePayload(
   tried: { readonly since: Date; readonly workers: number },
-  now: Date,
   lastError: string | null,
-): string {
-  const since = formatTime(tried.since, now);
+): readonly TextSegment[] {
+  const { workers, since } = tried;
   if (lastError?.includes(ORIGINAL_PAYLOAD))
-    return `The ${ORIGINAL_PAYLOAD} failed schema validation on every worker that tried it (${tried.workers} since ${since}). This follow-up waits up to an hour for a worker with a compatible schema, and then runs with a null payload.`;
-  const end = formatTime(new Date(Number(tried.since) + BAD_PAYLOAD_TIMEOUT_MS), now);
-  return `Its payload failed schema validation on every worker that tried it (${tried.workers} since ${since}). It is waiting for a worker with a compatible schema, and will fail after ${end}.`;
+    return richText`The ${ORIGINAL_PAYLOAD} failed schema validation on every worker that tried it (${workers} since ${since}). This follow-up waits up to an hour for a worker with a compatible schema, and then runs with a null payload.`;
+  const end = new Date(Number(since) + BAD_PAYLOAD_TIMEOUT_MS);
+  return richText`Its payload failed schema validation on every worker that tried it (${workers} since ${since}). It is waiting for a worker with a compatible schema, and will fail after ${end}.`;
 }
