@@ -29,7 +29,7 @@ const FIND_UNSERVED_JOBS = statement(
   group by pair.queue, job.name
   having bool_or(${hasLiveLease("job.")}) is not true
     and not exists (select from {workers} where ${WORKER_IS_ALIVE} and pair.queue = any(queues) and job.name = any(names))
-    -- Workers do not register for paused queues.
+    -- Workers of release 0.13.0 and earlier do not register for paused queues.
     and not exists (select from {controls} where queue = pair.queue and paused_at is not null)`,
 );
 

@@ -267,7 +267,7 @@ describe("paused queues", () => {
     await fixture.spy.next("job.done");
     await admin.pauseQueue(fixture.db, "mails");
     await fixture.spy.next("queue.paused");
-    // The pause changes the worker's row, after which the worker polls frequently for a second.
+    // A worker that has just registered polls frequently for a second.
     await sleep(2_500);
     for (let n = 0; n < 5; n += 1) {
       await enqueue("report");
@@ -277,30 +277,25 @@ describe("paused queues", () => {
     expect(fixture.spy.all("queue.resumed")).toEqual([]);
   });
 
-  test("a worker unsubscribes from a paused queue, so enqueues avoid the cost of NOTIFY", async () => {
+  test("a worker still serves a queue at the moment when it is resumed", async () => {
+    await admin.pauseQueue(fixture.db, "mails");
+    const { id } = await queue.enqueueNow(fixture.db, "mail", { n: 1 });
     await using worker = createTestWorker();
     await worker.start();
-    const isSubscribedTo = (name: string) => async () => {
-      const rows = await fixture.rows(
-        "select from queue_workers where waiting and $1 = any(queues)",
-        [name],
-      );
-      return rows.length === 1;
-    };
-    await waitUntil("the worker is waiting for notifications", isSubscribedTo("mails"));
-    await admin.pauseQueue(fixture.db, "mails");
-    // A claim on any queue detects the pause.
-    await enqueue("report");
-    await fixture.spy.next("job.done");
-    await waitUntil(
-      "the worker has unsubscribed from the paused queue",
-      async () => !(await isSubscribedTo("mails")()),
-    );
-    expect(await isSubscribedTo("reports")()).toBe(true);
-    await admin.resumeQueue(fixture.db, "mails");
-    await waitUntil("the worker has subscribed to the resumed queue", isSubscribedTo("mails"));
-    await enqueue("mail");
-    await fixture.spy.next("job.done", ({ jobName }) => jobName === "mail");
+    await fixture.spy.next("queue.paused");
+    const readSeenAt = async () => Number((await admin.listWorkers(fixture.db))[0]?.seenAt ?? 0);
+    await waitUntil("the worker has registered", async () => (await readSeenAt()) > 0);
+    // Any pause makes the worker write its row again.
+    const seenAt = await readSeenAt();
+    await admin.pauseQueue(fixture.db, "other");
+    await waitUntil("the worker has written its row", async () => (await readSeenAt()) > seenAt);
+    // The worker cannot react before the commit.
+    await fixture.db.transaction(async (tx) => {
+      await admin.resumeQueue(tx, "mails");
+      expect(await admin.explainJob(tx, id)).toMatchObject([{ reason: "due" }]);
+      expect(await admin.listWorkers(tx)).toMatchObject([{ queues: ["mails", "reports"] }]);
+    });
+    await fixture.spy.next("job.done", ({ jobId }) => jobId === id);
   });
 });
 

@@ -93,7 +93,7 @@ test("explainJob reports a missing worker, jobs ahead, a blocked ordering key an
     { reason: "blocked", text: expect.stringContaining(`Waiting for job ${head?.id}, `) },
   ]);
   await admin.pauseQueue(fixture.db, "mails");
-  // Simulate the worker removing the paused queue from its row.
+  // A worker of release 0.13.0 removes the paused queue from its row.
   await fixture.rows("update queue_workers set queues = '{}'");
   expect(await getReasons(last)).toEqual(["paused"]);
   expect(await getReasons(999_999)).toBeUndefined();

@@ -41,7 +41,7 @@ export function createArrivalRate(now: () => number = monotonicMs) {
   };
 
   return {
-    /** Records the number of jobs that a claim returned. */
+    /** Records the number of jobs that a claim returned, or that arrived in a paused queue. */
     observe(jobs: number): void {
       updateAverage();
       count += jobs;

@@ -41,9 +41,7 @@ export const notifyCancelRequestSql = (workerIds: string): string => `(
 /** What an enqueue has to know about a worker to wake it. */
 export interface WorkerRegistration {
   readonly workerId: string;
-  /** All queues that the worker serves. */
-  readonly served: readonly string[];
-  /** The queues for whose new jobs the worker wants a notification. */
+  /** All queues that the worker serves, even paused ones. */
   readonly queues: readonly string[];
   readonly names: readonly string[];
   /** The job names whose definitions have `whenCancelled`. */
@@ -66,9 +64,9 @@ const REGISTER = statement(
   insert into {workers} as worker (id, queues, names, cancel_names, poll_interval_ms, waiting, started_at, seen_at)
   values ($worker, $queues::text::text[], $names::text::text[], $cancel_names::text::text[], $poll_interval_ms::int,
     $waiting::boolean, statement_timestamp(), statement_timestamp())
-  on conflict (id) do update set queues = excluded.queues, waiting = excluded.waiting, seen_at = excluded.seen_at
+  on conflict (id) do update set waiting = excluded.waiting, seen_at = excluded.seen_at
   returning exists (select from pg_listening_channels() as channel where channel = $channel) as is_listening,
-    (select json_agg(queue)::text from {controls} where paused_at is not null and queue = any($served::text::text[])) as paused`,
+    (select json_agg(queue)::text from {controls} where paused_at is not null and queue = any($queues::text::text[])) as paused`,
 );
 
 const UNREGISTER = statement("unregister", "delete from {workers} where id = $worker");
@@ -94,7 +92,6 @@ export const workerRegistry = (tables: TableNames) => ({
   async register(executor: Executor, worker: WorkerRegistration): Promise<RegistrationResult> {
     const values = {
       worker: worker.workerId,
-      served: pgTextArray(worker.served),
       queues: pgTextArray(worker.queues),
       names: pgTextArray(worker.names),
       cancel_names: pgTextArray(worker.cancelNames),

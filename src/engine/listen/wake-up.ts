@@ -74,7 +74,7 @@ export function createWakeUpListener(
   const connection = context.connections.listen;
   const registration = {
     workerId,
-    served: settings.queues,
+    queues: settings.queues,
     names,
     cancelNames: features.flatMap(({ cancelNames = [] }) => cancelNames),
     // An enqueue notifies the worker only if the job is due within this interval.
@@ -83,11 +83,7 @@ export function createWakeUpListener(
   let isStopped = false;
   let isListening = false;
   let isWaiting = false;
-  let queues: readonly string[] = [];
-  /**
-   * True if a queue was paused or resumed since this worker last wrote its row in the workers
-   * table.
-   */
+  /** True if a queue may have been paused or resumed since this worker last wrote its row. */
   let isOutdated = false;
   let waitingSinceMs = -Infinity;
   /**
@@ -127,7 +123,10 @@ export function createWakeUpListener(
     if (payload === workerId) wake();
     else if (payload.startsWith(payloadPrefix)) {
       const end = payload.indexOf(" ", payloadPrefix.length);
-      wake({ id: Number(payload.slice(payloadPrefix.length, end)), queue: payload.slice(end + 1) });
+      const queue = payload.slice(end + 1);
+      // No claim returns a paused queue's jobs, but a stream of them must turn notifications off too.
+      if (pauses.isPaused(queue)) arrivals.observe(1);
+      wake({ id: Number(payload.slice(payloadPrefix.length, end)), queue });
     } else if (payload === QUEUE_CHANGED_PAYLOAD) {
       isOutdated = true;
       poll();
@@ -140,19 +139,15 @@ export function createWakeUpListener(
   };
 
   /**
-   * Upserts the worker's row. Returns true if this turned notifications on for some queue. The
-   * caller must then poll for the jobs that were enqueued while they were off.
+   * Upserts the worker's row. Returns true if this turned notifications on. The caller must then
+   * poll for the jobs that were enqueued while they were off.
    */
   const writeRow = async (shouldWait: boolean): Promise<boolean> => {
     // Do not recreate the row that the shutdown is deleting.
     if (isStopped) return false;
-    const activeQueues = pauses.unpaused();
     const sentAtMs = monotonicMs();
     isOutdated = false;
-    const row = { ...registration, queues: activeQueues, isWaiting: shouldWait };
-    const result = await registry.register(connection, row);
-    const hasNewQueue = activeQueues.some((queue) => !queues.includes(queue));
-    queues = activeQueues;
+    const result = await registry.register(connection, { ...registration, isWaiting: shouldWait });
     loops.updatePauses(result.paused, sentAtMs);
     if (!result.isListening) {
       isListening = false;
@@ -160,7 +155,7 @@ export function createWakeUpListener(
     }
     const nowMs = monotonicMs();
     const wasStale = nowMs - seenUntilMs >= STALE_HEARTBEAT_MS;
-    const isNewlyWaiting = !isStopped && shouldWait && (hasNewQueue || !isWaiting || wasStale);
+    const isNewlyWaiting = !isStopped && shouldWait && (!isWaiting || wasStale);
     if (isNewlyWaiting) {
       waitingSinceMs = nowMs;
       arrivals.mayMissNotifyUntil(nowMs + LATE_COMMIT_WINDOW_MS);
@@ -173,9 +168,6 @@ export function createWakeUpListener(
     else stopWaiting();
     return isNewlyWaiting;
   };
-
-  const needsRowUpdate = (shouldWait: boolean): boolean =>
-    shouldWait !== isWaiting || isOutdated || !areArraysEqual(pauses.unpaused(), queues);
 
   /** Reconnects, reissues LISTEN and refreshes the worker's row, as needed. */
   const update = async (): Promise<void> => {
@@ -191,7 +183,7 @@ export function createWakeUpListener(
     if (!isListening) return;
     // Notifications help only if jobs arrive rarely and a slot is free.
     const shouldWait = !arrivals.isFrequent() && settings.queues.some(lifecycle.hasFreeSlot);
-    const hasChanged = isNewSession || needsRowUpdate(shouldWait);
+    const hasChanged = isNewSession || isOutdated || shouldWait !== isWaiting;
     const isDue = hasChanged || monotonicMs() - lastPingMs >= timing.checkEveryMs;
     const isNewlyWaiting = isDue && (await writeRow(shouldWait));
     // Poll for jobs that arrived while the worker was not listening or not marked as waiting. A
@@ -240,6 +232,3 @@ export function createWakeUpListener(
     },
   };
 }
-
-const areArraysEqual = (a: readonly string[], b: readonly string[]): boolean =>
-  a.length === b.length && a.every((queue, index) => queue === b[index]);

@@ -114,28 +114,23 @@ test("parses the job id and queue from a notification, if present", async () => 
   expect(wakeUp.woken).toEqual([{ id: 7, queue: "two words" }, undefined]);
 });
 
-test("a worker requests notifications for a queue only while it is not paused", async () => {
-  let paused: string[] = [];
-  const rows: (readonly string[])[] = [];
+test("a worker stays registered for a paused queue, and turns notifications off if its jobs are frequent", async () => {
+  const rows: unknown[] = [];
+  const queues = ["mails", "reports"];
   const wakeUp = startWakeUp({
-    queues: ["mails", "reports"],
-    async register(_, { queues }) {
-      rows.push(queues);
-      return { isListening: true, paused };
+    queues,
+    async register(_, row) {
+      rows.push([row.queues, row.isWaiting]);
+      return { isListening: true, paused: ["mails"] };
     },
   });
-  await vi.advanceTimersByTimeAsync(5_000);
-  expect(wakeUp.needsFastPolling()).toBe(false);
-  paused = ["mails"];
-  wakeUp.notify("controls");
   await vi.advanceTimersByTimeAsync(3_000);
-  expect(rows).toEqual([["mails", "reports"], ["mails", "reports"], ["reports"]]);
-  expect(wakeUp.needsFastPolling()).toBe(false);
-  paused = [];
-  wakeUp.notify("controls");
+  for (let id = 0; id < 5; id += 1) wakeUp.notify(`w ${id} mails`);
+  await vi.advanceTimersByTimeAsync(3_000);
+  expect(rows).toEqual([[queues, true]]);
+  for (let id = 0; id < 100; id += 1) wakeUp.notify(`w ${id} mails`);
   await vi.advanceTimersByTimeAsync(2_000);
-  expect(rows.at(-1)).toEqual(["mails", "reports"]);
-  expect(wakeUp.needsFastPolling()).toBe(true);
-  await vi.advanceTimersByTimeAsync(3_000);
-  expect(wakeUp.needsFastPolling()).toBe(false);
+  expect(rows.slice(1)).toEqual([[queues, false]]);
+  await vi.advanceTimersByTimeAsync(5_000);
+  expect(rows.slice(2)).toEqual([[queues, true]]);
 });
