@@ -70,7 +70,7 @@ test("the queued list explains paused queues and ordering keys", async () => {
   );
   await createAdmin({ queue }).pauseQueue(fixture.db, "mails");
   expect(await readQueued()).toMatch(
-    /#(\d+) Queue \S+ has been paused .* Waiting for job \1, which has the same ordering key/,
+    /#(\d+) Queue \S+ has been paused .* Waiting for job \1 , which has the same ordering key/,
   );
 });
 

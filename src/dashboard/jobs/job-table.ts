@@ -5,12 +5,12 @@ import type { Mention } from "../../admin/search/mention-matcher.js";
 import { readJobDiagnostics } from "../../admin/sql/job-diagnostics.js";
 import { readPayloadPreviews } from "../../admin/sql/payload-previews.js";
 import { toExecutor } from "../../admin-shared/arguments.js";
-import { isNeverDue } from "../../admin-shared/format.js";
+import { isNeverDue, type TextSegment } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import type { JobState } from "../../row/types.js";
-import type { JobsQuery, PageRequest, Paths } from "../request.js";
+import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { jobSummary, markTimes, relativeTime, renderKey } from "../ui/widgets.js";
+import { jobSummary, relativeTime, renderKey, renderSentence } from "../ui/widgets.js";
 
 /** The timestamp column shown for each job state: its heading and its field. */
 const TIME_COLUMN_BY_STATUS = {
@@ -26,7 +26,7 @@ export const timeHeading = (status: JobState | undefined): string =>
 
 export interface ListedJob extends TaggedJob {
   readonly tenant: string | undefined;
-  readonly waitReason: string | undefined;
+  readonly waitReason: readonly TextSegment[] | undefined;
   /** The start of the payload. Undefined if payloads are hidden. */
   readonly payloadPreview?: string | undefined;
   /** The field in which a search found its text. */
@@ -65,22 +65,31 @@ function renderJobTime({ waitsFor }: TaggedJob, at: Date, now: Date): Markup {
  * Renders the job and tenant cells of a row. If the job has a `tenant` tag equal to its tenant, the
  * tag is shown only once, in the tenant cell, where it narrows the list.
  */
-function jobCells(paths: Paths, selection: JobsQuery, job: ListedJob, hasTenants: boolean): Markup {
+function jobCells(
+  request: PageRequest,
+  selection: JobsQuery,
+  job: ListedJob,
+  hasTenants: boolean,
+): Markup {
+  const { paths } = request;
   const { tenant: tagged, ...tags } = job.tags;
   const isTagged = tagged !== undefined && tagged === job.tenant;
   const tenant = isTagged
     ? html`<a href="${paths.jobsUrl({ ...selection, limitKey: undefined, tag: `tenant=${tagged}` })}">${tagged}</a>`
     : job.tenant;
   return html`<td class="about"><div>${jobSummary(paths, isTagged ? { ...job, tags } : job)} ${keyLine(job.idempotencyKey, job.tenant)}</div>
-${secondLine(job)}${mentionLine(job)}</td>${hasTenants && html`<td class="short">${tenant}</td>`}`;
+${secondLine(request, job)}${mentionLine(job)}</td>${hasTenants && html`<td class="short">${tenant}</td>`}`;
 }
 
 /** What does not fit on the line is cut off. The job's page has all of it. */
-const secondLine = ({ status, lastError, waitReason, payloadPreview }: ListedJob): Markup =>
+const secondLine = (
+  request: PageRequest,
+  { status, lastError, waitReason, payloadPreview }: ListedJob,
+): Markup =>
   html`<div class="gist">${[
     lastError !== null &&
       html`<span class="error${status !== "done" && " bad"}">${status === "done" && "Earlier error: "}${lastError}</span>`,
-    waitReason && html`<small class="reason">${markTimes(waitReason)}</small>`,
+    waitReason && html`<small class="reason">${renderSentence(request, waitReason)}</small>`,
     payloadPreview !== undefined && html`<code class="preview">${payloadPreview}</code>`,
   ]}</div>`;
 
@@ -89,7 +98,7 @@ const mentionLine = ({ mention }: ListedJob): Markup | undefined =>
   html`<div class="mention"><code><bdi>${mention.path}</bdi>: <bdi>${mention.value}</bdi></code></div>`;
 
 export function jobsTable(
-  { paths, now }: PageRequest,
+  request: PageRequest,
   selection: JobsQuery,
   jobs: readonly ListedJob[],
   isSelectable: boolean,
@@ -107,10 +116,10 @@ export function jobsTable(
     const at = job[TIME_COLUMN_BY_STATUS[job.status][1]];
     return html`<tr id="${isMentions ? "mention" : "job"}-${job.id}">
 ${isSelectable && html`<td class="choice"><input type="checkbox" name="job" value="${job.id}" aria-label="Select job ${job.id}"></td>`}
-${jobCells(paths, selection, job, hasTenants)}${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
+${jobCells(request, selection, job, hasTenants)}${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
 <td class="short">${job.queue}</td>
 <td class="end">${job.attempts} of ${job.maxAttempts}</td>
-<td class="end">${job.isBlocked ? html`<span class="badge">blocked</span>` : at && renderJobTime(job, at, now)}</td>
+<td class="end">${job.isBlocked ? html`<span class="badge">blocked</span>` : at && renderJobTime(job, at, request.now)}</td>
 </tr>`;
   })}</tbody>
 </table>`;

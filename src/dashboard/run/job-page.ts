@@ -1,18 +1,13 @@
 /** The job detail page: status, actions, a waterfall timeline, and the job's data. */
-import type {
-  JobReason,
-  StepDetails,
-  StoredJobDetails,
-  StoredOutput,
-  StoredStep,
-} from "../../admin/index.js";
+import type { StepDetails, StoredJobDetails, StoredOutput, StoredStep } from "../../admin/index.js";
+import type { Explanation } from "../../admin/report/explain-job.js";
 import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
 import { formatJobOutput, parseModelToken } from "../../admin/report/job-output.js";
 import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
+import { readJobReport } from "../../admin/report/job-report.js";
 import { formatUtc } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import { toSanitizedJson } from "../../admin-shared/json-text.js";
-import { listStepsIfAny } from "../../features/steps/admin.js";
 import type { JobState } from "../../row/types.js";
 import { rescheduleForm } from "../actions/reschedule-form.js";
 import { seenInput } from "../actions/seen.js";
@@ -28,7 +23,7 @@ import {
   capitalize,
   formatCount,
   hiddenInput,
-  markTimes,
+  renderSentence,
   renderTextSegment,
 } from "../ui/widgets.js";
 import { logList, textBlock } from "./row-details.js";
@@ -47,15 +42,14 @@ const MAX_STEP_VALUE_BYTES = 10_000;
 const MAX_PAYLOAD_CHARS = 100_000;
 
 export async function jobPage(request: PageRequest, id: number): Promise<Page> {
-  const { admin, db, query, now } = request;
-  const job = await admin.getJob(db, id);
-  if (job === undefined) return missingJobPage(request, id);
+  const { query, now } = request;
+  const report = await readJobReport(request, id, 0);
+  if (report === undefined) return missingJobPage(request, id);
+  const { job, steps, parent, reasons } = report;
   const { name, status } = job;
-  const { steps, parent } = await listStepsIfAny(admin, db, job, 0);
   const requested = { from: Number(query.get("from")), ids: query.get("keep")?.split(",") ?? [] };
   const entries = collapseRows(buildTimelineRows(job, steps, now), requested);
   const details = await loadStepDetails(request, id, entries);
-  const reasons = await loadStatusReasons(request, job);
   const output = await loadOutput(request, job);
   const mayRerun = request.mayAct && !hasReason(reasons, "replaced");
   const renderAction = (row: TimelineRow): HtmlValue => mayRerun && rerunFromStepForm(job, row);
@@ -72,7 +66,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     title: `${name} #${id}`,
     content: html`<div class="job-head" data-live="${refreshIntervalSeconds(job, now)}">
 <h1>${name} <small>#${id}</small> <span class="badge ${status}">${status}</span></h1>
-${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${markTimes(text)}</p>`)}
+${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${renderSentence(request, text)}</p>`)}
 ${editPayloadHint(request, job, hasStarted(job, steps), parent?.id)}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
 ${request.mayAct && actionButtons(job, steps, reasons, mayRerun && editPayloadLink(request, job, hasStarted(job, steps)))}${optInForm(request, job, steps)}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>
@@ -149,28 +143,14 @@ async function loadOutput(request: PageRequest, job: StoredJobDetails): Promise<
   return { ...output, chunks, moreChunks };
 }
 
-const OUTCOMES: ReadonlySet<string> = new Set(["done", "failed", "cancelled"]);
-
-/** Loads the explanations of a job's status, such as why it waits or why a requeue is risky. */
-async function loadStatusReasons(
-  { admin, db }: PageRequest,
-  job: StoredJobDetails,
-): Promise<readonly JobReason[]> {
-  if (job.status === "done") return [];
-  const reasons = (await admin.explainJob(db, job.id)) ?? [];
-  // The job may have finished since it was read. The next refresh shows that.
-  const isStale = job.finishedAt === null && reasons.some(({ reason }) => OUTCOMES.has(reason));
-  return isStale ? [] : reasons;
-}
-
 /**
  * Whether an explanation only repeats the job's status badge. False for a "running" job without a
  * worker: its explanation says that it is about to be marked as failed.
  */
-const isRedundantReason = (job: StoredJobDetails, { reason }: JobReason): boolean =>
+const isRedundantReason = (job: StoredJobDetails, { reason }: Explanation): boolean =>
   reason === job.status && (job.status !== "running" || job.lockedBy !== null);
 
-const hasReason = (reasons: readonly JobReason[], code: JobReason["reason"]): boolean =>
+const hasReason = (reasons: readonly Explanation[], code: Explanation["reason"]): boolean =>
   reasons.some(({ reason }) => reason === code);
 
 const hasStarted = (job: StoredJobDetails, steps: readonly StoredStep[]): boolean =>
@@ -198,7 +178,7 @@ function runNowButton(
 function actionButtons(
   job: StoredJobDetails,
   steps: readonly StoredStep[],
-  reasons: readonly JobReason[],
+  reasons: readonly Explanation[],
   editLink: HtmlValue,
 ): HtmlValue {
   const { status, waitsFor } = job;

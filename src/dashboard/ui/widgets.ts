@@ -26,6 +26,8 @@ export function renderTextSegment({ paths, now }: PageRequest, segment: TextSegm
       return progressBar(segment.progress);
     case "job":
       return html`${jobAnchor(paths, segment)}${statusBadge(segment.status)}`;
+    case "id":
+      return html`<a href="${paths.to({ page: "job", id: segment.id })}">${segment.id}</a>`;
     case "jobs":
       return html`<a href="${paths.jobsUrl(segment.filter)}">${segment.text}</a>`;
     case "tags":
@@ -64,15 +66,13 @@ export const hiddenInput = (name: string, value: string): Markup =>
 export const timeElement = (at: Date, text = formatUtc(at)): Markup =>
   html`<time datetime="${at.toISOString()}">${text}</time>`;
 
-/** A time as `formatTime` writes it, or a quoted name, which may contain anything. */
-const TIME_OR_NAME = /("[^"]*"|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC(?= \((?:in )?\d))/;
-
-/** Marks the times in a sentence of the admin API, so that they are shown in the chosen zone. */
-export const markTimes = (sentence: string): HtmlValue =>
-  sentence.split(TIME_OR_NAME).map((part, index) => {
-    const ms = index % 2 === 1 && part.endsWith("UTC") ? Date.parse(part) : Number.NaN;
-    return Number.isNaN(ms) ? part : timeElement(new Date(ms), part);
-  });
+/** Renders a sentence, in which a time is followed by the relative time in parentheses. */
+export const renderSentence = (request: PageRequest, text: readonly TextSegment[]): HtmlValue =>
+  text.map((segment) =>
+    typeof segment !== "string" && segment.kind === "time"
+      ? html`${timeElement(segment.at)} (${formatRelativeTime(segment.at, request.now)})`
+      : renderTextSegment(request, segment),
+  );
 
 /** Renders a relative time, with the absolute time as a tooltip. */
 export const relativeTime = (at: Date, now: Date): Markup =>

@@ -1,7 +1,7 @@
 /** Admin functions that read steps and child jobs, and format them for operators. */
 
 import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
-import { formatTime } from "../../admin-shared/format.js";
+import { jobIds, richText, type TextSegment } from "../../admin-shared/format.js";
 import {
   type ById,
   checkJobRefs,
@@ -457,15 +457,15 @@ export async function findOpenChildren(
 const MAX_SHOWN_CHILD_IDS = 5;
 
 /** Returns a sentence that describes what the step is waiting for. */
-export function describeWait(step: StoredStep, now: Date): string {
+export function describeWait(step: StoredStep): readonly TextSegment[] {
   const { kind, name, dueAt, children, error, attempts = 0 } = step;
-  const until = dueAt === null ? "" : formatTime(dueAt, now);
+  const until = dueAt ?? "";
   if (error !== undefined)
-    return `Waiting for attempt ${attempts + 1} of step "${name}" at ${until}. The last attempt threw ${formatStepError(error)}`;
-  if (kind === "sleep") return `Sleeping in step "${name}" until ${until}.`;
-  const deadline = until && `, until ${until} at the latest`;
-  if (children !== null) return `Waiting for ${describeChildren(children)}${deadline}.`;
-  return `Waiting for ${describeMessage(step)}${deadline}.`;
+    return richText`Waiting for attempt ${attempts + 1} of step "${name}" at ${until}. The last attempt threw ${formatStepError(error)}`;
+  if (kind === "sleep") return richText`Sleeping in step "${name}" until ${until}.`;
+  const deadline = until && richText`, until ${until} at the latest`;
+  if (children !== null) return richText`Waiting for ${describeChildren(children)}${deadline}.`;
+  return richText`Waiting for ${describeMessage(step)}${deadline}.`;
 }
 
 function describeMessage({ message, key, tenant }: StoredStep): string {
@@ -495,13 +495,13 @@ export const formatStepError = (error: NonNullable<StoredStep["error"]>): string
   `${error.code ?? error.name}: ${error.message.split("\n", 1)[0]}`;
 
 /** For example, `job 17 ("charge")` or `2 of 200 jobs "page": 17, 18`. */
-function describeChildren({ name, count, open, first }: StoredChildren): string {
+function describeChildren({ name, count, open, first }: StoredChildren): readonly TextSegment[] {
   const unfinished = first.filter(({ status }) => status === "queued" || status === "running");
   const ids = unfinished.map(({ id }) => id);
-  if (count === 1 && ids.length === 1) return `job ${ids[0]} ("${name}")`;
+  if (count === 1 && ids.length === 1) return richText`job ${jobIds(...ids)} ("${name}")`;
   if (ids.length === 0)
-    return `jobs "${name}", which have finished. A worker is about to resume it`;
-  const named = ids.slice(0, MAX_SHOWN_CHILD_IDS).join(", ");
+    return richText`jobs "${name}", which have finished. A worker is about to resume it`;
+  const named = jobIds(...ids.slice(0, MAX_SHOWN_CHILD_IDS));
   const more = Math.max(open, ids.length) > MAX_SHOWN_CHILD_IDS ? " and others" : "";
-  return `${Math.max(open, ids.length).toLocaleString("en")} of ${count.toLocaleString("en")} jobs "${name}": ${named}${more}`;
+  return richText`${Math.max(open, ids.length).toLocaleString("en")} of ${count.toLocaleString("en")} jobs "${name}": ${named}${more}`;
 }
