@@ -4,7 +4,7 @@ import { toUtcString } from "../base/time.js";
 import { usageError } from "../errors.js";
 import { IS_PAYLOAD_INVALID_SQL } from "../features/unreadable/sql.js";
 import { displayStateSql, hasStatus, isBlocked, isRetrying, listedAtSql } from "../row/states.js";
-import type { JobState } from "../row/types.js";
+import { JOB_STATES, type JobState } from "../row/types.js";
 import { parsePayloadConditions, serializePartialPayload } from "./payload-filters.js";
 
 /** A part of the queued or running jobs, as in `JobCounts`, which calls `leased` jobs `running`. */
@@ -85,8 +85,16 @@ export interface ValidStateFilters
 }
 
 /** The only state that can match the filters, if there is one. */
-export const getImpliedStatus = (retrying?: boolean, phase = ""): JobState | undefined =>
-  retrying === true ? "queued" : STATUS_BY_PHASE.get(phase);
+export const getImpliedStatus = (
+  retrying?: boolean,
+  phase = "",
+  error?: string,
+): JobState | undefined =>
+  retrying === true ? "queued" : (STATUS_BY_PHASE.get(phase) ?? (error ? "failed" : undefined));
+
+/** Reads a state as an operator typed it. Undefined if it is none. */
+export const findStatus = (text: string): JobState | undefined =>
+  JOB_STATES.find((state) => state === text.trim().toLowerCase().replace("canceled", "cancelled"));
 
 /** @throws {QueueError} `INVALID_OPTION` if a filter is invalid or can match none of `states`. */
 export function parseStateFilters(

@@ -27,7 +27,7 @@ import {
   QUEUE_USAGE_SQL,
 } from "../features/limits/state-sql.js";
 import { allTaggedJobsSql, newestTaggedIdsSql, tagQueryParams } from "../features/tags/sql.js";
-import { hasErrorSql } from "../row/error-fingerprint.js";
+import { hasErrorSql } from "../row/error-patterns.js";
 import { epochMsToDate, type StoredJob } from "../row/read.js";
 import {
   displayLimitKeySql,

@@ -8,7 +8,7 @@ import type {
 } from "../admin/index.js";
 import type { ProblemRules } from "../admin/problems/diagnosis.js";
 import type { AdminScope } from "../admin/scope.js";
-import { getImpliedStatus } from "../admin/state-filters.js";
+import { findStatus, getImpliedStatus } from "../admin/state-filters.js";
 import { formatUtc, parseTagPairs } from "../admin-shared/format.js";
 import type { ActionReporter } from "../admin-shared/report-action.js";
 import { parseTimeFilters } from "../admin-shared/time-filters.js";
@@ -366,17 +366,18 @@ export function toJobSelection(query: JobsQuery): JobSelection | ByTags {
     : { tags: parseTagPairs([tag]), status, ...rest };
 }
 
-/**
- * Parses the job list's `status` parameter. It defaults to `failed`, since those jobs need
- * attention, but has no default if the list is filtered by tag.
- */
-export function parseStatus(query: URLSearchParams): JobState | undefined {
-  const input = getQueryParam(query, "status")?.toLowerCase();
-  const implied = getImpliedStatus(query.get("retrying") === "true", getQueryParam(query, "phase"));
-  if (input === undefined)
-    return implied ?? (getQueryParam(query, "tag") === undefined ? "failed" : undefined);
-  return JOB_STATES.find((state) => state === (input === "canceled" ? "cancelled" : input));
+/** The state that a list's query names, or that one of its filters implies. */
+export function parseGivenStatus(query: URLSearchParams): JobState | undefined {
+  const [status, retrying, phase, error] = ["status", "retrying", "phase", "error"].map((field) =>
+    getQueryParam(query, field),
+  );
+  return status ? findStatus(status) : getImpliedStatus(retrying === "true", phase, error);
 }
+
+/** Defaults to `failed`, since those jobs need attention, unless the list is filtered by tag. */
+export const parseStatus = (query: URLSearchParams): JobState | undefined =>
+  parseGivenStatus(query) ??
+  (getQueryParam(query, "status") || getQueryParam(query, "tag") ? undefined : "failed");
 
 /**
  * Reads a query parameter and trims it, since users paste values with stray spaces. If the URL has

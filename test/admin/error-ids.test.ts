@@ -125,6 +125,70 @@ test(`the groups partition the jobs, and the ids of ${PREVIOUS_VERSION} select w
   await fc.assert(fc.asyncProperty(errors, check), { numRuns: 2, endOnFailure: true });
 });
 
+const PEOPLE = [..."ABCDEFGHIJKL"].map((letter) => `${letter}va ${letter}an`);
+const CONTACTS = PEOPLE.map((name) => `FailJob: Contact ${name} has no email address`);
+const ROWS = Array.from({ length: 120 }, (_, nth) => `Error: Import of row failed: ${395 + nth}`);
+
+const partsOfPatterns = fc.tuple(
+  fc.constantFrom("Error: ", "Error: ", "Error: Contact ", "Error: No user ", "Error: To a.com, "),
+  fc.constantFrom(...PEOPLE, "Bad Gateway", "EPIPE", '"x y"', "\u0001", "ivo", ""),
+  fc.constantFrom("", " failed: 410", " failed: 503", " failed: 8812", " in Drive"),
+);
+
+test(`patterns partition the jobs too, and the ids of ${PREVIOUS_VERSION} select what they did`, async () => {
+  const check = async (parts: readonly (readonly string[])[]): Promise<void> => {
+    await fixture.clear();
+    const crowd = parts
+      .slice(0, 3)
+      .flatMap(([start, , end]) => PEOPLE.map((name) => start + name + end));
+    await insert([...crowd, ...parts.map((each) => each.join(""))]);
+    const selected: number[] = [];
+    const groups = await listGroups();
+    for (const { error, jobs } of groups) {
+      const ids = await admin.listJobIds(db, { status: "failed", error });
+      expect(ids).toHaveLength(jobs);
+      selected.push(...ids);
+    }
+    expect(selected.toSorted((a, b) => a - b)).toEqual(
+      await admin.listJobIds(db, { status: "failed" }),
+    );
+    const earlier = await listGroups(released);
+    expect(groups.length).toBeLessThan(earlier.length);
+    for (const { error, jobs } of earlier.slice(-5))
+      expect(await admin.listJobIds(db, { status: "failed", error })).toHaveLength(jobs);
+  };
+  const errors = fc.array(partsOfPatterns, { minLength: 40, maxLength: 40 });
+  await fc.assert(fc.asyncProperty(errors, check), { numRuns: 3, seed: 14, endOnFailure: true });
+});
+
+test.each([
+  ["names", CONTACTS],
+  ["numbers", ROWS.filter((_, nth) => nth % 3 === 0)],
+])("every view has one group for %s, and acts on no other", async (_, errors) => {
+  const others = ["FailJob: Contact Ava Aan has no phone", "Error: Webhook failed: 410"];
+  await insert([...errors, ...others]);
+  const error = (await listGroups()).find(({ jobs }) => jobs === errors.length)?.error ?? "none";
+  expect(await select(error)).toHaveLength(errors.length);
+  for (const flags of [[], ["--retrying"]]) {
+    const { groups } = JSON.parse(
+      (await runInProcess(["failures", "--json", ...flags], fixture.url)).output,
+    );
+    expect(groups).toHaveLength(3);
+    expect(groups).toContainEqual(expect.objectContaining({ error, jobs: errors.length }));
+  }
+  const browser = browse(fixture);
+  const link = new RegExp(`error=${error}[^"]*">${errors.length}<`, "g");
+  expect((await browser.get()).body.match(link)).toHaveLength(2);
+  for (const list of ["status=failed", "retrying=true&groups=0"])
+    for (const tag of ["", "&tag=tenant=acme"])
+      expect((await browser.get(`/jobs?${list}${tag}`)).body).toMatch(link);
+  const fields = hiddenFields(await browser.get(), `Requeue ${errors.length}<`);
+  const preview = await browser.post("", { ...fields, action: "requeue:alike" });
+  expect(preview.text).toContain(`Requeue ${errors.length} jobs`);
+  await runInProcess(["delete", "--error", error, "--yes"], fixture.url);
+  expect(await listFailedErrors()).toEqual(others.toSorted());
+});
+
 const WEBHOOKS = ["410", "410", "410", "503", "503", "8812"].map((end) => `Webhook failed: ${end}`);
 const listFailedErrors = async () =>
   (await admin.listJobs(db, { status: "failed" })).jobs

@@ -120,8 +120,6 @@ describe("the list of all states", () => {
     ["name=nightly", IS_NIGHTLY],
     ["name=nightly&queue=default", IS_NIGHTLY],
     ["name=nightly&queue=other", "false"],
-    ["name=nightly&status=queued", `${IS_NIGHTLY} and status = 'queued'`],
-    ["name=nightly&status=failed", `${IS_NIGHTLY} and status = 'failed'`],
     [`name=mail&until=${since.toISOString()}&queue=old`, `name = 'letter' and not ${IS_SINCE}`],
   ])("shows the old jobs of %s on full pages, newest first", async (query, condition) => {
     const expected = await selectIds(condition, "id desc");

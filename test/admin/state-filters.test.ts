@@ -2,7 +2,7 @@ import { createAdmin, type JobSelection } from "drizzle-queue/admin";
 import { afterAll, expect, test } from "vitest";
 import { tagColumns } from "../../src/row/insert.js";
 import { runInProcess } from "../cli/in-process.js";
-import { browse, queue } from "../dashboard/fixture.js";
+import { browse, queue, resolveLink } from "../dashboard/fixture.js";
 import { openFixture } from "../support/fixture.js";
 import { insertMixedJobs } from "../support/mixed-jobs.js";
 
@@ -52,13 +52,14 @@ test.each<[JobSelection, string]>([
 ])("the API, CLI and dashboard select the same jobs by %j", async (filter, expected) => {
   const findIds = (text: string) =>
     [...text.matchAll(/(?:id="job-|"id": ?)(\d+)/g)].map(([, id]) => Number(id));
+  const redirect = String((await getPage("/recent", filter)).headers.get("location"));
   const lists = [
     await admin.listJobIds(db, filter),
     await listPages(filter),
     findIds((await runJobs(filter)).output),
     findIds((await runJobs({ ...filter, tag: "org=acme" })).output),
     findIds((await getPage("/jobs", filter)).body),
-    findIds((await getPage("/recent", filter)).body),
+    findIds((await browse(fixture).get(resolveLink("/recent", redirect))).body),
   ];
   const found = lists.map((ids) =>
     ids

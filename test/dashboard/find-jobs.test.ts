@@ -6,7 +6,7 @@ import { suggestPayloadConditions } from "../../src/admin/payload-filters.js";
 import { MAX_SCANNED_ROWS } from "../../src/admin/sql/list-jobs.js";
 import { runInProcess } from "../cli/in-process.js";
 import { openFixture } from "../support/fixture.js";
-import { browse, hiddenFields, insertFinished } from "./fixture.js";
+import { browse, hiddenFields, insertFinished, resolveLink } from "./fixture.js";
 
 const fixture = await openFixture();
 const browser = browse(fixture, { showPayloads: true });
@@ -47,7 +47,9 @@ test("the dashboard shows the instants, and keeps them until the confirmation", 
   const query = (await browser.get(`/jobs?${QUERY}`)).headers.get("location");
   vi.setSystemTime("2020-01-01T03:30Z");
   for (const list of ["/jobs", "/recent"]) {
-    const { text } = await browser.get(`${list}${query}`);
+    const opened = await browser.get(`${list}${query}`);
+    const location = opened.headers.get("location");
+    const { text } = location === null ? opened : await browser.get(resolveLink(list, location));
     expect(text).toMatch(
       /Payload plan=pro .* since 2020-01-01 02:00:00 UTC .* until 2020-01-01 02:40:00 UTC/,
     );

@@ -74,13 +74,15 @@ test("a live refresh of a tag's failed list neither groups nor counts", async ()
     expect((await browse(fixture, { db }).get(path, headers)).body).toContain('<tr id="job-');
     return sent.flatMap((text) => /(?<=::text as )(?:failures|counts)\b/.exec(text) ?? []);
   };
-  expect(await findCostlyStatements()).toEqual(["failures", "counts", "counts"]);
+  expect(await findCostlyStatements()).toEqual(["counts", "counts", "failures"]);
   expect(await findCostlyStatements(REFRESH_HEADERS)).toEqual([]);
 });
 
 test("the last page is not taken for the total", async () => {
   const next = /rel="next" href="([^"]*)"/.exec((await open("/jobs?where=a=1")).body)?.[1] ?? "";
-  expect(readTotal(await open(resolveLink("/jobs", next)))).toBe("12+");
+  const path = resolveLink("/jobs", next);
+  expect(readTotal(await open(path))).toBe("62");
+  expect(readTotal(await open(path.replace("&seen=50", "")))).toBe("12+");
 });
 
 test.each([

@@ -83,7 +83,7 @@ describe("the job list", () => {
         ...[...body.matchAll(/name="job" value="(\d+)"/g)].map(([, id]) => Number(id)),
       );
       const next = /rel="next" href="([^"]+)"/.exec(body)?.[1]?.replaceAll("&amp;", "&");
-      path = next?.replace("./", "/") ?? "";
+      path = next === undefined ? "" : `/jobs${next}`;
     }
     expect(listedIds).toEqual(ids);
   });

@@ -161,13 +161,12 @@ describe("lists", () => {
     const { id: mail } = await queue.enqueueNow(db, "invoice", {}, { queue: "mails" });
     const recent = async (query: string) => (await browse(fixture).get(`/recent${query}`)).text;
     expect(listedIds(await recent("?status=&name=report&queue=&tag="))).toEqual([failed]);
-    expect(listedIds(await recent("?status=failed"))).toEqual([failed]);
     expect(listedIds(await recent("?queue=mails"))).toEqual([mail]);
     expect(listedIds(await recent(`?tag=customer%3Dacme&before=${mail}`))).toEqual([tagged]);
     await addNewerJobs(20_000);
-    const { body, text } = await browse(fixture).get("/recent?status=failed");
+    const { body, text } = await browse(fixture).get("/recent?queue=mails");
     expect(text).toContain("No matches among the 20,000 jobs searched. Search further");
     const next = /rel="next" href="([^"]*)"/.exec(body)?.[1]?.replaceAll(/&(amp|#38);/g, "&");
-    expect(listedIds(await recent(String(next)))).toEqual([failed]);
+    expect(listedIds(await recent(String(next)))).toEqual([mail]);
   });
 });

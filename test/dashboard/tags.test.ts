@@ -44,7 +44,7 @@ test("a list filtered by tag is paginated, and its bulk actions affect only jobs
   // The error group names the latest job too.
   expect(shownIds(text)).toEqual([acmeIds.at(-1), ...acmeIds.slice(1).toReversed()]);
   expect(text).toContain("Requeue 51");
-  expect(body).toContain(`after=${acmeIds[1]}"`);
+  expect(body).toContain(`after=${acmeIds[1]}&`);
   expect(shownIds((await browse(fixture).get(`${path}&after=${acmeIds[1]}`)).text)).toEqual([
     acmeIds[0],
   ]);

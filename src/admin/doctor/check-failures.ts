@@ -3,7 +3,8 @@
 import { type DoctorContext, type Finding, problemKey } from "../../admin-shared/finding.js";
 import { shellQuote } from "../../admin-shared/format.js";
 import { statement } from "../../db/statements/statement.js";
-import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
+import { OUTLINED_SQL } from "../../row/error-fingerprint.js";
+import { errorGroupCtes } from "../../row/error-patterns.js";
 import { hasOutcome, isFinished } from "../../row/states.js";
 
 /** A job name is reported only if at least this many of its jobs failed in the last day. */
@@ -71,7 +72,7 @@ const READ_FAILURE_STATS = statement(
   "read_failure_stats",
   `
   with latest as materialized (
-    select *, ${ERROR_FINGERPRINT_SQL} as fingerprint
+    select *
     from (
       select queue, name, id, finished_at, last_error,
         row_number() over (partition by queue, name order by finished_at desc, id desc) as nth
@@ -82,6 +83,7 @@ const READ_FAILURE_STATS = statement(
       ) as day
     ) as numbered where nth <= ${MAX_FAILURES_PER_NAME}
   ),
+  ${errorGroupCtes(`select * from latest cross join lateral ${OUTLINED_SQL}`)},
   failing as materialized (
     select queue, name, min(finished_at) as since, min(id) as from_id, max(id) as to_id
     from latest group by queue, name having count(*) >= $min_failed::int
@@ -107,8 +109,8 @@ const READ_FAILURE_STATS = statement(
     ) as done
     cross join lateral (
       select (array_agg(last_error order by nth))[1] as text, count(*) as count
-      from latest where (latest.queue, latest.name) = (failing.queue, failing.name)
-      group by fingerprint order by count(*) desc, min(nth) limit 1
+      from grouped where (grouped.queue, grouped.name) = (failing.queue, failing.name)
+      group by error_hash order by count(*) desc, min(nth) limit 1
     ) as error
   ) as stats`,
 );

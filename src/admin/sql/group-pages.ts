@@ -7,9 +7,6 @@ export interface GroupPage {
   readonly groupOffset: number | null;
 }
 
-/** A page with its size, and the most jobs to examine for it. */
-export type GroupLimits = GroupPage & Readonly<Record<"groupLimit" | "scanLimit", number>>;
-
 export const SUMMARY_PAGE: GroupPage = { groupOrder: "both", groupOffset: null };
 
 export interface OmittedGroups {
@@ -22,8 +19,8 @@ export interface OmittedGroups {
 }
 
 /**
- * Messages that contain, say, a person's name form many groups of about the same size. Such a crowd
- * is known only by that: it is the groups of a job name that are at most twice as large as its tenth.
+ * Messages that differ in a part that no pattern covers form many groups of about the same size. Such
+ * a crowd is the groups of a job name that are at most twice as large as its tenth.
  */
 const CROWD_SIZE = 10;
 

@@ -4,7 +4,7 @@ import { readIntegers, statementByShape, type Values } from "../../db/statements
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { jobKindSql } from "../../engine/prune/stored-retention.js";
-import { hasErrorSql } from "../../row/error-fingerprint.js";
+import { hasErrorSql } from "../../row/error-patterns.js";
 import type { StoredJob } from "../../row/read.js";
 import {
   displayLimitKeySql,
@@ -58,7 +58,7 @@ export const optionalFiltersSql = (
 ): string => `($name::text is null or ${HAS_NAME_SQL})
   and ${STATE_FILTERS_SQL} ${isSearch ? `and ${SEARCH_FILTERS_SQL}` : ""}
   and ($errorHash::bigint is null or ${hasError})
-  and ($limit_key::text is null or ${displayLimitKeySql()} = $limit_key::text)`;
+  and ($limitKey::text is null or ${displayLimitKeySql()} = $limitKey::text)`;
 
 export interface ListJobsRequest extends ValidatedJobFilter {
   readonly limit: number;
@@ -304,9 +304,8 @@ async function listFinishedJobs(
   return parsePage(rows, request.limit);
 }
 
-const toQueryParams = ({ after, limitKey, ...request }: ListJobsRequest): Values => ({
+const toQueryParams = ({ after, ...request }: ListJobsRequest): Values => ({
   ...request,
-  limit_key: limitKey,
   ...(after && toCursorParams(after)),
 });
 
@@ -408,13 +407,11 @@ export async function countMatchingJobs(
 }
 
 function toMatchQuery(filter: ValidatedJobFilter): readonly [MatchShape, Values] {
-  const { limitKey, ...selection } = filter;
-  const { status, queue } = selection;
+  const { status, queue } = filter;
   const isOpen = status === "queued" || status === "running";
   const scans = isOpen ? [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN] : [FINISHED_JOBS_SCAN];
   const narrowed = scans.map((scan) =>
     narrowScan(queue === null ? scan : restrictToQueue(scan), filter),
   );
-  const shape = { scans: narrowed, isSearch: hasSearchFilter(filter) };
-  return [shape, { ...selection, limit_key: limitKey }];
+  return [{ scans: narrowed, isSearch: hasSearchFilter(filter) }, { ...filter }];
 }

@@ -4,9 +4,8 @@ import { readIntegers, statement, statementByShape } from "../../db/statements/s
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { jobKindSql } from "../../engine/prune/stored-retention.js";
-import type { StoredJob } from "../../row/read.js";
 import { isFinished } from "../../row/states.js";
-import type { JobState } from "../../row/types.js";
+import type { JobPage } from "../job-pages.js";
 import { EACH_NAME_SQL, HAS_NAME_SQL } from "../name-filter.js";
 import { inTimeRangeSql } from "../state-filters.js";
 import {
@@ -19,23 +18,14 @@ import {
 } from "./list-jobs.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./stored-job.js";
 
-/** A validated job filter whose state is optional. */
-export interface RecentJobsFilter extends Omit<ValidatedJobFilter, "status"> {
-  readonly status: JobState | null;
-}
+export type RecentJobsFilter = Omit<ValidatedJobFilter, "status">;
 
 type RecentJobsRequest = RecentJobsFilter & Readonly<{ before: number; limit: number }>;
-
-interface RecentJobs {
-  readonly jobs: readonly StoredJob[];
-  /** The next page's `before`. Null on the last page. */
-  readonly nextId: number | null;
-}
 
 /** Returns one job more than the limit, to show whether there is a next page. */
 const pageSql = (rows: string): string => `
       select ${STORED_JOB_COLUMNS} from (${rows}) as scanned
-      where ($status::text is null or status = $status::text) and ($queue::text is null or queue = $queue::text) and ${optionalFiltersSql()}
+      where ($queue::text is null or queue = $queue::text) and ${optionalFiltersSql()}
       limit $limit::int + 1`;
 
 const RECENT_JOBS_SQL = "select * from {jobs} where id < $before::bigint order by id desc";
@@ -58,14 +48,14 @@ const LIST_RECENT_JOBS = statement(
 
 /**
  * Lists the matching jobs with an id below `before`, newest first. Reads at most
- * {@link MAX_SCANNED_ROWS} rows, and takes no locks.
+ * {@link MAX_SCANNED_ROWS} rows, and takes no locks. `next` is the next page's `before`.
  */
 export async function listRecentJobs(
   executor: Executor,
   tables: TableNames,
-  { limitKey, ...request }: RecentJobsRequest,
-): Promise<RecentJobs> {
-  const rows = await executor.run(LIST_RECENT_JOBS(tables, { ...request, limit_key: limitKey }));
+  request: RecentJobsRequest,
+): Promise<JobPage> {
+  const rows = await executor.run(LIST_RECENT_JOBS(tables, { ...request }));
   return parsePage(executor, tables, rows, request.limit);
 }
 
@@ -94,11 +84,11 @@ function namedJobsSql(hasQueue: boolean): string {
       select id from {jobs}
       where ${isFinished()} and ${jobKindSql()} = state || ' ' || job_name and ${inTimeRangeSql("finished_at")}
       order by finished_at desc, id desc limit (select ${MAX_NAMED_JOBS} + 1)
-    ) as job where state = coalesce($status::text, state)
+    ) as job
     union all
     select case when nth <= ${MAX_UNFINISHED_JOBS} then id end from (
       select *, row_number() over () as nth from (${unfinished.join(" union all ")}) as job limit ${MAX_UNFINISHED_JOBS} + 1
-    ) as job where coalesce($status::text, 'queued') in ('queued', 'running') and (${HAS_NAME_SQL} or nth > ${MAX_UNFINISHED_JOBS})
+    ) as job where ${HAS_NAME_SQL} or nth > ${MAX_UNFINISHED_JOBS}
     limit ${MAX_NAMED_JOBS} + 1
   ),
   search as materialized (select count(id) = count(*) and count(*) <= ${MAX_NAMED_JOBS} as is_complete from named),
@@ -124,11 +114,10 @@ const LIST_NAMED_JOBS = statementByShape<boolean>(
 export async function listRecentJobsByName(
   executor: Executor,
   tables: TableNames,
-  { limitKey, ...request }: RecentJobsRequest,
-): Promise<RecentJobs | undefined> {
+  request: RecentJobsRequest,
+): Promise<JobPage | undefined> {
   if (request.name === null) return undefined;
-  const values = { ...request, limit_key: limitKey };
-  const rows = await executor.run(LIST_NAMED_JOBS(tables, request.queue !== null, values));
+  const rows = await executor.run(LIST_NAMED_JOBS(tables, request.queue !== null, { ...request }));
   if (rows.some(({ job }) => job === null)) return undefined;
   return parsePage(executor, tables, rows, request.limit);
 }
@@ -138,9 +127,10 @@ async function parsePage(
   tables: TableNames,
   rows: readonly Row[],
   limit: number,
-): Promise<RecentJobs> {
+): Promise<JobPage> {
   const found = rows.filter(({ job }) => job !== null);
   const jobs = (await addChildProgress(executor, tables, found.slice(0, limit))).map(readStoredJob);
   const [lastScanned] = readIntegers(rows.find(({ job }) => job === null)?.["last"]);
-  return { jobs, nextId: (found.length > jobs.length ? jobs.at(-1)?.id : lastScanned) ?? null };
+  const nextId = found.length > jobs.length ? jobs.at(-1)?.id : lastScanned;
+  return { jobs, next: nextId?.toString() ?? null };
 }

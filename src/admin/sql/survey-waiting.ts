@@ -11,9 +11,10 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import {
   ERROR_FINGERPRINT_SQL,
-  hasErrorSql,
+  OUTLINED_SQL,
   STEP_NAME_MARKER,
 } from "../../row/error-fingerprint.js";
+import { errorGroupCtes, hasErrorSql } from "../../row/error-patterns.js";
 import { epochMsToDate } from "../../row/read.js";
 import {
   displayStateSql,
@@ -129,21 +130,22 @@ const FIRST_FAILURE_SQL = `coalesce(
         (select entry -> 'at' from {jobs} as job, jsonb_path_query(error_history, 'lax $[*]') as entry
           where job.id = oldest_id and ${messageFingerprintSql("entry")} = ${messageFingerprintSql("error_history -> -1")} limit 1))`;
 
+const RETRIES_SQL = `
+    select * from (
+      select queue, name, id, attempts, max_attempts, available_at, started_at, tenant, ${retryErrorSql("examined")} as last_error
+      from examined where is_retrying offset 0
+    ) as job cross join lateral ${OUTLINED_SQL}`;
+
 /** Counts the jobs of the CTE `examined`, and groups the retrying ones by error. */
 export const surveySql = (ctes: string, isSampled: string): string =>
   withoutJit(
     `
   with recursive ${ctes},
-  retry as materialized (
-    select *, ${ERROR_FINGERPRINT_SQL} as error_hash from (
-      select queue, name, id, attempts, max_attempts, available_at, started_at, tenant, ${retryErrorSql("examined")} as last_error
-      from examined where is_retrying offset 0
-    ) as job
-  ),
+  ${errorGroupCtes(RETRIES_SQL, "$errorHash::bigint")},
   retry_group as materialized (
     select distinct on (queue, name, error_hash) queue, name, error_hash, id, attempts, max_attempts, last_error, started_at as last_at,
       count(*) over alike as jobs, min(available_at) over alike as next_due_at, min(started_at) over alike as first_at, min(id) over alike as oldest_id
-    from retry
+    from grouped
     window alike as (partition by queue, name, error_hash)
     order by queue, name, error_hash, started_at desc nulls last, id desc
   ),
@@ -156,7 +158,7 @@ export const surveySql = (ctes: string, isSampled: string): string =>
     ) as counts),
     'groups', (select coalesce(json_agg(json_build_object(
       'queue', queue, 'name', name, 'error', to_hex(error_hash), 'jobs', jobs, 'nextDueMs', date_part('epoch', next_due_at) * 1000::float8,
-      'tenants', ${mainTenantsSql("retry where (error_hash, queue, name) = (largest.error_hash, largest.queue, largest.name)", "count(*)")},
+      'tenants', ${mainTenantsSql("grouped where (error_hash, queue, name) = (largest.error_hash, largest.queue, largest.name)", "count(*)")},
       'failureTimes', json_build_array(first_at, ${FIRST_FAILURE_SQL}),
       'latest', json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
     ) order by jobs desc, id desc), '[]') from shown as largest),
@@ -187,7 +189,7 @@ export async function surveyWaitingJobs(
   page: GroupPage = SUMMARY_PAGE,
 ): Promise<WaitingSurvey> {
   const { due, later } = typeof limits === "number" ? { due: limits, later: limits } : limits;
-  const values = { limit: later, dueLimit: due, groupLimit: MAX_GROUPS, ...page };
+  const values = { limit: later, dueLimit: due, groupLimit: MAX_GROUPS, errorHash: null, ...page };
   return readSurvey(await executor.run(SURVEY_WAITING(tables, values)));
 }
 

@@ -1,12 +1,9 @@
 /** The `failures` command, which groups failed or retrying jobs by error. */
-import { checkFailuresFilter, parseJobIdsFilter } from "../../admin/job-pages.js";
-import type { GroupPage } from "../../admin/sql/group-pages.js";
-import { type FailureGroup, listFailures } from "../../admin/sql/list-failures.js";
-import { listRetries } from "../../admin/sql/list-retries.js";
+import { type GroupRequest, readErrorGroups } from "../../admin/lists/error-groups.js";
+import type { FailureGroup } from "../../admin/sql/list-failures.js";
 import type { RetryGroup } from "../../admin/sql/survey-waiting.js";
 import { formatRelativeTime } from "../../admin-shared/format.js";
 import { parseTimeFilters } from "../../admin-shared/time-filters.js";
-import { drizzleExecutor } from "../../db/executor.js";
 import { parseIntegerOption, stringOption } from "../command.js";
 import { timeRangeOptions } from "../options/job-options.js";
 import { defineFilterCommand, formatTimeOptions } from "../options/time-options.js";
@@ -14,15 +11,14 @@ import { formatOmittedGroups } from "../terminal/omitted-groups.js";
 import { joinParagraphs, type Terminal, widen } from "../terminal/output.js";
 import { formatTable } from "../terminal/table.js";
 
-const MAX_SCANNED_JOBS = 1_000_000;
-
 type Group = FailureGroup | Omit<RetryGroup, "tenants">;
 
 export const failures = defineFilterCommand({
   usage: "",
   about: `Group failed jobs by error, most recent first. Errors are grouped together if they differ only
 in words that contain a digit, a slash or an "@", such as ids, timestamps and paths, unless that
-word is an HTTP status. Shows the largest and the latest groups, or with --json only the latest.
+word is an HTTP status. A name or a quoted text is ignored too, once it has had ten values.
+Shows the largest and the latest groups, or with --json only the latest.
 Without --limit or --offset, shows only a few of a job name's many small groups.
 Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to requeue them.`,
   options: {
@@ -35,31 +31,27 @@ Pass a group's id to "jobs --error" to list its jobs, or to "requeue --error" to
   },
   examples: ["failures", "failures --retrying", "requeue --error 3b1f09c2d4e5a687"],
   async run({ options, open, target: { tables } }) {
-    const filter = { name: options.name, queue: options.queue, ...parseTimeFilters(options) };
+    const { name, queue, retrying } = options;
+    const filter = { name, queue, retrying, ...parseTimeFilters(options) };
     const limit = parseIntegerOption("--limit", options.limit);
     const offset = parseIntegerOption("--offset", options.offset);
-    const page: GroupPage = {
+    const page: GroupRequest = {
       groupOrder: "json" in options ? "latest" : "both",
-      groupOffset: offset ?? ((limit ?? options.name) === undefined ? null : 0),
+      groupOffset: offset ?? ((limit ?? name) === undefined ? null : 0),
+      limit,
+      scanLimit: 1_000_000,
+      withTenants: false,
     };
-    const { jobs, readTransaction } = await open();
-    const request = checkFailuresFilter(jobs, { ...filter, limit, scanLimit: MAX_SCANNED_JOBS });
-    return readTransaction(async (tx, { now }) => {
-      const executor = drizzleExecutor(tx);
-      const listRetrying = async () => {
-        const selection = parseJobIdsFilter({ ...filter, status: "queued", retrying: true }, jobs);
-        const limits = { ...page, groupLimit: request.limit, scanLimit: MAX_SCANNED_JOBS };
-        const survey = await listRetries(executor, tables, selection, limits);
-        return { ...survey, count: survey.groupCount };
-      };
-      const { groups, count, isAtLeast, omitted } = options.retrying
-        ? await listRetrying()
-        : await listFailures(executor, tables, { ...request, ...page }, false);
+    const { admin, jobs, readTransaction } = await open();
+    return readTransaction(async (db, { now }) => {
+      const found = await readErrorGroups({ admin, db, tables, appQueue: { jobs } }, filter, page);
+      const { groups, isAtLeast, omitted } = found;
+      const count = "count" in found ? found.count : found.groupCount;
       const listed = groups.map(({ tenants: _tenants, ...group }) => group);
       const data = { groups: listed, count, isAtLeast, omitted };
       const next = (offset ?? 0) + groups.length;
       const advice = `Groups not shown: ${count - next}${isAtLeast ? " or more" : ""}. For the next page, add ${formatTimeOptions(options)}--offset ${next}`;
-      const state = options.retrying ? "retrying" : "failed";
+      const state = retrying ? "retrying" : "failed";
       const none = count > 0 ? "No more errors found." : `No ${state} jobs found.`;
       const text = (output: Terminal): string =>
         joinParagraphs([

@@ -1,19 +1,18 @@
 /** The commands that list jobs: `jobs` and `journal`. */
 
 import type {
-  FoundPage,
+  ByIdempotencyKey,
+  ByOrderingKey,
   JournalEntry,
   JournalPage,
-  QueueAdmin,
   StoredJob,
   StoredJobDetails,
   TaggedJob,
 } from "../../admin/index.js";
-import { listFullJobPage, type ScannedJobPage } from "../../admin/report/fill-page.js";
-import { type QueueCounts, readQueueCounts } from "../../admin/report/queue-counts.js";
+import { addPreviews, type ListFilter, readJobList } from "../../admin/lists/job-list.js";
+import type { ScannedJobPage } from "../../admin/report/fill-page.js";
 import type { Mention } from "../../admin/search/mention-matcher.js";
 import { findMentions, parseMentionQuery } from "../../admin/search/mentions.js";
-import { readPayloadPreviews } from "../../admin/sql/payload-previews.js";
 import {
   formatDuration,
   formatPreciseDuration,
@@ -24,7 +23,7 @@ import {
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
 import { checkInteger } from "../../base/options.js";
-import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
+import { drizzleExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
 import {
@@ -40,7 +39,6 @@ import { describeRemovedJob } from "../options/find-jobs.js";
 import {
   errorGroupOption,
   filterOptions,
-  type JobSelector,
   keyOptions,
   parseFilterOptions,
   parseKeyOptions,
@@ -73,6 +71,8 @@ const PAYLOAD_OPTION = {
   payload: { type: "boolean", about: "Show the start of each payload, which may contain secrets" },
 } as const;
 
+type PageOptionValues = OptionValues<typeof PAGE_OPTIONS & typeof PAYLOAD_OPTION>;
+
 /** Only `jobs` has it: a loose match must never select the jobs that a command changes. */
 const MENTIONS_OPTION = {
   mentions: stringOption("text", "Search payloads for these whole words, ignoring case"),
@@ -102,76 +102,81 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
     const filters = parseFilterOptions(options);
     const status = parseStatusOption(options, JOB_STATES);
     const key = parseKeyOptions(options, status);
-    if (key !== undefined) return listJobsByKeyOrTags(await open(), tables, key, options);
-    const tags = parseTagOption(options);
-    if (tags !== undefined)
-      return listJobsByKeyOrTags(await open(), tables, { ...tags, status, ...filters }, options);
-    if (status === undefined && options.after !== undefined)
-      throw new UsageError("--after requires the same --status and filters as the previous page.");
-    const limit = parseIntegerOption("--limit", options.limit);
-    const after = decodeCursor(options.after);
-    const { admin, jobs: definitions, readTransaction } = await open();
-    const { pages, now } = await readTransaction(async (tx, session) => {
-      const filter = { ...filters, after, fillMs: PAGE_SCAN_BUDGET_MS };
-      const readCounts = (): Promise<QueueCounts> => readQueueCounts(drizzleExecutor(tx), tables);
-      const found: JobStatePage[] = [];
-      for (const each of status === undefined ? JOB_STATES : [status]) {
-        const pageSize = limit ?? (status === undefined ? PREVIEW_JOBS_PER_STATE : 20);
-        const page = await listFullJobPage(
-          admin,
-          tx,
-          { ...filter, status: each, limit: pageSize },
-          { definitions, readCounts },
-        );
-        const next = page.next === null ? null : encodeCursor(page.next);
-        const listed = await addPreviews(tx, tables, page.jobs, options);
-        found.push({ ...page, jobs: listed, status: each, next });
-      }
-      return { pages: found, now: session.now };
-    });
-    const found = pages.flatMap((page) => page.jobs);
-    const next = status === undefined ? null : (pages[0]?.next ?? null);
-    // Without `--status`, each state is searched separately. If a search stopped before it had
-    // filled its page or read all jobs, return its pagination cursor so that the user can continue
-    // it.
-    const further = pages.filter(({ searched }) => status === undefined && searched > 0);
-    const cursors = further.map((page) => ({ status: page.status, next: page.next }));
-    return {
-      data: { jobs: found, next, ...(cursors.length > 0 && { further: cursors }) },
-      text: (output) =>
-        [
-          formatJobsTable(output, found, now),
-          ...(status === undefined ? further : pages).flatMap((page) =>
-            getPaginationHint(page, formatTimeOptions(options)),
-          ),
-          ...(status === undefined ? pages.flatMap(getMoreJobsHint) : []),
-        ].join("\n\n"),
-    };
+    if (key !== undefined) return listJobsByKey(await open(), tables, key, options);
+    const filter = { ...filters, ...parseTagOption(options), status };
+    return listPages(open, tables, filter, options);
   },
 });
 
-async function listJobsByKeyOrTags(
-  { admin, jobs: definitions, readTransaction }: QueueConnection,
+async function listPages(
+  open: () => Promise<QueueConnection>,
   tables: TableNames,
-  key: JobSelector,
-  page: OptionValues<typeof PAGE_OPTIONS & typeof keyOptions & typeof PAYLOAD_OPTION>,
+  filter: ListFilter,
+  options: PageOptionValues,
+): Promise<CommandResult> {
+  const isPreview = (filter.status ?? filter.tags) === undefined;
+  if (isPreview && options.after !== undefined)
+    throw new UsageError("--after requires the same --status and filters as the previous page.");
+  const limit =
+    parseIntegerOption("--limit", options.limit) ?? (isPreview ? PREVIEW_JOBS_PER_STATE : 20);
+  const cursors = filter.tags ? ID_CURSORS : BASE64_CURSORS;
+  const request = {
+    limit,
+    after: options.after && cursors.decode(options.after),
+    fillMs: PAGE_SCAN_BUDGET_MS,
+  };
+  const { admin, jobs, readTransaction } = await open();
+  return readTransaction(async (db, { now }) => {
+    const scope = { admin, db, tables, appQueue: { jobs } };
+    const pages: JobStatePage[] = [];
+    for (const status of isPreview ? JOB_STATES : [filter.status]) {
+      const page = await readJobList(scope, { ...filter, status }, request);
+      pages.push({ ...page, status, next: page.next && cursors.encode(page.next) });
+    }
+    const found = await addPreviews(
+      scope,
+      pages.flatMap((page) => page.jobs),
+      options.payload === true,
+    );
+    // A preview searches each state separately, so each search that stopped early has a cursor.
+    const unfinished = pages.filter(({ searched }) => !isPreview || searched > 0);
+    const further = isPreview ? unfinished.map(({ status, next }) => ({ status, next })) : [];
+    const next = isPreview ? null : (pages[0]?.next ?? null);
+    return {
+      data: { jobs: found, next, ...(further.length > 0 && { further }) },
+      text: (output) =>
+        joinParagraphs([
+          formatJobsTable(output, found, now),
+          ...unfinished.map((page) => getPaginationHint(page, formatTimeOptions(options))),
+          ...(isPreview ? pages.map(getMoreJobsHint) : []),
+        ]),
+    };
+  });
+}
+
+async function listJobsByKey(
+  { admin, jobs, readTransaction }: QueueConnection,
+  tables: TableNames,
+  key: ByIdempotencyKey | ByOrderingKey,
+  page: PageOptionValues & OptionValues<typeof keyOptions>,
 ): Promise<CommandResult> {
   const limit = parseIntegerOption("--limit", page.limit) ?? 20;
   const afterId = parseIntegerOption("--after", page.after);
-  return readTransaction(async (tx, { now }) => {
-    const matches = await findByKeyOrTags(admin, tx, key, { limit, afterId });
-    const found = await addPreviews(tx, tables, matches, page);
-    const isMissing = "idempotencyKey" in key && found.length === 0;
-    const removed = isMissing
-      ? await describeRemovedJob(tx, { tables, jobs: definitions }, key)
-      : undefined;
-    if (removed !== undefined) return { data: { jobs: [], next: null }, text: () => removed };
-    const next = "idempotencyKey" in key ? null : (found[limit - 1]?.id.toString() ?? null);
-    const more =
-      next === null
-        ? ""
-        : `\n\nThere may be more. For the next page, add ${formatTimeOptions(page)}--after ${next}`;
-    const text: CommandResult["text"] = (output) => formatJobsTable(output, found, now) + more;
+  return readTransaction(async (db, { now }) => {
+    const isOneJob = "idempotencyKey" in key;
+    const matches = isOneJob
+      ? omitJobDetails(await admin.findJob(db, key))
+      : await admin.findJobs(db, key, { limit, afterId });
+    const found = await addPreviews({ admin, db, tables }, matches, page.payload === true);
+    const removed =
+      isOneJob && found.length === 0 && (await describeRemovedJob(db, { tables, jobs }, key));
+    if (removed) return { data: { jobs: [], next: null }, text: () => removed };
+    const next = isOneJob ? null : (found[limit - 1]?.id.toString() ?? null);
+    const text: CommandResult["text"] = (output) =>
+      joinParagraphs([
+        formatJobsTable(output, found, now),
+        getPaginationHint({ next, searched: 0 }, ""),
+      ]);
     const result = { data: { jobs: found, next }, text };
     return found.length === 0 ? withTenantKeyHint(result, page) : result;
   });
@@ -219,30 +224,6 @@ interface ListedJob extends TaggedJob {
   readonly payloadPreview?: string | undefined;
 }
 
-async function addPreviews(
-  tx: PgExecutor,
-  tables: TableNames,
-  found: readonly TaggedJob[],
-  { payload = false }: OptionValues<typeof PAYLOAD_OPTION>,
-): Promise<readonly ListedJob[]> {
-  const ids = payload ? found.map(({ id }) => id) : [];
-  const previews = await readPayloadPreviews(drizzleExecutor(tx), tables, ids);
-  return found.map((job) =>
-    hidePayloads({ ...job, payloadPreview: previews.get(job.id) }, payload),
-  );
-}
-
-async function findByKeyOrTags(
-  admin: QueueAdmin,
-  tx: PgExecutor,
-  key: JobSelector,
-  page: FoundPage,
-): Promise<readonly TaggedJob[]> {
-  if ("idempotencyKey" in key) return omitJobDetails(await admin.findJob(tx, key));
-  if ("tags" in key) return admin.findJobs(tx, key, page);
-  return admin.findJobs(tx, key, page);
-}
-
 /** Reduces a job to the fields that every list has. */
 function omitJobDetails(job: StoredJobDetails | undefined): readonly StoredJob[] {
   if (job === undefined) return [];
@@ -258,41 +239,43 @@ function omitJobDetails(job: StoredJobDetails | undefined): readonly StoredJob[]
   return [listed];
 }
 
-/** A page of jobs in one state, with a shell-safe `next` cursor. */
+/** A page of a list, with a shell-safe `next` cursor. */
 interface JobStatePage extends ScannedJobPage {
-  readonly status: JobState;
+  readonly status?: JobState | undefined;
 }
 
 /** Tells the user how many jobs were scanned and how to get the next page. */
 function getPaginationHint(
-  { status, next, searched }: JobStatePage,
+  { status, next, searched }: Omit<JobStatePage, "jobs">,
   times: string,
-): readonly string[] {
-  if (next !== null) {
-    const reach =
-      searched === 0
-        ? ""
-        : ` ${searched.toLocaleString("en")} ${status} jobs were searched. To search fewer, use --tag, or --since and --until.`;
-    return [
-      `There may be more.${reach} For the next page, add ${times}--status ${status} --after ${next}`,
-    ];
-  }
-  if (searched === 0) return [];
-  return [
-    `There may be more: only ${searched.toLocaleString("en")} jobs per queue and priority were searched. Use --queue to search an entire queue.`,
-  ];
+): string | false {
+  const count = searched.toLocaleString("en");
+  if (next === null)
+    return (
+      searched > 0 &&
+      `There may be more: only ${count} jobs per queue and priority were searched. Use --queue to search an entire queue.`
+    );
+  const reach = ` ${count} ${status} jobs were searched. To search fewer, use --tag, or --since and --until.`;
+  return `There may be more.${searched > 0 ? reach : ""} For the next page, add ${times}${status ? `--status ${status} ` : ""}--after ${next}`;
 }
 
 /** Tells the user that a state may have more jobs than the preview shows. */
-const getMoreJobsHint = ({ status, next, searched }: JobStatePage): readonly string[] =>
-  next === null || searched > 0
-    ? []
-    : [`There may be more ${status} jobs. List them with --status ${status}`];
+const getMoreJobsHint = ({ status, next, searched }: JobStatePage): string | false =>
+  next !== null &&
+  searched === 0 &&
+  `There may be more ${status} jobs. List them with --status ${status}`;
 
-/** Encodes a cursor as base64url, since a shell would interpret its quotes and braces. */
-const encodeCursor = (next: string): string => Buffer.from(next).toString("base64url");
-const decodeCursor = (cursor: string | undefined): string | undefined =>
-  cursor && Buffer.from(cursor, "base64url").toString();
+type CursorFormat = Readonly<Record<"encode" | "decode", (cursor: string) => string>>;
+
+/** A shell would interpret the quotes and braces of a state's cursor. */
+const BASE64_CURSORS: CursorFormat = {
+  encode: (next) => Buffer.from(next).toString("base64url"),
+  decode: (after) => Buffer.from(after, "base64url").toString(),
+};
+const ID_CURSORS: CursorFormat = {
+  encode: String,
+  decode: (after) => String(parseInteger("--after", after)),
+};
 
 const formatRowTags = ({ tags = {} }: Pick<JournalEntry, "tags">): string =>
   formatTags(tags).join(" ");

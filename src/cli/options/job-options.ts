@@ -8,7 +8,7 @@ import type {
   StateFilters,
 } from "../../admin/index.js";
 import { parsePayloadConditions } from "../../admin/payload-filters.js";
-import { getImpliedStatus, STATUS_BY_PHASE } from "../../admin/state-filters.js";
+import { findStatus, getImpliedStatus, STATUS_BY_PHASE } from "../../admin/state-filters.js";
 import { parseTagPairs, shellQuote } from "../../admin-shared/format.js";
 import { parseTimeFilters } from "../../admin-shared/time-filters.js";
 import type { UnknownRecord } from "../../base/options.js";
@@ -123,11 +123,9 @@ export function parseStatusOption(
   { status: given, error, retrying, phase }: FilterOptionValues,
   states: readonly JobState[],
 ): JobState | undefined {
-  const status =
-    given ?? getImpliedStatus(retrying, phase) ?? (error === undefined ? undefined : "failed");
+  const status = given ?? getImpliedStatus(retrying, phase, error);
   if (status === undefined) return undefined;
-  const normalized = status.trim().toLowerCase().replace("canceled", "cancelled");
-  const state = states.find((each) => each === normalized);
+  const state = states.find((each) => each === findStatus(status));
   if (state !== undefined) return state;
   throw new UsageError(`--status must be ${formatAlternatives(states)}, got "${status}".`);
 }

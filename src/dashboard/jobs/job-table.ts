@@ -1,12 +1,8 @@
 /** The table of jobs that the lists and the search show. */
 import type { TaggedJob } from "../../admin/index.js";
-import { summarizeWait } from "../../admin/report/explain-job.js";
+import { addPreviews, readWaitReasons } from "../../admin/lists/job-list.js";
 import type { Mention } from "../../admin/search/mention-matcher.js";
-import { readJobDiagnostics } from "../../admin/sql/job-diagnostics.js";
-import { readPayloadPreviews } from "../../admin/sql/payload-previews.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
 import { isNeverDue, type TextSegment } from "../../admin-shared/format.js";
-import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import type { JobState } from "../../row/types.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
@@ -34,19 +30,13 @@ export interface ListedJob extends TaggedJob {
 }
 
 export async function loadListDetails(
-  { db, tables, loadTenants, showPayloads }: PageRequest,
+  request: PageRequest,
   jobs: readonly TaggedJob[],
 ): Promise<readonly ListedJob[]> {
-  const ids = jobs.map(({ id }) => id);
-  const tenants = await loadTenants(ids);
-  const queued = jobs.flatMap(({ id, status }) => (status === "queued" ? id : []));
-  const executor = toExecutor("dashboard", db);
-  const found =
-    queued.length === 0 ? [] : await readJobDiagnostics(executor, tables, queued, false);
-  const reasons = new Map(found.map((each) => [each.job.id, summarizeWait(each)]));
-  const previews = await readPayloadPreviews(executor, tables, showPayloads ? ids : []);
-  return jobs.map((job) => ({
-    ...hidePayloads({ ...job, payloadPreview: previews.get(job.id) }, showPayloads),
+  const tenants = await request.loadTenants(jobs.map(({ id }) => id));
+  const reasons = await readWaitReasons(request, jobs);
+  return (await addPreviews(request, jobs, request.showPayloads)).map((job) => ({
+    ...job,
     tenant: tenants.get(job.id),
     waitReason: reasons.get(job.id),
   }));

@@ -1,35 +1,28 @@
 /** The pages that list jobs. */
 
-import { parseRecentFilter } from "../../admin/job-pages.js";
+import { type ListFilter, readJobList } from "../../admin/lists/job-list.js";
 import { suggestPayloadConditions } from "../../admin/payload-filters.js";
-import type { ListContext, ScannedJobPage } from "../../admin/report/fill-page.js";
-import { listFullJobPage } from "../../admin/report/fill-page.js";
-import { MAX_SCANNED_ROWS } from "../../admin/sql/list-jobs.js";
-import { listRecentJobs, listRecentJobsByName } from "../../admin/sql/recent-jobs.js";
+import type { ScannedJobPage } from "../../admin/report/fill-page.js";
 import { hasSearchFilter } from "../../admin/state-filters.js";
-import type { TaggedJob } from "../../admin/tag-lookup.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
 import type { Count } from "../../admin-shared/count.js";
-import { checkInteger } from "../../base/options.js";
-import { errorGroupsSection } from "../overview/error-groups.js";
+import { foldedGroups } from "../overview/error-groups.js";
 import {
   describeFilter,
-  getQueryParam,
   type JobsQuery,
   type Page,
   type PageRequest,
+  parseGivenStatus,
   parseJobsQuery,
   toJobSelection,
-  toStateFilters,
 } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "../ui/widgets.js";
-import { dueTenants } from "./due-tenants.js";
 import { filterChips } from "./filter-chips.js";
 import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
 import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
-import { loadListCounts, readCountsOnce, stateLinks, totalLabel } from "./list-counts.js";
+import { dueTenants, stateLinks, totalLabel } from "./list-counts.js";
 import { otherReadings } from "./other-readings.js";
+import { pager, readPosition } from "./pager.js";
 
 const PAGE_SIZE = 50;
 
@@ -44,101 +37,75 @@ const LONG_SEARCH_BUDGET_MS = 2_000;
 /** Lets the recent jobs of a common name be found behind a burst of other jobs. */
 const NAME_BUDGET_MS = 500;
 
-const getSearchBudgetMs = (
-  { status, error, phase, retrying, ...rest }: JobsQuery,
-  after: string | undefined,
-): number =>
-  after !== undefined ||
-  status === "running" ||
-  (error ?? phase ?? retrying) !== undefined ||
-  hasSearchFilter(rest)
-    ? LONG_SEARCH_BUDGET_MS
-    : SEARCH_BUDGET_MS;
+function getSearchBudgetMs(request: PageRequest, selection: JobsQuery): number {
+  const { status, error, phase, retrying, name } = selection;
+  const isSearch = readPosition(request).after !== undefined || hasSearchFilter(selection);
+  if (status !== undefined) {
+    const isLikely = status === "running" || (error ?? phase ?? retrying) !== undefined;
+    return isSearch || isLikely ? LONG_SEARCH_BUDGET_MS : SEARCH_BUDGET_MS;
+  }
+  if (request.isRefresh) return 0;
+  if (isSearch || request.query.has("typed")) return LONG_SEARCH_BUDGET_MS;
+  return name === undefined ? 0 : NAME_BUDGET_MS;
+}
 
-/** Hides the "Live" switch, since each refresh would repeat a long scan. */
-const NEVER_LIVE = html` data-live="0"`;
-
-/** The jobs of all states and queues, most recently enqueued first. The first page is live. */
-export async function recentJobsPage(request: PageRequest): Promise<Page> {
+/** The jobs of all states. A filter that names or implies a state leads to that state's list. */
+export async function recentJobsPage(request: PageRequest): Promise<Page | string> {
   const { query, paths } = request;
-  const hasStatus = getQueryParam(query, "status") !== undefined;
-  const selection = { ...parseJobsQuery(query), ...(!hasStatus && { status: undefined }) };
-  const { jobs, next, searched, isLong } = await findRecentJobs(request, selection);
-  const live = isLong ? NEVER_LIVE : !query.has("before") && html` data-live="2"`;
-  const listed = await loadListDetails(request, jobs);
-  const pageUrl = (before: string | null): string => {
-    const params = new URLSearchParams(query);
-    for (const name of ["before", "told", "count"]) params.delete(name);
-    if (before !== null) params.set("before", before);
-    return `?${params.toString()}`;
-  };
-  const counts = await loadListCounts(request, selection, { jobs, next, searched });
+  const status = parseGivenStatus(query);
+  if (status === undefined) return listPage(request, { ...parseJobsQuery(query), status }, true);
+  query.set("status", status);
+  query.delete("before");
+  return `${paths.to({ page: "jobs" })}?${query.toString()}`;
+}
+
+/** The jobs of one state or tag. */
+export const jobsPage = async (request: PageRequest): Promise<Page> =>
+  listPage(request, parseJobsQuery(request.query), false);
+
+async function listPage(
+  request: PageRequest,
+  selection: JobsQuery,
+  isRecent: boolean,
+): Promise<Page> {
+  const { query, isRefresh } = request;
+  const { status, phase, retrying } = selection;
+  const position = readPosition(request);
+  const isFirst = position.after === undefined;
+  const filter: ListFilter = { ...toJobSelection(selection), status };
+  const count = query.get("count") === "all" ? "all" : "capped";
+  const list = await readJobList(request, filter, {
+    ...position,
+    limit: PAGE_SIZE,
+    fillMs: getSearchBudgetMs(request, selection),
+    isRefresh,
+    count: isRefresh ? undefined : count,
+  });
+  const summary = isFirst && [
+    await foldedGroups(request, selection, filter),
+    await dueTenants(request, selection),
+  ];
+  const listed = await loadListDetails(request, list.jobs);
+  const total = totalLabel(request, list.total);
+  const name = (shown: JobsQuery): string =>
+    isRecent ? `Recent ${describeFilter(shown)}` : capitalize(describeFilter(shown));
+  // "0" hides the "Live" switch, since each refresh would repeat a long scan.
+  const live = (list.isLong ?? hasSearchFilter(selection)) ? "0" : isRecent && isFirst && "2";
   return {
     status: 200,
-    title: `Recent ${describeFilter(selection)}`,
-    // This page is live from the start, so its total goes where a refresh leaves it.
-    sidebar: stateLinks(request, selection, counts, totalLabel(request, selection, counts.total)),
-    hasJobs: jobs.length > 0,
-    content: html`<div class="list-head"><h1 id="title"${live}>Recent ${describeFilter({ status: selection.status })}</h1></div>
+    title: name(selection),
+    // The recent jobs are live from the start, so their total goes where a refresh leaves it.
+    sidebar: stateLinks(request, selection, list, isRecent && total),
+    hasJobs: listed.length > 0,
+    content: html`<div class="list-head">
+<h1 id="title"${live && html` data-live="${live}"`}>${name(status ? { status, phase, retrying } : {})}</h1>
+${!isRecent && total}</div>
 ${filterForm(request, selection)}${filterChips(request, selection)}
-${listed.length > 0 && jobsTable(request, selection, listed, false)}
-${await scanNote(request, selection, { jobs, next, searched })}
-<nav class="pager" aria-label="Pagination">
-${query.has("before") && html`<a href="${paths.to({ page: "recent" })}${pageUrl(null)}">First page</a>`}
-${next !== null && html`<a rel="next" href="${pageUrl(next)}">${searched > 0 ? "Search further" : "Next page"}</a>`}
-</nav>`,
+${summary}
+${listed.length > 0 && bulkActionsForm(request, selection, listed, list.total)}
+${await scanNote(request, selection, list)}
+${pager(request, list)}`,
   };
-}
-
-type RecentPage = ScannedJobPage & { readonly isLong: boolean };
-
-async function findRecentJobs(request: PageRequest, selection: JobsQuery): Promise<RecentPage> {
-  const { admin, db, query, isRefresh } = request;
-  const before = Number(query.get("before") ?? Number.MAX_SAFE_INTEGER);
-  checkInteger("before", before, 1, Number.MAX_SAFE_INTEGER);
-  if (selection.tag !== undefined) {
-    const page = { after: query.has("before") ? String(before) : undefined, limit: PAGE_SIZE };
-    const found = await listFullJobPage(
-      admin,
-      db,
-      { ...toJobSelection(selection), ...page },
-      toListContext(request),
-    );
-    return { ...found, isLong: hasSearchFilter(selection) };
-  }
-  const isSearch = hasSearchFilter(selection) || query.has("typed") || query.has("before");
-  const briefMs = selection.name === undefined ? 0 : NAME_BUDGET_MS;
-  const budgetMs = isSearch ? LONG_SEARCH_BUDGET_MS : briefMs;
-  const deadlineMs = isRefresh ? 0 : performance.now() + budgetMs;
-  return fillRecentPage(request, selection, before, deadlineMs);
-}
-
-const toCursor = ({ nextId }: { nextId: number | null }): string | null =>
-  nextId?.toString() ?? null;
-
-async function fillRecentPage(
-  { db, tables, appQueue, isRefresh }: PageRequest,
-  selection: JobsQuery,
-  before: number,
-  deadlineMs: number,
-): Promise<RecentPage> {
-  const { status, name, queue, error, limitKey } = selection;
-  const filter = { status, name, queue, error, limitKey, ...toStateFilters(selection) };
-  const request = { ...parseRecentFilter(filter, appQueue.jobs), before, limit: PAGE_SIZE };
-  const jobs: TaggedJob[] = [];
-  const executor = toExecutor("dashboard", db);
-  for (let scans = 1; ; scans += 1) {
-    const page = await listRecentJobs(executor, tables, request);
-    jobs.push(...page.jobs);
-    const searched = page.nextId !== null && jobs.length < PAGE_SIZE ? scans * MAX_SCANNED_ROWS : 0;
-    Object.assign(request, { before: page.nextId, limit: PAGE_SIZE - jobs.length });
-    const mayBeRare = searched === MAX_SCANNED_ROWS && !isRefresh;
-    const rest = mayBeRare && (await listRecentJobsByName(executor, tables, request));
-    if (rest)
-      return { jobs: [...jobs, ...rest.jobs], next: toCursor(rest), searched: 0, isLong: true };
-    if (searched === 0 || performance.now() >= deadlineMs)
-      return { jobs, next: toCursor(page), searched, isLong: scans > 1 };
-  }
 }
 
 /** Says that no job was found, or that the search stopped before it had read every job. */
@@ -158,68 +125,6 @@ ${formatScannedJobCount(searched, next)}.${hint}${hasSearchFilter(selection) && 
   );
 }
 
-/** A paginated list of jobs, filtered by state or tag. */
-export async function jobsPage(request: PageRequest): Promise<Page> {
-  const { admin, db, query } = request;
-  const selection = parseJobsQuery(query);
-  const after = query.get("after") || undefined;
-  const fillMs = getSearchBudgetMs(selection, after);
-  const filter = { ...toJobSelection(selection), after, limit: PAGE_SIZE, fillMs };
-  const { jobs, next, searched } = await listFullJobPage(admin, db, filter, toListContext(request));
-  const failures = after === undefined && (await foldedGroups(request, selection));
-  const listed = await loadListDetails(request, jobs);
-  const counts = await loadListCounts(request, selection, { jobs, next, searched });
-  const { status, phase, retrying } = selection;
-  return {
-    status: 200,
-    title: capitalize(describeFilter(selection)),
-    sidebar: stateLinks(request, selection, counts),
-    hasJobs: jobs.length > 0,
-    content: html`<div class="list-head">
-<h1 id="title"${hasSearchFilter(selection) && NEVER_LIVE}>${capitalize(describeFilter({ status, phase, retrying }))}</h1>
-${totalLabel(request, selection, counts.total)}</div>
-${filterForm(request, selection)}${filterChips(request, selection)}
-${failures}${after === undefined && (await dueTenants(request, selection))}
-${jobs.length > 0 && bulkActionsForm(request, selection, listed, counts.total)}
-${await scanNote(request, selection, { jobs, next, searched })}
-${paginationLinks(request, { ...selection, after }, next, searched)}`,
-  };
-}
-
-/** Twenty groups would push the jobs off the screen. */
-async function foldedGroups(
-  request: PageRequest,
-  selection: JobsQuery,
-): Promise<Markup | undefined> {
-  const { query, paths, isRefresh } = request;
-  // Without a tag, no index finds the retrying jobs, so they are grouped only on request.
-  const isOnRequest = selection.retrying === "true" && selection.tag === undefined;
-  if (isOnRequest && !query.has("groups"))
-    return html`<p class="none"><a href="${paths.jobsUrl({ ...selection, groups: "0" })}">Group by error</a></p>`;
-  // These groups are too costly to repeat with each refresh.
-  if (isRefresh && (isOnRequest || selection.tag !== undefined))
-    return html`<div id="groups" data-keep></div>`;
-  const groups = await errorGroupsSection(request, selection);
-  if (groups === undefined) return undefined;
-  if (selection.error !== undefined) return html`<div id="groups">${groups}</div>`;
-  const isOpen = ["count", "groups"].some((name) => query.has(name));
-  return html`<div id="groups"><details class="groups"${isOpen && html` open`}>
-<summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details></div>`;
-}
-
-function paginationLinks(
-  { paths }: PageRequest,
-  { after, ...selection }: JobsQuery,
-  next: string | null,
-  searched: number,
-): Markup {
-  const nextLabel = searched > 0 ? "Search further" : "Next page";
-  return html`<nav class="pager" aria-label="Pagination">
-${after !== undefined && html`<a href="${paths.jobsUrl(selection)}">First page</a>`}
-${next !== null && html`<a rel="next" href="${paths.jobsUrl({ ...selection, after: next })}">${nextLabel}</a>`}
-</nav>`;
-}
-
 function payloadHint({ paths }: PageRequest, selection: JobsQuery): Markup | false {
   if (selection.where === undefined) return false;
   const hint = suggestPayloadConditions(selection.where);
@@ -231,7 +136,9 @@ function payloadHint({ paths }: PageRequest, selection: JobsQuery): Markup | fal
  * Returns the message for an empty job list. Filters are case-sensitive, so it suggests any job or
  * queue name that differs from the filter only in case.
  */
-function noJobsMessage({ defined }: PageRequest, { name, queue }: JobsQuery): string {
+function noJobsMessage(request: PageRequest, { name, queue }: JobsQuery): string {
+  if (readPosition(request).after !== undefined) return "No more jobs found.";
+  const { defined } = request;
   const findCaseVariant = (names: readonly string[], input = ""): string | undefined =>
     names.includes(input)
       ? undefined
@@ -269,8 +176,3 @@ ${table}
 ${jobs.some(({ isBlocked }) => isBlocked) && html`<p class="none">Cancelling a job lets the next job with the same ordering key start.</p>`}
 </form>`;
 }
-
-const toListContext = (request: PageRequest): ListContext => ({
-  definitions: request.appQueue.jobs,
-  readCounts: () => readCountsOnce(request),
-});

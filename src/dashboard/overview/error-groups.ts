@@ -1,17 +1,10 @@
 /** The error groups of a list of failed or retrying jobs. */
 
-import { checkFailuresFilter, parseJobIdsFilter } from "../../admin/job-pages.js";
-import { type GroupLimits, SUMMARY_PAGE } from "../../admin/sql/group-pages.js";
-import { listFailures, type TenantFailures } from "../../admin/sql/list-failures.js";
-import { listRetries } from "../../admin/sql/list-retries.js";
-import type { WaitingSurvey } from "../../admin/sql/survey-waiting.js";
-import { groupTaggedFailures, groupTaggedRetries } from "../../admin/sql/tagged-groups.js";
-import { hasSearchFilter } from "../../admin/state-filters.js";
-import { isTagSelector, parseTagSelector } from "../../admin/tag-lookup.js";
+import { canGroup, readErrorGroups } from "../../admin/lists/error-groups.js";
+import type { ListFilter } from "../../admin/lists/job-list.js";
 import { checkInteger } from "../../base/options.js";
-import { drizzleExecutor } from "../../db/executor.js";
 import { MAX_JOBS_PER_ACTION } from "../actions/select-jobs.js";
-import { type JobsQuery, type PageRequest, toJobSelection } from "../request.js";
+import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { failureTable } from "./failure-table.js";
 import { retryTable } from "./retry-table.js";
@@ -20,8 +13,29 @@ import { retryTable } from "./retry-table.js";
 const MAX_JOBS_TO_GROUP = 10_000;
 /** The same under a tag, whose index is slower to read. */
 const MAX_TAGGED_TO_GROUP = 500;
-/** Maximum number of error groups shown above a list. */
-const MAX_ERROR_GROUPS = 20;
+
+/** Twenty groups would push the jobs off the screen. */
+export async function foldedGroups(
+  request: PageRequest,
+  selection: JobsQuery,
+  filter: ListFilter,
+): Promise<Markup | undefined> {
+  const { query, paths, isRefresh } = request;
+  if (!canGroup(filter)) return undefined;
+  // Without a tag, no index finds the retrying jobs, so they are grouped only on request.
+  const isOnRequest = selection.retrying === "true" && selection.tag === undefined;
+  if (isOnRequest && !query.has("groups"))
+    return html`<p class="none"><a href="${paths.jobsUrl({ ...selection, groups: "0" })}">Group by error</a></p>`;
+  // These groups are too costly to repeat with each refresh.
+  if (isRefresh && (isOnRequest || selection.tag !== undefined))
+    return html`<div id="groups" data-keep></div>`;
+  const groups = await errorGroupsSection(request, selection, filter);
+  if (groups === undefined) return undefined;
+  if (selection.error !== undefined) return html`<div id="groups">${groups}</div>`;
+  const isOpen = ["count", "groups"].some((name) => query.has(name));
+  return html`<div id="groups"><details class="groups"${isOpen && html` open`}>
+<summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details></div>`;
+}
 
 /**
  * Renders failed or retrying jobs grouped by error. If the user clicked a "Count all" link, it
@@ -29,17 +43,17 @@ const MAX_ERROR_GROUPS = 20;
  *
  * @throws {QueueError} `INVALID_OPTION` if the parameter `groups` is not a number of groups.
  */
-export async function errorGroupsSection(
+async function errorGroupsSection(
   request: PageRequest,
   query: JobsQuery,
+  selection: ListFilter,
 ): Promise<Markup | undefined> {
   const groupOffset = request.query.has("groups") ? Number(request.query.get("groups")) : null;
   checkInteger("groups", groupOffset ?? 0, 0, Number.MAX_SAFE_INTEGER);
   const sampleSize = query.tag === undefined ? MAX_JOBS_TO_GROUP : MAX_TAGGED_TO_GROUP;
   const scanLimit = request.query.get("count") === "all" ? MAX_JOBS_PER_ACTION : sampleSize;
-  const limits = { ...SUMMARY_PAGE, groupOffset, groupLimit: MAX_ERROR_GROUPS, scanLimit };
-  const found = await loadGroups(request, query, limits);
-  if (found === undefined) return undefined;
+  const page = { groupOrder: "both", groupOffset, scanLimit, withTenants: true } as const;
+  const found = await readErrorGroups(request, selection, page);
   if (found.groups.length === 0) return offerOtherGroups(request, query, found.isAtLeast);
   const title = query.error === undefined ? "By error" : "This error";
   const { status: _status, retrying: _retrying, ...filter } = query;
@@ -60,26 +74,4 @@ function offerOtherGroups(
   if (!isSample || count === "all") return undefined;
   const href = paths.jobsUrl({ ...filter, count: "all", groups: "0" });
   return html`<p>The sample for error groups has no match. <a href="${href}">Group by error among more jobs</a></p>`;
-}
-
-async function loadGroups(
-  { db, tables, appQueue: { jobs } }: PageRequest,
-  query: JobsQuery,
-  limits: GroupLimits,
-): Promise<TenantFailures | WaitingSurvey | undefined> {
-  const executor = drizzleExecutor(db);
-  const selection = toJobSelection(query);
-  const isRetrying = query.retrying === "true";
-  if (!isRetrying && query.status !== "failed") return undefined;
-  if (isTagSelector(selection)) {
-    const group = isRetrying ? groupTaggedRetries : groupTaggedFailures;
-    return group(executor, tables, parseTagSelector("findJobs()", selection, { jobs }), limits);
-  }
-  if (isRetrying) return listRetries(executor, tables, parseJobIdsFilter(selection, jobs), limits);
-  // Without a tag, the groups of failed jobs cannot apply these filters.
-  if (query.limitKey !== undefined || hasSearchFilter(query)) return undefined;
-  const { queue, name, error, since, until } = selection;
-  const { groupLimit: limit, scanLimit } = limits;
-  const filter = checkFailuresFilter(jobs, { queue, name, error, since, until, limit, scanLimit });
-  return listFailures(executor, tables, { ...filter, ...limits }, true);
 }

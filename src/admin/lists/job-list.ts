@@ -1,0 +1,112 @@
+/** Reads a page of a list of jobs, for the dashboard and the `jobs` command. */
+import { type AnyJobDefinitions, toExecutor } from "../../admin-shared/arguments.js";
+import type { Count } from "../../admin-shared/count.js";
+import { hidePayloads, type Shown } from "../../admin-shared/hidden-data.js";
+import { checkInteger } from "../../base/options.js";
+import type { TagFilter } from "../../define/job-definition.js";
+import { type AnyStateSelection, parseRecentFilter } from "../job-pages.js";
+import { summarizeWait } from "../report/explain-job.js";
+import { listFullJobPage, type ScannedJobPage } from "../report/fill-page.js";
+import { type QueueCounts, readQueueCounts } from "../report/queue-counts.js";
+import type { AdminScope } from "../scope.js";
+import type { StateCounts } from "../sql/count-states.js";
+import { readJobDiagnostics } from "../sql/job-diagnostics.js";
+import { MAX_SCANNED_ROWS } from "../sql/list-jobs.js";
+import { readPayloadPreviews } from "../sql/payload-previews.js";
+import { listRecentJobs, listRecentJobsByName } from "../sql/recent-jobs.js";
+import { isTagSelector, type TaggedJob } from "../tag-lookup.js";
+import { type CountRequest, countList } from "./list-counts.js";
+
+export interface ListScope extends AdminScope {
+  readonly appQueue: { readonly jobs: AnyJobDefinitions };
+}
+
+/** Without a state, a list has the jobs of all states, most recently enqueued first. */
+export type ListFilter = AnyStateSelection & { readonly tags?: TagFilter };
+
+export interface ListRequest extends CountRequest {
+  readonly limit: number;
+  /** The time budget for filling the page. */
+  readonly fillMs: number;
+  /** A live refresh does not search for a rare name. */
+  readonly isRefresh?: boolean;
+}
+
+export interface JobList extends ScannedJobPage {
+  /** Whether the list of all states needed more than one scan. */
+  readonly isLong?: boolean;
+  readonly total: Count;
+  /** The counts for the filter in each state, whatever the jobs' error, phase or retry. */
+  readonly states: StateCounts;
+}
+
+/** @throws {QueueError} `INVALID_OPTION` if a filter or the cursor is invalid. */
+export async function readJobList(
+  scope: ListScope,
+  filter: ListFilter,
+  request: ListRequest,
+): Promise<JobList> {
+  const { admin, db, tables, appQueue } = scope;
+  const { status, phase } = filter;
+  const { after, limit, fillMs } = request;
+  // A list of running jobs needs the same counts as the links beside it. Lists of other jobs need
+  // only the figure for one link, which is not worth reading a backlog for.
+  const depth = phase === "due" ? "names" : status === "running" ? "totals" : "front";
+  let counted: Promise<QueueCounts> | undefined;
+  const readCounts = (): Promise<QueueCounts> =>
+    (counted ??= readQueueCounts(toExecutor("listJobs", db), tables, { depth }));
+  const context = { definitions: appQueue.jobs, readCounts };
+  const selection = isTagSelector(filter) ? filter : status && { ...filter, status };
+  const page = await (selection
+    ? listFullJobPage(admin, db, { ...selection, after, limit, fillMs }, context)
+    : fillRecentPage(scope, filter, request));
+  return { ...page, ...(await countList({ ...scope, readCounts }, filter, request, page)) };
+}
+
+async function fillRecentPage(
+  { db, tables, appQueue }: ListScope,
+  filter: ListFilter,
+  { after, limit, fillMs, isRefresh }: ListRequest,
+): Promise<Omit<JobList, "total" | "states">> {
+  const before = Number(after ?? Number.MAX_SAFE_INTEGER);
+  checkInteger("before", before, 1, Number.MAX_SAFE_INTEGER);
+  const deadlineMs = performance.now() + fillMs;
+  const request = { ...parseRecentFilter(filter, appQueue.jobs), before, limit };
+  const executor = toExecutor("listJobs", db);
+  const jobs: TaggedJob[] = [];
+  for (let scans = 1; ; scans += 1) {
+    const page = await listRecentJobs(executor, tables, request);
+    jobs.push(...page.jobs);
+    const searched = page.next !== null && jobs.length < limit ? scans * MAX_SCANNED_ROWS : 0;
+    Object.assign(request, { before: Number(page.next), limit: limit - jobs.length });
+    const mayBeRare = searched === MAX_SCANNED_ROWS && !isRefresh;
+    const rest = mayBeRare && (await listRecentJobsByName(executor, tables, request));
+    if (rest) return { jobs: [...jobs, ...rest.jobs], next: rest.next, searched: 0, isLong: true };
+    if (searched === 0 || performance.now() >= deadlineMs)
+      return { jobs, next: page.next, searched, isLong: scans > 1 };
+  }
+}
+
+/** Adds the start of each job's payload, or else removes what must stay hidden. */
+export async function addPreviews(
+  { db, tables }: AdminScope,
+  jobs: readonly TaggedJob[],
+  showPayloads: boolean,
+): Promise<readonly Shown<TaggedJob & { readonly payloadPreview: string | undefined }>[]> {
+  const ids = showPayloads ? jobs.map(({ id }) => id) : [];
+  const previews = await readPayloadPreviews(toExecutor("listJobs", db), tables, ids);
+  return jobs.map((job) =>
+    hidePayloads({ ...job, payloadPreview: previews.get(job.id) }, showPayloads),
+  );
+}
+
+/** Maps the ids of the queued jobs to a line that says why they wait. */
+export async function readWaitReasons(
+  { db, tables }: AdminScope,
+  jobs: readonly TaggedJob[],
+): Promise<ReadonlyMap<number, ReturnType<typeof summarizeWait>>> {
+  const ids = jobs.flatMap(({ id, status }) => (status === "queued" ? id : []));
+  if (ids.length === 0) return new Map();
+  const found = await readJobDiagnostics(toExecutor("listJobs", db), tables, ids, false);
+  return new Map(found.map((each) => [each.job.id, summarizeWait(each)]));
+}

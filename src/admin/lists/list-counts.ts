@@ -1,0 +1,144 @@
+/** Counts the jobs of a list, and those of the other states for the same filter. */
+import { toExecutor } from "../../admin-shared/arguments.js";
+import { addCounts, type Count, exactly } from "../../admin-shared/count.js";
+import { allJobNames } from "../../define/earlier-names.js";
+import { JOB_STATES, type JobState } from "../../row/types.js";
+import { parseJobIdsFilter, parseRecentFilter } from "../job-pages.js";
+import type { ScannedJobPage } from "../report/fill-page.js";
+import type { QueueCounts } from "../report/queue-counts.js";
+import { countDueTenants } from "../sql/count-due.js";
+import { countStates, type StateCounts } from "../sql/count-states.js";
+import { countMatchingJobs } from "../sql/list-jobs.js";
+import type { MainTenants } from "../sql/main-tenants.js";
+import { hasSearchFilter } from "../state-filters.js";
+import { isTagSelector, parseTagSelector } from "../tag-lookup.js";
+import type { JobList, ListFilter, ListScope } from "./job-list.js";
+
+export interface CountRequest {
+  /** The `next` of the previous page. */
+  readonly after?: string | undefined;
+  /** How many jobs the earlier pages had, if that is known. */
+  readonly seen?: number | undefined;
+  /** Whether to count what is cheap to count, or every match. @default only the page's jobs */
+  readonly count?: "capped" | "all" | undefined;
+}
+
+type CountScope = ListScope & { readonly readCounts: () => Promise<QueueCounts> };
+
+const UNCOUNTED: Count = { jobs: 0, isAtLeast: true };
+
+/** Adds up one state or all of them. A state that was not counted makes the sum a lower bound. */
+export const sumCounts = (counts: StateCounts, status: JobState | undefined): Count =>
+  addCounts((status ? [status] : JOB_STATES).map((state) => counts[state] ?? UNCOUNTED));
+
+export async function countList(
+  scope: CountScope,
+  filter: ListFilter,
+  { after, seen, count }: CountRequest,
+  { jobs, next, searched }: ScannedJobPage,
+): Promise<Pick<JobList, "total" | "states">> {
+  const isAtLeast = next !== null || searched > 0 || seen === undefined;
+  const listed = { jobs: (seen ?? 0) + jobs.length, isAtLeast };
+  if (count === undefined) return { total: listed, states: {} };
+  const { total, states } = await countFilter(scope, filter, count === "all");
+  const isWholeList = after === undefined && !isAtLeast;
+  // An exact count is more recent than the earlier pages, but may miss jobs that this one has.
+  const isBetter = total.isAtLeast ? total.jobs > listed.jobs : total.jobs >= jobs.length;
+  const best = isBetter && !isWholeList ? total : listed;
+  if (isPartOfState(filter)) return { total: best, states };
+  if (filter.status !== undefined) states[filter.status] = best;
+  else if (isWholeList)
+    for (const state of JOB_STATES)
+      states[state] = exactly(jobs.filter(({ status }) => status === state).length);
+  return { total: best, states };
+}
+
+const isPartOfState = ({ error, phase, retrying }: ListFilter): boolean =>
+  (error ?? phase ?? retrying) !== undefined;
+
+async function countFilter(
+  scope: CountScope,
+  filter: ListFilter,
+  isExact: boolean,
+): Promise<Pick<JobList, "total" | "states">> {
+  const { error, phase, retrying, status, ...wholeStates } = filter;
+  const head = hasSearchFilter(filter) ? {} : await countCapped(scope, wholeStates);
+  const { due, ...backlog } = await countBacklog(scope, filter, head);
+  const exact = isExact ? await countExactly(scope, filter) : {};
+  const states = { ...head, ...backlog, ...(!isPartOfState(filter) && exact) };
+  // Unless it was counted on request, a plain list of due jobs has the overview's figure.
+  const isPlainDueList = phase === "due" && (error ?? retrying) === undefined && !isExact;
+  const total =
+    (isPlainDueList && due) || sumCounts(isPartOfState(filter) ? exact : states, status);
+  return { total, states };
+}
+
+function countCapped(
+  { db, tables, appQueue }: ListScope,
+  filter: ListFilter,
+): Promise<StateCounts> {
+  const { jobs } = appQueue;
+  const names = filter.name === undefined ? null : allJobNames(jobs, filter.name);
+  const parsed = isTagSelector(filter)
+    ? { ...parseTagSelector("findJobs()", filter, { jobs }), limitKey: null }
+    : { ...parseRecentFilter(filter, jobs), tags: null, names };
+  return countStates(toExecutor("listJobs", db), tables, parsed);
+}
+
+/** Counts as the overview does, for a list of due jobs or if a backlog has stopped the first count. */
+async function countBacklog(
+  { appQueue, readCounts }: CountScope,
+  { queue, name, phase, tags, limitKey, since, until }: ListFilter,
+  { queued, running: seen }: StateCounts,
+): Promise<StateCounts & { readonly due?: Count }> {
+  const isFiltered = (tags ?? limitKey ?? since ?? until) !== undefined;
+  if (queued === undefined || isFiltered || !(queued.isAtLeast || phase === "due")) return {};
+  const counted = await readCounts();
+  const queues = counted.queues.filter((each) => each.queue === (queue ?? each.queue));
+  const names = name === undefined ? undefined : allJobNames(appQueue.jobs, name);
+  const add = (figure: "due" | "running"): Count =>
+    addCounts(
+      queues.flatMap((total) => {
+        if (names === undefined) return total[figure];
+        const named = total.names.filter((each) => names.includes(each.name));
+        // A name that was not seen may still be behind the rows that were read.
+        const isAtLeast = total.names.some((each) => each[figure].isAtLeast);
+        return named.length > 0 ? named.map((each) => each[figure]) : { jobs: 0, isAtLeast };
+      }),
+    );
+  // A job whose lease has expired still has the status "running".
+  const lost = counted.counts.filter(
+    (each) => each.queue === (queue ?? each.queue) && (names?.includes(each.name) ?? true),
+  );
+  const running = addCounts([add("running"), ...lost.map((each) => exactly(each.lost))]);
+  const due = add("due");
+  if (!queued.isAtLeast) return { due };
+  const jobs = Math.max(queued.jobs, due.jobs);
+  const hasSeenMore = seen !== undefined && seen.jobs > running.jobs;
+  return { due, running: hasSeenMore ? seen : running, queued: { jobs, isAtLeast: true } };
+}
+
+async function countExactly(
+  { admin, db, tables, appQueue }: ListScope,
+  filter: ListFilter,
+): Promise<StateCounts> {
+  const tagged = isTagSelector(filter) && (await admin.countTaggedJobs(db, filter));
+  const count = async (status: JobState): Promise<number> => {
+    if (tagged) return tagged[status];
+    const parsed = parseJobIdsFilter({ ...filter, status }, appQueue.jobs);
+    return countMatchingJobs(toExecutor("listJobs", db), tables, parsed);
+  };
+  const counts: StateCounts = {};
+  for (const status of filter.status ? [filter.status] : JOB_STATES)
+    counts[status] = exactly(await count(status));
+  return counts;
+}
+
+/** Finds the tenants with the most jobs among the first due jobs of a queue and a job name. */
+export function readDueTenants(
+  { db, tables, appQueue }: ListScope,
+  filter: Pick<ListFilter, "queue" | "name">,
+): Promise<MainTenants & Count> {
+  const parsed = parseJobIdsFilter({ ...filter, status: "queued" }, appQueue.jobs);
+  return countDueTenants(toExecutor("listJobs", db), tables, parsed);
+}
