@@ -1,4 +1,5 @@
 /** Routes a request to a page or an action, with CSRF checks and security headers. */
+import { InterruptedChange } from "../admin/bulk/carry-out.js";
 import { userFacingMessage } from "../admin-shared/format.js";
 import { explainJobAsQueue } from "../admin-shared/job-as-queue.js";
 import { eventError } from "../base/event-error.js";
@@ -7,7 +8,14 @@ import { isQueueError, QueueError, usageError } from "../errors.js";
 import { notEnabledPage, performAction } from "./actions/actions.js";
 import { withRescheduleForm } from "./actions/reschedule-form.js";
 import { assertNoBlankFilter, previewBulkAction } from "./actions/select-jobs.js";
-import { addFormTokens, type Submission, submitOnce, takeToken } from "./actions/submit-once.js";
+import {
+  addFormTokens,
+  noResultPage,
+  type Submission,
+  submitOnce,
+  takeToken,
+  withResumeForm,
+} from "./actions/submit-once.js";
 import { definitionsPage } from "./definitions/definitions-page.js";
 import { schedulesPage } from "./definitions/schedules-page.js";
 import { editPayloadForm } from "./forms/edit-payload-form.js";
@@ -97,7 +105,8 @@ export async function handleRequest(
     return await send(await postAction(page, route, { form, token, onError }), token);
   } catch (error) {
     onError(error);
-    const failure = addLimitForm(withFilterForm(errorPage(error), page, error), page, form, error);
+    const explained = withResumeForm(errorPage(error, describeEffect(request, form)), form);
+    const failure = addLimitForm(withFilterForm(explained, page, error), page, form, error);
     const shown = withRescheduleForm(failure, page, form);
     return send(await addQueueHint(page, shown, getPostedQueue(form)));
   }
@@ -122,7 +131,7 @@ async function addQueueHint(
 const redirect = (location: string): Response =>
   new Response(null, { status: 303, headers: { location, "cache-control": "no-store" } });
 
-const REPEATED = encodeResults(["repeated"]);
+const NO_RESULT = encodeResults(["no_result"]);
 
 async function postAction(
   page: PageRequest,
@@ -134,10 +143,12 @@ async function postAction(
   if (token === undefined) assertNoBlankFilter(page.query, form);
   const preview = token === undefined ? undefined : await previewBulkAction(page, form, route);
   const result =
-    preview ?? (await submitOnce(page, submission, () => performAction(page, form, route)));
+    preview ??
+    (await submitOnce(page, submission, () => performAction(page, form, route))) ??
+    noResultPage(form);
   if (typeof result === "object") return result;
   const job = page.defined.names.find((name) => name === getPostedQueue(form));
-  page.query.set("told", `${result ?? REPEATED}${job === undefined ? "" : `.queue-${job}`}`);
+  page.query.set("told", `${result ?? NO_RESULT}${job === undefined ? "" : `.queue-${job}`}`);
   return redirect(`?${page.query.toString()}`);
 }
 
@@ -154,12 +165,12 @@ async function postJsonForm(
   const texts = await readForm(request, maxJsonFormBytes(page.appQueue.maxPayloadBytes));
   const report = (error: unknown): string => {
     onError(error);
-    return describeError(error, "The database request failed.");
+    return describeError(error, UNCONFIRMED);
   };
   const submission = { form: texts, token: takeToken(texts), onError };
   const submit: JsonForm["submit"] = async (...input) =>
     (await submitOnce(page, submission, () => form.submit(...input))) ??
-    `${form.backUrl}?told=${REPEATED}`;
+    `${form.backUrl}?told=${NO_RESULT}`;
   const outcome = await submitForm(form, texts, report, submit);
   return typeof outcome === "string" ? redirect(outcome) : outcome;
 }
@@ -321,22 +332,36 @@ const ERROR_EXPLANATIONS: readonly (readonly [RegExp, string])[] = [
   [/^(08\w{3}|57P\w{2}|E[A-Z]+|CONNECT\w+)$/, "The database could not be reached."],
 ];
 
-function errorPage(error: unknown): Page {
+const UNCONFIRMED = "No changes were confirmed.";
+
+/** A page that fails to load may be the one that reports an action, and a form may be a repeat. */
+function describeEffect({ method }: Request, form: URLSearchParams): string {
+  if (method !== "POST") return "";
+  return form.has("preview") ? "Some of the jobs may have been changed." : UNCONFIRMED;
+}
+
+function errorPage(error: unknown, effect: string): Page {
+  if (error instanceof InterruptedChange)
+    return messagePage(
+      503,
+      "Action interrupted",
+      `${error.message} ${describeError(error.cause, "")}`,
+    );
   if (isQueueError(error, "INVALID_OPTION"))
     return messagePage(400, "Invalid request", userFacingMessage(error));
   if (isDefinitionError(error))
     return messagePage(500, "Error in the app", describeDefinitionError(error));
   const title = isQueueError(error) ? "Queue unavailable" : "Database error";
-  return messagePage(503, title, describeError(error, "The database request failed."));
+  return messagePage(503, title, describeError(error, effect));
 }
 
 /**
  * Database errors show only their code, because their messages may reveal hosts, roles and values.
  * This library's own error messages are safe to show.
  */
-function describeError(error: unknown, fallback: string): string {
+function describeError(error: unknown, effect: string): string {
   if (isQueueError(error)) return error.message;
   const { code } = eventError(error);
   const meaning = ERROR_EXPLANATIONS.find(([codes]) => code !== undefined && codes.test(code))?.[1];
-  return `${meaning ?? fallback} No changes were confirmed. ${code === undefined ? "" : `Error code: ${code}.`}`;
+  return `${meaning ?? "The database request failed."} ${effect} ${code === undefined ? "" : `Error code: ${code}.`}`;
 }

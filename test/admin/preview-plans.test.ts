@@ -1,12 +1,10 @@
 /** The work of a preview grows in proportion to its jobs, even if they exceed `work_mem`. */
 import { afterAll, expect, onTestFinished, test } from "vitest";
-import { deleteOperation } from "../../src/admin/delete/delete-sql.js";
-import { previewAction } from "../../src/admin/report/action-preview.js";
+import { type JobChange, planUnseen } from "../../src/admin/bulk/plan.js";
+import { previewPlan } from "../../src/admin/bulk/preview.js";
+import { assembleAdmin } from "../../src/admin/create-admin.js";
 import { readRelatedJobs } from "../../src/admin/requeue/families.js";
-import { requeueJobs } from "../../src/admin/requeue/requeue.js";
-import { rescheduleJobs } from "../../src/admin/reschedule.js";
 import { countKeysInUse } from "../../src/admin/search/search-jobs.js";
-import { cancelJobs, type JobOperation, runJobsNow } from "../../src/admin/sql/change-jobs.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { queue } from "../dashboard/fixture.js";
 import { openFixture } from "../support/fixture.js";
@@ -44,24 +42,32 @@ async function connect() {
     "set work_mem = '64kB'; set hash_mem_multiplier = 1; set random_page_cost = 1",
   );
   const nodes = await recordQueryPlans(client);
-  return { nodes, executor: drizzleExecutor(drizzle({ client })), tables, app };
+  const db = drizzle({ client });
+  return {
+    nodes,
+    executor: drizzleExecutor(db),
+    db,
+    tables,
+    appQueue: app,
+    admin: assembleAdmin(app),
+  };
 }
 
 const QUEUED = "status = 'queued', outcome = null, finished_at = null";
 const FAILED = "status = 'failed', outcome = 'failed', finished_at = now()";
 
-test.for<[string, JobOperation<string>, string, Record<string, number>]>([
-  ["cancel", cancelJobs, QUEUED, { selected: CHILDREN, woken: PARENTS, with_parents: PARENTS }],
-  ["run-now", runJobsNow, QUEUED, { selected: CHILDREN }],
-  ["reschedule", rescheduleJobs({ delay: { days: 1 } }), QUEUED, { selected: CHILDREN }],
-  ["requeue", requeueJobs(app, "requeueMany"), FAILED, { selected: CHILDREN }],
-  ["delete", deleteOperation(false, false, []), FAILED, { unchanged: CHILDREN }],
+test.for<[JobChange, string, Record<string, number>]>([
+  [{ action: "cancel" }, QUEUED, { selected: CHILDREN, woken: PARENTS, with_parents: PARENTS }],
+  [{ action: "run-now" }, QUEUED, { selected: CHILDREN }],
+  [{ action: "reschedule", options: { delay: { days: 1 } } }, QUEUED, { selected: CHILDREN }],
+  [{ action: "requeue", options: {} }, FAILED, { selected: CHILDREN }],
+  [{ action: "delete", freeKey: false }, FAILED, { unchanged: CHILDREN }],
 ])(
-  "the preview of %s does not compare each job with all others",
-  async ([action, operation, state, counts]) => {
+  "the preview of %j does not compare each job with all others",
+  async ([change, state, counts]) => {
     await fixture.rows(`update queue_jobs set ${state} where name = 'mail'`);
     const { nodes, ...call } = await connect();
-    const { rows } = await previewAction(call, { action, operation, matched: ids, ids });
+    const { rows } = await previewPlan(call, planUnseen(change, ids));
     expect(Object.fromEntries(rows.map((row) => [row.kind, row.ids.length]))).toEqual(counts);
     expect(Math.max(...nodes.map(countRowsExamined))).toBeLessThan(5 * CHILDREN);
     expect(nodes.some(mayParseIdsPerRow)).toBe(false);

@@ -2,12 +2,17 @@ import process from "node:process";
 import { PassThrough } from "node:stream";
 import { onTestFinished, vi } from "vitest";
 
-/** Makes `runInProcess` see a terminal that gives these space-separated answers. */
-export function answerOnTerminal(answers: string): void {
+/**
+ * Makes `runInProcess` see a terminal that gives these space-separated answers.
+ *
+ * @param meanwhile Runs while each question waits for its answer.
+ */
+export function answerOnTerminal(answers: string, meanwhile = async () => {}): void {
   const replies = answers.split(" ");
   const input = Object.assign(new PassThrough(), { isTTY: true });
   input.on("newListener", (event) => {
-    if (event === "data") setImmediate(() => input.write(`${replies.shift()}\n`));
+    if (event === "data")
+      setImmediate(() => void meanwhile().then(() => input.write(`${replies.shift()}\n`)));
   });
   const stdin = vi.spyOn(process, "stdin", "get").mockReturnValue(input as never);
   onTestFinished(() => stdin.mockRestore());

@@ -4,7 +4,7 @@ import { createWorker } from "drizzle-queue/worker";
 import fc from "fast-check";
 import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
-import type { PreviewRow } from "../../src/admin/report/action-preview.js";
+import type { PreviewRow } from "../../src/admin/bulk/preview.js";
 import { roleGrantsSql } from "../../src/db/grants/roles.js";
 import { tagColumns } from "../../src/row/insert.js";
 import { runInProcess } from "../cli/in-process.js";

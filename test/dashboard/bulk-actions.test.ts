@@ -39,7 +39,7 @@ async function preview(query: string, action: string) {
   });
   const confirm = (more = {}, client = browser) =>
     client.post(path, { ...hiddenFields(page, "confirmed"), confirmed: "yes", ...more });
-  return { text: page.text, confirm };
+  return { ...page, confirm };
 }
 
 const READY = "due dueRetry retry stepRetry blocked";
@@ -110,15 +110,50 @@ test.for([
   },
 );
 
-test("repeating a submission that failed does not suggest that it worked", async () => {
+test("repeating a submission that failed carries it out", async () => {
   const { confirm } = await preview("status=failed", "requeue:all");
   await fixture.rows("alter table queue_jobs add constraint broken check (false) not valid");
   const first = await confirm();
   await fixture.rows("alter table queue_jobs drop constraint broken");
   expect([first.status, (await confirm()).text]).toEqual([
     503,
-    expect.stringContaining("if it had no effect, start again"),
+    expect.stringMatching(/^4 requeued/),
   ]);
+});
+
+test.for([
+  ["cancel:all", {}, READY, "5 cancelled; 3 left alone: sleeping"],
+  ["cancel:all", INCLUDE, QUEUED, "8 cancelled."],
+  ["run-now:all", {}, HURRIED, "2 left alone: sleeping"],
+  ["run-now:all", INCLUDE, QUEUED, "7 due now"],
+] as const)("a script's %s with %j changes [%s]", async ([action, more, changed, result]) => {
+  const { text } = await browser.post("/jobs?status=queued", { action, ...more });
+  expect([text, await listChanged()]).toEqual([expect.stringContaining(result), changed]);
+});
+
+test.for([
+  ["status=failed", "requeue:all", ["4 jobs failed with errors like: Error: no mail", "is paused"]],
+  ["retrying=true", "run-now:all", ["1 job failed with: Error: no ink (in step", "is paused"]],
+  ["retrying=true", "cancel:all", ["3 jobs failed with errors like: Error: no mail"]],
+] as const)("the confirmation for %s of %s names %j", async ([query, action, names]) => {
+  await createAdmin({ queue }).pauseQueue(fixture.db, "default");
+  await createAdmin({ queue }).pauseQueue(fixture.db, "mails");
+  const { text } = await preview(query, action);
+  for (const name of names) expect(text).toContain(name);
+  expect(text.match(/(?<=The queue &quot;)\w+/g) ?? []).toEqual(
+    action === "cancel:all" ? [] : ["default"],
+  );
+});
+
+test("a confirmation marks its times for the browser's zone, and keeps an error as text", async () => {
+  await fixture.rows("update queue_jobs set last_error = '<b>2020-01-01 02:00:00 UTC'");
+  const { body } = await preview(`${OUTAGE}&enqueuedSince=2019-01-01+00:00`, "requeue:all");
+  expect(body.match(/(?<=<time datetime=")[^"]+/g)).toEqual([
+    "2020-01-01T02:00:00.000Z",
+    "2020-01-01T02:40:00.000Z",
+    "2019-01-01T00:00:00.000Z",
+  ]);
+  expect(body).toContain("&lt;b&gt;2020-01-01 02:00:00 UTC");
 });
 
 test("of simultaneous submissions to several dashboards, one acts", async () => {

@@ -26,7 +26,12 @@ import {
 } from "../../row/states.js";
 import { childIdsSql } from "../../row/steps.js";
 import { checkJobsSql, defineJobOperation, type JobOperation } from "../sql/change-jobs.js";
-import { belongsToTargetSql, LOCK_UNCHANGED_JOB_SQL, requestedJobsSql } from "./sql.js";
+import {
+  belongsToTargetSql,
+  LOCK_UNCHANGED_JOB_SQL,
+  prepareDelete,
+  requestedJobsSql,
+} from "./sql.js";
 
 /**
  * The result of `deleteJob`. Nothing is changed unless it is `deleted`.
@@ -76,12 +81,12 @@ const KEY_NEEDS_CHANGE_SQL = `(${deletedOutcomeSql()} is null or ($free_key::boo
  * 4. Mark their processed keys as deleted, and record the keys of failed and cancelled jobs. With
  *    `$free_key`, the keys expire instead, which needs no privilege to delete them.
  */
-const deleteJobsSql = (hasOutput: boolean): string => `
+const deleteJobsSql = (hasOutput: boolean, isAsSeen: string): string => `
   with item as materialized (
     select id, version, name, key, coalesce(
       keep_reason, case when (key is not null or version is null) and id in (${AWAITED_BY_KEY_SQL}) then 'awaited' end
     ) as keep_reason
-    from (${requestedJobsSql(`${KEEP_REASON_SQL} as keep_reason`)}) as job where ${IS_STILL_OPEN_SQL}
+    from (${requestedJobsSql(`coalesce(${KEEP_REASON_SQL}, case when not ${isAsSeen} then 'busy' end) as keep_reason`)}) as job where ${IS_STILL_OPEN_SQL}
   ),
   ${LOCK_SUPERSEDED_CTES},
   target as materialized (
@@ -129,19 +134,24 @@ const CHECK_DELETE_SQL = checkJobsSql(
 );
 
 const defineDelete = (name: string, hasOutput: boolean): JobOperation<DeleteResult> =>
-  defineJobOperation(name, deleteJobsSql(hasOutput), CHECK_DELETE_SQL);
+  defineJobOperation(name, (isAsSeen) => deleteJobsSql(hasOutput, isAsSeen), CHECK_DELETE_SQL);
 
 const WITH_OUTPUT = defineDelete("delete_jobs_and_output", true);
 const WITHOUT_OUTPUT = defineDelete("delete_jobs", false);
 
-export const deleteOperation =
-  (
-    hasOutput: boolean,
-    freeKey: boolean,
-    debounced: readonly string[],
-  ): JobOperation<DeleteResult> =>
-  (executor, tables, request) =>
-    (hasOutput ? WITH_OUTPUT : WITHOUT_OUTPUT)(executor, tables, {
-      ...request,
-      values: { free_key: freeKey, debounced: pgTextArray(debounced) },
-    });
+/** @param hasOutput Whether the optional output table exists. If undefined, it is looked up once. */
+export function deleteOperation(
+  hasOutput: boolean | undefined,
+  freeKey: boolean,
+  debounced: readonly string[],
+): JobOperation<DeleteResult> {
+  const values = { free_key: freeKey, debounced: pgTextArray(debounced) };
+  let isInstalled = hasOutput;
+  const operation: JobOperation<DeleteResult> = async (executor, tables, request) => {
+    if (!request.isDryRun)
+      isInstalled ??= (await prepareDelete(executor, tables, request.isInTransaction)).hasOutput;
+    return (isInstalled ? WITH_OUTPUT : WITHOUT_OUTPUT)(executor, tables, { ...request, values });
+  };
+  const details = { action: "delete", ...(freeKey && { freeKey }) } as const;
+  return Object.assign(operation, { details });
+}

@@ -36,6 +36,13 @@ const missing: ResultMessage = {
   isFailure: true,
 };
 
+/** Any operation of a plan can have this result. */
+export const MOVED_ON_MESSAGE: ResultMessage = {
+  text: "left alone: changed since it was selected",
+  summary: "left alone: changed since the page was loaded",
+  advice: "they have run, finished or been postponed meanwhile. Look at them before you try again.",
+};
+
 export const CANCEL_MESSAGES: ResultMessages<CancelResult> = {
   cancelled: { text: "will not run", summary: "cancelled" },
   requested: {
@@ -159,15 +166,19 @@ export const RUN_NOW_MESSAGES: ResultMessages<RunNowResult> = {
   missing,
 };
 
+const started: ResultMessage = {
+  label: "already started",
+  text: "not changed: already started",
+  summary: "not changed: already started",
+  isFailure: true,
+};
+
 export const UPDATE_MESSAGES: ResultMessages<UpdateResult> = {
   updated: { text: "changed, and due at the same time", summary: "updated" },
   started: {
-    label: "already started",
-    text: "not changed: already started",
-    summary: "not changed: already started",
+    ...started,
     advice:
       'to correct its payload, cancel the job and use "drizzle-queue requeue --payload". Check "cancel --dry-run" first: a whenCancelled follow-up may undo its work.',
-    isFailure: true,
   },
   ended: CANCEL_MESSAGES.ended,
   busy,
@@ -177,11 +188,8 @@ export const UPDATE_MESSAGES: ResultMessages<UpdateResult> = {
 export const RESCHEDULE_MESSAGES: ResultMessages<RescheduleResult> = {
   rescheduled: { text: "due at the new time", summary: "rescheduled" },
   started: {
-    label: "already started",
-    text: "not changed: already started",
-    summary: "not changed: already started",
+    ...started,
     advice: 'to end a retry backoff, snooze or sleep, use "drizzle-queue run-now".',
-    isFailure: true,
   },
   ended: CANCEL_MESSAGES.ended,
   busy,
@@ -214,4 +222,5 @@ export const ALL_RESULT_MESSAGES: ResultMessages<string> = {
   ...RESCHEDULE_MESSAGES,
   ...RUN_NOW_MESSAGES,
   ...SKIP_MESSAGES,
+  moved_on: MOVED_ON_MESSAGE,
 };

@@ -25,6 +25,7 @@ import { sha256Sql } from "../../row/insert.js";
 import { detachedParentIdSql } from "../../row/legacy-due-times.js";
 import {
   displayDueAtSql,
+  hasFinishedAfter,
   isDue,
   isFailedOrCancelled,
   isFinished,
@@ -300,7 +301,7 @@ const CHANGED_JOB_COUNTS_SQL = `
   ) as changed group by queue, name`;
 
 const requeueJobsSql = (readsJournal: boolean, isCorrected: boolean): string => `
-  with ${lockRequestedJobsCte(`${isFinished()} and ${isFailedOrCancelled()}`)},
+  with ${lockRequestedJobsCte(`${isFinished()} and ${isFailedOrCancelled()} and (${hasFinishedAfter("to_timestamp($seenAt::float8)")}) is not true`)},
   ${staleRequeueCheckCtes(readsJournal)},
   sources as materialized (
     select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint)
@@ -335,6 +336,8 @@ interface ApplyRequeuesOptions {
    */
   readonly force: boolean;
   readonly keepTime: boolean;
+  /** Skips the jobs that have finished since the operator saw them. */
+  readonly seen?: { readonly seenAt: number } | undefined;
   readonly corrected?: CorrectedJob | undefined;
 }
 
@@ -351,13 +354,14 @@ export async function applyRequeues(
   executor: Executor,
   tables: TableNames,
   changeSets: readonly RequeueChanges[],
-  { readsJournal, debounced, corrected, keepTime, ...request }: ApplyRequeuesOptions,
+  { readsJournal, debounced, corrected, keepTime, seen, ...request }: ApplyRequeuesOptions,
 ): Promise<ReadonlyMap<number, RequeueResult>> {
   if (changeSets.length === 0) return new Map();
   const values = {
     ...toQueryParams(changeSets),
     ...request,
     keep_time: keepTime,
+    seenAt: seen?.seenAt ?? null,
     debounced: pgTextArray(debounced),
   };
   const rows = await executor.run(

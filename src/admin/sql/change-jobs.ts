@@ -22,6 +22,7 @@ import {
 } from "../../row/states.js";
 import { endSleepsSql, IS_SLEEP, isSuspendedInWait } from "../../row/steps.js";
 import { SET_CANCELLED, setBlocked, setDueEarly } from "../../row/transitions.js";
+import { IS_AS_SEEN_SQL, type SeenState, toSeenValues } from "./seen-jobs.js";
 
 export interface JobChangeRequest {
   readonly ids: readonly number[];
@@ -29,6 +30,8 @@ export interface JobChangeRequest {
   readonly isInTransaction: boolean;
   /** Whether to validate the change and predict its results, without writing or locking. */
   readonly isDryRun?: boolean;
+  /** If set, the write skips the jobs that are no longer in this state, as if they were locked. */
+  readonly seen?: SeenState;
   /** Additional parameters of the statement. */
   readonly values?: Values;
   /** Collects the jobs for the action's event. An operation adds those that `results` can omit. */
@@ -92,18 +95,24 @@ export const jobWasUpdatedSql = (condition = "true"): string =>
  * Defines an admin operation from a statement that returns the columns `id`, `verdict`,
  * `mark` and optionally `parents`.
  *
+ * @param text A function if an operator can be asked first. It receives the SQL condition that the
+ * job `requested.id` is still as it was seen.
  * @param checkText The statement for a dry run, from {@link checkJobsSql}.
  */
 export function defineJobOperation<A extends string>(
   name: string,
-  text: string,
+  text: string | ((isAsSeen: string) => string),
   checkText: string,
 ): JobOperation<A> {
-  const prepared = statement(name, text);
+  const isFixed = typeof text === "string";
+  const plain = statement(name, isFixed ? text : text("true"));
+  // A separate statement, because the condition needs more grants.
+  const asSeen = isFixed ? plain : statement(`${name}_as_seen`, text(IS_AS_SEEN_SQL));
   const check = statement(`check_${name}`, checkText);
-  return async (executor, tables, { ids, values: extra, isDryRun }) => {
-    const values = { ...extra, ids: pgIntArray(ids) };
-    const rows = await executor.run((isDryRun ? check : prepared)(tables, values));
+  return async (executor, tables, { ids, values: extra, isDryRun, seen }) => {
+    const values = { ...extra, ...(seen && toSeenValues(seen, ids)), ids: pgIntArray(ids) };
+    const write = seen ? asSeen : plain;
+    const rows = await executor.run((isDryRun ? check : write)(tables, values));
     return {
       results: new Map(rows.map((row) => [Number(row["id"]), row["verdict"] as A | "busy"])),
       parents: rows.flatMap(({ parents }) => readIntegers(parents)),
@@ -153,8 +162,8 @@ export const notifyCancellationsSql = (rows: string): string =>
 
 const CAN_CANCEL_SQL = `${isUnfinished()} or ${isFailedAndBlocksKey()}`;
 
-const CANCEL_JOBS_SQL = `
-  with ${lockRequestedJobsCte(`(${CAN_CANCEL_SQL})`)},
+const cancelJobsSql = (isAsSeen: string): string => `
+  with ${lockRequestedJobsCte(`(${CAN_CANCEL_SQL}) and ${isAsSeen}`)},
   changed as (
     update {jobs} as job
     set ${SET_CANCELLED}
@@ -176,7 +185,7 @@ const CANCEL_JOBS_SQL = `
 
 const runCancelStatement = defineJobOperation<CancelResult>(
   "cancel_jobs",
-  CANCEL_JOBS_SQL,
+  cancelJobsSql,
   checkJobsSql(`case when ${CAN_CANCEL_SQL} then 'cancelled' else 'ended' end`),
 );
 
@@ -230,8 +239,8 @@ const RUN_NOW_REFUSALS_SQL = `when ${isFinished()} then 'ended' when ${hasStatus
 const CHECK_RUN_NOW_SQL = checkJobsSql(`case ${RUN_NOW_REFUSALS_SQL} else 'due' end`);
 
 /** @param isExempt SQL for the jobs to leave alone. It is checked under the row lock. */
-const runNowSql = (isExempt: string, retriesOnly: boolean): string => `
-  with ${lockRequestedJobsCte(`${isUnfinished()} and ${hasStatus("queued")} and not ${isExempt}`)},
+const runNowSql = (isExempt: string, retriesOnly: boolean, isAsSeen: string): string => `
+  with ${lockRequestedJobsCte(`${isUnfinished()} and ${hasStatus("queued")} and not ${isExempt} and ${isAsSeen}`)},
   locked_jobs as materialized (select job_id as id from item where job_id is not null),
   ${WAITING_JOBS_CTE},
   ended_sleeps as (${endSleepsSql("select id from locked_jobs", retriesOnly)}),
@@ -258,14 +267,14 @@ const runNowSql = (isExempt: string, retriesOnly: boolean): string => `
  */
 export const runJobsNow = defineJobOperation<RunNowResult>(
   "run_jobs_now",
-  runNowSql("false", false),
+  (isAsSeen) => runNowSql("false", false, isAsSeen),
   CHECK_RUN_NOW_SQL,
 );
 
 /** Like {@link runJobsNow}, but ends only retry backoffs, never a sleep or a delay. */
 export const runUnscheduledJobsNow = defineJobOperation<RunNowResult | "scheduled">(
   "run_unscheduled_jobs_now",
-  runNowSql(isDelayedOnPurpose(), true),
+  (isAsSeen) => runNowSql(isDelayedOnPurpose(), true, isAsSeen),
   CHECK_RUN_NOW_SQL,
 );
 

@@ -107,8 +107,7 @@ export async function findWaitingParents(
   return { woken, waiting: sortIds([...parents]) };
 }
 
-export const KINSHIPS = ["parents", "children"] as const;
-export type Kinship = (typeof KINSHIPS)[number];
+export type Kinship = "parents" | "children";
 
 /**
  * Returns the jobs that join a selection with its `nearest` relatives, including those. An added

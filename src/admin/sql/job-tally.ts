@@ -1,12 +1,16 @@
-/** Counts some jobs by name and by tenant, and those that have a `whenCancelled` follow-up. */
+/** Counts some jobs by name, tenant and error, and those that have a `whenCancelled` follow-up. */
 import { isPermissionDenied } from "../../db/errors/sql-errors.js";
 import type { Executor } from "../../db/executor.js";
-import { pgIntArray, statement } from "../../db/statements/statement.js";
+import { pgIntArray, readJson, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
 import { OWNER_FIELDS_SQL, type OwnerConfig, resolveJobOwner } from "../../define/job-owner.js";
 import { findNamesWithCancelHook } from "../../features/follow-ups/cancelled-sql.js";
+import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
+import { hasStatus, isRetrying } from "../../row/states.js";
+import { retryErrorSql } from "./survey-waiting.js";
 
 export interface PreviewCall {
   readonly executor: Executor;
@@ -80,4 +84,57 @@ async function countFollowUps(
       ([name]) => jobs[currentJobName(jobs, name)]?.whenCancelled ?? registered.includes(name),
     )
     .reduce((sum, [, count]) => sum + count, 0);
+}
+
+/** Grouping costs 3 µs a job, and a few examples are enough to recognize a selection. */
+const MAX_GROUPED_JOBS = 1_000;
+
+const READ_CIRCUMSTANCES = statement(
+  "read_circumstances",
+  withoutJit(
+    `
+    with sample as materialized (
+      select job.* from unnest(($ids::text::bigint[])[1:${MAX_GROUPED_JOBS}]) as requested(id) cross join lateral (
+        select case when ${hasStatus("failed")} then last_error when ${isRetrying()} then ${retryErrorSql("job")} end as last_error
+        from {jobs} as job where id = requested.id limit 1
+      ) as job
+    ),
+    error as (
+      select min(left(last_error, 300)) as text, count(*) as jobs
+      from (select last_error, ${ERROR_FINGERPRINT_SQL} as error_id from sample where last_error <> '') as failure group by error_id
+    )
+    select json_build_object(
+      'errors', (select coalesce(json_agg(error order by jobs desc, text), '[]') from error),
+      -- The subquery runs only if some queue is paused. IS TRUE keeps IN a hash lookup.
+      'paused', array(select queue from {controls} where $finds_pauses::boolean and paused_at is not null and (queue in (
+        select (select queue from {jobs} where id = requested.id limit 1) from unnest((select $ids::text::bigint[])) as requested(id)
+      )) is true order by queue)
+    )::text as found`,
+    "found",
+  ),
+);
+
+interface Circumstances {
+  /** An example of each group of the failed and retrying jobs' errors, largest group first. */
+  readonly errors: readonly { readonly text: string; readonly jobs: number }[];
+  /** Whether only some of the jobs were grouped. */
+  readonly isSample: boolean;
+  /** The paused queues that have one of the jobs. */
+  readonly paused: readonly string[];
+}
+
+/** Finds nothing for a role that may change jobs, but not read their errors or the pauses. */
+export async function readCircumstances(
+  { executor, tables }: Omit<PreviewCall, "app">,
+  ids: readonly number[],
+  findsPauses: boolean,
+): Promise<Circumstances> {
+  const [row] = await executor
+    .run(READ_CIRCUMSTANCES(tables, { ids: pgIntArray(ids), finds_pauses: findsPauses }))
+    .catch((error: unknown) => {
+      if (!isPermissionDenied(error)) throw error;
+      return [];
+    });
+  const found = readJson<Circumstances>(row?.["found"]) ?? { errors: [], paused: [] };
+  return { ...found, isSample: ids.length > MAX_GROUPED_JOBS };
 }

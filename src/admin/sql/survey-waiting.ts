@@ -101,7 +101,7 @@ const scanSql = (condition: string, direction: string, limit: string, wanted = "
 const DUE_JOBS_SQL = scanSql(isDue(), "desc", "$dueLimit::int", `nth <= 20 or ${isRetrying()}`);
 
 /** SQL for the error of a retrying job. A step with its own retries keeps it in the step's row. */
-const retryErrorSql = (job: string): string => `coalesce((
+export const retryErrorSql = (job: string): string => `coalesce((
       select concat(coalesce(value #>> '{error,code}', value #>> '{error,name}'), ': ',
         split_part(left(value #>> '{error,message}', 500), chr(10), 1), '${STEP_NAME_MARKER}', name, '")')
       from {steps} where job_id = ${job}.id and ended_at is null and kind = 'retry' order by due_at, id limit 1

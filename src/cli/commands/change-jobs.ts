@@ -1,11 +1,9 @@
 /** The commands that change jobs, such as `cancel` and `requeue`. */
 
-import { cancelParentsFirst } from "../../admin/cancel-families.js";
-import { createOneAndManyMethods } from "../../admin/change-jobs.js";
-import { deleteJobs, runDeleteAction } from "../../admin/delete/delete-job.js";
-import { deleteOperation } from "../../admin/delete/delete-sql.js";
-import type { RequeueOptions } from "../../admin/index.js";
-import { findLatestKeyUse } from "../../admin/key-match.js";
+import { type ChangePlan, readScheduledJobs } from "../../admin/bulk/plan.js";
+import { warnOfFollowUps } from "../../admin/bulk/preview.js";
+import { countKeptKeys } from "../../admin/find-jobs.js";
+import type { RequeueOneOptions } from "../../admin/index.js";
 import {
   CANCEL_MESSAGES,
   DELETE_MESSAGES,
@@ -15,43 +13,31 @@ import {
   SKIP_MESSAGES,
   UPDATE_MESSAGES,
 } from "../../admin/report/result-messages.js";
-import {
-  getFailureHookWarning,
-  requeueCorrected,
-  requeueJobs,
-} from "../../admin/requeue/requeue.js";
-import { rescheduleJobs } from "../../admin/reschedule.js";
-import { countKeysInUse } from "../../admin/search/search-jobs.js";
-import { cancelJobs, runJobsNow, skipBlockingJobs } from "../../admin/sql/change-jobs.js";
-import { updateJobs } from "../../admin/update-job.js";
-import {
-  assertCancellableByKey,
-  DEFAULT_STATES,
-  parseIdempotencyKeySelector,
-  toExecutor,
-} from "../../admin-shared/arguments.js";
 import { pluralize } from "../../admin-shared/format.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
 import type { JobState } from "../../row/types.js";
-import { withAuditLog } from "../audit-log.js";
-import { BUNDLE_OPTION, parseDuration, UsageError } from "../command.js";
+import { BUNDLE_OPTION, parseDuration, stringOption, UsageError } from "../command.js";
 import { defineJobChangeCommand } from "../job-change/define.js";
-import type { JobChangeCommand, JobCommandRequest } from "../job-change/types.js";
-import { findJobIds } from "../options/find-jobs.js";
-import { chooseRequeueTime } from "../options/scheduled-jobs.js";
-import { confirm, confirmDeletion, isInteractive } from "../terminal/confirm.js";
+import type {
+  CommandFlag,
+  ConfirmedChange,
+  JobChangeCommand,
+  JobCommandRequest,
+} from "../job-change/types.js";
+import { mayAsk } from "../options/scheduled-jobs.js";
+import { confirm, confirmDeletion } from "../terminal/confirm.js";
 import { toPrintable } from "../terminal/output.js";
 
-const WITH_CHILDREN_FLAG = "with-children";
+const flag = (about: string): CommandFlag => ({ type: "boolean", about });
+const YES_FLAG = flag("Do not ask for confirmation");
 
 /** Names the other states in which a filter matches, unless the operator has ruled them out. */
 const suggestStates =
-  (...states: readonly JobState[]): NonNullable<JobChangeCommand<never>["describeUnmatched"]> =>
+  (...states: readonly JobState[]): NonNullable<JobChangeCommand["describeUnmatched"]> =>
   async (status, countRemaining, isStateSettled) => {
     const notes: string[] = [];
     for (const other of states.filter((state) => !isStateSettled && state !== status)) {
-      // The change has been made, so a timeout here must not hide its result.
-      const count = await countRemaining(other).catch(() => "could not be counted");
+      const count = await countRemaining(other);
       const isOpen = other === "queued" || other === "running";
       const advice = isOpen ? "Cancel them first." : `Select them with --status ${other}.`;
       if (count !== 0) notes.push(`Matching ${other} jobs: ${count}. ${advice}`);
@@ -71,38 +57,27 @@ block their ordering key.
     "cancel --tag tenant=acme --include-scheduled",
   ],
   states: ["queued", "running"],
-  defaultStatusFilter: DEFAULT_STATES.cancel,
-  flags: [
-    { name: WITH_CHILDREN_FLAG, about: "Also cancel the child jobs enqueued by their steps" },
-    {
-      name: "with-parents",
-      about: "Also cancel the jobs that wait for them, instead of waking those",
-    },
-    { name: "yes", about: "Do not ask for confirmation" },
-  ],
-  findByKey(request, key) {
-    assertCancellableByKey(request.jobs, key.name);
-    return findJobIds(request, key, []);
+  flags: {
+    "with-children": flag("Also cancel the child jobs enqueued by their steps"),
+    "with-parents": flag("Also cancel the jobs that wait for them, instead of waking those"),
+    yes: YES_FLAG,
   },
-  prepare: () => cancelJobs,
-  change({ db, tables, ids, flags, singleId }) {
-    const root = flags.has(WITH_CHILDREN_FLAG) ? ids.find((id) => id === singleId) : undefined;
-    return cancelParentsFirst(withAuditLog({ tables, jobs: {} }), db, ids, root);
-  },
-  async describeRelatedJobs({ admin, db, flags }, results) {
-    if (!flags.has(WITH_CHILDREN_FLAG)) return [];
+  toChange: ({ options, ids, isExplicitSelection }) => ({
+    action: "cancel",
+    root: options["with-children"] && isExplicitSelection && ids.length === 1 ? ids[0] : undefined,
+  }),
+  async describeRelatedJobs({ admin, db, options }, { results }) {
+    if (!options["with-children"]) return [];
     const ids = results.map(({ id }) => id);
-    const late = await admin.listOpenChildren(db, ids).catch(() => ["could not be listed"]);
+    const late = await admin.listOpenChildren(db, ids);
     const note = `Child jobs started meanwhile: ${late.join(" ")}. To cancel them, pass their ids.`;
     return late.length > 0 ? [note] : [];
   },
-  affectsRelatives: true,
   changesSchedule: true,
   messages: CANCEL_MESSAGES,
   // Operators often cancel a parent, and then repeat the command with --with-children. It is then
   // no error that the parent has already ended.
-  isFailure: (answer, { flags }) =>
-    answer === "ended" ? !flags.has(WITH_CHILDREN_FLAG) : undefined,
+  isFailure: (answer, { options }) => (answer === "ended" ? !options["with-children"] : undefined),
   async describeUnmatched(status, countRemaining) {
     const running = await countRemaining("running");
     const queued = status === "queued" ? await countRemaining("queued") : 0;
@@ -115,40 +90,68 @@ block their ordering key.
   },
 });
 
-const PAYLOAD_FLAGS = [
-  {
-    name: "payload",
-    value: "json",
-    about: "The corrected payload, or @file to read it",
+const PAYLOAD_FLAGS: Readonly<Record<string, CommandFlag>> = {
+  payload: {
+    ...stringOption("json", "The corrected payload, or @file to read it"),
     requiresIds: true,
   },
-  {
-    name: "app",
-    value: "file",
-    about: "With --payload, the file that exports your queue (default: your worker)",
+  app: {
+    ...stringOption(
+      "file",
+      "With --payload, the file that exports your queue (default: your worker)",
+    ),
     requiresOneOf: ["payload"],
   },
-  { name: "no-bundle", about: BUNDLE_OPTION["no-bundle"].about, requiresOneOf: ["payload"] },
-] as const;
+  "no-bundle": { ...BUNDLE_OPTION["no-bundle"], requiresOneOf: ["payload"] },
+};
 
-function assertSingleJob(ids: readonly number[]): void {
-  if (ids.length > 1)
-    throw new UsageError(`--payload takes a single job, but these match: ${ids.join(", ")}.`);
+function getPayload({ ids, payload }: JobCommandRequest): unknown {
+  if (payload === undefined || ids.length <= 1) return payload;
+  throw new UsageError(`--payload takes a single job, but these match: ${ids.join(", ")}.`);
 }
 
-const toRequeueOptions = ({ flags, isExplicitSelection }: JobCommandRequest): RequeueOptions => ({
-  force: flags.has("force"),
-  fromStart: flags.has("from-start"),
-  from: flags.get("from"),
-  evenIfHandled: isExplicitSelection,
-  reuseResults: flags.has("reuse-results"),
-});
+function toRequeueOptions(request: JobCommandRequest): RequeueOneOptions {
+  const { options, isExplicitSelection } = request;
+  return {
+    force: options["force"] === true,
+    fromStart: options["from-start"] === true,
+    from: options["from"] as string | undefined,
+    evenIfHandled: isExplicitSelection,
+    reuseResults: options["reuse-results"] === true,
+    payload: getPayload(request),
+    ...(options["keep-steps"] === true && { keepSteps: true }),
+  };
+}
 
-async function warnOfFollowUps(request: JobCommandRequest): Promise<string | undefined> {
-  const { db, tables, ids } = request;
-  const options = toRequeueOptions(request);
-  const warning = await getFailureHookWarning(toExecutor("requeue", db), tables, ids, options);
-  return warning && toPrintable(warning);
+const REQUEUE_NOTES = {
+  open: 'The payload was not saved. To correct it, cancel the job first, unless a whenCancelled follow-up would undo its work. If it has not started, use "drizzle-queue update".',
+  requeued:
+    "It is due now, ahead of its time. To requeue a delayed job for its original time, pass --keep-time.",
+};
+
+/** A single delayed job that is requeued is due at once, unless the operator keeps its time. */
+async function chooseRequeueTime(request: JobCommandRequest): Promise<ConfirmedChange> {
+  const { ids, isExplicitSelection, options, payload } = request;
+  const change = { action: "requeue", options: toRequeueOptions(request) } as const;
+  if (payload !== undefined) return { change, notesByResult: { open: REQUEUE_NOTES.open } };
+  if (!isExplicitSelection || ids.length > 1 || options["keep-time"]) return { change };
+  const dueNow = { ...change, options: { ...change.options, keepTime: false } };
+  const [id] = (await readScheduledJobs(request, ids)).cancelledDelays;
+  if (id === undefined) return { change: dueNow };
+  const question = `Job ${id} is due later. Run it now instead of keeping its time?`;
+  if (mayAsk(options) && !(await confirm(question))) return { change };
+  return { change: dueNow, notesByResult: { requeued: REQUEUE_NOTES.requeued } };
+}
+
+async function confirmRequeue(
+  request: JobCommandRequest,
+  plan: ChangePlan,
+): Promise<ConfirmedChange> {
+  const confirmed = await chooseRequeueTime(request);
+  const warning = mayAsk(request.options) && (await warnOfFollowUps(request, plan));
+  if (warning && !(await confirm(`${toPrintable(warning)}\nRequeue?`)))
+    throw new UsageError("No jobs were requeued.");
+  return confirmed;
 }
 
 export const requeue = defineJobChangeCommand({
@@ -168,67 +171,37 @@ steps, add --keep-steps, --from-start or --from.`,
     "requeue 4711 --from charge",
     "requeue 4711 --payload @fixed.json --app src/queue.ts",
   ],
-  flags: [
-    { name: "force", about: "Also requeue jobs reported as handled, gave_up or unknown" },
-    { name: "yes", about: "Do not ask for confirmation" },
-    { name: "keep-time", about: "Keep the due time of a job that was delayed or snoozed" },
-    { name: "from-start", about: "Rerun all steps with new step keys", requiresIds: true },
-    {
-      name: "from",
-      value: "step",
-      about: "Rerun this step and all later steps with new step keys",
+  flags: {
+    force: flag("Also requeue jobs reported as handled, gave_up or unknown"),
+    yes: YES_FLAG,
+    "keep-time": flag("Keep the due time of a job that was delayed or snoozed"),
+    "from-start": { ...flag("Rerun all steps with new step keys"), requiresIds: true },
+    from: {
+      ...stringOption("step", "Rerun this step and all later steps with new step keys"),
       requiresIds: true,
       conflictsWith: "from-start",
     },
-    {
-      name: "reuse-results",
-      about: "With --from-start or --from, reuse the results of children that have keys",
+    "reuse-results": {
+      ...flag("With --from-start or --from, reuse the results of children that have keys"),
       requiresOneOf: ["from-start", "from"],
     },
     ...PAYLOAD_FLAGS,
-    {
-      name: "keep-steps",
-      about: "With --payload, keep the completed steps",
+    "keep-steps": {
+      ...flag("With --payload, keep the completed steps"),
       requiresOneOf: ["payload"],
       conflictsWith: "from-start",
     },
-  ],
+  },
   states: ["failed", "cancelled"],
-  prepare(request) {
-    const { tables, ids, flags, correction } = request;
-    const options = toRequeueOptions(request);
-    if (correction === undefined) return requeueJobs({ tables, jobs: {} }, "requeueMany", options);
-    assertSingleJob(ids);
-    const keepSteps = flags.has("keep-steps");
-    return requeueCorrected(correction.queue, correction.payload, { ...options, keepSteps });
-  },
-  async change(request, operation) {
-    const { admin, db, ids, flags, correction } = request;
-    const time = await chooseRequeueTime(request, flags);
-    const options = { ...toRequeueOptions(request), keepTime: time.keepTime };
-    if (isInteractive() && !flags.has("yes")) {
-      const warning = await warnOfFollowUps(request);
-      if (warning !== undefined && !(await confirm(`${warning}\nRequeue?`)))
-        throw new UsageError("No jobs were requeued.");
-    }
-    if (correction === undefined)
-      return (await admin.requeueMany(db, ids, options)).map((job) =>
-        job.answer === "requeued" && time.note
-          ? { ...job, note: `${job.note ?? ""} ${time.note}`.trim() }
-          : job,
-      );
-    const queue = withAuditLog(correction.queue);
-    const results = await createOneAndManyMethods(queue, "requeue", operation).many(db, ids);
-    const note =
-      'The payload was not saved. To correct it, cancel the job first, unless a whenCancelled follow-up would undo its work. If it has not started, use "drizzle-queue update".';
-    return results.map((job) => (job.answer === "open" ? { ...job, note } : job));
-  },
+  toChange: (request) => ({ action: "requeue", options: toRequeueOptions(request) }),
+  confirm: confirmRequeue,
   changesSchedule: true,
   describeUnmatched: suggestStates("failed", "cancelled"),
-  warn: warnOfFollowUps,
   messages: REQUEUE_MESSAGES,
-  isFailure: (answer, { isExplicitSelection, correction }) =>
-    correction ? answer !== "requeued" : answer === "replaced" ? isExplicitSelection : undefined,
+  isFailure(answer, { isExplicitSelection, payload }) {
+    if (payload !== undefined) return answer !== "requeued";
+    return answer === "replaced" ? isExplicitSelection : undefined;
+  },
 });
 
 export const runNow = defineJobChangeCommand({
@@ -238,8 +211,7 @@ A job that is waiting for a message or for child jobs is replayed, and continues
 wait has been removed from its code.`,
   examples: ["run-now 4711", "run-now --retrying --name report"],
   states: ["queued"],
-  prepare: () => runJobsNow,
-  change: ({ admin, db, ids, skipScheduled }) => admin.runNowMany(db, ids, { skipScheduled }),
+  toChange: () => ({ action: "run-now" }),
   changesSchedule: true,
   messages: RUN_NOW_MESSAGES,
 });
@@ -250,21 +222,14 @@ export const update = defineJobChangeCommand({
 --payload takes one job, and imports your app to validate it.`,
   examples: ["update 4711 --payload @fixed.json", "update --name report --priority 0"],
   states: ["queued"],
-  flags: [{ name: "priority", value: "number", about: "0 (first) to 9 (last)" }, ...PAYLOAD_FLAGS],
-  prepare({ tables, ids, flags, correction }) {
-    const text = flags.get("priority");
-    if (text === undefined ? correction === undefined : !/^\d$/.test(text))
+  flags: { priority: stringOption("number", "0 (first) to 9 (last)"), ...PAYLOAD_FLAGS },
+  toChange(request) {
+    const text = request.options["priority"] as string | undefined;
+    if (text === undefined ? request.payload === undefined : !/^\d$/.test(text))
       throw new UsageError("update requires --payload, or a --priority from 0 to 9.");
-    if (correction !== undefined) assertSingleJob(ids);
-    const queue = correction?.queue ?? { tables, jobs: {} };
     const priority = text === undefined ? undefined : Number(text);
-    return updateJobs(queue, { payload: correction?.payload, priority }, true);
+    return { action: "update", options: { payload: getPayload(request), priority } };
   },
-  change: ({ db, tables, ids }, operation) =>
-    createOneAndManyMethods(withAuditLog({ tables, jobs: {} }), "updateJob", operation).many(
-      db,
-      ids,
-    ),
   messages: UPDATE_MESSAGES,
 });
 
@@ -276,24 +241,20 @@ export const reschedule = defineJobChangeCommand({
     "reschedule --name report --key 42 --delay 2h",
   ],
   states: ["queued"],
-  flags: [
-    { name: "run-at", value: "time", about: "The new due time, in UTC unless it has an offset" },
-    { name: "delay", value: "duration", about: "The time from now, such as 30s, 90m, 2h or 7d" },
-  ],
-  prepare({ flags }) {
-    if (flags.size !== 1) throw new UsageError("reschedule requires either --run-at or --delay.");
-    const runAt = flags.get("run-at");
-    return rescheduleJobs(
-      runAt === undefined
-        ? { delay: parseDuration("--delay", flags.get("delay") ?? "") }
-        : { runAt: parseTimestamp("--run-at", runAt) },
-    );
+  flags: {
+    "run-at": stringOption("time", "The new due time, in UTC unless it has an offset"),
+    delay: stringOption("duration", "The time from now, such as 30s, 90m, 2h or 7d"),
   },
-  change: ({ db, tables, ids }, operation) =>
-    createOneAndManyMethods(withAuditLog({ tables, jobs: {} }), "reschedule", operation).many(
-      db,
-      ids,
-    ),
+  toChange({ options }) {
+    const { "run-at": runAt, delay } = options as Readonly<Record<string, string | undefined>>;
+    if ((runAt === undefined) === (delay === undefined))
+      throw new UsageError("reschedule requires either --run-at or --delay.");
+    const time =
+      runAt === undefined
+        ? { delay: parseDuration("--delay", delay ?? "") }
+        : { runAt: parseTimestamp("--run-at", runAt) };
+    return { action: "reschedule", options: time };
+  },
   changesSchedule: true,
   messages: RESCHEDULE_MESSAGES,
 });
@@ -303,9 +264,7 @@ export const skip = defineJobChangeCommand({
   about: "Unblock ordering keys that are blocked by failed jobs. The jobs stay failed.",
   examples: ["skip 4711", "skip --name book"],
   states: ["failed"],
-  defaultStatusFilter: DEFAULT_STATES.skip,
-  prepare: () => skipBlockingJobs,
-  change: ({ admin, db, ids }) => admin.skipMany(db, ids),
+  toChange: () => ({ action: "skip" }),
   messages: SKIP_MESSAGES,
 });
 
@@ -318,36 +277,24 @@ A filter requires confirmation.
 Without --status, --ordering-key and --tag select done, failed and cancelled jobs.`,
   examples: ["delete 4711", "delete --status failed --name report"],
   states: ["done", "failed", "cancelled"],
-  defaultStatusFilter: ["done", "failed", "cancelled"],
-  flags: [
-    { name: "yes", about: "Do not ask for confirmation" },
-    {
-      name: "free-key",
-      about: "Also free the idempotency keys, so the jobs can be enqueued again",
-    },
-  ],
-  findByKey: ({ db, tables, jobs }, key) =>
-    findLatestKeyUse(
-      toExecutor("delete", db),
-      tables,
-      parseIdempotencyKeySelector("delete()", key, { jobs }),
-    ),
-  prepare: ({ flags }) => deleteOperation(false, flags.has("free-key"), []),
-  async change({ db, tables, ids, isExplicitSelection, flags }) {
-    if (!isExplicitSelection && ids.length > 0 && !flags.has("yes"))
+  flags: {
+    yes: YES_FLAG,
+    "free-key": flag("Also free the idempotency keys, so the jobs can be enqueued again"),
+  },
+  toChange: ({ options }) => ({ action: "delete", freeKey: options["free-key"] === true }),
+  async confirm({ ids, isExplicitSelection, options }, { change }) {
+    if (!isExplicitSelection && ids.length > 0 && !options["yes"])
       await confirmDeletion(pluralize(ids.length, "job"));
-    const freeKey = flags.has("free-key");
-    return runDeleteAction(withAuditLog({ tables }), db, freeKey, (call) =>
-      deleteJobs(call, ids, { freeKey }),
-    );
+    return { change };
   },
   describeUnmatched: suggestStates("done", "failed", "cancelled", "queued", "running"),
   messages: DELETE_MESSAGES,
-  async describeRelatedJobs({ db, tables, flags }, results) {
-    const ids = results.flatMap(({ id, answer }) => (answer === "deleted" ? id : []));
+  async describeRelatedJobs(request, { changedIds }) {
+    const ids = [...changedIds];
     if (ids.length === 0) return [];
-    if (flags.has("free-key")) return ["Any idempotency keys of the deleted jobs were freed."];
-    const kept = await countKeysInUse(toExecutor("delete", db), tables, [...new Set(ids)]);
+    if (request.options["free-key"])
+      return ["Any idempotency keys of the deleted jobs were freed."];
+    const kept = await countKeptKeys(request, ids);
     if (kept === 0) return ["No idempotency key stays in use."];
     if (ids.length === 1)
       return [

@@ -1,5 +1,6 @@
 /** The `job` command, which shows one job's details, steps, errors and logs. */
 
+import { describeRemovedId, describeRemovedJob } from "../../admin/find-jobs.js";
 import type { StoredChildren, StoredLogLine, StoredOutput, StoredStep } from "../../admin/index.js";
 import { toJobReason } from "../../admin/report/explain-job.js";
 import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
@@ -14,7 +15,6 @@ import { describeJournalEntry } from "../../features/journal/admin.js";
 import { formatStepError, formatStepState } from "../../features/steps/admin.js";
 import type { StoredCause, StoredError } from "../../row/types.js";
 import { type CommandResult, defineCommand, stringOption, UsageError } from "../command.js";
-import { describeRemovedId, describeRemovedJob } from "../options/find-jobs.js";
 import {
   keyOptions,
   parseIdempotencyKeyOption,

@@ -1,5 +1,6 @@
 /** The commands that list jobs: `jobs` and `journal`. */
 
+import { describeRemovedJob } from "../../admin/find-jobs.js";
 import type {
   ByIdempotencyKey,
   ByOrderingKey,
@@ -35,7 +36,6 @@ import {
   stringOption,
   UsageError,
 } from "../command.js";
-import { describeRemovedJob } from "../options/find-jobs.js";
 import {
   errorGroupOption,
   filterOptions,

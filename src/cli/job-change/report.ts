@@ -1,9 +1,9 @@
 /** Formats the results and the dry run of a command that changes jobs. */
+import { formatJobs } from "../../admin/bulk/describe-plan.js";
+import { readScheduledJobs } from "../../admin/bulk/plan.js";
+import { type ActionPreview, getPreviewColumns } from "../../admin/bulk/preview.js";
 import type { JobResult } from "../../admin/index.js";
-import { type ActionPreview, getPreviewColumns } from "../../admin/report/action-preview.js";
-import { formatJobs } from "../../admin/report/describe-selection.js";
-import { previewChange } from "../../admin/sql/preview-change.js";
-import { drizzleExecutor } from "../../db/executor.js";
+import { MOVED_ON_MESSAGE, type ResultMessage } from "../../admin/report/result-messages.js";
 import type { CommandResult } from "../command.js";
 import { joinParagraphs, type Terminal, toPrintable, widen } from "../terminal/output.js";
 import { formatTable } from "../terminal/table.js";
@@ -16,16 +16,16 @@ export const formatPreview = (output: Terminal, { rows }: ActionPreview, header:
   ]);
 
 /** Counts the jobs that would change, and lists the others, which do not make a dry run fail. */
-export async function reportDryRun<A extends string>(
-  command: JobChangeCommand<A>,
+export async function reportDryRun(
+  command: JobChangeCommand,
   request: JobCommandRequest,
-  preview: ActionPreview<A>,
+  preview: ActionPreview,
   notes: readonly string[],
 ): Promise<CommandResult> {
   const { changed: selected, unchanged, rows } = preview;
-  const remarks = notes.concat((await command.warn?.(request)) ?? []);
-  const report = buildCommandResult(unchanged as readonly JobResult<A>[], command, [], request);
-  const { scheduled } = await previewChange(drizzleExecutor(request.db), request.tables, selected);
+  const remarks = notes.map((note) => toPrintable(note));
+  const report = buildCommandResult(unchanged, command, [], request);
+  const { scheduled } = await readScheduledJobs(request, selected);
   return {
     data: { selected, scheduled, unchanged, remarks, preview: rows },
     text: (output) =>
@@ -47,21 +47,24 @@ export const NOT_FOUND_RESULT: CommandResult = {
 /** Above this many jobs, print totals and list only those that failed or need an explanation. */
 const MAX_LISTED_JOBS = 20;
 
-export function buildCommandResult<A extends string>(
-  results: readonly JobResult<A>[],
-  { messages, isFailure: overrideFailure }: JobChangeCommand<A>,
+export function buildCommandResult(
+  results: readonly JobResult<string>[],
+  { messages, isFailure: overrideFailure }: JobChangeCommand,
   commandNotes: readonly string[],
   request: JobCommandRequest,
 ): CommandResult {
-  const isFailure = ({ answer }: JobResult<A>): boolean =>
-    overrideFailure?.(answer, request) ?? messages[answer].isFailure === true;
+  // Only a job that the operator has named must be changed.
+  const movedOn = { ...MOVED_ON_MESSAGE, isFailure: request.isExplicitSelection };
+  const getMessage = (answer: string): ResultMessage => messages[answer] ?? movedOn;
+  const isFailure = ({ answer }: JobResult<string>): boolean =>
+    overrideFailure?.(answer, request) ?? getMessage(answer).isFailure === true;
   const notable = results.filter(
-    (job) => isFailure(job) || (job.note ?? messages[job.answer].advice) !== undefined,
+    (job) => isFailure(job) || (job.note ?? getMessage(job.answer).advice) !== undefined,
   );
   const listed = results.length <= MAX_LISTED_JOBS ? results : notable.slice(0, MAX_LISTED_JOBS);
   const counts = [...countByResult(results)];
   const advice = counts.flatMap(([answer, count]) => {
-    const { advice: text } = messages[answer];
+    const { advice: text } = getMessage(answer);
     return text === undefined ? [] : [`${count} ${answer}: ${text}`];
   });
   const remarks = [...advice, ...commandNotes];
@@ -73,7 +76,7 @@ export function buildCommandResult<A extends string>(
     formatTable(output, listed, [
       { header: "job", value: ({ id }) => String(id) },
       { header: "result", value: ({ answer }) => answer },
-      { header: "", value: ({ answer }) => messages[answer].text, mayShrink: true },
+      { header: "", value: ({ answer }) => getMessage(answer).text, mayShrink: true },
     ]);
   const summary = counts.map(([answer, count]) => `${count} ${answer}`).join(", ");
   const text = (output: Terminal): string =>
@@ -89,8 +92,8 @@ export function buildCommandResult<A extends string>(
 }
 
 /** Counts the jobs per result code. Each count is formatted for display, such as "1,204". */
-function countByResult<A extends string>(results: readonly JobResult<A>[]): ReadonlyMap<A, string> {
-  const counts = new Map<A, number>();
+function countByResult(results: readonly JobResult<string>[]): ReadonlyMap<string, string> {
+  const counts = new Map<string, number>();
   for (const { answer } of results) counts.set(answer, (counts.get(answer) ?? 0) + 1);
   return new Map([...counts].map(([answer, count]) => [answer, count.toLocaleString("en")]));
 }

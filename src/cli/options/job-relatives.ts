@@ -1,14 +1,14 @@
 /** Decides whether `cancel` includes the parents and children of the selected jobs. */
 
-import { formatJobs } from "../../admin/report/describe-selection.js";
-import { FIND_RELATIVES, KINSHIPS, type Kinship } from "../../admin/sql/job-relatives.js";
+import { formatJobs } from "../../admin/bulk/describe-plan.js";
+import { type ChangePlan, findRelatives, getPlannedIds, KINSHIPS } from "../../admin/bulk/plan.js";
+import type { Kinship } from "../../admin/sql/job-relatives.js";
 import { formatList } from "../../admin-shared/finding.js";
-import type { UnknownRecord } from "../../base/options.js";
-import { drizzleExecutor } from "../../db/executor.js";
 import { UsageError } from "../command.js";
+import type { JobCommandRequest } from "../job-change/types.js";
 import { confirm } from "../terminal/confirm.js";
 import { hasSearchOption } from "./job-options.js";
-import { getPolicy, mayAsk, type Selection } from "./scheduled-jobs.js";
+import { getPolicy, mayAsk } from "./scheduled-jobs.js";
 
 const MAX_LISTED_RELATIVES = 10;
 
@@ -16,12 +16,6 @@ const EFFECTS = {
   parents: "Waiting parents, which may run their error handling",
   children: "Child jobs that will go on",
 };
-
-export interface RelativesChoice {
-  readonly ids: readonly number[];
-  readonly added?: ReadonlyMap<Kinship, readonly number[]>;
-  readonly notes: readonly string[];
-}
 
 const RESULT_NOTES = {
   parents: (list: string): string =>
@@ -31,24 +25,27 @@ const RESULT_NOTES = {
 };
 
 /**
- * Returns the jobs to cancel, and notes about the relatives that are left out. It asks only with
+ * Adds relatives to a cancel, and returns notes about those that are left out. It asks only with
  * a search or `--with-parents`. Scripts that are older than those flags expect no prompt.
  *
  * @throws {UsageError} If the operator declines.
  */
 export async function chooseRelatives(
-  { db, tables, ids: selected, isExplicitSelection }: Selection,
-  options: UnknownRecord,
-): Promise<RelativesChoice> {
+  request: JobCommandRequest,
+  selected: ChangePlan,
+): Promise<{ readonly plan: ChangePlan; readonly notes: readonly string[] }> {
+  if (selected.change.action !== "cancel") return { plan: selected, notes: [] };
+  const { options } = request;
   const asks = hasSearchOption(options)
     ? mayAsk(options)
-    : options["with-parents"] === true && getPolicy(options, isExplicitSelection) === "ask";
-  const ids = new Set(selected);
+    : options["with-parents"] === true && getPolicy(request) === "ask";
   const flagged = KINSHIPS.filter((kind) => options[`with-${kind}`]);
   const added = new Map<Kinship, readonly number[]>(flagged.map((kind) => [kind, []]));
+  const plan = { ...selected, added };
+  const countJobs = (): number => getPlannedIds(plan).length;
   const notes = new Map<string, string>();
   const offer = async (kind: Kinship): Promise<void> => {
-    const found = await FIND_RELATIVES[kind](drizzleExecutor(db), tables, [...ids]);
+    const found = await findRelatives(request, plan, kind);
     const list = formatList(found.map(String), MAX_LISTED_RELATIVES);
     const count = `${EFFECTS[kind]}: ${formatJobs(found.length)} (${list}).`;
     const note = options["dry-run"]
@@ -57,17 +54,16 @@ export async function chooseRelatives(
     if (notes.get(kind) === note) return;
     notes.delete(kind);
     if (found.length === 0) return;
-    if (flagged.includes(kind) || (asks && (await confirm(`${count} Cancel them too?`)))) {
-      for (const id of found) ids.add(id);
+    if (flagged.includes(kind) || (asks && (await confirm(`${count} Cancel them too?`))))
       added.set(kind, [...(added.get(kind) ?? []), ...found]);
-    } else notes.set(kind, note);
+    else notes.set(kind, note);
   };
   // An included parent may have more children, and an included child more parents.
-  for (let searched = 0; searched < ids.size; ) {
-    searched = ids.size;
+  for (let searched = 0; searched < countJobs(); ) {
+    searched = countJobs();
     for (const kind of KINSHIPS) await offer(kind);
   }
-  if (asks && notes.size > 0 && !(await confirm(`Cancel ${formatJobs(ids.size)} without them?`)))
+  if (asks && notes.size > 0 && !(await confirm(`Cancel ${formatJobs(countJobs())} without them?`)))
     throw new UsageError("Nothing was changed.");
-  return { ids: [...ids], added, notes: [...notes.values()] };
+  return { plan, notes: [...notes.values()] };
 }

@@ -1,12 +1,17 @@
-/** Finds the jobs that a form is about, and decides whether to ask before changing them. */
+/** Plans the change that a form asks for, and either previews it or carries it out. */
 
-import type { JobResult } from "../../admin/index.js";
-import { getFailureHookWarning } from "../../admin/requeue/requeue.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
-import { checkJobRefs } from "../../admin-shared/job-tenants.js";
+import { carryOut } from "../../admin/bulk/carry-out.js";
+import {
+  type ChangePlan,
+  getLeftOut,
+  type JobChange,
+  planChange,
+  planUnseen,
+} from "../../admin/bulk/plan.js";
+import { warnOfFollowUps } from "../../admin/bulk/preview.js";
+import type { JobResult, RequeueOptions, RequeueResult } from "../../admin/index.js";
 import { usageError } from "../../errors.js";
 import {
-  describeFilter,
   getQueryParam,
   type JobsQuery,
   type Page,
@@ -15,18 +20,41 @@ import {
   type Route,
   toJobSelection,
 } from "../request.js";
+import { encodeResults } from "../ui/layout.js";
+import { confirmationPage } from "../ui/widgets.js";
 import {
   acceptOffer,
   BULK_ACTIONS,
+  decodePlan,
   previewPage,
-  readConfirmedJobs,
   startsOtherWork,
 } from "./bulk-preview.js";
+import { encodeSkippedIds } from "./requeue-forms.js";
 
-export interface SelectedJobs {
-  readonly ids: readonly number[];
-  /** Why each other job of a confirmed preview is left alone. */
-  readonly omitted: readonly JobResult<string>[];
+/** The scope of "cancel:all" is "all". Without one, the form names its jobs one by one. */
+function parseAction(form: URLSearchParams): readonly [action: string, scope: string | undefined] {
+  const [action = "", scope] = (form.get("action") ?? "").split(":");
+  return [action, scope];
+}
+
+/** Returns undefined if the form's action is not one of those that take several jobs. */
+export function toJobChange(form: URLSearchParams, route: Route): JobChange | undefined {
+  // A requeue from a job list skips jobs whose failure has already been handled, for example by a
+  // parent job. The job detail page has warned the operator about this, so it requeues them anyway.
+  const requeue = (options: RequeueOptions): JobChange => ({
+    action: "requeue",
+    options: { ...options, evenIfHandled: route.page === "job" },
+  });
+  return new Map<string, JobChange>([
+    ["cancel", { action: "cancel", root: Number(form.get("childrenOf")) || undefined }],
+    ["cancel-with-children", { action: "cancel" }],
+    ["skip", { action: "skip" }],
+    ["run-now", { action: "run-now" }],
+    ["requeue", requeue({})],
+    ["requeue-force", requeue({ force: true })],
+    ["requeue-from-start", requeue({ fromStart: true })],
+    ["requeue-from", requeue({ from: form.get("step") ?? "" })],
+  ]).get(parseAction(form)[0]);
 }
 
 /** Returns the page that confirms a bulk action, or undefined if the form needs none. */
@@ -38,7 +66,7 @@ export async function previewBulkAction(
   const isConfirmed = form.has("preview") || form.has("confirmed");
   if (!form.has("include")) return isConfirmed ? undefined : previewSelection(request, form, route);
   const extended = await acceptOffer(request, form);
-  rejectIfTooManyJobs(extended.ids);
+  rejectIfTooManyJobs(extended.matched);
   return previewPage(request, form, extended);
 }
 
@@ -47,25 +75,14 @@ async function previewSelection(
   form: URLSearchParams,
   route: Route,
 ): Promise<Page | undefined> {
-  const { db, tables, query } = request;
-  const [action = "", scope] = String(form.get("action")).split(":");
-  const isBulk = BULK_ACTIONS.has(action) && (scope !== undefined || route.page === "jobs");
-  if (!isBulk) return previewSingleCancel(request, form);
-  const { ids } = await selectJobs(request, form, scope);
-  const filter = getScopeFilter(query, form, scope);
+  const [action, scope] = parseAction(form);
+  const change = BULK_ACTIONS.has(action) ? toJobChange(form, route) : undefined;
+  if (change === undefined || (scope === undefined && route.page !== "jobs"))
+    return previewSingleCancel(request, form);
+  const { ids, filter } = await selectJobs(request, form);
   if (ids.length === 0 && filter === undefined) return undefined;
-  checkJobRefs("ids", ids);
-  const warning =
-    action === "requeue"
-      ? await getFailureHookWarning(toExecutor("requeue", db), tables, ids, {})
-      : undefined;
-  return previewPage(request, form, {
-    action,
-    ids,
-    warning,
-    filter: filter && describeFilter(filter),
-    chosen: new Set(scope === undefined ? ids : []),
-  });
+  const plan = await planChange(request, change, ids, scope === undefined ? ids : []);
+  return previewPage(request, form, plan, filter);
 }
 
 /** A job's own Cancel buttons ask only if they would set other work going. */
@@ -73,24 +90,82 @@ async function previewSingleCancel(
   request: PageRequest,
   form: URLSearchParams,
 ): Promise<Page | undefined> {
-  const withChildren = form.get("action") === "cancel-with-children";
-  if (!withChildren && form.get("action") !== "cancel") return undefined;
-  const own = parseJobIds(form, undefined);
-  checkJobRefs("cancelMany(): ids", own);
-  const ids = own.concat(withChildren ? await request.admin.listOpenChildren(request.db, own) : []);
-  if (!(await startsOtherWork(request, ids))) return undefined;
+  if (!/^cancel(-with-children)?$/.test(String(form.get("action")))) return undefined;
+  const plan = await planForm(request, form, { action: "cancel" });
+  if (!(await startsOtherWork(request, plan))) return undefined;
+  const { change, matched } = plan;
   // Confirming adds this job's later children, but not those of a parent that is included.
   form.set("action", "cancel");
-  if (withChildren && own.length === 1) form.set("childrenOf", String(own[0]));
-  return previewPage(request, form, { action: "cancel", ids, chosen: new Set(ids) });
+  if ("root" in change && change.root) form.set("childrenOf", String(change.root));
+  return previewPage(request, form, await planChange(request, change, matched, matched));
 }
 
-/** The scope "all" applies the list's filter. "alike" narrows it to the form's error group. */
-function getScopeFilter(
-  query: URLSearchParams,
+/** A script's request gets the plan that a preview would have offered. */
+async function planForm(
+  request: PageRequest,
   form: URLSearchParams,
-  scope: string | undefined,
-): JobsQuery | undefined {
+  change: JobChange,
+): Promise<ChangePlan> {
+  if (form.has("preview")) return decodePlan(form, change);
+  const [action, scope] = parseAction(form);
+  const { ids } = await selectJobs(request, form);
+  if (scope !== undefined && BULK_ACTIONS.has(action))
+    return {
+      ...(await planChange(request, change, ids)),
+      includesScheduled: form.has("includeScheduled"),
+    };
+  const plan = { ...planUnseen(change, ids), includesScheduled: !form.has("retryOnly") };
+  if (action !== "cancel-with-children") return plan;
+  const matched = ids.concat(await request.admin.listOpenChildren(request.db, ids));
+  return planUnseen({ action: "cancel", root: ids.length === 1 ? ids[0] : undefined }, matched);
+}
+
+/** @returns The results, encoded for the redirect URL, or a page that asks for confirmation. */
+export async function changeSelectedJobs(
+  request: PageRequest,
+  form: URLSearchParams,
+  change: JobChange,
+): Promise<string | Page> {
+  if (parseAction(form)[1] === "all") request.query.delete("after");
+  const plan = await planForm(request, form, change);
+  const warning = form.has("confirmed") ? undefined : await warnOfFollowUps(request, plan);
+  if (warning !== undefined) return confirmationPage(request, form, "requeue", warning);
+  const { results, changedIds } = await carryOut(request, plan);
+  // A preview counts the parents and children of a requeue too, which have no result.
+  const counted = change.action === "requeue" && form.has("preview") ? changedIds : new Set();
+  const codes = [
+    Array.from(counted, () => "requeued"),
+    results.filter(({ id }) => !counted.has(id)).map(toResultCode),
+    getLeftOut(plan).flatMap((id) => (counted.has(id) ? [] : "scheduled")),
+    change.action === "cancel" ? await findOpenChildCodes(request, results) : [],
+  ];
+  // "Requeue anyway" never repeats completed steps, so it is no answer to a request for that.
+  const resumes = change.action === "requeue" && !(change.options.fromStart ?? change.options.from);
+  const skipped = resumes ? encodeSkippedIds(results as readonly JobResult<RequeueResult>[]) : "";
+  return encodeResults(codes.flat()) + skipped;
+}
+
+const toResultCode = ({ answer, despite }: JobResult<string>): string =>
+  despite === undefined ? answer : `despite_${despite}`;
+
+/** The change has been made, so an error here must not hide its result. */
+const findOpenChildCodes = (
+  { admin, db }: PageRequest,
+  results: readonly JobResult<string>[],
+): Promise<readonly string[]> =>
+  admin
+    .listOpenChildren(
+      db,
+      results.map(({ id }) => id),
+    )
+    .then(
+      (children) => children.map(() => "child"),
+      () => ["children_unknown"],
+    );
+
+/** The scope "all" applies the list's filter. "alike" narrows it to the form's error group. */
+function getScopeFilter(query: URLSearchParams, form: URLSearchParams): JobsQuery | undefined {
+  const [, scope] = parseAction(form);
   if (scope !== "alike") return scope === "all" ? parseJobsQuery(query) : undefined;
   const fields = [...form].filter(([field]) => /^(error|queue|name|since|until)$/.test(field));
   return { ...parseJobsQuery(query), status: "failed", error: "", ...Object.fromEntries(fields) };
@@ -107,38 +182,34 @@ export function assertNoBlankFilter(query: URLSearchParams, form: URLSearchParam
     throw usageError(`The filter "${blank}" is empty, so nothing was changed. Give it a value.`);
 }
 
-/** Returns the jobs of a confirmed preview, those that match the scope, or those in the form. */
-export async function selectJobs(
-  request: PageRequest,
+/** Returns the jobs that match the scope's filter, or else those in the form. */
+async function selectJobs(
+  { admin, db, query }: PageRequest,
   form: URLSearchParams,
-  scope: string | undefined,
-): Promise<SelectedJobs> {
-  const { admin, db, query } = request;
-  if (scope === "all") query.delete("after");
-  if (form.has("preview")) return readConfirmedJobs(request, form);
-  const filter = getScopeFilter(query, form, scope);
-  const ids = filter
-    ? await admin.listJobIds(db, toJobSelection(filter))
-    : parseJobIds(form, scope);
-  return { ids: rejectIfTooManyJobs(ids), omitted: [] };
+): Promise<{ readonly ids: readonly number[]; readonly filter: JobsQuery | undefined }> {
+  const filter = getScopeFilter(query, form);
+  const ids = filter ? await admin.listJobIds(db, toJobSelection(filter)) : parseJobIds(form);
+  rejectIfTooManyJobs(ids);
+  return { ids, filter };
 }
 
 /** Maximum number of jobs that one request may change. More could run into a proxy timeout. */
 export const MAX_JOBS_PER_ACTION = 100_000;
 
-function rejectIfTooManyJobs(ids: readonly number[]): readonly number[] {
-  if (ids.length <= MAX_JOBS_PER_ACTION) return ids;
-  throw usageError(
-    `${ids.length} jobs match, but the dashboard can change at most ${MAX_JOBS_PER_ACTION} at once. Filter by name or queue, or use the CLI, which has no limit.`,
-  );
+function rejectIfTooManyJobs({ length }: readonly number[]): void {
+  if (length > MAX_JOBS_PER_ACTION)
+    throw usageError(
+      `${length} jobs match, but the dashboard can change at most ${MAX_JOBS_PER_ACTION} at once. Filter by name or queue, or use the CLI, which has no limit.`,
+    );
 }
 
 /** Maximum number of job ids in a form. This is well above the page size. */
 const MAX_JOB_IDS_PER_FORM = 1_000;
 
 /** The ids of the selected jobs, or of all jobs that the page showed. */
-function parseJobIds(form: URLSearchParams, scope: string | undefined): readonly number[] {
-  const ids = scope === "shown" ? (form.get("shown") ?? "").split(",") : form.getAll("job");
+function parseJobIds(form: URLSearchParams): readonly number[] {
+  const isShown = parseAction(form)[1] === "shown";
+  const ids = isShown ? (form.get("shown") ?? "").split(",") : form.getAll("job");
   if (ids.length > MAX_JOB_IDS_PER_FORM)
     throw usageError(`At most ${MAX_JOB_IDS_PER_FORM} jobs can be changed at once.`);
   return ids.filter((id) => id !== "").map(Number);

@@ -1,23 +1,9 @@
-/**
- * Makes a form act once, however often and to whichever process it is submitted.
- *
- * Invariant: a submission acts only after it has inserted its receipt under a unique index. The
- * receipt is withdrawn only if the submission is known to have changed nothing.
- */
-import { DELETE_RECEIPTS, INSERT_RECEIPT } from "../../admin/sql/form-receipts.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
-import { isPermissionDenied, isSerializationFailure } from "../../db/errors/sql-errors.js";
-import {
-  isTransaction,
-  type PgDatabase,
-  type PgExecutor,
-  type Row,
-  type Statement,
-} from "../../db/executor.js";
-import { isQueueError, usageError } from "../../errors.js";
-import type { PageRequest } from "../request.js";
-import { type Markup, markupToString, rawHtml } from "../ui/html.js";
-import { hiddenInput } from "../ui/widgets.js";
+/** Gives each form a token, and recognizes a second submission by that token and its fields. */
+import { actOnce } from "../../admin/act-once.js";
+import { usageError } from "../../errors.js";
+import type { Page, PageRequest } from "../request.js";
+import { html, type Markup, markupToString, rawHtml } from "../ui/html.js";
+import { hiddenInput, messagePage } from "../ui/widgets.js";
 
 const TOKEN_FIELD = "once";
 const MAX_FORM_AGE_DAYS = 7;
@@ -29,13 +15,6 @@ const VOLATILE_FIELDS: ReadonlySet<string> = new Set([
   "preview",
   "dueAt",
   "retryOnly",
-]);
-
-const REFUSALS: ReadonlySet<string> = new Set([
-  "INVALID_OPTION",
-  "INVALID_PAYLOAD",
-  "IDEMPOTENCY_CONFLICT",
-  "BACKLOG_FULL",
 ]);
 
 const dateDaysAgo = (days: number): string =>
@@ -66,9 +45,11 @@ export function takeToken(form: URLSearchParams): string | undefined {
 }
 
 /**
- * Calls `act`, or returns undefined if this form was already submitted with the same values.
+ * Calls `act`, unless this form was already submitted with the same values. It then returns the
+ * first result, marked as a repeat, or undefined if there is none yet.
  *
- * @param act Returns a string if it has acted, or else a refusal or a request for confirmation.
+ * @param act If it has acted, returns the encoded results, or a URL that ends in them. Otherwise
+ * returns a refusal or a request for confirmation.
  * @throws {QueueError} `INVALID_OPTION` if the form is so old that its receipt may be gone.
  */
 export async function submitOnce<Refusal extends object>(
@@ -78,29 +59,32 @@ export async function submitOnce<Refusal extends object>(
 ): Promise<string | Refusal | undefined> {
   if (token === undefined) return act();
   const key = await getReceiptKey(token, form);
-  const { db, tables } = request;
-  try {
-    if ((await runIsolated(db, INSERT_RECEIPT(tables, { key }))).length === 0) return undefined;
-  } catch (error) {
-    // Above READ COMMITTED, this is how a concurrent insert of the same key fails.
-    if (isSerializationFailure(error)) return undefined;
-    if (!isPermissionDenied(error)) throw error;
-    // A role that is narrower than `app` keeps its actions.
-    onError(error);
-    return act();
-  }
-  let isUnused = false;
-  try {
-    const outcome = await act();
-    isUnused = typeof outcome !== "string";
-    return outcome;
-  } catch (error) {
-    isUnused = isQueueError(error) && REFUSALS.has(error.code);
-    throw error;
-  } finally {
-    const values = { key: isUnused ? key : null, before: dateDaysAgo(MAX_FORM_AGE_DAYS + 1) };
-    await runIsolated(db, DELETE_RECEIPTS(tables, values)).catch(onError);
-  }
+  const before = dateDaysAgo(MAX_FORM_AGE_DAYS + 1);
+  const receipt = { key, before, isResumable: form.has("preview"), onError };
+  const submitted = await actOnce(request, receipt, act);
+  if ("outcome" in submitted) return submitted.outcome;
+  return submitted.earlier?.replace(/^(.*\?told=)?/, "$&repeated.");
+}
+
+/** Answers a second submission of a confirmed preview, while the first has no result. */
+export const noResultPage = (form: URLSearchParams): Page | undefined =>
+  form.has("preview")
+    ? withResumeForm(messagePage(202, "Still running", NO_RESULT_TEXT), form)
+    : undefined;
+
+const NO_RESULT_TEXT =
+  "This form was already submitted, and its action is still running, unless it was interrupted. It may have changed some of the jobs. Changing the remaining ones changes no job twice.";
+
+/**
+ * Offers to carry out a confirmed preview again, if it has not ended. The button adds a field, so
+ * that its submission gets a receipt of its own.
+ */
+export function withResumeForm(page: Page, form: URLSearchParams): Page {
+  const isRunning = page.status === 202;
+  if (!form.has("preview") || (!isRunning && page.status !== 503)) return page;
+  const content = html`${page.content}<form method="post">${[...form].map(([name, value]) => hiddenInput(name, value))}
+<p>${isRunning && html`<button>Check again</button> `}<button name="resumed" value="yes">Change the remaining jobs</button></p></form>`;
+  return { ...page, content };
 }
 
 async function getReceiptKey(token: string, form: URLSearchParams): Promise<string> {
@@ -116,13 +100,4 @@ async function getReceiptKey(token: string, form: URLSearchParams): Promise<stri
 export async function hashText(text: string): Promise<string> {
   const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text));
   return btoa(String.fromCharCode(...new Uint8Array(digest)));
-}
-
-/** In the app's transaction, a savepoint keeps a missing grant from aborting it. */
-function runIsolated(db: PgExecutor, statement: Statement): Promise<readonly Row[]> {
-  const run = (target: PgExecutor): Promise<readonly Row[]> =>
-    toExecutor("dashboard", target).run(statement);
-  return isTransaction(db)
-    ? ((db as PgDatabase).transaction(run) as Promise<readonly Row[]>)
-    : run(db);
 }

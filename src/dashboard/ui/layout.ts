@@ -92,7 +92,10 @@ ${hasSearch && search}${searchSuggestions(defined)}
 }
 
 const renderActionResult = ({ encodedResults }: LayoutContext): Markup | undefined => {
-  const message = actionResultText(encodedResults);
+  const results = encodedResults?.replace(/^repeated\./, "") ?? null;
+  const repeat =
+    results === encodedResults ? "" : "This form was already submitted. Its result was: ";
+  const message = actionResultText(results)?.replace(/^/, repeat);
   return message === undefined ? undefined : html`<p class="notice" role="status">${message}</p>`;
 };
 
@@ -111,11 +114,11 @@ const RESULT_MESSAGES: ReadonlyMap<string, string> = new Map([
   ["key_freed", "deleted, and its idempotency key was freed"],
   ["sent", "message sent"],
   ["child", "not cancelled (child jobs)"],
+  ["children_unknown", "check for unfinished child jobs failed"],
   ["scheduled", "left alone: sleeping or due later"],
-  ["moved_on", "left alone: changed since the page was loaded"],
   [
-    "repeated",
-    "this form was already submitted, so nothing was done now. Check the first result, and if it had no effect, start again from this page",
+    "no_result",
+    "this form was already submitted, and its action was still running or had failed. Reload this page, and if it had no effect, start again",
   ],
   ["paused", "paused"],
   ["paused_unknown", "paused, but no job or worker uses this queue"],

@@ -1,5 +1,5 @@
 import { test } from "vitest";
-import { DELETE_RECEIPTS } from "../../../src/admin/sql/form-receipts.js";
+import { CLOSE_RECEIPT } from "../../../src/admin/sql/form-receipts.js";
 import { admin, openTables, override, PAST, queue, row, throttle } from "./fixture.js";
 
 const { db, executor, expectRows } = await openTables();
@@ -55,7 +55,15 @@ test("deleting a form's receipt also deletes old ones, but no recent one and no 
   const message = (name: string, key: string) =>
     row("messages", { name, key: "", value: 1, idempotency_key: key });
   return expectRows(
-    () => executor.run(DELETE_RECEIPTS(queue.tables, { key: "2021 a", before: "2020" })),
+    () =>
+      executor.run(
+        CLOSE_RECEIPT(queue.tables, {
+          key: "2021 a",
+          before: "2020",
+          result: null,
+          withdraws: true,
+        }),
+      ),
     {
       deleted: [message("", "2021 a"), message("", "2019 a")],
       unchanged: [message("", "2021 b"), message("paid", "2021 a"), message("paid", "2019 a")],

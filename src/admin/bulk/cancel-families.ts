@@ -5,56 +5,46 @@
  * worker could run a parent's `catch` in between. Going by id is not enough: a child that was found
  * by its key can be the older job, and a locked parent is skipped.
  */
-import { type AdminQueueConfig, toWriteExecutor } from "../admin-shared/arguments.js";
-import { checkJobRefs } from "../admin-shared/job-tenants.js";
-import { reportAction } from "../admin-shared/report-action.js";
-import type { ActionDetails } from "../base/action-event.js";
-import { isTransaction, type PgExecutor } from "../db/executor.js";
-import { findOpenChildren } from "../features/steps/admin.js";
-import { type CallContext, changeJobs, type JobResult } from "./change-jobs.js";
-import { type CancelResult, cancelJobs, groupIdsByOrderingKey } from "./sql/change-jobs.js";
-import { findWaits, type Wait } from "./sql/job-relatives.js";
+import { findOpenChildren } from "../../features/steps/admin.js";
+import { type CallContext, changeJobs, type JobResult } from "../change-jobs.js";
+import { groupIdsByOrderingKey, type JobOperation } from "../sql/change-jobs.js";
+import { findWaits, type Wait } from "../sql/job-relatives.js";
+
+interface CancelCall extends CallContext {
+  /** Returns the cancel operation, which must not spare these jobs for having begun to sleep. */
+  readonly guard: (picked: readonly number[]) => JobOperation<string>;
+}
 
 /**
  * Like `cancelMany`, but the children of a `busy` parent are `busy` too.
  *
  * @param root One of `ids`, whose descendants are cancelled after it even if `ids` omits them.
  */
-export function cancelParentsFirst(
-  queue: AdminQueueConfig,
-  db: PgExecutor,
+export async function cancelParentsFirst(
+  call: CancelCall,
   ids: readonly number[],
-  root?: number,
-): Promise<readonly JobResult<CancelResult>[]> {
-  checkJobRefs("cancelMany(): ids", ids);
-  const { tables } = queue;
-  const executor = toWriteExecutor("cancelMany", db);
-  const describe = (): ActionDetails => ({ action: "cancel" });
-  return reportAction(queue, db, describe, async ({ jobIds }) => {
-    const call = { executor, tables, isInTransaction: isTransaction(db), changedIds: jobIds };
-    const answers = new Map<number, CancelResult>();
-    const given = new Set(ids);
-    const findTies = async (earlier: readonly Wait[]): Promise<readonly Wait[]> => {
-      if (root === undefined) return [];
-      const found = await findOpenChildren(executor, tables, [root, ...earlier.map(getChild)]);
-      const open = found.filter((id) => !answers.has(id));
-      const family = new Set([...ids, ...answers.keys(), ...open]);
-      const shared = await findShared(
-        call,
-        open.filter((id) => !given.has(id)),
-        family,
-      );
-      return open.filter((id) => !shared.has(id)).map((child) => ({ parent: root, child }));
-    };
-    let ties = await findTies([]);
-    // A job can start a child until it is cancelled, so look again after each pass.
-    for (let next = [...ids, ...ties.map(getChild)]; next.length > 0; next = ties.map(getChild)) {
-      await cancelInRounds(call, next, ties, answers);
-      ties = root !== undefined && answers.get(root) !== "busy" ? await findTies(ties) : [];
-    }
-    const added = [...answers.keys()].filter((id) => !given.has(id));
-    return [...ids, ...added].map((id) => ({ id, answer: answers.get(id) ?? "busy" }));
-  });
+  root: number | undefined,
+): Promise<readonly JobResult<string>[]> {
+  const { executor, tables } = call;
+  const answers = new Map<number, string>();
+  const given = new Set(ids);
+  const findTies = async (earlier: readonly Wait[]): Promise<readonly Wait[]> => {
+    if (root === undefined) return [];
+    const found = await findOpenChildren(executor, tables, [root, ...earlier.map(getChild)]);
+    const open = found.filter((id) => !answers.has(id));
+    const family = new Set([...ids, ...answers.keys(), ...open]);
+    const late = open.filter((id) => !given.has(id));
+    const shared = await findShared(call, late, family);
+    return open.filter((id) => !shared.has(id)).map((child) => ({ parent: root, child }));
+  };
+  let ties = await findTies([]);
+  // A job can start a child until it is cancelled, so look again after each pass.
+  for (let next = [...ids, ...ties.map(getChild)]; next.length > 0; next = ties.map(getChild)) {
+    await cancelInRounds(call, next, ties, answers);
+    ties = root !== undefined && answers.get(root) !== "busy" ? await findTies(ties) : [];
+  }
+  const added = [...answers.keys()].filter((id) => !given.has(id));
+  return [...ids, ...added].map((id) => ({ id, answer: answers.get(id) ?? "busy" }));
 }
 
 /** The jobs that another family awaits, with their descendants. No preview has warned of those. */
@@ -72,21 +62,23 @@ const getChild = ({ child }: Wait): number => child;
 
 /** @param ties Count as waits, although the parent may have stopped waiting. */
 async function cancelInRounds(
-  call: CallContext,
+  call: CancelCall,
   ids: readonly number[],
   ties: readonly Wait[],
-  answers: Map<number, CancelResult>,
+  answers: Map<number, string>,
 ): Promise<void> {
   const { executor, tables } = call;
   const waits =
     ids.length + ties.length > 1 ? ties.concat(await findWaits(executor, tables, ids)) : [];
   const keyGroups = waits.length > 0 ? await groupIdsByOrderingKey(executor, tables, ids) : [];
+  // A parent that has run since the preview, and still waits for one of these jobs, would wake.
+  const cancel = call.guard(waits.map(({ parent }) => parent).concat(ties.map(getChild)));
   for (const pending = new Set(ids); pending.size > 0; ) {
     const round = chooseRound(pending, waits, keyGroups);
     for (const { parent, child } of waits)
       if (answers.get(parent) === "busy" && pending.has(child)) answers.set(child, "busy");
     const free = round.filter((id) => !answers.has(id));
-    for (const { id, answer } of await changeJobs(cancelJobs, call, free)) answers.set(id, answer);
+    for (const { id, answer } of await changeJobs(cancel, call, free)) answers.set(id, answer);
     for (const id of round) pending.delete(id);
   }
 }

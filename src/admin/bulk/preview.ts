@@ -1,13 +1,15 @@
-/** The table that says what a bulk action will do, in the dashboard and the CLI. It only reads. */
+/** Says what a plan will do, in the dashboard and the CLI. It only reads. */
+import { toExecutor } from "../../admin-shared/arguments.js";
 import { formatList } from "../../admin-shared/finding.js";
 import { isServerError, sqlState } from "../../db/errors/sql-errors.js";
 import { findOpenChildren } from "../../features/steps/admin.js";
 import { changeJobs, type JobResult } from "../change-jobs.js";
-import type { JobOperation } from "../sql/change-jobs.js";
+import { ALL_RESULT_MESSAGES } from "../report/result-messages.js";
+import { getFailureHookWarning } from "../requeue/requeue.js";
 import { addRelatives, findWaitingParents, type Kinship, sortIds } from "../sql/job-relatives.js";
-import { type JobTally, type PreviewCall, tallyJobs } from "../sql/job-tally.js";
-import { formatJobs } from "./describe-selection.js";
-import { ALL_RESULT_MESSAGES } from "./result-messages.js";
+import { type JobTally, type PreviewCall, readCircumstances, tallyJobs } from "../sql/job-tally.js";
+import { formatJobs } from "./describe-plan.js";
+import { type ChangePlan, type ChangeScope, getPlannedIds, toOperation, without } from "./plan.js";
 
 const LABELS = {
   selected: "Selected",
@@ -34,32 +36,26 @@ export interface PreviewRow extends JobTally {
   readonly ids: readonly number[];
 }
 
-export interface PlannedAction<A> {
-  readonly action: string;
-  readonly operation: JobOperation<A>;
-  /** The jobs that match. Those missing from `ids` are left out as sleeping or due later. */
-  readonly matched: readonly number[];
-  /** The jobs to pass to the operation. */
-  readonly ids: readonly number[];
-  /** Those of `ids` that each option for relatives has added, if that option is on. */
-  readonly added?: ReadonlyMap<Kinship, readonly number[]> | undefined;
-}
-
-export interface ActionPreview<A = string> {
+export interface ActionPreview {
   readonly changed: readonly number[];
-  readonly unchanged: readonly JobResult<A | "busy">[];
+  readonly unchanged: readonly JobResult<string>[];
   readonly rows: readonly PreviewRow[];
   /** The consequences that are easy to overlook in the rows. */
   readonly warnings: readonly string[];
 }
 
-export async function previewAction<A extends string>(
-  call: PreviewCall,
-  { action, operation, matched, ids, added = new Map() }: PlannedAction<A>,
-): Promise<ActionPreview<A>> {
+export async function previewPlan(scope: ChangeScope, plan: ChangePlan): Promise<ActionPreview> {
+  const { db, tables, appQueue: app } = scope;
+  const {
+    change: { action },
+    matched,
+    added,
+  } = plan;
+  const call = { executor: toExecutor("preview", db), tables, app };
+  const ids = getPlannedIds(plan);
   const changedIds = new Set<number>();
   const dryRun = { ...call, isInTransaction: false, isDryRun: true, changedIds };
-  const results = await changeJobs(operation, dryRun, ids);
+  const results = await changeJobs(toOperation(scope, plan), dryRun, ids);
   const unchanged = results.filter(({ id }) => !changedIds.has(id));
   const changed = sortIds([...changedIds]);
   const relatives = without(changed, ids);
@@ -81,19 +77,14 @@ export async function previewAction<A extends string>(
 }
 
 /** For an action that is to follow. If the database fails the preview, it has a warning and no rows. */
-export const tryPreviewAction: typeof previewAction = (call, plan) =>
-  previewAction(call, plan).catch((error: unknown) => {
+export const tryPreviewPlan: typeof previewPlan = (scope, plan) =>
+  previewPlan(scope, plan).catch((error: unknown) => {
     if (!isServerError(error)) throw error;
     const warning = `The effects on parents, children and follow-ups could not be counted (database error ${sqlState(error)}).`;
-    return { changed: plan.ids, unchanged: [], rows: [], warnings: [warning] };
+    return { changed: getPlannedIds(plan), unchanged: [], rows: [], warnings: [warning] };
   });
 
 const isOption = (kind: RowKind): boolean => kind.startsWith("with_");
-
-function without(ids: readonly number[], others: readonly number[]): readonly number[] {
-  const excluded = new Set(others);
-  return ids.filter((id) => !excluded.has(id));
-}
 
 const groupByAnswer = (jobs: readonly JobResult<string>[]): readonly Group[] =>
   [...new Set(jobs.map(({ answer }) => answer))].map((answer) => [
@@ -150,6 +141,46 @@ function describeConsequences(
     changed.some((row) => row.followUps === "unknown") &&
       "This database role cannot tell whether cancelling starts whenCancelled follow-ups.",
   ].filter((warning) => warning !== false);
+}
+
+/** Returns a warning if a job to be requeued has started a follow-up, which may be a refund. */
+export async function warnOfFollowUps(
+  { db, tables }: ChangeScope,
+  plan: ChangePlan,
+): Promise<string | undefined> {
+  if (plan.change.action !== "requeue") return undefined;
+  const { payload: _payload, keepSteps: _keepSteps, ...options } = plan.change.options;
+  return getFailureHookWarning(toExecutor("requeue", db), tables, getPlannedIds(plan), options);
+}
+
+const MAX_NAMED_ERRORS = 3;
+
+/** Names what the table omits: the jobs' errors, their follow-ups, and a pause that holds them. */
+export async function describeCircumstances(
+  scope: ChangeScope,
+  plan: ChangePlan,
+): Promise<readonly string[]> {
+  const call = { executor: toExecutor("preview", scope.db), tables: scope.tables };
+  const startsJobs = ["requeue", "run-now"].includes(plan.change.action);
+  const { errors, isSample, paused } = await readCircumstances(
+    call,
+    getPlannedIds(plan),
+    startsJobs,
+  );
+  const count = (jobs: number): string => `${isSample ? "At least " : ""}${formatJobs(jobs)}`;
+  const others = errors.slice(MAX_NAMED_ERRORS).reduce((sum, { jobs }) => sum + jobs, 0);
+  return [
+    errors
+      .slice(0, MAX_NAMED_ERRORS)
+      .map(
+        ({ jobs, text }) => `${count(jobs)} failed with${jobs > 1 ? " errors like" : ""}: ${text}`,
+      ),
+    others > 0 ? `${count(others)} failed with other errors.` : [],
+    paused.map(
+      (queue) => `The queue "${queue}" is paused, so its jobs will not start until it is resumed.`,
+    ),
+    (await warnOfFollowUps(scope, plan)) ?? [],
+  ].flat();
 }
 
 export interface PreviewColumn {
