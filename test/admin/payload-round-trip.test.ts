@@ -3,7 +3,11 @@ import { createQueue, defineJob, migratePayload } from "drizzle-queue";
 import { createAdmin, type QueueAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
-import { parseTypedJson } from "../../src/admin-shared/json-text.js";
+import {
+  parseTypedJson,
+  protectNumbers,
+  toSanitizedJson,
+} from "../../src/admin-shared/json-text.js";
 import { assertNothingLost } from "../../src/admin-shared/typed-input.js";
 import { runInProcess } from "../cli/in-process.js";
 import { browse } from "../dashboard/fixture.js";
@@ -81,6 +85,23 @@ test.for<[string, string, string?]>([
     });
     const query = `select status, payload = '${expected}' as same from queue_jobs where id = ${id}`;
     expect(await fixture.rows(query), text).toEqual([{ status: "queued", same: true }]);
+  }
+});
+
+test("protected JSON is displayed as it was stored, whatever its numbers and strings", () => {
+  let seed = 1;
+  const next = (limit: number): number => (seed = (seed * 48_271) % 2_147_483_647) % limit;
+  const digits = () => Array.from({ length: next(30) }, () => next(10)).join("");
+  const number = () => `${next(2) ? "-" : ""}${1 + next(9)}${digits()}`.slice(0, 21);
+  const leaves = [
+    number,
+    () => `0.${1 + next(9)}${digits()}1`,
+    () => JSON.stringify(`${["", '"', "\\", '"\\u0000'][next(4)]}${number()}${next(2) ? '"' : ""}`),
+  ];
+  for (let round = 0; round < 500; round += 1) {
+    const [a, b, c] = [0, 1, 2].map(() => leaves[next(3)]?.());
+    const json = `[${a},{"k${digits()}":[${b}]},${c}]`;
+    expect(toSanitizedJson(JSON.parse(protectNumbers(json)), 0)).toBe(json);
   }
 });
 

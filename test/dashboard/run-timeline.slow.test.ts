@@ -260,14 +260,12 @@ test("the job page shows only the action buttons that would have an effect", asy
   ).toEqual([]);
 });
 
-test("buttons that rerun steps are in a collapsed section with a warning", async () => {
+test("every button that reruns steps asks first", async () => {
   const id = await insertRun(fixture.pool, { steps: 2, waits: 1, children: 1 });
   await admin.cancel(fixture.db, id);
   const { body } = await browse(fixture).get(`/jobs/${id}`);
-  const confirmSection =
-    /<details class="asks"><summary>[^<]*<\/summary><p>[^<]*may happen twice.*?<\/details>/gs;
-  expect(body.match(confirmSection)).toHaveLength(4);
-  expect(body.replaceAll(confirmSection, "")).not.toMatch(/requeue-from/);
+  const forms = body.match(/<form.*?<\/form>/gs)?.filter((form) => form.includes("requeue-from"));
+  expect(forms).toEqual(Array.from({ length: 4 }, () => expect.stringContaining('name="ask"')));
 });
 
 test("shows a step's attempt number as a lower bound if the error history is truncated", async () => {

@@ -126,8 +126,8 @@ const FORMS: readonly (readonly [string, string, boolean?])[] = [
   ["requeue:alike", "/", true],
   ["requeue-force:shown", "/jobs?told=handled-1.ids-1"],
   ["requeue", "/jobs/1"],
-  ["requeue-from", "/jobs/1"],
-  ["requeue-from-start", "/jobs/1"],
+  ["requeue-from", "/jobs/1", true],
+  ["requeue-from-start", "/jobs/1", true],
   ["delete", "/jobs/1", true],
   ["cancel-with-children", "/jobs/3"],
   ["run-now", "/jobs/101"],
@@ -177,7 +177,7 @@ async function navigate(act: () => Promise<unknown>): Promise<void> {
 async function submit(action: string, confirms: boolean): Promise<string | null> {
   await page.evaluate(`
     for (const details of document.querySelectorAll("details")) details.open = true;
-    for (const input of document.querySelectorAll("[name=job], [value=discard]")) input.checked = true;
+    for (const input of document.querySelectorAll("[name=job], [value=keep]")) input.checked = true;
     for (const field of document.querySelectorAll("textarea")) field.value = '"typed"';`);
   const buttons = [
     `button[value="${action}"], .json-form button`,

@@ -5,7 +5,9 @@ import { isServerError, sqlState } from "../../db/errors/sql-errors.js";
 import { findOpenChildren } from "../../features/steps/admin.js";
 import { changeJobs, type JobResult } from "../change-jobs.js";
 import { ALL_RESULT_MESSAGES } from "../report/result-messages.js";
-import { getFailureHookWarning } from "../requeue/requeue.js";
+import { previewRequeue, type RequeuePreview } from "../requeue/preview.js";
+import type { RequeueResult } from "../requeue/sql.js";
+import type { JobOperation } from "../sql/change-jobs.js";
 import { addRelatives, findWaitingParents, type Kinship, sortIds } from "../sql/job-relatives.js";
 import { type JobTally, type PreviewCall, readCircumstances, tallyJobs } from "../sql/job-tally.js";
 import { formatJobs } from "./describe-plan.js";
@@ -143,14 +145,16 @@ function describeConsequences(
   ].filter((warning) => warning !== false);
 }
 
-/** Returns a warning if a job to be requeued has started a follow-up, which may be a refund. */
-export async function warnOfFollowUps(
-  { db, tables }: ChangeScope,
+/** Returns undefined if the plan is no requeue, or if there is nothing to confirm. */
+export async function previewPlannedRequeue(
+  scope: ChangeScope,
   plan: ChangePlan,
-): Promise<string | undefined> {
+  mustAsk: boolean,
+): Promise<RequeuePreview | undefined> {
   if (plan.change.action !== "requeue") return undefined;
   const { payload: _payload, keepSteps: _keepSteps, ...options } = plan.change.options;
-  return getFailureHookWarning(toExecutor("requeue", db), tables, getPlannedIds(plan), options);
+  const operation = toOperation(scope, plan) as JobOperation<RequeueResult>;
+  return previewRequeue(scope, { ids: getPlannedIds(plan), options, operation }, mustAsk);
 }
 
 const MAX_NAMED_ERRORS = 3;
@@ -179,7 +183,7 @@ export async function describeCircumstances(
     paused.map(
       (queue) => `The queue "${queue}" is paused, so its jobs will not start until it is resumed.`,
     ),
-    (await warnOfFollowUps(scope, plan)) ?? [],
+    (await previewPlannedRequeue(scope, plan, false))?.lines ?? [],
   ].flat();
 }
 

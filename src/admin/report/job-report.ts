@@ -2,13 +2,7 @@
 import { type ByIdempotencyKey, toExecutor } from "../../admin-shared/arguments.js";
 import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
-import {
-  listSteps,
-  listStepsIfAny,
-  NO_STEPS,
-  type StoredSteps,
-} from "../../features/steps/admin.js";
-import type { StoredJobDetails } from "../../row/read.js";
+import { listSteps, NO_STEPS } from "../../features/steps/admin.js";
 import { getRequeueWarnings } from "../requeue/requeue.js";
 import type { AdminScope } from "../scope.js";
 import { readJobDiagnostics } from "../sql/job-diagnostics.js";
@@ -21,9 +15,9 @@ import {
   type JobReason,
   toJobReason,
 } from "./explain-job.js";
+import { type JobRun, readJobRun } from "./job-run.js";
 
-export interface JobReport extends StoredSteps {
-  readonly job: StoredJobDetails;
+export interface JobReport extends JobRun {
   readonly reasons: readonly Explanation[];
 }
 
@@ -33,11 +27,10 @@ export async function readJobReport(
   selector: number | ByIdempotencyKey,
   maxValueBytes?: number,
 ): Promise<JobReport | undefined> {
-  const job = await (typeof selector === "number"
-    ? admin.getJob(db, selector)
-    : admin.findJob(db, selector));
-  if (job === undefined) return undefined;
-  const waits = await listStepsIfAny(admin, db, job, maxValueBytes);
+  const id = typeof selector === "number" ? selector : (await admin.findJob(db, selector))?.id;
+  const run = id === undefined ? undefined : await readJobRun({ db, tables }, id, maxValueBytes);
+  if (run === undefined) return undefined;
+  const { job, ...waits } = run;
   if (job.status === "done" && job.finishedAt !== null)
     return { job, ...waits, reasons: [explainDone(job.finishedAt)] };
   const executor = toExecutor("explainJob", db);

@@ -104,14 +104,13 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
     isFailure: true,
   },
   keys_taken: {
-    label: "it may have undone child jobs that would not run again",
-    text: "not changed: it may have undone child jobs that would not run again",
-    summary:
-      "not changed: the job may have undone children that completed under an idempotency key and would not run again. Run drizzle-queue requeue --from-start to list them",
+    label: "child jobs have completed under a key, and would not run again",
+    text: "not changed: child jobs have completed under a key, and would not run again",
+    summary: "not changed: child jobs have completed under a key, and would not run again",
     summaryIfForced:
       "requeued; children that completed under an idempotency key will not run again",
     advice:
-      "the rerun would reuse the old results of these children. If their work was undone, enqueue a new job whose children use different keys. If the results are still valid, add --reuse-results.",
+      "the rerun would reuse the old results of these children. If their work was undone, enqueue a new job whose children use different keys. If the results are still valid, and the job gives them the same payloads as before or other keys, add --reuse-results.",
     isFailure: true,
   },
   no_such_step: {
@@ -128,13 +127,10 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
     isFailure: true,
   },
   unknown: {
-    label: "debounced, and a later job with the same key may have run; or a failed child is gone",
-    text: "not changed: debounced, and a later job with the same key may have run; or a failed child is gone",
-    summary:
-      "not changed: debounced, and a later job with the same key may have run; or a failed child is gone. Open the job to review it",
+    label: "a failed child is gone",
+    text: "not changed: a related job may have been pruned or deleted",
+    summary: "not changed: a failed child is gone. Open the job to review it",
     summaryIfForced: "requeued without the failed children that are gone",
-    advice:
-      "if their data is still the latest, or they can do without those children, requeue them with --force.",
     isFailure: true,
   },
   busy: {

@@ -4,10 +4,11 @@
  */
 
 import type { Executor, Row } from "../../db/executor.js";
-import { pgIntArray, statementByShape } from "../../db/statements/statement.js";
+import { pgIntArray, pgTextArray, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { CALL_MARK_COLUMN } from "../../db/transactions/caller-transaction.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
+import { keyOutcomeSql } from "../../row/deleted-key.js";
 import { type FailureMetadata, failureMetadataSql } from "../../row/failure-metadata.js";
 import { canReadTable } from "../../row/installed.js";
 import {
@@ -111,6 +112,8 @@ export interface StepForRequeue {
   readonly hasLaterSuccess: boolean;
   /** Whether `requeue({ from })` reruns this step: it is the `from` step, or started after it. */
   readonly isRewound: boolean;
+  /** Whether the job's payload has been corrected since this step started, or is about to be. */
+  readonly hasOldPayload?: boolean;
   /** Whether a correction discards this wait, because it began with the old payload. */
   readonly isOutdated?: boolean;
   /**
@@ -132,6 +135,12 @@ interface StepChildren {
    * steps.
    */
   readonly doneWithKey: readonly number[];
+  /** The children, done or deleted, whose keys would reject an enqueue with another payload. */
+  readonly strictIds: readonly number[];
+  /** The children that did not succeed, and were deleted without freeing their keys. */
+  readonly blockingIds: readonly number[];
+  /** Whether a child with a key has lost its row, so that its key may say more about it. */
+  readonly hasDeletedWithKey?: boolean;
   /** The children that did not succeed, and have since been deleted or replaced. */
   readonly lostIds: readonly number[];
   /** Whether any child is known to be done. */
@@ -156,11 +165,26 @@ const IS_JOB_REPLACED_SQL = `(
     else parent_id is not null and idempotency_key is null and length(input_hash) > 0 end is true
 )`;
 
-/**
- * SQL that tests whether the journal (the archive of finished jobs) records a child job as done.
- * The child's id must be available as `listed.id`.
- */
-const CHILD_DONE_IN_JOURNAL_SQL = `(select ${hasOutcome("done")} from {journal} where id = listed.id limit 1)`;
+/** The tables that remember deleted children, and that a statement reads. A role may lack either. */
+type Archives = readonly ("journal" | "processedKeys")[];
+
+/** SQL that tests whether the child in `listed` is known to be done, even if its row is gone. */
+const isChildDoneSql = (archives: Archives): string => `(
+  ${hasStatus("done")} or listed.recorded ->> 'status' = 'done'
+  ${archives.includes("journal") ? `or (select ${hasOutcome("done")} from {journal} where id = listed.id limit 1)` : ""}
+  ${archives.includes("processedKeys") ? "or kept.key_outcome = 'done'" : ""}
+)`;
+
+/** SQL for the key that a deleted child still holds. */
+const KEPT_KEY_SQL = `
+  select ${keyOutcomeSql()} as key_outcome, input_hash is not null as is_strict from {processedKeys}
+  where child.id is null and name = (select step.children ->> 'name') and idempotency_key = listed.key
+    and coalesce(expires_at > statement_timestamp(), true) limit 1`;
+
+/** Without the processed keys, a deleted child holds its key unless it is known to have failed. */
+const ASSUMED_KEY_SQL = `
+  select 'done'::text as key_outcome, true as is_strict
+  where child.id is null and listed.key is not null and coalesce(listed.recorded ->> 'status', 'done') = 'done'`;
 
 /**
  * SQL that tests whether a child job's idempotency key stays in use after the child completes. If
@@ -172,7 +196,7 @@ const KEEPS_IDEMPOTENCY_KEY_SQL = "(listed.key is not null and keep_key_ms is di
  * SQL that summarizes, as JSON, the child jobs of the row aliased `step`. For a done child whose
  * row was deleted, it uses the outcome saved in `step.value`.
  */
-const stepChildrenSql = (readsJournal: boolean): string => `
+const stepChildrenSql = (archives: Archives): string => `
   select json_build_object(
     'name', step.children ->> 'name',
     'ids', coalesce(json_agg(listed.id) filter (where ${STATUS_IS_FAILED_OR_CANCELLED} or $from_start::boolean and (
@@ -181,20 +205,28 @@ const stepChildrenSql = (readsJournal: boolean): string => `
       ) is not null
     )), '[]'),
     'doneWithKey', coalesce(json_agg(listed.id) filter (
-      where $from_start::boolean and ${KEEPS_IDEMPOTENCY_KEY_SQL} and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
+      where $from_start::boolean and ${KEEPS_IDEMPOTENCY_KEY_SQL} and coalesce(status, kept.key_outcome) = 'done'
     ), '[]'),
+    'strictIds', coalesce(json_agg(listed.id) filter (
+      where $from_start::boolean and listed.key is not null and coalesce(child.is_strict, kept.is_strict)
+        and (select step.children ->> 'name') <> all($lenient_names::text::text[])
+    ), '[]'),
+    'blockingIds', coalesce(json_agg(listed.id) filter (where kept.key_outcome <> 'done'), '[]'),
     'lostIds', coalesce(json_agg(listed.id) filter (
-      where child.id is null and listed.recorded ->> 'status' <> 'done'${readsJournal ? ` and ${CHILD_DONE_IN_JOURNAL_SQL} is not true` : ""}
+      where child.id is null and listed.recorded ->> 'status' <> 'done' and ${isChildDoneSql(archives)} is not true
     ), '[]'),
-    'hasDone', bool_or(${hasStatus("done")} or listed.recorded ->> 'status' = 'done'${readsJournal ? ` or ${CHILD_DONE_IN_JOURNAL_SQL}` : ""}) is true,
-    'areAllDeleted', bool_or(child.id is not null or listed.recorded ->> 'status' = 'done'${readsJournal ? ` or ${CHILD_DONE_IN_JOURNAL_SQL}` : ""}) is not true
+    'hasDeletedWithKey', bool_or(child.id is null and listed.key is not null),
+    'hasDone', bool_or(${isChildDoneSql(archives)}) is true,
+    'areAllDeleted', bool_or(child.id is not null or ${isChildDoneSql(archives)}) is not true
   )
   from rows from (
     unnest(${childIdsSql("step")}), ${childIdempotencyKeysSql("step")}, jsonb_array_elements(${childOutcomesSql("step.value")})
   ) as listed(id, key, recorded)
   left join lateral (
-    select id, status, keep_key_ms from {jobs} where ${matchesChildSql("step")} and not ${IS_JOB_REPLACED_SQL} limit 1
-  ) as child on true`;
+    select id, status, keep_key_ms, ${hasStatus("done")} and keep_key_ms is null and input_hash is not null as is_strict
+    from {jobs} where ${matchesChildSql("step")} and not ${IS_JOB_REPLACED_SQL} limit 1
+  ) as child on true
+  left join lateral (${archives.includes("processedKeys") ? KEPT_KEY_SQL : ASSUMED_KEY_SQL}) as kept on true`;
 
 /**
  * The CTE `job_step`: a job's steps, with the columns that determine their order.
@@ -245,15 +277,15 @@ const hasLaterStepSql = (condition: string): string => `(
  *
  * A stored error has a `next` key if the handler caught it and started another step.
  */
-const jobStepsSql = (readsJournal: boolean): string => `
+const jobStepsSql = (archives: Archives): string => `
   with ${JOB_STEPS_CTE}, ${MARK_STEPS_TO_RERUN_CTE}
   select coalesce(json_agg(json_build_object(
     'id', id, 'kind', kind, 'name', name, 'isPending', ended_at is null, 'hasFailed', has_failed, 'hasLostRace', has_lost_race,
-    'endedAtUs', date_part('epoch', ended_at) * 1e6::float8,
+    'endedAtUs', date_part('epoch', ended_at) * 1e6::float8, 'hasOldPayload', (started_at <= job.payload_edited_at) is true,
     'isOverdue', (message is not null and due_at <= statement_timestamp()) is true,
     'isLastFailure', has_failed and coalesce(ended_at, 'infinity') = last_failure,
     'isMovedPast', has_later_step or has_lost_race or (kind = 'error' and value ? 'next'), 'hasLaterSuccess', has_later_success, 'isRewound', is_rewound,
-    'children', case when children is not null and $with_children::boolean then (${stepChildrenSql(readsJournal)}) end
+    'children', case when children is not null and $with_children::boolean then (${stepChildrenSql(archives)}) end
   ) order by id), '[]')
   from (
     select *, ${hasLaterStepSql("true")} as has_later_step,
@@ -301,10 +333,10 @@ const PARENT_STEPS_CTES = `
     ) as linked
   )`;
 
-const relatedJobsSql = (readsJournal: boolean): string => `
+const relatedJobsSql = (archives: Archives): string => `
   with job as materialized (
     select found.* from unnest($ids::text::bigint[]) as requested(id) cross join lateral (
-      select id, name, status, xmin::text as version, lease_until, parent_id, idempotency_key, freed_key, ordering_key,
+      select id, name, status, xmin::text as version, lease_until, parent_id, idempotency_key, freed_key, ordering_key, payload_edited_at,
         ${IS_JOB_REPLACED_SQL} as is_replaced, (${isFailedAndBlocksKey()}) is true as blocks_key,
         ${hasStatus("cancelled")} and (${needsWhenCancelledJob("listed.")}) is not true as has_cancel_follow_up,
         case when ${STATUS_IS_FAILED_OR_CANCELLED} then ${failureMetadataSql("whenFailed")} end as when_failed,
@@ -319,7 +351,7 @@ const relatedJobsSql = (readsJournal: boolean): string => `
   select coalesce(json_agg(json_build_object(
     'id', id, 'name', name, 'status', status, 'version', version, 'isLeased', (${hasLiveLease()}) is true,
     'isReplaced', is_replaced, 'hasIdempotencyKey', idempotency_key is not null, 'hasOrderingKey', ordering_key is not null,
-    'hasFreedKey', freed_key is not null, 'hasCancelFollowUp', has_cancel_follow_up, 'blocksOrderingKey', blocks_key, 'parentStepId', parent_id, 'steps', (${jobStepsSql(readsJournal)}),
+    'hasFreedKey', freed_key is not null, 'hasCancelFollowUp', has_cancel_follow_up, 'blocksOrderingKey', blocks_key, 'parentStepId', parent_id, 'steps', (${jobStepsSql(archives)}),
     'whenFailed', when_failed, 'isExpired', is_expired,
     'hasCompletedStep', $from_start::boolean and (
       select id from {steps} as step where job_id = job.id and kind in ('step', 'message', 'sleep') and position is not null and not has_failed
@@ -331,9 +363,9 @@ const relatedJobsSql = (readsJournal: boolean): string => `
   )), '[]')::text as jobs, (select coalesce(by_job, '{}') from parents)::text as parents, ${CALL_MARK_COLUMN}
   from job`;
 
-const READ_FAMILIES = statementByShape<boolean>(
-  (readsJournal) => (readsJournal ? "read_families_by_journal" : "read_families"),
-  (readsJournal) => withoutJit(relatedJobsSql(readsJournal), "jobs", "parents", "mark"),
+const READ_FAMILIES = statementByShape<Archives>(
+  (archives) => ["read_families", ...archives].join("_by_").toLowerCase(),
+  (archives) => withoutJit(relatedJobsSql(archives), "jobs", "parents", "mark"),
   "read_families",
 );
 
@@ -345,6 +377,8 @@ interface RelatedJobsRequest {
   readonly from?: string | undefined;
   /** Whether the payload is corrected, which may discard steps and needs all descendants. */
   readonly isCorrection?: boolean;
+  /** The names of the jobs whose keys are known to accept any payload. */
+  readonly lenientNames?: readonly string[];
 }
 
 export const isFailedOrCancelled = ({ status }: JobForRequeue): boolean =>
@@ -365,7 +399,7 @@ const getParentIds = (job: JobForRequeue): readonly number[] =>
 export async function readRelatedJobs(
   executor: Executor,
   tables: TableNames,
-  { ids, fromStart, from, isCorrection }: RelatedJobsRequest,
+  { ids, fromStart, from, isCorrection, lenientNames = [] }: RelatedJobsRequest,
 ): Promise<RelatedJobs> {
   const jobsById = new Map<number, JobForRequeue>();
   // Restarting at one step (`from`) discards stored steps, as a full restart (`fromStart`) does.
@@ -383,17 +417,15 @@ export async function readRelatedJobs(
       from_start: discardsSteps,
       from: step,
       with_children: withChildren,
+      lenient_names: pgTextArray(lenientNames),
     };
-    const [row] = await executor.run(READ_FAMILIES(tables, false, values));
-    let jobs = parseJobs(row);
-    // A child job missing from the jobs table may have been archived in the journal table. Query
-    // the journal only if a child is missing and the role may read it.
-    if (
-      !fromStart &&
-      jobs.some(hasDeletedChildren) &&
-      (await canReadTable(executor, tables, "journal"))
-    )
-      jobs = parseJobs((await executor.run(READ_FAMILIES(tables, true, values)))[0]);
+    const readWith = async (archives: Archives): Promise<readonly JobForRequeue[]> =>
+      parseJobs((await executor.run(READ_FAMILIES(tables, archives, values)))[0]);
+    const found = await readWith([]);
+    const archives: Archives[number][] = [];
+    for (const table of getRelevantArchives(found, fromStart))
+      if (await canReadTable(executor, tables, table)) archives.push(table);
+    const jobs = archives.length === 0 ? found : await readWith(archives);
     for (const job of jobs) jobsById.set(job.id, job);
     return jobs;
   };
@@ -405,10 +437,15 @@ export async function readRelatedJobs(
   return jobsById;
 }
 
-const hasDeletedChildren = ({ steps }: JobForRequeue): boolean =>
-  steps.some(
-    ({ children }) => children !== null && (children.areAllDeleted || children.lostIds.length > 0),
-  );
+/** The archives are read only for children that are missing from the jobs table. */
+function getRelevantArchives(jobs: readonly JobForRequeue[], fromStart: boolean): Archives {
+  const all = jobs.flatMap(({ steps }) => steps.flatMap(({ children }) => children ?? []));
+  const isAnyLost = all.some(({ areAllDeleted, lostIds }) => areAllDeleted || lostIds.length > 0);
+  return [
+    ...(isAnyLost && !fromStart ? (["journal"] as const) : []),
+    ...(all.some((each) => each.hasDeletedWithKey) ? (["processedKeys"] as const) : []),
+  ];
+}
 
 function parseJobs(row: Row | undefined): readonly JobForRequeue[] {
   const jobs: readonly Omit<JobForRequeue, "parents">[] = JSON.parse(String(row?.["jobs"]));

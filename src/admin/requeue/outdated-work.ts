@@ -32,11 +32,14 @@ const isPartlyDone = (jobs: RelatedJobs, step: StepForRequeue): boolean =>
  * Marks the unfinished waits of the jobs in `ids` as outdated, so that the requeue discards them
  * and the handler begins them again. A sleep then loses the time that it has slept, so that is done
  * only if the caller chose to repeat steps.
+ *
+ * @param isChanged Whether the new payload differs from the stored one.
  */
 export function markOutdatedSteps(
   jobs: RelatedJobs,
   ids: readonly number[],
   options: ResolvedRequeueOptions,
+  isChanged: boolean,
 ): RelatedJobs {
   const canBeginAgain = (step: StepForRequeue): boolean =>
     step.kind === "message" ||
@@ -46,6 +49,7 @@ export function markOutdatedSteps(
   for (const job of ids.flatMap((id) => jobs.get(id) ?? [])) {
     const steps = job.steps.map((step) => ({
       ...step,
+      hasOldPayload: isChanged || step.hasOldPayload === true,
       isOutdated: shouldRunStep(job, step, getRootAction(options)) && canBeginAgain(step),
     }));
     marked.set(job.id, { ...job, steps });

@@ -1,25 +1,127 @@
-/** What the `admin.action` event says about a requeue. */
-import type { ActionDetails } from "../../base/action-event.js";
-import type { JobChangeRequest } from "../sql/change-jobs.js";
-import type { ResolvedRequeueOptions } from "./rule.js";
-import type { RequeueChanges, RequeueResult } from "./sql.js";
+/** Words the decision on a requeue for the operator. */
+import { formatList } from "../../admin-shared/finding.js";
+import type { JobState } from "../../row/types.js";
+import type { JobForRequeue, RelatedJobs, StepForRequeue } from "./families.js";
+import { type AbandonedChild, getStepNames, type RequeueRisk } from "./rule.js";
+import type { RequeueChanges } from "./sql.js";
 
-export const describeRequeue = (
-  { fromStart, from }: ResolvedRequeueOptions,
-  isCorrection: boolean,
-): ActionDetails => ({
-  action: isCorrection ? "correct" : "requeue",
-  ...(fromStart && { fromStart }),
-  ...(from !== undefined && { fromStep: from }),
-});
-
-/** Records the jobs that one statement changed, including parents and children. */
-export function recordRequeued(
-  { changedIds }: JobChangeRequest,
-  changeSets: readonly RequeueChanges[],
-  written: ReadonlyMap<number, RequeueResult>,
-): void {
-  const applied = changeSets.filter(({ id }) => written.get(id) === "requeued");
-  for (const { id, action } of applied.flatMap(({ jobs }) => jobs))
-    if (action !== "check" && action !== "repeat") changedIds?.add(id);
+/** Explains to the operator why requeueing `job` may be unsafe. */
+export function describeRequeueRisk(job: JobForRequeue, objection: RequeueRisk): string {
+  const blockingNote = job.blocksOrderingKey
+    ? " It blocks its ordering key until it is requeued or skipped."
+    : "";
+  if (objection.answer === "keys_taken")
+    return `Already completed under an idempotency key and will not run again: ${formatChildren(objection.steps, "doneWithKey")}.`;
+  if (objection.answer === "handled") return describeParentOutcome(job, objection) + blockingNote;
+  const subject = objection.job === job ? "It" : `Its child job ${formatJobLabel(objection.job)}`;
+  if (objection.answer === "unknown") return `${subject} ${describeLostChildren(objection)}`;
+  if (objection.isExpired) return `${subject} missed its startWithin deadline.${blockingNote}`;
+  const { whenFailed } = objection.job;
+  if (whenFailed?.compensates === true)
+    return `${subject} triggered the follow-up "${whenFailed.job}", which undoes or replaces its work.${blockingNote}`;
+  if (objection.step === undefined)
+    return `${subject} was cancelled and triggered a follow-up, which may have undone its work.`;
+  return `${subject} ran more steps after "${objection.step}" failed, and then gave up. Those steps may have undone or replaced earlier work.${blockingNote}`;
 }
+
+type Risk<Answer> = Extract<RequeueRisk, { readonly answer: Answer }>;
+
+function describeLostChildren({ job, step, cause }: Risk<"unknown">): string {
+  if (cause === "lost")
+    return `cannot retry child jobs that did not succeed and no longer exist: ${formatChildren([step], "lostIds")}. A forced requeue (--force) continues without them. Requeuing job ${job.id} from the step "${step.name}" repeats all of that step's children, even those that succeeded.`;
+  return `cannot run child jobs again that did not succeed and were deleted, because their idempotency keys are still taken: ${formatChildren([step], "blockingIds")}. Free the keys, and try again: ${freeKeysCommand([step], "blockingIds")}`;
+}
+
+/** Explains why a correction is refused. The remedy of reusing the results depends on the view. */
+export function describeKeyConflicts({
+  conflicts,
+  steps,
+  mayBeUndone,
+}: Risk<"keys_taken">): string {
+  // A child cannot be deleted while a step waits for it.
+  const remedy = conflicts.some(({ isPending }) => isPending)
+    ? "enqueue a new job whose children use different keys."
+    : `undo their work, free their keys, and try again: ${freeKeysCommand(conflicts, "strictIds")}`;
+  const undone = `The job may have undone ${formatChildren(steps, "doneWithKey")}. `;
+  return `${mayBeUndone ? undone : ""}These children completed under an idempotency key with the old payload: ${formatChildren(conflicts, "strictIds")}. If the job now gives one another payload under the same key, every attempt fails. If they need the new values, ${remedy}`;
+}
+
+/** Warns that the correction of a child does not reach its parent. */
+export function describeParentOfCorrected(
+  parent: JobLabel & { readonly status: JobState },
+): string {
+  const isStopped = parent.status === "failed" || parent.status === "cancelled";
+  return `Its parent, job ${formatJobLabel(parent)}, ${isStopped ? `stays ${parent.status} until you requeue it, and ` : ""}keeps the old values. If a wrong value came from the parent, correct the parent's payload too.`;
+}
+
+type JobLabel = Pick<JobForRequeue, "id" | "name">;
+
+export const formatJobLabel = ({ id, name }: JobLabel): string => `${id} ("${name}")`;
+
+function describeParentOutcome(job: JobForRequeue, objection: AbandonedChild): string {
+  const { child, parent, parentOutcome } = objection;
+  const parentLabel = child === job ? "Its parent" : `The parent of job ${formatJobLabel(child)}`;
+  if (parent === undefined)
+    return `${parentLabel} has finished and been deleted, or was restarted.`;
+  const without = child === job ? "without it" : "without that job";
+  const subject = `${parentLabel}, job ${formatJobLabel(parent)},`;
+  if (parentOutcome === "compensated") return `${subject} triggered a compensating follow-up.`;
+  if (parentOutcome === "cancelled") return `${subject} was cancelled.`;
+  return `${subject} ${parentOutcome === "done" ? "completed" : "continued"} ${without}.`;
+}
+
+/** Lists the step names that are valid for the `from` option. */
+export function describeAvailableSteps(job: JobForRequeue): string {
+  const names = getStepNames(job);
+  return names.length === 0 ? "It has no steps." : `Its steps are ${formatQuotedList(names)}.`;
+}
+
+/** A function can have a thousand steps. */
+const MAX_LISTED_STEPS = 100;
+const MAX_LISTED_ITEMS = 10;
+
+/**
+ * Names the steps that `changes` deletes or restarts. A step that threw may not be stored, so its
+ * name is taken from the job's error.
+ */
+export function describeRerunSteps(
+  { id, steps, error }: JobForRequeue,
+  changes: RequeueChanges,
+  from: string | undefined,
+): readonly string[] {
+  const fromStart = changes.jobs.some((job) => job.id === id && job.action === "from_start");
+  const changed = steps.filter((step) => fromStart || changes.steps.has(step.id));
+  const isStored = steps.some(({ kind, name }) => kind === "step" && name === error?.step);
+  const threw = isStored ? undefined : error?.step;
+  const names = new Set([from ?? [], changed.map(({ name }) => name), threw ?? []].flat());
+  if (names.size === 0) return [];
+  const keys = fromStart || from !== undefined ? " with new step keys" : "";
+  return [`These steps will run again${keys}: ${formatQuotedList([...names], MAX_LISTED_STEPS)}.`];
+}
+
+/** Says what a correction means for the job's unfinished waits, and for its parents. */
+export function describeCorrection(families: RelatedJobs, job: JobForRequeue): readonly string[] {
+  const outdated = job.steps.flatMap(({ name, isOutdated }) => (isOutdated ? name : []));
+  const parents = job.parents.flatMap(({ jobId }) => families.get(jobId ?? 0) ?? []);
+  return [
+    outdated.length > 0 && `These unfinished steps begin again: ${formatQuotedList(outdated)}.`,
+    ...parents.slice(0, MAX_LISTED_ITEMS).map(describeParentOfCorrected),
+  ].filter((sentence) => sentence !== false);
+}
+
+export function formatQuotedList(names: readonly string[], maxListed = MAX_LISTED_ITEMS): string {
+  const quoted = names.map((name) => `"${name}"`);
+  return formatList(quoted, maxListed);
+}
+
+type ChildList = "doneWithKey" | "lostIds" | "strictIds" | "blockingIds";
+
+function formatChildren(steps: readonly StepForRequeue[], list: ChildList): string {
+  const jobs = steps.flatMap(
+    ({ children }) => children?.[list].map((id) => `job ${id} ("${children.name}")`) ?? [],
+  );
+  return formatList(jobs, MAX_LISTED_ITEMS);
+}
+
+const freeKeysCommand = (steps: readonly StepForRequeue[], list: ChildList): string =>
+  `drizzle-queue delete ${steps.flatMap(({ children }) => children?.[list] ?? []).join(" ")} --free-key`;

@@ -39,8 +39,17 @@ export interface AbandonedChild {
 /** A reason why a requeue may be unsafe. Requeue options can override it. */
 export type RequeueRisk =
   | AbandonedChild
-  /** The job would continue without children of `step` that can no longer be retried. */
-  | { readonly answer: "unknown"; readonly job: JobForRequeue; readonly step: StepForRequeue }
+  | {
+      readonly answer: "unknown";
+      readonly job: JobForRequeue;
+      readonly step: StepForRequeue;
+      /**
+       * - `lost`: the job would continue without children that can no longer be retried.
+       * - `blocked`: the step would enqueue them again, and their keys would return their failures.
+       * - `conflict`: their keys may also reject the corrected payload.
+       */
+      readonly cause: "lost" | "blocked" | "conflict";
+    }
   /**
    * The job missed its `startWithin` deadline, or the app may have undone its work, for example
    * with a refund. If `step` is set, that step failed and later steps may have undone the work.
@@ -57,6 +66,8 @@ export type RequeueRisk =
       /** The steps whose rerun would reuse the results of already completed children. */
       readonly steps: readonly StepForRequeue[];
       readonly mayBeUndone: boolean;
+      /** The steps that may give such a child another payload, which its key would reject. */
+      readonly conflicts: readonly StepForRequeue[];
     };
 
 export type RequeueDecision =
@@ -89,9 +100,10 @@ export function decideRequeue(
   if (options.from !== undefined && !getStepNames(root).includes(options.from))
     return { answer: "no_such_step" };
   const members = planJobActions(families, root, options, restartedIds);
+  const conflicts = findKeyConflicts(families, members);
   const objections = [
-    ...findLostChildren(families, members),
-    ...findRequeueRisks(families, members),
+    ...findLostChildren(families, members, conflicts),
+    ...findRequeueRisks(families, members, conflicts),
     ...checkStartDeadline(root),
   ];
   const objection = objections.find((each) => !isAccepted(each, options));
@@ -102,8 +114,10 @@ export function decideRequeue(
 }
 
 function isAccepted(risk: RequeueRisk, options: ResolvedRequeueOptions): boolean {
-  if (risk.answer === "keys_taken") return !risk.mayBeUndone || options.reuseResults;
-  return risk.answer === "unknown" ? options.force : options.evenIfHandled;
+  if (risk.answer === "keys_taken")
+    return options.reuseResults || (!risk.mayBeUndone && risk.conflicts.length === 0);
+  if (risk.answer === "unknown") return options.force && risk.cause !== "conflict";
+  return options.evenIfHandled;
 }
 
 /** The valid values of `from`: the job's stored steps, and the steps named in its last error. */
@@ -259,15 +273,56 @@ const checkStartDeadline = (root: JobForRequeue): readonly RequeueRisk[] =>
   root.isExpired ? [{ answer: "gave_up", job: root, isExpired: true }] : [];
 
 /** A step that has lost all of its children enqueues them again. It cannot enqueue only some. */
-const findLostChildren = (families: RelatedJobs, members: ActionsById): readonly RequeueRisk[] =>
+const enqueuesAgain = (job: JobForRequeue, step: StepForRequeue, action?: RequeueAction): boolean =>
+  discardsStep(action, step) ||
+  (step.children?.areAllDeleted === true && shouldRunStep(job, step, action));
+
+/**
+ * Finds the steps that enqueue their children again after a correction, under keys that reject
+ * another payload. Only the handler knows what a child gets, so each of them may conflict.
+ */
+function findKeyConflicts(families: RelatedJobs, members: ActionsById): readonly StepForRequeue[] {
+  const affected = new Set(
+    getJobs(families, members.keys()).flatMap((job) =>
+      job.steps.filter(
+        (step) => step.hasOldPayload && enqueuesAgain(job, step, members.get(job.id)),
+      ),
+    ),
+  );
+  for (const step of affected)
+    for (const child of getChildren(families, [step]))
+      for (const inner of getDiscardedSteps(child, members)) affected.add(inner);
+  return [...affected].filter(({ children }) => children?.strictIds.length);
+}
+
+const findLostChildren = (
+  families: RelatedJobs,
+  members: ActionsById,
+  conflicts: readonly StepForRequeue[],
+): readonly RequeueRisk[] =>
   getJobs(families, members.keys()).flatMap((job) =>
-    job.steps
-      .filter(({ children }) => children?.areAllDeleted === false && children.lostIds.length > 0)
-      .filter((step) => shouldRunStep(job, step, members.get(job.id)))
-      .map((step): RequeueRisk => ({ answer: "unknown", job, step })),
+    job.steps.flatMap((step): readonly RequeueRisk[] => {
+      if (step.children === null) return [];
+      const { blockingIds, lostIds } = step.children;
+      const [risk, action] = [{ answer: "unknown", job, step } as const, members.get(job.id)];
+      if (!enqueuesAgain(job, step, action))
+        return lostIds.length > 0 && shouldRunStep(job, step, action)
+          ? [{ ...risk, cause: "lost" }]
+          : [];
+      if (blockingIds.length === 0) return [];
+      if (conflicts.includes(step)) return [{ ...risk, cause: "conflict" }];
+      // A handler that has coped with these failures will do so again.
+      return step.isMovedPast && !causedJobFailure(job, step)
+        ? []
+        : [{ ...risk, cause: "blocked" }];
+    }),
   );
 
-function findRequeueRisks(families: RelatedJobs, members: ActionsById): readonly RequeueRisk[] {
+function findRequeueRisks(
+  families: RelatedJobs,
+  members: ActionsById,
+  conflicts: readonly StepForRequeue[],
+): readonly RequeueRisk[] {
   const jobs = getJobs(families, members.keys());
   const jobsWithAction = (matches: (action?: RequeueAction) => boolean): readonly JobForRequeue[] =>
     jobs.filter(({ id }) => matches(members.get(id)));
@@ -287,9 +342,9 @@ function findRequeueRisks(families: RelatedJobs, members: ActionsById): readonly
     getDiscardedSteps(job, members).filter(hasReusableChild),
   );
   const objections = [...handled.slice(0, 1), ...gaveUpAfterSteps.slice(0, 1)];
-  if (steps.length === 0) return objections;
+  if (steps.length + conflicts.length === 0) return objections;
   const mayBeUndone = restartedJobs.some(mayHaveRolledBack);
-  return [...objections, { answer: "keys_taken", steps, mayBeUndone }];
+  return [...objections, { answer: "keys_taken", steps, mayBeUndone, conflicts }];
 }
 
 const hasReusableChild = ({ children }: StepForRequeue): boolean =>

@@ -48,15 +48,16 @@ import { type CorrectedJob, SET_CORRECTED } from "./correction.js";
  *   its `whenCancelled` follow-up or a `whenFailed` follow-up with `compensates`. Also returned if
  *   the job missed its `startWithin` deadline.
  * - `replaced`: the parent has started over, and enqueues a new job instead.
- * - `keys_taken`: the job cannot start over, because it may have undone children that completed
- *   under an idempotency key and would not run again.
+ * - `keys_taken`: the job cannot start over, because children completed under an idempotency key and
+ *   would not run again. It may have undone their work, or its payload has been corrected since.
  * - `no_such_step`: the job has no step with the name given in `from`.
  * - `outdated`: the job is debounced and a later job with its ordering key exists or existed, so
  *   its data may be stale. Also returned if the job has `keepKey` and a later job has taken its
  *   idempotency key.
  * - `unknown`: the job is debounced, and there is no record of whether a later job with its key
  *   existed, for example with `retention: { done: 0 }`. Also returned if a failed child of its
- *   `step.jobs` has been pruned, so that it would continue without it. `force` overrides both.
+ *   `step.jobs` has been pruned, so that it would continue without it, or was deleted and still has
+ *   its key. `force` overrides these, except for such a key after a corrected payload.
  * - `busy`: another transaction has locked a required row, the waiting parent is running, or the
  *   requeue would discard steps before the `whenCancelled` follow-up has been enqueued.
  * - `missing`: the job does not exist.

@@ -1,7 +1,7 @@
 /** The commands that change jobs, such as `cancel` and `requeue`. */
 
 import { type ChangePlan, readScheduledJobs } from "../../admin/bulk/plan.js";
-import { warnOfFollowUps } from "../../admin/bulk/preview.js";
+import { previewPlannedRequeue } from "../../admin/bulk/preview.js";
 import { countKeptKeys } from "../../admin/find-jobs.js";
 import type { RequeueOneOptions } from "../../admin/index.js";
 import {
@@ -148,8 +148,10 @@ async function confirmRequeue(
   plan: ChangePlan,
 ): Promise<ConfirmedChange> {
   const confirmed = await chooseRequeueTime(request);
-  const warning = mayAsk(request.options) && (await warnOfFollowUps(request, plan));
-  if (warning && !(await confirm(`${toPrintable(warning)}\nRequeue?`)))
+  const { options } = request;
+  const mustAsk = ["from", "from-start", "payload"].some((name) => options[name]);
+  const preview = mayAsk(options) && (await previewPlannedRequeue(request, plan, mustAsk));
+  if (preview && !(await confirm([...preview.lines.map((line) => toPrintable(line)), "Requeue?"].join("\n"))))
     throw new UsageError("No jobs were requeued.");
   return confirmed;
 }

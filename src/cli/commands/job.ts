@@ -8,8 +8,7 @@ import { formatJobOutput } from "../../admin/report/job-output.js";
 import { type JobReport, readJobReport } from "../../admin/report/job-report.js";
 import { formatPreciseDuration, formatTime } from "../../admin-shared/format.js";
 import { hidePayloads, type Shown } from "../../admin-shared/hidden-data.js";
-import { escapeJsonLine } from "../../admin-shared/json-text.js";
-import { stringifyAnyDepth } from "../../base/stringify-any-depth.js";
+import { escapeJsonLine, toSanitizedJson } from "../../admin-shared/json-text.js";
 import { flattenCauses } from "../../errors.js";
 import { describeJournalEntry } from "../../features/journal/admin.js";
 import { formatStepError, formatStepState } from "../../features/steps/admin.js";
@@ -115,7 +114,7 @@ function formatJob(output: Terminal, report: CommandReport, contents: object): s
   const fields = [
     ...getJobFields(details, parent, now),
     ...Object.entries(contents).map(
-      ([name, value]): JobField => ({ name, text: escapeJsonLine(stringifyAnyDepth(value)) }),
+      ([name, value]): JobField => ({ name, text: escapeJsonLine(toSanitizedJson(value, 0)) }),
     ),
   ];
   const lines = fields.map(({ name, text, isInline }) =>
@@ -231,7 +230,7 @@ function formatStepTime({ endedAt, dueAt, startedAt }: StoredStep, now: Date): s
 function formatStepDetail({ children, error, ...step }: StoredStep): string {
   if (error !== undefined) return formatStepError(error);
   if (children !== null) return formatChildren(children);
-  return "value" in step ? stringifyAnyDepth(step.value) : "";
+  return "value" in step ? toSanitizedJson(step.value, 0) : "";
 }
 
 function formatChildren({ name, count, open, first }: StoredChildren): string {

@@ -1,8 +1,54 @@
-/** The "Requeue anyway" form for jobs that a requeue skipped. */
+/** The confirmation of a requeue, and the "Requeue anyway" form for the jobs that it skipped. */
+import type { ChangePlan } from "../../admin/bulk/plan.js";
+import { previewPlannedRequeue } from "../../admin/bulk/preview.js";
 import type { JobResult, RequeueResult } from "../../admin/index.js";
-import type { Paths } from "../request.js";
-import { type HtmlValue, html } from "../ui/html.js";
-import { button } from "../ui/widgets.js";
+import type { RequeuePreview } from "../../admin/requeue/preview.js";
+import { MAY_BE_OUTDATED_NOTE } from "../../admin/requeue/requeue.js";
+import type { Page, PageRequest, Paths } from "../request.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
+import { button, hiddenInput } from "../ui/widgets.js";
+
+/** Makes a form ask before it repeats steps. A script omits it, and acts at once. */
+export const ASK_FIELD: Markup = hiddenInput("ask", "1");
+
+/** Shows what a requeue would do, with the choice that overrides `keys_taken`. */
+export function renderRequeuePreview(
+  { answers, lines }: RequeuePreview,
+  form: URLSearchParams,
+): Markup {
+  const isChosen = form.has("reuseResults");
+  const choice = html`<label><input type="checkbox" name="reuseResults"${isChosen && html` checked`}> \
+Reuse the results of these children. Their work still stands, and the job gives them the same payloads as before, or other keys.</label>`;
+  return html`${lines.map((line) => html`<span class="sentence">${line}</span> `)}${(isChosen || answers.includes("keys_taken")) && choice}`;
+}
+
+/** Returns the page that asks before a requeue that may repeat work, unless it is confirmed. */
+export async function confirmRequeue(
+  request: PageRequest,
+  form: URLSearchParams,
+  plan: ChangePlan,
+): Promise<Page | undefined> {
+  if (form.has("confirmed")) return undefined;
+  const preview = await previewPlannedRequeue(request, plan, form.has("ask"));
+  if (preview === undefined) return undefined;
+  const { answers } = preview;
+  const isRefused = answers.length > 0 && !answers.includes("requeued");
+  const fields = [...form].filter(([name]) => name !== "reuseResults");
+  const submit = isRefused
+    ? answers.includes("keys_taken") && html`<button>Continue</button>`
+    : html`<button name="confirmed" value="yes">Requeue</button>`;
+  const title = isRefused ? "Not requeued" : "Confirm requeue";
+  const content = html`<h1 data-live="0">${title}</h1>
+<form method="post">${fields.map(([name, value]) => hiddenInput(name, value))}<p>${renderRequeuePreview(preview, form)}</p>
+${submit} <a href="?${request.query.toString()}">Back</a></form>`;
+  return { status: isRefused ? 409 : 200, title, content };
+}
+
+/** The code of a result's message. `unknown` has two causes, and so two messages. */
+export function toResultCode({ answer, despite, note }: JobResult<string>): string {
+  if (note === MAY_BE_OUTDATED_NOTE) return "may_be_outdated";
+  return despite === undefined ? answer : `despite_${despite}`;
+}
 
 const OVERRIDABLE_REASONS: readonly RequeueResult[] = ["handled", "gave_up", "unknown"];
 

@@ -8,7 +8,6 @@ import {
   planChange,
   planUnseen,
 } from "../../admin/bulk/plan.js";
-import { warnOfFollowUps } from "../../admin/bulk/preview.js";
 import type { JobResult, RequeueOptions, RequeueResult } from "../../admin/index.js";
 import { usageError } from "../../errors.js";
 import {
@@ -21,7 +20,6 @@ import {
   toJobSelection,
 } from "../request.js";
 import { encodeResults } from "../ui/layout.js";
-import { confirmationPage } from "../ui/widgets.js";
 import {
   acceptOffer,
   BULK_ACTIONS,
@@ -29,7 +27,7 @@ import {
   previewPage,
   startsOtherWork,
 } from "./bulk-preview.js";
-import { encodeSkippedIds } from "./requeue-forms.js";
+import { confirmRequeue, encodeSkippedIds, toResultCode } from "./requeue-forms.js";
 
 /** The scope of "cancel:all" is "all". Without one, the form names its jobs one by one. */
 function parseAction(form: URLSearchParams): readonly [action: string, scope: string | undefined] {
@@ -43,7 +41,7 @@ export function toJobChange(form: URLSearchParams, route: Route): JobChange | un
   // parent job. The job detail page has warned the operator about this, so it requeues them anyway.
   const requeue = (options: RequeueOptions): JobChange => ({
     action: "requeue",
-    options: { ...options, evenIfHandled: route.page === "job" },
+    options: { ...options, evenIfHandled: route.page === "job", reuseResults: form.has("reuseResults") },
   });
   return new Map<string, JobChange>([
     ["cancel", { action: "cancel", root: Number(form.get("childrenOf")) || undefined }],
@@ -128,8 +126,8 @@ export async function changeSelectedJobs(
 ): Promise<string | Page> {
   if (parseAction(form)[1] === "all") request.query.delete("after");
   const plan = await planForm(request, form, change);
-  const warning = form.has("confirmed") ? undefined : await warnOfFollowUps(request, plan);
-  if (warning !== undefined) return confirmationPage(request, form, "requeue", warning);
+  const question = await confirmRequeue(request, form, plan);
+  if (question !== undefined) return question;
   const { results, changedIds } = await carryOut(request, plan);
   // A preview counts the parents and children of a requeue too, which have no result.
   const counted = change.action === "requeue" && form.has("preview") ? changedIds : new Set();
@@ -144,9 +142,6 @@ export async function changeSelectedJobs(
   const skipped = resumes ? encodeSkippedIds(results as readonly JobResult<RequeueResult>[]) : "";
   return encodeResults(codes.flat()) + skipped;
 }
-
-const toResultCode = ({ answer, despite }: JobResult<string>): string =>
-  despite === undefined ? answer : `despite_${despite}`;
 
 /** The change has been made, so an error here must not hide its result. */
 const findOpenChildCodes = (

@@ -6,18 +6,20 @@
  */
 
 import { createOneAndManyMethods } from "../../admin/change-jobs.js";
-import type { StoredJob, StoredJobDetails } from "../../admin/index.js";
+import type { StoredJob } from "../../admin/index.js";
+import { type JobToEdit, readJobToEdit } from "../../admin/report/job-run.js";
 import { REQUEUE_MESSAGES, UPDATE_MESSAGES } from "../../admin/report/result-messages.js";
-import { type JobToCorrect, readJobToCorrect } from "../../admin/requeue/correction.js";
-import { getFailureHookWarning, requeueCorrected } from "../../admin/requeue/requeue.js";
+import { type PlannedRequeue, previewRequeue } from "../../admin/requeue/preview.js";
+import { describeParentOfCorrected } from "../../admin/requeue/report.js";
+import { requeueCorrected } from "../../admin/requeue/requeue.js";
 import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
 import { updateJobs } from "../../admin/update-job.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
-import { toSanitizedJson } from "../../admin-shared/json-text.js";
+import { protectNumbers, toSanitizedJson } from "../../admin-shared/json-text.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { Schema } from "../../define/schema.js";
 import { usageError } from "../../errors.js";
 import { unlessChanged } from "../actions/seen.js";
+import { ASK_FIELD, renderRequeuePreview } from "../actions/requeue-forms.js";
 import { hashText } from "../actions/submit-once.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";
@@ -25,35 +27,35 @@ import { hiddenInput, renderKey } from "../ui/widgets.js";
 import { type JsonForm, type Rejection, resultUrl } from "./json-form.js";
 
 export function editPayloadForm(request: PageRequest): JsonForm {
-  const { appQueue, query, paths, admin, db, tables } = request;
+  const { appQueue, query, paths } = request;
   const id = parseJobId(query.get("job"));
   const name = query.get("name") ?? "";
   const schema = findSchema(request, name);
   if (schema === undefined) throw usageError(`No job named "${name}" is defined.`);
   const isWaiting = query.has("waiting");
-  let stored: StoredJobDetails | undefined;
-  const loadJob = async (texts: URLSearchParams): Promise<JobToCorrect> => {
-    const job = await readJobToCorrect(toExecutor("requeue", db), tables, id);
-    if (job === undefined || currentJobName(appQueue.jobs, job.name) !== name)
+  let stored: JobToEdit | undefined;
+  const loadJob = async (texts: URLSearchParams): Promise<JobToEdit> => {
+    const found = await readJobToEdit(request, id);
+    if (found === undefined || currentJobName(appQueue.jobs, found.job.name) !== name)
       throw usageError(`There is no job ${id} named "${name}". It may have been pruned.`);
-    stored = await admin.getJob(db, id);
-    if (stored && job.hasSteps && !isWaiting) await loadStepNames(request, stored, texts);
-    if (!texts.get("shown")) texts.set("shown", await hashText(job.payloadText));
-    if (stored && !texts.get("seen"))
-      texts.set("seen", encodeFacts({ end: getJobFacts(stored).end }));
-    return job;
+    stored = found;
+    if (found.hasSteps && !isWaiting) storeStepNames(found, texts);
+    if (!texts.get("shown")) texts.set("shown", await hashText(found.payloadText));
+    if (!texts.get("seen")) texts.set("seen", encodeFacts({ end: getJobFacts(found.job).end }));
+    return found;
   };
   return {
     verb: isWaiting ? "Update" : "Requeue",
     name: `${name} #${id}`,
     get intro() {
-      return html`${stored && keyAndError(stored)}<p class="none">Replaces the job's payload${!isWaiting && " and runs the job again"}. A delayed job keeps its time. The old payload is not kept. Fields that a key or the tenant is derived from cannot change.</p>`;
+      return html`${stored && describeJob(stored)}<p class="none">Replaces the job's payload${!isWaiting && " and runs the job again"}. A delayed job keeps its time. The old payload is not kept. Fields that a key or the tenant is derived from cannot change.</p>`;
     },
     backUrl: paths.to({ page: "job", id }),
     fields: [["payload", schema]],
-    prefill: loadJob,
+    isCorrection: true,
+    prefill: async (texts) => ({ payload: readPayload(await loadJob(texts)) }),
     controls: (texts) =>
-      html`${["shown", "seen"].map((field) => hiddenInput(field, texts.get(field) ?? ""))}${(texts.has("hasSteps") || texts.has("steps")) && stepsChoice(texts)}${texts.has("confirmed") && html`<input type="hidden" name="confirmed">`}`,
+      html`${["shown", "seen"].map((field) => hiddenInput(field, texts.get(field) ?? ""))}${(texts.has("hasSteps") || texts.has("steps")) && stepsChoice(texts)}${ASK_FIELD}`,
     async submit({ payload }, texts) {
       const job = await loadJob(texts);
       const rejection = await rejectIfChanged(job, texts);
@@ -68,51 +70,76 @@ export function editPayloadForm(request: PageRequest): JsonForm {
   };
 }
 
+const readPayload = ({ payloadText }: JobToEdit): unknown =>
+  JSON.parse(protectNumbers(payloadText));
+
 /** Shows a payload that the operator has not seen, which the next submission may then replace. */
 async function rejectIfChanged(
-  job: JobToCorrect,
+  job: JobToEdit,
   texts: URLSearchParams,
 ): Promise<Rejection | undefined> {
   const hash = await hashText(job.payloadText);
   if (texts.get("shown") === hash) return undefined;
   texts.set("shown", hash);
   texts.delete("seen");
-  const message = html`Not saved: the payload has changed since you opened this form. Add that change to your text below, and submit again. The payload is now <code>${toSanitizedJson(job.payload, 0)}</code>`;
+  const message = html`Not saved: the payload has changed since you opened this form. Add that change to your text below, and submit again. The payload is now <code>${toSanitizedJson(readPayload(job), 0)}</code>`;
   return { status: 409, message };
 }
 
-const keyAndError = ({ idempotencyKey: key, lastError }: StoredJob): HtmlValue =>
-  html`${key !== null && html`<p>Key ${renderKey(key)}</p>`}${lastError !== null && html`<p>Last error: ${lastError}</p>`}`;
+function describeJob({ job: { idempotencyKey: key, lastError }, parent }: JobToEdit): HtmlValue {
+  return [
+    key !== null && html`<p>Key ${renderKey(key)}</p>`,
+    lastError !== null && html`<p>Last error: ${lastError}</p>`,
+    parent && html`<p class="remark">${describeParentOfCorrected(parent)}</p>`,
+  ];
+}
 
 async function requeue(
-  { appQueue, db, tables, paths }: PageRequest,
-  { id, payloadText: replaces }: JobToCorrect,
+  request: PageRequest,
+  { job: { id }, payloadText: replaces }: JobToEdit,
   payload: unknown,
   texts: URLSearchParams,
 ): Promise<string | Rejection> {
-  const steps = texts.get("steps");
-  const from = steps?.startsWith(FROM_PREFIX) ? steps.slice(FROM_PREFIX.length) : undefined;
-  const options = { from, fromStart: steps === "discard", evenIfHandled: true };
-  const warning = texts.has("confirmed")
-    ? undefined
-    : await getFailureHookWarning(toExecutor("requeue", db), tables, [id], options);
-  if (warning !== undefined)
-    return {
-      status: 409,
-      message: html`${warning}<label><input type="checkbox" name="confirmed" required> Requeue anyway</label>`,
-    };
-  const keepSteps = steps === "keep";
-  const change = requeueCorrected(appQueue, payload, { ...options, keepSteps, replaces });
-  const [result] = await createOneAndManyMethods(appQueue, "requeue", change).many(db, [id]);
+  const { appQueue: app, db, paths } = request;
+  const steps = texts.get("steps") ?? "";
+  const from = steps.startsWith(FROM_PREFIX) ? steps.slice(FROM_PREFIX.length) : undefined;
+  const repeats = from !== undefined || steps === "discard";
+  const reuseResults = repeats && texts.has("reuseResults");
+  const options = { from, fromStart: steps === "discard", evenIfHandled: true, reuseResults };
+  const operation = requeueCorrected(app, payload, {
+    ...options,
+    keepSteps: steps === "keep",
+    replaces,
+  });
+  const question = await askFirst(request, { ids: [id], options, operation }, texts, repeats);
+  if (question !== undefined) return question;
+  const [result] = await createOneAndManyMethods(app, "requeue", operation).many(db, [id]);
   const { answer = "busy", note } = result ?? {};
   if (answer === "requeued") return resultUrl(paths, id, "corrected");
-  const message = `The payload was not saved (${REQUEUE_MESSAGES[answer].summary}). ${note ?? ""}`;
-  return { status: 409, message };
+  const reason = note === undefined ? ` (${REQUEUE_MESSAGES[answer].summary}).` : `. ${note}`;
+  return { status: 409, message: `The payload was not saved${reason}` };
+}
+
+/** Names the steps that would run again. A confirmation covers only the choice that it named. */
+async function askFirst(
+  request: PageRequest,
+  planned: PlannedRequeue,
+  texts: URLSearchParams,
+  repeatsSteps: boolean,
+): Promise<Rejection | undefined> {
+  const steps = texts.get("steps") ?? "";
+  if (texts.has("ask") ? texts.get("confirmed") === steps : texts.has("confirmed"))
+    return undefined;
+  const preview = await previewRequeue(request, planned, repeatsSteps && texts.has("ask"));
+  if (preview === undefined) return undefined;
+  const box = html`<label><input type="checkbox" name="confirmed" value="${steps}" required> Requeue anyway</label>`;
+  const isPossible = preview.answers.includes("requeued");
+  return { status: 409, message: [renderRequeuePreview(preview, texts), isPossible && box] };
 }
 
 async function update(
   { appQueue, db, paths }: PageRequest,
-  { id, name, payloadText }: JobToCorrect,
+  { job: { id, name }, payloadText }: JobToEdit,
   payload: unknown,
 ): Promise<string | Rejection> {
   const change = updateJobs(appQueue, { payload: payload ?? null }, true, payloadText);
@@ -127,12 +154,10 @@ const MAX_STEP_CHOICES = 100;
 const FROM_PREFIX = "from:";
 
 /** The names travel in the form, so that it can be shown again without a query. */
-async function loadStepNames(
-  { admin, db }: PageRequest,
-  { id, status, errors }: StoredJobDetails,
+function storeStepNames(
+  { job: { status, errors }, steps }: JobToEdit,
   texts: URLSearchParams,
-): Promise<void> {
-  const { steps } = await admin.listSteps(db, id, { maxValueBytes: 0 });
+): void {
   const thrown = status === "failed" ? errors.at(-1)?.step : undefined;
   const names = new Set(steps.map(({ name }) => name).concat(thrown ?? []));
   texts.set("hasSteps", "1");

@@ -1,5 +1,6 @@
 /** The form that enqueues a job: `/enqueue?name=report`, with `&job=7` to copy an earlier job. */
 import type { StoredJob } from "../../admin/index.js";
+import { readJobRun } from "../../admin/report/job-run.js";
 import { reportAction } from "../../admin-shared/report-action.js";
 import type { ActionDetails } from "../../base/action-event.js";
 import { currentJobName } from "../../define/earlier-names.js";
@@ -12,7 +13,7 @@ import { renderTextSegment } from "../ui/widgets.js";
 import { type FormValues, type JsonForm, type Rejection, resultUrl } from "./json-form.js";
 
 export function enqueueForm(request: PageRequest): JsonForm {
-  const { appQueue, definitions, query, paths, showPayloads, admin, db } = request;
+  const { appQueue, definitions, query, paths, showPayloads } = request;
   const name = query.get("name") ?? "";
   const definition = definitions.get(name);
   if (definition === undefined) throw usageError(`No job named "${name}" is defined.`);
@@ -25,7 +26,7 @@ export function enqueueForm(request: PageRequest): JsonForm {
     backUrl: paths.to(id ? { page: "job", id } : { page: "definitions" }),
     fields: [["payload", definition.payload], ...(context ? [["context", context] as const] : [])],
     async prefill() {
-      const job = id === undefined ? {} : await admin.getJob(db, id);
+      const job = id === undefined ? {} : (await readJobRun(request, id, 0))?.job;
       if (job === undefined) throw usageError(`Job ${id} was not found. It may have been pruned.`);
       return job;
     },

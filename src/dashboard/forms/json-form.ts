@@ -33,6 +33,8 @@ export interface JsonForm {
   readonly intro: Markup;
   readonly backUrl: string;
   readonly fields: readonly Field[];
+  /** Whether the form replaces a stored value, whose long numbers it may keep. */
+  readonly isCorrection?: boolean;
   /** Loads the values to show instead of samples. It may set the `texts` that `controls` reads. */
   readonly prefill?: (texts: URLSearchParams) => Promise<FormValues>;
   /** Renders additional inputs below the fields. */
@@ -74,7 +76,7 @@ export async function submitForm(
   try {
     const values = form.fields.map(([name, schema]) => [
       name,
-      parseField(name, schema, texts.get(name)),
+      parseField(name, schema, texts.get(name), form),
     ]);
     const result = await submit(Object.fromEntries(values), texts);
     return typeof result === "string" ? result : renderForm(form, texts, result);
@@ -98,12 +100,13 @@ const STATUS_BY_CODE: Readonly<Record<string, number>> = {
   BACKLOG_FULL: 429,
 };
 
-function parseField(name: string, schema: Schema, text: string | null): unknown {
+function parseField(name: string, schema: Schema, text: string | null, form: JsonForm): unknown {
   const invalid = (reason: string): QueueError =>
     new QueueError("INVALID_PAYLOAD", `${capitalize(name)} ${reason}.`);
   if (text === null) throw invalid("was not received. Mount the dashboard before body parsers");
   try {
-    const value = text.trim() === "" ? undefined : parseTypedJson(capitalize(name), text);
+    const value =
+      text.trim() === "" ? undefined : parseTypedJson(capitalize(name), text, form.isCorrection);
     assertNothingLost(capitalize(name), schema, value);
     return value;
   } catch (error) {

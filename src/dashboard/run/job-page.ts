@@ -1,14 +1,16 @@
 /** The job detail page: status, actions, a waterfall timeline, and the job's data. */
-import type { StepDetails, StoredJobDetails, StoredOutput, StoredStep } from "../../admin/index.js";
+import type { StoredJobDetails, StoredOutput, StoredStep } from "../../admin/index.js";
 import type { Explanation } from "../../admin/report/explain-job.js";
 import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
 import { formatJobOutput, parseModelToken } from "../../admin/report/job-output.js";
 import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
 import { readJobReport } from "../../admin/report/job-report.js";
+import { readStepDetails } from "../../admin/report/job-run.js";
 import { formatUtc } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import { toSanitizedJson } from "../../admin-shared/json-text.js";
 import type { JobState } from "../../row/types.js";
+import { ASK_FIELD } from "../actions/requeue-forms.js";
 import { rescheduleForm } from "../actions/reschedule-form.js";
 import { seenInput } from "../actions/seen.js";
 import { editPayloadHint, editPayloadLink } from "../forms/edit-payload-form.js";
@@ -27,14 +29,8 @@ import {
   renderTextSegment,
 } from "../ui/widgets.js";
 import { logList, textBlock } from "./row-details.js";
-import {
-  buildTimelineRows,
-  collapseRows,
-  MAX_STORED_ERRORS,
-  type TimelineEntry,
-  type TimelineRow,
-} from "./rows.js";
-import { renderWaterfall } from "./waterfall.js";
+import { buildTimelineRows, collapseRows, MAX_STORED_ERRORS, type TimelineRow } from "./rows.js";
+import { renderWaterfall, type WaterfallData } from "./waterfall.js";
 
 /** The page does not load a step's return value if it is larger than this. */
 const MAX_STEP_VALUE_BYTES = 10_000;
@@ -42,14 +38,12 @@ const MAX_STEP_VALUE_BYTES = 10_000;
 const MAX_PAYLOAD_CHARS = 100_000;
 
 export async function jobPage(request: PageRequest, id: number): Promise<Page> {
-  const { query, now } = request;
+  const { now } = request;
   const report = await readJobReport(request, id, 0);
   if (report === undefined) return missingJobPage(request, id);
   const { job, steps, parent, reasons } = report;
   const { name, status } = job;
-  const requested = { from: Number(query.get("from")), ids: query.get("keep")?.split(",") ?? [] };
-  const entries = collapseRows(buildTimelineRows(job, steps, now), requested);
-  const details = await loadStepDetails(request, id, entries);
+  const timeline = await loadTimeline(request, id, buildTimelineRows(job, steps, now));
   const output = await loadOutput(request, job);
   const mayRerun = request.mayAct && !hasReason(reasons, "replaced");
   const renderAction = (row: TimelineRow): HtmlValue => mayRerun && rerunFromStepForm(job, row);
@@ -70,7 +64,7 @@ ${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html
 ${editPayloadHint(request, job, hasStarted(job, steps), parent?.id)}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
 ${request.mayAct && actionButtons(job, steps, reasons, mayRerun && editPayloadLink(request, job, hasStarted(job, steps)))}${optInForm(request, job, steps)}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>
-${renderWaterfall(request, { job, entries, details, lines: output.log, renderAction })}
+${renderWaterfall(request, { job, ...timeline, lines: output.log, renderAction })}
 ${mayHaveDroppedErrors(job) && html`<p class="none">Only the last 10 failed attempts are kept.</p>`}
 ${outputAndLogSections(request, output)}
 ${payloadSections(request, job)}
@@ -120,14 +114,28 @@ function refreshIntervalSeconds(job: StoredJobDetails, now: Date): number {
   return waitsFor === "children" || Number(availableAt) - Number(now) < 10_000 ? 1 : 10;
 }
 
-async function loadStepDetails(
-  { admin, db, showPayloads }: PageRequest,
+/** Chooses the rows to show, and loads the details of only those. */
+async function loadTimeline(
+  request: PageRequest,
   id: number,
-  entries: readonly TimelineEntry[],
-): Promise<readonly StepDetails[]> {
-  const names = entries.flatMap((row) => ("steps" in row && row.steps.length > 0 ? row.name : []));
+  rows: readonly TimelineRow[],
+): Promise<Pick<WaterfallData, "entries" | "details" | "page">> {
+  const { query, showPayloads } = request;
+  const ids = [...query.getAll("children"), ...(query.get("keep")?.split(",") ?? [])];
+  const entries = collapseRows(rows, { from: Number(query.get("from")), ids });
+  const row = rows.find((each) => each.id === query.get("children"));
+  const page = row && {
+    row,
+    name: row.name,
+    skip: Number(query.get("skip")?.match(/^\d{1,6}$/) ?? 0),
+  };
+  const names = entries.flatMap((each) =>
+    "steps" in each && each.steps.length > 0 ? each.name : [],
+  );
   const maxValueBytes = showPayloads ? MAX_STEP_VALUE_BYTES : 0;
-  return names.length === 0 ? [] : admin.getStepDetails(db, id, { names, maxValueBytes });
+  const details =
+    names.length === 0 ? [] : await readStepDetails(request, id, { names, maxValueBytes, page });
+  return { entries, details, page };
 }
 
 /** Loads the output and log that the handler wrote. Skips the query if the job never started. */
@@ -200,8 +208,9 @@ function actionButtons(
     action === "run-now" ? runNowButton(waitsFor, steps) : button(action, text),
   );
   const canRestart = steps.length > 0 && mayBeRequeued(status) && !hasReason(reasons, "replaced");
-  const submit = button("requeue-from-start", "Repeat all steps");
-  const restartForm = canRestart && rerunStepsForm(job, "Requeue from start", "All steps", submit);
+  const restartForm =
+    canRestart &&
+    jobActionForm(job, [ASK_FIELD, button("requeue-from-start", "Requeue from start…")]);
   return html`${buttons.length > 0 && jobActionForm(job, [buttons, editLink], { ...getJobFacts(job, steps), holdsKey })}${restartForm}`;
 }
 
@@ -224,15 +233,6 @@ function optInForm(
   return html`<details class="asks" id="reschedule"><summary>Reschedule</summary>${rescheduleForm(new URLSearchParams(fields))}</details>`;
 }
 
-/** A form that repeats steps, in a collapsed section that warns about duplicate side effects. */
-const rerunStepsForm = (
-  job: StoredJobDetails,
-  title: string,
-  steps: string,
-  fields: Markup,
-): Markup =>
-  html`<details class="asks"><summary>${title}</summary><p>${steps} will run again with new step keys, including completed steps. Side effects such as payments or emails may happen twice.</p>${jobActionForm(job, fields)}</details>`;
-
 const jobActionForm = (job: StoredJobDetails, fields: HtmlValue, seen = getJobFacts(job)): Markup =>
   html`<form method="post" class="actions"><input type="hidden" name="job" value="${job.id}">${seenInput(seen)}${fields}</form>`;
 
@@ -244,9 +244,12 @@ function rerunFromStepForm(job: StoredJobDetails, { kind, name, steps }: Timelin
   const { status, errors } = job;
   const isKnown = steps.length > 0 || (kind === "step" && errors.at(-1)?.step === name);
   if (!isKnown || !mayBeRequeued(status)) return undefined;
-  const text = "Repeat these steps";
-  const fields = html`<input type="hidden" name="step" value="${name}">${button("requeue-from", text, `${text}: from ${name}`)}`;
-  return rerunStepsForm(job, "Run again from this step", "This step and all later steps", fields);
+  const submit = button(
+    "requeue-from",
+    "Run again from this step…",
+    `Run again from this step: ${name}`,
+  );
+  return jobActionForm(job, [ASK_FIELD, hiddenInput("step", name), submit]);
 }
 
 /** True if some failed attempts may be missing from the stored error history. */

@@ -98,7 +98,18 @@ export function latestAttemptSpan(job: StoredJobDetails, now: Date): readonly Ti
   return [createBar("running", Number(job.startedAt), Number(job.finishedAt ?? now), true)];
 }
 
-/** Builds the timeline rows, ordered by start time. */
+/**
+ * When a row's work began, as a requeue sees it: rerunning a step repeats only rows below it. The
+ * errors of earlier attempts do not count, because they outlast the steps that a requeue discards.
+ * A step that is not stored has yet to finish, whichever step the job is rerun from.
+ */
+function getRowStartMs({ kind, steps, bars }: TimelineRow): number {
+  if (steps[0] !== undefined) return Number(steps[0].startedAt);
+  // The only bar of an unstored step that has not failed is that of its current run.
+  return barsStartMs(kind === "attempt" ? bars : bars.filter(({ tone }) => tone !== "failed"));
+}
+
+/** Builds the timeline rows, in the order in which the job's steps run. */
 export function buildTimelineRows(
   job: StoredJobDetails,
   steps: readonly StoredStep[],
@@ -115,10 +126,15 @@ export function buildTimelineRows(
     wasCancelledWhileRunning(job) &&
     stepRows.every(({ state }) => state !== STOPPED_ROW_STATUS.state);
   const latest = stepRows.length === 0 || isStopUnrecorded ? latestAttemptRow(run) : [];
-  return [...errored.map((error) => failedAttemptRow(run, error)), ...stepRows, ...latest]
-    .map((row) => ({ row, atMs: Math.min(barsStartMs(row.bars), Number.MAX_VALUE) }))
-    .toSorted((a, b) => a.atMs - b.atMs)
-    .map(({ row }) => row);
+  return (
+    [...errored.map((error) => failedAttemptRow(run, error)), ...stepRows, ...latest]
+      .map((row) => ({ row, atMs: getRowStartMs(row), endMs: barsEndMs(row.bars) }))
+      // Of the unstored steps, the one that threw last is the next to run.
+      .toSorted((a, b) =>
+        Math.min(a.atMs, b.atMs) === Infinity ? b.endMs - a.endMs : a.atMs - b.atMs,
+      )
+      .map(({ row }) => row)
+  );
 }
 
 function groupByStep(job: StoredJobDetails, steps: readonly StoredStep[]): readonly StepRecords[] {

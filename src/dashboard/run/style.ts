@@ -14,7 +14,6 @@ export const JOB_PAGE_CSS = `
 .asks { font-size: 13px; }
 .asks > summary { width: fit-content; padding: 5px 0; color: var(--link); }
 .asks .actions { margin: 8px 0; }
-.job-head .asks[open] { flex-basis: 100%; }
 #reschedule { order: 2; flex-basis: 100%; }
 .facts.chief { display: flex; flex-wrap: wrap; gap: 8px 36px; margin: 4px 0 18px; }
 
@@ -41,9 +40,9 @@ export const JOB_PAGE_CSS = `
 .grid .cut { fill: url(#hatch); stroke: var(--line); }
 #hatch path { stroke: var(--line); stroke-width: 3; }
 
-.what { display: flex; align-items: baseline; gap: 7px; min-width: 0; padding-left: 18px; white-space: nowrap; position: relative; }
-.what > :first-child { overflow: hidden; text-overflow: ellipsis; unicode-bidi: isolate; }
-.what::before { content: ""; flex: none; align-self: center; width: 15px; height: 15px; background: var(--tone); mask: var(--sign) center / contain no-repeat; }
+.what { --indent: 18px; position: relative; padding: 3px 0 3px calc(var(--indent) + 22px); overflow-wrap: anywhere; }
+.what > :first-child { margin-right: 3px; unicode-bidi: isolate; }
+.what::before { content: ""; position: absolute; left: var(--indent); top: calc(50% - 7.5px); width: 15px; height: 15px; background: var(--tone); mask: var(--sign) center / contain no-repeat; }
 .is-waiting > .what::before, .is-waiting > summary .what::before { background: var(--soft); }
 summary .what::after { content: ""; position: absolute; left: 2px; top: calc(50% - 3px); width: 5px; height: 5px; border: solid var(--faint); border-width: 0 1.5px 1.5px 0; rotate: -45deg; }
 [open] > summary .what::after { rotate: 45deg; top: calc(50% - 4px); }
@@ -51,7 +50,7 @@ summary .what::after { content: ""; position: absolute; left: 2px; top: calc(50%
 .lines > ol rect { fill: var(--tone); stroke: var(--tone); stroke-width: 2; stroke-linejoin: round; }
 .lines > ol rect.is-waiting { stroke-width: 0; }
 .lines line { stroke: var(--idle); stroke-dasharray: 2 3; }
-.whole .what { padding-left: 0; }
+.whole .what { --indent: 0px; }
 .whole rect, .fold rect { opacity: .4; }
 .children rect.is-waiting { opacity: .5; }
 summary.line { list-style: none; outline-offset: -2px; }
@@ -69,9 +68,9 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
 @keyframes turn { to { rotate: 1turn; } }
 
 .children { font-size: 13px; }
-.children .what { padding-left: 40px; }
+.children .what { --indent: 40px; padding-block: 0; }
 .children .track { margin: -2px 0; }
-.why { grid-column: 1 / -1; padding: 0 0 4px 62px; color: var(--bad); font: 12px/1.4 ui-monospace, "SF Mono", Menlo, Consolas, monospace; overflow: hidden; text-overflow: ellipsis; white-space: nowrap; unicode-bidi: isolate; }
+.why { grid-column: 1 / -1; padding: 0 0 4px 62px; color: var(--bad); font: 12px/1.4 ui-monospace, "SF Mono", Menlo, Consolas, monospace; overflow-wrap: anywhere; unicode-bidi: isolate; }
 .others { padding: 3px 12px 3px 74px; color: var(--soft); font-size: 12px; }
 .unfolded { position: relative; padding: 8px 20px 10px 52px; background: var(--card); display: grid; grid-template-columns: minmax(0, 1fr); gap: 8px; }
 .of-jobs > .unfolded { padding-block: 2px; background: none; }
@@ -96,6 +95,7 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
 .part-of-job h2 { display: inline; }
 .part-of-job .log { margin-top: 8px; }
 
+.sentence { display: block; margin-bottom: 6px; overflow-wrap: anywhere; }
 .confirm table { margin-bottom: 14px; }
 .confirm thead th, .confirm [data-label="Jobs"] { white-space: nowrap; }
 .confirm tbody th { width: 38%; font-weight: 400; }
@@ -121,8 +121,8 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
   .axis { padding-bottom: 4px; }
   .axis .tick:nth-child(odd), .grid .tick { display: none; }
   .grid { padding-top: 0; opacity: .6; }
-  .children .what { padding-left: 30px; }
-  .why { padding-left: 30px; white-space: normal; overflow-wrap: anywhere; }
+  .children .what { --indent: 30px; }
+  .why { padding-left: 30px; }
   .others { padding-left: 38px; }
   .unfolded { padding: 8px 12px 10px 26px; }
   .log li { display: block; }

@@ -29,6 +29,8 @@ export interface WaterfallData {
   readonly entries: readonly TimelineEntry[];
   readonly details: readonly StepDetails[];
   readonly lines: readonly StoredLogLine[];
+  /** The row whose children are paged through, and how many of them come before this page. */
+  readonly page: { readonly row: TimelineRow; readonly skip: number } | undefined;
   /** Renders the form that reruns the job from a row's step, if that is possible. */
   readonly renderAction: (row: TimelineRow) => HtmlValue;
 }
@@ -98,8 +100,10 @@ function rowToLine(request: PageRequest, run: WaterfallData, row: TimelineRow): 
     createBar("failed", Number(startedAt), Number(endedAt), true),
   );
   const bars = [...tries, ...row.bars];
-  const jobs = childJobLines(request, row, details);
-  const isOpen = isExpandedByDefault(row) || (tone === "running" && lines.length > 0);
+  const skip = run.page?.row === row ? run.page.skip : undefined;
+  const jobs = childJobLines(request, row, details, skip);
+  const isOpen =
+    skip !== undefined || isExpandedByDefault(row) || (tone === "running" && lines.length > 0);
   const state = rowStatusLabel(run.job, row, details);
   const label = html`<span>${name}</span> <small${state === "done" && html` class="unseen"`}>${state}</small>`;
   const contents = html`${renderRowDetails(request, row, { details, lines, history: run.job.errors })}${run.renderAction(row)}`;
@@ -135,32 +139,35 @@ function childProgressText(counts: StepDetails["counts"]): string {
   return `${formatCount(done)} of ${formatCount(total)} done${failed > 0 ? `, ${formatCount(failed)} failed` : ""}`;
 }
 
-/** Maximum number of child jobs drawn per step. Failed children are drawn beyond this limit. */
+/** How many children a step shows until they are paged through. Failed ones do not count. */
 const MAX_CHILD_JOBS_SHOWN = 8;
 
-/** Builds lines for a step's first child jobs, plus one that summarizes the rest. */
+/** Builds lines for a step's first child jobs or a page of them, and one that leads to the rest. */
 function childJobLines(
   request: PageRequest,
-  { steps }: TimelineRow,
+  { id, steps }: TimelineRow,
   details: StepDetails | undefined,
+  skip: number | undefined,
 ): readonly WaterfallLine[] {
-  const name = steps[0]?.children?.name;
-  if (name === undefined || details === undefined) return [];
+  const children = steps[0]?.children;
+  if (!children || !details) return [];
+  const { name, count } = children;
   const shown = details.children.filter(
-    ({ status }, index) => index < MAX_CHILD_JOBS_SHOWN || status === "failed",
+    ({ status }, index) =>
+      skip !== undefined || index < MAX_CHILD_JOBS_SHOWN || status === "failed",
   );
+  const lines = shown.map((child) => buildChildJobLine(request, name, child));
+  if (shown.length === count) return lines;
   const others = Object.keys(STATUS_STYLES).flatMap((state) => {
-    const count =
+    const jobs =
       (details.counts[state as ChildDetails["status"]] ?? 0) -
       shown.filter(({ status }) => status === state).length;
-    return count > 0 ? `${formatCount(count)} ${state}` : [];
+    return jobs > 0 ? `${formatCount(jobs)} ${state}` : [];
   });
-  const failed = request.paths.jobsUrl({ status: "failed", name });
-  const hasMoreFailed = (details.counts.failed ?? 0) > shown.length;
-  const link = hasMoreFailed && html`. <a href="${failed}">All failed jobs with this name</a>`;
-  const summary = html`<li class="others">And ${others.join(", ")}${link}</li>`;
-  const lines = shown.map((child) => buildChildJobLine(request, name, child));
-  return others.length > 0 ? [...lines, { bars: [], draw: () => summary }] : lines;
+  const next = skip === undefined || skip + shown.length >= count ? 0 : skip + shown.length;
+  const text = skip === undefined ? "Show them" : next > 0 ? "Next page" : "First page";
+  const summary = html`<li class="others">And ${others.join(", ")}. <a href="?children=${id}&amp;skip=${next}#${id}">${text}</a></li>`;
+  return [...lines, { bars: [], draw: () => summary }];
 }
 
 function buildChildJobLine(

@@ -110,6 +110,7 @@ const RESULT_MESSAGES: ReadonlyMap<string, string> = new Map([
   ]),
   ["enqueued", "enqueued"],
   ["corrected", "requeued with the corrected payload"],
+  ["may_be_outdated", "not changed: debounced, and a later job with the same key may have run"],
   ["debounced", "debounced: this waiting job was updated"],
   ["key_freed", "deleted, and its idempotency key was freed"],
   ["sent", "message sent"],

@@ -2,6 +2,8 @@ import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { runInProcess } from "../../cli/in-process.js";
+import { browse } from "../../dashboard/fixture.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 import { openPageCountingSession } from "../../support/pages-read.js";
 
@@ -103,6 +105,15 @@ describe.each([
     const { old, later } = await createFailedAndNewer("index", "done");
     await fixture.rows("delete from queue_jobs where id = $1", [later]);
     expect(await operator.requeue(fixture.db, old)).toBe("unknown");
+    const { text } = await browse(fixture).post(`/jobs/${old}`, {
+      action: "requeue",
+      job: `${old}`,
+    });
+    const { output } = await runInProcess(["requeue", `${old}`], fixture.url);
+    for (const message of [text, output]) {
+      expect(message).toContain("debounced, and a later job with the same key may have run");
+      expect(message).not.toContain("child");
+    }
     expect(await fixture.job(old)).toMatchObject({ status: "failed" });
   });
 

@@ -61,7 +61,8 @@ function buildJobs(family: Family, idOf: (name: string) => number): JobForRequeu
   const toStep = ([name, step]: [string, Step]): StepForRequeue => {
     const { childNames, doneWithKey = [], areAllDeleted = false } = step;
     const ids = childNames?.map(idOf);
-    const children = ids ? { name, ids, doneWithKey, lostIds: [], areAllDeleted } : null;
+    const lists = { doneWithKey, lostIds: [], strictIds: [], blockingIds: [] };
+    const children = ids ? { name, ids, ...lists, areAllDeleted } : null;
     return { ...STEP, id: idOf(name), name, children, ...step };
   };
   const getLinks = (child: string) =>

@@ -87,6 +87,8 @@ const CHILD_ORDER_SQL =
 const CHILD_STARTED_AT_SQL =
   "least(started_at, (select min(own.started_at) from {steps} as own where own.job_id = child.id and own.started_at >= child.created_at))";
 
+const CHILDREN_PER_PAGE = 100;
+
 const CHILD_SUMMARY_SQL = `
   with found as materialized (${CHILDREN_SQL})
   select json_build_object(
@@ -95,7 +97,11 @@ const CHILD_SUMMARY_SQL = `
       select json_agg(json_build_object(
         'id', id, 'status', status, 'createdAt', ${epochMsSql("created_at")}, 'startedAt', ${epochMsSql(CHILD_STARTED_AT_SQL)},
         'finishedAt', ${epochMsSql("finished_at")}, 'wasStopped', was_stopped is true, 'lastError', left(last_error, 300)
-      ) order by ${CHILD_ORDER_SQL}) from (select * from found order by ${CHILD_ORDER_SQL} limit 20) as child
+      ) order by ${CHILD_ORDER_SQL}) from (
+        select * from found order by ${CHILD_ORDER_SQL}
+        offset case when step.name = $paged::text then $skip::int else 0 end
+        limit case when step.name = $paged::text then ${CHILDREN_PER_PAGE} else 20 end
+      ) as child
     )
   )`;
 
@@ -133,15 +139,23 @@ type ChildTimeField = "createdAt" | "startedAt" | "finishedAt";
 type ChildJson = Omit<ChildDetails, ChildTimeField> &
   Readonly<Record<ChildTimeField, number | null>>;
 
+export interface StepDetailsRequest {
+  readonly names: readonly string[];
+  readonly maxValueBytes: number;
+  /** A step that lists a whole page of its children, after skipping some. */
+  readonly page?: { readonly name: string; readonly skip: number } | undefined;
+}
+
 /** Reads the details of the steps with these names. Locks nothing. */
 export async function getStepDetails(
   executor: Executor,
   tables: TableNames,
   jobId: number,
-  { names, maxValueBytes }: { readonly names: readonly string[]; readonly maxValueBytes: number },
+  { names, maxValueBytes, page }: StepDetailsRequest,
 ): Promise<readonly StepDetails[]> {
   const values = { job_id: jobId, names: pgTextArray(names), value_bytes: maxValueBytes };
-  const rows = await executor.run(GET_STEP_DETAILS(tables, values));
+  const paging = { paged: page?.name ?? null, skip: page?.skip ?? 0 };
+  const rows = await executor.run(GET_STEP_DETAILS(tables, { ...values, ...paging }));
   const found = new Map<string, StepDetails>();
   // A retried step also has a `retry` row, so merge the rows of the same name.
   for (const row of rows) {
