@@ -1,6 +1,8 @@
 /** Which payloads mention a text, and how much one scan reads. */
+
 import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
+import { createAdmin } from "drizzle-queue/admin";
 import fc from "fast-check";
 import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
 import { createMatcher } from "../../src/admin/search/mention-matcher.js";
@@ -9,12 +11,13 @@ import {
   type MentionRequest,
   parseMentionQuery,
 } from "../../src/admin/search/mentions.js";
-import { drizzleExecutor, type PgExecutor } from "../../src/db/executor.js";
+import type { PgExecutor } from "../../src/db/executor.js";
 import { queue } from "../dashboard/fixture.js";
 import { DRIVERS } from "../support/drivers.js";
 import { openFixture } from "../support/fixture.js";
 import { migrationsFolder } from "../support/migrations.js";
 import { queryRows } from "../support/roles.js";
+import { SEED } from "../support/seed.js";
 
 const fixture = await openFixture();
 afterEach(() => fixture.clear());
@@ -23,8 +26,14 @@ afterAll(() => fixture.close());
 const INSERT = `insert into queue_jobs (queue, name, payload)
   select 'default', 'report', unnest($1::jsonb[]) returning id::int`;
 const ALL = { name: undefined, before: Number.MAX_SAFE_INTEGER, limit: 1_000, budgetMs: Infinity };
+const admin = createAdmin({ queue });
 const find = (text: string, more: Partial<MentionRequest> = {}, db: PgExecutor = fixture.db) =>
-  findMentions(drizzleExecutor(db), queue, { ...ALL, text, ...more });
+  findMentions({ admin, db, tables: queue.tables }, queue.jobs, {
+    ...ALL,
+    text,
+    values: [{ label: "", text }],
+    ...more,
+  });
 
 test.each([
   ["8812", '{"order":{"id":8812}}', "order.id: 8812"],
@@ -56,8 +65,57 @@ test.each([
   expect(job && `${job.mention.path}: ${job.mention.value}`).toBe(expected);
 });
 
+test.each([
+  ["2027-01-05", '"2027-01-05T10:30:00.000Z"', '"2027-01-051"'],
+  ["2027-01-05 10:30", '"2027-01-05T10:30:00Z"', '"2027-01-05T10:31:00Z"'],
+  ["10:30:00", '"2027-01-05T10:30:00Z"', '"T10:30:00Z"'],
+  ["19.90", "19.9", "19.95"],
+  ["19.9", "19.90", "119.9"],
+  ["20.00", "20", "20.5"],
+  ["Jose\u0301", '"JOSÉ"', '"Jose"'],
+  ["José", '"jose\\u0301"', '"Josè"'],
+  ["<pat@example.com>,", '"pat@example.com"', '"spat@example.com"'],
+  ["Pat Lee <pat@example.com>", '"pat@example.com"', '"Pat Lee"'],
+  ["mailto:pat@example.com?subject=Hi", '"pat@example.com"', '"mailto"'],
+  ["“order 8812”", '"Order 8812"', "8812"],
+  ["'user:7'", '"user:7"', '{"user":7}'],
+  ["user:7", '"user:7"', '{"size":7}'],
+  ["order:8812", '{"orderId":8812}', '{"cents":8812}'],
+  ["items.sku=a7", '{"items":[{"sku":"A7"}]}', '{"id":"A7"}'],
+  ['name="Ada King"', '{"name":"Ada King"}', '{"name":"Ada"}'],
+  ["https://a.example/b?c=1&d=2", '"https://a.example/b?c=1&d=2"', '{"c":1,"d":2}'],
+  ['"to": "a@b.c",', '{"to":"a@b.c"}', '{"from":"a@b.c"}'],
+  ['{"a": 1, "b": {"c": "x y"}}', '{"a":1,"b":{"c":"x y"}}', '{"a":2,"b":{"c":"x y"}}'],
+  ["a b", '"a \\n b"', '"ab"'],
+  ["…ddle of a wo…", '"middle of a word"', '"middle of the word"'],
+])("%j finds %s, and not %s", async (typed, match, other) => {
+  const [row] = await fixture.rows<{ id: number }>(INSERT, [[match, other]]);
+  const { jobs } = await find(typed, parseMentionQuery(typed, {}));
+  expect(jobs.map(({ id }) => id)).toEqual([row?.id]);
+});
+
+test("a payload's JSON finds it, wherever a preview has cut it off", () => {
+  const text = fc.string({
+    unit: fc.constantFrom(...Array.from('aé1 .:="\\\n{[<…')),
+    maxLength: 6,
+  });
+  const value = fc.oneof(text, fc.integer(), fc.boolean(), fc.array(text, { maxLength: 2 }));
+  const rest = fc.dictionary(
+    text.map((key) => `k${key}`),
+    value,
+  );
+  const property = fc.property(rest, fc.nat(80), (fields, length) => {
+    const json = JSON.stringify({ id: 7, ...fields });
+    const preview = json.length > 9 + length ? `${json.slice(0, 9 + length)}…` : json;
+    expect(createMatcher(parseMentionQuery(preview, {}).values)(json)).toBeDefined();
+  });
+  fc.assert(property, { seed: SEED, numRuns: 500 });
+});
+
 test("searches a payload that is nested more deeply than calls can be", () => {
-  expect(createMatcher("7")(`${"[".repeat(50_000)}7${"]".repeat(50_000)}`)?.value).toBe("7");
+  expect(
+    createMatcher([{ label: "", text: "7" }])(`${"[".repeat(50_000)}7${"]".repeat(50_000)}`)?.value,
+  ).toBe("7");
 });
 
 test("finds the same jobs as a plain search of their values", async () => {
@@ -67,7 +125,8 @@ test("finds the same jobs as a plain search of their values", async () => {
   const isJoined = (a = "", b = ""): boolean =>
     [a, b].every((each) => letters.includes(each) || /\d/.test(each));
   const mentions = (value: string, text: string): boolean => {
-    const [all, part] = [Array.from(value.toLowerCase()), Array.from(text.toLowerCase())];
+    const shown = /^\S \S$/u.test(text) ? value.replaceAll(/[ \n]+/g, " ") : value;
+    const [all, part] = [Array.from(shown.toLowerCase()), Array.from(text.toLowerCase())];
     return all.some(
       (_, at) =>
         part.every((each, nth) => each === all[at + nth]) &&
@@ -103,7 +162,7 @@ test.each([
   ['""', '""', undefined],
 ])("reads %s as %s in jobs named %s", (typed, text, name) => {
   const jobs = { sendReceipt: { earlierNames: ["mailReceipt"] } };
-  expect(parseMentionQuery(typed, jobs)).toEqual({ text, name });
+  expect(parseMentionQuery(typed, jobs)).toMatchObject({ text, name });
 });
 
 test.each(DRIVERS)("on $driver, pages list each match once, newest first", async ({ open }) => {

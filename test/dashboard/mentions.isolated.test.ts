@@ -9,7 +9,7 @@ import { openFixture } from "../support/fixture.js";
 import { queue } from "./fixture.js";
 
 test.skipIf(chromiumPath === undefined)(
-  "in Chromium, a search continues by itself only without an exact match, and survives an error",
+  "in Chromium, a search continues by itself only without an exact match, and survives an error and Back",
   async () => {
     const fixture = await openFixture();
     onTestFinished(() => fixture.close());
@@ -56,6 +56,12 @@ test.skipIf(chromiumPath === undefined)(
     isFailing = false;
     await page.getByText("Try again").click();
     await page.getByText("Searched back to the oldest job.").waitFor();
+    expect(await readRows()).toEqual(["#7", "#20000", "#10000"]);
+
+    await page.getByText("#10000").click();
+    await page.waitForURL(/jobs\/10000/);
+    await page.goBack();
+    await page.getByText("Searched back to the oldest job.").waitFor({ timeout: 10_000 });
     expect(await readRows()).toEqual(["#7", "#20000", "#10000"]);
   },
 );

@@ -1,4 +1,4 @@
-/** What a search offers when it finds nothing, and that it keeps its released meaning. */
+/** What a search offers when it finds nothing, and that it finds what the last release found. */
 
 import fc from "fast-check";
 import { afterAll, beforeAll, expect, test } from "vitest";
@@ -45,15 +45,7 @@ const readOffers = ({ body }: PageResponse): string[] =>
 
 const SPELLINGS: readonly (readonly [texts: string[], ids: number[]])[] = [
   [
-    [
-      "Failed",
-      "FAILED",
-      "'failed'",
-      "status=failed",
-      "State=Failed",
-      "status: failed",
-      "is:failed",
-    ],
+    ["Failed", "FAILED", "faield", "status=failed", "State=Failed", "status: failed", "is:failed"],
     [REPORT, MAIL],
   ],
   [["canceled", 'status="cancelled"', "until:2020-01-01 15:00"], [CANCELLED]],
@@ -65,8 +57,8 @@ const SPELLINGS: readonly (readonly [texts: string[], ids: number[]])[] = [
     ["Mail", "name=mail", "name:Mail", "queue=Mails", "Failed mails", "to = pat@example.com"],
     [MAIL],
   ],
-  [['"ORD-1060"', "'ORD-1060'", "“ORD-1060”", "`ORD-1060`", "key:ORD-1060"], [REPORT]],
-  [["288,246", "#288,246", "288.246", "288 246", '"288246"', "id=288246", "Job 288246"], [RETRY]],
+  [["name:mial", "queue:mail", "nmae:mail"], [MAIL]],
+  [["288,246", "#288,246", "288.246", "288 246", "id=288246"], [RETRY]],
   [
     ["since:2020-01-01 16:40", "since=2020-01-01 16:40:00 UTC", "since:2020-01-01 17:40 +01:00"],
     [MAIL, RETRY],
@@ -97,6 +89,15 @@ test.each([
 
 test.each([
   ["/search?q=Done", [MAIL]],
+  ["/recent?q='failed'", [REPORT, MAIL]],
+  ...['"ORD-1060"', "'ORD-1060'", "“ORD-1060”", "`ORD-1060`", "key:ORD-1060"].map(
+    (text): [string, number[]] => [`/search?q=${text}`, [REPORT]],
+  ),
+  ['/search?q="288246"', [RETRY]],
+  ["/recent?q=Job 288246", [RETRY]],
+  ["/search?q=mail %23288246", []],
+  ["/search?q=no paper", [REPORT]],
+  ["/search?q=no pap", []],
   ["/search?q=1,000", [CANCELLED]],
   ["/search?q=status=done", [REPORT]],
   ["/search?q=status=paid", []],
@@ -112,7 +113,7 @@ test.each([
   expect([page.status, readIds(page), readOffers(page)]).toEqual([200, ids, []]);
 });
 
-test.each(["pat@example.com", "no paper"])(
+test.each(["pat@example.com", "no toner"])(
   "bare %s points to payloads and errors",
   async (text) => {
     for (const isShown of [true, false]) {
@@ -122,6 +123,15 @@ test.each(["pat@example.com", "no paper"])(
       const href = String(/href="([^"]*)">failed jobs/.exec(page.body)?.[1]);
       expect((await open(resolveLink("/search", href))).body).toContain('class="groups" open');
     }
+  },
+);
+
+test.each(["/search?", "/recent?", "/jobs?status=failed&"])(
+  "retrying, typed at %s, opens the list of retrying jobs",
+  async (start) => {
+    const page = await open(`${start}q=retrying`);
+    expect(page.body).toContain("<title>Retrying jobs");
+    expect(page.body).toContain('value="cancel:all"');
   },
 );
 
@@ -163,37 +173,44 @@ const STARTS = [
   "/jobs?status=queued&retrying=true&error=ab&",
 ];
 
-test.each(STARTS)("no search from %s answers an error, or changes its released meaning", (list) => {
-  const word = fc.oneof(
-    fc.constantFrom(...SPELLINGS.flatMap(([texts]) => texts)),
-    fc.constantFrom("failed", "retrying", "mail", "mails", "Done", "2", "status=done", "tenant:a"),
-    fc.constantFrom(
-      "retrying:false",
-      "phase:lost",
-      "limitKey:a",
-      "payload.a=1",
-      "since:x",
-      "tag:a",
-    ),
-    fc.string({ unit: fc.constantFrom(...Array.from("a1 ,.:=\"'\\<%😀")), maxLength: 5 }),
-  );
-  // A relative time is pinned to the current second, so the title's times are left out.
-  const readMeaning = (page: PageResponse): unknown => [
-    /<title>.*/.exec(page.body)?.[0].replaceAll(/\d{4}-\S+ \S+ UTC/g, ""),
-    readIds(page),
-  ];
-  const words = fc.array(word, { minLength: 1, maxLength: 2 });
-  return fc.assert(
-    fc.asyncProperty(words, fc.boolean(), async (typed, isShown) => {
-      const path = `${list}q=${encodeURIComponent(typed.join(" "))}`;
-      const page = await open(path, current(isShown));
-      expect(page.status).toBe(200);
-      for (const offer of readOffers(page))
-        expect((await open(offer, current(isShown))).status).toBe(200);
-      const before = await open(path, released(isShown));
-      if (before.status !== 200) return;
-      expect(readMeaning(page)).toEqual(readMeaning(before));
-    }),
-    { numRuns: 15, seed: SEED + STARTS.indexOf(list) },
-  );
-});
+test.each(STARTS)(
+  "no search from %s answers an error, or loses jobs that it found before",
+  (list) => {
+    const word = fc.oneof(
+      fc.constantFrom(...SPELLINGS.flatMap(([texts]) => texts)),
+      fc.constantFrom(
+        "failed",
+        "retrying",
+        "mail",
+        "mails",
+        "Done",
+        "2",
+        "status=done",
+        "tenant:a",
+      ),
+      fc.constantFrom(
+        "retrying:false",
+        "phase:lost",
+        "limitKey:a",
+        "payload.a=1",
+        "since:x",
+        "tag:a",
+      ),
+      fc.string({ unit: fc.constantFrom(...Array.from("a1 ,.:=\"'\\<%😀")), maxLength: 5 }),
+    );
+    const words = fc.array(word, { minLength: 1, maxLength: 2 });
+    return fc.assert(
+      fc.asyncProperty(words, fc.boolean(), async (typed, isShown) => {
+        const path = `${list}q=${encodeURIComponent(typed.join(" "))}`;
+        const page = await open(path, current(isShown));
+        expect(page.status).toBe(200);
+        for (const offer of readOffers(page))
+          expect((await open(offer, current(isShown))).status).toBe(200);
+        const before = await open(path, released(isShown));
+        if (readIds(before).length === 0) return;
+        expect(readIds(page)).toEqual(readIds(before));
+      }),
+      { numRuns: 15, seed: SEED + STARTS.indexOf(list) },
+    );
+  },
+);

@@ -31,6 +31,12 @@ const term = fc.oneof(
   fc
     .tuple(fc.constantFrom("name", "queue", "tag", "limitKey", "enqueuedSince"), awkward)
     .map(([field, value]) => [`${field}:${quote(value)}`, field, value]),
+  fc
+    .tuple(
+      fc.constantFrom("''", "“”", "‘’", "„“", "«»", "``"),
+      fc.constantFrom("a", "a b", "o'b", 'a"b'),
+    )
+    .map(([[open, close], value]) => [`tenant:${open}${value}${close}`, "tag", `tenant=${value}`]),
   awkward.map((value) => [`a.b=${quote(value)}`, "where", `a.b=${quote(value)}`]),
 );
 const terms = fc.array(term, { maxLength: 8 });

@@ -138,6 +138,51 @@ describe.skipIf(chromiumPath === undefined)("in Chromium", () => {
     await reschedule("2090-07-01 09:00:00", "2090-12-01 09:00:00", "2090-12-01T08:00Z");
   });
 
+  test.for([
+    ["Asia/Tokyo", "America/Lima", "2090-07-01 10:00", "2090-07-01T01:00Z"],
+    ["America/Phoenix", "America/Los_Angeles", "2090-12-01 10:00", "2090-12-01T17:00Z"],
+    ["UTC", "+00:00", "2090-12-01 10:00", "2090-12-01T10:00Z"],
+    ["Asia/Kolkata", "+05:30", "2090-12-01", "2090-11-30T18:30Z"],
+    ["Europe/Berlin", "Mars/Olympus", "2090-03-26 01:59", "2090-03-26T00:59Z"],
+    ["Europe/Berlin", "Mars/Olympus", "2090-03-26 02:30", "2090-03-26T01:30Z"],
+    ["Europe/Berlin", "Mars/Olympus", "2090-3-26T3", "2090-03-26T01:00Z"],
+    ["America/St_Johns", "Mars/Olympus", "2090-11-05 01:59", "2090-11-05T04:29Z"],
+    ["America/St_Johns", "Mars/Olympus", "2090-11-05 02:00", "2090-11-05T05:30Z"],
+  ] as const)(
+    "with the rules of %s under the name %s, every form reads %s as %s",
+    async ([rules, timeZone, typed, instant]) => {
+      const { fixture, page } = await open(rules, "/");
+      await page.addInitScript(
+        `Intl.DateTimeFormat.prototype.resolvedOptions = () => (${JSON.stringify({ timeZone })})`,
+      );
+      const submit = async (path: string, fold: string, field: string, text: string) => {
+        await page.goto(path);
+        if (fold !== "") await page.getByText(fold, { exact: true }).click();
+        await page.getByLabel(field).fill(text);
+        await Promise.all([page.waitForEvent("load"), page.keyboard.press("Enter")]);
+        return Date.parse(new URL(page.url()).searchParams.get("enqueuedSince") ?? "");
+      };
+      const term = `enqueuedSince:"${typed}"`;
+      expect(await submit("/", "", "Search all jobs", term)).toBe(Date.parse(instant));
+      expect(await submit("/jobs", "Filters", "Enqueued since", typed)).toBe(Date.parse(instant));
+      await submit("/jobs/2", "Reschedule", "New due time", typed);
+      expect(await fixture.job(2)).toMatchObject({ availableMs: Date.parse(instant) });
+    },
+  );
+
+  test.for(["Asia/Kolkata", "America/St_Johns"])(
+    "in %s, a shown time finds its job",
+    async (zone) => {
+      const { page } = await open(zone, "/jobs/1");
+      const shown = await page.locator(".chief time").innerText();
+      for (const text of [shown, shown.slice(0, 16)]) {
+        await page.getByLabel("Search all jobs").fill(text);
+        await Promise.all([page.waitForEvent("load"), page.keyboard.press("Enter")]);
+        expect(await page.locator("[id^=job-] a small").allInnerTexts()).toEqual(["#1"]);
+      }
+    },
+  );
+
   test("a live refresh leaves an unchanged time alone, and shows a new one in the zone", async () => {
     const { fixture, page, text } = await open("Asia/Kolkata", "/");
     await page.clock.install();

@@ -1,9 +1,9 @@
 import fc from "fast-check";
-import { expect, onTestFinished, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { parseTimeFilter } from "../../src/admin-shared/time-filters.js";
 import { clockOf } from "../../src/dashboard/ui/typed-time.js";
 import { openFixture } from "../support/fixture.js";
-import { browse } from "./fixture.js";
+import { browse, resolveLink } from "./fixture.js";
 
 /** Berlin's clocks went forward at 01:00 UTC on this day. */
 const NOW = new Date("2030-03-31T20:00Z");
@@ -58,6 +58,39 @@ test("a time read from a zone's clock is that instant, or the first pass of a re
     expect(read(timeZone, show(at).slice(11), at)).toEqual(first);
   });
   fc.assert(property, { seed: 1, numRuns: 200 });
+});
+
+test.each([
+  ["-420", "2030-01-05 10:00", "2030-01-05T17:00Z"],
+  ["0", "2030-01-05 10:00", "2030-01-05T10:00Z"],
+  [`60,120@${Date.parse("2030-03-31T03:00Z")}`, "2030-03-31 02:59", "2030-03-31T01:59Z"],
+  [`60,120@${Date.parse("2030-03-31T03:00Z")}`, "2030-03-31 03:00", "2030-03-31T01:00Z"],
+  [`60,120@${Date.parse("2030-03-31T03:00Z")}`, "23:00", "2030-03-30T22:00Z"],
+])("with the browser's offsets %s, %j means %s", (offsets, text, expected) => {
+  const clock = clockOf(new URLSearchParams({ offsets }));
+  expect(parseTimeFilter("since", text, NOW, clock)).toEqual(new Date(expected));
+});
+
+test("a search checks a range in the zone in which it was typed", async () => {
+  const fixture = await openFixture();
+  onTestFinished(() => fixture.close());
+  vi.setSystemTime("2030-01-05T15:09Z");
+  onTestFinished(() => void vi.useRealTimers());
+  const { get } = browse(fixture);
+  for (const path of [
+    "/search?q=failed since:14:00 until:16:00&zone=Europe/Berlin",
+    "/search?q=failed since:14:00 until:16:00&offsets=60",
+    "/jobs?status=failed&since=2030-01-05 22:00&q=until:9m&offsets=540",
+  ]) {
+    const list = resolveLink(path, (await get(path)).headers.get("location") ?? "");
+    const pinned = new URLSearchParams((await get(list)).headers.get("location") ?? "");
+    expect([pinned.get("since"), pinned.get("until")], path).toEqual([
+      "2030-01-05 13:00:00 UTC",
+      "2030-01-05 15:00:00 UTC",
+    ]);
+  }
+  for (const offsets of ["x", "60@1", "1e9", "60,"])
+    expect((await get(`/jobs?since=14:00&offsets=${offsets}`)).status).toBe(400);
 });
 
 test("a list redirects times in a zone to UTC, and refuses an unknown zone", async () => {

@@ -1,6 +1,7 @@
 /** Lists the forms in which a key that an operator typed may be stored. */
 import type { AnyJobDefinitions } from "../../admin-shared/arguments.js";
 import { originalJobName } from "../../define/earlier-names.js";
+import { addTenantPrefix } from "../../define/tenant.js";
 import { parseRequiredKey } from "../../enqueue/options.js";
 
 /** The forms of a key, without a tenant prefix. */
@@ -13,9 +14,13 @@ export interface KeyForms {
   readonly debounceKeys: readonly string[];
 }
 
-export function listKeyForms(text: string, jobs: AnyJobDefinitions): KeyForms {
-  const compound = parseCompoundKey(text);
-  const keys = [...new Set([text, text.trim(), ...compound])];
+/** @param texts The readings of what was typed. Pages print a key as `INV-7 (tenant acme)`. */
+export function listKeyForms(texts: readonly string[], jobs: AnyJobDefinitions): KeyForms {
+  const compound = texts.flatMap(parseCompoundKey);
+  const prefixed = texts.map((text) =>
+    text.replace(/^(.+) \(tenant (.+)\)$/s, (_, key, tenant) => addTenantPrefix(tenant, key)),
+  );
+  const keys = [...new Set([...texts, ...prefixed, ...compound])];
   const debounceEnds = [
     ...keys.map((key) => `${JSON.stringify(key)}]`),
     ...compound.map((key) => key.slice(1)),

@@ -5,6 +5,7 @@
  * selects candidates, with patterns that are plain ASCII, and JavaScript decides.
  */
 import { isObject } from "../../base/options.js";
+import type { SoughtValue } from "./copied-text.js";
 
 /** The first value of a payload that mentions a text. */
 export interface Mention {
@@ -17,33 +18,64 @@ export interface Mention {
 /** These scripts do not set off a name or a number with spaces, so each character is a word. */
 const UNSPACED = String.raw`[\p{scx=Han}\p{scx=Hira}\p{scx=Kana}\p{sc=Hang}\p{sc=Thai}]`;
 const WORD_CHARACTER = String.raw`(?:(?!${UNSPACED}(?<!\p{sc=Zinh}))[\p{L}\p{N}\p{M}])`;
-const BOUNDARY = `(?:(?<!${WORD_CHARACTER})|(?!${WORD_CHARACTER}))`;
+/** The "T" and the "Z" of a timestamp separate its parts. */
+const IN_TIMESTAMP = String.raw`(?=T\d)(?<=\d-\d\d)|(?<=\d-\d\dT)|(?=Z)(?<=:\d\d(?:\.\d+)?)`;
+const BOUNDARY = `(?:(?<!${WORD_CHARACTER})|(?!${WORD_CHARACTER})|${IN_TIMESTAMP})`;
 
 export const escapePattern = (text: string): string =>
   text.replaceAll(/[$()*+.?[\\\]^{|}]/g, "\\$&");
 
-/** Returns a function that looks for `text` in a payload, which is given as JSON. */
-export function createMatcher(text: string): (json: string) => Mention | undefined {
-  const pattern = new RegExp(BOUNDARY + escapePattern(text) + BOUNDARY, "iu");
+/** An ellipsis stands for the rest of a word, since our pages cut long values with one. */
+function listSpellings(typed: string): readonly string[] {
+  const text = typed.replaceAll(/^…(?=[^…])|(?<=[^…])…$/g, "");
+  const timestamp = text.replace(/(?<=\d-\d\d) (?=\d)/, "T");
+  return [...new Set([text, text.normalize("NFC"), text.normalize("NFD"), timestamp])];
+}
+
+/** Pages show any white space between two words as one space. */
+const GAP = /(?<=\S) (?=\S)/g;
+const DECIMAL = /^-?\d+\.\d+$/;
+const trimZeros = (text: string): string =>
+  DECIMAL.test(text) ? text.replace(/(?:\.|(?<=[1-9]))0+$/, "") : text;
+
+/** Returns a function that looks for all these values in a payload, which is given as JSON. */
+export function createMatcher(
+  sought: readonly SoughtValue[],
+): (json: string) => Mention | undefined {
+  const finders = sought.map(({ label, text }) => {
+    const [start, end] = [text[0], text.at(-1)].map((each) => (each === "…" ? "" : BOUNDARY));
+    const spellings = listSpellings(text).map((each) =>
+      escapePattern(each).replaceAll(GAP, "[ \\n\\r\\t]+"),
+    );
+    const pattern = new RegExp(`${start}(?:${spellings.join("|")})${end}`, "iu");
+    return ({ path, value }: Mention): Mention | undefined => {
+      const at = trimZeros(value) === trimZeros(text) ? 0 : value.search(pattern);
+      const isFound = at >= 0 && `${path} ${value}`.toLowerCase().includes(label.toLowerCase());
+      return isFound ? { path: cut(path, 0), value: cut(value, at) } : undefined;
+    };
+  });
   return (json) => {
-    // A stack, since a payload can be nested more deeply than calls can.
-    const stack: [string, unknown][] = [["", JSON.parse(quoteNumbers(json))]];
-    for (let next = stack.pop(); next !== undefined; next = stack.pop()) {
-      const [path, value] = next;
-      if (isObject(value)) {
-        for (const [key, member] of Object.entries(value).toReversed())
-          stack.push([path + (Array.isArray(value) ? `[${key}]` : `.${key}`), member]);
-        continue;
-      }
-      const at = String(value).search(pattern);
-      if (at >= 0)
-        return {
-          path: cut(path.replace(/^\./, "") || "payload", 0),
-          value: cut(String(value), at),
-        };
-    }
-    return undefined;
+    const values = listValues(json);
+    const mentions = finders.map((find) => values.map(find).find(Boolean));
+    return mentions.every(Boolean) ? mentions[0] : undefined;
   };
+}
+
+function listValues(json: string): readonly Mention[] {
+  const values: Mention[] = [];
+  // A stack, since a payload can be nested more deeply than calls can.
+  const stack: [string, unknown][] = [["", JSON.parse(quoteNumbers(json))]];
+  for (let next = stack.pop(); next !== undefined; next = stack.pop()) {
+    const [path, value] = next;
+    if (isObject(value))
+      for (const [key, member] of Object.entries(value).toReversed())
+        stack.push([
+          Array.isArray(value) ? `${path}[${key}]` : `${path && `${path}.`}${key}`,
+          member,
+        ]);
+    else values.push({ path: path || "payload", value: String(value) });
+  }
+  return values;
 }
 
 /** JavaScript would round a long id to its neighbour's. */
@@ -79,12 +111,20 @@ function caseVariantsPattern(character: string): string {
  * of few others. Outside UTF-8, code points mean other characters, so only ASCII is compared.
  */
 export function candidatePatterns(text: string): Record<"utf8_pattern" | "ascii_pattern", string> {
-  // The end of a long text is selective enough, and keeps the expression small.
-  const characters = Array.from(JSON.stringify(text).slice(1, -1)).slice(-100);
-  const end = /[\dA-Za-z]$/.test(text) ? "(?:[^0-9A-Za-z]|$)" : "";
-  const loose = characters.map((each) => (each > "~" ? "[^ -~]+" : caseVariantsPattern(each)));
+  const toPattern = (toClass: (character: string) => string): string => {
+    const patterns = listSpellings(trimZeros(text)).map((spelling) => {
+      // The end of a long text is selective enough, and keeps the expression small.
+      const characters = Array.from(JSON.stringify(spelling).slice(1, -1)).slice(-100);
+      const endsWord = /[\dA-Za-z]$/.test(spelling) && !text.endsWith("…") && !DECIMAL.test(text);
+      const classes = characters.map((each) =>
+        each === " " ? String.raw`(?: |\\[nrt])+` : toClass(each),
+      );
+      return classes.join("") + (endsWord ? "(?:[^0-9A-SU-Ya-z]|$)" : "");
+    });
+    return patterns.join("|");
+  };
   return {
-    utf8_pattern: characters.map(caseVariantsPattern).join("") + end,
-    ascii_pattern: loose.join("") + end,
+    utf8_pattern: toPattern(caseVariantsPattern),
+    ascii_pattern: toPattern((each) => (each > "~" ? "[^ -~]+" : caseVariantsPattern(each))),
   };
 }

@@ -2,26 +2,29 @@
  * Finds the jobs whose payloads mention a text, newest first. No index serves this, so it is a
  * series of short scans, which the caller may stop and continue. It never selects jobs to change.
  */
-import type { AdminQueueConfig } from "../../admin-shared/arguments.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
 import { checkString } from "../../base/options.js";
-import type { Executor } from "../../db/executor.js";
 import { allJobNames, type FormerNamesByJob } from "../../define/earlier-names.js";
 import { epochMsToDate } from "../../row/read.js";
 import { parseNameFilter } from "../name-filter.js";
+import type { AdminScope } from "../scope.js";
 import type { TaggedJob } from "../tag-lookup.js";
+import { listSoughtValues, QUOTED_TEXT, type SoughtValue, unwrap } from "./copied-text.js";
 import { candidatePatterns, createMatcher, type Mention } from "./mention-matcher.js";
 import { getJobs, MAX_SEARCH_BYTES } from "./search-jobs.js";
 import { SCAN_PAYLOADS } from "./sql.js";
 
 export interface MentionQuery {
   readonly text: string;
+  /** What a payload must have to mention the text. */
+  readonly values: readonly SoughtValue[];
   /** The only job name to search. */
   readonly name: string | undefined;
 }
 
 /**
  * Reads what an operator typed. A job name before or after the text narrows the search. One word
- * before an id or an address, as in `order 8812`, is only a label. Double quotes prevent both.
+ * before an id or an address, as in `order 8812`, is only a label. Quotes make the text literal.
  */
 export function parseMentionQuery(typed: string, jobs: FormerNamesByJob): MentionQuery {
   const findName = (word = ""): string | undefined =>
@@ -33,8 +36,14 @@ export function parseMentionQuery(typed: string, jobs: FormerNamesByJob): Mentio
   const rest = name === undefined ? typed.trim() : findName(first) ? tail : head;
   const unlabelled = rest.replace(/^\p{L}+:?\s+(?=\S*[\d@]\S*$)/u, "").replace(/^#(?=\d+$)/, "");
   // A text that was copied from a sentence may end in its punctuation.
-  const text = /^"(.+)"$/s.exec(unlabelled)?.[1] ?? unlabelled.replace(/(?<=\w)[,;.]$/, "");
-  return { text, name };
+  return { ...parseMentionText(unlabelled.replace(/(?<=\w)[,;.]$/, "")), name };
+}
+
+function parseMentionText(copied: string): Omit<MentionQuery, "name"> {
+  const isJson = /^"[^"]*"\s*:|^[{[]/.test(copied);
+  const text = isJson ? copied : unwrap(copied);
+  const isPhrase = !isJson && QUOTED_TEXT.test(copied);
+  return { text, values: isPhrase ? [{ label: "", text }] : listSoughtValues(text) };
 }
 
 export interface MentionRequest extends MentionQuery {
@@ -64,14 +73,16 @@ interface ScannedRow {
  * @throws {QueueError} `INVALID_OPTION` if the text or the name is empty, or cannot be stored.
  */
 export async function findMentions(
-  executor: Executor,
-  { tables, jobs: definitions }: AdminQueueConfig,
-  { text, name, before, limit, budgetMs }: MentionRequest,
+  { db, tables }: AdminScope,
+  definitions: FormerNamesByJob,
+  { text, values: sought, name, before, limit, budgetMs }: MentionRequest,
 ): Promise<MentionPage> {
   checkString("The search text", text, MAX_SEARCH_BYTES);
   const deadlineMs = performance.now() + budgetMs;
-  const values = { ...candidatePatterns(text), ...parseNameFilter("search", name, definitions) };
-  const findMention = createMatcher(text);
+  const executor = toExecutor("search", db);
+  const longest = sought.reduce((a, b) => (b.text.length > a.text.length ? b : a)).text;
+  const values = { ...candidatePatterns(longest), ...parseNameFilter("search", name, definitions) };
+  const findMention = createMatcher(sought);
   const mentions = new Map<number, Mention>();
   let last: ScannedRow | undefined;
   do {

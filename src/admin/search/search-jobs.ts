@@ -1,5 +1,9 @@
 /** Finds jobs by an id, a key or a tag, without knowing their name, queue, state or tenant. */
-import type { AdminQueueConfig, KeyLookupRequest } from "../../admin-shared/arguments.js";
+import {
+  type AnyJobDefinitions,
+  type KeyLookupRequest,
+  toExecutor,
+} from "../../admin-shared/arguments.js";
 import { parseTagPairs } from "../../admin-shared/format.js";
 import { checkString } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
@@ -8,8 +12,8 @@ import type { TableNames } from "../../db/table-names.js";
 import { addTenantPrefix, checkTenant, TENANT_PREFIX } from "../../define/tenant.js";
 import { isQueueError } from "../../errors.js";
 import { canReadTable } from "../../row/installed.js";
-
 import type { JobOutcome } from "../../row/types.js";
+import type { AdminScope } from "../scope.js";
 import { addChildProgress, readStoredJob } from "../sql/stored-job.js";
 import {
   findTaggedJobs,
@@ -17,6 +21,7 @@ import {
   type TaggedJob,
   type TagLookupRequest,
 } from "../tag-lookup.js";
+import { findNearWord, unwrap } from "./copied-text.js";
 import { type KeyForms, listKeyForms } from "./key-forms.js";
 import { escapePattern } from "./mention-matcher.js";
 import {
@@ -26,6 +31,7 @@ import {
   GET_FOUND_JOBS,
   idempotencyIndex,
   type KeyIndex,
+  LIST_LIKELY_TAGS,
   MAX_RESULTS,
   ORDERING_INDEXES,
   SCAN_FOR_KEY,
@@ -48,10 +54,22 @@ export interface PrunedJob {
   readonly isKeyInUse: boolean;
 }
 
+export interface SearchQuery {
+  readonly text: string;
+  /** The only tenant whose prefix is tried on the key. */
+  readonly tenant: string | undefined;
+  /** The job to which the text links. */
+  readonly linkedId: string | undefined;
+  /** The second or the minute that the text names, as ISO 8601 timestamps. */
+  readonly period: readonly [since: string, until: string] | undefined;
+}
+
 export interface SearchResult {
   /** The job with the id, then the jobs with the key, then those with the tag, newest first. */
   readonly jobs: readonly TaggedJob[];
   readonly pruned: readonly PrunedJob[];
+  /** False if nothing was found, or only jobs with the text as their error, time, name or worker. */
+  readonly isExact: boolean;
   /** Whether more jobs have the key or the tag. */
   readonly hasMore: boolean;
   /** The tag that matched, as name=value. A text that is not a tag is tried as a tenant. */
@@ -70,46 +88,73 @@ interface SearchContext {
   readonly tables: TableNames;
 }
 
+/** What pages print before a value. */
+const LABEL = /^(?:(?:idempotency |ordering |limit )?key(?::\s*|\s+)|(?:tenant|tags|worker)\s+)/i;
+
 /**
- * Searches for `text` as an id, as a key of any kind, a tag and a tenant. Never reads payloads or
- * results.
+ * Searches for a text as an id, as a key of any kind, a tag and a tenant, both as it is and without
+ * the quotes or the label with which it was copied. Never reads payloads or results.
  *
- * @param tenant The only tenant whose prefix is tried on the key.
  * @throws {QueueError} `INVALID_OPTION` if the text or the tenant cannot be stored.
  */
 export async function searchJobs(
-  executor: Executor,
-  { tables, jobs: definitions }: AdminQueueConfig,
-  text: string,
-  tenant?: string,
+  { db, tables }: AdminScope,
+  definitions: AnyJobDefinitions,
+  query: SearchQuery,
 ): Promise<SearchResult> {
+  const { text, tenant, linkedId } = query;
   checkString("The search text", text, MAX_SEARCH_BYTES);
-  const context = { executor, tables };
+  const context = { executor: toExecutor("search", db), tables };
   const recordTables = await listReadableTables(context);
-  const forms = listKeyForms(text, definitions);
+  const bare = unwrap(unwrap(text).replace(LABEL, "")) || text;
+  const readings = [...new Set([text.trim(), bare, bare.normalize()])];
+  const forms = listKeyForms([text, ...readings], definitions);
   const byKey = await findKey(context, recordTables, forms, checkTenant("The tenant", tenant));
-  const id = parseId(text);
-  const records = [...(await findRecordsById(context, recordTables, id)), ...byKey.records];
-  const ids = new Set([...id, ...byKey.ids]);
-  const rows = await getJobs(context, [...ids, ...records.map(({ used_by }) => used_by)]);
+  const { id, hasId } = parseId(linkedId ?? bare);
+  const byId = await findRecordsById(context, recordTables, id);
+  const records = [
+    ...byId.filter(({ used_by, name }) => hasId({ id: used_by, name })),
+    ...byKey.records,
+  ];
+  const ids = [...id, ...byKey.ids, ...records.map(({ used_by }) => used_by)];
+  const rows = await getJobs(context, ids);
   // Ids are reused after a sequence reset, so a record belongs to a row only if the keys agree.
   const isRecordOf = (record: KeyUse, job: TaggedJob): boolean =>
     record.used_by === job.id && record.key === job.idempotencyKey;
-  const found = rows.filter((job) => ids.has(job.id) || records.some((r) => isRecordOf(r, job)));
+  const keyed = rows.filter(
+    (job) => byKey.ids.includes(job.id) || records.some((r) => isRecordOf(r, job)),
+  );
   const pruned = toPrunedJobs(records.filter((r) => !rows.some((job) => isRecordOf(r, job))));
-  const tag = text.includes("=") ? text.trim() : `tenant=${text.trim()}`;
-  const tagged = await findTag(context, tag);
-  const all = [...found.filter((job) => id.includes(job.id)), ...found, ...tagged];
-  if (all.length + pruned.length === 0) all.push(...(await scanForValue(context, text.trim())));
-  const jobs = all.filter((job, index) => all.findIndex((each) => each.id === job.id) === index);
+  const { tag, tagged } = await findFirstTag(context, readings);
+  const all = [...rows.filter(hasId), ...keyed, ...tagged];
+  const unique = all.filter((job, index) => all.findIndex((each) => each.id === job.id) === index);
+  const { jobs, isExact } =
+    unique.length + pruned.length > 0
+      ? { jobs: unique, isExact: true }
+      : await scanForValue(context, query, bare);
   return {
     jobs: jobs.slice(0, MAX_RESULTS),
     pruned: pruned.slice(0, MAX_RESULTS),
+    isExact,
     hasMore: Math.max(jobs.length, pruned.length) > MAX_RESULTS,
-    tag: tagged.length > 0 ? tag : undefined,
+    tag,
     hasTenants: byKey.hasTenants,
     hasSearchedPruned: recordTables.includes("processedKeys"),
   };
+}
+
+/** Returns this tag if a job has it, or else one that it may be a misspelling of. */
+export async function findNearTag(
+  { db, tables }: AdminScope,
+  typed: string,
+): Promise<string | undefined> {
+  const executor = toExecutor("search", db);
+  const { tag } = await findFirstTag({ executor, tables }, [typed, typed.toLowerCase()]);
+  if (tag !== undefined || parseTags([typed]) === undefined) return tag;
+  const name = typed.slice(0, typed.indexOf("="));
+  const rows = await executor.run(LIST_LIKELY_TAGS(tables, { name }));
+  const tags = rows.map(({ tag: each }) => String(each));
+  return findNearWord(tags, typed);
 }
 
 /** Describes the job that left a processed key behind. Undefined if the role finds no such key. */
@@ -139,7 +184,7 @@ export async function findJobsOrRecords(
   context: SearchContext,
   ids: readonly number[],
 ): Promise<ReadonlyMap<number, TaggedJob | PrunedJob>> {
-  const jobs = ids.length === 0 ? [] : await getJobs(context, ids);
+  const jobs = await getJobs(context, ids);
   const gone = ids.filter((id) => !jobs.some((job) => job.id === id));
   const recordTables = gone.length === 0 ? [] : await listReadableTables(context);
   const pruned = toPrunedJobs(await findRecordsById(context, recordTables, gone));
@@ -232,16 +277,42 @@ async function scanForKey(
   return rows.map(({ found }) => JSON.parse(String(found)));
 }
 
-async function scanForValue(context: SearchContext, text: string): Promise<readonly TaggedJob[]> {
-  const rows = await context.executor.run(SCAN_FOR_VALUE(context.tables, { text }));
-  const ids = rows.map(({ found }) => Number(found));
-  return getJobs(context, ids);
+async function scanForValue(
+  context: SearchContext,
+  { text: typed, period }: SearchQuery,
+  text: string,
+): Promise<Pick<SearchResult, "jobs" | "isExact">> {
+  // A page collapses an error's white space, and may cut it off.
+  const words = escapePattern(text.replace(/(?<=.)…$/, "")).replaceAll(/\s+/g, String.raw`\s+`);
+  const values = {
+    typed: typed.trim(),
+    text,
+    error_pattern: String.raw`(?:^|\W)${words}${text.endsWith("…") ? "" : String.raw`(?:\W|$)`}`,
+    times: period ? `[${period.join(",")})` : null,
+  };
+  const rows = await context.executor.run(SCAN_FOR_VALUE(context.tables, values));
+  const matches = rows.map(({ found }): { id: number; isExact: boolean } =>
+    JSON.parse(String(found)),
+  );
+  const isExact = matches[0]?.isExact === true;
+  const ids = matches.flatMap((each) => (each.isExact === isExact ? each.id : []));
+  return { jobs: await getJobs(context, ids), isExact };
 }
 
-/** Accepts "#7" too, since pages display ids that way. Empty if the text is not an id. */
-function parseId(text: string): readonly number[] {
-  const id = Number(/^#?(\d+)$/.exec(text.trim())?.[1]);
-  return Number.isSafeInteger(id) && id > 0 ? [id] : [];
+/**
+ * Reads an id as pages and commands print it: `7`, `#7`, `Job 7` or `report #7`. Among other words
+ * it may be an order's number, so then it counts only if they include that job's name.
+ */
+function parseId(text: string): {
+  readonly id: readonly number[];
+  readonly hasId: (job: Pick<TaggedJob, "id" | "name">) => boolean;
+} {
+  const [match, digits] = /(?:^|\bjob\s+#?|(?<![=:"])#)(\d+)\b/i.exec(text) ?? [];
+  const id = Number(digits);
+  return {
+    id: Number.isSafeInteger(id) && id > 0 ? [id] : [],
+    hasId: (job) => job.id === id && (match === text || text.includes(job.name)),
+  };
 }
 
 async function findRecordsById(
@@ -262,6 +333,7 @@ export async function getJobs(
   { executor, tables }: SearchContext,
   ids: readonly number[],
 ): Promise<readonly TaggedJob[]> {
+  if (ids.length === 0) return [];
   const rows = await executor.run(GET_FOUND_JOBS(tables, { ids: pgIntArray(ids) }));
   return (await addChildProgress(executor, tables, rows)).map(readStoredJob);
 }
@@ -276,17 +348,28 @@ const toPrunedJobs = (records: readonly KeyUse[]): readonly PrunedJob[] =>
     .map(({ used_by, ...record }) => ({ ...record, id: used_by }))
     .toSorted((a, b) => b.finishedMs - a.finishedMs);
 
-async function findTag(context: SearchContext, text: string): Promise<readonly TaggedJob[]> {
-  const request = parseTag(text);
-  if (request === undefined) return [];
+/** A text without "=" is tried as a tenant. One with several pairs is tried whole, and then split. */
+async function findFirstTag(
+  { executor, tables }: SearchContext,
+  texts: readonly string[],
+): Promise<{ readonly tag?: string | undefined; readonly tagged: readonly TaggedJob[] }> {
   const page = { limit: MAX_RESULTS + 1, afterId: 0 };
-  return findTaggedJobs(context.executor, context.tables, request, page);
+  const candidates = [...new Set(texts)].flatMap((text) => {
+    const pairs = text.split(/(?<==.*),?\s+(?=[^\s=]+=)/);
+    return [[text.includes("=") ? text : `tenant=${text}`], ...(pairs.length > 1 ? [pairs] : [])];
+  });
+  for (const tags of candidates) {
+    const request = parseTags(tags);
+    const tagged = request ? await findTaggedJobs(executor, tables, request, page) : [];
+    if (tagged.length > 0) return { tag: tags.length === 1 ? tags[0] : undefined, tagged };
+  }
+  return { tagged: [] };
 }
 
-/** Undefined if the text is not a valid tag. It may still be a key. */
-function parseTag(text: string): TagLookupRequest | undefined {
+/** Undefined if a text is not a valid tag. It may still be a key. */
+function parseTags(texts: readonly string[]): TagLookupRequest | undefined {
   try {
-    return parseTagSelector("search", { tags: parseTagPairs([text]) }, { jobs: {} });
+    return parseTagSelector("search", { tags: parseTagPairs(texts) }, { jobs: {} });
   } catch (error) {
     if (isQueueError(error, "INVALID_OPTION")) return undefined;
     throw error;

@@ -129,6 +129,12 @@ export const SEARCH_KEYS = statementByShape<KeyIndex>(
   "search_keys",
 );
 
+/** The jobs that are most likely wanted, for what no index can find: the newest and the failed. */
+const likelyJobsSql = (columns: string): string => `
+  (select ${columns} from {jobs} order by id desc limit 10000)
+  union all
+  (select ${columns} from {jobs} where ${isFinished()} and ${hasOutcome("failed")} order by finished_at desc, id desc limit 5000)`;
+
 const SCANNED_COLUMNS = `id, ${DISPLAY_IDEMPOTENCY_KEY_SQL} as key, ordering_key, ${isDebounced()} as is_debounced`;
 
 /** SQL condition: `key` is one of `forms`, after removing the start that matches `pattern`. */
@@ -139,7 +145,7 @@ const hasFormSql = (key: string, forms: string, pattern: string): string => `exi
 
 /**
  * Finds keys that no index can: a key that a later job took over, the ordering key of a finished
- * job, and a debounce key whose job name is unknown. Reads the jobs that are most likely wanted.
+ * job, and a debounce key whose job name is unknown.
  */
 export const SCAN_FOR_KEY = statement(
   "scan_for_key",
@@ -148,9 +154,7 @@ export const SCAN_FOR_KEY = statement(
     select to_json(found)::text as found from (
       select distinct id, case when is_key then key else ordering_key end as key from (
         select *, key is not null and ${hasFormSql("key", "$keys", "$key_start")} as is_key from (
-          (select ${SCANNED_COLUMNS} from {jobs} order by id desc limit 10000)
-          union all
-          (select ${SCANNED_COLUMNS} from {jobs} where ${isFinished()} and ${hasOutcome("failed")} order by finished_at desc, id desc limit 5000)
+          ${likelyJobsSql(SCANNED_COLUMNS)}
           union all
           (select ${SCANNED_COLUMNS} from {jobs} where ${isReady()} and ordering_key is not null order by queue, ordering_key limit 5000)
         ) as scanned
@@ -166,19 +170,30 @@ export const SCAN_FOR_KEY = statement(
   ),
 );
 
-/** Finds recent and failed jobs with `$text` as their limit key, or as the value of any tag. */
+/** A limit key or a tag's value is an exact match. What else a job's page shows is a loose one. */
 export const SCAN_FOR_VALUE = statement(
   "scan_for_value",
   withoutJit(
     `
-    select id::text as found from (
-      (select id, tags, fair_key from {jobs} order by id desc limit 10000)
-      union all
-      (select id, tags, fair_key from {jobs} where ${isFinished()} and ${hasOutcome("failed")} order by finished_at desc, id desc limit 5000)
-    ) as scanned
-    where fair_key = $text::text or jsonb_path_query_array(tags, '$.*') @> to_jsonb($text::text)
-    group by id order by id desc limit ${MAX_RESULTS} + 1`,
+    select json_build_object('id', id, 'isExact', is_exact)::text as found from (
+      select *, (fair_key in ($typed::text, $text::text) or jsonb_path_query_array(tags, '$.*') ?| array[$typed::text, $text::text]) is true as is_exact
+      from (${likelyJobsSql("id, tags, fair_key, name, queue, locked_by, last_error, created_at, available_at, started_at, finished_at")}) as scanned
+    ) as job
+    where is_exact or $text::text in (name, queue, locked_by) or last_error ~* $error_pattern::text
+      or (select $times::text::tstzrange) @> any(array[created_at, available_at, started_at, finished_at])
+    group by id, is_exact order by is_exact desc, id desc limit ${MAX_RESULTS} + 1`,
     "found",
+  ),
+);
+
+export const LIST_LIKELY_TAGS = statement(
+  "list_likely_tags",
+  withoutJit(
+    `
+    select distinct key || '=' || value as tag
+    from (select distinct tags from (${likelyJobsSql("tags")}) as scanned) as job, jsonb_each_text(tags)
+    where lower(key) = lower($name::text)`,
+    "tag",
   ),
 );
 

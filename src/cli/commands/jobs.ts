@@ -191,18 +191,14 @@ async function listMentions(
   const other = Object.keys(SELECTING_OPTIONS).find((flag) => flag !== "name" && flag in options);
   if (other !== undefined)
     throw new UsageError(`--mentions cannot be combined with --${other}, only with --name.`);
-  const { text, name = options.name } = parseMentionQuery(typed, {});
+  const { text, values, name = options.name } = parseMentionQuery(typed, {});
   const limit = parseIntegerOption("--limit", options.limit) ?? 20;
   checkInteger("--limit", limit, 1, 1_000);
   const before = parseIntegerOption("--after", options.after) ?? Number.MAX_SAFE_INTEGER;
-  const request = { text, name, before, limit, budgetMs: MENTIONS_BUDGET_MS };
-  const { jobs: definitions, readTransaction } = await open();
+  const request = { text, values, name, before, limit, budgetMs: MENTIONS_BUDGET_MS };
+  const { admin, jobs: definitions, readTransaction } = await open();
   return readTransaction(async (tx, { now }) => {
-    const { jobs, reached } = await findMentions(
-      drizzleExecutor(tx),
-      { tables, jobs: definitions },
-      request,
-    );
+    const { jobs, reached } = await findMentions({ admin, db: tx, tables }, definitions, request);
     const found = jobs.map((job) => hidePayloads(job, options.payload === true));
     const reach = reached
       ? `jobs enqueued ${formatUtc(reached.createdAt)}. To search further, add --after ${reached.id}`

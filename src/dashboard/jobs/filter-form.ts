@@ -1,6 +1,6 @@
 /** The form that filters a list of jobs, above the list and again below an error. */
 import { parseStateFilters, STATUS_BY_PHASE } from "../../admin/state-filters.js";
-import { parseTimeFilter, TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
+import { TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
 import { isQueryCanceled } from "../../db/errors/sql-errors.js";
 import { isQueueError } from "../../errors.js";
 import { JOB_STATES } from "../../row/types.js";
@@ -14,7 +14,7 @@ import {
   toStateFilters,
 } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { clockOf, timeAttribute, timeLabel } from "../ui/typed-time.js";
+import { pinTimes, timeAttribute, timeLabel } from "../ui/typed-time.js";
 import { hiddenInput } from "../ui/widgets.js";
 import { type FilterName, filterLabels } from "./filter-chips.js";
 import { lookupUrl, STATE_WORDS } from "./search-text.js";
@@ -73,27 +73,19 @@ export const isJobList = ({ paths: { route } }: PageRequest): boolean =>
   route?.page === "jobs" || route?.page === "recent";
 
 /**
- * Replaces times such as `40m`, and those typed in a `zone`, with their instants, and returns
- * whether the list's query changed. Later pages, confirmations and links then mean the same jobs.
+ * Replaces a list's times with their instants, and returns whether its query changed. Later pages,
+ * confirmations and links then mean the same jobs.
  *
  * @throws {QueueError} `INVALID_OPTION` if a filter is invalid. The query then stays as typed.
  */
 export function pinRelativeTimes(request: PageRequest): boolean {
   if (!isJobList(request)) return false;
   const { query, now } = request;
-  const clock = clockOf(query);
-  const pinned = TIME_FILTER_KEYS.flatMap((key) => {
-    const text = getQueryParam(query, key);
-    if (text === undefined || (!clock && /^\s*\d{4}-/.test(text))) return [];
-    const time = parseTimeFilter(key, text, now, clock).toISOString();
-    return [[key, time.replace("T", " ").replace(/(\.000)?Z/, " UTC")] as const];
-  });
-  const selection = { ...parseJobsQuery(query), ...Object.fromEntries(pinned) };
-  parseStateFilters("listJobs()", toStateFilters(selection), JOB_STATES);
+  const pinned = new URLSearchParams(query);
+  pinTimes(pinned, now);
+  parseStateFilters("listJobs()", toStateFilters(parseJobsQuery(pinned)), JOB_STATES);
   const typed = query.toString();
-  for (const [key, time] of pinned) query.set(key, time);
-  // "Did you mean" reads the words of a search again.
-  if (!/since|until/i.test(query.get("typed") ?? "")) query.delete("zone");
+  pinTimes(query, now);
   return query.toString() !== typed;
 }
 

@@ -121,7 +121,8 @@ async function scanNote(
     return html`${readings}<p class="empty">${isMiss ? "No" : "Showing"} matches among the
 ${formatScannedJobCount(searched, next)}.${hint}${hasSearchFilter(selection) && ` ${NARROWING_ADVICE}`}</p>`;
   return (
-    isMiss && html`${readings}<p class="empty">${noJobsMessage(request, selection)}${hint}</p>`
+    isMiss &&
+    html`${readings}<p class="empty">${request.query.has("typed") ? "No jobs match these filters." : noJobsMessage(request, selection)}${hint}</p>`
   );
 }
 

@@ -3,7 +3,6 @@
  * scan can delay or lose an exact match. Its script follows that link, and then the next ones.
  */
 import { findMentions, parseMentionQuery } from "../../admin/search/mentions.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
 import { checkInteger } from "../../base/options.js";
 import type { Page, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
@@ -20,9 +19,12 @@ const nextLink = ({ paths }: PageRequest, q: string, mentions: string, label: st
 
 /** Says how the text was read, and links to its other readings. */
 function explainReading(request: PageRequest, typed: string): Markup | false {
-  const { text, name } = parseMentionQuery(typed, request.appQueue.jobs);
+  const { text, values, name } = parseMentionQuery(typed, request.appQueue.jobs);
   const link = (q: string): Markup => html`<a href="${lookupUrl(request, q)}">${q}</a>`;
-  const [first = "", ...others] = typed.includes('"') ? [] : typed.split(/\s+/);
+  const alone = values.slice(0, 5).map((value, index) => [index > 0 && " or ", link(value.text)]);
+  if (values.some((value) => value.text !== text))
+    return html`You can also search for ${alone} alone, in any field.`;
+  const [first = "", ...others] = /["'“‘„«`<]/.test(typed) ? [] : typed.split(/\s+/);
   const words = text.split(/\s+/);
   const label =
     name === undefined &&
@@ -60,17 +62,14 @@ export const isMentionsPage = ({ paths, query }: PageRequest): boolean =>
 
 /** The `mentions` parameter is `newest`, or the id at which the previous page stopped. */
 export async function mentionsPage(request: PageRequest): Promise<Page> {
-  const { db, tables, appQueue, query, isRefresh, now } = request;
+  const { appQueue, query, isRefresh, now } = request;
   const typed = query.get("q")?.trim() ?? "";
   const start = query.get("mentions");
   const before = start === "newest" ? Number.MAX_SAFE_INTEGER : Number(start);
   checkInteger("mentions", before, 1, Number.MAX_SAFE_INTEGER);
   const budgetMs = isRefresh ? BUDGET_MS.script : BUDGET_MS.link;
-  const page = await findMentions(
-    toExecutor("dashboard", db),
-    { tables, jobs: appQueue.jobs },
-    { ...parseMentionQuery(typed, appQueue.jobs), before, limit: PAGE_SIZE, budgetMs },
-  );
+  const sought = { ...parseMentionQuery(typed, appQueue.jobs), before, limit: PAGE_SIZE, budgetMs };
+  const page = await findMentions(request, appQueue.jobs, sought);
   // The matching field takes the place of the payload's start.
   const listed = await loadListDetails({ ...request, showPayloads: false }, page.jobs);
   const rows = listed.map((job, index) => ({ ...job, mention: page.jobs[index]?.mention }));

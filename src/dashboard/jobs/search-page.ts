@@ -1,31 +1,34 @@
 /** The results of the search fields, in the page header and above a list. */
 import { type SearchResult, searchJobs } from "../../admin/search/search-jobs.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
 import { COUNTED_JOBS, getQueryParam, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
+import { parsePeriod } from "../ui/typed-time.js";
 import { hiddenInput, messagePage } from "../ui/widgets.js";
 import { isJobList, typedFilterForm } from "./filter-form.js";
 import { jobsTable, loadListDetails } from "./job-table.js";
 import { mentionsSection } from "./mentions-section.js";
-import { otherReadings } from "./other-readings.js";
+import { suggestReadings } from "./other-readings.js";
 import { prunedTable } from "./removed-jobs.js";
-import { findListUrl, readFilters } from "./search-text.js";
+import { findListUrl, parseLink, readFilters } from "./search-text.js";
 
 const SEARCH_HINT =
   'Enter a job id, a whole key such as INV-7 or ["INV",7], a tenant, a tag as name=value, or filters such as name:invoice since:2h.';
 
 /** Returns a list's URL if the text is a filter. A list tries that first, and the header last. */
 export async function searchPage(request: PageRequest): Promise<Page | string> {
-  const { db, tables, query, appQueue } = request;
+  const { query, appQueue } = request;
   const text = query.get("q") ?? "";
   const isList = isJobList(request);
   if (text.trim() === "") return blankSearch(request);
   const inList = isList ? await readFilters(request) : {};
   if (inList.url !== undefined) return inList.url;
-  const tenant = getQueryParam(query, "tenant");
-  const executor = toExecutor("dashboard", db);
-  const found = await searchJobs(executor, { tables, jobs: appQueue.jobs }, text, tenant);
-  const isMiss = found.jobs.length + found.pruned.length === 0 && !query.has("tenant");
+  const found = await searchJobs(request, appQueue.jobs, {
+    text,
+    tenant: getQueryParam(query, "tenant"),
+    linkedId: parseLink(request, text)?.id,
+    period: parsePeriod(query, text),
+  });
+  const isMiss = !found.isExact && !query.has("tenant");
   const { url, error } = isMiss && !isList ? await readFilters(request) : inList;
   return url ?? resultsPage(request, found, text, error);
 }
@@ -38,15 +41,18 @@ function missAdvice({ paths, showPayloads }: PageRequest, text: string): Markup 
   const payloads = html`To filter a list by payload, name the field: <code><var>field</var>=${value}</code>.`;
   return html`<h2>Other ways to search</h2>
 <p>${showPayloads ? payloads : "Payloads are hidden."}</p>
-<p>To find an error, see the error groups of
+<p>To find an older error, see the error groups of
 <a href="${paths.jobsUrl({ status: "failed", count: "all" })}">failed jobs</a> or
 <a href="${paths.jobsUrl({ ...COUNTED_JOBS.retrying, count: "all" })}">retrying jobs</a>.</p>
 <p class="none">${SEARCH_HINT} Case matters in keys and filters.</p>`;
 }
 
-const describeLookup = ({ showPayloads }: PageRequest, isMiss: boolean): Markup =>
-  html`<p class="none">${isMiss && html`<b>${showPayloads ? "No exact match." : "No jobs found."}</b> `}Looked up as an id, a key, a tenant and a tag, in all states.
-${showPayloads ? "Error" : "Payloads and error"} messages were not searched.</p>`;
+function describeLookup({ showPayloads }: PageRequest, { isExact, jobs }: SearchResult): Markup {
+  const verdict = showPayloads || jobs.length > 0 ? "No exact match." : "No jobs found.";
+  return html`<p class="none">${!isExact && html`<b>${verdict}</b> `}Looked up as an id, a key, a tenant and a tag, in all states.
+${!isExact && "Errors, times, names and workers were compared only in the newest jobs and the latest failures."}
+${!showPayloads && "Payloads were not searched."}</p>`;
+}
 
 async function resultsPage(
   request: PageRequest,
@@ -56,25 +62,22 @@ async function resultsPage(
 ): Promise<Page> {
   const { jobs, pruned, hasMore, tag } = found;
   const listed = await loadListDetails(request, jobs);
-  const isMiss = jobs.length + pruned.length === 0;
-  const [readings, advice] = isMiss
-    ? [await otherReadings(request, text.trim()), missAdvice(request, text.trim())]
-    : [];
+  const isMiss = !found.isExact;
   const title = `Search for ${text.trim()}`;
   return {
     status: 200,
     title,
     content: html`<h1 id="title">${title}</h1>
 ${isJobList(request) && typedFilterForm(request, filterError !== undefined)}
-${describeLookup(request, isMiss)}
+${describeLookup(request, found)}
 ${filterError && html`<p class="remark">It cannot be used as a filter: ${filterError}</p>`}
-${readings}
+${isMiss && (await suggestReadings(request, text.trim()))}
 ${jobs.length > 0 && jobsTable(request, {}, listed, false)}
 ${hasMore && html`<p class="none">More jobs match than are shown.</p>`}
 ${tag && html`<nav class="pager" aria-label="Pagination"><a href="${request.paths.jobsUrl({ tag })}">All jobs with this tag</a></nav>`}
 ${pruned.length > 0 && prunedTable(request, pruned)}
 ${!found.hasSearchedPruned && html`<p class="none">Pruned jobs were not searched, because this database role may not read the processed keys.</p>`}
-${mentionsSection(request, text.trim(), isMiss)}${advice}
+${mentionsSection(request, text.trim(), isMiss)}${isMiss && missAdvice(request, text.trim())}
 ${tenantForm(request, found, text, getQueryParam(request.query, "tenant"))}`,
   };
 }

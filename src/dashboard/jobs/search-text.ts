@@ -1,5 +1,7 @@
 /** Turns the text of a search field into the filters of a list. */
 import { parseRecentFilter } from "../../admin/job-pages.js";
+import { unwrap } from "../../admin/search/copied-text.js";
+import { escapePattern } from "../../admin/search/mention-matcher.js";
 import { getImpliedStatus } from "../../admin/state-filters.js";
 import { parseTagSelector } from "../../admin/tag-lookup.js";
 import { parseTagPairs, userFacingMessage } from "../../admin-shared/format.js";
@@ -14,10 +16,15 @@ import {
   parseStatus,
   toJobSelection,
 } from "../request.js";
+import { pinTimes } from "../ui/typed-time.js";
 
 /** Each term may cost a statement. */
 const MAX_TERMS = 12;
 const TERMS = /(?:"(?:[^"\\]|\\.)*"|\S)+/g;
+/** Skips double quotes, and captures what other quotes enclose. An apostrophe is not a quote. */
+const OTHER_QUOTES = /"(?:[^"\\]|\\.)*"|(?<=^|[\s:=])['`“‘„«](.+?)['`”’“»](?=$|[\s,])/g;
+/** Looks like a tag or a payload's field with its value, unlike a URL or a line of JSON. */
+export const PAIR = /^(?:[^\s"=/?:{[<]|"[^"]*")+=[^=]/;
 export const STATE_WORDS: readonly string[] = [...JOB_STATES, "retrying"];
 export const FIELDS: readonly (keyof JobsQuery)[] = [
   "status",
@@ -37,8 +44,12 @@ export interface Vocabulary extends Pick<PageRequest, "defined" | "showPayloads"
   readonly hasTag: (tag: string) => Promise<boolean>;
 }
 
-export const splitWords = (text: string): readonly string[] =>
-  (text.match(TERMS) ?? []).map((word) => word.replace(/,$/, ""));
+export const quote = (text: string): string => `"${text.replaceAll(/["\\]/g, "\\$&")}"`;
+
+export function splitWords(text: string): readonly string[] {
+  const quoted = text.replaceAll(OTHER_QUOTES, (all, inner) => (inner ? quote(inner) : all));
+  return (quoted.match(TERMS) ?? []).map((word) => word.replace(/,$/, ""));
+}
 
 export const unquote = (text: string): string =>
   text.replaceAll(/"((?:[^"\\]|\\.)*)"/g, (_, inner: string) => inner.replaceAll(/\\(.)/g, "$1"));
@@ -77,16 +88,17 @@ async function inferTerm(
   { defined, showPayloads, hasTag }: Vocabulary,
 ): Promise<Term | undefined> {
   const value = unquote(word);
-  if (/^[^=]+=[^=]/.test(word)) {
+  if (PAIR.test(word)) {
     const isTag = !showPayloads || word.startsWith("tenant=") || (await hasTag(value));
     return isTag ? ["tag", value] : ["where", word];
   }
   if (defined.names.includes(value)) return ["name", value];
   if (defined.queues.includes(value)) return ["queue", value];
   if (JOB_STATES.some((state) => state === value)) return ["status", value];
+  const tag = value.replace(/^(?!.*=)/s, "tenant=");
   // A number is a job's id, even if it is also a tenant's.
-  const isTenant = !/^\d+$/.test(word) && (await hasTag(`tenant=${value}`));
-  return isTenant ? ["tag", `tenant=${value}`] : completeName(value, defined.names);
+  const isInUse = !/^\d+$/.test(word) && (await hasTag(tag));
+  return isInUse ? ["tag", tag] : completeName(value, defined.names);
 }
 
 /** Reads "webhook" as "deliver-webhook", if no other job name has that word. */
@@ -98,12 +110,37 @@ function completeName(word: string, names: readonly string[]): Term | undefined 
 }
 
 /**
+ * Reads a pasted link to a job, a list or a search. Its host is ignored: behind a proxy we do not
+ * know ours, and so no text can lead off the dashboard.
+ */
+export function parseLink(
+  { paths: { basePath } }: PageRequest,
+  text: string,
+):
+  | { page: "jobs" | "recent" | "search"; id: string | undefined; query: URLSearchParams }
+  | undefined {
+  const [, path = "", search] =
+    /^(?:https?:\/\/[^/]+)?(\/[^\s?#]*)(\?[^#]*)?/.exec(unwrap(text)) ?? [];
+  const [, subpath = ""] = path.split(new RegExp(`${escapePattern(basePath)}(.*)`));
+  const [, page, id] = /(?:^|\/)(jobs|recent|search)(?:\/(\d+))?\/?$/.exec(subpath) ?? [];
+  const query = new URLSearchParams(search);
+  const isOurs =
+    query.size === 0 || [...FIELDS, "where", "error", "q"].some((name) => query.has(name));
+  query.delete("told");
+  query.set("typed", text);
+  return page && (id || isOurs) ? { page: page as "jobs", id, query } : undefined;
+}
+
+/**
  * Returns the URL of the list with the filters in `q` added. Undefined if `q` is not a filter.
  *
  * @throws {QueueError} `INVALID_OPTION` if a list cannot apply all the filters.
  */
 export async function findListUrl(request: PageRequest): Promise<string | undefined> {
   const text = request.query.get("q")?.trim() ?? "";
+  const link = parseLink(request, text);
+  if (link !== undefined)
+    return link.id ? undefined : `${request.paths.to(link)}?${link.query.toString()}`;
   const terms = await parseSearchText(text, {
     ...request,
     hasTag: (tag) => isTagInUse(request, tag),
@@ -125,6 +162,7 @@ export async function readFilters(request: PageRequest): Promise<{ url?: string;
     if (url === undefined) return {};
     const query = new URLSearchParams(url.slice(url.indexOf("?")));
     if (!request.showPayloads && query.has("where")) return { error: "Payloads are hidden." };
+    pinTimes(query, request.now);
     const filter = toJobSelection(parseJobsQuery(query));
     if ("tags" in filter) parseTagSelector("findJobs()", filter, request.appQueue);
     else parseRecentFilter({ ...filter, ...(!query.has("status") && { status: undefined }) }, {});
@@ -138,10 +176,11 @@ export async function readFilters(request: PageRequest): Promise<{ url?: string;
 /** Moves a list to the state that was typed or implied, without the old state's own filters. */
 function changeState(query: URLSearchParams, typed: ReadonlyMap<string, string>): void {
   const implied = getImpliedStatus(typed.get("retrying") === "true", typed.get("phase"));
-  const status = typed.get("status") ?? (query.has("status") ? implied : undefined);
-  if (status === undefined || status === query.get("status")) return;
-  for (const field of ["error", "phase", "retrying"]) query.delete(field);
-  if (query.has("status")) query.set("status", status);
+  const status = typed.get("status") ?? implied;
+  if (status === undefined) return;
+  if (status !== parseStatus(query))
+    for (const field of ["error", "phase", "retrying"]) query.delete(field);
+  query.set("status", status);
 }
 
 /** Payload conditions add up. Another filter replaces its old value, but never a different tag. */
@@ -157,6 +196,7 @@ function addTerms(query: URLSearchParams, terms: readonly Term[]): void {
     if (isRepeated || isOtherTag)
       throw usageError(`A list can filter by only one ${field}. Remove ${old} or ${value}.`);
     query.set(field, value);
+    if (value !== value.trim()) query.set("exact", "1");
   }
 }
 

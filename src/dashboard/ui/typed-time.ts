@@ -1,7 +1,9 @@
-/** Reads typed times in the zone that the script adds to a form. */
+/** Reads typed times in the browser's zone, or in the one that a request names. */
 import { parseLocalTimestamp, type ReadClock } from "../../admin-shared/parse-timestamp.js";
-import { isQueueError } from "../../errors.js";
+import { parseTimeFilter, TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
+import { isQueueError, usageError } from "../../errors.js";
 import { parseTimeZone } from "../../features/schedules/cron-pattern.js";
+import { getQueryParam } from "../request.js";
 import { html, type Markup } from "./html.js";
 
 /**
@@ -9,7 +11,8 @@ import { html, type Markup } from "./html.js";
  * An unknown zone is refused only once a time depends on it.
  */
 export function clockOf(fields: URLSearchParams): ReadClock | undefined {
-  const zone = fields.get("zone");
+  const [offsets, zone] = [fields.get("offsets"), fields.get("zone")];
+  if (offsets) return (clockMs) => clockMs - findOffsetMs(offsets, clockMs);
   if (!zone) return undefined;
   return (clockMs) => {
     const { changeAtMs, offsetBeforeMs, offsetAfterMs } = parseTimeZone("zone", zone)(clockMs);
@@ -18,16 +21,54 @@ export function clockOf(fields: URLSearchParams): ReadClock | undefined {
   };
 }
 
+/** The script lists offsets in minutes, each later one with its first clock time: `60,120@1800…`. */
+function findOffsetMs(offsets: string, clockMs: number): number {
+  if (!/^-?\d{1,3}(?:,-?\d{1,3}@-?\d+)*$/.test(offsets))
+    throw usageError("The browser's time zone could not be read. Reload the page.");
+  const changes = offsets.split(",").map((each) => each.split("@").map(Number));
+  return Number(changes.findLast(([, fromMs = clockMs]) => fromMs <= clockMs)?.[0]) * 60_000;
+}
+
+/** Replaces the time filters that depend on the zone or the present, such as `40m`, with UTC. */
+export function pinTimes(query: URLSearchParams, now: Date): void {
+  const clock = clockOf(query);
+  for (const key of TIME_FILTER_KEYS) {
+    const text = getQueryParam(query, key);
+    if (text === undefined || (!clock && /^\s*\d{4}-/.test(text))) continue;
+    const time = parseTimeFilter(key, text, now, clock).toISOString();
+    query.set(key, time.replace("T", " ").replace(/(\.000)?Z/, " UTC"));
+  }
+  // "Did you mean" reads the words of a search again.
+  if (!/since|until/i.test(query.get("typed") ?? ""))
+    for (const name of ["offsets", "zone"]) query.delete(name);
+}
+
+/** Reads a time that was copied from a page, perhaps with its label and age, as its second or minute. */
+export function parsePeriod(fields: URLSearchParams, text: string): [string, string] | undefined {
+  const [, time = "", seconds] =
+    /^[a-z\s]*([12]\d{3}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d)?[.\d]* ?(?:UTC|Z|[+-][\d:]+)?)[\w\s(),]*$/i.exec(
+      text,
+    ) ?? [];
+  const at = readTime(fields, time);
+  const end = at && new Date(Number(at) + (seconds ? 1_000 : 60_000));
+  return at && end && [at.toISOString(), end.toISOString()];
+}
+
 /** A field's label, with the zone in which its time is read. */
 export const timeLabel = (text: string): Markup =>
   html`<span>${text} <span data-zone>(UTC)</span></span>`;
 
 /** The attribute from which the script fills a field. Ages and invalid times stay as typed. */
-export function timeAttribute(fields: URLSearchParams, name: string): Markup | false {
+export function timeAttribute(fields: URLSearchParams, name: string): Markup | undefined {
+  const at = readTime(fields, fields.get(name) ?? "");
+  return at && html` data-time="${at.toISOString()}"`;
+}
+
+function readTime(fields: URLSearchParams, text: string): Date | undefined {
   try {
-    return html` data-time="${parseLocalTimestamp(name, fields.get(name) ?? "", clockOf(fields)).toISOString()}"`;
+    return parseLocalTimestamp("The time", text, clockOf(fields));
   } catch (error) {
-    if (isQueueError(error, "INVALID_OPTION")) return false;
+    if (isQueueError(error, "INVALID_OPTION")) return undefined;
     throw error;
   }
 }

@@ -4,6 +4,9 @@
  * repeated. A text without a time of day is an age or a day in UTC, and stays.
  *
  * A field has an offset only if it is ambiguous without one, since a new date may need another.
+ *
+ * The server may have other rules for the zone, or none. So a form that takes a time gets the
+ * browser's offsets around today and around each date in it, which the server reads in `clockOf`.
  */
 export const ZONE_SCRIPT = String.raw`
 const zoneSwitch = document.querySelector("#zone");
@@ -37,9 +40,20 @@ const showZone = (root) => {
     field.defaultValue = zone !== "UTC" && new Date(date + "T" + time) - at === 0 ? date + " " + time : text;
   }
 };
+const listOffsets = (text) => {
+  const dates = [...text.matchAll(/(\d{4})-(\d\d?)-(\d\d?)/g)].map(([, year, month, day]) => Date.UTC(year, month - 1, day));
+  const offsets = new Map();
+  let last;
+  for (const dayMs of [new Date().setUTCHours(0, 0, 0, 0), ...dates].sort((a, b) => a - b))
+    for (let quarter = -2 * 96; quarter < 2 * 96; quarter++) {
+      const clockMs = dayMs + quarter * 900000;
+      offsets.set(clockMs, Math.round((clockMs - new Date(new Date(clockMs).toJSON().slice(0, -1))) / 60000));
+    }
+  return [...offsets].flatMap(([clockMs, minutes], index) => minutes === last ? [] : (last = minutes) + (index ? "@" + clockMs : ""));
+};
 document.addEventListener("formdata", ({ target, formData }) => {
-  const takesTime = target.querySelector("[data-zone]") || /since|until/i.test(formData.get("q"));
-  if (takesTime && zone !== "UTC") formData.set("zone", zone);
+  const takesTime = target.querySelector("[data-zone]") || /since|until|\d:\d\d/i.test(formData.get("q"));
+  if (takesTime && zone !== "UTC") formData.set("offsets", listOffsets([...formData.values()].join(" ")));
 }, true);
 zoneSwitch.add(new Option(localZone.split("/").pop().replaceAll("_", " "), localZone), 0);
 zoneSwitch.value = zone;

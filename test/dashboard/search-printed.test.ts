@@ -1,0 +1,209 @@
+/** What our own pages and commands print finds its job, and so does a pasted link. */
+import { createQueue, defineJob } from "drizzle-queue";
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from "vitest";
+import { z } from "zod";
+import { runInProcess } from "../cli/in-process.js";
+import { DRIVERS } from "../support/drivers.js";
+import { openFixture } from "../support/fixture.js";
+import { BASE_PATH, browse, type PageResponse, resolveLink } from "./fixture.js";
+
+const fixture = await openFixture();
+afterAll(() => fixture.close());
+
+const payload = z.any();
+const queue = createQueue({
+  jobs: {
+    sendReceipt: defineJob({
+      payload,
+      queue: "mails",
+      orderingKey: () => ["pat", 7],
+      tags: ({ orderId }) => ({ orderId }),
+    }),
+    other: defineJob({ payload }),
+  },
+  context: { schema: z.string(), tenant: (tenant) => tenant },
+});
+
+const [JOB, OTHER] = [1, 2];
+const LINK = "https://shop.example/jobs/2?token=a1&lang=de";
+beforeAll(async () => {
+  const receipt = {
+    to: "pat@example.com",
+    orderId: 8812,
+    link: LINK,
+    note: "utm=mail",
+    terms: "a long  text ".repeat(20),
+  };
+  const keys = { idempotencyKey: "receipt 8812" };
+  await queue.enqueueNow(fixture.db, "sendReceipt", receipt, { context: "acme", ...keys });
+  await queue.enqueueNow(fixture.db, "other", { cents: 8812 }, { context: "Big Corp " });
+  await fixture.rows(
+    `update queue_jobs set status = 'failed', outcome = 'failed', attempts = 1, last_error = $1,
+       created_at = '2020-01-01 10:00:01.5Z', available_at = '2020-01-01 10:00:02Z',
+       started_at = '2020-01-01 10:00:03Z', finished_at = '2020-01-01 10:00:04Z' where id = ${JOB}`,
+    ["SmtpError: 550 (5.1.1)\n  <pat@example.com> code=unknown"],
+  );
+});
+
+type Options = Parameters<typeof browse>[1];
+
+async function open(path: string, options: Options = {}): Promise<PageResponse> {
+  const page = await browse(fixture, { queue, showPayloads: true, ...options }).get(path);
+  const location = page.headers.get("location");
+  if (location === null) return page;
+  expect(location).toMatch(/^[.?]/);
+  return open(resolveLink(path, location), options);
+}
+
+const toText = (markup: string): string =>
+  markup
+    .replaceAll(/<[^>]*>/g, "")
+    .replaceAll(
+      /&(\w+|#39);/g,
+      (_, name: string) => ({ quot: '"', lt: "<", gt: ">", amp: "&" })[name] ?? "'",
+    )
+    .replaceAll(/\s+/g, " ");
+const readIds = ({ body }: PageResponse): number[] =>
+  (body.match(/(?<=<tr id="(?:job|mention)-)\d+/g) ?? []).map(Number);
+
+/** The jobs on the page of a search, once its script has added the mentions. */
+async function search(text: string, start = "/search", options: Options = {}): Promise<number[]> {
+  const page = await open(`${start}?q=${encodeURIComponent(text)}`, options);
+  expect(page.status, text).toBe(200);
+  const href = /href="([^"]*mentions=newest)"/.exec(page.body)?.[1];
+  if (href === undefined) return readIds(page);
+  expect(page.text, text).not.toContain("No jobs found");
+  const mentions = await open(resolveLink(start, href), options);
+  return [...new Set([...readIds(page), ...readIds(mentions)])];
+}
+
+const fact = (label: string): RegExp => new RegExp(`<dt>${label}</dt><dd>(.*?)</dd>`, "s");
+
+describe.each(["/search", "/recent"])("typed at %s", (start) => {
+  test.each([
+    ["/jobs", /<td class="about"><div>(<a.*?<\/a>)/],
+    ["/jobs", /<a class="tag".*?>(.*?)<\/a>/],
+    ["/jobs", /<td class="short">(.*?)<\/td>/],
+    ["/jobs", /<small class="key">(.*?)<\/small>/],
+    ["/jobs", /<span class="error bad">(.*?)<\/span>/s],
+    ["/jobs", /<code class="preview">(.*?)<\/code>/],
+    ["/jobs/1", /<title>(.*?)<\/title>/],
+    ["/jobs/1", /<h1[^>]*>(.*?)<\/h1>/],
+    ["/jobs/1", /id="payload".*?<pre[^>]*>(.*?)<\/pre>/s],
+    ["/jobs/1", /id="payload".*?(&quot;link.*?)\n/s],
+    ...[
+      "Tags",
+      "Tenant",
+      "Idempotency key",
+      "Ordering key",
+      "Enqueued",
+      "Due",
+      "Started",
+      "Finished",
+    ].map((label): [string, RegExp] => ["/jobs/1", fact(label)]),
+    ["/search?q=text&mentions=newest", /<div class="mention">(.*?)<\/div>/],
+  ])("the text of %s at %s finds its job", async (path, pattern) => {
+    const text = toText(pattern.exec((await open(path)).body)?.[1] ?? "");
+    expect(await search(text, start), text).toEqual([JOB]);
+  });
+
+  test.each([
+    ["job 1", /^.*sendReceipt.*/m],
+    ["job 1", /(?<=^\s*idempotency key\W+)\w.*/im],
+    ["job 1", /(?<=^\s*tags\W+)\w.*/im],
+    ["job 1", /(?<=^\s*started\W+)\d.*/im],
+    ["jobs --status failed", /^\s*1 .*sendReceipt/m],
+  ])("the output of %s at %s finds its job", async (line, pattern) => {
+    const text = pattern.exec((await runInProcess(line.split(" "), fixture.url)).output)?.[0];
+    expect(await search(text ?? "", start), text).toEqual([JOB]);
+  });
+
+  test.each([
+    LINK,
+    "token=a1",
+    "utm=mail",
+    "to=PAT@example.com",
+    "<pat@example.com>",
+    "mailto:pat@example.com",
+    "order:8812",
+    "tenant:'acme'",
+    "tenant:“acme”",
+    "‘acme’",
+    "failed to='pat@example.com'",
+    `https://app.example${BASE_PATH}/jobs/1?told=requeued-1#payload`,
+    `<http://localhost:3000/prefix${BASE_PATH}/jobs/1>`,
+    `${BASE_PATH}/jobs?status=failed&name=sendReceipt&since=2020-01-01+10%3A00%3A00+UTC`,
+    `https://elsewhere.example${BASE_PATH}/recent?tag=tenant%3Dacme`,
+    `https://app.example${BASE_PATH}/search?q=receipt+8812`,
+  ])("%s finds the job", async (text) => {
+    expect(await search(text, start)).toContain(JOB);
+  });
+
+  test.each([
+    ["tenant:Acme", "tenant:acme", JOB],
+    ["tenant=ACME", "tenant:acme", JOB],
+    ["Acme", "tenant:acme", JOB],
+    ["Failed amce", "failed tenant:acme", JOB],
+    ["tag:orderid=8812", "tag:orderId=8812", JOB],
+    ["tenant:bigcorp", 'tenant:"Big Corp "', OTHER],
+    ["name:sendReciept", "name:sendReceipt", JOB],
+  ])("%s suggests %s, also with hidden payloads", async (text, suggestion, id) => {
+    for (const options of [{}, { showPayloads: false }]) {
+      const { body } = await open(`${start}?q=${text}`, options);
+      const [, href = "", label = ""] = /Did you mean <a href="(.*?)">(.*?)<\/a>/.exec(body) ?? [];
+      expect(toText(label)).toBe(suggestion);
+      expect(readIds(await open(resolveLink(start, href), options))).toEqual([id]);
+    }
+  });
+});
+
+test("another number is not suggested, and the Tag field gets suggestions too", async () => {
+  expect((await open("/search?q=tag:orderId=8813")).text).not.toContain("Did you mean");
+  expect((await open("/jobs?status=failed&tag=tenant=Acme")).text).toContain("mean tenant:acme");
+});
+
+test("a limit key is found as it is, even if it looks quoted or labelled", async () => {
+  for (const key of ["key:7a", "'a'"]) {
+    await fixture.rows(`update queue_jobs set fair_key = $1 where id = ${OTHER}`, [key]);
+    expect(await search(key, "/search", { showPayloads: false })).toEqual([OTHER]);
+  }
+});
+
+test("a link of another site is not taken for a job's", async () => {
+  expect(await search(LINK)).toEqual([JOB]);
+});
+
+test("a time links to all the jobs of that second", async () => {
+  const { body } = await open("/search?q=2020-01-01 10:00:01 UTC");
+  const href = /href="([^"]*)">all jobs enqueued then/.exec(body)?.[1] ?? "";
+  expect(readIds(await open(resolveLink("/search", href)))).toEqual([JOB]);
+});
+
+test.each([
+  LINK,
+  "utm=mail",
+  "order:8812",
+  '{"orderId": 8812}',
+  `${BASE_PATH}/recent?where=orderId=8812`,
+  `${BASE_PATH}/search?q=8812&mentions=newest`,
+])("%s reveals nothing of hidden payloads", async (text) => {
+  const page = await open(`/search?q=${encodeURIComponent(text)}`, { showPayloads: false });
+  expect(readIds(page)).toEqual([]);
+  expect(page.body).not.toContain('id="mentions"');
+});
+
+test.each([LINK, "order:8812", "<pat@example.com>", '"orderId": 8812,'])(
+  "jobs --mentions %s finds the job too",
+  async (text) => {
+    const { output } = await runInProcess(["jobs", "--json", "--mentions", text], fixture.url);
+    expect(JSON.parse(output)).toMatchObject({ jobs: [{ id: JOB }] });
+  },
+);
+
+test.each(DRIVERS)("on $driver, errors, times and near tags are found", async (driver) => {
+  const app = driver.open(fixture.url);
+  onTestFinished(() => app.close());
+  for (const text of ["550 (5.1.1)", "2020-01-01 10:00:03"])
+    expect(await search(text, "/search", { db: app.db })).toEqual([JOB]);
+  expect((await open("/search?q=tenant:amce", { db: app.db })).text).toContain("mean tenant:acme");
+});
