@@ -3,6 +3,7 @@ import type { LogLine } from "../define/output.js";
 import { RESTART_MARKER } from "../features/output/compaction.js";
 import type { OutputBatch, OutputRow } from "../features/output/sql.js";
 import { createOutputWriters, type OutputFeature } from "../features/output/worker.js";
+import type { StepStore } from "./steps/step-store.js";
 
 /** A job's output and log across all its runs so far. */
 export interface RecordedOutput {
@@ -10,22 +11,11 @@ export interface RecordedOutput {
   readonly log: readonly LogLine[];
 }
 
-/**
- * Read access to a test job's in-memory steps. The object also serves as the key of the job's
- * output in `outputByStepStore`.
- */
-interface StepStoreReader {
-  steps(): readonly { readonly kind: string; readonly name: string }[];
-}
-
-const outputByStepStore = new WeakMap<StepStoreReader, Map<number, OutputRow[]>>();
-
 /** Creates output writers backed by memory, with `getOutput` to read back what a job wrote. */
 export function createMemoryOutput(
-  store: StepStoreReader,
+  store: StepStore,
 ): OutputFeature & { getOutput(jobId: number): RecordedOutput } {
-  const table = outputByStepStore.get(store) ?? new Map<number, OutputRow[]>();
-  outputByStepStore.set(store, table);
+  const table = store.outputByJobId;
   const getRows = (jobId: number): OutputRow[] => table.get(jobId) ?? [];
   const writers = createOutputWriters({
     async load({ id }) {

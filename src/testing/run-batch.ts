@@ -18,6 +18,7 @@ import {
 import { type HandlerEnd, toPublicResult } from "./handler-end.js";
 import { runAttempt } from "./run-attempt.js";
 import type { RunHandlerOptions } from "./run-handler.js";
+import { createStepStore } from "./steps/step-store.js";
 
 /** The options of {@link runBatch}. They are those of `runHandler`, with several payloads. */
 export interface RunBatchOptions<
@@ -86,7 +87,9 @@ export async function runBatch(
     return fakeClaimedJob(job, { id: jobIds?.[index] ?? index + 1, attempt: 1, leaseVersion: 1 });
   });
   const hooks = checkHooks("runBatch()", options);
-  const results = await runAttempt({ claimed, queue, definition, handlers, hooks, db, abort });
+  const store = createStepStore();
+  const attempt = { claimed, queue, store, definition, handlers, hooks, db, abort };
+  const results = await runAttempt(attempt);
   // Batch handlers have no steps, so the result is never a wait.
   return results.map((end) => toPublicResult(name, definition, end) as HandlerEnd);
 }

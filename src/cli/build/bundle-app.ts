@@ -5,7 +5,7 @@ import { fileURLToPath } from "node:url";
 import * as esbuild from "esbuild";
 import { isFile } from "../loader/app-paths.js";
 import { chooseDraft } from "../loader/bundle.js";
-import { finalBuildOptions } from "../loader/final-build.js";
+import { buildFinal } from "../loader/final-build.js";
 import { describeLoadError } from "../loader/import-modules.js";
 import { ES_PACKAGE, isEsPackage } from "../loader/packages.js";
 import { findAppRoot } from "../loader/sveltekit-app.js";
@@ -46,15 +46,8 @@ export async function bundleApp(
     [file],
     [{ name: "secrets", setup: (build) => deferSecrets(build, isSecret) }],
   ).catch(fail);
-  const { outputFiles } = await esbuild
-    .build({
-      ...finalBuildOptions([file], draft),
-      outfile: name,
-      write: false,
-      sourcemap: "linked",
-      sourcesContent: false,
-    })
-    .catch(fail);
+  const output = { outfile: name, sourcemap: "linked" } as const;
+  const outputs = await buildFinal([file], draft, output).catch(fail);
   const inputs = Object.entries(draft.inputs)
     .map(([key, { imports }]) => ({
       path: resolve(key.replace(/(\?\w+| with \{.*\})+$/, "")),
@@ -72,7 +65,7 @@ export async function bundleApp(
   }
   return {
     name,
-    outputs: outputFiles,
+    outputs,
     sources,
     data: inputs.map(({ path }) => path).filter((path) => !isCode(path) || isSecret(path)),
     externals: Object.values(draft.inputs)

@@ -1,8 +1,8 @@
 /** Warns of uses of files that may behave differently in the built folder. These are guesses. */
 import { existsSync, realpathSync, statSync } from "node:fs";
 import { dirname, join, relative, resolve } from "node:path";
+import { tryOrUndefined } from "../../base/safe-read.js";
 import { memoize } from "../loader/memoize.js";
-import { orNone } from "../loader/or-none.js";
 import type { Source } from "./bundle-app.js";
 import { listIncluded } from "./includes.js";
 import { isAppManifest } from "./output-folder.js";
@@ -108,7 +108,7 @@ export function describeUncopied(
     // An unreadable folder, such as a database's, must not fail the build.
     const paths = new Set(
       listNamedPaths(source).filter(
-        (path) => !reported.has(path) && orNone(() => isMissing(path))[0],
+        (path) => !reported.has(path) && tryOrUndefined(() => isMissing(path)),
       ),
     );
     for (const path of paths) reported.add(path);

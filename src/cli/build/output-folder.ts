@@ -14,7 +14,7 @@ import {
   writeFileSync,
 } from "node:fs";
 import { basename, dirname, join, relative } from "node:path";
-import { orNone } from "../loader/or-none.js";
+import { tryOrUndefined } from "../../base/safe-read.js";
 import { readTextFile } from "../project/text-files.js";
 import { UsageError } from "../usage-error.js";
 import { isInstalled } from "./paths.js";
@@ -38,7 +38,7 @@ const listFiles = (path: string): readonly string[] =>
 /** @throws {UsageError} If replacing `out` would delete a file that no build wrote. */
 export function assertReplaceable(out: string): void {
   if (!existsSync(out)) return;
-  const [list = MARKER] = orNone(() => readFileSync(join(out, MARKER), "utf8"));
+  const list = tryOrUndefined(() => readFileSync(join(out, MARKER), "utf8")) ?? MARKER;
   const written = new Set(list.split("\n"));
   const other = listFiles(out).find(
     (path) => !written.has(relative(out, path)) && basename(path) !== ".DS_Store",

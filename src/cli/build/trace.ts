@@ -1,11 +1,11 @@
 /** Asks `@vercel/nft` which files the bundles need at run time. */
-import { existsSync, readFileSync, realpathSync } from "node:fs";
+import { readFileSync, realpathSync } from "node:fs";
 import { basename, dirname, join, relative, sep } from "node:path";
 import process from "node:process";
 import type * as Nft from "@vercel/nft";
+import { tryOrUndefined } from "../../base/safe-read.js";
 import { listConditions } from "../loader/build-options.js";
-import { orNone } from "../loader/or-none.js";
-import { foldersUpwards } from "../project/folders.js";
+import { findFolderWith } from "../project/folders.js";
 import { formatInstall, LOCK_FILES } from "../project/packages.js";
 import { UsageError } from "../usage-error.js";
 import type { Source } from "./bundle-app.js";
@@ -67,7 +67,7 @@ export async function traceFiles(
 ): Promise<Trace> {
   const virtual = new Map(sources.map((source) => [source.path + SOURCE_SUFFIX, source]));
   const starts = [...new Set([main, ...entries, ...virtual.keys()])];
-  const project = findProject(process.cwd());
+  const project = findFolderWith(LOCK_FILES) ?? process.cwd();
   const root = findCommonFolder(project, [...starts, ...entries.map((path) => realpathSync(path))]);
   // A linked copy of the library is outside node_modules.
   const isPackaged = (path: string): boolean =>
@@ -81,7 +81,7 @@ export async function traceFiles(
   let hasAppGlob = false;
   const readFile = async (path: string): Promise<string | null> =>
     virtual.get(path)?.code ??
-    orNone(() => untagStrings(readFileSync(path, "utf8")) + getTracerHints(path))[0] ??
+    tryOrUndefined(() => untagStrings(readFileSync(path, "utf8")) + getTracerHints(path)) ??
     null;
   const result = await nft.nodeFileTrace(starts, {
     base: root,
@@ -163,9 +163,7 @@ const untagStrings = (code: string): string =>
  * copy private files. The test takes a path or a glob, relative to `root`.
  */
 function createGlobTest(root: string, worker: string): (name: string) => boolean {
-  const ownPackage = foldersUpwards(dirname(worker)).find((folder) =>
-    existsSync(join(folder, "package.json")),
-  );
+  const ownPackage = findFolderWith(["package.json"], dirname(worker));
   const apps = [process.cwd(), ownPackage ?? process.cwd()].map((folder) => join(folder, sep));
   return (name) => {
     const [fixed = "", ...rest] = join(root, name).split("*");
@@ -200,8 +198,3 @@ async function findGlobbers(
     });
   return [...found];
 }
-
-const findProject = (start: string): string =>
-  foldersUpwards(start).find((folder) =>
-    LOCK_FILES.some((name) => existsSync(join(folder, name))),
-  ) ?? start;

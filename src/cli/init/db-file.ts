@@ -3,22 +3,19 @@ import { posix } from "node:path";
 import process from "node:process";
 import { UsageError } from "../command.js";
 import { normalizeCode } from "../loader/analyze.js";
-import { readCode, SOURCE_EXTENSION, type Sources } from "./app-files.js";
+import { readCode, SOURCE_EXTENSION } from "./app-files.js";
 import { isV1 } from "./app-package.js";
 import type { CodeStyle } from "./code-style.js";
 import { type Connection, fromVariable, planConnection } from "./connection.js";
 import { DRIZZLE_ADAPTERS, type Driver, findConnectingCode } from "./db-module.js";
-import type { KitConfig } from "./kit-config.js";
 import { planRelationsStep, planTlsStep, readAppFiles } from "./manual-steps.js";
+import type { Project } from "./next-step.js";
 import { listSchemaFiles } from "./schema-file.js";
 
-export interface DbFileRequest {
+export interface DbFileRequest extends Project {
   readonly path: string;
   readonly driver: Driver;
-  readonly sources: Sources;
   readonly style: CodeStyle;
-  readonly config: KitConfig;
-  readonly configFile: string;
   /** The variable that the user has chosen. */
   readonly urlVariable: string | undefined;
 }
@@ -54,17 +51,10 @@ export async function planDbFile(request: DbFileRequest): Promise<DbFile> {
   const isUnprepared = [...files.values()].some((code) => /\bprepare"?:\s*false/.test(code));
   const code = formatFile(request, { options, isUnprepared }, importSchema(request, appCode));
   const todo = formatSteps(path, steps);
-  return {
-    code: code + formatThrow(todo),
-    notes: [
-      ...describeVariables(connection),
-      ...(tlsStep
-        ? []
-        : ["It has no ssl option, so it uses TLS only if your variables ask for it."]),
-    ],
-    todo,
-    urlVariable,
-  };
+  const notes = describeVariables(connection);
+  if (!tlsStep)
+    notes.push("It has no ssl option, so it uses TLS only if your variables ask for it.");
+  return { code: code + formatThrow(todo), notes, todo, urlVariable };
 }
 
 const formatSteps = (path: string, steps: readonly string[]): string[] =>

@@ -83,6 +83,10 @@ function formatMigrate(project: Project): string {
   return `# Apply your migrations as usual${file ? `, with ${file}` : ""}`;
 }
 
+const FIRST_MIGRATION =
+  "This app had no migrations. The new one creates only the queue's tables, and leaves yours alone.";
+const NO_MIGRATE_SCRIPT =
+  "No script applies migrations, so the next step is push. If you do migrate this database, do that instead: the new migration creates only the queue's tables, and would fail after a push.";
 const PUSH_RISK = "Push applies your whole schema, and can drop tables and columns that it lacks.";
 
 export function chooseNextStep(project: Project, history: History): NextStep {
@@ -92,29 +96,10 @@ export function chooseNextStep(project: Project, history: History): NextStep {
   const migrates =
     scripts.some((text) => text.includes("migrat")) ||
     (findMigrator(project) ?? findCustomScript(project)) !== undefined;
-  if (!migrates && history === "none")
-    return {
-      command: push,
-      notes: [
-        "No script applies migrations, so the next step is push. If you do migrate this database, do that instead: the new migration creates only the queue's tables, and would fail after a push.",
-        PUSH_RISK,
-      ],
-    };
-  if (history === "none")
-    return {
-      command: migrate,
-      notes: [
-        "This app had no migrations. The new one creates only the queue's tables, and leaves yours alone.",
-      ],
-    };
-  return {
-    command: migrate,
-    notes:
-      pushes || !migrates
-        ? [
-            `If you created your database with push and never migrate it, run \`${push}\` instead.`,
-            PUSH_RISK,
-          ]
-        : [],
-  };
+  if (history !== "none") {
+    const note = `If you created your database with push and never migrate it, run \`${push}\` instead.`;
+    return { command: migrate, notes: pushes || !migrates ? [note, PUSH_RISK] : [] };
+  }
+  if (migrates) return { command: migrate, notes: [FIRST_MIGRATION] };
+  return { command: push, notes: [NO_MIGRATE_SCRIPT, PUSH_RISK] };
 }

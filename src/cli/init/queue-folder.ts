@@ -19,6 +19,11 @@ import { listSchemaFiles } from "./schema-file.js";
 import type { ResolvedTableOptions } from "./table-options.js";
 import { chooseQueueFolder, planQueueFiles } from "./templates.js";
 
+export interface QueueFlags {
+  readonly dir?: string;
+  readonly "url-variable"?: string | undefined;
+}
+
 export interface QueuePlan {
   readonly changes: readonly FileChange[];
   readonly notes: readonly string[];
@@ -34,10 +39,7 @@ export async function planQueue(
   project: Project,
   db: DbChoice,
   tableOptions: ResolvedTableOptions,
-  {
-    dir,
-    "url-variable": chosen,
-  }: { readonly dir?: string; readonly "url-variable"?: string | undefined },
+  { dir, "url-variable": chosen }: QueueFlags,
 ): Promise<QueuePlan> {
   const { sources, config, configFile } = project;
   const model = db.module?.path ?? listSchemaFiles(sources, config)[0] ?? configFile;
@@ -52,28 +54,13 @@ export async function planQueue(
     return { worker, changes, notes: [], todo: [], urlVariable, variables: toList(urlVariable) };
   }
   const path = posix.join(folder, `db${style.extension}`);
-  const { code, notes, todo, urlVariable } = await planDbFile({
-    ...project,
-    path,
-    style,
-    driver: db.driver,
-    urlVariable: chosen,
-  });
-  const changes = planQueueFiles(
-    folder,
-    { path, importClause: "{ db }", code },
-    style,
-    tableOptions,
-  );
+  const request = { ...project, path, style, driver: db.driver, urlVariable: chosen };
+  const { code, notes, todo, urlVariable } = await planDbFile(request);
+  const module = { path, importClause: "{ db }", code };
+  const changes = planQueueFiles(folder, module, style, tableOptions);
   const note = `${db.reason}. The worker gets its own db in ${path}, to which your app's wrappers, logger and pool options do not apply.`;
-  return {
-    worker,
-    changes,
-    notes: [note, ...notes],
-    todo,
-    urlVariable,
-    variables: toList(urlVariable ?? variablesIn(code)),
-  };
+  const variables = toList(urlVariable ?? variablesIn(code));
+  return { worker, changes, notes: [note, ...notes], todo, urlVariable, variables };
 }
 
 function findPackageOf(path: string): string {

@@ -4,6 +4,7 @@ import { type TableOptions, tableNames } from "../../db/table-names.js";
 import { UsageError } from "../command.js";
 import { isDeclared } from "../project/packages.js";
 import type { Sources } from "./app-files.js";
+import { isV1 } from "./app-package.js";
 import { type Filters, isSupabase, type KitConfig, passesFilter, toList } from "./kit-config.js";
 
 export interface ResolvedTableOptions {
@@ -98,15 +99,10 @@ const passesAll = (prefix: string, filter: readonly string[]): boolean =>
  *
  * @throws {UsageError} If that is not possible.
  */
-export function widenFilters(
-  config: KitConfig,
-  tableOptions: ResolvedTableOptions,
-  isKitV1: boolean,
-): Filters {
-  const { schema, prefix } = tableOptions;
+export function widenFilters(config: KitConfig, { schema, prefix }: ResolvedTableOptions): Filters {
   const tables = toList(config.tablesFilter);
   // Without a filter, drizzle-kit 0.x manages `public`, and 1.0 manages every schema.
-  const schemas = toList(config.schemaFilter ?? (isKitV1 ? [] : "public"));
+  const schemas = toList(config.schemaFilter ?? (isV1("drizzle-kit") ? [] : "public"));
   const tablesFilter = [...tables, `${prefix}{${TABLES.join(",")}}`];
   const schemaFilter = [...schemas, schema];
   if (!passesAll(prefix, tablesFilter))

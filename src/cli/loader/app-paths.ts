@@ -2,8 +2,8 @@
 import { statSync } from "node:fs";
 import { dirname, isAbsolute, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
+import { tryOrUndefined } from "../../base/safe-read.js";
 import { expandAlias } from "./aliases.js";
-import { orNone } from "./or-none.js";
 
 /** Returns the absolute paths that a relative path or an alias may mean in a file. */
 export function expandSpecifier(specifier: string, importer: string): readonly string[] {
@@ -34,4 +34,4 @@ export const listSpellings = (file: string): readonly string[] => [
 ];
 
 export const isFile = (path: string): boolean =>
-  orNone(() => statSync(path)).some((stats) => stats.isFile());
+  tryOrUndefined(() => statSync(path).isFile()) ?? false;

@@ -3,8 +3,8 @@ import { createRequire, isBuiltin, Module } from "node:module";
 import { basename, dirname, normalize } from "node:path";
 import process from "node:process";
 import { fileURLToPath, pathToFileURL } from "node:url";
+import { tryOrUndefined } from "../../base/safe-read.js";
 import { expandSpecifier, isFile, listCandidates } from "./app-paths.js";
-import { orNone } from "./or-none.js";
 
 export const RUNTIME_KEY = "drizzle-queue.loader";
 
@@ -80,20 +80,18 @@ function scopeOf(
     if (found !== undefined) return pathToFileURL(found).href;
     if (specifier.startsWith(".")) return new URL(specifier, url).href;
     // `require` finds this file's own version of a package, but not its entry for `import`.
-    const [required] = orNone(() => pathToFileURL(resolvePath(specifier)).href);
+    const required = tryOrUndefined(() => pathToFileURL(resolvePath(specifier)).href);
     if (required === undefined || isBuiltin(specifier)) return resolveInBundle(specifier);
-    const [imported = ""] = orNone(() => resolveInBundle(specifier));
+    const imported = tryOrUndefined(() => resolveInBundle(specifier)) ?? "";
     return toInstallFolder(imported) === toInstallFolder(required) ? imported : required;
   };
   // `require` also finds a file without its extension.
   const importUnbundled = (specifier: string, options?: object): Promise<object> =>
     importFrom(file, specifier, options).catch((error: unknown) => {
       if (!/^ERR_(MODULE_NOT_FOUND|UNSUPPORTED_DIR)/.test(Object(error).code)) throw error;
-      try {
-        return import(pathToFileURL(resolvePath(specifier)).href);
-      } catch {
-        throw error;
-      }
+      const path = tryOrUndefined(() => resolvePath(specifier));
+      if (path === undefined) throw error;
+      return import(pathToFileURL(path).href);
     });
   return {
     meta: {
@@ -185,7 +183,7 @@ function loadAtOnce(url: string): void {
   if (/(^|\s)(-r|--import|--require|--(experimental-)?loader)\b/.test(flags)) return;
   const path = fileURLToPath(url);
   // `loadPackage` follows, and reports any error.
-  if (IS_NODE) orNone(() => createRequire(path)(path));
+  if (IS_NODE) tryOrUndefined(() => createRequire(path)(path));
 }
 
 /** Imports an installed ES module, by the name after the "#" of its URL if there is one. */

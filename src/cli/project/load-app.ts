@@ -162,11 +162,6 @@ const findWorkers = (exports: ModuleExports): readonly object[] =>
 const getWorkerOptions = (worker: object): AppWorkerOptions => Reflect.get(worker, WORKER_OPTIONS);
 
 async function importWorkerApi(file: string): Promise<typeof WorkerApi> {
-  let path: string;
-  try {
-    path = createRequire(resolve(file)).resolve("drizzle-queue/worker");
-  } catch {
-    return import("../../worker/index.js");
-  }
-  return import(pathToFileURL(path).href);
+  const path = tryOrUndefined(() => createRequire(resolve(file)).resolve("drizzle-queue/worker"));
+  return path === undefined ? import("../../worker/index.js") : import(pathToFileURL(path).href);
 }
