@@ -111,7 +111,7 @@ async function refuseUpload(
   outgoing.setHeader("content-length", String(body.length));
   outgoing.write(body);
   // Other clients stop sending once they have the response. The server's timeouts limit the wait.
-  await ReadableStream.from(incoming)
+  await toStream(incoming)
     .pipeTo(new WritableStream())
     .catch(() => undefined);
   outgoing.end();
@@ -166,7 +166,7 @@ function getBody(
   const { body } = incoming;
   // The stream is read lazily, so a rejected request's body is never read. Express 4 sets `body` to
   // an empty object if no parser has read it.
-  if (!isObject(body) || Object.keys(body).length === 0) return ReadableStream.from(incoming);
+  if (!isObject(body) || Object.keys(body).length === 0) return toStream(incoming);
   // The fields are encoded again, perhaps in fewer bytes.
   headers.delete("content-length");
   const fields = new URLSearchParams();
@@ -177,6 +177,18 @@ function getBody(
       fields.append(name, String(each));
   }
   return fields;
+}
+
+/** Like `ReadableStream.from`, which Bun lacks. Reads nothing until it is asked to. */
+function toStream(incoming: NodeRequest): ReadableStream<Uint8Array> {
+  const chunks = incoming[Symbol.asyncIterator]();
+  const pull = async (stream: ReadableStreamDefaultController<Uint8Array>): Promise<void> => {
+    const chunk = await chunks.next();
+    if (chunk.done) stream.close();
+    else stream.enqueue(chunk.value);
+  };
+  const cancel = async (): Promise<void> => void (await chunks.return?.());
+  return new ReadableStream({ pull, cancel }, { highWaterMark: 0 });
 }
 
 /**

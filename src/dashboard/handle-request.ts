@@ -42,8 +42,6 @@ import {
 import { jobPage } from "./run/job-page.js";
 import { html, type Markup, markupToString } from "./ui/html.js";
 import { encodeResults, layout } from "./ui/layout.js";
-import { REFRESH_SCRIPT } from "./ui/live-script.js";
-import { STYLE } from "./ui/style.js";
 import { messagePage } from "./ui/widgets.js";
 import { workersPage } from "./workers/workers-page.js";
 
@@ -72,13 +70,16 @@ export async function handleRequest(
     defined: deps.defined,
     searchText: query.get("q"),
     hasDefinitions: deps.definitions.size > 0,
+    isPosted: request.method === "POST",
   };
   const send = async (page: Page | Response, token?: string): Promise<Response> =>
     page instanceof Response
       ? page
-      : respond(
-          page.status,
-          addFormTokens(layout(page, { ...navigation, encodedResults: query.get("told") }), token),
+      : respond(page.status, (nonce) =>
+          addFormTokens(
+            layout(page, nonce, { ...navigation, encodedResults: query.get("told") }),
+            token,
+          ),
         );
   if (route === undefined) {
     const text = `There is no page at ${url.pathname}. The dashboard is mounted at ${paths.basePath} (its basePath).`;
@@ -184,7 +185,7 @@ function checkAccess(
   const { mayAct, allow, showPayloads } = pageRequest;
   const isPost = request.method === "POST";
   if (!mayAct && (isPost || isFormName(page))) return READ_ONLY_ERROR_PAGE;
-  if (isPost && !isFromSameOrigin(request)) return CSRF_ERROR_PAGE;
+  if (isPost && !isFromSameOrigin(request)) return crossSitePage(request);
   if (!showPayloads && searchesPayloads(pageRequest)) return HIDDEN_PAYLOADS_PAGE;
   return isFormName(page) && !allow.has(page) ? notEnabledPage(page) : undefined;
 }
@@ -201,12 +202,6 @@ const HIDDEN_PAYLOADS_PAGE = messagePage(
   403,
   "Payloads are hidden",
   "Filtering by payload requires the showPayloads option of createDashboard().",
-);
-
-const CSRF_ERROR_PAGE = messagePage(
-  403,
-  "Action not allowed",
-  "Cross-site request rejected. If you sent it from this dashboard, check that no proxy strips the Sec-Fetch-Site and Origin headers.",
 );
 
 const PAGES = {
@@ -289,27 +284,32 @@ function isFromSameOrigin({ headers, url }: Request): boolean {
   return hosts.includes(new URL(origin).host);
 }
 
-let cachedPageHeaders: Promise<Readonly<Record<string, string>>> | undefined;
-
-/** Builds an HTML response whose headers forbid framing, caching and any script but ours. */
-export async function respond(status: number, page: Markup): Promise<Response> {
-  cachedPageHeaders ??= pageHeaders();
-  return new Response(markupToString(page), { status, headers: await cachedPageHeaders });
+/** Says which check of {@link isFromSameOrigin} failed, since a proxy is the usual cause. */
+function crossSitePage({ headers, url }: Request): Page {
+  const origin = headers.get("origin") ?? "";
+  const host = headers.get("x-forwarded-host") ?? headers.get("host") ?? new URL(url).host;
+  const proxyFault = URL.canParse(origin)
+    ? `The form came from ${new URL(origin).host}, but the app was asked for ${host}. If both are this dashboard, make your proxy pass on the browser's host and port, in Host or X-Forwarded-Host. In nginx: proxy_set_header Host $http_host;`
+    : "The request does not say where the form came from. Check that no proxy strips the Origin header, or sets Referrer-Policy to no-referrer.";
+  const cause = headers.has("sec-fetch-site") ? "The form is not the dashboard's own." : proxyFault;
+  return messagePage(403, "Action not allowed", `Cross-site request rejected. ${cause}`);
 }
 
-async function pageHeaders(): Promise<Readonly<Record<string, string>>> {
+/** Builds an HTML response whose headers forbid framing, caching and any script but ours. */
+export function respond(status: number, render: (nonce: string) => Markup): Response {
+  const nonce = crypto.randomUUID();
   // The policy omits "form-action", which browsers also apply to redirects. A form submitted after
   // the session has expired redirects to the sign-in page, which may be on another origin.
   const policy = [
     "default-src 'none'",
-    `style-src ${await cspHash(STYLE)}`,
-    `script-src ${await cspHash(REFRESH_SCRIPT)}`,
+    `style-src 'nonce-${nonce}'`,
+    `script-src 'nonce-${nonce}'`,
     "connect-src 'self'",
-    "img-src data:",
+    "img-src 'self'",
     "base-uri 'none'",
     "frame-ancestors 'none'",
   ];
-  return {
+  const headers = {
     "content-type": "text/html; charset=utf-8",
     "content-security-policy": policy.join("; "),
     "cache-control": "no-store",
@@ -317,11 +317,7 @@ async function pageHeaders(): Promise<Readonly<Record<string, string>>> {
     "referrer-policy": "same-origin",
     "x-content-type-options": "nosniff",
   };
-}
-
-async function cspHash(text: string): Promise<string> {
-  const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text));
-  return `'sha256-${btoa(String.fromCharCode(...new Uint8Array(digest)))}'`;
+  return new Response(markupToString(render(nonce)), { status, headers });
 }
 
 /** Operator-facing explanations for SQLSTATEs and network error codes. */

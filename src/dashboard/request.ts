@@ -182,12 +182,15 @@ export function createPaths(basePath: string): (url: URL) => Paths {
   const suffixes = pathSuffixes(base);
 
   return ({ pathname, searchParams }) => {
-    const matchedSuffix = suffixes.find((each) => `${pathname}/`.startsWith(`${each}/`)) ?? "";
+    const matchedSuffix = findMountPath(suffixes, pathname, searchParams);
     const subpath = pathname.slice(matchedSuffix.length);
     const folder = matchedSuffix === base ? relativeRootUrl(subpath, base) : `${base}/`;
     const to = (route: Route): string => {
       if (route.page === "overview") return folder;
-      return route.page === "job" ? `${folder}jobs/${route.id}` : `${folder}${route.page}`;
+      if (route.page === "job") return `${folder}jobs/${route.id}`;
+      // Once a proxy has stripped "/admin/jobs", the page "/jobs" looks like the root.
+      const isAmbiguous = matchedSuffix === "" && base.endsWith(`/${route.page}`);
+      return `${folder}${isAmbiguous ? "-/" : ""}${route.page}`;
     };
     const withQuery = (
       page: "jobs" | "recent" | "activity",
@@ -212,6 +215,14 @@ export function createPaths(basePath: string): (url: URL) => Paths {
 /** Returns all suffixes of a path: "/admin/queue", "/queue" and "". */
 const pathSuffixes = (path: string): readonly string[] =>
   path.split("/").map((_, index, parts) => ["", ...parts.slice(index + 1)].join("/"));
+
+/** Returns the part of the base path that the request still has: the longest that leaves a page. */
+function findMountPath(suffixes: readonly string[], path: string, query: URLSearchParams): string {
+  // Only a list has a state, so this is not the root of "/admin/jobs".
+  if (path === "/jobs" && query.has("status")) return "";
+  const matching = suffixes.filter((each) => `${path}/`.startsWith(`${each}/`));
+  return matching.find((each) => parseRoute(path.slice(each.length), query)) ?? matching[0] ?? "";
+}
 
 /** Returns the relative URL of the dashboard root, as seen from the page at `base + subpath`. */
 function relativeRootUrl(subpath: string, base: string): string {
@@ -238,7 +249,7 @@ const NAMED_PAGES = [
 ] as const;
 
 function parseRoute(path: string, query: URLSearchParams): Route | undefined {
-  const subpath = path.replace(/\/$/, "");
+  const subpath = path.replace(/^\/-(?=\/)|\/$/g, "");
   if (subpath === "") return { page: "overview" };
   const page = NAMED_PAGES.find((each) => subpath === `/${each}`);
   if (page !== undefined) return { page };

@@ -1,4 +1,3 @@
-import { createHash } from "node:crypto";
 import { createQueue } from "drizzle-queue";
 import { createDashboard, type DashboardOptions } from "drizzle-queue/dashboard";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
@@ -34,7 +33,7 @@ describe("authorize", () => {
     const [id] = await insertFinished(fixture, "failed", 1);
     const dashboard = openDashboard({ authorize: () => access as boolean });
     const requests = [
-      ...["", `/jobs/${id}`, "/nothing"].map(
+      ...["", `/jobs/${id}`, "/nothing", "/ui-1/script"].map(
         (path) => new Request(`https://a.b${BASE_PATH}${path}`),
       ),
       formRequest(`/jobs/${id}`, { action: "requeue", job: String(id) }, SAME_ORIGIN_HEADERS),
@@ -101,6 +100,25 @@ describe("form submissions", () => {
       text: expect.stringContaining("Cross-site request rejected"),
     });
     expect(await getStatus(id)).toBe("failed");
+  });
+
+  test.each<[Readonly<Record<string, string>>, RegExp]>([
+    [
+      { origin: "http://jobs.example:8080", host: "jobs.example" },
+      /from jobs\.example:8080, but the app was asked for jobs\.example\. .*Host \$http_host;$/,
+    ],
+    [
+      { origin: "http://jobs.example:8080", host: "app", "x-forwarded-host": "jobs.example" },
+      /from jobs\.example:8080, but the app was asked for jobs\.example\./,
+    ],
+    [{ origin: "null" }, /Referrer-Policy/],
+    [
+      { "sec-fetch-site": "cross-site", origin: "https://other.example" },
+      /not the dashboard.*own\.$/,
+    ],
+  ])("the CSRF check says why it rejects %o", async (headers, cause) => {
+    const page = await readResponse(await openDashboard()(formRequest("/jobs", {}, headers)));
+    expect(page).toMatchObject({ status: 403, text: expect.stringMatching(cause) });
   });
 
   test.each<[string, Readonly<Record<string, string>>]>([
@@ -176,22 +194,30 @@ describe("form submissions", () => {
 
 test("response headers allow only the page's own style and script, and forbid framing and caching", async () => {
   const { headers, body } = await browse(fixture).get();
-  const hash = (tag: string): string => {
-    const [, text = ""] = new RegExp(`<${tag}>(.*?)</${tag}>`, "s").exec(body) ?? [];
-    expect(text.length).toBeGreaterThan(100);
-    return `'sha256-${createHash("sha256").update(text).digest("base64")}'`;
-  };
+  const nonceOf = (tag: string, page = body): string =>
+    `'nonce-${new RegExp(`<${tag} [^>]*nonce="([\\w-]{36})"`).exec(page)?.[1]}'`;
+  expect(nonceOf("script", (await browse(fixture).get()).body)).not.toBe(nonceOf("script"));
   expect(headers.get("content-security-policy")?.split("; ")).toEqual([
     "default-src 'none'",
-    `style-src ${hash("style")}`,
-    `script-src ${hash("script")}`,
+    `style-src ${nonceOf("link")}`,
+    `script-src ${nonceOf("script")}`,
     "connect-src 'self'",
-    "img-src data:",
+    "img-src 'self'",
     "base-uri 'none'",
     "frame-ancestors 'none'",
   ]);
   expect(headers.get("cache-control")).toBe("no-store");
   expect(body).not.toMatch(/ (style|on\w+)=/);
+});
+
+test("a browser may keep the script, unless a page of another release asked for it", async () => {
+  const browser = browse(fixture);
+  const [, url = ""] = /<script src="\.(.*?)"/.exec((await browser.get("/")).body) ?? [];
+  const caching = async (path: string) => (await browser.get(path)).headers.get("cache-control");
+  expect(await caching(url)).toBe("private, max-age=31536000, immutable");
+  expect(await browser.get("/ui-0/script")).toMatchObject({ body: (await browser.get(url)).body });
+  expect(await caching("/ui-0/script")).toBe("no-store");
+  expect((await browser.get("/ui-0/constructor")).status).toBe(404);
 });
 
 test("responds with 405 to methods other than GET, HEAD and POST", async () => {

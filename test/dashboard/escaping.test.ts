@@ -63,8 +63,8 @@ afterAll(() => fixture.close());
 
 const query = encodeURIComponent(HOSTILE);
 
-/** Returns the HTML between `<body>` and the page's script. */
-const extractBody = (body: string): string => /<body>(.*)<script>/s.exec(body)?.[1] ?? "";
+/** Returns the HTML of the page's body. */
+const extractBody = (body: string): string => /<body[^>]*>(.*)<\/body>/s.exec(body)?.[1] ?? "";
 
 test.each<[path: string, isShown: boolean]>([
   ["", true],

@@ -5,7 +5,7 @@ import type { AddressInfo } from "node:net";
 import { text } from "node:stream/consumers";
 import { createDashboard, type DashboardOptions, nodeListener } from "drizzle-queue/dashboard";
 import { Hono } from "hono";
-import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from "vitest";
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
 import { BASE_PATH, insertFinished, queue } from "./fixture.js";
 import { TOO_LARGE_RESPONSE, UPLOADS, uploadThenRead } from "./upload.js";
@@ -143,6 +143,19 @@ describe("on node:http", () => {
       expect((await fetch(`${origin}${BASE_PATH}`, crossOrigin)).status).toBe(403);
     });
     expect((await fixture.job(id ?? 0))?.status).toBe("queued");
+  });
+
+  test("reads forms and refuses uploads without ReadableStream.from, as on Bun", async () => {
+    const from = vi.spyOn(ReadableStream, "from").mockImplementation(() => {
+      throw new TypeError("ReadableStream.from is not a function");
+    });
+    onTestFinished(() => from.mockRestore());
+    await withServer(nodeListener(openDashboard()), async (origin) => {
+      const sent = { method: "POST", headers: { origin }, body: "action=pause-queue&name=mails" };
+      expect((await fetch(origin + BASE_PATH, sent)).url).toContain("told=paused");
+      const how = { isChunked: false, connection: "close" };
+      expect(await uploadThenRead(origin + BASE_PATH, how)).toMatch(TOO_LARGE_RESPONSE);
+    });
   });
 
   test("responds with 400 to a 20 MB form instead of dropping the connection", async () => {

@@ -66,3 +66,39 @@ test.each<[how: string, start: string, mount: Mount]>([
   });
   expect(Object.values(statuses).every((status) => status === 200)).toBe(true);
 });
+
+/** The title of each page that links lead to, and the type of each file that a page loads. */
+async function findTitles(basePath: string, stripped: string): Promise<string[]> {
+  const dashboard = createDashboard({ queue, db: fixture.db, basePath, authorize: () => true });
+  const titles = new Set<string>();
+  const links = new Set([`https://app.example${basePath}/`]);
+  for (const link of links) {
+    const response = await dashboard(new Request(link.replace(`example${stripped}`, "example")));
+    const body = await response.text();
+    titles.add(/<title>(.*?)</.exec(body)?.[1] ?? String(response.headers.get("content-type")));
+    for (const [, href = ""] of body.matchAll(/ (?:href|src)="([^"]+)"/g))
+      if (!/#|since|counts|^data:/.test(href))
+        links.add(new URL(href.replaceAll("&amp;", "&"), link).href);
+  }
+  return [...titles].sort();
+}
+
+test.each([
+  ["/admin/jobs", "/admin/jobs"],
+  ["/admin/jobs", "/admin"],
+  ["/admin/jobs", ""],
+  ["/jobs", "/jobs"],
+  ["/ops/workers", "/ops/workers"],
+  ["/ops/schedules", "/ops/schedules"],
+  ["/activity", "/activity"],
+])("every page is reached at %s, if a proxy strips '%s'", async (basePath, stripped) => {
+  const expected = await findTitles(QUEUE, "");
+  expect(expected).toEqual(expect.arrayContaining(["Failed jobs", "Workers", `report #${id}`]));
+  expect(await findTitles(basePath, stripped)).toEqual(expected);
+});
+
+test("a list's usual address works after a proxy has stripped /admin/jobs", async () => {
+  const options = { queue, db: fixture.db, basePath: "/admin/jobs", authorize: () => true };
+  const response = await createDashboard(options)(new Request("https://a.b/jobs?status=failed"));
+  expect(await response.text()).toContain("<title>Failed jobs");
+});

@@ -4,8 +4,9 @@ import type { DashboardOptions } from "drizzle-queue/dashboard";
 import { createScheduler, type Schedules } from "drizzle-queue/scheduler";
 import { afterAll, afterEach, beforeEach, expect, test } from "vitest";
 import { z } from "zod";
+import { runInProcess } from "../cli/in-process.js";
 import { openFixture } from "../support/fixture.js";
-import { browse } from "./fixture.js";
+import { browse, resolveLink } from "./fixture.js";
 
 const payload = z.object({ at: z.string() });
 const queue = createQueue({
@@ -79,9 +80,57 @@ test("shows a last due time only if it was an occurrence", async () => {
     "update queue_schedules set last_due_at = '2020-01-01 00:00:00.123Z', last_job_id = 1",
   );
   expect(await page()).not.toContain(" ago");
+  for (const text of [await page(), (await runInProcess(["schedules"], fixture.url)).output])
+    expect(text).toContain("not since 2020-01-01 00:00:00 UTC");
   await rows("update queue_schedules set last_due_at = '2020-01-01Z' where name = 'plain'");
   expect(await page()).toContain(" ago");
 });
+
+test.for([
+  ["queue_schedules", { name: "plain" }, "Europe/Berlin"],
+  ["queue_user_schedules", { name: "report", key: "ada" }, "UTC"],
+] as const)(
+  "a pause keeps the last due time in %s, unless it skips one",
+  async ([table, target, zone]) => {
+    await storeUserSchedule();
+    const pauseAndResume = async (yearsAgo: number) => {
+      await rows(`update ${table} set last_job_id = 1,
+      last_due_at = date_trunc('year', now() - interval '${yearsAgo} years', '${zone}') where name = '${target.name}'`);
+      const before = await rows(`select last_due_at from ${table} order by name`);
+      await browser.post("/schedules", { action: "pause-schedule", ...target });
+      const { text } = await browser.post("/schedules", { action: "resume-schedule", ...target });
+      return { text, before, after: await rows(`select last_due_at from ${table} order by name`) };
+    };
+    const brief = await pauseAndResume(0);
+    expect(brief.after).toEqual(brief.before);
+    expect(brief.text).toMatch(/ ago #1 /);
+    const long = await pauseAndResume(1);
+    expect(long.after).not.toEqual(long.before);
+    expect(long.text).toMatch(/not since [\d :-]+ UTC #1 /);
+  },
+);
+
+test.for([
+  ["", 50, [50]],
+  ["", 101, [50, 50, 1]],
+  ["?key=a%26b+", 51, [50, 1]],
+] as const)(
+  "pages through the user schedules of /schedules%s: %i",
+  async ([query, count, sizes]) => {
+    await rows(`insert into queue_user_schedules (name, key, cron, time_zone, settings, payload, last_due_at, next_due_at)
+    select 'job ' || n % 3, 'tenant:"' || n || '":a&b ', '0 0 1 1 *', 'UTC', '{}', '{}', now(), now() + interval '1 day'
+    from generate_series(1, ${count}) as n`);
+    const pages: string[][] = [];
+    for (let link: string | undefined = query; link !== undefined; ) {
+      const { body, text } = await browser.get(resolveLink("/schedules", link));
+      expect(text.includes("First page")).toBe(pages.length > 0);
+      pages.push(text.match(/\(tenant \d+\)/g) ?? []);
+      link = /rel="next" href="(.*?)"/.exec(body)?.[1];
+    }
+    expect(pages.map((page) => page.length)).toEqual(sizes);
+    expect(new Set(pages.flat()).size).toBe(count);
+  },
+);
 
 test("runs a paused schedule now, and changes only its latest job", async () => {
   await admin.pauseSchedule(db, "plain");

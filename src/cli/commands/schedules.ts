@@ -2,7 +2,7 @@
 
 import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
 import { formatRelativeTime, formatTime } from "../../admin-shared/format.js";
-import { getLastOccurrence } from "../../features/schedules/admin.js";
+import { describeLastDue } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import { defineCommand, parseIntegerOption, stringOption } from "../command.js";
 import { formatTable } from "../terminal/table.js";
@@ -23,8 +23,8 @@ If an unpaused schedule is long overdue, no scheduler is running or it was remov
       all: await admin.listSchedules(tx),
     }));
     const last = (schedule: StoredSchedule): string => {
-      const dueAt = getLastOccurrence(schedule);
-      return dueAt === null ? "" : formatTime(dueAt, now);
+      const [prefix, dueAt] = describeLastDue(schedule) ?? [];
+      return dueAt === undefined ? "" : `${prefix}${formatTime(dueAt, now)}`;
     };
     const next = ({ pausedAt, nextDueAt, endAt }: StoredSchedule): string => {
       if (pausedAt !== null) return `paused since ${formatTime(pausedAt, now)}`;

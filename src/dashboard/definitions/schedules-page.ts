@@ -1,50 +1,55 @@
 /** The page that lists schedules: those defined in code, and those created at run time. */
-import type { StoredSchedule, StoredUserSchedule, TaggedJob } from "../../admin/index.js";
-import { findJobsOrRecords, type PrunedJob } from "../../admin/search/search-jobs.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
-import { emptyIfNotGranted, getLastOccurrence, isOverdue } from "../../features/schedules/admin.js";
+import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
+import {
+  type LatestJob,
+  readScheduleList,
+  type ScheduleList,
+} from "../../admin/report/schedule-list.js";
+import { describeLastDue, isOverdue } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
-import { canReadTable } from "../../row/installed.js";
-import { epochMsToDate } from "../../row/read.js";
 import { findRunnableSchedule } from "../actions/run-schedule.js";
 import { seenInput } from "../actions/seen.js";
-import { getQueryParam, mayUse, type Page, type PageRequest } from "../request.js";
+import { mayUse, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { button, formatKey, hiddenInput, relativeTime } from "../ui/widgets.js";
+import { button, formatKey, hiddenInput, relativeTime, timeElement } from "../ui/widgets.js";
 
 type Schedule = StoredSchedule | StoredUserSchedule;
 /** Undefined if the job is gone, and null if the role may not read all of it. */
-type LatestJob = TaggedJob | PrunedJob | undefined | null;
+type FoundJob = LatestJob | undefined | null;
 
 /** Lists each schedule with its pattern, its due times and the outcome of its latest job. */
 export async function schedulesPage(request: PageRequest): Promise<Page> {
-  const schedules = await request.admin.listSchedules(request.db);
-  const userSchedules = await userScheduleList(request);
+  const { query } = request;
+  const afterKey = query.get("afterKey");
+  const after = afterKey === null ? undefined : { name: query.get("after") ?? "", key: afterKey };
+  const list = await readScheduleList(request, { key: query.get("key") ?? "", after });
+  const { schedules } = list;
+  const userSchedules = userScheduleSection(request, list);
   return {
     status: 200,
     title: "Schedules",
     content: html`<h1 id="title">Schedules</h1>
-${schedules.length === 0 ? !userSchedules && html`<p class="none">No schedules. They appear here once a scheduler has registered them.</p>` : await scheduleTable(request, schedules)}
+${schedules.length === 0 ? !userSchedules && html`<p class="none">No schedules. They appear here once a scheduler has registered them.</p>` : scheduleTable(request, schedules, list)}
 ${userSchedules}`,
   };
 }
 
-async function scheduleTable(request: PageRequest, all: readonly Schedule[]): Promise<Markup> {
-  const context = { executor: toExecutor("dashboard", request.db), tables: request.tables };
-  const ids = all.flatMap(({ lastJobId }) => lastJobId ?? []);
-  const mayRead = ids.length > 0 && (await canReadTable(context.executor, context.tables, "jobs"));
-  const jobs = mayRead ? await findJobsOrRecords(context, ids) : null;
+function scheduleTable(
+  request: PageRequest,
+  all: readonly Schedule[],
+  { jobs }: ScheduleList,
+): Markup {
   const isUsers = all.some((schedule) => "key" in schedule);
   return html`<table class="schedules" aria-labelledby="${isUsers ? "users" : "title"}">
-<thead><tr><th scope="col">${isUsers ? "Job and key" : "Schedule"}</th><th scope="col">Next</th><th scope="col" class="wide">Pattern</th><th scope="col" class="wide">Last due</th><th scope="col">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
-<tbody>${all.map((schedule) => scheduleRow(request, schedule, jobs && jobs.get(schedule.lastJobId ?? 0)))}</tbody>
+<thead><tr><th scope="col">${isUsers ? "Job and key" : "Schedule"}</th><th scope="col">Next</th><th scope="col">Pattern</th><th scope="col">Last due</th><th scope="col">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
+<tbody>${all.map((schedule) => scheduleRow(request, schedule, jobs && jobs.find(({ id }) => id === schedule.lastJobId)))}</tbody>
 </table>`;
 }
 
-function describeOutcome(job: Exclude<LatestJob, null>, now: Date): Markup {
+function describeOutcome(job: LatestJob | undefined, now: Date): Markup {
   if (job === undefined) return html`<small>no longer stored, outcome unknown</small>`;
   if ("outcome" in job)
-    return html`<span class="badge ${job.outcome}">${job.outcome}</span> <small>${relativeTime(epochMsToDate(job.finishedMs), now)}, ${job.isDeleted ? "deleted" : "pruned"}</small>`;
+    return html`<span class="badge ${job.outcome}">${job.outcome}</span> <small>${relativeTime(job.finishedAt, now)}, ${job.isDeleted ? "deleted" : "pruned"}</small>`;
   const { status, finishedAt, createdAt, lastError } = job;
   const state = status === "queued" && job.waitsFor === "retry" ? "retrying" : status;
   return html`<span class="badge ${state}">${state}</span> <small>${finishedAt === null && "enqueued "}${relativeTime(finishedAt ?? createdAt, now)}</small>
@@ -86,7 +91,7 @@ ${problem && html`<span class="error">${problem}</span>`}</th>`;
 }
 
 /** Only the latest job is stored, so the link to the others says that it selects them by name. */
-function latestJobCell(request: PageRequest, schedule: Schedule, job: LatestJob): Markup {
+function latestJobCell(request: PageRequest, schedule: Schedule, job: FoundJob): Markup {
   const { now, paths, schedules } = request;
   const id = schedule.lastJobId;
   const name = "key" in schedule ? schedule.name : (schedules.get(schedule.name)?.job ?? job?.name);
@@ -94,46 +99,33 @@ function latestJobCell(request: PageRequest, schedule: Schedule, job: LatestJob)
 ${name && html`<small class="reason"><a href="${paths.listUrl({ name })}">All ${name} jobs</a></small>`}</td>`;
 }
 
-function scheduleRow(request: PageRequest, schedule: Schedule, job: LatestJob): Markup {
+function scheduleRow(request: PageRequest, schedule: Schedule, job: FoundJob): Markup {
   const { now, mayAct } = request;
   const { name, nextDueAt, pausedAt } = schedule;
-  const lastDueAt = getLastOccurrence(schedule);
+  const [prefix, lastDueAt] = describeLastDue(schedule) ?? [];
   return html`<tr>
 ${nameCell(schedule, now)}
 <td>${pausedAt === null && nextDueAt && relativeTime(nextDueAt, now)}</td>
-<td class="wide">${schedule.cron && html`<code>${schedule.cron}</code> <small>${describeZoneAndBounds(schedule)}</small>`}</td>
-<td class="wide">${lastDueAt && relativeTime(lastDueAt, now)}</td>
+<td>${schedule.cron && html`<code>${schedule.cron}</code> <small>${describeZoneAndBounds(schedule)}</small>`}</td>
+<td>${prefix}${lastDueAt && (prefix ? timeElement(lastDueAt) : relativeTime(lastDueAt, now))}</td>
 ${latestJobCell(request, schedule, job)}
 ${mayAct && actionsCell(request, pausedAt, name, "key" in schedule ? schedule.key : undefined)}
 </tr>`;
 }
 
-const PAGE_SIZE = 50;
-
-/**
- * Lists the schedules created at run time, or returns undefined if there are none. Unless the user
- * filters by `key`, stuck schedules come first, followed by one page of the others.
- */
-async function userScheduleList(request: PageRequest): Promise<Markup | undefined> {
-  const { admin, db, query } = request;
-  const key = query.get("key") || undefined;
-  const find = (searchKey: string | undefined): Promise<readonly StoredUserSchedule[]> =>
-    admin
-      .listUserSchedules(db, {
-        ...(searchKey && { key: searchKey }),
-        anyTenant: true,
-        limit: PAGE_SIZE,
-      })
-      .catch(emptyIfNotGranted);
-  let first = await find(key);
-  // If the key matches nothing as typed, retry without its leading and trailing whitespace.
-  if (first.length === 0 && key !== key?.trim()) first = await find(getQueryParam(query, "key"));
-  if (first.length === 0 && key === undefined) return undefined;
-  const stuck =
-    key === undefined ? await admin.listUserSchedules(db, { stuck: true, limit: PAGE_SIZE }) : [];
-  const shown = [...stuck, ...first.filter(({ id }) => !stuck.some((other) => other.id === id))];
+/** The schedules created at run time. Undefined if the app has none. */
+function userScheduleSection(request: PageRequest, list: ScheduleList): Markup | undefined {
+  const { userSchedules, next } = list;
+  const key = request.query.get("key");
+  const isFirstPage = !request.query.has("afterKey");
+  if (userSchedules.length === 0 && !key && isFirstPage) return undefined;
+  const pageUrl = (cursor = {}): string =>
+    `?${new URLSearchParams({ ...(key && { key }), ...cursor }).toString()}#users`;
   return html`<h2 id="users">User schedules</h2>
 <form class="filter"><label>Key <input name="key" value="${key}"></label><button>Find</button></form>
-${shown.length === 0 ? html`<p class="none">No user schedules found with this key.</p>` : await scheduleTable(request, shown)}
-${first.length === PAGE_SIZE && html`<p class="none">Only the first schedules are shown. Search by key to find others.</p>`}`;
+${userSchedules.length === 0 ? html`<p class="none">${isFirstPage ? "No user schedules found with this key." : "No more user schedules."}</p>` : scheduleTable(request, userSchedules, list)}
+<nav class="pager" aria-label="Pagination">
+${!isFirstPage && html`<a href="${pageUrl()}">First page</a>`}
+${next && html`<a rel="next" href="${pageUrl({ after: next.name, afterKey: next.key })}">Next page</a>`}
+</nav>`;
 }

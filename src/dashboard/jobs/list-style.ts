@@ -1,7 +1,7 @@
 /** The styles of the search fields and the job lists. */
 export const LIST_CSS = `
-.search { display: flex; flex: 0 1 420px; min-width: 0; }
-[type="search"] { flex: 1; min-width: 0; font: inherit; color: var(--ink); background: var(--card); border: 1px solid var(--faint); border-radius: 6px; padding: 4px 10px; text-overflow: ellipsis; }
+.search { display: flex; flex: 1 0 140px; max-width: 420px; margin-left: 8px; }
+[type="search"] { flex: 1; width: 0; font: inherit; color: var(--ink); background: var(--card); border: 1px solid var(--faint); border-radius: 6px; padding: 4px 10px; text-overflow: ellipsis; }
 .with-states { display: grid; grid-template-columns: 176px minmax(0, 1fr); align-items: start; gap: 0 20px; max-width: 1392px; margin: 0 auto; padding: 16px 16px 32px; }
 .with-states main { max-width: none; margin: 0; padding: 0; }
 .states { position: sticky; top: 16px; display: grid; gap: 2px; }
@@ -70,11 +70,13 @@ export const LIST_CSS = `
   .states div { display: flex; gap: 12px; padding: 2px 6px 6px; }
 }
 @media (max-width: 640px) {
-  .search { order: 2; flex: 1 0 100%; padding-bottom: 8px; }
+  .search { order: 2; flex: 1 0 100%; max-width: none; margin: 0 0 8px; }
   [type="search"] { font-size: 16px; }
   .finder .filter { grid-template-columns: repeat(2, minmax(0, 1fr)); }
-  .job-rows, .job-rows tbody { display: block; background: none; outline: 0; }
   .chips small { margin: 0; }
+}
+@container (max-width: 800px) {
+  .job-rows, .job-rows tbody { display: block; background: none; outline: 0; }
   .job-rows thead { display: none; }
   .job-rows tbody tr { position: relative; display: flex; flex-wrap: wrap; align-items: baseline; gap: 4px 12px; margin-bottom: 8px; padding: 10px 12px; background: var(--card); border: 1px solid var(--line); border-radius: 8px; }
   .job-rows tr td[class] { max-width: 100%; padding: 0; white-space: normal; }

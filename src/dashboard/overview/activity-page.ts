@@ -1,6 +1,6 @@
 /** The activity page: throughput, wait time and run time per job name. */
 import type { ActivityPeriod, ActivitySlice, JobActivity } from "../../admin/index.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
+import { readActivityReport } from "../../admin/report/activity-report.js";
 import { formatPreciseDuration } from "../../admin-shared/format.js";
 import { allJobNames } from "../../define/earlier-names.js";
 import {
@@ -8,7 +8,6 @@ import {
   parseActivityPeriod,
   REPORT_DELAY_NOTICE,
 } from "../../features/activity/admin.js";
-import { readLiveActivity } from "../../features/activity/live.js";
 import { getQueryParam, invalidParamError, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { capitalize, DIMMED_ZERO, formatCount } from "../ui/widgets.js";
@@ -23,15 +22,16 @@ export async function activityPage(request: PageRequest): Promise<Page> {
   const queue = getQueryParam(query, "queue");
   const name = getQueryParam(query, "name");
   const isSingleName = queue !== undefined && name !== undefined;
-  const names = isSingleName ? allJobNames(request.appQueue.jobs, name) : [];
-  const all = await loadActivity(request, period, names);
+  const names = isSingleName ? allJobNames(request.appQueue.jobs, name) : undefined;
+  const report = await readActivityReport(request, period, names);
+  const all = report.activity;
   const job = all.find((each) => each.queue === queue && each.name === name);
   const title = isSingleName ? `${name} in ${queue}` : "Activity";
   const sort = getQueryParam(query, "sort");
   const statistics = isSingleName
     ? job && renderStatistics(job, period)
     : all[0] &&
-      html`<div class="large">${totalsChart(all, period, `${paths.to({ page: "overview" })}#failed`)}</div>${await activityTable(request, period, all)}`;
+      html`<div class="large">${totalsChart(all, period, `${paths.to({ page: "overview" })}#failed`)}</div>${activityTable(request, period, report)}`;
   return {
     status: 200,
     title,
@@ -41,12 +41,10 @@ ${statistics ?? noActivityMessage(period)}`,
   };
 }
 
-export const loadActivity = (
-  { db, tables }: PageRequest,
+export const loadActivity = async (
+  request: PageRequest,
   period: ActivityPeriod,
-  mergedNames?: readonly string[],
-): Promise<readonly JobActivity[]> =>
-  readLiveActivity(toExecutor("activity", db), tables, period, mergedNames);
+): Promise<readonly JobActivity[]> => (await readActivityReport(request, period, [])).activity;
 
 function renderStatistics(job: JobActivity, period: ActivityPeriod): Markup {
   return html`<div class="large">${activityCharts(job, period)}</div>

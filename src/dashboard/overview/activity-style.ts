@@ -1,7 +1,6 @@
 /** The styles of the table of job names. On phones, each change is below its figure. */
 export const ACTIVITY_CSS = `
 .large + .activity { margin-top: 16px; }
-.activity :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
 .activity thead a { display: inline-block; min-width: 24px; margin: -4px 0; padding: 4px 0; }
 .activity [aria-sort] a { color: var(--ink); font-weight: 600; }
 .activity [aria-sort] a::after { content: " \\2193"; }

@@ -1,8 +1,7 @@
 /** The sortable table of job names, which compares each with its own earlier days. */
-import type { Activity, ActivityPeriod, JobActivity } from "../../admin/index.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
+import type { Activity, ActivityPeriod } from "../../admin/index.js";
+import type { ActivityReport } from "../../admin/report/activity-report.js";
 import { formatPreciseDuration } from "../../admin-shared/format.js";
-import { readEarlierDays } from "../../features/activity/live.js";
 import { getQueryParam, invalidParamError, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { DIMMED_ZERO, formatCount } from "../ui/widgets.js";
@@ -72,15 +71,13 @@ const COLUMNS: Readonly<Record<string, Column>> = {
 const SORT_KEYS = ["name", ...Object.keys(COLUMNS)];
 
 /** @throws {QueueError} `INVALID_OPTION` if the `sort` parameter is unknown. */
-export async function activityTable(
-  { db, tables, paths, query }: PageRequest,
+export function activityTable(
+  { paths, query }: PageRequest,
   period: ActivityPeriod,
-  activity: readonly JobActivity[],
-): Promise<Markup> {
+  { activity, earlier }: ActivityReport,
+): Markup {
   const sort = getQueryParam(query, "sort") ?? "attempts";
   if (!SORT_KEYS.includes(sort)) throw invalidParamError(query, "sort", SORT_KEYS);
-  const start = period !== "week" && activity[0]?.slices[0]?.at;
-  const earlier = start ? await readEarlierDays(toExecutor("activity", db), tables, start) : [];
   const rows = activity.map((job) => {
     const before = earlier.find(({ queue, name }) => queue === job.queue && name === job.name);
     const cells = Object.values(COLUMNS).map(([, cell]) => cell(job, before));

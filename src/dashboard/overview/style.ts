@@ -1,12 +1,11 @@
 /** The styles of the overview, the error groups and the charts. */
 export const OVERVIEW_CSS = `
-.figures { display: grid; grid-template-columns: repeat(7, auto); margin: 12px 0 0; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+.figures { display: grid; grid-template-columns: repeat(7, auto); margin: 12px 0 0; }
 .figures div { padding: 7px 14px; border-left: 1px solid var(--line); }
 .figures div:first-child { border-left: 0; }
-.figures dd { font-size: 20px; line-height: 1.3; }
+.figures dd { font-size: 20px; line-height: 1.3; overflow-wrap: normal; }
 .figures small { display: inline-block; }
 .figures a { color: inherit; }
-.queues :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
 .part { border-top: 0; }
 .part > * { padding-top: 0; color: var(--soft); font-weight: 400; }
 .part th { padding-left: 24px; }
@@ -17,9 +16,7 @@ main:has(.queues) { max-width: 1392px; }
 .spark { width: 62px; height: 16px; margin-right: 8px; vertical-align: -3px; fill: none; stroke: var(--bar-ink); stroke-width: 1.5; stroke-linejoin: round; }
 #stuck { margin: -6px 0 6px; font-size: 15px; }
 .fine::before { content: "\\2713"; color: var(--good); font-weight: 700; margin-right: 8px; }
-.stuck { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
 .stuck li { display: flex; align-items: center; gap: 12px; padding: 6px 12px; }
-.stuck li + li { border-top: 1px solid var(--line); }
 .stuck li::before { content: "\\2013"; flex: none; width: 20px; height: 20px; border: 1px solid var(--warn); border-radius: 50%; color: var(--warn); font-weight: 700; line-height: 18px; text-align: center; }
 .stuck .bad::before { content: "!"; border-color: var(--bad); background: var(--bad); color: var(--card); }
 .stuck .bad { color: inherit; }
@@ -62,7 +59,7 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .chart rect:hover { opacity: .1; }
 .chart .rule { stroke: var(--line); vector-effect: non-scaling-stroke; }
 .large { display: grid; gap: 12px; }
-.large figure { background: var(--card); border: 1px solid var(--line); border-radius: 6px; padding: 12px; }
+.large figure { padding: 12px; }
 .large figcaption { font-size: 13px; }
 .large .chart { height: 132px; }
 .trend { position: relative; margin-top: 12px; gap: 0; }
@@ -74,18 +71,18 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .section-head { display: flex; align-items: baseline; gap: 12px; }
 .surge { text-decoration: underline; }
 .plot .each span { display: flex; flex: 1; justify-content: center; min-width: 0; }
-.numbers :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
 
 @media (max-width: 900px) {
   .queues .wide { display: none; }
-}
-@media (max-width: 640px) {
+  .queues .narrow { display: block; }
   .figures { grid-template-columns: repeat(4, auto); }
-  .figures div { padding: 8px; }
-  .figures dd { font-size: 17px; }
   .figures div:nth-child(4n + 1) { border-left: 0; }
   .figures div:last-child { grid-column: span 2; }
   .figures div:nth-child(n + 5) { border-top: 1px solid var(--line); }
+}
+@media (max-width: 640px) {
+  .figures div { padding: 8px; }
+  .figures dd { font-size: 17px; }
   .figures small, .queues td small { display: block; }
   .part th { padding-left: 14px; }
   figcaption .title { width: 100%; }
@@ -94,12 +91,16 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
   .stuck li { align-items: start; flex-wrap: wrap; row-gap: 6px; }
   .stuck form { width: 100%; padding-left: 32px; }
   .queues .only { display: block; margin: 0; }
-  .queues tr { display: grid; grid-template-columns: minmax(0, 1fr) repeat(4, 58px); }
+  .queues { display: grid; grid-template-columns: minmax(6em, 1fr) repeat(4, auto); }
+  .queues :is(thead, tbody, tr) { display: grid; grid-column: 1 / -1; grid-template-columns: subgrid; }
+  :is(.queues, .numbers) :is(th, td):not(:first-child) { white-space: normal; overflow-wrap: normal; }
   .queues :is(th, td).change { grid-area: 2 / 1 / 3 / -1; width: auto; padding: 0 6px 7px; }
   .queues :is(th.change, td.change:empty) { display: none; }
   .queues tbody th { min-width: 0; }
   .queues td button { padding: 2px 4px; }
   .trend figcaption { padding: 0; gap: 6px 10px; }
+}
+@container (max-width: 900px) {
   .failures :is(thead, td:empty) { display: none; }
   .failures tr { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 12px; padding: 10px; }
   .failures tr > :is(th, td, .size):nth-child(n) { width: auto; padding: 0; }

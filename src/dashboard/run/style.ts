@@ -1,14 +1,8 @@
 /** The styles of a job's page, and of the page that confirms an action. */
 
-/** Defines an icon as a CSS mask, so that it takes the colour of its row. */
-const iconMask = (shapes: string): string =>
-  `--sign: url("data:image/svg+xml,%3Csvg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16' fill='none' stroke='black' stroke-width='1.7' stroke-linecap='round' stroke-linejoin='round'%3E%3Cpath d='${shapes}'/%3E%3C/svg%3E")`;
-
-const CIRCLE_PATH = "M8 1.5a6.5 6.5 0 1 0 .01 0";
-
 export const JOB_PAGE_CSS = `
 .job-head { display: flex; flex-wrap: wrap; align-items: start; column-gap: 16px; }
-.job-head h1 { flex: 1; }
+.job-head h1 { flex: 1 1 auto; }
 .job-head .remark { order: 1; flex: 0 0 100%; max-width: none; }
 .job-head .actions { margin: 0 0 12px; }
 .asks { font-size: 13px; }
@@ -19,13 +13,13 @@ export const JOB_PAGE_CSS = `
 
 .run { --ok: #2f9e68; --now: #3b76ef; --no: #dc4a41; --hm: #d28a12; --idle: #a9b0bd; background: var(--card); border: 1px solid var(--line); border-radius: 8px; overflow: hidden; }
 @media (prefers-color-scheme: dark) { .run { --ok: #3fb57c; --now: #5b93ff; --no: #f0655c; --hm: #e0a23c; --idle: #596170; } }
-.is-done { --tone: var(--ok); ${iconMask("M3.5 8.5l3 3 6-7")}; }
-.is-failed { --tone: var(--no); ${iconMask(`${CIRCLE_PATH}M6 6l4 4m0-4l-4 4`)}; }
-.is-caught { --tone: var(--hm); ${iconMask("M8 2l6.5 11.5h-13zM8 6.5v3m0 2v.01")}; }
-.is-running { --tone: var(--now); ${iconMask("M8 2a6 6 0 1 0 6 6")}; }
-.is-waiting { --tone: var(--idle); ${iconMask(`${CIRCLE_PATH}M8 4.5V8l2.5 1.5`)}; }
-.is-over { --tone: var(--idle); ${iconMask(`${CIRCLE_PATH}M5.5 8h5`)}; }
-.fold { --tone: var(--soft); ${iconMask("M8 3v.01M8 8v.01M8 13v.01")}; }
+.is-done { --tone: var(--ok); --sign: url(done); }
+.is-failed { --tone: var(--no); --sign: url(failed); }
+.is-caught { --tone: var(--hm); --sign: url(caught); }
+.is-running { --tone: var(--now); --sign: url(running); }
+.is-waiting { --tone: var(--idle); --sign: url(waiting); }
+.is-over { --tone: var(--idle); --sign: url(over); }
+.fold { --tone: var(--soft); --sign: url(fold); }
 
 .line { display: grid; grid-template-columns: minmax(0, 330px) 64px minmax(45%, 1fr); align-items: center; column-gap: 16px; padding: 0 20px 0 12px; }
 .track { grid-column: -2; display: block; width: 100%; height: 30px; overflow: visible; }
@@ -106,6 +100,7 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
 .confirm .decision button { padding: 7px 18px; font-weight: 600; }
 .confirm .decision button:not(.danger) { color: var(--card); background: var(--link); border-color: var(--link); }
 
+@media (max-width: 1100px) { .axis .tick:nth-child(odd) { display: none; } }
 @media (max-width: 640px) {
   .confirm thead, .confirm td:empty { display: none; }
   .confirm tr { display: flex; flex-wrap: wrap; gap: 4px 16px; padding: 10px 12px; }
@@ -119,7 +114,7 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
   .track { grid-column: 1 / -1; width: calc(100% - 18px); margin: -6px 0 -4px 18px; }
   .children .track { margin: -6px 0 -4px 18px; }
   .axis { padding-bottom: 4px; }
-  .axis .tick:nth-child(odd), .grid .tick { display: none; }
+  .grid .tick { display: none; }
   .grid { padding-top: 0; opacity: .6; }
   .children .what { --indent: 30px; }
   .why { padding-left: 30px; }

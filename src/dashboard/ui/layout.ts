@@ -4,8 +4,8 @@ import { ALL_RESULT_MESSAGES } from "../../admin/report/result-messages.js";
 import { forceRequeueForm } from "../actions/requeue-forms.js";
 import { searchSuggestions } from "../jobs/filter-form.js";
 import type { AppLabels, Page, PageRequest, Paths } from "../request.js";
+import { assetUrl } from "./assets.js";
 import { html, type Markup, rawHtml } from "./html.js";
-import { REFRESH_SCRIPT } from "./live-script.js";
 import { STYLE } from "./style.js";
 import { capitalize, formatCount } from "./widgets.js";
 
@@ -15,18 +15,20 @@ interface LayoutContext extends Pick<PageRequest, "defined"> {
   readonly app: AppLabels;
   readonly mayAct: boolean;
   readonly hasDefinitions: boolean;
+  /** Whether the page answers a form. A refresh would replace that answer with another page. */
+  readonly isPosted: boolean;
   /** The navigation link to highlight as the current page. */
   readonly currentLink: string | undefined;
   /** What the last submitted form did, such as "requeued-3". Read from the redirect's URL. */
   readonly encodedResults: string | null;
 }
 
-/** The favicon is inlined so that the browser does not request one from the host app. */
-const FAVICON_URL =
-  "data:image/svg+xml,%3Csvg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16'%3E%3Cg fill='%233f6fd8'%3E%3Crect y='1' width='16' height='4' rx='1.5'/%3E%3Crect y='6' width='11' height='4' rx='1.5'/%3E%3Crect y='11' width='6' height='4' rx='1.5'/%3E%3C/g%3E%3C/svg%3E";
-
-/** Wraps a page in the layout. Omit `navigation` for unauthorized visitors. */
-export function layout({ title, content, sidebar }: Page, navigation?: LayoutContext): Markup {
+/** Wraps a page in the layout. Omit `navigation` for unauthorized visitors, who get no files. */
+export function layout(
+  { title, content, sidebar }: Page,
+  nonce: string,
+  navigation?: LayoutContext,
+): Markup {
   return html`<!doctype html>
 <html lang="en">
 <head>
@@ -35,10 +37,9 @@ export function layout({ title, content, sidebar }: Page, navigation?: LayoutCon
 <meta name="color-scheme" content="light dark">
 <meta name="robots" content="noindex">
 <title>${[title, navigation?.app.name, navigation?.app.environment].filter(Boolean).join(" · ")}</title>
-<link rel="icon" href="${FAVICON_URL}">
-<style>${rawHtml(STYLE)}</style>
+${assetTags(nonce, navigation)}
 </head>
-<body>
+<body${navigation?.isPosted && html` data-live="0"`}>
 ${navigation && header(navigation, sidebar === undefined)}
 <div${sidebar && html` class="with-states"`}>${sidebar}
 <main id="main">
@@ -46,10 +47,17 @@ ${navigation && renderActionResult(navigation)}${navigation?.mayAct && forceRequ
 ${content}
 </main>
 </div>
-${navigation && html`<script>${rawHtml(REFRESH_SCRIPT)}</script>`}
 </body>
 </html>
 `;
+}
+
+function assetTags(nonce: string, navigation: LayoutContext | undefined): Markup {
+  if (navigation === undefined) return html`<style nonce="${nonce}">${rawHtml(STYLE)}</style>`;
+  const { paths } = navigation;
+  return html`<link rel="icon" href="${assetUrl(paths, "logo")}">
+<link rel="stylesheet" href="${assetUrl(paths, "style")}" nonce="${nonce}">
+<script src="${assetUrl(paths, "script")}" nonce="${nonce}" defer blocking="render"></script>`;
 }
 
 function header(
@@ -79,7 +87,7 @@ placeholder="Search by id, key, name, tenant or field=value" required autocomple
 <button class="unseen" tabindex="-1">Search</button></form>`;
   return html`<a class="skip" href="#main">Skip to content</a>
 <header>
-<p class="app"><img src="${FAVICON_URL}" alt="" width="16" height="16">
+<p class="app"><img src="${assetUrl(paths, "logo")}" alt="" width="16" height="16">
 ${name && html`<b>${name}</b>`} ${environment && html`<span class="badge">${environment}</span>`}</p>
 <nav aria-label="Pages">${links.map(
     ([text, href]) =>
@@ -88,7 +96,8 @@ ${name && html`<b>${name}</b>`} ${environment && html`<span class="badge">${envi
 ${hasSearch && search}${searchSuggestions(defined)}
 <select id="zone" aria-label="Time zone" autocomplete="off" hidden><option>UTC</option></select>
 <label id="live" hidden><input type="checkbox"> Live</label>
-</header>`;
+</header>
+<aside id="not-live" aria-live="polite"><p hidden>Not live since <time></time>: <span></span></p></aside>`;
 }
 
 const renderActionResult = ({ encodedResults }: LayoutContext): Markup | undefined => {
@@ -96,7 +105,9 @@ const renderActionResult = ({ encodedResults }: LayoutContext): Markup | undefin
   const repeat =
     results === encodedResults ? "" : "This form was already submitted. Its result was: ";
   const message = actionResultText(results)?.replace(/^/, repeat);
-  return message === undefined ? undefined : html`<p class="notice" role="status">${message}</p>`;
+  if (message === undefined) return undefined;
+  // The script has removed the result from the address, which an empty link loads again.
+  return html`<div class="notice result"><p role="status">${message}</p><a href="" aria-label="Dismiss"></a></div>`;
 };
 
 /**

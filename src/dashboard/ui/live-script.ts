@@ -4,18 +4,21 @@ import { ZONE_SCRIPT } from "./zone-script.js";
 /**
  * The auto-refresh script. While "Live" is checked, it refetches the page every ten seconds and
  * patches the DOM, preserving expanded sections, focus and scroll positions. A button or checkbox
- * whose value changed is replaced, so focus or a selection never moves to another action or job. A
- * hidden tab sets no timer, so an idle database can sleep.
+ * whose value changed is replaced, and a button whose form changed loses focus, so neither focus
+ * nor a selection moves to another action or job.
+ *
+ * Refreshes pause while jobs or text are selected, and in a hidden tab, so that an idle database
+ * can sleep. Whenever a page is paused or late, or its refresh has failed, it says so.
  *
  * A form that is being edited stays whole, with the hidden fields that detect a colleague's change.
  * So does an element for which the server sends only a placeholder with `data-keep`.
  *
- * A page that sets its own interval in `data-live` is live by default. Other pages skip
- * refreshes while the user interacts with them. If two consecutive responses take longer than 0.2
- * s, the interval grows in proportion. Output or a log that is scrolled to the bottom follows new
- * content.
+ * A page that sets its own interval in `data-live` is live by default. If two consecutive
+ * responses take longer than 0.2 s, the interval grows in proportion.
+ * Output or a log that is scrolled to the bottom follows new content.
  *
- * A refresh sends back the queues' earlier counts, for their trend. "Measure" turns "Live" on.
+ * A refresh sends back the last action's result, so that its messages stay, and the queues' earlier
+ * counts, for their trend. "Measure" turns "Live" on.
  *
  * A submitted form's token is kept in the history entry, since "Back" fetches a page with a new
  * one. The second click of a double click is ignored: it would hide the first one's result, or hit
@@ -27,7 +30,9 @@ export const REFRESH_SCRIPT = `
 const label = document.querySelector("#live");
 const checkbox = label.firstElementChild;
 const main = document.querySelector("main");
-const pageIntervalSeconds = () => main.querySelector("[data-live]")?.dataset.live;
+const warning = document.querySelector("#not-live p");
+const pageIntervalSeconds = () => document.querySelector("[data-live]")?.dataset.live;
+const loadedUrl = location.href;
 const address = new URL(location);
 address.searchParams.delete("told");
 let token = performance.getEntriesByType("navigation")[0]?.type === "back_forward" ? history.state : null;
@@ -42,12 +47,14 @@ const updateCheckbox = () => {
   label.hidden = pageIntervalSeconds() === "0";
   checkbox.checked = !label.hidden && (sessionStorage.getItem("live") ?? (pageIntervalSeconds() ? "on" : "off")) === "on";
 };
+const rowName = (node) => node.cells?.[0]?.firstChild?.textContent;
 const nodeKey = (node) =>
-  node.attributes && node.nodeName + node.getAttribute("value") + (node.id || (node.matches("details") ? "" : node.classList[0]));
+  node.attributes && node.nodeName + node.getAttribute("value") + (node.id || rowName(node) || (node.matches("details") ? "" : node.classList[0]));
 const isBeingEdited = (field) =>
   /^(text|search|number)/.test(field.type) && (field === document.activeElement || field.value !== field.defaultValue);
 const patch = (old, next) => {
-  if (next.hasAttribute("data-keep") || (old.nodeName === "FORM" && [...old.elements].some(isBeingEdited))) return;
+  if (next.hasAttribute("data-keep")) return old.classList.add("kept");
+  if (old.nodeName === "FORM" && [...old.elements].some(isBeingEdited)) return;
   if (old.nodeName === "DETAILS") next.open = old.open || (next.open && old.className !== next.className);
   if (old.isEqualNode(next)) return;
   const follows = old.matches("#output pre, .log") && old.scrollHeight - old.scrollTop - old.clientHeight < 2;
@@ -69,31 +76,36 @@ const isInViewport = (element) => {
   const { top, bottom } = element.getBoundingClientRect();
   return bottom > 0 && top < innerHeight;
 };
-const isInUse = () =>
-  !getSelection().isCollapsed ||
-  (!pageIntervalSeconds() && (main.matches(":focus-within") || main.querySelector("input:checked, details[open]")));
+const pauseReason = () => {
+  if (document.hidden) return "the tab is hidden";
+  if (main.querySelector("tr input:checked")) return "jobs are selected";
+  if (!getSelection().isCollapsed && getSelection().containsNode(main, true)) return "text is selected";
+};
+const formValues = (button) => String([...(button?.form?.elements ?? [])].map(({ name, value }) => name !== "once" && value));
+let updatedAt = new Date();
 const refresh = async () => {
-  if (isInUse()) return;
-  const url = new URL(address);
+  const url = new URL(loadedUrl);
   const rows = [...main.querySelectorAll("li[id^=row]")];
   const kept = new Set([...rows.filter(isInViewport), ...rows.filter((row) => row.firstChild.open)]);
   if (kept.size > 0) url.searchParams.set("keep", [...kept].slice(0, 100).map(({ id }) => id));
   const counts = main.querySelector("[data-counts]")?.dataset.counts;
   if (counts) url.searchParams.set("counts", counts);
   const shownAt = main.querySelector("[data-read-at]")?.dataset.readAt ?? "1";
-  const response = await fetch(url, { redirect: "manual", headers: { "x-live-refresh": shownAt } });
-  if (response.status >= 500) throw new Error();
+  const response = await fetch(url, { redirect: "manual", headers: { "x-live-refresh": shownAt }, signal: AbortSignal.timeout(60000) });
+  if (response.status >= 500) return "the server answers " + response.status;
   const next = new DOMParser().parseFromString(await response.text(), "text/html");
-  if (!next.querySelector("#live")) return location.reload();
-  if (isInUse()) return;
+  if (!next.querySelector("#live")) return "reload, and sign in if asked";
+  if (pauseReason()) return;
   showZone(next);
   document.title = next.title;
-  const notice = pageIntervalSeconds() && main.querySelector(".notice[role=status]");
-  if (notice) next.querySelector("main").prepend(notice.cloneNode(true));
   const anchor = scrollY > 0 && [...main.querySelectorAll("li[id^=row], details[id]")].find(isInViewport);
   const top = anchor && anchor.getBoundingClientRect().top;
+  const focused = main.querySelector("button:focus");
+  const values = formValues(focused);
   patch(main, next.querySelector("main"));
+  if (formValues(focused) !== values) focused.blur();
   if (anchor?.isConnected) scrollBy(0, anchor.getBoundingClientRect().top - top);
+  updatedAt = new Date();
   updateCheckbox();
 };
 const intervalMs = () => 1000 * (pageIntervalSeconds() ?? 10);
@@ -101,14 +113,29 @@ let timer;
 let isBusy = false;
 let previousTookMs = 0;
 let dueMs = performance.now() + intervalMs();
+let failure;
+const showWarning = () => {
+  const isLate = new Date() - updatedAt > intervalMs() + 3000;
+  const reason = checkbox.checked && (pauseReason() || failure || (isLate && "waiting for the server"));
+  const [time, text] = warning.children;
+  if (reason && (warning.hidden || text.textContent !== reason)) {
+    time.dateTime = updatedAt.toJSON();
+    time.textContent = time.dateTime.slice(11, 19) + " UTC";
+    text.textContent = reason;
+    showZone(warning);
+  }
+  warning.hidden = !reason;
+};
 const schedulePoll = () => {
   clearTimeout(timer);
-  if (checkbox.checked && !document.hidden && !isBusy) timer = setTimeout(poll, dueMs - performance.now());
+  if (checkbox.checked && !pauseReason() && !isBusy) timer = setTimeout(poll, dueMs - performance.now());
+  showWarning();
 };
 const poll = async () => {
   const startMs = performance.now();
   isBusy = true;
-  label.classList.toggle("lost", await refresh().then(() => false, () => true));
+  failure = await refresh().catch(() => "the server does not answer");
+  label.classList.toggle("lost", Boolean(failure));
   isBusy = false;
   const tookMs = performance.now() - startMs;
   dueMs = performance.now() + intervalMs() * Math.max(1, Math.min(tookMs, previousTookMs) / 200);
@@ -127,7 +154,8 @@ main.addEventListener("click", (event) => {
   checkbox.checked = true;
   checkbox.onchange();
 });
-document.addEventListener("visibilitychange", schedulePoll);
+for (const type of ["visibilitychange", "selectionchange", "change"]) document.addEventListener(type, schedulePoll);
+setInterval(showWarning, 1000);
+${ZONE_SCRIPT}${MENTIONS_SCRIPT}
 updateCheckbox();
-schedulePoll();
-${ZONE_SCRIPT}${MENTIONS_SCRIPT}`;
+schedulePoll();`;

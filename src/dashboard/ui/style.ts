@@ -6,7 +6,7 @@ import { OVERVIEW_CSS } from "../overview/style.js";
 import { JOB_PAGE_CSS } from "../run/style.js";
 import { WORKERS_CSS } from "../workers/style.js";
 
-/** The style sheet of all pages. The Content Security Policy allows only this one, by its hash. */
+/** The style sheet of all pages. */
 export const STYLE = `
 :root {
   color-scheme: light dark;
@@ -27,27 +27,29 @@ a:hover, :is(p, small, td:has(> a + small), dd:not(.figures dd), .others) a:not(
 small { color: var(--soft); font-size: 12px; font-weight: 400; }
 time { white-space: nowrap; }
 code, pre { font: 12.5px/1.5 ui-monospace, "SF Mono", Menlo, Consolas, monospace; }
-h1, th, td, dd, code, pre, .error { overflow-wrap: anywhere; }
+h1, th, td, dd, code, pre, .error, p, .button { overflow-wrap: anywhere; }
 h1, th, td, dd, code, pre, .error, a, bdi, small, time { unicode-bidi: isolate; }
 
 .skip, .unseen { position: absolute; clip-path: inset(50%); white-space: nowrap; width: 1px; height: 1px; overflow: hidden; }
 .skip:focus { clip-path: none; width: auto; height: auto; padding: 8px; background: var(--card); z-index: 1; }
 
 header { display: flex; align-items: center; gap: 8px; background: var(--card); border-bottom: 1px solid var(--line); padding: 0 max(16px, 50vw - 680px); }
-.app { display: flex; flex: none; align-items: center; gap: 8px; min-width: 0; max-width: 30%; margin: 0 16px 0 0; overflow-wrap: anywhere; }
+.app { display: flex; align-items: center; gap: 8px; min-width: 0; max-width: 30%; margin: 0 16px 0 0; }
 .app img { flex: none; }
 .app .badge { color: var(--ink); background: var(--tint); border-color: var(--line); white-space: normal; }
-header nav { display: flex; flex: 1 1 auto; flex-wrap: wrap; gap: 0 14px; }
+header nav { display: flex; flex: none; flex-wrap: wrap; gap: 0 14px; margin-right: auto; }
 header a { padding: 12px 0 10px; border-bottom: 2px solid transparent; color: var(--soft); white-space: nowrap; }
 header a:hover { color: var(--ink); text-decoration: none; }
 header a[aria-current] { color: var(--ink); border-color: var(--link); font-weight: 600; }
-#zone { flex: none; max-width: 110px; font: inherit; color: var(--soft); background: var(--card); border: 0; padding: 4px 0; text-overflow: ellipsis; }
+#zone { flex: none; max-width: 136px; font: inherit; color: var(--soft); background: var(--card); border: 0; padding: 4px 0; text-overflow: ellipsis; }
 #live { white-space: nowrap; color: var(--soft); }
 #live input { vertical-align: -2px; margin: 0; }
 #live.lost { color: var(--bad); }
-#live.lost::after { content: ": disconnected"; }
+#not-live { position: sticky; top: 0; z-index: 2; height: 0; pointer-events: none; }
+#not-live p { width: fit-content; margin: 0 auto; padding: 0 8px; border-radius: 0 0 6px 6px; background: var(--warn); color: var(--card); font-size: 12px; }
+.kept:not(:empty)::after { content: "This part is not live. Reload to update it."; color: var(--soft); font-size: 12px; }
 
-main { max-width: 1152px; margin: 0 auto; padding: 20px 16px 48px; }
+main { container-type: inline-size; max-width: 1152px; margin: 0 auto; padding: 20px 16px 48px; }
 h1 { font-size: 20px; line-height: 1.3; margin: 0 0 14px; }
 h1 small { font-size: 15px; }
 h2 { font-size: 14px; margin: 28px 0 8px; }
@@ -55,6 +57,10 @@ p { margin: 0 0 12px; max-width: 75ch; }
 .none { color: var(--soft); }
 table + .none, ul + .none { margin-top: 8px; }
 .notice { background: var(--tint); border-left: 3px solid var(--link); padding: 8px 12px; }
+.result { display: flex; align-items: start; justify-content: space-between; gap: 12px; margin-bottom: 12px; }
+.result p { margin: 0; }
+.result a::after { content: "\\d7"; display: block; margin: -8px -12px; padding: 8px 12px; color: var(--ink); font-size: 18px; line-height: 20px; }
+@media (scripting: none) { .result a { display: none; } }
 form:has(:checked) .if-empty, form:not(:has(:checked)) .if-ticked { display: none; }
 .remark { border-left: 3px solid var(--warn); padding-left: 10px; margin-bottom: 8px; }
 
@@ -63,6 +69,7 @@ form:has(:checked) .if-empty, form:not(:has(:checked)) .if-ticked { display: non
 
 dt { color: var(--soft); font-size: 12px; }
 dd { margin: 0; }
+dd time { display: inline-block; white-space: normal; }
 .narrow { display: none; }
 
 table { width: 100%; border-collapse: collapse; background: var(--card); outline: 1px solid var(--line); outline-offset: -1px; border-radius: 6px; }
@@ -70,7 +77,7 @@ th, td { padding: 7px 10px; text-align: left; vertical-align: top; }
 thead th { color: var(--soft); font-size: 12px; font-weight: 500; }
 tbody tr { border-top: 1px solid var(--line); }
 tbody th { font-weight: 600; }
-.end { text-align: right; white-space: nowrap; }
+.end, :is(.queues, .numbers, .activity) :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
 .retrying { color: var(--warn); }
 .zero { color: var(--faint); }
 .error { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 2; overflow: hidden; color: var(--soft); font-size: 12.5px; font-weight: 400; }
@@ -97,10 +104,8 @@ table + .actions { position: sticky; bottom: 0; margin: 0; padding: 10px 0; max-
 .pager { display: flex; gap: 20px; margin-top: 12px; }
 
 ul, ol { list-style: none; margin: 0; padding: 0; }
-.definitions { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
-.definitions li + li { border-top: 1px solid var(--line); }
-
-.button { overflow-wrap: anywhere; }
+.definitions, .stuck, .figures, .large figure { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+:is(.definitions, .stuck) li + li { border-top: 1px solid var(--line); }
 .definitions li { display: flex; align-items: start; gap: 12px; padding: 12px; }
 .definitions div { display: grid; flex: 1; gap: 3px; overflow-wrap: anywhere; }
 .definitions h2 { margin: 0; }
@@ -119,15 +124,16 @@ ul, ol { list-style: none; margin: 0; padding: 0; }
 summary { cursor: pointer; }
 pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8px 0 0; max-height: 480px; overflow: auto; white-space: pre-wrap; }
 
+@media (max-width: 1199px) {
+  header { flex-wrap: wrap; gap: 0 8px; padding-top: 10px; }
+  .app { flex: 1; max-width: none; }
+  header nav { order: 1; flex: 1 0 100%; padding: 4px 0; }
+  header a { padding: 6px 0 4px; }
+}
 @media (max-width: 640px) {
   .wide { display: none; }
   .json-form textarea { font-size: 16px; }
-  .job-head:has(.button) h1 { flex-basis: 100%; }
   .narrow { display: block; }
-  header { flex-wrap: wrap; gap: 0 8px; padding-top: 10px; }
-  .app { flex: 1; max-width: none; }
-  header nav { order: 1; flex: 1 0 100%; gap: 0 18px; padding: 4px 0; }
-  header a { padding: 6px 0 4px; }
   th, td { padding: 7px 6px; }
   .actions span { margin-right: 0; }
   .facts { grid-template-columns: 1fr 1fr; gap: 10px 12px; }
