@@ -1,5 +1,5 @@
 /** The filters that narrow a job state: `retrying`, `phase`, time ranges and the payload. */
-import { checkBoolean, invalidOption } from "../base/options.js";
+import { checkBoolean, checkInteger, invalidOption } from "../base/options.js";
 import { toUtcString } from "../base/time.js";
 import { usageError } from "../errors.js";
 import { IS_PAYLOAD_INVALID_SQL } from "../features/unreadable/sql.js";
@@ -57,10 +57,18 @@ export interface StateFilters extends TimeRange {
    * @default any payload
    */
   readonly where?: string | undefined;
+  /** Only the other jobs with the queue and ordering key of the job with this id. @default any key */
+  readonly behind?: number | undefined;
 }
 
 /** The filters that no index serves, so that each job has to be read. */
-const SEARCH_FILTER_KEYS = ["enqueuedSince", "enqueuedUntil", "payload", "where"] as const;
+const SEARCH_FILTER_KEYS = [
+  "enqueuedSince",
+  "enqueuedUntil",
+  "payload",
+  "where",
+  "behind",
+] as const;
 type SearchFilterKey = (typeof SEARCH_FILTER_KEYS)[number];
 
 export const hasSearchFilter = (filter: Partial<Record<SearchFilterKey, unknown>>): boolean =>
@@ -102,7 +110,8 @@ export function parseStateFilters(
   filters: StateFilters,
   states: readonly string[],
 ): ValidStateFilters {
-  const { retrying, phase, payload, where } = filters;
+  const { retrying, phase, payload, where, behind } = filters;
+  if (behind !== undefined) checkInteger(`${caller}: behind`, behind, 1, Number.MAX_SAFE_INTEGER);
   const requireStatus = (filter: string, status: JobState | undefined): void => {
     if (status !== undefined && !states.includes(status))
       throw usageError(`${caller}: status must be "${status}" when filtering by ${filter}.`);
@@ -125,6 +134,7 @@ export function parseStateFilters(
     enqueuedUntil: enqueued.until,
     payload: payload === undefined ? null : serializePartialPayload(`${caller}: payload`, payload),
     where: where === undefined ? null : parsePayloadConditions(`${caller}: where`, where),
+    behind: behind?.toString() ?? null,
   };
 }
 
@@ -169,4 +179,5 @@ export const STATE_FILTERS_SQL = `($retrying::boolean is null or (${isRetrying()
 export const SEARCH_FILTERS_SQL = `($enqueuedSince::text is null or created_at >= (select $enqueuedSince::text::timestamptz))
   and ($enqueuedUntil::text is null or created_at < (select $enqueuedUntil::text::timestamptz))
   and ($payload::text is null or payload @> (select $payload::text::jsonb))
-  and ($where::text is null or payload @@ (select $where::text::jsonpath))`;
+  and ($where::text is null or payload @@ (select $where::text::jsonpath))
+  and ($behind::text is null or (id <> $behind::text::bigint and (queue, ordering_key) = (select queue, ordering_key from {jobs} where id = $behind::text::bigint)))`;

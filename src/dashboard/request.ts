@@ -1,4 +1,6 @@
 /** Request and page types, routing, link building and query parameter parsing. */
+
+import type { ProblemRules } from "../admin/diagnosis/incident.js";
 import type {
   ActivityPeriod,
   ByTags,
@@ -6,7 +8,6 @@ import type {
   JobSelection,
   StateFilters,
 } from "../admin/index.js";
-import type { ProblemRules } from "../admin/problems/diagnosis.js";
 import type { AdminScope } from "../admin/scope.js";
 import { findStatus, getImpliedStatus } from "../admin/state-filters.js";
 import { formatUtc, parseTagPairs } from "../admin-shared/format.js";
@@ -127,6 +128,8 @@ export interface JobsQuery {
   readonly enqueuedUntil?: string | undefined;
   /** Conditions on the payload, such as "customer.id=42". */
   readonly where?: string | undefined;
+  /** The id of a job. Selects the others with its ordering key. */
+  readonly behind?: string | undefined;
   /** Selects the failed or retrying jobs in one error group. */
   readonly error?: string | undefined;
   /** Whether to count every matching job, which may take a second. */
@@ -297,14 +300,22 @@ export function parseJobsQuery(query: URLSearchParams): JobsQuery {
     enqueuedSince: getQueryParam(query, "enqueuedSince"),
     enqueuedUntil: getQueryParam(query, "enqueuedUntil"),
     where: getQueryParam(query, "where"),
+    behind: getQueryParam(query, "behind"),
   };
 }
 
 /** @throws {QueueError} `INVALID_OPTION` if a time is invalid. */
-export const toStateFilters = ({ retrying, phase, where, ...range }: JobsQuery): StateFilters => ({
+export const toStateFilters = ({
+  retrying,
+  phase,
+  where,
+  behind,
+  ...range
+}: JobsQuery): StateFilters => ({
   retrying: retrying && retrying === "true",
   phase,
   where,
+  behind: behind === undefined ? undefined : parseJobId(behind),
   ...parseTimeFilters(range),
 });
 
@@ -348,6 +359,7 @@ export function describeFilter(query: JobsQuery): string {
     part(queue, `in queue "${queue}"`),
     part(error, "with this error"),
     part(where, `with payload ${where}`),
+    part(query.behind, `behind job ${query.behind}`),
     ...describeRange(event, since, until),
     ...describeRange("enqueued", enqueuedSince, enqueuedUntil),
     retrying === "false" && "that are not retrying",

@@ -48,7 +48,7 @@ test.each(DRIVERS)("a daily job that has failed is a problem on $driver", async 
       queue: "ops",
       jobName: "backUp",
       schedule: "nightly",
-      text: `Job ${id} ("backUp"), the latest of schedule "nightly", has failed. Fix the cause and run drizzle-queue requeue ${id}, or go on without it: drizzle-queue delete ${id}`,
+      text: `Job ${id} ("backUp"), the latest of schedule "nightly", has failed. Fix the cause and requeue it, or delete it to go on without it. Run: drizzle-queue requeue ${id} or drizzle-queue delete ${id}; for details: drizzle-queue job ${id}`,
     },
   ]);
 });

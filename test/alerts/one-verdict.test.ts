@@ -8,6 +8,7 @@ import { runDoctorChecks } from "../../src/admin/doctor/run-checks.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { roleGrantsSql } from "../../src/db/grants/roles.js";
 import { pruneLimits } from "../../src/features/limits/per-key/starts-sql.js";
+import { runInProcess } from "../cli/in-process.js";
 import { browse } from "../dashboard/fixture.js";
 import { readPage } from "../docs/pages.js";
 import { openFixture } from "../support/fixture.js";
@@ -77,8 +78,8 @@ describe("the overview", () => {
     await fixture.rows("insert into queue_controls values ('video', now() - interval '2 hours')");
     const getText = async (problems: ProblemOptions) =>
       (await browse(fixture, { problems }).get()).text;
-    expect(await getText({ pausedAfter: { hours: 1 } })).toContain("has been paused for 2 h");
-    expect(await getText({ timeout: { seconds: 20 } })).not.toContain("has been paused");
+    expect(await getText({ pausedAfter: { hours: 1 } })).toContain("was paused 2 h ago");
+    expect(await getText({ timeout: { seconds: 20 } })).not.toContain("was paused");
   });
 
   test.each([
@@ -95,22 +96,36 @@ describe("the overview", () => {
     ["queue_activity", `revoke all on queue_activity from ${role}`],
     ["queue_user_schedules", `revoke all on queue_user_schedules from ${role}`],
     ["queue_jobs", "alter table queue_jobs enable row level security"],
+    [
+      "queue_jobs",
+      `alter table queue_jobs enable row level security; create policy own on queue_jobs to ${role} using (id > 5)`,
+    ],
     [undefined, "select"],
   ])("notes that its role cannot read %s", async (table, change) => {
     await fixture.pool.query(`${roleGrantsSql(tables, "viewer", role)}; ${change}`);
     const pool = new pg.Pool({ connectionString: fixture.url, options: `-c role=${role}`, max: 1 });
     onTestFinished(async () => {
       await pool.end();
-      await fixture.rows("alter table queue_jobs disable row level security");
+      await fixture.rows(
+        "alter table queue_jobs disable row level security; drop policy if exists own on queue_jobs",
+      );
     });
     const restricted = drizzle({ client: pool });
-    const note = { isProblem: false, fact: expect.stringMatching(`cannot read \\S+${table}"\\.$`) };
+    const note = {
+      isProblem: false,
+      fact: expect.stringMatching(`cannot read all of \\S+${table}"\\.$`),
+    };
     expect(await restricted.transaction((tx) => readIncidents(tx))).toMatchObject(
       table ? [note] : [],
     );
     const { status, text } = await browse(fixture, { db: restricted }).get();
     expect([status, text.includes("Problems may be missing")]).toEqual([200, table !== undefined]);
     expect(text.includes("No jobs ran")).toBe(table !== "queue_activity");
+    const asRole = `${fixture.url}?options=${encodeURIComponent(`-c role=${role}`)}`;
+    const { output, errors } = await runInProcess(["status"], asRole);
+    // Every command refuses a role that sees no jobs at all.
+    const warning = change.endsWith("security") ? /security hides rows/ : /Problems may be missing/;
+    expect(warning.test(output + errors)).toBe(table !== undefined);
   });
 });
 
@@ -127,9 +142,20 @@ describe("doctor", () => {
     expect(printed).toHaveLength(EVERY_KIND.length + 1);
     const { findings } = await runDoctor();
     expect(new Set(printed.map(({ remedy }) => remedy)).size).toBe(printed.length);
-    expect(JSON.stringify(findings)).not.toContain("remove-schedule nightly");
     for (const each of findings)
       expect(Object.keys(each).sort()).toEqual(["check", "fact", "level", "remedy"]);
+  });
+
+  test("warns of a name that only fails, even if its rate of failures is unknown", async () => {
+    await runStatements(
+      db,
+      `insert into queue_jobs (queue, name, payload, status, outcome, attempts, finished_at)
+       select 'default', 'sync', '{}', 'failed', 'failed', 1, now() from generate_series(1, 100)`,
+      "delete from queue_jobs where id % 20 <> 0",
+    );
+    expect(await listPrinted()).toMatchObject([{ check: "failures", level: "hint" }]);
+    await runStatements(db, ...EVERY_KIND_SQL.slice(-1));
+    expect(await listPrinted()).toMatchObject([{ check: "failures", level: "warning" }]);
   });
 
   test("gives the route's remedy if that knows why a queue is behind", async () => {
@@ -173,11 +199,11 @@ describe("a throttle", () => {
     expect(incidents[0]?.remedy).not.toContain("Add workers");
   });
 
-  test("of one limit key is named beside the usual advice", async () => {
+  test("of a limit key without due jobs is not blamed", async () => {
     await runStatements(db, WORKER, waitingFor(12), throttle("acme", 60));
-    expect(await readIncidents(db)).toMatchObject([
-      { remedy: expect.stringMatching(/"acme" in queue default is throttled .* Add workers/) },
-    ]);
+    const incidents = await readIncidents(db);
+    expect(incidents).toMatchObject([{ remedy: expect.stringMatching(/^Add workers/) }]);
+    expect(JSON.stringify(incidents)).not.toContain("acme");
   });
 
   test.each([

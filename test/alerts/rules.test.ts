@@ -2,11 +2,7 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
-import {
-  DEFAULT_RULES,
-  findProblems,
-  findUnreadableTables,
-} from "../../src/admin/problems/find-problems.js";
+import { DEFAULT_RULES, findAlarms } from "../../src/admin/diagnosis/find-alarms.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { roleGrantsSql } from "../../src/db/grants/roles.js";
 import { openFixture } from "../support/fixture.js";
@@ -70,10 +66,8 @@ describe("a late job", () => {
     onTestFinished(() => pool.end());
     await addWaitingJob();
     const executor = drizzleExecutor(drizzle({ client: pool }));
-    const unreadable = await findUnreadableTables(executor, queue.tables);
-    expect(
-      await findProblems(executor, queue.tables, { ...DEFAULT_RULES, unreadable }),
-    ).toMatchObject([{ remedy: expect.stringContaining(NO_WORKER) }]);
+    const { incidents } = await findAlarms(executor, queue.tables, DEFAULT_RULES, "operator");
+    expect(incidents).toMatchObject([{ cause: "late", isMoving: false }]);
   });
 
   test("is not blamed on a job that has only just started", async () => {
@@ -106,7 +100,7 @@ test("an unfinished job that is neither running nor paused gets the command that
   const options = { lateAfter: { days: 1 }, finishWithinByQueue: { default: { hours: 1 } } };
   expect(await admin.listProblems(db, options)).toMatchObject([
     {
-      text: `Job ${id} ("mail") in queue "default" is still unfinished after 3 h. To see why, run: drizzle-queue job ${id}`,
+      text: `Job ${id} ("mail") in queue "default" is still unfinished after 3 h. Check what it waits for. For details: drizzle-queue job ${id}`,
     },
   ]);
 });

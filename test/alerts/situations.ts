@@ -140,7 +140,7 @@ const MUST_ALERT: readonly Situation[] = [
       await scene.run({ schedules: hourlySchedule(), until: "select from queue_schedules" });
       await scene.pass(60);
     },
-    { says: /drizzle-queue remove-schedule hourly$/ },
+    { says: /drizzle-queue remove-schedule hourly;/ },
   ),
   situation("a stopped stored schedule", STORED_SCHEDULE, async (scene) => {
     await storeSchedule(scene);

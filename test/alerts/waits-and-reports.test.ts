@@ -1,12 +1,12 @@
-import { createQueue, defineJob, type QueueLimits } from "drizzle-queue";
+import { createQueue, defineJob, type LimitOverride, type QueueLimits } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { findStuckWork } from "../../src/admin/report/stuck-work.js";
 import { openFixture, waitUntilRegistered } from "../support/fixture.js";
 import { waitUntil } from "../support/wait-until.js";
 import { runDoctor } from "./doctor.js";
+import { readIncidents } from "./overview.js";
 import { admin, createScene, queue, SECRET } from "./scene.js";
 
 const fixture = await openFixture();
@@ -76,7 +76,7 @@ describe("the report on a queue that is behind", () => {
   /** Returns the remedy for a late job in a queue that a worker serves. */
   async function readRemedy(
     limits: QueueLimits,
-    override?: { running: number },
+    override?: LimitOverride,
   ): Promise<string | undefined> {
     const job = defineJob({
       payload: z.null(),
@@ -116,18 +116,29 @@ describe("the report on a queue that is behind", () => {
     expect(await readRemedy({})).toMatch(/^Add workers/);
   });
 
-  test.each<[string, QueueLimits, { running: number } | undefined]>([
-    ["5 at once, 2 starts per 1 h", { default: { running: 5, starts } }, undefined],
-    [
-      "50 at once, per key: 3 at once",
-      { default: { running: 50, perKey: { running: 3 } } },
-      undefined,
-    ],
-    ["7 at once", { default: { running: 5 } }, { running: 7 }],
-  ])("names the limit %s", async (text, limits, override) => {
+  test.each<QueueLimits>([
+    { default: { running: 5, starts: { ...starts, count: 50 } } },
+    { default: { running: 50, perKey: { running: 3 } } },
+  ])("advises more workers if they do not use up the limit %j", async (limits) => {
+    expect(await readRemedy(limits)).toMatch(/^Add workers/);
+  });
+
+  const ONCE = { starts: { ...starts, count: 1 } };
+
+  test.each<[string, QueueLimits, LimitOverride | undefined]>([
+    ["default --starts", { default: ONCE }, undefined],
+    ["default --limit-key a --starts", { default: { perKey: { running: 3, ...ONCE } } }, undefined],
+    ["default --starts", { default: { starts: { ...starts, count: 50 } } }, ONCE],
+  ])("advises set-limit %s at the limit %j, or %j", async (text, limits, override) => {
     const remedy = await readRemedy(limits, override);
-    expect(remedy).toContain(`Its limit is ${text}.`);
+    expect(remedy).toContain(`drizzle-queue set-limit ${text}`);
     expect(remedy).not.toContain("Add workers");
+  });
+
+  test("does not blame a rate limit that the app has removed", async () => {
+    await readRemedy({ default: ONCE });
+    await fixture.rows("delete from queue_jobs where status = 'queued'");
+    expect(await readRemedy({})).toMatch(/^Add workers/);
   });
 });
 
@@ -142,17 +153,6 @@ test.each([
     `update queue_jobs set status = 'running', attempts = 1, lease_version = 1, locked_by = 'gone',
        started_at = created_at, lease_until = now() ${leaseEnds} where blockers = 0`,
   );
-  const blockedKeys = await admin.listBlockedKeys(db);
-  const issues = findStuckWork({
-    now: new Date(),
-    counts: [],
-    workers: [],
-    schedules: [],
-    pausedQueues: [],
-    blockedKeys,
-  });
-  const texts = issues.map(({ description }) =>
-    description.filter((part) => typeof part === "string").join(""),
-  );
-  expect(texts).toEqual([expect.stringContaining(`which ${says}.`)]);
+  const facts = (await readIncidents(db)).map(({ fact }) => fact);
+  expect(facts).toContainEqual(expect.stringContaining(`which ${says}. 2 jobs are waiting.`));
 });

@@ -256,7 +256,7 @@ test("responds with 404 for a job that does not exist", async () => {
 
 test.each<[path: string, statements: number]>([
   // Half of them are those of `listProblems`.
-  ["", 26],
+  ["", 20],
   ["/jobs?status=failed", 3],
   ["/jobs/1", 2],
   ["/schedules", 3],

@@ -44,7 +44,7 @@ test("reports a paused queue with its waiting jobs, and offers a Resume button",
     "insert into queue_controls values ('mails', now() - interval '2 minutes 5 seconds')",
   );
   expect(await getStuckSection()).toBe(
-    "Queue mails was paused 2 min ago. 3 jobs are waiting, the oldest for 7 min. Resume the queue to start them. Resume",
+    "Queue mails was paused 2 min ago. 3 jobs are waiting, the oldest for 7 min. Resume the queue to start its jobs. View jobs . Resume",
   );
   const response = await browse(fixture).post("", { action: "resume-queue", name: "mails" });
   expect(response.text).toContain("Nothing is stuck.");
@@ -53,7 +53,7 @@ test("reports a paused queue with its waiting jobs, and offers a Resume button",
 test("warns about queued jobs that no running worker can handle", async () => {
   await insertJobs(1, dueFor(3));
   expect(await getStuckSection()).toBe(
-    "No workers are running. 1 job is waiting, the oldest for 3 min. Start a worker. Drains and workers behind a pooler are not visible.",
+    "No workers are running. 1 job is waiting, the oldest for 3 min. Start a worker. Drains and workers behind a pooler are not visible. View jobs .",
   );
   await insertWorker("{report}");
   expect(await getStuckSection()).toMatch(
@@ -71,7 +71,7 @@ test("reports the job that blocks an ordering key and its error, and offers a Ru
     available_at: "now() + case when n = 1 then 1 else -1 end * interval '9 minutes 5 seconds'",
   });
   expect(await getStuckSection()).toMatch(
-    /^4 jobs with key ada in mails are waiting for letter #\d+ , which errored \(Error: no paper\) and is due in 9 min\. Run it now to skip the delay\. The other jobs will continue when it finishes\. Run now$/,
+    /^Key ada in mails waits for letter #\d+ , which errored \(Error: no paper\) and is due in 9 min\. 4 jobs are waiting\. They will continue when it finishes\. Run it now to skip the delay\. View jobs \. Run now$/,
   );
   const [head] = await fixture.rows<{ id: string }>("select min(id)::text as id from queue_jobs");
   await browse(fixture).post("", { action: "run-now", job: head?.id ?? "" });
@@ -107,9 +107,7 @@ test("warns about expired leases, a queue that is falling behind and an overdue 
   );
   const text = await getStuckSection();
   expect(text).toContain("2 jobs letter in mails lost their worker 6 min ago.");
-  expect(text).toContain(
-    "letter in mails is behind. 22 jobs are waiting, the oldest for 12 min, and 0 are running.",
-  );
+  expect(text).toContain("letter in mails is behind. 20 jobs are waiting, the oldest for 12 min.");
   expect(text).toContain("Schedule nightly was due 2 days ago, but no job was enqueued.");
 });
 
@@ -149,6 +147,7 @@ test("a read-only user sees why jobs are stuck, but no buttons", async () => {
   await fixture.rows("insert into queue_controls values ('mails', now())");
   const { text, body } = await browse(fixture, { authorize: () => "read-only" }).get();
   expect(text).toContain("Queue mails was paused");
-  expect(text).not.toContain("Resume the queue to start them");
+  expect(text).not.toContain("Resume the queue");
+  expect(text).toContain("View jobs");
   expect(body.slice(body.indexOf("<main"))).not.toContain("<form");
 });

@@ -92,9 +92,11 @@ test("each queue shows the jobs that finished in the last reported minute", asyn
 });
 
 test("a lower bound has no trend", () => {
-  const earlier = [{ atSeconds: Date.now() / 1_000 - 60, due: 400_000 }];
-  const due = { jobs: 300_000, isAtLeast: true, estimate: 380_000 };
-  expect(measureTrend(addCount(earlier, due, new Date()))).toBeUndefined();
+  const earlier = [{ atSeconds: 1_800_000_000, due: 400_000 }];
+  const trendOf = (isAtLeast: boolean) =>
+    measureTrend(addCount(earlier, { jobs: 300_000, isAtLeast }, new Date(1_800_000_060_000)));
+  expect(trendOf(false)).toMatchObject({ perMinute: -100_000 });
+  expect(trendOf(true)).toBeUndefined();
 });
 
 test("any history stays short, and reports only counts that were made a minute or more apart", () => {

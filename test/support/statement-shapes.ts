@@ -224,6 +224,7 @@ export const STATEMENT_CALLS: readonly Call[] = [
           enqueuedUntil: null,
           payload: null,
           where: null,
+          behind: null,
           limitKey: null,
           earlierNames: null,
           queue: null,

@@ -101,7 +101,9 @@ test("doctor reports an overdue user schedule", async () => {
     "update queue_user_schedules set next_due_at = next_due_at - interval '2 days', last_due_at = last_due_at - interval '2 days'",
   );
   const { output } = await runInProcess(["doctor"], fixture.url);
-  expect(output.replaceAll(/\s+/g, " ")).toMatch(/overdue.*digest.*Run a worker or drain/);
+  expect(output.replaceAll(/\s+/g, " ")).toMatch(
+    /user schedule of "digest" was due.*Run a worker or drain/,
+  );
 });
 
 test.each([

@@ -1,10 +1,10 @@
-/** `doctor` checks for row-level security, access by untrusted roles, and missing grants. */
+/** `doctor` checks for access by untrusted roles, and for missing grants. */
 
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
 import type { Executor } from "../../db/executor.js";
 import type { Grant } from "../../db/grants/grants.js";
 import type { PrivilegedOperation } from "../../db/grants/required-grants.js";
-import { allowsAllRowsSql, allTables, findHiddenRows } from "../../db/grants/row-security.js";
+import { allowsAllRowsSql, allTables } from "../../db/grants/row-security.js";
 import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { enqueueFunctionNames } from "../../enqueue/sql-function.js";
@@ -15,15 +15,12 @@ import {
   requiredGrants,
 } from "../../row/installed.js";
 
-/** Checks that the connected role sees all rows of the queue, and that untrusted roles see none. */
-export async function checkAccess(queue: DoctorContext): Promise<readonly Finding[]> {
-  const { executor, tables } = queue;
-  const hidden = await findHiddenRows(executor, tables);
-  const exposed = checkUntrustedGrants(await findUntrustedGrants(executor, tables), tables);
-  if (hidden === undefined) return exposed;
-  const fact = `${hidden.summary} Workers using this role cannot see the hidden rows, and neither can the other checks.`;
-  return [{ level: "error", check: "row_security", fact, remedy: hidden.remedy }, ...exposed];
-}
+/** Checks that untrusted roles see no rows of the queue. */
+export const checkAccess = async ({
+  executor,
+  tables,
+}: DoctorContext): Promise<readonly Finding[]> =>
+  checkUntrustedGrants(await findUntrustedGrants(executor, tables), tables);
 
 function checkUntrustedGrants(
   exposures: readonly UntrustedGrant[],

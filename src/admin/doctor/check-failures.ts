@@ -1,6 +1,6 @@
 /** The `doctor` check for high job failure rates. */
 
-import { type DoctorContext, type Finding, problemKey } from "../../admin-shared/finding.js";
+import { type DoctorContext, type Finding } from "../../admin-shared/finding.js";
 import { shellQuote } from "../../admin-shared/format.js";
 import { statement } from "../../db/statements/statement.js";
 import { OUTLINED_SQL } from "../../row/error-fingerprint.js";
@@ -10,8 +10,10 @@ import { hasOutcome, isFinished } from "../../row/states.js";
 /** A job name is reported only if at least this many of its jobs failed in the last day. */
 const MIN_FAILURES_TO_REPORT = 5;
 
+export type FailureFinding = Finding & Pick<FailureStats, "queue" | "name">;
+
 /** Reports job names for which at least half of the recent jobs failed. */
-export async function checkFailures(queue: DoctorContext): Promise<readonly Finding[]> {
+export async function checkFailures(queue: DoctorContext): Promise<readonly FailureFinding[]> {
   const { executor, tables } = queue;
   const rows = await executor.run(
     READ_FAILURE_STATS(tables, { min_failed: MIN_FAILURES_TO_REPORT }),
@@ -22,7 +24,7 @@ export async function checkFailures(queue: DoctorContext): Promise<readonly Find
     .map(toFailureFinding);
 }
 
-function toFailureFinding(stats: FailureStats): Finding {
+function toFailureFinding(stats: FailureStats): FailureFinding {
   const { queue, name, failed, done, deleted, error, occurrences } = stats;
   const filter = `--name ${shellQuote(name)} --queue ${shellQuote(queue)}`;
   const errorLabel = occurrences > 1 ? `Most common error (${occurrences} times)` : "Latest error";
@@ -36,7 +38,8 @@ function toFailureFinding(stats: FailureStats): Finding {
   return {
     level: isShareKnown ? "warning" : "hint",
     check: "failures",
-    covers: [problemKey("failing", queue, name)],
+    queue,
+    name,
     fact: `Failed: ${share} named "${name}" in queue "${queue}".${errorDetail}`,
     remedy: `See drizzle-queue jobs --status failed ${filter}. After fixing the cause: drizzle-queue requeue --status failed ${filter}`,
   };

@@ -57,7 +57,7 @@ export interface QueueCounts {
   readonly surveyLimits: SurveyLimits;
 }
 
-interface CountOptions {
+export interface CountOptions {
   /** @default 1, for callers that need no count of failed jobs */
   readonly failedLimit?: number;
   /** Chooses how many rows to read of each queue and priority, given what the budget allows. */

@@ -62,6 +62,11 @@ const FILTER_OPTIONS = {
   ...unfinishedJobOptions,
   ...errorGroupOption,
 };
+/** These list the jobs of an incident that `doctor` or `status` reports. */
+const INCIDENT_OPTIONS = {
+  "limit-key": stringOption("key", "Filter by limit key"),
+  behind: stringOption("id", "Only the other jobs with this job's ordering key"),
+};
 const PAGE_OPTIONS = {
   limit: stringOption("n", "Maximum number of jobs, 1 to 1000 (default: 20)"),
   after: stringOption("cursor", "Continue from the cursor printed by the previous page"),
@@ -78,7 +83,7 @@ const MENTIONS_OPTION = {
   mentions: stringOption("text", "Search payloads for these whole words, ignoring case"),
 };
 const MENTIONS_BUDGET_MS = 10_000;
-const SELECTING_OPTIONS = { ...FILTER_OPTIONS, ...keyOptions, ...tagOption };
+const SELECTING_OPTIONS = { ...FILTER_OPTIONS, ...INCIDENT_OPTIONS, ...keyOptions, ...tagOption };
 
 export const jobs = defineFilterCommand({
   usage: "",
@@ -99,7 +104,13 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
   async run({ options, open, target: { tables } }) {
     if (options.mentions !== undefined)
       return listMentions(open, tables, options.mentions, options);
-    const filters = parseFilterOptions(options);
+    const { "limit-key": limitKey } = options;
+    const behind = parseIntegerOption("--behind", options.behind);
+    const filters = {
+      ...parseFilterOptions(options),
+      behind,
+      ...(limitKey !== undefined && { limitKey }),
+    };
     const status = parseStatusOption(options, JOB_STATES);
     const key = parseKeyOptions(options, status);
     if (key !== undefined) return listJobsByKey(await open(), tables, key, options);

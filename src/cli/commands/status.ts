@@ -1,27 +1,8 @@
 /** The `status` command, which shows job counts, recent activity and workers. */
 
-import type {
-  ActivityPeriod,
-  Backlog,
-  FullKey,
-  JobActivity,
-  JobCounts,
-  PausedQueue,
-  StoredHold,
-  StoredWorker,
-} from "../../admin/index.js";
-import { type QueueCount, readQueueCounts } from "../../admin/report/queue-counts.js";
-import {
-  describeUnregisteredWorkers,
-  findJobsWithoutWorker,
-  readUnregisteredRuns,
-} from "../../admin/report/worker-coverage.js";
-import { type OmittedGroups, SUMMARY_PAGE } from "../../admin/sql/group-pages.js";
-import {
-  type RetryGroup,
-  surveyWaitingJobs,
-  type WaitingCounts,
-} from "../../admin/sql/survey-waiting.js";
+import { readStatus, type StatusReading } from "../../admin/diagnosis/read-views.js";
+import { describeForTerminal } from "../../admin/diagnosis/terminal-text.js";
+import type { Backlog, JobCounts, StoredWorker } from "../../admin/index.js";
 import { describeCount } from "../../admin-shared/count.js";
 import {
   formatDuration,
@@ -31,48 +12,20 @@ import {
   formatUtc,
 } from "../../admin-shared/format.js";
 import { checkInteger } from "../../base/options.js";
-import { drizzleExecutor } from "../../db/executor.js";
 import { parseActivityPeriod, REPORT_DELAY_NOTICE } from "../../features/activity/admin.js";
-import { formatBacklog } from "../../features/backlog/admin.js";
+import { formatBytes } from "../../features/backlog/admin.js";
 import { formatSaturatedKey, formatThrottle } from "../../features/limits/admin.js";
-import {
-  defineCommand,
-  parseIntegerOption,
-  type SessionInfo,
-  stringOption,
-  UsageError,
-} from "../command.js";
+import { defineCommand, parseIntegerOption, stringOption, UsageError } from "../command.js";
 import { formatOmittedGroups } from "../terminal/omitted-groups.js";
-import { joinParagraphs, type Terminal, toPrintable } from "../terminal/output.js";
+import { joinParagraphs, type Terminal, toPrintable, wrapText } from "../terminal/output.js";
 import { formatTable, type TableColumn } from "../terminal/table.js";
 
-const MAX_COUNTED_FAILED_JOBS = 1_000_000;
-
-const DEFAULT_LIMIT = 10_000;
-
 const MAX_LISTED_THROTTLES = 10;
-
-/** Activity totals for one queue and job name, without the time series. */
-type ActivityTotals = Omit<JobActivity, "slices">;
-
-interface StatusReport extends SessionInfo {
-  readonly counts: readonly JobCounts[];
-  readonly queues: readonly QueueCount[];
-  readonly backlogs: readonly Backlog[];
-  readonly unserved: readonly JobCounts[];
-  readonly pausedQueues: readonly PausedQueue[];
-  readonly period: ActivityPeriod;
-  readonly activity: readonly ActivityTotals[];
-  readonly fullKeys: readonly FullKey[];
-  readonly holds: readonly StoredHold[];
-  readonly workers: readonly StoredWorker[];
-  readonly retrying: readonly RetryGroup[];
-  readonly omittedRetries: OmittedGroups["omitted"];
-}
+const MAX_LISTED_INCIDENTS = 10;
 
 export const status = defineCommand({
   usage: "",
-  about: `Show counts of unfinished and failed jobs by queue and name, recent activity, and workers.
+  about: `Show what is stuck, counts of jobs by queue and name, recent activity, and workers.
 
   due        Ready to run; "oldest" is the longest current wait for a worker
   scheduled  Delayed, or waiting in a step
@@ -100,100 +53,77 @@ percentile (p99) of the wait time and run time of an attempt.`,
     period: stringOption("period", "Activity period: hour, day or week (default: hour)"),
   },
   examples: ["status", "status --period week", "status --json | jq '.unserved'"],
-  async run({ options, target: { tables }, open }) {
+  async run({ options, target: { tables }, addTarget, open }) {
     const period = parseActivityPeriod(options.period);
     if (period === undefined)
       throw new UsageError(`--period must be hour, day or week, got "${options.period}".`);
     const { admin, readTransaction } = await open();
     const limit = parseIntegerOption("--limit", options.limit);
     if (limit !== undefined) checkInteger("countJobs(): limit", limit, 1, 1_000_000);
-    const { report, waiting, workerNote } = await readTransaction(async (tx, { database, now }) => {
-      const executor = drizzleExecutor(tx);
-      const workers = await admin.listWorkers(tx);
-      const { counts, queues, ...counted } = await readQueueCounts(executor, tables, {
-        failedLimit: MAX_COUNTED_FAILED_JOBS,
-        depth: "names",
-        chooseLimit: (allowed) => limit ?? Math.max(DEFAULT_LIMIT, allowed),
-      });
-      const measured = await admin.listBacklogs(tx, { limit: counted.limit });
-      const backlogs = measured.filter(({ jobs }) => jobs > 0);
-      const pausedQueues = await admin.listPausedQueues(tx);
-      const hasLimitKeys = counts.some(({ limited }) => limited > 0);
-      const saturatedKeys = hasLimitKeys ? await admin.listSaturatedKeys(tx) : [];
-      const throttles = await admin.listThrottles(tx, { limit: MAX_LISTED_THROTTLES });
-      const unregisteredRuns = await readUnregisteredRuns(executor, tables, { counts, workers });
-      const evidence = { now, counts, workers, unregisteredRuns };
-      const unserved = findJobsWithoutWorker(evidence);
-      const survey = await surveyWaitingJobs(
-        executor,
-        tables,
-        { due: counted.limit, later: limit ?? DEFAULT_LIMIT },
-        "json" in options ? { groupOrder: "largest", groupOffset: 0 } : SUMMARY_PAGE,
-      );
-      const activity = (await admin.activity(tx, { period })).map(toActivityTotals);
-      const found: StatusReport = {
-        database,
-        now,
-        counts,
-        queues,
-        backlogs,
-        unserved,
-        pausedQueues,
-        fullKeys: saturatedKeys,
-        holds: throttles,
-        period,
-        activity,
-        workers,
-        retrying: survey.groups,
-        omittedRetries: survey.omitted,
-      };
-      return {
-        report: found,
-        waiting: survey.counts,
-        workerNote: describeUnregisteredWorkers(evidence),
-      };
-    });
-    const unserved = report.unserved.map(({ queue, name }) => ({ queue, name }));
+    const listsAllRetries = "json" in options;
+    const { database, ...report } = await readTransaction(async (db, session) => ({
+      ...session,
+      ...(await readStatus({ admin, db, tables }, { limit, period, listsAllRetries })),
+    }));
+    const { now, counts, queues, backlogs, pausedQueues, fullKeys, activity, workers } = report;
     return {
-      data: { ...report, unserved },
-      text: (output) => formatStatus(output, report, waiting, workerNote),
+      data: {
+        ...{ database, now, counts, queues, backlogs, pausedQueues, fullKeys, period, workers },
+        unserved: report.unserved.map(({ queue, name }) => ({ queue, name })),
+        holds: report.throttles.slice(0, MAX_LISTED_THROTTLES),
+        activity: activity.map(({ slices: _, ...totals }) => totals),
+        retrying: report.survey.groups,
+        omittedRetries: report.survey.omitted,
+        incidents: report.incidents.map((each) => {
+          const { fact, remedy } = describeForTerminal(each, now);
+          return { isProblem: each.isAlarm, fact, remedy: addTarget(remedy) };
+        }),
+      },
+      text: (output) => formatStatus(output, database, report),
     };
   },
 });
 
-function formatStatus(
-  output: Terminal,
-  report: StatusReport,
-  waiting: readonly WaitingCounts[],
-  workerNote: string | undefined,
-): string {
-  const hasLiveWorker = report.workers.some(({ isAlive }) => isAlive);
-  const { database, now, pausedQueues, fullKeys, holds, activity } = report;
-  const backlogs = report.backlogs.map((each) => `Backlog of ${toPrintable(formatBacklog(each))}`);
+const formatBacklog = ({ queue, jobs, bytes, oldestAgeMs, isAtLeast }: Backlog): string =>
+  `Backlog of "${queue}" (${isAtLeast ? "at least " : ""}${jobs} ${jobs === 1 ? "job" : "jobs"}, ${formatBytes(bytes)}, oldest enqueued ${formatDuration(oldestAgeMs)} ago)`;
+
+function formatStatus(output: Terminal, database: string, report: StatusReading): string {
+  const { now, backlogs, pausedQueues, fullKeys, activity, workers, workerNote } = report;
   const paused = pausedQueues.map(
     ({ queue, pausedAt }) => `${toPrintable(queue)}, since ${formatTime(pausedAt, now)}`,
   );
+  const holds = report.throttles.slice(0, MAX_LISTED_THROTTLES);
   return joinParagraphs([
     output.applyStyle("dim", `Database ${toPrintable(database)}, ${formatUtc(now)}`),
-    formatCountsTable(output, report, waiting),
+    ...formatIncidents(output, report),
+    formatCountsTable(output, report),
     formatLargeQueues(report),
-    report.retrying.length > 0 && formatRetryTable(output, report),
-    backlogs.length > 0 && backlogs.join("\n"),
+    report.survey.groups.length > 0 && formatRetryTable(output, report),
+    backlogs.length > 0 && backlogs.map((each) => toPrintable(formatBacklog(each))).join("\n"),
     paused.length > 0 && `Paused queues: ${paused.join("; ")}`,
     holds.length > 0 &&
       `Throttles: ${holds.map((throttle) => toPrintable(formatThrottle(throttle, now))).join("; ")}`,
     fullKeys.length > 0 &&
       `Limit keys at their concurrency limit: ${fullKeys.map((key) => toPrintable(formatSaturatedKey(key))).join("; ")}`,
     activity.length > 0 && formatActivityTable(output, report),
-    hasLiveWorker && output.applyStyle("dim", REPORT_DELAY_NOTICE),
-    (!hasLiveWorker && workerNote) || formatWorkersTable(output, report),
+    workers.some(({ isAlive }) => isAlive) && output.applyStyle("dim", REPORT_DELAY_NOTICE),
+    workerNote ?? formatWorkersTable(output, report),
   ]);
+}
+
+function formatIncidents(output: Terminal, { incidents, now }: StatusReading): readonly string[] {
+  const listed = incidents.slice(0, MAX_LISTED_INCIDENTS).map((incident) => {
+    const { fact, remedy } = describeForTerminal(incident, now);
+    const text = `${incident.isAlarm ? "Problem" : "Note"}: ${fact}`;
+    return [text, remedy].map((line) => wrapText(output, toPrintable(line), "  ")).join("\n  ");
+  });
+  const omitted = incidents.length - listed.length;
+  return omitted > 0 ? [...listed, `And ${omitted} more (use --json to show all)`] : listed;
 }
 
 function formatCountsTable(
   output: Terminal,
-  { counts, queues, unserved, now }: StatusReport,
-  waiting: readonly WaitingCounts[],
+  { counts, queues, unserved, now, survey: { counts: waiting } }: StatusReading,
 ): string {
   if (counts.length === 0) return "No queued, running or failed jobs.";
   const note = (count: JobCounts): string =>
@@ -238,7 +168,7 @@ function formatCountsTable(
 }
 
 /** Gives the totals of the queues whose job names were not counted to the end. */
-function formatLargeQueues({ queues }: StatusReport): string | false {
+function formatLargeQueues({ queues }: StatusReading): string | false {
   const lines = queues
     .filter(({ names }) => names.some(({ due }) => due.isAtLeast))
     .map(({ queue, due, running }) => {
@@ -248,9 +178,8 @@ function formatLargeQueues({ queues }: StatusReport): string | false {
   return lines.length > 0 && lines.join("\n");
 }
 
-function formatRetryTable(output: Terminal, report: StatusReport): string {
-  const { retrying, omittedRetries, now } = report;
-  const table = formatTable(output, retrying, [
+function formatRetryTable(output: Terminal, { survey, now }: StatusReading): string {
+  const table = formatTable(output, survey.groups, [
     { header: "name", value: ({ name }) => name, mayShrink: true },
     { header: "jobs", value: ({ jobs }) => jobs },
     {
@@ -261,12 +190,12 @@ function formatRetryTable(output: Terminal, report: StatusReport): string {
     { header: "error", value: ({ latest }) => latest.lastError, mayShrink: true },
   ]);
   const advice = 'List them with "failures --retrying --limit 1000".';
-  return joinParagraphs(["Retrying:", table, formatOmittedGroups(omittedRetries, advice)]);
+  return joinParagraphs(["Retrying:", table, formatOmittedGroups(survey.omitted, advice)]);
 }
 
 const MAX_LISTED_WORKERS = 20;
 
-function formatWorkersTable(output: Terminal, { workers, now }: StatusReport): string {
+function formatWorkersTable(output: Terminal, { workers, now }: StatusReading): string {
   if (workers.length === 0)
     return "No workers are running. (Drains and workers behind a pooler are not visible.)";
   const formatLastSeen = ({ seenAt, isAlive }: StoredWorker): string =>
@@ -281,12 +210,7 @@ function formatWorkersTable(output: Terminal, { workers, now }: StatusReport): s
   return omitted > 0 ? `${rows}\nand ${omitted} more (use --json to show all)` : rows;
 }
 
-function toActivityTotals(activity: JobActivity): ActivityTotals {
-  const { slices: _, ...totals } = activity;
-  return totals;
-}
-
-function formatActivityTable(output: Terminal, { period, activity }: StatusReport): string {
+function formatActivityTable(output: Terminal, { period, activity }: StatusReading): string {
   const duration = (ms: number | undefined): string =>
     ms === undefined ? "" : formatPreciseDuration(ms);
   const table = formatTable(output, activity, [

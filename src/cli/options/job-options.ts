@@ -79,7 +79,9 @@ export const hasSearchOption = (options: UnknownRecord): boolean =>
 /** Whether a filter was passed that selects some of the jobs in a state. */
 export const hasStateFilter = (options: UnknownRecord): boolean =>
   hasSearchOption(options) ||
-  ["retrying", "phase", "since", "until"].some((flag) => options[flag] !== undefined);
+  ["retrying", "phase", "since", "until", "limit-key", "behind"].some(
+    (flag) => options[flag] !== undefined,
+  );
 
 /** Whether a filter was passed that neither kind of key can be combined with. */
 const hasListFilter = (options: FilterOptionValues): boolean =>

@@ -38,7 +38,7 @@ export function filterForm(
   selection: JobsQuery,
   isOpen = false,
 ): Markup {
-  const { status, error, limitKey, phase } = selection;
+  const { status, error, limitKey, phase, behind } = selection;
   const labels = filterLabels(selection);
   const field = (name: FilterName, attributes?: Markup, label?: Markup): Markup =>
     html`<label>${label ?? labels[name]} <input name="${name}" value="${selection[name]}" ${attributes}></label>`;
@@ -49,7 +49,7 @@ export function filterForm(
   );
   return html`<form class="finder" role="search" aria-label="This list" \
 action="${paths.to({ page: status === undefined ? "recent" : "jobs" })}" autocomplete="off">
-${Object.entries({ status, error, phase, exact: query.get("exact") }).map(([name, value]) => value && hiddenInput(name, value))}
+${Object.entries({ status, error, phase, behind, exact: query.get("exact") }).map(([name, value]) => value && hiddenInput(name, value))}
 <div><input type="search" name="q" value="${query.get("q")}" list="suggestions" aria-label="Search jobs" \
 placeholder="Id, key, job name, queue, tenant, tag=value, ${showPayloads && "payload.field=value, "}since:2h"><button>Search</button></div>
 <details${isOpen && html` open`}><summary class="button">Filters</summary><div class="filter">

@@ -33,6 +33,7 @@ export const FIELDS: readonly (keyof JobsQuery)[] = [
   "tag",
   "limitKey",
   "phase",
+  "behind",
   "retrying",
   ...TIME_FILTER_KEYS,
 ];

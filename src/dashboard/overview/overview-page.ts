@@ -8,7 +8,7 @@ import { noActivityMessage, periodLinks } from "./activity-page.js";
 import { totalsChart } from "./charts.js";
 import { failureTable } from "./failure-table.js";
 import { queueTable } from "./queue-table.js";
-import type { JobTotals } from "./queue-totals.js";
+import type { JobTotals, QueueSummary } from "./queue-totals.js";
 import { MAX_FAILURES_COUNTED, type Overview } from "./read-overview.js";
 import { retryTable } from "./retry-table.js";
 import { readOrShareOverview } from "./shared-reading.js";
@@ -18,13 +18,13 @@ const MAX_QUEUES_SHOWN = 12;
 
 export async function overviewPage(request: PageRequest): Promise<Page> {
   const overview = await readOrShareOverview(request);
-  return renderOverview({ ...request, now: overview.now }, overview);
+  return renderOverview({ ...request, now: overview.startedAt }, overview);
 }
 
 /** All queues, each with its job names. */
 export async function queuesPage(request: PageRequest): Promise<Page> {
   const reading = await readOrShareOverview(request);
-  const { now, total } = reading;
+  const { startedAt: now, total } = reading;
   const content = html`<h1 id="queues" data-read-at="${Number(now)}">Queues</h1>
 ${queueTable({ ...request, now }, { ...reading, showsNames: true })}
 ${total.failed.isAtLeast && partialCountNotice(total.failed.jobs)}`;
@@ -34,21 +34,23 @@ ${total.failed.isAtLeast && partialCountNotice(total.failed.jobs)}`;
 function renderOverview(request: PageRequest, reading: Overview): Page {
   const { total, failures, survey, period, activity, workerNote } = reading;
   const { paths } = request;
-  const since = formatUtc(new Date(Number(reading.now) - 3_600_000));
+  const since = formatUtc(new Date(Number(request.now) - 3_600_000));
   const lastHour = paths.jobsUrl({ status: "failed", since, groups: "0" });
   const longest = reading.queues
     .toSorted((a, b) => b.due.jobs - a.due.jobs)
     .slice(0, MAX_QUEUES_SHOWN);
-  const queues = reading.queues.filter((each) => longest.includes(each));
-  const allQueues = html`<p class="none">These queues have the most due jobs.
+  const isStopped = ({ queue, pausedAt }: QueueSummary): boolean =>
+    pausedAt !== null || reading.throttles.some((each) => each.queue === queue);
+  const queues = reading.queues.filter((each) => longest.includes(each) || isStopped(each));
+  const allQueues = html`<p class="none">These queues have the most due jobs, or are paused or throttled.
 <a href="${paths.to({ page: "all-queues" })}">All ${formatCount(reading.queues.length)} queues</a></p>`;
   const chart = html`<div class="large trend">${periodLinks(period, (each) => `${paths.to({ page: "overview" })}?period=${each}`)}
 ${activity.length === 0 ? noActivityMessage(period) : totalsChart(activity, period, "#failed")}</div>`;
   return {
     status: 200,
     title: "Overview",
-    content: html`<h1 class="unseen" data-read-at="${Number(reading.now)}">Overview</h1>
-${renderVerdict(request, reading.stuckWork)}
+    content: html`<h1 class="unseen" data-read-at="${Number(request.now)}">Overview</h1>
+${renderVerdict({ ...request, now: reading.now }, reading.incidents)}
 ${renderTotals(request, total, { mayRetryMore: survey.isAtLeast, hasUnregistered: workerNote !== undefined })}
 ${reading.hasActivity && chart}
 <h2 id="queues" class="unseen">Queues</h2>

@@ -1,11 +1,8 @@
 /** Adds up the overview's job counts for each job name, for each queue, and overall. */
-import type { JobCounts, PausedQueue, StoredWorker } from "../../admin/index.js";
-import {
-  type DueAndRunning,
-  NO_JOBS,
-  type QueueCounts,
-  SMALL_QUEUE_JOBS,
-} from "../../admin/report/queue-counts.js";
+import type { Reading } from "../../admin/diagnosis/diagnose.js";
+import { earliestDueAt } from "../../admin/diagnosis/job-sets.js";
+import type { JobCounts, StoredWorker } from "../../admin/index.js";
+import { type DueAndRunning, NO_JOBS, SMALL_QUEUE_JOBS } from "../../admin/report/queue-counts.js";
 import type { WaitingCounts } from "../../admin/sql/survey-waiting.js";
 import { addCounts, type Count, exactly } from "../../admin-shared/count.js";
 
@@ -28,12 +25,8 @@ export interface QueueSummary extends JobTotals {
   readonly names: readonly (JobTotals & { readonly name: string })[];
 }
 
-interface QueueSummaryInput extends QueueCounts {
+interface QueueSummaryInput extends Reading {
   readonly waiting: readonly WaitingCounts[];
-  /** The elements of `counts` that have no worker. */
-  readonly unserved: readonly JobCounts[];
-  readonly paused: readonly PausedQueue[];
-  readonly workers: readonly StoredWorker[];
   /** The cap that was applied when counting failed jobs across all queues. */
   readonly failedLimit: number;
 }
@@ -43,10 +36,11 @@ export function summarizeQueues(
   definedQueues: readonly string[],
   input: QueueSummaryInput,
 ): { total: JobTotals; queues: readonly QueueSummary[] } {
-  const { paused, workers, failedLimit } = input;
+  const { pausedQueues, failedLimit } = input;
+  const workers = input.workers.filter(({ isAlive }) => isAlive);
   const counts = mergeCounts(input);
   const isFailedCapped = sum(counts, "failed") >= failedLimit;
-  const usedQueues = [...counts, ...paused].map(({ queue }) => queue);
+  const usedQueues = [...counts, ...pausedQueues].map(({ queue }) => queue);
   const queues = [...new Set([...definedQueues, ...usedQueues])].sort().map((queue) => {
     const rows = counts.filter((count) => count.queue === queue);
     return summarizeQueue(queue, rows, input, isFailedCapped);
@@ -71,7 +65,7 @@ function summarizeQueue(
   isFailedCapped: boolean,
 ): QueueSummary {
   const counted = input.queues.find((each) => each.queue === queue);
-  const workers = input.workers.filter((worker) => worker.queues.includes(queue));
+  const workers = input.workers.filter(({ isAlive, queues }) => isAlive && queues.includes(queue));
   const later = input.indexed.filter((each) => each.queue === queue).map((each) => each.later);
   const isScheduledCapped = later.some((jobs) => jobs >= input.surveyLimits.later);
   // If counting stopped early in this queue, the count of every job name is a lower bound.
@@ -96,7 +90,7 @@ function summarizeQueue(
   const hasEstimate =
     isScheduledCapped && sum(all, "backingOff") === 0 && Math.max(...later) <= SMALL_QUEUE_JOBS;
   const estimate = hasEstimate ? addCounts(later.map(exactly)).jobs : undefined;
-  const pausedAt = input.paused.find((pause) => pause.queue === queue)?.pausedAt ?? null;
+  const pausedAt = input.pausedQueues.find((pause) => pause.queue === queue)?.pausedAt ?? null;
   return { ...totals, scheduled: { ...totals.scheduled, estimate }, queue, pausedAt, names };
 }
 
@@ -134,9 +128,3 @@ const sum = (
   counts: readonly NameCounts[],
   field: "lost" | "scheduled" | "blocked" | "failed" | "backingOff" | "retrying",
 ): number => counts.reduce((total, count) => total + count[field], 0);
-
-const earliestDueAt = (counts: readonly NameCounts[]): Date | null =>
-  counts.reduce<Date | null>(
-    (first, { oldestDueAt: at }) => (at !== null && (first === null || at < first) ? at : first),
-    null,
-  );

@@ -4,11 +4,9 @@
  * Invariant: a tab gets only a reading that it could have made itself, and none that is older than
  * the one it shows. A page that is loaded, as after an action, always reads anew.
  */
-import { identifyReader } from "../../admin/sql/identify-reader.js";
+import { identifyReader } from "../../admin/diagnosis/identify-reader.js";
 import { canCallersShareIo } from "../../base/async-context.js";
 import { monotonicMs } from "../../base/time.js";
-import { isPermissionDenied } from "../../db/errors/sql-errors.js";
-import { drizzleExecutor } from "../../db/executor.js";
 import type { PageRequest } from "../request.js";
 import { type Overview, readOverview } from "./read-overview.js";
 
@@ -36,7 +34,7 @@ const servesTab = ({ atMs, tookMs }: Reading, shownAtMs: number): boolean =>
 
 export async function readOrShareOverview(request: PageRequest): Promise<Overview> {
   const { defined, query, now, shownAtMs } = request;
-  const reader = await identify(request);
+  const reader = await identifyReader(request);
   if (!reader || !request.isRefresh || !canCallersShareIo()) return readOverview(request, reader);
   const readings = readingsByDashboard.get(defined) ?? new Map<string, Reading>();
   readingsByDashboard.set(defined, readings);
@@ -61,9 +59,3 @@ export async function readOrShareOverview(request: PageRequest): Promise<Overvie
     reading.tookMs = monotonicMs() - reading.startedMs;
   }
 }
-
-const identify = ({ db, tables }: PageRequest): Promise<string | undefined> =>
-  identifyReader(drizzleExecutor(db), tables).catch((error: unknown) => {
-    if (isPermissionDenied(error)) return undefined;
-    throw error;
-  });

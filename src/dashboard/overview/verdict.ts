@@ -1,56 +1,116 @@
 /** The top of the overview: what is wrong, with causes and remedies. */
-import type { StuckWorkIssue } from "../../admin/report/stuck-work.js";
-import { formatCommand, pluralize } from "../../admin-shared/format.js";
+import { describeIncident, describeJobSet } from "../../admin/diagnosis/describe.js";
+import type { Action, Incident } from "../../admin/diagnosis/incident.js";
+import type { Facts } from "../../admin/seen/facts.js";
+import { pluralize } from "../../admin-shared/format.js";
+import { seenInput } from "../actions/seen.js";
 import type { PageRequest } from "../request.js";
-import { html, type Markup } from "../ui/html.js";
-import { button, hiddenInput, renderTextSegment } from "../ui/widgets.js";
+import { type HtmlValue, html, type Markup } from "../ui/html.js";
+import { button, hiddenInput, renderSentence } from "../ui/widgets.js";
 
-/** Further issues are folded, to keep the queues on the first screen. */
-const MAX_ISSUES_SHOWN = 3;
+/** Further incidents are folded, to keep the queues on the first screen. */
+const MAX_INCIDENTS_SHOWN = 3;
 /** Every problem is listed, however many there are. */
 const MAX_NOTES_LISTED = 20;
 
-export function renderVerdict(request: PageRequest, all: readonly StuckWorkIssue[]): Markup {
+export function renderVerdict(request: PageRequest, all: readonly Incident[]): Markup {
   if (all.length === 0) return html`<h2 id="stuck" class="fine">Nothing is stuck.</h2>`;
-  // Repeats come last, so that many issues of one kind do not push another into the fold.
-  const rank = (issue: StuckWorkIssue): number =>
-    all.filter(({ check }) => check === issue.check).indexOf(issue);
-  const ranks = new Map(all.map((issue) => [issue, rank(issue)]));
+  // Repeats come last, so that many incidents of one cause do not push another into the fold.
+  const rank = (incident: Incident): number =>
+    all.filter(({ cause }) => cause === incident.cause).indexOf(incident);
+  const ranks = new Map(all.map((incident) => [incident, rank(incident)]));
   const varied = all.toSorted((a, b) => Number(ranks.get(a)) - Number(ranks.get(b)));
-  const problems = varied.filter(({ isProblem }) => isProblem);
-  const notes = varied.filter(({ isProblem }) => !isProblem);
+  const problems = varied.filter(({ isAlarm }) => isAlarm);
+  const notes = varied.filter(({ isAlarm }) => !isAlarm);
   const listed = [...problems, ...notes.slice(0, MAX_NOTES_LISTED)];
   const headline = [
     problems.length > 0 && html`<span class="bad">${pluralize(problems.length, "problem")}</span>`,
     problems.length > 0 && notes.length > 0 && ", ",
     notes.length > 0 && `${pluralize(notes.length, "thing")} to watch`,
   ];
-  const list = (issues: readonly StuckWorkIssue[]): Markup =>
-    html`<ul class="stuck" aria-labelledby="stuck">${issues.map((each) => renderIssue(request, each))}</ul>`;
+  const list = (incidents: readonly Incident[]): Markup =>
+    html`<ul class="stuck" aria-labelledby="stuck">${incidents.map((each) => renderIncident(request, each))}</ul>`;
   const omitted = all.length - listed.length;
-  const fold = html`<details id="more-stuck"><summary>${all.length - MAX_ISSUES_SHOWN} more</summary>${list(listed.slice(MAX_ISSUES_SHOWN))}
-${omitted > 0 && html`<p class="none">And ${omitted} more: <code>${formatCommand("doctor", request.tables)}</code> lists them.</p>`}</details>`;
-  return html`<h2 id="stuck">${headline}</h2>${list(listed.slice(0, MAX_ISSUES_SHOWN))}${all.length > MAX_ISSUES_SHOWN && fold}`;
+  const fold = html`<details id="more-stuck"><summary>${all.length - MAX_INCIDENTS_SHOWN} more</summary>${list(listed.slice(MAX_INCIDENTS_SHOWN))}
+${omitted > 0 && html`<p class="none">And ${omitted} more.</p>`}</details>`;
+  return html`<h2 id="stuck">${headline}</h2>${list(listed.slice(0, MAX_INCIDENTS_SHOWN))}${all.length > MAX_INCIDENTS_SHOWN && fold}`;
 }
 
-function renderIssue(request: PageRequest, issue: StuckWorkIssue): Markup {
-  const { mayAct, paths } = request;
-  const { isProblem, description, remedy, suggestion } = issue;
-  const whyText = description.map((segment) => renderTextSegment(request, segment));
-  const remedyText = remedy.map((segment) => renderTextSegment(request, segment));
-  const isLimited = remedy.some((each) => typeof each === "string" && each.includes("set-limit"));
-  const limitsLink = isLimited && html` <a href="${paths.to({ page: "limits" })}">View limits</a>.`;
-  return html`<li${isProblem && html` class="bad"`}><div><p>${whyText}</p>
-${(suggestion === undefined || mayAct) && html`<small>${remedyText}${limitsLink}</small>`}</div>
-${mayAct && suggestion && suggestedFixForm(suggestion)}</li>`;
+/** The label of each command that is a button. Its form's action has the command's name. */
+const BUTTONS: Partial<Record<Action["command"], string>> = {
+  requeue: "Requeue",
+  skip: "Skip",
+  "run-now": "Run now",
+  "resume-queue": "Resume",
+  "clear-throttle": "Clear throttle",
+  "pause-schedule": "Pause",
+};
+
+/** What a button must find unchanged. Without it, the operator acts on the job's own page. */
+function getSeenFacts(incident: Incident): Facts | undefined {
+  switch (incident.cause) {
+    case "paused":
+      return { pausedAt: incident.since };
+    case "held":
+      return { until: incident.until };
+    case "key_held":
+      return incident.key && { holdsKey: true, startedAt: incident.key.head.startedAt };
+    case "blocked":
+      // Its form has `retryOnly`, which leaves alone a job that has moved on.
+      return {};
+    case "schedule_overdue":
+      return { pausedAt: null };
+    default:
+      return undefined;
+  }
 }
 
-function suggestedFixForm(suggestion: NonNullable<StuckWorkIssue["suggestion"]>): Markup {
-  const { field, value, actions } = suggestion;
-  const buttons = actions.map(
-    ([action, text, label], index) => html`${index > 0 && " "}${button(action, text, label)}`,
+function renderIncident(request: PageRequest, incident: Incident): Markup {
+  const { mayAct, now } = request;
+  const { isAlarm, jobs, actions } = incident;
+  const { fact, advice } = describeIncident(incident, now);
+  const seen = getSeenFacts(incident);
+  const buttons = actions.filter(({ command }) => seen && command in BUTTONS);
+  const links = [
+    ...jobs.map((set) => link(toListUrl(request, set.filter), describeJobSet(set, incident))),
+    ...actions.map((action) => renderLink(request, action)),
+  ];
+  return html`<li${isAlarm && html` class="bad"`}><div><p>${renderSentence(request, fact)}</p>
+<small>${(buttons.length === 0 || mayAct) && advice}${links}</small></div>
+${mayAct && seen && buttons[0] && renderForm(buttons[0], buttons, seen)}</li>`;
+}
+
+const link = (href: string, text: string): Markup => html` <a href="${href}">View ${text}</a>.`;
+
+const toListUrl = ({ paths }: PageRequest, filter: object): string =>
+  paths.listUrl(
+    Object.fromEntries(Object.entries(filter).map(([key, value]) => [key, `${value}`])),
   );
-  const retryOnly =
-    actions.some(([action]) => action === "run-now") && hiddenInput("retryOnly", "1");
-  return html`<form method="post">${hiddenInput(field, String(value))}${retryOnly}${buttons}</form>`;
+
+/** The other commands are buttons, or are offered on the page of the job or schedule. */
+function renderLink(request: PageRequest, { command, target, options = {} }: Action): HtmlValue {
+  const { paths } = request;
+  if (command === "job") return link(paths.to({ page: "job", id: Number(target) }), "the job");
+  if (command === "jobs")
+    return link(toListUrl(request, options), `${options["status"] ?? "recent"} jobs`);
+  if (command === "set-limit") return link(paths.to({ page: "limits" }), "limits");
+  const isSchedules = command === "schedules" || command === "user-schedules";
+  return isSchedules && link(paths.to({ page: "schedules" }), "schedules");
+}
+
+/** The buttons of an incident all have the same target. */
+function renderForm(
+  { command, target, options }: Action,
+  actions: readonly Action[],
+  seen: Facts,
+): Markup {
+  const isJob = typeof target === "number";
+  const key = options?.["limitKey"];
+  const label = isJob ? `job ${target}` : [key, target].filter(Boolean).join(" in ");
+  const buttons = actions.map(({ command: action }, index) => {
+    const text = String(BUTTONS[action]);
+    return html`${index > 0 && " "}${button(action, text, `${text} ${label}`)}`;
+  });
+  return html`<form method="post">${hiddenInput(isJob ? "job" : "name", String(target))}${seenInput(seen)}\
+${typeof key === "string" && hiddenInput("key", key)}${command === "run-now" && hiddenInput("retryOnly", "1")}${buttons}</form>`;
 }

@@ -1,12 +1,6 @@
 /** The page of workers, with the jobs that each has claimed. */
+import { readWorkers } from "../../admin/diagnosis/read-views.js";
 import type { StoredWorker, TaggedJob } from "../../admin/index.js";
-import { listFullJobPage } from "../../admin/report/fill-page.js";
-import { readQueueCounts } from "../../admin/report/queue-counts.js";
-import {
-  describeUnregisteredWorkers,
-  readUnregisteredRuns,
-} from "../../admin/report/worker-coverage.js";
-import { toExecutor } from "../../admin-shared/arguments.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import type { Page, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
@@ -15,22 +9,14 @@ import { jobSummary, relativeTime } from "../ui/widgets.js";
 /** Further workers are shown only if they have jobs. */
 const MAX_WORKERS_SHOWN = 50;
 const MAX_JOBS_UNFOLDED = 8;
-const SEARCH_BUDGET_MS = 300;
 
 export async function workersPage(request: PageRequest): Promise<Page> {
-  const { admin, db, tables, paths, now } = request;
-  const executor = toExecutor("dashboard", db);
-  const workers = await admin.listWorkers(db);
-  const counted = await readQueueCounts(executor, tables);
-  const filter = { status: "running", limit: 1_000, fillMs: SEARCH_BUDGET_MS } as const;
-  const found = await listFullJobPage(admin, db, filter, { readCounts: async () => counted });
+  const { paths, now } = request;
+  const { workers, running: found, workerNote } = await readWorkers(request, now);
   const jobs = found.jobs.toSorted((a, b) => Number(a.startedAt) - Number(b.startedAt));
   const alive = workers.filter(({ isAlive }) => isAlive).map(({ id }) => id);
-  const known = { counts: counted.counts, workers, now };
-  const unregisteredRuns =
-    alive.length > 0 ? [] : await readUnregisteredRuns(executor, tables, known);
   const note =
-    describeUnregisteredWorkers({ ...known, unregisteredRuns }) ??
+    workerNote ??
     "No workers seen in the last 30 seconds. Drains and workers behind a pooler are visible only while they have jobs.";
   const ids = new Set([...alive.slice(0, MAX_WORKERS_SHOWN), ...jobs.map((job) => job.lockedBy)]);
   const omitted = alive.filter((id) => !ids.has(id)).length;

@@ -41,7 +41,7 @@ export interface HeldUpKey {
 
 /** The query examines at most this many ordering keys, sorted by queue and key. */
 const MAX_SCANNED_KEYS = 2_000;
-const MAX_COUNTED_JOBS = 1_000;
+export const MAX_COUNTED_JOBS = 1_000;
 /**
  * An ordering key is reported as blocked if its next job has been due for this long behind a
  * delayed job, or one that has run this long. Shorter waits are normal.

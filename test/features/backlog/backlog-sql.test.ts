@@ -206,7 +206,7 @@ describe("backlog statistics", () => {
       isPooled: false,
     });
     expect(findings.map(({ fact }) => fact)).toContain(
-      'Queues have a large backlog: "default" (at least 10000 jobs, 50 kB, oldest enqueued 3 h ago).',
+      'Queue "default" has a large backlog: 10,001 queued jobs, with at least 50 kB of payloads.',
     );
   });
 });

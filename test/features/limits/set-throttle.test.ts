@@ -234,8 +234,12 @@ test("the overview links to the limits where it advises raising one", async () =
   await fixture.rows(
     "insert into queue_workers (id, queues, names, poll_interval_ms) values ('w', '{pay}', '{charge}', 1000)",
   );
+  await fixture.rows(
+    `update queue_limits set max_starts = 1, per_ms = 3600000, starts = jsonb_build_array((extract(epoch from now()) * 1000000)::bigint)
+     where queue = 'pay'`,
+  );
   const { body } = await browse(fixture, { queue }).get();
-  expect(body).toMatch(/raise it with set-limit.*<a href="[^"]*limits">View limits</);
+  expect(body).toMatch(/raise the limit.*<a href="[^"]*limits">View limits</);
 });
 
 test.for<[Record<string, string>, string]>([

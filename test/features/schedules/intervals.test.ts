@@ -206,7 +206,7 @@ test("the API, the CLI and the dashboard show the timing", async () => {
 
 test("doctor and check see an interval schedule, unless it has ended", async () => {
   const findProblems = async () => [
-    (await runInProcess(["doctor"], fixture.url)).output.includes("overdue"),
+    (await runInProcess(["doctor"], fixture.url)).output.includes("A user schedule of"),
     !(await checkJobs({ queue, db })).ok,
   ];
   await store(past);

@@ -1,5 +1,4 @@
 /** Finds the jobs that have been unfinished for longer than `finishWithinByQueue` allows. */
-import { formatDuration, shellQuote } from "../../admin-shared/format.js";
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -7,7 +6,7 @@ import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { PAYLOAD_INVALID_SINCE_SQL } from "../../features/unreadable/sql.js";
 import { hasLiveLease, isDue, isDueLater, isReady } from "../../row/states.js";
 import { FIRST_DUE_AT_SQL } from "../../row/wait-times.js";
-import { type Diagnosis, SAMPLE_SIZE, seeJob } from "./diagnosis.js";
+import { type Incident, SAMPLE_SIZE, toAlarm } from "./incident.js";
 
 interface UnfinishedJob {
   readonly queue: string;
@@ -49,27 +48,21 @@ export async function findUnfinishedJobs(
   tables: TableNames,
   maxMsByQueue: ReadonlyMap<string, number>,
   isPaused: (queue: string) => boolean,
-): Promise<readonly Diagnosis[]> {
+): Promise<readonly Incident[]> {
   if (maxMsByQueue.size === 0) return [];
   const bounds = JSON.stringify(
     [...maxMsByQueue].map(([queue, ms]) => ({ queue, seconds: ms / 1_000 })),
   );
   const rows = await executor.run(LIST_UNFINISHED_JOBS(tables, { bounds }));
-  return rows.map((row): Diagnosis => {
-    const job: UnfinishedJob = JSON.parse(String(row["job"]));
-    const { queue, name, id, ageMs, hasSnoozed } = job;
-    const state = hasSnoozed ? "has snoozed, and is still unfinished" : "is still unfinished";
-    const fact = `Job ${id} ("${name}") in queue "${queue}" ${state} after ${formatDuration(ageMs)}.`;
-    const remedy = chooseRemedy(job, isPaused(queue));
-    const hasCause = job.isRunning || (hasSnoozed && !isPaused(queue));
-    return { kind: "late", queue, jobName: name, fact, remedy, hasCause };
+  return rows.map((row) => {
+    const { isRunning, hasSnoozed, ...job }: UnfinishedJob = JSON.parse(String(row["job"]));
+    const waiting = isPaused(job.queue) ? "paused" : hasSnoozed ? "snoozed" : "queued";
+    const state = isRunning ? "running" : waiting;
+    return toAlarm(
+      { cause: "unfinished", ...job, state },
+      state === "paused"
+        ? { command: "resume-queue", target: job.queue }
+        : { command: "job", target: job.id },
+    );
   });
-}
-
-function chooseRemedy({ id, queue, isRunning }: UnfinishedJob, isPaused: boolean): string {
-  if (isRunning)
-    return `It is running. If its handler hangs, give the job a timeout. To see when it started, ${seeJob(id)}`;
-  if (isPaused)
-    return `Its queue is paused. To resume it, run: drizzle-queue resume-queue ${shellQuote(queue)}`;
-  return `To see why, ${seeJob(id)}`;
 }

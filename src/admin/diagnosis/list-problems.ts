@@ -8,8 +8,31 @@ import { assertRowsVisible, findHiddenRows } from "../../db/grants/row-security.
 import type { TableNames } from "../../db/table-names.js";
 import { hasClaimLimit } from "../../define/queue-limits.js";
 import { QueueError } from "../../errors.js";
-import type { Diagnosis, Problem, ProblemRules } from "./diagnosis.js";
-import { DEFAULT_RULES, findProblems } from "./find-problems.js";
+import { DEFAULT_RULES, findAlarms, listAlarmTables } from "./find-alarms.js";
+import type { Cause, Incident, ProblemRules } from "./incident.js";
+import { describeForTerminal } from "./terminal-text.js";
+
+/** A reason why work has stopped. It contains no payload, key, tenant or error text. */
+export interface Problem {
+  /**
+   * - `late`: a queue has a job that no worker has taken in time, or that `finishWithinByQueue`
+   *   expects to have finished.
+   * - `paused`: a queue has been paused for too long.
+   * - `blocked`: a failed job blocks its ordering key.
+   * - `schedule`: a schedule has not enqueued its job in time.
+   * - `failing`: every recent attempt of a job name has failed, its workers keep dying, or the
+   *   latest job of an infrequent schedule has failed.
+   */
+  readonly kind: "late" | "paused" | "blocked" | "schedule" | "failing";
+  /** Omitted for the kind `schedule`. */
+  readonly queue?: string;
+  /** Omitted for a pause, and for an overdue schedule in code. */
+  readonly jobName?: string;
+  /** The name of a schedule in code. */
+  readonly schedule?: string;
+  /** One line for the operator: what is wrong, and what to do next. Its wording may change. */
+  readonly text: string;
+}
 
 /** The options of `listProblems`. */
 export interface ProblemOptions {
@@ -92,18 +115,48 @@ export function readProblemOptions(
   };
 }
 
-function toProblem(diagnosis: Diagnosis): Problem {
-  const { fact, remedy, hasOnlyErrors: _errors, hasCause: _cause, ...subject } = diagnosis;
-  return { ...subject, text: `${fact} ${remedy}` };
+/** The kind of each cause's alarms. Only the fuller reading finds the causes that have none. */
+const KINDS: Readonly<Record<Cause, Problem["kind"] | undefined>> = {
+  late: "late",
+  hung: "late",
+  cut_off: "late",
+  unfinished: "late",
+  paused: "paused",
+  key_held: "blocked",
+  schedule_overdue: "schedule",
+  user_schedule: "schedule",
+  failing: "failing",
+  crashing: "failing",
+  schedule_failed: "failing",
+  unserved: undefined,
+  held: undefined,
+  limited: undefined,
+  due: undefined,
+  lost: undefined,
+  unreadable: undefined,
+  blocked: undefined,
+  hidden: undefined,
+};
+
+function toProblem(incident: Incident, now: Date): Problem | [] {
+  const { cause, isAlarm, queue, name, schedule } = incident;
+  const kind = KINDS[cause];
+  if (!isAlarm || kind === undefined) return [];
+  const { fact, remedy } = describeForTerminal(incident, now, "monitor");
+  return {
+    kind,
+    ...(queue !== undefined && { queue }),
+    ...(name !== undefined && { jobName: name }),
+    ...(schedule !== undefined && { schedule }),
+    text: `${fact} ${remedy}`,
+  };
 }
 
 /** A role that sees only some rows would be told that all is well. */
 async function assertNoProblemHidden(executor: Executor, tables: TableNames): Promise<void> {
   const hidden = await findHiddenRows(executor, tables);
-  const { jobs, controls, schedules, userSchedules, activity } = tables;
-  const read = [jobs, controls, schedules, userSchedules, activity];
-  if (!hidden?.filtered.some((table) => read.includes(table))) return;
-  const alternative = hidden.unreadable.includes(jobs)
+  if (!hidden?.filtered.some((table) => listAlarmTables(tables).includes(table))) return;
+  const alternative = hidden.unreadable.includes(tables.jobs)
     ? ""
     : " To check only the rows that it sees, pass a transaction. To check them all:";
   throw new QueueError("TABLES_HIDDEN", `${hidden.summary}${alternative} ${hidden.remedy}`);
@@ -117,7 +170,8 @@ export const problemsAdmin = (queue: AdminQueueConfig): ProblemsAdmin => ({
     const read = async (executor: Executor): Promise<readonly Problem[]> => {
       if (isTransaction(db)) await assertRowsVisible(executor, tables, "jobs", "unreadable");
       else await assertNoProblemHidden(executor, tables);
-      return (await findProblems(executor, tables, rules)).map(toProblem);
+      const { incidents, now } = await findAlarms(executor, tables, rules, "monitor");
+      return incidents.flatMap((incident) => toProblem(incident, now));
     };
     return readWithTimeout(
       db,

@@ -1,5 +1,4 @@
 /** Decides which queues have a job that has waited too long for a worker, and why. */
-import { formatDuration, shellQuote } from "../../admin-shared/format.js";
 import type { Executor } from "../../db/executor.js";
 import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -12,7 +11,7 @@ import {
 import { ageMsSql, type ReadyWait } from "../../features/backlog/ready-waits.js";
 import { IS_LIMIT_APPLIED_SQL, sampleRunningJobsSql } from "../../features/limits/applied-sql.js";
 import { isDueLater, isReady } from "../../row/states.js";
-import { type Diagnosis, type ProblemRules, SAMPLE_SIZE, seeJob } from "./diagnosis.js";
+import { type Incident, type ProblemRules, SAMPLE_SIZE, toAlarm } from "./incident.js";
 
 /** What the tables say about the queue of a job that is overdue. Durations are until now. */
 interface QueueFacts {
@@ -78,7 +77,7 @@ export async function findLateJobs(
   tables: TableNames,
   rules: ProblemRules,
   { nowMs, waits, lastHour }: Evidence,
-): Promise<readonly Diagnosis[]> {
+): Promise<readonly Incident[]> {
   let lastDay: readonly StoredActivity[] | undefined;
   /** Rounded down to the minute or hour. Infinity if none has finished in the last day. */
   const measureSinceDoneMs = async (wait: ReadyWait): Promise<number> => {
@@ -100,17 +99,18 @@ export async function findLateJobs(
   const queues = pgTextArray(overdue.map(({ wait }) => wait.queue));
   const names = pgTextArray(overdue.map(({ wait }) => wait.name));
   const rows = await executor.run(READ_LATE_QUEUES(tables, { queues, names }));
-  return overdue.flatMap(({ wait, lateMs, hasFinished }, index): Diagnosis | [] => {
-    const { queue, name: jobName, waitedMs } = wait;
+  return overdue.flatMap(({ wait: { wasCutOff, ...job }, lateMs, hasFinished }, index) => {
     const facts: QueueFacts = JSON.parse(String(rows[index]?.["facts"]));
-    const isLimited = isUnderLimit(facts, rules.limitedQueues.has(queue));
+    const isLimited = isUnderLimit(facts, rules.limitedQueues.has(job.queue));
     if (isMeantToWait(facts, lateMs, { isLimited, hasFinished })) return [];
-    const cause = isLimited ? "a worker or the queue's limit" : "a worker";
-    const fact = `A "${jobName}" job in queue "${queue}" has waited ${formatDuration(waitedMs)} for ${cause}.`;
-    const isBehind = hasFinished && lastHour !== undefined;
-    const known = explainKnownCause(wait, facts, lateMs);
-    const remedy = known ?? chooseRemedy(wait, { isLimited, hasFinished: isBehind });
-    return { kind: "late", queue, jobName, fact, remedy, hasCause: known !== undefined };
+    const explain = { command: "job", target: job.id } as const;
+    if (wasCutOff) return toAlarm({ cause: "cut_off", ...job }, explain);
+    const { runningMs } = facts;
+    const options = { status: "running", queue: job.queue };
+    if (runningMs !== null && runningMs > lateMs)
+      return toAlarm({ cause: "hung", ...job, runningMs }, { command: "jobs", options });
+    const isMoving = hasFinished && lastHour !== undefined;
+    return toAlarm({ cause: "late", ...job, isLimited, isMoving }, explain);
   });
 }
 
@@ -144,24 +144,4 @@ function isMeantToWait(
 ): boolean {
   if (!isLimited && throttledMs === null) return false;
   return hasFinished || Math.min(throttledMs ?? Infinity, suspendedMs ?? Infinity) <= lateMs;
-}
-
-function explainKnownCause(
-  { queue, wasCutOff }: ReadyWait,
-  { runningMs }: QueueFacts,
-  lateMs: number,
-): string | undefined {
-  if (wasCutOff)
-    return "Drains keep running out of time for it. Raise maxDuration, split it into steps, or give its queue its own slots.";
-  if (runningMs !== null && runningMs > lateMs)
-    return `A job of this queue has been running for ${formatDuration(runningMs)}, so its slots may be stuck. Give such jobs a timeout, or add slots. To find them: drizzle-queue jobs --status running --queue ${shellQuote(queue)}`;
-  return undefined;
-}
-
-function chooseRemedy({ id }: ReadyWait, { isLimited, hasFinished }: QueueState): string {
-  if (isLimited)
-    return `If the limit is meant to keep its jobs from finishing for this long, set lateAfterByQueue. Otherwise ${seeJob(id)}`;
-  if (hasFinished)
-    return "Jobs of its name are finishing, but too slowly. Add workers, or raise their concurrency.";
-  return `Check that a worker or drain is running, serves this job and has a free slot. If it is meant to run this rarely, raise lateAfter. For details, ${seeJob(id)}`;
 }

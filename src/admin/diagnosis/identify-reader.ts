@@ -1,7 +1,8 @@
 /** Tells whether two requests would read the same overview of the queue. */
-import type { Executor } from "../../db/executor.js";
+import { isPermissionDenied } from "../../db/errors/sql-errors.js";
+import { drizzleExecutor } from "../../db/executor.js";
 import { pgTextArray, serverStatement } from "../../db/statements/statement.js";
-import type { TableNames } from "../../db/table-names.js";
+import type { AdminScope } from "../scope.js";
 
 /**
  * A policy or a view can depend on any setting, and a transaction sees its own writes. So neither
@@ -24,11 +25,14 @@ const IDENTIFY_READER = serverStatement(
  *
  * @returns Undefined if something else can affect which rows the caller sees.
  */
-export async function identifyReader(
-  executor: Executor,
-  { jobs, steps, workers, controls, limits, schedules, userSchedules, activity }: TableNames,
-): Promise<string | undefined> {
+export async function identifyReader({ db, tables }: AdminScope): Promise<string | undefined> {
+  const { jobs, steps, workers, controls, limits, schedules, userSchedules, activity } = tables;
   const names = [jobs, steps, workers, controls, limits, schedules, userSchedules, activity];
-  const [row] = await executor.run(IDENTIFY_READER({ tables: pgTextArray(names) }));
-  return row?.["reader"] as string | undefined;
+  try {
+    const [row] = await drizzleExecutor(db).run(IDENTIFY_READER({ tables: pgTextArray(names) }));
+    return row?.["reader"] as string | undefined;
+  } catch (error) {
+    if (isPermissionDenied(error)) return undefined;
+    throw error;
+  }
 }

@@ -1,0 +1,143 @@
+/**
+ * The fuller reading, for `doctor`, `status` and the overview. It finds the causes and the jobs of
+ * the cheap reading's alarms, and adds notes. It never adds or removes an alarm (ADR 0073).
+ */
+import { drizzleExecutor } from "../../db/executor.js";
+import { findHiddenRows, type RowSecurityReport } from "../../db/grants/row-security.js";
+import type { StoredHold } from "../../features/limits/overrides-sql.js";
+import type { HeldUpKey } from "../../features/ordering/admin.js";
+import { type CountOptions, type QueueCounts, readQueueCounts } from "../report/queue-counts.js";
+import {
+  describeUnregisteredWorkers,
+  findJobsWithoutWorker,
+  readUnregisteredRuns,
+} from "../report/worker-coverage.js";
+import type { AdminScope } from "../scope.js";
+import type { JobCounts } from "../sql/count-jobs.js";
+import type { StoredWorker } from "../sql/queue-controls.js";
+import { surveyWaitingJobs, type WaitingSurvey } from "../sql/survey-waiting.js";
+import { addFailingJobs } from "./failing-jobs.js";
+import { type CheapReading, DEFAULT_RULES, findAlarms, listAlarmTables } from "./find-alarms.js";
+import { findNotes } from "./find-notes.js";
+import { type Cause, type Incident, type ProblemRules, toNote } from "./incident.js";
+import { findLateQueues } from "./late-queues.js";
+
+/** It holds no permissions, so that viewers and operators can share it. */
+export interface Reading extends CheapReading, QueueCounts {
+  readonly workers: readonly StoredWorker[];
+  /** Whether a worker is registered, or jobs show that one is active. */
+  readonly hasWorkers: boolean;
+  /** Set if no worker is registered, but jobs have run lately. */
+  readonly workerNote: string | undefined;
+  /** The elements of `counts` that have no worker. */
+  readonly unserved: readonly JobCounts[];
+  readonly throttles: readonly StoredHold[];
+  readonly blockedKeys: readonly HeldUpKey[];
+  readonly hiddenRows: RowSecurityReport | undefined;
+}
+
+/** Runs its statements in turn, so that it needs only one connection. */
+export async function readQueues(
+  { admin, db, tables }: AdminScope,
+  options: CountOptions,
+  rules: ProblemRules = DEFAULT_RULES,
+): Promise<Reading> {
+  const executor = drizzleExecutor(db);
+  const cheap = await findAlarms(executor, tables, rules, "operator");
+  const workers = await admin.listWorkers(db);
+  const counted = await readQueueCounts(executor, tables, options);
+  const { counts } = counted;
+  const unregisteredRuns = await readUnregisteredRuns(executor, tables, { counts, workers });
+  const evidence = { now: cheap.now, counts, workers, unregisteredRuns };
+  const hasLiveWorker = workers.some(({ isAlive }) => isAlive);
+  const workerNote = hasLiveWorker ? undefined : describeUnregisteredWorkers(evidence);
+  const hasBlockedKeys =
+    counts.some(({ blocked }) => blocked > 0) ||
+    cheap.incidents.some(({ cause }) => cause === "key_held");
+  return {
+    ...cheap,
+    ...counted,
+    workers,
+    hasWorkers: hasLiveWorker || workerNote !== undefined,
+    workerNote,
+    unserved: findJobsWithoutWorker(evidence),
+    throttles: await admin.listThrottles(db),
+    blockedKeys: hasBlockedKeys ? await admin.listBlockedKeys(db) : [],
+    hiddenRows: await findHiddenRows(executor, tables),
+  };
+}
+
+/**
+ * Returns the incidents of a reading, alarms first. It reads more only for those that need it.
+ *
+ * @param survey Saves a statement if the caller has one.
+ */
+export async function diagnose(
+  { db, tables }: AdminScope,
+  reading: Reading,
+  survey?: WaitingSurvey,
+): Promise<readonly Incident[]> {
+  const executor = drizzleExecutor(db);
+  const { ungranted, hiddenRows, surveyLimits } = reading;
+  const hidden = listAlarmTables(tables).filter(
+    (table) => ungranted.includes(table) || hiddenRows?.filtered.includes(table),
+  );
+  const incidents = [
+    ...(hidden.length > 0 ? [toNote({ cause: "hidden", tables: hidden }, [])] : []),
+    ...findNotes(reading),
+    ...(await findLateQueues(executor, tables, reading)),
+  ];
+  const failing = reading.incidents.filter((each) => each.cause === "failing");
+  for (const alarm of reading.incidents)
+    if (alarm.cause !== "failing") addAlarm(incidents, refineSchedule(alarm, reading));
+  if (failing.length > 0) {
+    const retries = survey ?? (await surveyWaitingJobs(executor, tables, surveyLimits));
+    incidents.push(...(await addFailingJobs(executor, tables, failing, retries)));
+  }
+  return incidents.toSorted((a, b) => Number(b.isAlarm) - Number(a.isAlarm));
+}
+
+const OWN_REASONS = ["unserved", "lost", "unreadable"] as const;
+const BEHIND = ["limited", "due"] as const;
+
+/**
+ * The notes that can be about the same jobs as an alarm. One that knows the cause `better` becomes
+ * the alarm. One that the alarm `explains` only gives it its jobs.
+ */
+const OVERLAPS: Partial<Record<Cause, Partial<Record<"better" | "explains", readonly Cause[]>>>> = {
+  late: { better: [...OWN_REASONS, ...BEHIND, "held"] },
+  unfinished: { better: [...OWN_REASONS, "paused", ...BEHIND, "held"] },
+  hung: { better: OWN_REASONS, explains: BEHIND },
+  cut_off: { better: OWN_REASONS, explains: BEHIND },
+  crashing: { explains: ["lost"] },
+  paused: { better: ["paused"] },
+  key_held: { better: ["key_held"] },
+};
+
+function addAlarm(incidents: Incident[], alarm: Incident): void {
+  // What delays the waiting jobs of a queue does not explain one that hangs or keeps snoozing.
+  const isApart = alarm.cause === "unfinished" && ["running", "snoozed"].includes(alarm.state);
+  const { better = [], explains = [] } = (!isApart && OVERLAPS[alarm.cause]) || {};
+  const related = incidents.filter(
+    ({ queue = alarm.queue, name = alarm.name }) => queue === alarm.queue && name === alarm.name,
+  );
+  const cause = [...better, ...explains].find((each) => related.some((it) => it.cause === each));
+  const same = related.filter((each) => each.cause === cause);
+  if (same.length === 0) incidents.push(alarm);
+  for (const note of same)
+    incidents[incidents.indexOf(note)] = better.includes(note.cause)
+      ? { ...note, isAlarm: true }
+      : { ...alarm, jobs: note.jobs };
+}
+
+/**
+ * Schedulers do not register, so removing an app's only schedule looks like a scheduler that is
+ * down. If workers are running, it counts as removed once it is overdue by this long.
+ */
+const ASSUME_REMOVED_AFTER_MS = 7 * 86_400_000;
+
+function refineSchedule(incident: Incident, { hasWorkers }: Reading): Incident {
+  if (incident.cause !== "schedule_overdue" || incident.state !== "stopped") return incident;
+  const isAbandoned = hasWorkers && incident.overdueMs > ASSUME_REMOVED_AFTER_MS;
+  return isAbandoned ? { ...incident, state: "abandoned" } : incident;
+}

@@ -1,0 +1,54 @@
+/** Adds its jobs and their latest error to the alarm of a name whose attempts all fail. */
+import type { Executor } from "../../db/executor.js";
+import { statement } from "../../db/statements/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { hasOutcome, isFinished } from "../../row/states.js";
+import type { WaitingSurvey } from "../sql/survey-waiting.js";
+import type { Incident, JobSet } from "./incident.js";
+
+const MAX_COUNTED_JOBS = 10_000;
+
+const READ_FAILED_OF_NAMES = statement(
+  "read_failed_of_names",
+  `
+  select failed.jobs::text as jobs, failed.error
+  from rows from (jsonb_to_recordset($names::text::jsonb) as (queue text, name text)) with ordinality as failing (queue, name, nth)
+  cross join lateral (
+    select count(*) as jobs, (array_agg(last_error))[1] as error from (
+      select last_error from {jobs}
+      where ${isFinished()} and ${hasOutcome("failed")} and queue = failing.queue and name = failing.name
+      order by finished_at desc, id desc limit ${MAX_COUNTED_JOBS}
+    ) as latest
+  ) as failed order by nth`,
+);
+
+export async function addFailingJobs(
+  executor: Executor,
+  tables: TableNames,
+  alarms: readonly Incident<"failing">[],
+  survey: WaitingSurvey,
+): Promise<readonly Incident[]> {
+  const names = JSON.stringify(alarms.map(({ queue, name }) => ({ queue, name })));
+  const rows = await executor.run(READ_FAILED_OF_NAMES(tables, { names }));
+  return alarms.map((alarm, index) => {
+    const { queue, name } = alarm;
+    const isOfName = (each: { queue: string; name: string }): boolean =>
+      each.queue === queue && each.name === name;
+    const retrying = survey.counts.find(isOfName)?.retrying ?? 0;
+    const failed = Number(rows[index]?.["jobs"]);
+    const sets: readonly JobSet[] = [
+      {
+        filter: { status: "queued", retrying: true, queue, name },
+        count: { jobs: retrying, isAtLeast: survey.isAtLeast },
+      },
+      {
+        filter: { status: "failed", queue, name },
+        count: { jobs: failed, isAtLeast: failed >= MAX_COUNTED_JOBS },
+      },
+    ];
+    const error = survey.groups.find(isOfName)?.latest.lastError ?? rows[index]?.["error"];
+    const jobs = sets.filter(({ count }) => count.jobs > 0);
+    const actions = jobs.length > 0 ? [] : alarm.actions;
+    return { ...alarm, error: error ? String(error) : undefined, jobs, actions };
+  });
+}

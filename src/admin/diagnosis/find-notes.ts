@@ -1,0 +1,77 @@
+/** The rules of the fuller reading. What they find is only a note, until an alarm confirms it. */
+import { isNeverDue } from "../../admin-shared/format.js";
+import { type HeldUpKey, MAX_COUNTED_JOBS } from "../../features/ordering/admin.js";
+import type { JobCounts } from "../sql/count-jobs.js";
+import type { Reading } from "./diagnose.js";
+import { requeueOr } from "./find-alarms.js";
+import { type Incident, type JobSet, toNote } from "./incident.js";
+import { selectJobs } from "./job-sets.js";
+
+/** A worker with a free slot normally recovers an expired lease within seconds. */
+const LOST_AFTER_MS = 60_000;
+
+export const hasWaitingJobs = ({ due, lost }: JobCounts): boolean => due + lost > 0;
+
+const selectWaitingJobs = (reading: Reading, names: readonly JobCounts[]): readonly JobSet[] => [
+  ...selectJobs(reading, names, "due"),
+  ...selectJobs(reading, names, "lost"),
+];
+
+export function findNotes(reading: Reading): readonly Incident[] {
+  const { now, counts, unserved, pausedQueues, blockedKeys } = reading;
+  const served = counts.filter((count) => !unserved.includes(count) && !count.isPaused);
+  return [
+    ...findUnserved(reading),
+    ...pausedQueues.flatMap(({ queue, pausedAt: since }) => {
+      const names = counts.filter((count) => count.queue === queue);
+      const jobs = selectWaitingJobs(reading, names);
+      const resume = { command: "resume-queue", target: queue } as const;
+      return jobs.length > 0 ? toNote({ cause: "paused", queue, since }, jobs, resume) : [];
+    }),
+    ...blockedKeys.map(toBlockedKeyNote),
+    ...served.flatMap((count) => {
+      const { queue, name, oldestLostAt: since } = count;
+      if (since === null || Number(now) - Number(since) <= LOST_AFTER_MS) return [];
+      return toNote({ cause: "lost", queue, name, since }, selectJobs(reading, [count], "lost"));
+    }),
+    ...served.flatMap(({ queue, name, unreadable }) => {
+      const filter = { status: "queued", phase: "unreadable", queue, name } as const;
+      const isAtLeast = reading.queues.find((each) => each.queue === queue)?.names[0]?.due
+        .isAtLeast;
+      const count = { jobs: unreadable, isAtLeast: isAtLeast === true };
+      return unreadable > 0
+        ? toNote({ cause: "unreadable", queue, name }, [{ filter, count }])
+        : [];
+    }),
+  ];
+}
+
+/** A pause has its own note, and jobs that are not due need no worker yet. */
+function findUnserved(reading: Reading): readonly Incident[] {
+  const { unserved, workers, hasWorkers } = reading;
+  const names = unserved.filter((count) => hasWaitingJobs(count) && !count.isPaused);
+  if (names.length > 0 && !hasWorkers)
+    return [toNote({ cause: "unserved", hasHandler: false }, selectWaitingJobs(reading, names))];
+  return names.map((count) => {
+    const { queue, name } = count;
+    const hasHandler = workers.some((each) => each.isAlive && each.names.includes(name));
+    const jobs = selectWaitingJobs(reading, [count]);
+    return toNote({ cause: "unserved", queue, name, hasHandler }, jobs);
+  });
+}
+
+function toBlockedKeyNote(key: HeldUpKey): Incident {
+  const { queue, waiting, head } = key;
+  const { id, name, status, attempts, lastError, availableAt } = head;
+  const filter = { status: "queued", queue, behind: id } as const;
+  const count = { jobs: waiting, isAtLeast: waiting >= MAX_COUNTED_JOBS };
+  const jobs = waiting > 0 ? [{ filter, count }] : [];
+  const job = { queue, name, id, key };
+  if (status === "failed")
+    return toNote({ cause: "key_held", ...job }, jobs, ...requeueOr("skip", id));
+  const note = toNote({ cause: "blocked", ...job }, jobs);
+  // A sleep or a delay is intended, so only a retry gets the advice to hurry.
+  const hasErrored = status === "queued" && attempts > 0 && lastError !== null;
+  const isRetry = hasErrored && !isNeverDue(availableAt);
+  return isRetry ? { ...note, actions: [{ command: "run-now", target: id }] } : note;
+}

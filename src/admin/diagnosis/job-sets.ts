@@ -1,0 +1,39 @@
+/** Turns the counts of job names into filters that list exactly the jobs that are counted. */
+import { addCounts, type Count, exactly } from "../../admin-shared/count.js";
+import type { QueueCounts } from "../report/queue-counts.js";
+import type { JobCounts } from "../sql/count-jobs.js";
+import type { JobSet } from "./incident.js";
+
+type Counted = Pick<QueueCounts, "counts" | "queues">;
+
+/** Selects the due or lost jobs of `names` with few filters: all queues, whole queues, or names. */
+export function selectJobs(
+  { counts, queues }: Counted,
+  names: readonly JobCounts[],
+  phase: "due" | "lost",
+): readonly JobSet[] {
+  const all = counts.filter((each) => each[phase] > 0);
+  const chosen = all.filter((each) => names.includes(each));
+  const state = { status: phase === "due" ? "queued" : "running", phase } as const;
+  const toSet = (of: readonly JobCounts[], subject: object, due: Count): JobSet =>
+    phase === "due"
+      ? { filter: { ...state, ...subject }, count: due, oldestDueAt: earliestDueAt(of) }
+      : { filter: { ...state, ...subject }, count: addCounts(of.map(({ lost }) => exactly(lost))) };
+  const sets = queues.flatMap(({ queue, due, names: [first] }) => {
+    const ofQueue = all.filter((each) => each.queue === queue);
+    const own = ofQueue.filter((each) => chosen.includes(each));
+    if (own.length > 0 && own.length === ofQueue.length) return toSet(own, { queue }, due);
+    const isAtLeast = first?.due.isAtLeast === true;
+    return own.map((each) =>
+      toSet([each], { queue, name: each.name }, { jobs: each.due, isAtLeast }),
+    );
+  });
+  const isAll = sets.length > 1 && chosen.length === all.length;
+  return isAll ? [toSet(all, {}, addCounts(sets.map(({ count }) => count)))] : sets;
+}
+
+export const earliestDueAt = (counts: readonly Pick<JobSet, "oldestDueAt">[]): Date | null =>
+  counts.reduce<Date | null>(
+    (first, { oldestDueAt: at }) => (at && (first === null || at < first) ? at : first),
+    null,
+  );

@@ -1,0 +1,112 @@
+/** Everything that the overview, `status` and the Workers page show, each as one read. */
+import { drizzleExecutor } from "../../db/executor.js";
+import {
+  type ActivityPeriod,
+  type JobActivity,
+  REPORT_PERIODS,
+  readActivity,
+  toJobActivity,
+} from "../../features/activity/admin.js";
+import { type Backlog, listBacklogs } from "../../features/backlog/admin.js";
+import type { FullKey } from "../../features/limits/state-sql.js";
+import { checkFailuresFilter } from "../job-pages.js";
+import { listFullJobPage, type ScannedJobPage } from "../report/fill-page.js";
+import { type CountOptions, readQueueCounts, SMALL_QUEUE_JOBS } from "../report/queue-counts.js";
+import { describeUnregisteredWorkers, readUnregisteredRuns } from "../report/worker-coverage.js";
+import type { AdminScope } from "../scope.js";
+import { SUMMARY_PAGE } from "../sql/group-pages.js";
+import { listFailures, type TenantFailures } from "../sql/list-failures.js";
+import { surveyWaitingJobs, type WaitingSurvey } from "../sql/survey-waiting.js";
+import { diagnose, type Reading, readQueues } from "./diagnose.js";
+import type { ProblemRules } from "./incident.js";
+
+export interface OverviewReading extends Reading {
+  readonly survey: WaitingSurvey;
+  readonly failures: TenantFailures;
+}
+
+/** Grouping failed jobs by error is ten times slower than counting them. */
+const ERROR_GROUPS = { limit: 8, scanLimit: 10_000 };
+
+export async function readOverviewData(
+  scope: AdminScope,
+  options: CountOptions,
+  rules: ProblemRules,
+): Promise<OverviewReading> {
+  const [executor, tables] = [drizzleExecutor(scope.db), scope.tables];
+  const reading = await readQueues(scope, options, rules);
+  const survey = await surveyWaitingJobs(executor, tables, reading.surveyLimits);
+  const failures = await listFailures(
+    executor,
+    tables,
+    checkFailuresFilter({}, ERROR_GROUPS),
+    true,
+  );
+  return { ...reading, survey, failures, incidents: await diagnose(scope, reading, survey) };
+}
+
+interface StatusOptions {
+  /** The most jobs to count by name, in each queue and priority. */
+  readonly limit: number | undefined;
+  readonly period: ActivityPeriod;
+  /** Whether to list the largest groups of retries, instead of a summary of them. */
+  readonly listsAllRetries: boolean;
+}
+
+export interface StatusReading extends Reading {
+  readonly survey: WaitingSurvey;
+  readonly backlogs: readonly Backlog[];
+  readonly fullKeys: readonly FullKey[];
+  readonly period: ActivityPeriod;
+  readonly activity: readonly JobActivity[];
+}
+
+export async function readStatus(
+  scope: AdminScope,
+  { limit, period, listsAllRetries }: StatusOptions,
+): Promise<StatusReading> {
+  const { admin, db, tables } = scope;
+  const executor = drizzleExecutor(db);
+  const reading = await readQueues(scope, {
+    failedLimit: 1_000_000,
+    depth: "names",
+    chooseLimit: (allowed) => limit ?? Math.max(SMALL_QUEUE_JOBS, allowed),
+  });
+  const { counts, waits, lastHour } = reading;
+  const backlogs = await listBacklogs(executor, tables, reading.limit, waits);
+  const survey = await surveyWaitingJobs(
+    executor,
+    tables,
+    { due: reading.limit, later: limit ?? SMALL_QUEUE_JOBS },
+    listsAllRetries ? { groupOrder: "largest", groupOffset: 0 } : SUMMARY_PAGE,
+  );
+  const stored =
+    lastHour && period !== "hour"
+      ? await readActivity(executor, tables, REPORT_PERIODS[period])
+      : (lastHour ?? []);
+  return {
+    ...reading,
+    survey,
+    incidents: await diagnose(scope, reading, survey),
+    backlogs: backlogs.filter(({ jobs }) => jobs > 0),
+    fullKeys: counts.some(({ limited }) => limited > 0) ? await admin.listSaturatedKeys(db) : [],
+    period,
+    activity: stored.map((each) => toJobActivity(period, each)),
+  };
+}
+
+export async function readWorkers(
+  { admin, db, tables }: AdminScope,
+  now: Date,
+): Promise<Pick<Reading, "workers" | "workerNote"> & { readonly running: ScannedJobPage }> {
+  const executor = drizzleExecutor(db);
+  const workers = await admin.listWorkers(db);
+  const counted = await readQueueCounts(executor, tables);
+  const filter = { status: "running", limit: 1_000, fillMs: 300 } as const;
+  const running = await listFullJobPage(admin, db, filter, { readCounts: async () => counted });
+  if (workers.some(({ isAlive }) => isAlive)) return { workers, running, workerNote: undefined };
+  const known = { counts: counted.counts, workers, now };
+  const unregisteredRuns = await readUnregisteredRuns(executor, tables, known);
+  const workerNote = describeUnregisteredWorkers({ ...known, unregisteredRuns });
+  return { workers, running, workerNote };
+}
