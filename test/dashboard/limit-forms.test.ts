@@ -71,15 +71,19 @@ test("simultaneous changes of different fields all stay", async () => {
   ]);
 });
 
-test.for(["umbrella ", " umbrella", "umbrella\u00a0", "\u200bumbrella", '"umbrella"', "“umbrella”"])(
-  "the pasted key %j holds and limits that customer",
-  async (key) => {
-    await browser.post("/limits", { ...HOLD, key });
-    await browser.post("/limits", { ...CHANGE, key, running: "1" });
-    expect(await listHeldKeys()).toEqual(["umbrella"]);
-    expect(await admin.listOverrides(db)).toMatchObject([{ limitKey: "umbrella" }]);
-  },
-);
+test.for([
+  "umbrella ",
+  " umbrella",
+  "umbrella\u00a0",
+  "\u200bumbrella",
+  '"umbrella"',
+  "“umbrella”",
+])("the pasted key %j holds and limits that customer", async (key) => {
+  await browser.post("/limits", { ...HOLD, key });
+  await browser.post("/limits", { ...CHANGE, key, running: "1" });
+  expect(await listHeldKeys()).toEqual(["umbrella"]);
+  expect(await admin.listOverrides(db)).toMatchObject([{ limitKey: "umbrella" }]);
+});
 
 test("a key that really ends in a space can be held and cleared", async () => {
   await addWaitingJob("umbrella ");
@@ -116,15 +120,21 @@ test.for<[Record<string, string>, string]>([
 
 test.for([
   ["clear-throttle", (limitKey: string) => admin.setThrottle(db, { queue: "pay", limitKey }, HOUR)],
-  ["reset-limit", (limitKey: string) => admin.setLimit(db, { queue: "pay", limitKey }, { running: 1 })],
-] as const)("among many keys, %s is offered for the one with waiting jobs", async ([action, set]) => {
-  for (let index = 0; index < 40; index++) await set(`customer ${index}`);
-  await set("zenith");
-  await addWaitingJob("zenith");
-  const page = await browser.get("/limits");
-  expect(hiddenFields(page, `value="${action}"`)).toMatchObject({ key: "zenith" });
-  expect(page.text).toContain("the limit keys with the most waiting jobs");
-});
+  [
+    "reset-limit",
+    (limitKey: string) => admin.setLimit(db, { queue: "pay", limitKey }, { running: 1 }),
+  ],
+] as const)(
+  "among many keys, %s is offered for the one with waiting jobs",
+  async ([action, set]) => {
+    for (let index = 0; index < 40; index++) await set(`customer ${index}`);
+    await set("zenith");
+    await addWaitingJob("zenith");
+    const page = await browser.get("/limits");
+    expect(hiddenFields(page, `value="${action}"`)).toMatchObject({ key: "zenith" });
+    expect(page.text).toContain("the limit keys with the most waiting jobs");
+  },
+);
 
 test("shows a pause, even of a queue without a limit or jobs, and ends it", async () => {
   await admin.pauseQueue(db, "mails");

@@ -5,10 +5,17 @@ import { random } from "../support/seed.js";
 const count = (text: string) => parseTypedCount("Jobs", text, 1_000_000);
 const duration = (text: string) => parseTypedDuration("Time", text, "minutes", 30 * 86_400_000);
 
-test.for(["1000", " 1000 ", "1.000", "1,000", "1 000", "1\u00a0000", "1\u202f000", "1'000", "１０００"])(
-  "%j is a thousand",
-  (text) => expect(count(text)).toBe(1_000),
-);
+test.for([
+  "1000",
+  " 1000 ",
+  "1.000",
+  "1,000",
+  "1 000",
+  "1\u00a0000",
+  "1\u202f000",
+  "1'000",
+  "１０００",
+])("%j is a thousand", (text) => expect(count(text)).toBe(1_000));
 
 test.for(["", "0", "-1", "1.5", "1,00", "1e3", "0x10", "1,000.000", "ten", "1,000,001"])(
   "%j is not a count",

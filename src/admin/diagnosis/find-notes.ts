@@ -2,10 +2,10 @@
 import { isNeverDue } from "../../admin-shared/format.js";
 import { type HeldUpKey, MAX_COUNTED_JOBS } from "../../features/ordering/admin.js";
 import type { JobCounts } from "../sql/count-jobs.js";
-import type { Reading } from "./diagnose.js";
 import { requeueOr } from "./find-alarms.js";
 import { type Incident, type JobSet, toNote } from "./incident.js";
 import { selectJobs } from "./job-sets.js";
+import type { Reading } from "./reading.js";
 
 /** A worker with a free slot normally recovers an expired lease within seconds. */
 const LOST_AFTER_MS = 60_000;

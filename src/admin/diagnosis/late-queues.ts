@@ -13,9 +13,9 @@ import {
 import { epochMsToDate } from "../../row/read.js";
 import { displayLimitKeySql, hasNoLease, isDue, isReady } from "../../row/states.js";
 import type { JobCounts } from "../sql/count-jobs.js";
-import type { Reading } from "./diagnose.js";
 import { type Incident, type JobSet, NOTE_AFTER_MS, toNote } from "./incident.js";
 import { selectJobs } from "./job-sets.js";
+import type { Reading } from "./reading.js";
 import { findWaitCauses, type WaitCause } from "./wait-cause.js";
 
 interface LateQueue {

@@ -17,8 +17,9 @@ import type { AdminScope } from "../scope.js";
 import { SUMMARY_PAGE } from "../sql/group-pages.js";
 import { listFailures, type TenantFailures } from "../sql/list-failures.js";
 import { surveyWaitingJobs, type WaitingSurvey } from "../sql/survey-waiting.js";
-import { diagnose, type Reading, readQueues } from "./diagnose.js";
+import { diagnose } from "./diagnose.js";
 import type { ProblemRules } from "./incident.js";
+import { type Reading, readQueues } from "./reading.js";
 
 export interface OverviewReading extends Reading {
   readonly survey: WaitingSurvey;

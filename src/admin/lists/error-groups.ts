@@ -11,7 +11,7 @@ import { listFailures, readFailures, type TenantFailures } from "../sql/list-fai
 import { readSurvey, type WaitingSurvey } from "../sql/survey-waiting.js";
 import { hasSearchFilter } from "../state-filters.js";
 import { isTagSelector, parseTagSelector, toQueryParams } from "../tag-lookup.js";
-import type { ListFilter, ListScope } from "./job-list.js";
+import type { ListFilter, ListScope } from "./list-counts.js";
 
 export interface GroupRequest extends GroupPage {
   /** @default 20 */

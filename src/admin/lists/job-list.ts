@@ -1,28 +1,24 @@
 /** Reads a page of a list of jobs, for the dashboard and the `jobs` command. */
-import { type AnyJobDefinitions, toExecutor } from "../../admin-shared/arguments.js";
-import type { Count } from "../../admin-shared/count.js";
+import { toExecutor } from "../../admin-shared/arguments.js";
 import { hidePayloads, type Shown } from "../../admin-shared/hidden-data.js";
 import { checkInteger } from "../../base/options.js";
-import type { TagFilter } from "../../define/job-definition.js";
-import { type AnyStateSelection, parseRecentFilter } from "../job-pages.js";
+import { parseRecentFilter } from "../job-pages.js";
 import { summarizeWait } from "../report/explain-job.js";
 import { listFullJobPage, type ScannedJobPage } from "../report/fill-page.js";
 import { type QueueCounts, readQueueCounts } from "../report/queue-counts.js";
 import type { AdminScope } from "../scope.js";
-import type { StateCounts } from "../sql/count-states.js";
 import { readJobDiagnostics } from "../sql/job-diagnostics.js";
 import { MAX_SCANNED_ROWS } from "../sql/list-jobs.js";
 import { readPayloadPreviews } from "../sql/payload-previews.js";
 import { listRecentJobs, listRecentJobsByName } from "../sql/recent-jobs.js";
 import { isTagSelector, type TaggedJob } from "../tag-lookup.js";
-import { type CountRequest, countList } from "./list-counts.js";
-
-export interface ListScope extends AdminScope {
-  readonly appQueue: { readonly jobs: AnyJobDefinitions };
-}
-
-/** Without a state, a list has the jobs of all states, most recently enqueued first. */
-export type ListFilter = AnyStateSelection & { readonly tags?: TagFilter };
+import {
+  type CountRequest,
+  countList,
+  type ListCounts,
+  type ListFilter,
+  type ListScope,
+} from "./list-counts.js";
 
 export interface ListRequest extends CountRequest {
   readonly limit: number;
@@ -32,12 +28,9 @@ export interface ListRequest extends CountRequest {
   readonly isRefresh?: boolean;
 }
 
-export interface JobList extends ScannedJobPage {
+export interface JobList extends ScannedJobPage, ListCounts {
   /** Whether the list of all states needed more than one scan. */
   readonly isLong?: boolean;
-  readonly total: Count;
-  /** The counts for the filter in each state, whatever the jobs' error, phase or retry. */
-  readonly states: StateCounts;
 }
 
 /** @throws {QueueError} `INVALID_OPTION` if a filter or the cursor is invalid. */
@@ -67,7 +60,7 @@ async function fillRecentPage(
   { db, tables, appQueue }: ListScope,
   filter: ListFilter,
   { after, limit, fillMs, isRefresh }: ListRequest,
-): Promise<Omit<JobList, "total" | "states">> {
+): Promise<Omit<JobList, keyof ListCounts>> {
   const before = Number(after ?? Number.MAX_SAFE_INTEGER);
   checkInteger("before", before, 1, Number.MAX_SAFE_INTEGER);
   const deadlineMs = performance.now() + fillMs;

@@ -1,18 +1,32 @@
 /** Counts the jobs of a list, and those of the other states for the same filter. */
-import { toExecutor } from "../../admin-shared/arguments.js";
+import { type AnyJobDefinitions, toExecutor } from "../../admin-shared/arguments.js";
 import { addCounts, type Count, exactly } from "../../admin-shared/count.js";
 import { allJobNames } from "../../define/earlier-names.js";
+import type { TagFilter } from "../../define/job-definition.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
-import { parseJobIdsFilter, parseRecentFilter } from "../job-pages.js";
+import { type AnyStateSelection, parseJobIdsFilter, parseRecentFilter } from "../job-pages.js";
 import type { ScannedJobPage } from "../report/fill-page.js";
 import type { QueueCounts } from "../report/queue-counts.js";
+import type { AdminScope } from "../scope.js";
 import { countDueTenants } from "../sql/count-due.js";
 import { countStates, type StateCounts } from "../sql/count-states.js";
 import { countMatchingJobs } from "../sql/list-jobs.js";
 import type { MainTenants } from "../sql/main-tenants.js";
 import { hasSearchFilter } from "../state-filters.js";
 import { isTagSelector, parseTagSelector } from "../tag-lookup.js";
-import type { JobList, ListFilter, ListScope } from "./job-list.js";
+
+export interface ListScope extends AdminScope {
+  readonly appQueue: { readonly jobs: AnyJobDefinitions };
+}
+
+/** Without a state, a list has the jobs of all states, most recently enqueued first. */
+export type ListFilter = AnyStateSelection & { readonly tags?: TagFilter };
+
+export interface ListCounts {
+  readonly total: Count;
+  /** The counts for the filter in each state, whatever the jobs' error, phase or retry. */
+  readonly states: StateCounts;
+}
 
 export interface CountRequest {
   /** The `next` of the previous page. */
@@ -36,7 +50,7 @@ export async function countList(
   filter: ListFilter,
   { after, seen, count }: CountRequest,
   { jobs, next, searched }: ScannedJobPage,
-): Promise<Pick<JobList, "total" | "states">> {
+): Promise<ListCounts> {
   const isAtLeast = next !== null || searched > 0 || seen === undefined;
   const listed = { jobs: (seen ?? 0) + jobs.length, isAtLeast };
   if (count === undefined) return { total: listed, states: {} };
@@ -60,7 +74,7 @@ async function countFilter(
   scope: CountScope,
   filter: ListFilter,
   isExact: boolean,
-): Promise<Pick<JobList, "total" | "states">> {
+): Promise<ListCounts> {
   const { error, phase, retrying, status, ...wholeStates } = filter;
   const head = hasSearchFilter(filter) ? {} : await countCapped(scope, wholeStates);
   const { due, ...backlog } = await countBacklog(scope, filter, head);

@@ -18,9 +18,8 @@ import {
 } from "./list-jobs.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./stored-job.js";
 
-export type RecentJobsFilter = Omit<ValidatedJobFilter, "status">;
-
-type RecentJobsRequest = RecentJobsFilter & Readonly<{ before: number; limit: number }>;
+type RecentJobsRequest = Omit<ValidatedJobFilter, "status"> &
+  Readonly<{ before: number; limit: number }>;
 
 /** Returns one job more than the limit, to show whether there is a next page. */
 const pageSql = (rows: string): string => `

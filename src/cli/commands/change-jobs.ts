@@ -151,7 +151,10 @@ async function confirmRequeue(
   const { options } = request;
   const mustAsk = ["from", "from-start", "payload"].some((name) => options[name]);
   const preview = mayAsk(options) && (await previewPlannedRequeue(request, plan, mustAsk));
-  if (preview && !(await confirm([...preview.lines.map((line) => toPrintable(line)), "Requeue?"].join("\n"))))
+  if (
+    preview &&
+    !(await confirm([...preview.lines.map((line) => toPrintable(line)), "Requeue?"].join("\n")))
+  )
     throw new UsageError("No jobs were requeued.");
   return confirmed;
 }

@@ -10,7 +10,8 @@ import type {
   StoredJobDetails,
   TaggedJob,
 } from "../../admin/index.js";
-import { addPreviews, type ListFilter, readJobList } from "../../admin/lists/job-list.js";
+import { addPreviews, readJobList } from "../../admin/lists/job-list.js";
+import type { ListFilter } from "../../admin/lists/list-counts.js";
 import type { ScannedJobPage } from "../../admin/report/fill-page.js";
 import type { Mention } from "../../admin/search/mention-matcher.js";
 import { findMentions, parseMentionQuery } from "../../admin/search/mentions.js";
@@ -24,7 +25,6 @@ import {
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
 import { checkInteger } from "../../base/options.js";
-import { drizzleExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
 import {

@@ -41,7 +41,11 @@ export function toJobChange(form: URLSearchParams, route: Route): JobChange | un
   // parent job. The job detail page has warned the operator about this, so it requeues them anyway.
   const requeue = (options: RequeueOptions): JobChange => ({
     action: "requeue",
-    options: { ...options, evenIfHandled: route.page === "job", reuseResults: form.has("reuseResults") },
+    options: {
+      ...options,
+      evenIfHandled: route.page === "job",
+      reuseResults: form.has("reuseResults"),
+    },
   });
   return new Map<string, JobChange>([
     ["cancel", { action: "cancel", root: Number(form.get("childrenOf")) || undefined }],

@@ -18,8 +18,8 @@ import { protectNumbers, toSanitizedJson } from "../../admin-shared/json-text.js
 import { currentJobName } from "../../define/earlier-names.js";
 import type { Schema } from "../../define/schema.js";
 import { usageError } from "../../errors.js";
-import { unlessChanged } from "../actions/seen.js";
 import { ASK_FIELD, renderRequeuePreview } from "../actions/requeue-forms.js";
+import { unlessChanged } from "../actions/seen.js";
 import { hashText } from "../actions/submit-once.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";

@@ -1,6 +1,7 @@
 /** The pages that list jobs. */
 
-import { type ListFilter, readJobList } from "../../admin/lists/job-list.js";
+import { readJobList } from "../../admin/lists/job-list.js";
+import type { ListFilter } from "../../admin/lists/list-counts.js";
 import { suggestPayloadConditions } from "../../admin/payload-filters.js";
 import type { ScannedJobPage } from "../../admin/report/fill-page.js";
 import { hasSearchFilter } from "../../admin/state-filters.js";

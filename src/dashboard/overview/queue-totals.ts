@@ -1,6 +1,7 @@
 /** Adds up the overview's job counts for each job name, for each queue, and overall. */
-import type { Reading } from "../../admin/diagnosis/diagnose.js";
+
 import { earliestDueAt } from "../../admin/diagnosis/job-sets.js";
+import type { Reading } from "../../admin/diagnosis/reading.js";
 import type { JobCounts, StoredWorker } from "../../admin/index.js";
 import { type DueAndRunning, NO_JOBS, SMALL_QUEUE_JOBS } from "../../admin/report/queue-counts.js";
 import type { WaitingCounts } from "../../admin/sql/survey-waiting.js";

@@ -3,9 +3,9 @@ import type { StoredJobDetails, StoredOutput, StoredStep } from "../../admin/ind
 import type { Explanation } from "../../admin/report/explain-job.js";
 import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
 import { formatJobOutput, parseModelToken } from "../../admin/report/job-output.js";
-import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
 import { readJobReport } from "../../admin/report/job-report.js";
 import { readStepDetails } from "../../admin/report/job-run.js";
+import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
 import { formatUtc } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
 import { toSanitizedJson } from "../../admin-shared/json-text.js";
