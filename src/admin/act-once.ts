@@ -24,7 +24,7 @@ const REFUSALS: ReadonlySet<string> = new Set([
   "BACKLOG_FULL",
 ]);
 
-export interface Receipt {
+interface Receipt {
   readonly key: string;
   /** Receipts whose keys sort before this text are deleted. */
   readonly before: string;
@@ -34,7 +34,7 @@ export interface Receipt {
 }
 
 /** `earlier` is null while the first submission has no result: it is running, or was interrupted. */
-export type Submitted<R> = { readonly outcome: string | R } | { readonly earlier: string | null };
+type Submitted<R> = { readonly outcome: string | R } | { readonly earlier: string | null };
 
 /** @param act Returns a string if it has acted, or else a refusal or a request for confirmation. */
 export async function actOnce<Refusal extends object>(

@@ -13,6 +13,7 @@ import {
 } from "../admin-shared/arguments.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
+import { describeJournalEntry } from "../features/journal/admin.js";
 import type { JobChange } from "./bulk/plan.js";
 import { findIdsByKey } from "./key-lookup.js";
 import { findLatestKeyUse } from "./key-match.js";
@@ -22,6 +23,7 @@ import {
   describeProcessedKey,
   describePrunedJob,
   findPrunedJobs,
+  type PrunedJob,
 } from "./search/search-jobs.js";
 import { type ByTags, findTaggedIds, parseTagSelector } from "./tag-lookup.js";
 
@@ -40,20 +42,13 @@ export async function findJobIds(
   key: ByIdempotencyKey | ByOrderingKey | ByTags,
 ): Promise<readonly number[]> {
   const [executor, states] = [toExecutor(action, db), STATES_BY_ACTION[action]];
+  const app = { jobs };
   if ("tags" in key)
-    return findTaggedIds(executor, tables, parseTagSelector("findJobs()", key, { jobs }, states));
+    return findTaggedIds(executor, tables, parseTagSelector("findJobs()", key, app, states));
   if ("orderingKey" in key)
-    return findIdsByKey(
-      executor,
-      tables,
-      parseOrderingKeySelector("findJobs()", key, { jobs }, states),
-    );
+    return findIdsByKey(executor, tables, parseOrderingKeySelector("findJobs()", key, app, states));
   if (action === "delete")
-    return findLatestKeyUse(
-      executor,
-      tables,
-      parseIdempotencyKeySelector("delete()", key, { jobs }),
-    );
+    return findLatestKeyUse(executor, tables, parseIdempotencyKeySelector("delete()", key, app));
   if (action === "cancel") assertCancellableByKey(jobs, key.name);
   const job = await admin.findJob(db, key);
   return job === undefined ? [] : [job.id];
@@ -86,3 +81,12 @@ export async function describeRemovedId(
   const [job] = await findPrunedJobs(toExecutor("job", db), tables, id);
   return job && describePrunedJob(job);
 }
+
+/** Reads what is left of a job whose row has been deleted or pruned. */
+export const readRemovedJob = async (
+  { admin, db, tables }: AdminScope,
+  id: number,
+): Promise<{ readonly pruned: readonly PrunedJob[]; readonly entry: string | undefined }> => ({
+  pruned: await findPrunedJobs(toExecutor("dashboard", db), tables, id),
+  entry: await describeJournalEntry(admin, db, id),
+});

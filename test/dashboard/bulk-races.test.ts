@@ -6,6 +6,7 @@ import { answerOnTerminal } from "../cli/terminal.js";
 import { openFixture } from "../support/fixture.js";
 import { drizzle } from "../support/matrix/node-postgres-drizzle.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
+import { cutAfterWrites, isWrite } from "./cut-writes.js";
 import { browse, hiddenFields, type PageResponse } from "./fixture.js";
 
 const fixture = await openFixture();
@@ -76,9 +77,6 @@ async function preview(action: string, state: State) {
   };
 }
 const run = (line: string) => runInProcess(line.split(" "), proxy.url);
-
-const isWrite = (chunk: Buffer) =>
-  /drizzle-queue:(cancel_jobs|requeue_jobs|run_(unscheduled_)?jobs_now)/.test(chunk.toString());
 
 /** Makes writes, but not reads, wait for a table lock. `release` first runs `sql`. */
 async function holdWrites(): Promise<{
@@ -168,21 +166,6 @@ test("a second click says that the first is still running, and later what it did
   );
 });
 
-/** Lets this many writes commit, loses the answer to the last, and then refuses connections. */
-function cutAfterWrites(count: number): void {
-  let writes = 0;
-  proxy.intercept((chunk, direction) => {
-    if (direction === "toServer") writes += Number(isWrite(chunk));
-    if (direction === "toServer" || writes < count) return "pass";
-    // The server sends ReadyForQuery once it has committed.
-    if (chunk.includes("Z\0\0\0\x05I")) {
-      proxy.refuse();
-      proxy.cut();
-    }
-    return "drop";
-  });
-}
-
 const JOBS = 2_100;
 
 describe.for<[string, State]>([
@@ -196,7 +179,7 @@ describe.for<[string, State]>([
   test.for([1, 2])("after write %i, the dashboard says so, and can finish", async (writes) => {
     await insert(state, JOBS);
     const { confirm, press } = await preview(action, state);
-    cutAfterWrites(writes);
+    cutAfterWrites(proxy, writes);
     const interrupted = await confirm();
     expect([interrupted.status, await listChanged()]).toEqual([503, range(writes * 1_000)]);
     expect(interrupted.text).toContain(
@@ -214,7 +197,7 @@ describe.for<[string, State]>([
   test("the command says so, and its advice finishes the work", async () => {
     await insert(state, JOBS);
     const line = `${action} --name report --skip-scheduled`;
-    cutAfterWrites(2);
+    cutAfterWrites(proxy, 2);
     const { code, errors } = await run(line);
     expect([code, await listChanged()]).toEqual([2, range(2_000)]);
     expect(errors).toContain("changed 1,000 jobs, and its last statement may have changed more");
@@ -227,7 +210,7 @@ describe.for<[string, State]>([
 
   test("on a terminal, the command offers to finish", async () => {
     await insert(state, JOBS);
-    cutAfterWrites(2);
+    cutAfterWrites(proxy, 2);
     answerOnTerminal("y", async () => {
       repair();
       await failAgain();
@@ -273,7 +256,7 @@ test("a cancel that is cut between a parent and its child names the child", asyn
     with step as (
       insert into queue_steps (job_id, kind, name, children) values (1, 'jobs', 'mail', '{"name": "mail", "count": 1, "ids": "{2}"}') returning id
     ) insert into queue_jobs (queue, name, payload, parent_id) select 'mails', 'mail', '{}', id from step`);
-  cutAfterWrites(1);
+  cutAfterWrites(proxy, 1);
   const { errors } = await run("cancel --name report --with-children --include-scheduled");
   expect([errors, await listChanged()]).toEqual([
     expect.stringMatching(/relatives by id: 2$/m),

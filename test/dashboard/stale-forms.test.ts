@@ -6,7 +6,7 @@ import type { DashboardOptions } from "drizzle-queue/dashboard";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { drainJobs } from "drizzle-queue/testing";
 import pg from "pg";
-import { afterAll, afterEach, describe, expect, test } from "vitest";
+import { afterAll, afterEach, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { roleGrantsSql } from "../../src/db/grants/roles.js";
 import { openFixture } from "../support/fixture.js";
@@ -314,6 +314,18 @@ test("cancelling a child wakes its parent without a worker's help", async () => 
   expect((await fixture.job(id))?.availableMs).toBeLessThanOrEqual(Date.now() + 1);
 });
 
+test("a cancel is not reported as done if a later read aborts its transaction", async () => {
+  const id = await start("sleeps");
+  const click = await open(`/jobs/${id}`, "cancel");
+  await fixture.rows(`
+    create function hide_steps() returns trigger language plpgsql as $$
+      begin alter table queue_steps rename to hidden_steps; return null; end $$;
+    create trigger hide_steps after update on queue_jobs execute function hide_steps()`);
+  onTestFinished(async () => void (await fixture.rows("drop function hide_steps cascade")));
+  const { status } = await click(bob);
+  expect([status, (await admin.getJob(db, id))?.status]).toEqual([503, "queued"]);
+});
+
 test("an action is reported once it has committed, and a refusal is not", async () => {
   const events: object[] = [];
   const instrumentation = [{ event: (event: object) => void events.push(event) }];
@@ -468,4 +480,8 @@ test.for([
   );
   const page = await operator.post("/enqueue?name=report", { payload: "1", context: "" });
   expect(page).toMatchObject({ status, text: expect.stringContaining(message) });
+  const stored = await fixture.rows(
+    "select from queue_jobs where coalesce(context, 'null') = 'null'",
+  );
+  expect(stored).toHaveLength(status === 200 ? 1 : 0);
 });

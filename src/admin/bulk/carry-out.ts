@@ -1,17 +1,8 @@
-/**
- * Carries out a plan, as one `admin.action` event.
- *
- * Invariant: if the plan has `seenAt`, each write skips the jobs that have moved on since. So the
- * same plan can be carried out again after an interruption, and changes no job twice.
- */
-import { toWriteExecutor } from "../../admin-shared/arguments.js";
-import { reportAction } from "../../admin-shared/report-action.js";
-import type { ActionDetails } from "../../base/action-event.js";
 import { eventError } from "../../base/event-error.js";
 import { isServerError } from "../../db/errors/sql-errors.js";
 import { isTransaction } from "../../db/executor.js";
 import { isQueueError } from "../../errors.js";
-import { changeJobs, type JobResult } from "../change-jobs.js";
+import { changeJobs, type JobResult, runAction } from "../change-jobs.js";
 import type { JobOperation } from "../sql/change-jobs.js";
 import { findMovedOn } from "../sql/seen-jobs.js";
 import { cancelParentsFirst } from "./cancel-families.js";
@@ -43,35 +34,44 @@ export class InterruptedChange extends Error {
 
 /** @throws {InterruptedChange} If it fails, and cannot rule out that several jobs were changed. */
 export async function carryOut(scope: ChangeScope, plan: ChangePlan): Promise<ChangeOutcome> {
-  const { appQueue, db, tables } = scope;
+  const { appQueue, db } = scope;
   const { change } = plan;
   const ids = getPlannedIds(plan);
   const operation = toOperation(scope, plan);
+  const guard = (picked: readonly number[] = []): JobOperation<string> =>
+    onlyAsSeen(operation, plan, picked);
   const action = change.action === "run-now" ? "runNow" : change.action;
-  const executor = toWriteExecutor(action, db);
-  const describe = (): ActionDetails => operation.details ?? { action };
+  const details = operation.details ?? { action };
   let changedIds = new Set<number>();
   try {
-    return await reportAction(appQueue, db, describe, async ({ jobIds }) => {
-      changedIds = jobIds;
-      const call = { executor, tables, isInTransaction: isTransaction(db), changedIds };
-      const guard = (picked: readonly number[] = []): JobOperation<string> =>
-        onlyAsSeen(operation, plan, picked);
-      const results = await (change.action === "cancel"
-        ? cancelParentsFirst(
-            { ...call, guard },
-            ids,
-            ids.find((id) => id === change.root),
-          )
-        : changeJobs(guard(), call, ids));
-      return { results, changedIds };
+    const results = await runAction(appQueue, db, { caller: action, details }, (call) => {
+      changedIds = call.changedIds;
+      if (change.action !== "cancel") return changeJobs(guard(), call, ids);
+      const root = ids.find((id) => id === change.root);
+      return cancelParentsFirst({ ...call, guard }, ids, root);
     });
+    return { results, changedIds };
   } catch (error) {
     const isInDoubt = ids.length > 1 && !isQueueError(error) && !isServerError(error);
     // In the caller's transaction, the error undoes the earlier statements too.
     if (isTransaction(db) || (changedIds.size === 0 && !isInDoubt)) throw error;
     throw new InterruptedChange(error, changedIds);
   }
+}
+
+/**
+ * Returns the unfinished children of the jobs that a cancel has handled, or undefined if they cannot
+ * be read: an error must not hide a change that was made. In a transaction, it undoes the change.
+ */
+export async function findChildrenLeft(
+  { admin, db }: ChangeScope,
+  { results }: ChangeOutcome,
+): Promise<readonly number[] | undefined> {
+  const ids = results.map(({ id }) => id);
+  return admin.listOpenChildren(db, ids).catch((error: unknown) => {
+    if (isTransaction(db)) throw error;
+    return undefined;
+  });
 }
 
 /** Makes an operation skip the jobs that have moved on. It reports those as `busy`, like a lock. */

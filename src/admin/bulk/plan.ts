@@ -31,8 +31,9 @@ export type JobChange =
   | { readonly action: "run-now" | "skip" }
   /** The descendants of `root` are cancelled after it, even those that start after the preview. */
   | { readonly action: "cancel"; readonly root?: number | undefined }
-  | { readonly action: "requeue"; readonly options: RequeueOneOptions }
-  | { readonly action: "update"; readonly options: JobUpdate }
+  /** `replaces` is the JSON text of the payload that the operator saw. No other is replaced. */
+  | { readonly action: "requeue"; readonly options: RequeueOneOptions; readonly replaces?: string }
+  | { readonly action: "update"; readonly options: JobUpdate; readonly replaces?: string }
   | { readonly action: "reschedule"; readonly options: RescheduleOptions }
   | { readonly action: "delete"; readonly freeKey: boolean };
 
@@ -130,12 +131,13 @@ export function toOperation(
       return skipBlockingJobs;
     case "requeue": {
       const { payload, ...options } = change.options;
-      return payload === undefined
-        ? requeueJobs(appQueue, "requeueMany", options)
-        : requeueCorrected(appQueue, payload, options);
+      // A blank field in the form corrects the payload to undefined.
+      return "payload" in change.options
+        ? requeueCorrected(appQueue, payload, { ...options, replaces: change.replaces })
+        : requeueJobs(appQueue, "requeueMany", options);
     }
     case "update":
-      return updateJobs(appQueue, change.options, true);
+      return updateJobs(appQueue, change.options, true, change.replaces);
     case "reschedule":
       return rescheduleJobs(change.options);
     case "delete":

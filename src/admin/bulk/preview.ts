@@ -5,9 +5,7 @@ import { isServerError, sqlState } from "../../db/errors/sql-errors.js";
 import { findOpenChildren } from "../../features/steps/admin.js";
 import { changeJobs, type JobResult } from "../change-jobs.js";
 import { ALL_RESULT_MESSAGES } from "../report/result-messages.js";
-import { previewRequeue, type RequeuePreview } from "../requeue/preview.js";
-import type { RequeueResult } from "../requeue/sql.js";
-import type { JobOperation } from "../sql/change-jobs.js";
+import { previewRequeue } from "../requeue/preview.js";
 import { addRelatives, findWaitingParents, type Kinship, sortIds } from "../sql/job-relatives.js";
 import { type JobTally, type PreviewCall, readCircumstances, tallyJobs } from "../sql/job-tally.js";
 import { formatJobs } from "./describe-plan.js";
@@ -48,11 +46,8 @@ export interface ActionPreview {
 
 export async function previewPlan(scope: ChangeScope, plan: ChangePlan): Promise<ActionPreview> {
   const { db, tables, appQueue: app } = scope;
-  const {
-    change: { action },
-    matched,
-    added,
-  } = plan;
+  const { change, matched, added } = plan;
+  const isCancel = change.action === "cancel";
   const call = { executor: toExecutor("preview", db), tables, app };
   const ids = getPlannedIds(plan);
   const changedIds = new Set<number>();
@@ -67,12 +62,12 @@ export async function previewPlan(scope: ChangeScope, plan: ChangePlan): Promise
     ["relatives", relatives],
     ["scheduled", without(matched, [...ids, ...relatives])],
     ...groupByAnswer(unchanged),
-    ...(action === "cancel" ? await groupRelatives(call, ids, [...added.keys()]) : []),
+    ...(isCancel ? await groupRelatives(call, ids, [...added.keys()]) : []),
   ];
   const rows: PreviewRow[] = [];
   for (const [kind, members, label = LABELS[kind]] of groups) {
     if (members.length === 0) continue;
-    const cancels = action === "cancel" && (CHANGED_KINDS.includes(kind) || isOption(kind));
+    const cancels = isCancel && (CHANGED_KINDS.includes(kind) || isOption(kind));
     rows.push({ kind, label, ids: members, ...(await tallyJobs(call, members, cancels)) });
   }
   return { changed, unchanged, rows, warnings: describeConsequences(rows, call) };
@@ -145,21 +140,9 @@ function describeConsequences(
   ].filter((warning) => warning !== false);
 }
 
-/** Returns undefined if the plan is no requeue, or if there is nothing to confirm. */
-export async function previewPlannedRequeue(
-  scope: ChangeScope,
-  plan: ChangePlan,
-  mustAsk: boolean,
-): Promise<RequeuePreview | undefined> {
-  if (plan.change.action !== "requeue") return undefined;
-  const { payload: _payload, keepSteps: _keepSteps, ...options } = plan.change.options;
-  const operation = toOperation(scope, plan) as JobOperation<RequeueResult>;
-  return previewRequeue(scope, { ids: getPlannedIds(plan), options, operation }, mustAsk);
-}
-
 const MAX_NAMED_ERRORS = 3;
 
-/** Names what the table omits: the jobs' errors, their follow-ups, and a pause that holds them. */
+/** Names what the table omits: the jobs' errors, a pause that holds them, and what a requeue repeats. */
 export async function describeCircumstances(
   scope: ChangeScope,
   plan: ChangePlan,
@@ -171,10 +154,13 @@ export async function describeCircumstances(
     getPlannedIds(plan),
     startsJobs,
   );
+  const requeue = await previewRequeue(scope, plan);
+  // If the requeue names each job, it names their errors too.
+  const unnamed = requeue?.answers.length ? [] : errors;
   const count = (jobs: number): string => `${isSample ? "At least " : ""}${formatJobs(jobs)}`;
-  const others = errors.slice(MAX_NAMED_ERRORS).reduce((sum, { jobs }) => sum + jobs, 0);
+  const others = unnamed.slice(MAX_NAMED_ERRORS).reduce((sum, { jobs }) => sum + jobs, 0);
   return [
-    errors
+    unnamed
       .slice(0, MAX_NAMED_ERRORS)
       .map(
         ({ jobs, text }) => `${count(jobs)} failed with${jobs > 1 ? " errors like" : ""}: ${text}`,
@@ -183,11 +169,11 @@ export async function describeCircumstances(
     paused.map(
       (queue) => `The queue "${queue}" is paused, so its jobs will not start until it is resumed.`,
     ),
-    (await previewPlannedRequeue(scope, plan, false))?.lines ?? [],
+    requeue?.lines ?? [],
   ].flat();
 }
 
-export interface PreviewColumn {
+interface PreviewColumn {
   readonly header: string;
   readonly value: (row: PreviewRow) => string | number;
 }

@@ -161,7 +161,8 @@ async function assertCallerIsNotErased({ executor, tables, queue, tenant }: Sear
   const tenants = await readTenants(executor, queue, readIntegers(row?.["ids"]));
   if (![...tenants.values()].includes(tenant)) return;
   throw usageError(
-    `eraseTenant(): the running job belongs to tenant ${JSON.stringify(tenant)}, and cannot erase itself. Call it from a job with sharedKeys: true and no "tenant" tag. See docs/guide/tenants.md#erase-a-tenant-from-a-job in drizzle-queue.`,
+    `eraseTenant(): the running job belongs to tenant ${JSON.stringify(tenant)}, and cannot erase itself. ` +
+      `Call it from a job with sharedKeys: true and no "tenant" tag. See docs/guide/tenants.md#erase-a-tenant-from-a-job in drizzle-queue.`,
   );
 }
 

@@ -35,6 +35,17 @@ const missing: ResultMessage = {
   summary: "not found",
   isFailure: true,
 };
+const ended: ResultMessage = {
+  text: "not changed: already finished",
+  summary: "already finished",
+  isFailure: true,
+};
+const started = refusal("changed", "already started");
+
+function refusal(verb: string, label: string, advice = ""): ResultMessage {
+  const text = `not ${verb}: ${label}${advice && `; ${advice}`}`;
+  return { label, text, summary: text, isFailure: true };
+}
 
 /** Any operation of a plan can have this result. */
 export const MOVED_ON_MESSAGE: ResultMessage = {
@@ -49,24 +60,17 @@ export const CANCEL_MESSAGES: ResultMessages<CancelResult> = {
     text: "still running; its handler is being signalled to stop",
     summary: "being cancelled: waiting for the handler to stop",
   },
-  ended: { text: "not changed: already finished", summary: "already finished", isFailure: true },
+  ended,
   busy,
   missing,
 };
 
-const notDeleted = (label: string, advice = ""): ResultMessage => ({
-  label,
-  text: `not deleted: ${label}${advice && `; ${advice}`}`,
-  summary: `not deleted: ${label}${advice && `; ${advice}`}`,
-  isFailure: true,
-});
-
 export const DELETE_MESSAGES: ResultMessages<DeleteResult> = {
   deleted: { text: "with its steps, output and result", summary: "deleted" },
-  unfinished: notDeleted("queued or running", "cancel it first"),
-  blocks_key: notDeleted("blocks its ordering key", "skip it first"),
-  awaited: notDeleted("its parent still needs it", "wait, or delete the parent first"),
-  follow_up_pending: notDeleted("a worker must first enqueue its whenCancelled follow-up"),
+  unfinished: refusal("deleted", "queued or running", "cancel it first"),
+  blocks_key: refusal("deleted", "blocks its ordering key", "skip it first"),
+  awaited: refusal("deleted", "its parent still needs it", "wait, or delete the parent first"),
+  follow_up_pending: refusal("deleted", "a worker must first enqueue its whenCancelled follow-up"),
   busy,
   missing,
 };
@@ -98,34 +102,22 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
       "skipped, because they would run too late, or as if nothing had been undone. To requeue them anyway, pass their ids or --force. Use an id with --from-start to repeat undone steps.",
   },
   replaced: {
-    label: "replaced when its parent restarted",
-    text: "not changed: replaced when its parent restarted",
+    ...refusal("changed", "replaced when its parent restarted"),
     summary: "not changed: replaced when the parent restarted",
-    isFailure: true,
   },
   keys_taken: {
-    label: "child jobs have completed under a key, and would not run again",
-    text: "not changed: child jobs have completed under a key, and would not run again",
-    summary: "not changed: child jobs have completed under a key, and would not run again",
+    ...refusal("changed", "child jobs have completed under a key, and would not run again"),
     summaryIfForced:
       "requeued; children that completed under an idempotency key will not run again",
     advice:
-      "the rerun would reuse the old results of these children. If their work was undone, enqueue a new job whose children use different keys. If the results are still valid, and the job gives them the same payloads as before or other keys, add --reuse-results.",
-    isFailure: true,
+      "the rerun would reuse the old results of these children. If their work was undone, enqueue a new job whose children use different keys. " +
+      "If the results are still valid, and the job gives them the same payloads as before or other keys, add --reuse-results.",
   },
   no_such_step: {
-    label: "no step with this name",
-    text: "not changed: no step with this name",
-    summary: "not changed: no step with this name",
+    ...refusal("changed", "no step with this name"),
     advice: '"drizzle-queue job <id>" lists the recorded steps of a job.',
-    isFailure: true,
   },
-  outdated: {
-    label: "a later job with the same key has newer data",
-    text: "not changed: a later job with the same key has newer data",
-    summary: "not changed: a later job with the same key has newer data",
-    isFailure: true,
-  },
+  outdated: refusal("changed", "a later job with the same key has newer data"),
   unknown: {
     label: "a failed child is gone",
     text: "not changed: a related job may have been pruned or deleted",
@@ -134,9 +126,8 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
     isFailure: true,
   },
   busy: {
+    ...busy,
     text: "not changed: a required row is locked, or its parent is running; try again",
-    summary: "locked by another transaction: try again",
-    isFailure: true,
   },
   missing,
 };
@@ -153,20 +144,9 @@ export const RUN_NOW_MESSAGES: ResultMessages<RunNowResult> = {
       "waiting for a message or child jobs: will continue only if that wait was removed from the code",
   },
   running: { text: "nothing to do: already running", summary: "already running" },
-  ended: {
-    text: "not changed: already finished; see drizzle-queue requeue",
-    summary: "already finished",
-    isFailure: true,
-  },
+  ended: { ...ended, text: "not changed: already finished; see drizzle-queue requeue" },
   busy,
   missing,
-};
-
-const started: ResultMessage = {
-  label: "already started",
-  text: "not changed: already started",
-  summary: "not changed: already started",
-  isFailure: true,
 };
 
 export const UPDATE_MESSAGES: ResultMessages<UpdateResult> = {
@@ -176,7 +156,7 @@ export const UPDATE_MESSAGES: ResultMessages<UpdateResult> = {
     advice:
       'to correct its payload, cancel the job and use "drizzle-queue requeue --payload". Check "cancel --dry-run" first: a whenCancelled follow-up may undo its work.',
   },
-  ended: CANCEL_MESSAGES.ended,
+  ended,
   busy,
   missing,
 };
@@ -187,7 +167,7 @@ export const RESCHEDULE_MESSAGES: ResultMessages<RescheduleResult> = {
     ...started,
     advice: 'to end a retry backoff, snooze or sleep, use "drizzle-queue run-now".',
   },
-  ended: CANCEL_MESSAGES.ended,
+  ended,
   busy,
   missing,
 };

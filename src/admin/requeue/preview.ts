@@ -1,25 +1,21 @@
 /** What the dashboard and the command line show before a requeue. It changes nothing. */
 import { toExecutor } from "../../admin-shared/arguments.js";
 import { readTenants } from "../../admin-shared/job-tenants.js";
-import type { TenantLookupConfig } from "../../admin-shared/shared-work.js";
+import type { Executor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
 import type { StoredJob } from "../../row/read.js";
-import { changeJobs } from "../change-jobs.js";
-import { REQUEUE_MESSAGES } from "../report/result-messages.js";
-import type { AdminScope } from "../scope.js";
-import type { JobOperation } from "../sql/change-jobs.js";
-import type { RequeueOptions } from "./options.js";
-import { formatJobLabel } from "./report.js";
-import { getFailureHookWarning } from "./requeue.js";
-import type { RequeueResult } from "./sql.js";
-
-export interface PlannedRequeue {
-  readonly ids: readonly number[];
-  readonly options: RequeueOptions;
-  readonly operation: JobOperation<RequeueResult>;
-}
+import { formatJobs } from "../bulk/describe-plan.js";
+import { type ChangePlan, type ChangeScope, getPlannedIds, toOperation } from "../bulk/plan.js";
+import { changeJobs, type JobResult } from "../change-jobs.js";
+import { ALL_RESULT_MESSAGES } from "../report/result-messages.js";
+import { readRelatedJobs } from "./families.js";
+import { discardsSteps, resolveRequeueOptions } from "./options.js";
+import { formatJobLabel, formatQuotedList } from "./report.js";
+import { decideRequeue, getFailureHookNames, type ResolvedRequeueOptions } from "./rule.js";
 
 export interface RequeuePreview {
-  readonly answers: readonly RequeueResult[];
+  /** The result of each job that `lines` names. */
+  readonly answers: readonly string[];
   readonly lines: readonly string[];
 }
 
@@ -27,35 +23,74 @@ export interface RequeuePreview {
 const MAX_DESCRIBED_JOBS = 10;
 
 /**
- * Names each job, and what a dry run of the operation would do to it. Returns undefined if there is
- * nothing to confirm: no follow-up has run, and the caller has no reason of its own (`mustAsk`).
+ * Names each job, and what a dry run of the plan would do to it. Returns undefined if the plan is
+ * no requeue, or if there is nothing to confirm.
+ *
+ * @param mustAsk Whether to ask even if no follow-up has run. By default, that is so if the requeue
+ * discards steps or a payload.
  */
 export async function previewRequeue(
-  { admin, db, tables, appQueue }: AdminScope & { readonly appQueue: TenantLookupConfig },
-  { ids, options, operation }: PlannedRequeue,
-  mustAsk: boolean,
+  scope: ChangeScope,
+  plan: ChangePlan,
+  mustAsk?: boolean,
 ): Promise<RequeuePreview | undefined> {
-  const executor = toExecutor("requeue", db);
-  const warning = await getFailureHookWarning(executor, tables, ids, options);
-  if (warning === undefined && !mustAsk) return undefined;
+  if (plan.change.action !== "requeue") return undefined;
+  const { admin, db, tables, appQueue } = scope;
+  const { payload, keepSteps: _keepSteps, ...given } = plan.change.options;
+  const options = resolveRequeueOptions("requeueMany", given);
+  const [executor, ids] = [toExecutor("requeue", db), getPlannedIds(plan)];
+  const warnings = await describeFollowUps(executor, tables, ids, options);
+  const asks = mustAsk ?? (discardsSteps(options) || payload !== undefined);
+  if (warnings.length === 0 && !asks) return undefined;
   const described = ids.length <= MAX_DESCRIBED_JOBS ? ids : [];
   const dryRun = { executor, tables, isInTransaction: false, isDryRun: true };
-  const results = await changeJobs(operation, dryRun, described);
+  const results = await changeJobs(toOperation(scope, plan), dryRun, described);
   const tenants = await readTenants(executor, appQueue, described);
-  const lines: (string | undefined)[] = [];
-  for (const { id, answer, note } of results) {
-    const job = await admin.getJob(db, id);
-    if (job) lines.push(...describeJob(job, tenants.get(id)));
-    if (answer !== "requeued") lines.push(`Job ${id}: ${REQUEUE_MESSAGES[answer].text}.`);
-    lines.push(note);
+  const lines: string[] = [];
+  for (const result of results) {
+    const job = await admin.getJob(db, result.id);
+    lines.push(...describeJob(job, tenants.get(result.id)), ...describeResult(result));
   }
   const answers = results.map(({ answer }) => answer);
-  if ((options.fromStart || options.from) && answers.includes("requeued"))
+  if (discardsSteps(options) && answers.includes("requeued"))
     lines.push("Side effects such as payments or emails may happen twice.");
-  return { answers, lines: [...lines, warning].filter((line) => line !== undefined) };
+  return { answers, lines: lines.concat(warnings) };
 }
 
-const describeJob = (job: StoredJob, tenant: string | null | undefined): readonly string[] => [
-  `Job ${formatJobLabel(job)}${tenant ? `, tenant ${tenant}` : ""}: ${job.status}.`,
-  ...(job.lastError === null ? [] : [`Last error: ${job.lastError}`]),
-];
+function describeJob(job: StoredJob | undefined, tenant?: string | null): readonly string[] {
+  if (job === undefined) return [];
+  const label = `Job ${formatJobLabel(job)}${tenant ? `, tenant ${tenant}` : ""}: ${job.status}.`;
+  return job.lastError === null ? [label] : [label, `Last error: ${job.lastError}`];
+}
+
+const describeResult = ({ id, answer, note }: JobResult<string>): readonly string[] =>
+  [
+    answer === "requeued" ? [] : `Job ${id}: ${ALL_RESULT_MESSAGES[answer]?.text}.`,
+    note ?? [],
+  ].flat();
+
+const JOBS_PER_READ = 1_000;
+
+/** Warns if a job to be requeued has already enqueued its `whenFailed` job, which might be a refund. */
+async function describeFollowUps(
+  executor: Executor,
+  tables: TableNames,
+  ids: readonly number[],
+  options: ResolvedRequeueOptions,
+): Promise<readonly string[]> {
+  const found: (readonly string[])[] = [];
+  for (let start = 0; start < ids.length; start += JOBS_PER_READ) {
+    const chunk = ids.slice(start, start + JOBS_PER_READ);
+    const jobsById = await readRelatedJobs(executor, tables, { ...options, ids: chunk });
+    for (const job of chunk.flatMap((id) => jobsById.get(id) ?? [])) {
+      const names = getFailureHookNames(jobsById, job, options);
+      if (names.length > 0 && decideRequeue(jobsById, job, options).answer === "requeued")
+        found.push(names);
+    }
+  }
+  if (found.length === 0) return [];
+  const names = formatQuotedList([...new Set(found.flat())]);
+  return [
+    `A follow-up (${names}) has run or is queued for ${formatJobs(found.length)}. If it refunds or replaces the work, do not requeue.`,
+  ];
+}

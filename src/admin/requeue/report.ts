@@ -28,8 +28,14 @@ type Risk<Answer> = Extract<RequeueRisk, { readonly answer: Answer }>;
 
 function describeLostChildren({ job, step, cause }: Risk<"unknown">): string {
   if (cause === "lost")
-    return `cannot retry child jobs that did not succeed and no longer exist: ${formatChildren([step], "lostIds")}. A forced requeue (--force) continues without them. Requeuing job ${job.id} from the step "${step.name}" repeats all of that step's children, even those that succeeded.`;
-  return `cannot run child jobs again that did not succeed and were deleted, because their idempotency keys are still taken: ${formatChildren([step], "blockingIds")}. Free the keys, and try again: ${freeKeysCommand([step], "blockingIds")}`;
+    return (
+      `cannot retry child jobs that did not succeed and no longer exist: ${formatChildren([step], "lostIds")}. A forced requeue (--force) continues without them. ` +
+      `Requeuing job ${job.id} from the step "${step.name}" repeats all of that step's children, even those that succeeded.`
+    );
+  return (
+    "cannot run child jobs again that did not succeed and were deleted, because their idempotency keys are still taken: " +
+    `${formatChildren([step], "blockingIds")}. Free the keys, and try again: ${freeKeysCommand([step], "blockingIds")}`
+  );
 }
 
 /** Explains why a correction is refused. The remedy of reusing the results depends on the view. */
@@ -43,7 +49,10 @@ export function describeKeyConflicts({
     ? "enqueue a new job whose children use different keys."
     : `undo their work, free their keys, and try again: ${freeKeysCommand(conflicts, "strictIds")}`;
   const undone = `The job may have undone ${formatChildren(steps, "doneWithKey")}. `;
-  return `${mayBeUndone ? undone : ""}These children completed under an idempotency key with the old payload: ${formatChildren(conflicts, "strictIds")}. If the job now gives one another payload under the same key, every attempt fails. If they need the new values, ${remedy}`;
+  return (
+    `${mayBeUndone ? undone : ""}These children completed under an idempotency key with the old payload: ${formatChildren(conflicts, "strictIds")}. ` +
+    `If the job now gives one another payload under the same key, every attempt fails. If they need the new values, ${remedy}`
+  );
 }
 
 /** Warns that the correction of a child does not reach its parent. */
@@ -51,7 +60,8 @@ export function describeParentOfCorrected(
   parent: JobLabel & { readonly status: JobState },
 ): string {
   const isStopped = parent.status === "failed" || parent.status === "cancelled";
-  return `Its parent, job ${formatJobLabel(parent)}, ${isStopped ? `stays ${parent.status} until you requeue it, and ` : ""}keeps the old values. If a wrong value came from the parent, correct the parent's payload too.`;
+  const stays = isStopped ? `stays ${parent.status} until you requeue it, and ` : "";
+  return `Its parent, job ${formatJobLabel(parent)}, ${stays}keeps the old values. If a wrong value came from the parent, correct the parent's payload too.`;
 }
 
 type JobLabel = Pick<JobForRequeue, "id" | "name">;

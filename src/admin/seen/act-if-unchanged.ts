@@ -17,7 +17,7 @@ import { assembleAdmin } from "../create-admin.js";
 import { decodeFacts, encodeFacts, type Facts } from "./facts.js";
 import { type ActingScope, lockAndReadFacts, type Subject } from "./read-facts.js";
 
-export type CheckedAction<R> =
+type CheckedAction<R> =
   | { readonly outcome: "acted"; readonly result: R }
   | { readonly outcome: "changed"; readonly fact: keyof Facts; readonly current: Facts }
   | { readonly outcome: "busy" };

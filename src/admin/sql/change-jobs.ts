@@ -54,7 +54,7 @@ export interface JobChangeResult<A> {
   readonly results: ReadonlyMap<number, A | "busy">;
   readonly notesById?: ReadonlyMap<number, Remark<A>>;
   /** The ids of the parent steps that were waiting for the cancelled jobs. */
-  readonly parents: readonly number[];
+  readonly parents?: readonly number[];
 }
 
 /** An admin operation, such as cancel, that modifies jobs and returns a result for each. */
@@ -200,7 +200,7 @@ const runCancelStatement = defineJobOperation<CancelResult>(
  */
 export const cancelJobs: JobOperation<CancelResult> = async (executor, tables, request) => {
   const result = await runCancelStatement(executor, tables, request);
-  if (!request.isInTransaction && result.parents.length > 0)
+  if (!request.isInTransaction && result.parents?.length)
     // Wake the parent jobs that wait for the cancelled jobs. Errors are ignored: the cancellation
     // has succeeded, and workers look for such parents once a minute anyway.
     await wakeParents(executor, tables, result.parents).catch(() => undefined);

@@ -1,7 +1,6 @@
 /** The commands that change jobs, such as `cancel` and `requeue`. */
 
 import { type ChangePlan, readScheduledJobs } from "../../admin/bulk/plan.js";
-import { previewPlannedRequeue } from "../../admin/bulk/preview.js";
 import { countKeptKeys } from "../../admin/find-jobs.js";
 import type { RequeueOneOptions } from "../../admin/index.js";
 import {
@@ -13,6 +12,7 @@ import {
   SKIP_MESSAGES,
   UPDATE_MESSAGES,
 } from "../../admin/report/result-messages.js";
+import { previewRequeue } from "../../admin/requeue/preview.js";
 import { pluralize } from "../../admin-shared/format.js";
 import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
 import type { JobState } from "../../row/types.js";
@@ -112,13 +112,14 @@ function getPayload({ ids, payload }: JobCommandRequest): unknown {
 
 function toRequeueOptions(request: JobCommandRequest): RequeueOneOptions {
   const { options, isExplicitSelection } = request;
+  const payload = getPayload(request);
   return {
     force: options["force"] === true,
     fromStart: options["from-start"] === true,
     from: options["from"] as string | undefined,
     evenIfHandled: isExplicitSelection,
     reuseResults: options["reuse-results"] === true,
-    payload: getPayload(request),
+    ...(payload !== undefined && { payload }),
     ...(options["keep-steps"] === true && { keepSteps: true }),
   };
 }
@@ -148,15 +149,10 @@ async function confirmRequeue(
   plan: ChangePlan,
 ): Promise<ConfirmedChange> {
   const confirmed = await chooseRequeueTime(request);
-  const { options } = request;
-  const mustAsk = ["from", "from-start", "payload"].some((name) => options[name]);
-  const preview = mayAsk(options) && (await previewPlannedRequeue(request, plan, mustAsk));
-  if (
-    preview &&
-    !(await confirm([...preview.lines.map((line) => toPrintable(line)), "Requeue?"].join("\n")))
-  )
-    throw new UsageError("No jobs were requeued.");
-  return confirmed;
+  const preview = mayAsk(request.options) ? await previewRequeue(request, plan) : undefined;
+  const lines = preview?.lines.map((line) => toPrintable(line));
+  if (lines === undefined || (await confirm([...lines, "Requeue?"].join("\n")))) return confirmed;
+  throw new UsageError("No jobs were requeued.");
 }
 
 export const requeue = defineJobChangeCommand({
@@ -165,7 +161,7 @@ export const requeue = defineJobChangeCommand({
 With a filter, several ids, --payload or --keep-time, a delayed or snoozed job keeps its time.
 Completed steps are kept, and failed child jobs are requeued too.
 A filter skips and reports jobs that could duplicate a side effect. Pass their ids to run them.
-In a terminal, the command asks for confirmation if a whenFailed follow-up has run.
+In a terminal, it asks first if a whenFailed follow-up has run, or if it discards steps or a payload.
 --from-start and --from repeat completed steps, so they require ids instead of a filter.
 --payload corrects one job's payload, and imports your app to validate it. If the job has run
 steps, add --keep-steps, --from-start or --from.`,

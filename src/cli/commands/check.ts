@@ -34,12 +34,7 @@ command is read-only and never prints payload values.`,
     const served = options.served?.split(",").map((queue) => queue.trim());
     const { schedules: _, ...app } = await loadApp(files, context);
     const { db } = await open();
-    const result = await checkJobs({
-      ...app,
-      db,
-      queues,
-      served,
-    });
+    const result = await checkJobs({ ...app, db, queues, served });
     const unserved = findUnservedQueues(result.otherQueues, { queues, served });
     const text = (output: Terminal): string => formatReport(output, result, unserved);
     return { data: result, isFailure: !result.ok, text };

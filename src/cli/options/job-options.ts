@@ -216,5 +216,3 @@ export function parseJobId(text: string): number {
     `The job id must be a whole number, got "${text}". For an idempotency key, use --name <name> --key ${shellQuote(text)}`,
   );
 }
-
-export type JobSelector = ByIdempotencyKey | ByOrderingKey | ByTags;

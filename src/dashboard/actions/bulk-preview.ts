@@ -22,6 +22,7 @@ import { timeHeading } from "../jobs/job-table.js";
 import { describeFilter, type JobsQuery, type Page, type PageRequest } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";
 import { capitalize, hiddenInput, timeElement } from "../ui/widgets.js";
+import { backLink, confirmButton, formPage, hiddenInputs } from "./form-pages.js";
 
 /** The label of each bulk action, and what it does to jobs that are sleeping or due later. */
 export const BULK_ACTIONS: ReadonlyMap<string, readonly [label: string, effect: string]> = new Map([
@@ -52,8 +53,8 @@ export async function previewPage(
   plan: ChangePlan,
   filter?: JobsQuery,
 ): Promise<Page> {
-  const { query } = request;
   const { action } = plan.change;
+  const isCancel = action === "cancel";
   const optional = countOptional(plan);
   const [label = "", effect] = BULK_ACTIONS.get(action) ?? [];
   const circumstances = await describeCircumstances(request, { ...plan, includesScheduled: true });
@@ -69,23 +70,25 @@ export async function previewPage(
         "Child jobs go on unless you include them.",
       action === "run-now" && box === "empty" && describeIncluded(plan),
     ];
+    const submit =
+      getPlannedIds(chosen).length > 0
+        ? confirmButton(label.replace(/^\w+/, `$& ${formatJobs(changed.length)}`), isCancel)
+        : html`<button name="confirmed" disabled>${label}</button>`;
     return html`<div class="if-${box}">${rows.length > 0 && previewTable(request, rows, box)}
 ${remarks.map((text) => text && html`<p class="remark">${text}</p>`)}
-<p class="decision">${confirmButton(action, getPlannedIds(chosen).length > 0 ? changed.length : undefined)}
-<a href="?${query.toString()}">Back</a></p></div>`;
+<p class="decision">${submit} ${backLink(request)}</p></div>`;
   };
   // Only the filter can say that these are meant. Otherwise they may just be all that is left.
-  const checked = action === "cancel" && query.get("phase") === "scheduled" && html` checked`;
+  const checked = isCancel && request.query.get("phase") === "scheduled" && html` checked`;
   const checkbox = html`<p><label><input type="checkbox" name="includeScheduled"${checked}>
 Include the ${formatJobs(optional)} sleeping or due later. ${effect}</label></p>`;
-  const title = `Confirm ${label.toLowerCase()}`;
-  const content = html`<h1 data-live="0">${title}</h1>${filter && renderFilter(filter)}
+  const body = html`${filter && renderFilter(filter)}
 ${circumstances.map((text) => html`<p class="remark">${text}</p>`)}
-<form method="post" class="confirm">${[...form].map(([name, value]) => hiddenInput(name, value))}
+<form method="post" class="confirm">${hiddenInputs(form)}
 ${hiddenInput("preview", encodePlan(plan))}${optional > 0 && checkbox}${plan.matched.length === 0 && html`<p>No jobs match.</p>`}
 ${await renderOutcome(optional > 0 ? "empty" : "absent")}
 ${optional > 0 && (await renderOutcome("ticked"))}</form>`;
-  return { status: 200, title, content };
+  return formPage(200, `Confirm ${label.toLowerCase()}`, body);
 }
 
 /** Marks the filter's times, so that they are shown in the chosen zone. */
@@ -102,14 +105,6 @@ function renderFilter({
     html` ${event}${start && html` since ${timeElement(start)}`}${end && html` until ${timeElement(end)}`}`;
   const listed = range(timeHeading(rest.status).toLowerCase(), at.since, at.until);
   return html`<p>All ${describeFilter(rest)}${listed}${range("enqueued", at.enqueuedSince, at.enqueuedUntil)}.</p>`;
-}
-
-/** @param count Undefined if no job is selected. */
-function confirmButton(action: string, count: number | undefined): HtmlValue {
-  const [label = ""] = BULK_ACTIONS.get(action) ?? [];
-  if (count === undefined) return html`<button name="confirmed" disabled>${label}</button>`;
-  const text = label.replace(/^\w+/, `$& ${formatJobs(count)}`);
-  return html`<button name="confirmed" value="yes"${action === "cancel" && html` class="danger"`}>${text}</button>`;
 }
 
 const MAX_LINKED_JOBS = 3;

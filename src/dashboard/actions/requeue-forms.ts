@@ -1,12 +1,12 @@
 /** The confirmation of a requeue, and the "Requeue anyway" form for the jobs that it skipped. */
 import type { ChangePlan } from "../../admin/bulk/plan.js";
-import { previewPlannedRequeue } from "../../admin/bulk/preview.js";
-import type { JobResult, RequeueResult } from "../../admin/index.js";
-import type { RequeuePreview } from "../../admin/requeue/preview.js";
+import type { JobResult } from "../../admin/index.js";
+import { previewRequeue, type RequeuePreview } from "../../admin/requeue/preview.js";
 import { MAY_BE_OUTDATED_NOTE } from "../../admin/requeue/requeue.js";
 import type { Page, PageRequest, Paths } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, hiddenInput } from "../ui/widgets.js";
+import { backLink, confirmationPage, formPage, hiddenInputs } from "./form-pages.js";
 
 /** Makes a form ask before it repeats steps. A script omits it, and acts at once. */
 export const ASK_FIELD: Markup = hiddenInput("ask", "1");
@@ -29,19 +29,16 @@ export async function confirmRequeue(
   plan: ChangePlan,
 ): Promise<Page | undefined> {
   if (form.has("confirmed")) return undefined;
-  const preview = await previewPlannedRequeue(request, plan, form.has("ask"));
+  const preview = await previewRequeue(request, plan, form.has("ask"));
   if (preview === undefined) return undefined;
   const { answers } = preview;
-  const isRefused = answers.length > 0 && !answers.includes("requeued");
   const fields = [...form].filter(([name]) => name !== "reuseResults");
-  const submit = isRefused
-    ? answers.includes("keys_taken") && html`<button>Continue</button>`
-    : html`<button name="confirmed" value="yes">Requeue</button>`;
-  const title = isRefused ? "Not requeued" : "Confirm requeue";
-  const content = html`<h1 data-live="0">${title}</h1>
-<form method="post">${fields.map(([name, value]) => hiddenInput(name, value))}<p>${renderRequeuePreview(preview, form)}</p>
-${submit} <a href="?${request.query.toString()}">Back</a></form>`;
-  return { status: isRefused ? 409 : 200, title, content };
+  const body = html`<p>${renderRequeuePreview(preview, form)}</p>`;
+  if (answers.length === 0 || answers.includes("requeued"))
+    return confirmationPage(request, fields, "requeue", body);
+  const submit = answers.includes("keys_taken") && html`<button>Continue</button>`;
+  const refusal = html`<form method="post">${hiddenInputs(fields)}${body}${submit} ${backLink(request)}</form>`;
+  return formPage(409, "Not requeued", refusal);
 }
 
 /** The code of a result's message. `unknown` has two causes, and so two messages. */
@@ -50,7 +47,7 @@ export function toResultCode({ answer, despite, note }: JobResult<string>): stri
   return despite === undefined ? answer : `despite_${despite}`;
 }
 
-const OVERRIDABLE_REASONS: readonly RequeueResult[] = ["handled", "gave_up", "unknown"];
+const OVERRIDABLE_REASONS: readonly string[] = ["handled", "gave_up", "unknown"];
 
 /**
  * How many skipped jobs the "Requeue anyway" button covers. Their ids are sent in a redirect URL,
@@ -60,7 +57,7 @@ const MAX_JOB_IDS_IN_URL = 200;
 const MAX_JOB_LINKS = 10;
 
 /** Encodes the ids of jobs that a requeue skipped, so the next page can offer "Requeue anyway". */
-export function encodeSkippedIds(results: readonly JobResult<RequeueResult>[]): string {
+export function encodeSkippedIds(results: readonly JobResult<string>[]): string {
   const ids = results
     .filter(({ answer }) => OVERRIDABLE_REASONS.includes(answer))
     .map(({ id }) => id);
@@ -77,5 +74,7 @@ export function forceRequeueForm(paths: Paths, results: string | null): HtmlValu
   const links = ids
     .slice(0, MAX_JOB_LINKS)
     .map((id) => html` <a href="${paths.to({ page: "job", id: Number(id) })}">#${id}</a>`);
-  return html`<form method="post"><input type="hidden" name="shown" value="${ids.join(",")}"><p>${button("requeue-force:shown", "Requeue anyway")}${links}${ids.length > MAX_JOB_LINKS && ` and ${ids.length - MAX_JOB_LINKS} more`}${ids.length === MAX_JOB_IDS_IN_URL && ` (at most ${MAX_JOB_IDS_IN_URL} at a time)`}</p></form>`;
+  const more = ids.length > MAX_JOB_LINKS && ` and ${ids.length - MAX_JOB_LINKS} more`;
+  const limit = ids.length === MAX_JOB_IDS_IN_URL && ` (at most ${MAX_JOB_IDS_IN_URL} at a time)`;
+  return html`<form method="post">${hiddenInput("shown", ids.join(","))}<p>${button("requeue-force:shown", "Requeue anyway")}${links}${more}${limit}</p></form>`;
 }

@@ -12,7 +12,8 @@ import { type RunScheduleResult, type ScheduleToRun } from "../../features/sched
 import type { Page, PageRequest } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";
-import { confirmationPage, formatKey, timeElement } from "../ui/widgets.js";
+import { formatKey, timeElement } from "../ui/widgets.js";
+import { confirmationPage, formPage } from "./form-pages.js";
 
 /**
  * Validates what "Run now" needs of the dashboard's options.
@@ -62,10 +63,8 @@ export async function runSchedule(
   const queue = request.appQueue as unknown as SchedulerQueue<JobMap>;
   const dueAt = form.get("dueAt");
   const requestedAt = dueAt === null ? undefined : new Date(dueAt);
-  return showResult(
-    request,
-    await runAndReport(request.db as PgDatabase, queue, schedule, requestedAt),
-  );
+  const result = await runAndReport(request.db as PgDatabase, queue, schedule, requestedAt);
+  return showResult(request, result);
 }
 
 /** The form fixes the run's `dueAt`, by which a second submission is recognized. */
@@ -83,7 +82,7 @@ async function confirmRun(request: PageRequest, schedule: ScheduleToRun): Promis
   const pause =
     pausedAt &&
     html` <b>The schedule has been paused</b> since ${timeElement(pausedAt)}, and stays paused.`;
-  const text = html`Enqueue one extra job of the schedule ${label}, due at ${timeElement(now)}? Its regular runs do not change.${pause}`;
+  const text = html`<p>Enqueue one extra job of the schedule ${label}, due at ${timeElement(now)}? Its regular runs do not change.${pause}</p>`;
   return confirmationPage(request, form, "run", text);
 }
 
@@ -100,14 +99,12 @@ function showResult(request: PageRequest, result: RunScheduleResult): string | P
   return notRunPage(request, outcome === "missing" ? 404 : 409, reason);
 }
 
-const notRunPage = (
+function notRunPage(
   { paths }: PageRequest,
   status: number,
   reason: HtmlValue,
-  title: string = "Nothing was enqueued",
-): Page => ({
-  status,
-  title,
-  content: html`<h1>${title}</h1><p>${reason}</p>
-<p><a href="${paths.to({ page: "schedules" })}">Back to the schedules</a></p>`,
-});
+  title = "Nothing was enqueued",
+): Page {
+  const back = html`<a href="${paths.to({ page: "schedules" })}">Back to the schedules</a>`;
+  return formPage(status, title, html`<p>${reason}</p><p>${back}</p>`);
+}

@@ -1,6 +1,6 @@
 /** Plans the change that a form asks for, and either previews it or carries it out. */
 
-import { carryOut } from "../../admin/bulk/carry-out.js";
+import { type ChangeOutcome, carryOut, findChildrenLeft } from "../../admin/bulk/carry-out.js";
 import {
   type ChangePlan,
   getLeftOut,
@@ -8,7 +8,7 @@ import {
   planChange,
   planUnseen,
 } from "../../admin/bulk/plan.js";
-import type { JobResult, RequeueOptions, RequeueResult } from "../../admin/index.js";
+import type { RequeueOptions } from "../../admin/index.js";
 import { usageError } from "../../errors.js";
 import {
   getQueryParam,
@@ -30,7 +30,9 @@ import {
 import { confirmRequeue, encodeSkippedIds, toResultCode } from "./requeue-forms.js";
 
 /** The scope of "cancel:all" is "all". Without one, the form names its jobs one by one. */
-function parseAction(form: URLSearchParams): readonly [action: string, scope: string | undefined] {
+export function parseAction(
+  form: URLSearchParams,
+): readonly [action: string, scope: string | undefined] {
   const [action = "", scope] = (form.get("action") ?? "").split(":");
   return [action, scope];
 }
@@ -128,39 +130,33 @@ export async function changeSelectedJobs(
   form: URLSearchParams,
   change: JobChange,
 ): Promise<string | Page> {
-  if (parseAction(form)[1] === "all") request.query.delete("after");
+  const [action, scope] = parseAction(form);
+  if (scope === "all") request.query.delete("after");
   const plan = await planForm(request, form, change);
   const question = await confirmRequeue(request, form, plan);
   if (question !== undefined) return question;
-  const { results, changedIds } = await carryOut(request, plan);
+  const outcome = await carryOut(request, plan);
+  const codes = getResultCodes(plan, outcome, form.has("preview"));
+  const children = change.action === "cancel" ? await findChildrenLeft(request, outcome) : [];
+  const encoded = encodeResults(codes.concat(children?.map(() => "child") ?? "children_unknown"));
+  // "Requeue anyway" never repeats completed steps, so it is no answer to a request for that.
+  const resumes = /^requeue(-force)?$/.test(action);
+  return resumes ? encoded + encodeSkippedIds(outcome.results) : encoded;
+}
+
+function getResultCodes(
+  plan: ChangePlan,
+  { results, changedIds }: ChangeOutcome,
+  wasPreviewed: boolean,
+): readonly string[] {
   // A preview counts the parents and children of a requeue too, which have no result.
-  const counted = change.action === "requeue" && form.has("preview") ? changedIds : new Set();
-  const codes = [
+  const counted = plan.change.action === "requeue" && wasPreviewed ? changedIds : new Set();
+  return [
     Array.from(counted, () => "requeued"),
     results.filter(({ id }) => !counted.has(id)).map(toResultCode),
     getLeftOut(plan).flatMap((id) => (counted.has(id) ? [] : "scheduled")),
-    change.action === "cancel" ? await findOpenChildCodes(request, results) : [],
-  ];
-  // "Requeue anyway" never repeats completed steps, so it is no answer to a request for that.
-  const resumes = change.action === "requeue" && !(change.options.fromStart ?? change.options.from);
-  const skipped = resumes ? encodeSkippedIds(results as readonly JobResult<RequeueResult>[]) : "";
-  return encodeResults(codes.flat()) + skipped;
+  ].flat();
 }
-
-/** The change has been made, so an error here must not hide its result. */
-const findOpenChildCodes = (
-  { admin, db }: PageRequest,
-  results: readonly JobResult<string>[],
-): Promise<readonly string[]> =>
-  admin
-    .listOpenChildren(
-      db,
-      results.map(({ id }) => id),
-    )
-    .then(
-      (children) => children.map(() => "child"),
-      () => ["children_unknown"],
-    );
 
 /** The scope "all" applies the list's filter. "alike" narrows it to the form's error group. */
 function getScopeFilter(query: URLSearchParams, form: URLSearchParams): JobsQuery | undefined {

@@ -4,6 +4,7 @@ import { usageError } from "../../errors.js";
 import type { Page, PageRequest } from "../request.js";
 import { html, type Markup, markupToString, rawHtml } from "../ui/html.js";
 import { hiddenInput, messagePage } from "../ui/widgets.js";
+import { hiddenInputs } from "./form-pages.js";
 
 const TOKEN_FIELD = "once";
 const MAX_FORM_AGE_DAYS = 7;
@@ -82,7 +83,7 @@ const NO_RESULT_TEXT =
 export function withResumeForm(page: Page, form: URLSearchParams): Page {
   const isRunning = page.status === 202;
   if (!form.has("preview") || (!isRunning && page.status !== 503)) return page;
-  const content = html`${page.content}<form method="post">${[...form].map(([name, value]) => hiddenInput(name, value))}
+  const content = html`${page.content}<form method="post">${hiddenInputs(form)}
 <p>${isRunning && html`<button>Check again</button> `}<button name="resumed" value="yes">Change the remaining jobs</button></p></form>`;
   return { ...page, content };
 }

@@ -5,15 +5,14 @@
  * The field `shown` is the hash of the payload that the operator saw. Scripts may omit it.
  */
 
-import { createOneAndManyMethods } from "../../admin/change-jobs.js";
+import { carryOut } from "../../admin/bulk/carry-out.js";
+import { type ChangePlan, planUnseen } from "../../admin/bulk/plan.js";
 import type { StoredJob } from "../../admin/index.js";
 import { type JobToEdit, readJobToEdit } from "../../admin/report/job-run.js";
-import { REQUEUE_MESSAGES, UPDATE_MESSAGES } from "../../admin/report/result-messages.js";
-import { type PlannedRequeue, previewRequeue } from "../../admin/requeue/preview.js";
+import { ALL_RESULT_MESSAGES } from "../../admin/report/result-messages.js";
+import { previewRequeue } from "../../admin/requeue/preview.js";
 import { describeParentOfCorrected } from "../../admin/requeue/report.js";
-import { requeueCorrected } from "../../admin/requeue/requeue.js";
 import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
-import { updateJobs } from "../../admin/update-job.js";
 import { protectNumbers, toSanitizedJson } from "../../admin-shared/json-text.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { Schema } from "../../define/schema.js";
@@ -48,7 +47,8 @@ export function editPayloadForm(request: PageRequest): JsonForm {
     verb: isWaiting ? "Update" : "Requeue",
     name: `${name} #${id}`,
     get intro() {
-      return html`${stored && describeJob(stored)}<p class="none">Replaces the job's payload${!isWaiting && " and runs the job again"}. A delayed job keeps its time. The old payload is not kept. Fields that a key or the tenant is derived from cannot change.</p>`;
+      return html`${stored && describeJob(stored)}<p class="none">Replaces the job's payload${!isWaiting && " and runs the job again"}. \
+A delayed job keeps its time. The old payload is not kept. Fields that a key or the tenant is derived from cannot change.</p>`;
     },
     backUrl: paths.to({ page: "job", id }),
     fields: [["payload", schema]],
@@ -60,7 +60,8 @@ export function editPayloadForm(request: PageRequest): JsonForm {
       const job = await loadJob(texts);
       const rejection = await rejectIfChanged(job, texts);
       if (rejection !== undefined) return rejection;
-      if (isWaiting) return update(request, job, payload);
+      const update = { options: { payload: payload ?? null }, replaces: job.payloadText };
+      if (isWaiting) return save(request, planUnseen({ action: "update", ...update }, [id]), name);
       if (job.hasSteps && !texts.has("steps"))
         return { status: 400, message: "Choose what happens to the job's steps." };
       return unlessChanged(request, texts, { kind: "job", id, action: "requeue" }, (locked) =>
@@ -82,7 +83,8 @@ async function rejectIfChanged(
   if (texts.get("shown") === hash) return undefined;
   texts.set("shown", hash);
   texts.delete("seen");
-  const message = html`Not saved: the payload has changed since you opened this form. Add that change to your text below, and submit again. The payload is now <code>${toSanitizedJson(readPayload(job), 0)}</code>`;
+  const message = html`Not saved: the payload has changed since you opened this form. Add that change to your text below, and submit again. \
+The payload is now <code>${toSanitizedJson(readPayload(job), 0)}</code>`;
   return { status: 409, message };
 }
 
@@ -96,57 +98,48 @@ function describeJob({ job: { idempotencyKey: key, lastError }, parent }: JobToE
 
 async function requeue(
   request: PageRequest,
-  { job: { id }, payloadText: replaces }: JobToEdit,
+  { job: { id, name }, payloadText: replaces }: JobToEdit,
   payload: unknown,
   texts: URLSearchParams,
 ): Promise<string | Rejection> {
-  const { appQueue: app, db, paths } = request;
   const steps = texts.get("steps") ?? "";
   const from = steps.startsWith(FROM_PREFIX) ? steps.slice(FROM_PREFIX.length) : undefined;
   const repeats = from !== undefined || steps === "discard";
   const reuseResults = repeats && texts.has("reuseResults");
-  const options = { from, fromStart: steps === "discard", evenIfHandled: true, reuseResults };
-  const operation = requeueCorrected(app, payload, {
-    ...options,
-    keepSteps: steps === "keep",
-    replaces,
-  });
-  const question = await askFirst(request, { ids: [id], options, operation }, texts, repeats);
-  if (question !== undefined) return question;
-  const [result] = await createOneAndManyMethods(app, "requeue", operation).many(db, [id]);
-  const { answer = "busy", note } = result ?? {};
-  if (answer === "requeued") return resultUrl(paths, id, "corrected");
-  const reason = note === undefined ? ` (${REQUEUE_MESSAGES[answer].summary}).` : `. ${note}`;
-  return { status: 409, message: `The payload was not saved${reason}` };
+  const choice = { from, fromStart: steps === "discard", keepSteps: steps === "keep" };
+  const options = { ...choice, payload, evenIfHandled: true, reuseResults };
+  const plan = planUnseen({ action: "requeue", options, replaces }, [id]);
+  return (await askFirst(request, plan, texts, repeats)) ?? save(request, plan, name);
 }
 
 /** Names the steps that would run again. A confirmation covers only the choice that it named. */
 async function askFirst(
   request: PageRequest,
-  planned: PlannedRequeue,
+  plan: ChangePlan,
   texts: URLSearchParams,
   repeatsSteps: boolean,
 ): Promise<Rejection | undefined> {
   const steps = texts.get("steps") ?? "";
   if (texts.has("ask") ? texts.get("confirmed") === steps : texts.has("confirmed"))
     return undefined;
-  const preview = await previewRequeue(request, planned, repeatsSteps && texts.has("ask"));
+  const preview = await previewRequeue(request, plan, repeatsSteps && texts.has("ask"));
   if (preview === undefined) return undefined;
   const box = html`<label><input type="checkbox" name="confirmed" value="${steps}" required> Requeue anyway</label>`;
   const isPossible = preview.answers.includes("requeued");
   return { status: 409, message: [renderRequeuePreview(preview, texts), isPossible && box] };
 }
 
-async function update(
-  { appQueue, db, paths }: PageRequest,
-  { job: { id, name }, payloadText }: JobToEdit,
-  payload: unknown,
+async function save(
+  request: PageRequest,
+  plan: ChangePlan,
+  name: string,
 ): Promise<string | Rejection> {
-  const change = updateJobs(appQueue, { payload: payload ?? null }, true, payloadText);
-  const answer = await createOneAndManyMethods(appQueue, "updateJob", change).one(db, id);
-  if (answer === "updated") return resultUrl(paths, id, answer);
-  const message = `The payload was not saved (${UPDATE_MESSAGES[answer].summary}). ${answer === "started" ? describeCorrection(appQueue, name) : ""}`;
-  return { status: 409, message };
+  const { id = 0, answer = "busy", note } = (await carryOut(request, plan)).results[0] ?? {};
+  if (answer === "updated") return resultUrl(request.paths, id, answer);
+  if (answer === "requeued") return resultUrl(request.paths, id, "corrected");
+  const advice = answer === "started" ? describeCorrection(request.appQueue, name) : "";
+  const reason = note ? `. ${note}` : ` (${ALL_RESULT_MESSAGES[answer]?.summary}). ${advice}`;
+  return { status: 409, message: `The payload was not saved${reason}` };
 }
 
 /** A function can have a thousand steps. The form offers the latest. */
@@ -172,7 +165,8 @@ function stepsChoice(texts: URLSearchParams): HtmlValue {
     choice(FROM_PREFIX + name, html`Run again from this step: <b>${name}</b>`),
     html`<input type="hidden" name="stepName" value="${name}">`,
   ];
-  return html`<fieldset><legend>Steps</legend>${choice("keep", "Keep the completed steps, whose results came from the old payload")}${texts.getAll("stepName").map(fromStep)}${choice("discard", "Run every step again")}
+  return html`<fieldset><legend>Steps</legend>${choice("keep", "Keep the completed steps, whose results came from the old payload")}\
+${texts.getAll("stepName").map(fromStep)}${choice("discard", "Run every step again")}
 <p class="none">A step that runs again repeats its side effects. Unfinished waits and child jobs begin again.</p></fieldset>`;
 }
 
@@ -191,16 +185,19 @@ function describeCorrection({ jobs }: PageRequest["appQueue"], name: string): st
 }
 
 /** Tells how to reach the form from a job that has started and is waiting, as for a retry. */
-export const editPayloadHint = (
+export function editPayloadHint(
   request: PageRequest,
   job: StoredJob,
   hasStarted: boolean,
   parentId: number | undefined,
-): HtmlValue =>
-  job.status === "queued" &&
-  hasStarted &&
-  mayEdit(request, job) &&
-  html`<p class="remark">${parentId === undefined ? describeCorrection(request.appQueue, job.name) : `If this job got a wrong value from its parent, cancel job ${parentId} with its children, then edit and requeue that job. If the cancel warns of a follow-up, that may undo their work.`}</p>`;
+): HtmlValue {
+  if (job.status !== "queued" || !hasStarted || !mayEdit(request, job)) return undefined;
+  const hint =
+    parentId === undefined
+      ? describeCorrection(request.appQueue, job.name)
+      : `If this job got a wrong value from its parent, cancel job ${parentId} with its children, then edit and requeue that job. If the cancel warns of a follow-up, that may undo their work.`;
+  return html`<p class="remark">${hint}</p>`;
+}
 
 /** The link to the form from a job that has failed, was cancelled or has not started. */
 export function editPayloadLink(

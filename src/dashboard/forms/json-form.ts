@@ -8,6 +8,7 @@ import {
   isDefinitionError,
 } from "../../enqueue/definition-errors.js";
 import { isQueueError, QueueError } from "../../errors.js";
+import { formPage } from "../actions/form-pages.js";
 import type { Page, Paths } from "../request.js";
 import { type HtmlValue, html, type Markup, textareaContent } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";
@@ -119,20 +120,18 @@ function parseField(name: string, schema: Schema, text: string | null, form: Jso
 export const resultUrl = (paths: Paths, id: number, code: string): string =>
   `${paths.to({ page: "job", id })}?told=${encodeResults([code])}`;
 
-/** `data-live="0"` turns off the refresh, which would replace what the user is typing. */
-const renderForm = (form: JsonForm, texts: URLSearchParams, rejection?: Rejection): Page => ({
-  status: rejection?.status ?? 200,
-  title: `${form.verb} ${form.name}`,
-  content: html`<h1 data-live="0">${form.verb} ${form.name}</h1>
-<form method="post" class="json-form">${form.intro}
+function renderForm(form: JsonForm, texts: URLSearchParams, rejection?: Rejection): Page {
+  const body = html`<form method="post" class="json-form">${form.intro}
 ${rejection && html`<p class="notice rejected" id="rejection" role="alert">${rejection.message}</p>`}
 ${form.fields.map((field) => renderField(field, texts.get(field[0]) ?? "", rejection?.field === field[0]))}${form.controls?.(texts)}
-<p class="actions"><button>${form.verb}</button> <a href="${form.backUrl}">Back</a></p></form>`,
-});
+<p class="actions"><button>${form.verb}</button> <a href="${form.backUrl}">Back</a></p></form>`;
+  return formPage(rejection?.status ?? 200, `${form.verb} ${form.name}`, body);
+}
 
 function renderField([name, schema]: Field, text: string, isInvalid: boolean): Markup {
   const rows = Math.max(4, text.split("\n", 24).length + 1);
   return html`<label for="${name}">${capitalize(name)} <small>JSON</small></label>
 <code class="none" id="${name}-shape">${formatShape(schema)}</code>
-<textarea id="${name}" name="${name}" rows="${rows}" spellcheck="false" autocapitalize="off" aria-describedby="${isInvalid && "rejection "}${name}-shape"${isInvalid && html` aria-invalid="true" autofocus`}>${textareaContent(text)}</textarea>`;
+<textarea id="${name}" name="${name}" rows="${rows}" spellcheck="false" autocapitalize="off" \
+aria-describedby="${isInvalid && "rejection "}${name}-shape"${isInvalid && html` aria-invalid="true" autofocus`}>${textareaContent(text)}</textarea>`;
 }

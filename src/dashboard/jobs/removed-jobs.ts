@@ -1,17 +1,9 @@
-/** Shows the jobs that are deleted or pruned, and frees their idempotency keys. */
-import { readRemovedJob } from "../../admin/removed-job.js";
+/** Shows the jobs that are deleted or pruned. */
+import { readRemovedJob } from "../../admin/find-jobs.js";
 import { describeRemoval, type PrunedJob } from "../../admin/search/search-jobs.js";
 import { mayUse, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { encodeResults } from "../ui/layout.js";
-import {
-  button,
-  confirmationPage,
-  hiddenInput,
-  messagePage,
-  relativeTime,
-  renderKey,
-} from "../ui/widgets.js";
+import { button, hiddenInput, messagePage, relativeTime } from "../ui/widgets.js";
 import { keyLine } from "./job-table.js";
 
 export const prunedTable = (request: PageRequest, pruned: readonly PrunedJob[]): Markup =>
@@ -43,25 +35,4 @@ export async function missingJobPage(request: PageRequest, id: number): Promise<
     return messagePage(200, title, "This job no longer exists, and holds no idempotency key.");
   const guess = "It may have been deleted, or pruned after the retention period.";
   return messagePage(404, `${title} not found`, entry ?? guess);
-}
-
-/** Frees the key of a job that has no row. Ids can be reused, so it never deletes a stored job. */
-export async function freeKey(
-  request: PageRequest,
-  form: URLSearchParams,
-  id: number,
-): Promise<string | Page> {
-  const { admin, db } = request;
-  if ((await admin.getJob(db, id)) !== undefined)
-    return messagePage(409, "Key not freed", `The id ${id} belongs to a job that is still stored.`);
-  if (!form.has("confirmed")) {
-    const { pruned } = await readRemovedJob(request, id);
-    const keys = pruned.map(
-      ({ name, key }) => key && html`Free the key ${renderKey(key)} of <b>${name}</b>? `,
-    );
-    const warning = `The same work can then be enqueued again, even if job ${id} has done it. Its stored result and journal entry are deleted.`;
-    return confirmationPage(request, form, "free key", [keys, warning]);
-  }
-  const answer = await admin.deleteJob(db, id, { freeKey: true });
-  return encodeResults([answer === "deleted" ? "key_freed" : answer]);
 }

@@ -7,6 +7,7 @@ import { z } from "zod";
 import { createOneAndManyMethods } from "../../../src/admin/change-jobs.js";
 import { requeueCorrected } from "../../../src/admin/requeue/requeue.js";
 import { runInProcess } from "../../cli/in-process.js";
+import { answerOnTerminal } from "../../cli/terminal.js";
 import { browse, hiddenFields } from "../../dashboard/fixture.js";
 import { openFixture } from "../../support/fixture.js";
 
@@ -214,3 +215,24 @@ test("the form and the result of a child's correction say that its parent stays 
   const { many } = createOneAndManyMethods(queue, "requeue", requeueCorrected(queue, RIGHT, {}));
   expect(await many(db, [id + 1])).toMatchObject([{ note: expect.stringMatching(warning) }]);
 });
+
+test.for([
+  ["--from pay", "requeue-from", '"pay", "label"'],
+  ["--from-start", "requeue-from-start", '"reserve", "pay", "label"'],
+])(
+  "the dry run, the question and the page of %s name the steps",
+  async ([flags, action, steps]) => {
+    const { id } = await failOrder("unkeyed");
+    const before = await snapshot();
+    const dryRun = await cli(`requeue ${id} ${flags} --dry-run`);
+    const fields = { action: `${action}`, job: String(id), step: "pay", ask: "1" };
+    const page = await browser.post(`/jobs/${id}`, fields);
+    answerOnTerminal("n");
+    const question = await cli(`requeue ${id} ${flags}`);
+    for (const text of [dryRun.output, page.text.replaceAll("&quot;", '"'), question.errors]) {
+      expect(text).toContain(`run again with new step keys: ${steps}.`);
+      expect(text.match(/No paper/g)).toHaveLength(1);
+    }
+    expect(await snapshot()).toEqual(before);
+  },
+);
