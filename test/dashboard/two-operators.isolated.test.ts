@@ -153,7 +153,7 @@ describe.skipIf(chromiumPath === undefined)("in Chromium", () => {
   test("two operators who confirm one requeue run no job twice", async () => {
     await insertFinished(fixture, "failed", 3);
     await openForBoth("/jobs?status=failed");
-    for (const page of [ada, bob]) await click(page, "Requeue all");
+    for (const page of [ada, bob]) await click(page, "Requeue: all failed jobs");
     expect(await click(ada, "Requeue 3 jobs")).toMatch(/^3 requeued/);
     await fixture.rows(
       "update queue_jobs set status = 'failed', outcome = 'failed', finished_at = clock_timestamp()",
@@ -165,7 +165,7 @@ describe.skipIf(chromiumPath === undefined)("in Chromium", () => {
   test("a requeue whose database is cut says so, and can be finished", async () => {
     await insertFinished(fixture, "failed", 2_100);
     await ada.goto("/jobs?status=failed");
-    await click(ada, "Requeue all");
+    await click(ada, "Requeue: all failed jobs");
     cutAfterWrites(proxy, 2);
     expect(await click(ada, "Requeue 2,100 jobs")).toContain(
       "It had changed 1,000 jobs, and its last statement may have changed more",

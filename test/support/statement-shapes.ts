@@ -49,7 +49,6 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   FIND_TENANT_ROWS: [...TENANT_SCANS, LIMIT_KEY_SCAN],
   READ_PRUNED_OWNERS: BOOLEANS,
   FIND_IDS_BY_KEY: ["idempotency", "ordering"],
-  FIND_JOBS_BY_KEY: ["idempotency", "ordering"],
   FIND_UNREFERENCED_JOBS: ["not exists (select from pg_class)"],
   GUARD: BOOLEANS.flatMap((recordsKey) =>
     BOOLEANS.map((hasResultOrProgress) => ({ recordsKey, hasResultOrProgress })),
@@ -83,7 +82,7 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
     owner: reads ? "read" : "check",
   })),
   FIND_CUSTOM_CLAIM_ORPHANS: [PER_KEY_CLAIM],
-  READ_FAMILIES: BOOLEANS,
+  READ_FAMILIES: [[], ["journal"], ["processedKeys"], ["journal", "processedKeys"]],
   READ_JOURNAL: [
     ALL_ENTRIES,
     { id: 1, names: ["a"], key: "a", tags: null, beforeMs: 0, after: "0_0" },

@@ -20,7 +20,7 @@ export async function submitDelete(
   const keyBox =
     key &&
     html`<p><label><input type="checkbox" name="freeKey">
-Also free its idempotency key ${renderKey(key, tenant)}, so that the job can be enqueued again</label></p>`;
+Also free its idempotency key ${renderKey(key)}, so that the job can be enqueued again</label></p>`;
   const body = html`<p>Job ${id} will be permanently deleted, with its steps, output and result.</p>
 <p><b>${name}</b>${tenant !== undefined && html` of the tenant <b>${tenant}</b>`}: ${status}${finishedAt && html` at ${timeElement(finishedAt)}`}.</p>
 ${status !== "done" && lastError !== null && html`<p>Last error: ${lastError}</p>`}${keyBox}`;
