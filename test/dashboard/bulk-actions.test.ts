@@ -121,15 +121,13 @@ test("repeating a submission that failed carries it out", async () => {
   ]);
 });
 
-test.for([
-  ["cancel:all", {}, READY, "5 cancelled; 3 left alone: sleeping"],
-  ["cancel:all", INCLUDE, QUEUED, "8 cancelled."],
-  ["run-now:all", {}, HURRIED, "2 left alone: sleeping"],
-  ["run-now:all", INCLUDE, QUEUED, "7 due now"],
-] as const)("a script's %s with %j changes [%s]", async ([action, more, changed, result]) => {
-  const { text } = await browser.post("/jobs?status=queued", { action, ...more });
-  expect([text, await listChanged()]).toEqual([expect.stringContaining(result), changed]);
-});
+test.for(["cancel:all", "run-now:all"])(
+  "a script's %s changes sleeping jobs too",
+  async (action) => {
+    await browser.post("/jobs?status=queued", { action });
+    expect(await listChanged()).toBe(QUEUED);
+  },
+);
 
 test.for([
   ["status=failed", "requeue:all", ["4 jobs failed with errors like: Error: no mail", "is paused"]],

@@ -47,6 +47,7 @@ const STATES = {
   due: QUEUED,
   failed:
     "status = 'failed', outcome = 'failed', finished_at = clock_timestamp(), last_error = 'Error: no ink'",
+  done: "status = 'done', outcome = 'done', finished_at = clock_timestamp()",
   retrying: `${QUEUED}, waits_for = 'retry', attempts = 1, started_at = clock_timestamp(), available_at = now() + interval '1 hour'`,
   sleeping: `${QUEUED}, waits_for = 'sleep', started_at = clock_timestamp(), available_at = now() + interval '1 day'`,
   delayed: `${QUEUED}, available_at = now() + interval '1 day'`,
@@ -121,6 +122,13 @@ test.for<[string, State, State, number[]]>([
     expect(text.includes("1 left alone: changed since")).toBe(changed.length < 3);
   },
 );
+
+test("a requeue does not advise a new job for one that a colleague's requeue has finished", async () => {
+  await insert("failed", 2);
+  const { confirm } = await preview("requeue", "failed");
+  await move("done", "id = 2");
+  expect((await confirm()).text).toMatch(/^1 requeued; 1 left alone: changed since/i);
+});
 
 test.for<[string, State, State]>([
   ["cancel --name report", "sleeping", "sleeping"],

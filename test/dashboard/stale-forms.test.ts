@@ -201,11 +201,17 @@ test.for([
   expect((await click(bob)).text).toMatch(result);
 });
 
-test("Run now acts on a debounced job that enqueues keep moving", async () => {
-  const click = await open(`/jobs/${await start("latest")}`, "run-now");
-  await start("latest");
-  expect((await click(bob)).text).toMatch(/^Due now/);
-});
+test.for([
+  ["knows", bob],
+  ["lacks", browse(fixture, { queue: createQueue({ jobs: {} }) })],
+] as const)(
+  "Run now acts on a debounced job that enqueues keep moving, if the dashboard %s it",
+  async ([, operator]) => {
+    const click = await open(`/jobs/${await start("latest")}`, "run-now");
+    await start("latest");
+    expect((await click(operator)).text).toMatch(/^Due now/);
+  },
+);
 
 describe("Send", () => {
   const senders = [

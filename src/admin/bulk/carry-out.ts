@@ -92,7 +92,9 @@ function onlyAsSeen(
   return async (executor, tables, request) => {
     const found = await operation(executor, tables, { ...request, seen });
     const results = new Map(found.results);
-    const skipped = request.ids.filter((id) => /^(busy|scheduled)$/.test(results.get(id) ?? ""));
+    const skipped = request.ids.filter((id) =>
+      /^(busy|scheduled|done)$/.test(results.get(id) ?? ""),
+    );
     for (const id of await findMovedOn(executor, tables, seen, skipped))
       results.set(id, "moved_on");
     return { ...found, results };

@@ -124,6 +124,7 @@ export interface StepForRequeue {
 
 interface StepChildren {
   readonly name: string;
+  readonly count?: number;
   /**
    * The child jobs that a requeue may affect. Failed and cancelled children are always listed. A
    * requeue that deletes steps also lists unfinished children, and done children that are parents
@@ -198,7 +199,7 @@ const KEEPS_IDEMPOTENCY_KEY_SQL = "(listed.key is not null and keep_key_ms is di
  */
 const stepChildrenSql = (archives: Archives): string => `
   select json_build_object(
-    'name', step.children ->> 'name',
+    'name', step.children ->> 'name', 'count', count(*),
     'ids', coalesce(json_agg(listed.id) filter (where ${STATUS_IS_FAILED_OR_CANCELLED} or $from_start::boolean and (
       not ${hasStatus("done")} or not ${KEEPS_IDEMPOTENCY_KEY_SQL} and (
         select id from {steps} where job_id = child.id and kind = 'jobs' limit 1

@@ -1,5 +1,6 @@
 /** Words the decision on a requeue for the operator. */
 import { formatList } from "../../admin-shared/finding.js";
+import { pluralize } from "../../admin-shared/format.js";
 import type { JobState } from "../../row/types.js";
 import type { JobForRequeue, RelatedJobs, StepForRequeue } from "./families.js";
 import { type AbandonedChild, getStepNames, type RequeueRisk } from "./rule.js";
@@ -106,7 +107,15 @@ export function describeRerunSteps(
   const names = new Set([from ?? [], changed.map(({ name }) => name), threw ?? []].flat());
   if (names.size === 0) return [];
   const keys = fromStart || from !== undefined ? " with new step keys" : "";
-  return [`These steps will run again${keys}: ${formatQuotedList([...names], MAX_LISTED_STEPS)}.`];
+  const children = changed
+    .filter((step) => fromStart || changes.steps.get(step.id) === "delete")
+    .reduce((sum, step) => sum + (step.children?.count ?? 0), 0);
+  return [
+    `These steps will run again${keys}: ${formatQuotedList([...names], MAX_LISTED_STEPS)}.`,
+    ...(children > 0
+      ? [`They will again enqueue the ${pluralize(children, "child job")} that they had.`]
+      : []),
+  ];
 }
 
 /** Says what a correction means for the job's unfinished waits, and for its parents. */

@@ -116,7 +116,8 @@ export function decideRequeue(
 function isAccepted(risk: RequeueRisk, options: ResolvedRequeueOptions): boolean {
   if (risk.answer === "keys_taken")
     return options.reuseResults || (!risk.mayBeUndone && risk.conflicts.length === 0);
-  if (risk.answer === "unknown") return options.force && risk.cause !== "conflict";
+  if (risk.answer === "unknown")
+    return options.force && (risk.cause !== "conflict" || options.reuseResults);
   return options.evenIfHandled;
 }
 

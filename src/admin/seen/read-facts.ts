@@ -2,10 +2,9 @@
 import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
 import type { Row } from "../../db/executor.js";
 import { type StatementFactory, statement, type Values } from "../../db/statements/statement.js";
-import { currentJobName } from "../../define/earlier-names.js";
 import { listStepsIfAny } from "../../features/steps/admin.js";
 import { epochMsToDateOrNull } from "../../row/read.js";
-import { isFailedAndBlocksKey, isReady } from "../../row/states.js";
+import { isDebounced, isFailedAndBlocksKey, isReady } from "../../row/states.js";
 import type { AdminScope } from "../scope.js";
 import {
   decodeFacts,
@@ -39,7 +38,8 @@ export type Subject = JobSubject | NamedSubject;
 
 const LOCK_SEEN_JOB = statement(
   "lock_seen_job",
-  `select (${isFailedAndBlocksKey()}) is true as holds from {jobs} where id = $id::bigint for no key update`,
+  `select (${isFailedAndBlocksKey()}) is true as holds, (${isDebounced()}) is true as debounced
+  from {jobs} where id = $id::bigint for no key update`,
 );
 
 const lockPauseSql = (table: string, condition: string): string =>
@@ -108,7 +108,7 @@ async function readJobFacts(
   scope: ActingScope,
   { id, action, message }: JobSubject,
 ): Promise<Facts> {
-  const { admin, appQueue, db } = scope;
+  const { admin, db } = scope;
   const row = await readRow(scope, LOCK_SEEN_JOB, { id });
   const job = await admin.getJob(db, id);
   if (job === undefined) return {};
@@ -121,8 +121,7 @@ async function readJobFacts(
   if (action === "reschedule") return { ...facts, dueAt };
   if (action !== "run-now") return facts;
   // A job that is due has no delay left to end, and every enqueue moves a debounced one.
-  const isDebounced = appQueue.jobs[currentJobName(appQueue.jobs, job.name)]?.debounce;
-  return isDebounced || job.availableAt <= new Date()
+  return row?.["debounced"] === true || job.availableAt <= new Date()
     ? { ...facts, sleep }
     : { ...facts, sleep, dueAt };
 }

@@ -104,20 +104,15 @@ async function previewSingleCancel(
   return previewPage(request, form, await planChange(request, change, matched, matched));
 }
 
-/** A script's request gets the plan that a preview would have offered. */
+/** A script has seen no preview, so its request means every job that it selects. */
 async function planForm(
   request: PageRequest,
   form: URLSearchParams,
   change: JobChange,
 ): Promise<ChangePlan> {
   if (form.has("preview")) return decodePlan(form, change);
-  const [action, scope] = parseAction(form);
+  const [action] = parseAction(form);
   const { ids } = await selectJobs(request, form);
-  if (scope !== undefined && BULK_ACTIONS.has(action))
-    return {
-      ...(await planChange(request, change, ids)),
-      includesScheduled: form.has("includeScheduled"),
-    };
   const plan = { ...planUnseen(change, ids), includesScheduled: !form.has("retryOnly") };
   if (action !== "cancel-with-children") return plan;
   const matched = ids.concat(await request.admin.listOpenChildren(request.db, ids));

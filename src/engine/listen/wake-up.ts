@@ -126,7 +126,7 @@ export function createWakeUpListener(
       const queue = payload.slice(end + 1);
       // No claim returns a paused queue's jobs, but a stream of them must turn notifications off too.
       if (pauses.isPaused(queue)) arrivals.observe(1);
-      wake({ id: Number(payload.slice(payloadPrefix.length, end)), queue });
+      else wake({ id: Number(payload.slice(payloadPrefix.length, end)), queue });
     } else if (payload === QUEUE_CHANGED_PAYLOAD) {
       isOutdated = true;
       poll();

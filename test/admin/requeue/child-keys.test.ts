@@ -183,6 +183,13 @@ test.for([
   expect(await finish(id)).toEqual([["payload" in options ? WRONG : RIGHT], "done"]);
 });
 
+test("a correction that gives a deleted failed child another key can be forced", async () => {
+  const { id, correct } = await failOrder("new key", "charge");
+  await REMOVALS.deleted();
+  expect(await correct({ from: "pay", force: true, reuseResults: true })).toBe("requeued");
+  expect(await finish(id)).toEqual([[RIGHT], "done"]);
+});
+
 test("the dashboard and the command line blame the deleted child, not a debounce", async () => {
   const { id } = await failOrder("child", "charge");
   await REMOVALS.deleted();
@@ -231,6 +238,7 @@ test.for([
     const question = await cli(`requeue ${id} ${flags}`);
     for (const text of [dryRun.output, page.text.replaceAll("&quot;", '"'), question.errors]) {
       expect(text).toContain(`run again with new step keys: ${steps}.`);
+      expect(text).toContain("again enqueue the 1 child job that they had.");
       expect(text.match(/No paper/g)).toHaveLength(1);
     }
     expect(await snapshot()).toEqual(before);

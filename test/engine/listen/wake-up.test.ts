@@ -127,7 +127,7 @@ test("a worker stays registered for a paused queue, and turns notifications off 
   await vi.advanceTimersByTimeAsync(3_000);
   for (let id = 0; id < 5; id += 1) wakeUp.notify(`w ${id} mails`);
   await vi.advanceTimersByTimeAsync(3_000);
-  expect(rows).toEqual([[queues, true]]);
+  expect([rows, wakeUp.woken]).toEqual([[[queues, true]], []]);
   for (let id = 0; id < 100; id += 1) wakeUp.notify(`w ${id} mails`);
   await vi.advanceTimersByTimeAsync(2_000);
   expect(rows.slice(1)).toEqual([[queues, false]]);
