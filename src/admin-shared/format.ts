@@ -20,17 +20,9 @@ export type TextSegment =
   | { readonly kind: "job"; readonly id: number; readonly name: string; readonly status?: JobState }
   | { readonly kind: "id"; readonly id: number }
   | { readonly kind: "jobs"; readonly text: string; readonly filter: JobLinkFilter }
-  | { readonly kind: "tags"; readonly tags: StoredJob["tags"] }
-  | { readonly kind: "schedules"; readonly text: string };
+  | { readonly kind: "tags"; readonly tags: StoredJob["tags"] };
 
-/** Selects the jobs that a "View jobs" link in a dashboard message lists. */
-export interface JobLinkFilter {
-  readonly status: JobState;
-  readonly queue: string;
-  readonly name: string | undefined;
-  readonly phase?: "leased" | "lost" | "unreadable";
-}
-
+type JobLinkFilter = Pick<StoredJob, "status" | "queue" | "name">;
 type TextPart = TextSegment | number | Date;
 
 /** Template tag that builds a message from literal text, numbers, times and typed segments. */

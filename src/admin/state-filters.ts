@@ -111,7 +111,6 @@ export function parseStateFilters(
   states: readonly string[],
 ): ValidStateFilters {
   const { retrying, phase, payload, where, behind } = filters;
-  if (behind !== undefined) checkInteger(`${caller}: behind`, behind, 1, Number.MAX_SAFE_INTEGER);
   const requireStatus = (filter: string, status: JobState | undefined): void => {
     if (status !== undefined && !states.includes(status))
       throw usageError(`${caller}: status must be "${status}" when filtering by ${filter}.`);
@@ -134,12 +133,17 @@ export function parseStateFilters(
     enqueuedUntil: enqueued.until,
     payload: payload === undefined ? null : serializePartialPayload(`${caller}: payload`, payload),
     where: where === undefined ? null : parsePayloadConditions(`${caller}: where`, where),
-    behind: behind?.toString() ?? null,
+    behind: behind === undefined ? null : parseJobId(`${caller}: behind`, behind),
   };
 }
 
+function parseJobId(option: string, id: number): string {
+  checkInteger(option, id, 1, Number.MAX_SAFE_INTEGER);
+  return String(id);
+}
+
 /** @throws {QueueError} `INVALID_OPTION` if a bound is not a date, or the range is empty. */
-export function parseTimeRange(
+function parseTimeRange(
   caller: string,
   range: StateFilters,
   start: "since" | "enqueuedSince" = "since",

@@ -58,7 +58,6 @@ export interface CommandContext<O extends CommandOptions = CommandOptions> {
   readonly open: (options?: { readonly allowHiddenRows: boolean }) => Promise<QueueConnection>;
 }
 
-/** Runs a callback in a transaction, passing it the database's name and current time. */
 /** The CLI's connection to the queue tables. The app's code is not available. */
 export interface QueueConnection extends Session {
   /** The host and port in the URL. Empty if the URL has no single host. */

@@ -4,7 +4,7 @@ import { userFacingMessage } from "../admin-shared/format.js";
 import { explainJobAsQueue } from "../admin-shared/job-as-queue.js";
 import { eventError } from "../base/event-error.js";
 import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
-import { isQueueError, QueueError, usageError } from "../errors.js";
+import { isQueueError, type QueueError, usageError } from "../errors.js";
 import { notEnabledPage, performAction } from "./actions/actions.js";
 import { withRescheduleForm } from "./actions/reschedule-form.js";
 import { assertNoBlankFilter, previewBulkAction } from "./actions/select-jobs.js";
@@ -231,7 +231,7 @@ async function renderRoute(request: PageRequest, route: Route): Promise<Page | R
 const MAX_FORM_BYTES = 1_000_000;
 
 const formTooLarge = (maxBytes: number): QueueError =>
-  new QueueError("INVALID_OPTION", `The form exceeds the size limit of ${maxBytes} bytes.`);
+  usageError(`The form exceeds the size limit of ${maxBytes} bytes.`);
 
 /**
  * Reads the form fields. Returns none if a body parser has already consumed the request.
@@ -259,10 +259,11 @@ async function readForm(
   return new URLSearchParams(text + decoder.decode());
 }
 
-async function readChunk(reader: ReadableStreamDefaultReader<Uint8Array>) {
+async function readChunk(
+  reader: ReadableStreamDefaultReader<Uint8Array>,
+): Promise<Uint8Array | undefined> {
   const { value } = await reader.read().catch((cause: unknown) => {
-    const message = "The form data was incomplete. Submit it again.";
-    throw usageError(message, { cause });
+    throw usageError("The form data was incomplete. Submit it again.", { cause });
   });
   return value;
 }
@@ -284,12 +285,15 @@ function isFromSameOrigin({ headers, url }: Request): boolean {
   return hosts.includes(new URL(origin).host);
 }
 
+const PROXY_ADVICE =
+  "If both are this dashboard, make your proxy pass on the browser's host and port, in Host or X-Forwarded-Host. In nginx: proxy_set_header Host $http_host;";
+
 /** Says which check of {@link isFromSameOrigin} failed, since a proxy is the usual cause. */
 function crossSitePage({ headers, url }: Request): Page {
   const origin = headers.get("origin") ?? "";
   const host = headers.get("x-forwarded-host") ?? headers.get("host") ?? new URL(url).host;
   const proxyFault = URL.canParse(origin)
-    ? `The form came from ${new URL(origin).host}, but the app was asked for ${host}. If both are this dashboard, make your proxy pass on the browser's host and port, in Host or X-Forwarded-Host. In nginx: proxy_set_header Host $http_host;`
+    ? `The form came from ${new URL(origin).host}, but the app was asked for ${host}. ${PROXY_ADVICE}`
     : "The request does not say where the form came from. Check that no proxy strips the Origin header, or sets Referrer-Policy to no-referrer.";
   const cause = headers.has("sec-fetch-site") ? "The form is not the dashboard's own." : proxyFault;
   return messagePage(403, "Action not allowed", `Cross-site request rejected. ${cause}`);

@@ -44,10 +44,14 @@ test("rejects an unknown status or period, and changes no jobs", async () => {
   );
 });
 
-test("suggests the correct job name if only the case differs", async () => {
-  expect((await browse(fixture).get("/jobs?name=Report")).text).toMatch(
-    /Names are case-sensitive: did you mean .*report/,
-  );
+test.each([
+  ["name=Report", "name:report", "name=report"],
+  ["name=reprot&since=2020-01-01", "name:report", "name=report&amp;since=2020-01-01"],
+  ["name=mail&queue=Mails", "name:mail queue:mails", "name=mail&amp;queue=mails"],
+])("the empty list %s suggests %s", async (query, text, link) => {
+  const page = await browse(fixture).get(`/jobs?status=failed&${query}`);
+  expect(page.text).toContain(`Did you mean ${text}`);
+  expect(page.body).toContain(`/jobs?status=failed&amp;${link}&amp;typed=`);
 });
 
 test("links and bulk actions preserve a trailing space in a queue name", async () => {

@@ -14,6 +14,7 @@ import { listRecentJobs, listRecentJobsByName } from "../sql/recent-jobs.js";
 import { isTagSelector, type TaggedJob } from "../tag-lookup.js";
 import {
   type CountRequest,
+  type CountScope,
   countList,
   type ListCounts,
   type ListFilter,
@@ -39,21 +40,34 @@ export async function readJobList(
   filter: ListFilter,
   request: ListRequest,
 ): Promise<JobList> {
-  const { admin, db, tables, appQueue } = scope;
+  const { db, tables } = scope;
   const { status, phase } = filter;
-  const { after, limit, fillMs } = request;
   // A list of running jobs needs the same counts as the links beside it. Lists of other jobs need
   // only the figure for one link, which is not worth reading a backlog for.
   const depth = phase === "due" ? "names" : status === "running" ? "totals" : "front";
   let counted: Promise<QueueCounts> | undefined;
   const readCounts = (): Promise<QueueCounts> =>
     (counted ??= readQueueCounts(toExecutor("listJobs", db), tables, { depth }));
+  const counting = { ...scope, readCounts };
+  const page = await readPage(counting, filter, request);
+  return { ...page, ...(await countList(counting, filter, request, page)) };
+}
+
+async function readPage(
+  scope: CountScope,
+  filter: ListFilter,
+  request: ListRequest,
+): Promise<Omit<JobList, keyof ListCounts>> {
+  const { admin, db, appQueue, readCounts } = scope;
+  const { after, limit, fillMs } = request;
+  if (isTagSelector(filter)) {
+    const jobs = await admin.findJobs(db, filter, { limit, afterId: Number(after ?? 0) });
+    return { jobs, next: jobs[limit - 1]?.id.toString() ?? null, searched: 0 };
+  }
+  const { status } = filter;
+  if (status === undefined) return fillRecentPage(scope, filter, request);
   const context = { definitions: appQueue.jobs, readCounts };
-  const selection = isTagSelector(filter) ? filter : status && { ...filter, status };
-  const page = await (selection
-    ? listFullJobPage(admin, db, { ...selection, after, limit, fillMs }, context)
-    : fillRecentPage(scope, filter, request));
-  return { ...page, ...(await countList({ ...scope, readCounts }, filter, request, page)) };
+  return listFullJobPage(admin, db, { ...filter, status, after, limit, fillMs }, context);
 }
 
 async function fillRecentPage(

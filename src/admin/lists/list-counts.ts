@@ -37,7 +37,7 @@ export interface CountRequest {
   readonly count?: "capped" | "all" | undefined;
 }
 
-type CountScope = ListScope & { readonly readCounts: () => Promise<QueueCounts> };
+export type CountScope = ListScope & { readonly readCounts: () => Promise<QueueCounts> };
 
 const UNCOUNTED: Count = { jobs: 0, isAtLeast: true };
 
@@ -48,27 +48,34 @@ export const sumCounts = (counts: StateCounts, status: JobState | undefined): Co
 export async function countList(
   scope: CountScope,
   filter: ListFilter,
-  { after, seen, count }: CountRequest,
-  { jobs, next, searched }: ScannedJobPage,
+  request: CountRequest,
+  page: ScannedJobPage,
 ): Promise<ListCounts> {
-  const isAtLeast = next !== null || searched > 0 || seen === undefined;
-  const listed = { jobs: (seen ?? 0) + jobs.length, isAtLeast };
-  if (count === undefined) return { total: listed, states: {} };
-  const { total, states } = await countFilter(scope, filter, count === "all");
-  const isWholeList = after === undefined && !isAtLeast;
+  const listed = countListed(request, page);
+  if (request.count === undefined) return { total: listed, states: {} };
+  const { total, states } = await countFilter(scope, filter, request.count === "all");
+  const isWholeList = request.after === undefined && !listed.isAtLeast;
   // An exact count is more recent than the earlier pages, but may miss jobs that this one has.
-  const isBetter = total.isAtLeast ? total.jobs > listed.jobs : total.jobs >= jobs.length;
+  const isBetter = total.isAtLeast ? total.jobs > listed.jobs : total.jobs >= page.jobs.length;
   const best = isBetter && !isWholeList ? total : listed;
   if (isPartOfState(filter)) return { total: best, states };
   if (filter.status !== undefined) states[filter.status] = best;
   else if (isWholeList)
     for (const state of JOB_STATES)
-      states[state] = exactly(jobs.filter(({ status }) => status === state).length);
+      states[state] = exactly(page.jobs.filter(({ status }) => status === state).length);
   return { total: best, states };
 }
 
-const isPartOfState = ({ error, phase, retrying }: ListFilter): boolean =>
-  (error ?? phase ?? retrying) !== undefined;
+/** Counts the jobs of this page and the earlier ones. */
+const countListed = ({ seen }: CountRequest, { jobs, next, searched }: ScannedJobPage): Count => ({
+  jobs: (seen ?? 0) + jobs.length,
+  isAtLeast: next !== null || searched > 0 || seen === undefined,
+});
+
+/** Whether a filter is set that applies to only one state. */
+export const isPartOfState = (
+  filter: Partial<Record<"error" | "phase" | "retrying", unknown>>,
+): boolean => (filter.error ?? filter.phase ?? filter.retrying) !== undefined;
 
 async function countFilter(
   scope: CountScope,
@@ -101,35 +108,44 @@ function countCapped(
 
 /** Counts as the overview does, for a list of due jobs or if a backlog has stopped the first count. */
 async function countBacklog(
-  { appQueue, readCounts }: CountScope,
-  { queue, name, phase, tags, limitKey, since, until }: ListFilter,
+  scope: CountScope,
+  filter: ListFilter,
   { queued, running: seen }: StateCounts,
 ): Promise<StateCounts & { readonly due?: Count }> {
-  const isFiltered = (tags ?? limitKey ?? since ?? until) !== undefined;
+  const { phase, tags, limitKey, since, until } = filter;
+  const isFiltered = [tags, limitKey, since, until].some((each) => each !== undefined);
   if (queued === undefined || isFiltered || !(queued.isAtLeast || phase === "due")) return {};
-  const counted = await readCounts();
-  const queues = counted.queues.filter((each) => each.queue === (queue ?? each.queue));
-  const names = name === undefined ? undefined : allJobNames(appQueue.jobs, name);
-  const add = (figure: "due" | "running"): Count =>
-    addCounts(
-      queues.flatMap((total) => {
-        if (names === undefined) return total[figure];
-        const named = total.names.filter((each) => names.includes(each.name));
-        // A name that was not seen may still be behind the rows that were read.
-        const isAtLeast = total.names.some((each) => each[figure].isAtLeast);
-        return named.length > 0 ? named.map((each) => each[figure]) : { jobs: 0, isAtLeast };
-      }),
-    );
-  // A job whose lease has expired still has the status "running".
-  const lost = counted.counts.filter(
-    (each) => each.queue === (queue ?? each.queue) && (names?.includes(each.name) ?? true),
-  );
-  const running = addCounts([add("running"), ...lost.map((each) => exactly(each.lost))]);
-  const due = add("due");
+  const { due, running } = await sumQueueCounts(scope, filter);
   if (!queued.isAtLeast) return { due };
   const jobs = Math.max(queued.jobs, due.jobs);
   const hasSeenMore = seen !== undefined && seen.jobs > running.jobs;
   return { due, running: hasSeenMore ? seen : running, queued: { jobs, isAtLeast: true } };
+}
+
+/** Adds up the overview's figures for a queue and a job name. */
+async function sumQueueCounts(
+  { appQueue, readCounts }: CountScope,
+  { queue, name }: ListFilter,
+): Promise<Readonly<Record<"due" | "running", Count>>> {
+  const { queues, counts } = await readCounts();
+  const names = name === undefined ? undefined : allJobNames(appQueue.jobs, name);
+  const isInQueue = (each: { readonly queue: string }): boolean =>
+    each.queue === (queue ?? each.queue);
+  const hasName = (each: { readonly name: string }): boolean => names?.includes(each.name) ?? true;
+  const list = (figure: "due" | "running"): readonly Count[] =>
+    queues.filter(isInQueue).flatMap((total) => {
+      if (names === undefined) return total[figure];
+      const named = total.names.filter(hasName);
+      // A name that was not seen may still be behind the rows that were read.
+      const isAtLeast = total.names.some((each) => each[figure].isAtLeast);
+      return named.length > 0 ? named.map((each) => each[figure]) : { jobs: 0, isAtLeast };
+    });
+  // A job whose lease has expired still has the status "running".
+  const lost = counts.filter((each) => isInQueue(each) && hasName(each));
+  return {
+    due: addCounts(list("due")),
+    running: addCounts([...list("running"), ...lost.map((each) => exactly(each.lost))]),
+  };
 }
 
 async function countExactly(

@@ -8,7 +8,7 @@ import type { JobFilter, JobPage } from "../job-pages.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import { MAX_SCANNED_ROWS } from "../sql/list-jobs.js";
 import { parseStateFilters } from "../state-filters.js";
-import { type ByTags, isTagSelector, type TaggedJob } from "../tag-lookup.js";
+import type { TaggedJob } from "../tag-lookup.js";
 import type { QueueCounts } from "./queue-counts.js";
 
 export interface PageScanOptions extends JobFilter {
@@ -26,8 +26,6 @@ export interface ListContext {
   readonly readCounts: () => Promise<QueueCounts>;
 }
 
-type TaggedPageOptions = ByTags & Pick<PageScanOptions, "limit" | "after" | "fillMs">;
-
 export interface ScannedJobPage extends Pick<JobPage, "next"> {
   readonly jobs: readonly TaggedJob[];
   /**
@@ -42,16 +40,14 @@ export interface ScannedJobPage extends Pick<JobPage, "next"> {
 /**
  * Like `listJobs`, but keeps scanning until the page is full or the time budget is spent.
  *
- * Finds running jobs in all queues, however many queued jobs sort before them. A tag filter is
- * delegated to `findJobs`.
+ * Finds running jobs in all queues, however many queued jobs sort before them.
  */
 export function listFullJobPage(
   admin: QueueAdmin,
   db: PgExecutor,
-  { fillMs = 0, ...filter }: PageScanOptions | TaggedPageOptions,
+  { fillMs = 0, ...filter }: PageScanOptions,
   { definitions = {}, readCounts }: ListContext,
 ): Promise<ScannedJobPage> {
-  if (isTagSelector(filter)) return listTaggedPage(admin, db, filter);
   // Validate here, since `listJobs` is not called if no job is running.
   parseStateFilters("listJobs()", filter, [filter.status]);
   const deadlineMs = performance.now() + fillMs;
@@ -59,15 +55,6 @@ export function listFullJobPage(
   if (filter.status === "running" && filter.queue === undefined)
     return fillPageOfRunningJobs(admin, db, filter, { names, deadlineMs, readCounts });
   return scanUntilPageFull(admin, db, filter, deadlineMs);
-}
-
-async function listTaggedPage(
-  admin: QueueAdmin,
-  db: PgExecutor,
-  { limit, after = "0", ...filter }: Omit<TaggedPageOptions, "fillMs">,
-): Promise<ScannedJobPage> {
-  const jobs = await admin.findJobs(db, filter, { limit, afterId: Number(after) });
-  return { jobs, next: jobs[limit - 1]?.id.toString() ?? null, searched: 0 };
 }
 
 async function scanUntilPageFull(

@@ -143,6 +143,11 @@ export async function searchJobs(
   };
 }
 
+/** Whether any job has this tag, written as name=value. */
+export async function isTagInUse({ db, tables }: AdminScope, tag: string): Promise<boolean> {
+  return (await findByTags({ executor: toExecutor("search", db), tables }, [tag], 1)).length > 0;
+}
+
 /** Returns this tag if a job has it, or else one that it may be a misspelling of. */
 export async function findNearTag(
   { db, tables }: AdminScope,
@@ -350,20 +355,27 @@ const toPrunedJobs = (records: readonly KeyUse[]): readonly PrunedJob[] =>
 
 /** A text without "=" is tried as a tenant. One with several pairs is tried whole, and then split. */
 async function findFirstTag(
-  { executor, tables }: SearchContext,
+  context: SearchContext,
   texts: readonly string[],
 ): Promise<{ readonly tag?: string | undefined; readonly tagged: readonly TaggedJob[] }> {
-  const page = { limit: MAX_RESULTS + 1, afterId: 0 };
   const candidates = [...new Set(texts)].flatMap((text) => {
     const pairs = text.split(/(?<==.*),?\s+(?=[^\s=]+=)/);
     return [[text.includes("=") ? text : `tenant=${text}`], ...(pairs.length > 1 ? [pairs] : [])];
   });
   for (const tags of candidates) {
-    const request = parseTags(tags);
-    const tagged = request ? await findTaggedJobs(executor, tables, request, page) : [];
+    const tagged = await findByTags(context, tags, MAX_RESULTS + 1);
     if (tagged.length > 0) return { tag: tags.length === 1 ? tags[0] : undefined, tagged };
   }
   return { tagged: [] };
+}
+
+async function findByTags(
+  { executor, tables }: SearchContext,
+  tags: readonly string[],
+  limit: number,
+): Promise<readonly TaggedJob[]> {
+  const request = parseTags(tags);
+  return request ? findTaggedJobs(executor, tables, request, { limit, afterId: 0 }) : [];
 }
 
 /** Undefined if a text is not a valid tag. It may still be a key. */

@@ -15,7 +15,7 @@ import {
 } from "../../row/states.js";
 import type { JobOutcome, JobState } from "../../row/types.js";
 import { inTimeRangeSql, type ValidTimeRange } from "../state-filters.js";
-import { BLOCKED_JOBS_SCAN, restrictToQueue, UNBLOCKED_JOBS_SCAN } from "./list-jobs.js";
+import { unfinishedJobsSql } from "./list-jobs.js";
 
 /** The most rows that one scan reads. */
 const MAX_ROWS = 10_000;
@@ -63,13 +63,8 @@ function countSql(
 }
 
 function countOpenSql({ queue }: CountShape): string {
-  const scans = [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN]
-    .map((scan) => (queue ? restrictToQueue(scan) : scan))
-    .map(
-      ({ where, orderBy }) =>
-        `(select status, ${MATCHES_SQL} as matches from {jobs} where ${where} order by ${orderBy} limit (select ${MAX_ROWS} + 1))`,
-    );
-  return countSql(["queued", "running"], scans.join(" union all "), MAX_ROWS);
+  const rows = unfinishedJobsSql(`status, ${MATCHES_SQL} as matches`, queue, MAX_ROWS);
+  return countSql(["queued", "running"], rows, MAX_ROWS);
 }
 
 const nameSql = (names: number): string =>

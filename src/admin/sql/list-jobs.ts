@@ -167,6 +167,22 @@ export const restrictToQueue = (scan: IndexScan): IndexScan => ({
   where: `${scan.where} and queue = $queue::text`,
 });
 
+/** The scans that together cover the queued and running jobs, of all queues or of `$queue`. */
+export const unfinishedScans = (hasQueue: boolean): readonly [IndexScan, blocked: IndexScan] =>
+  hasQueue
+    ? [restrictToQueue(UNBLOCKED_JOBS_SCAN), restrictToQueue(BLOCKED_JOBS_SCAN)]
+    : [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN];
+
+/** SQL for `columns` of the queued and running jobs. Each of their indexes yields `limit` + 1. */
+export const unfinishedJobsSql = (columns: string, hasQueue: boolean, limit: number): string =>
+  unfinishedScans(hasQueue)
+    // With a constant limit, a planner that expects few rows may read and sort all of them.
+    .map(
+      ({ where, orderBy }) =>
+        `(select ${columns} from {jobs} where ${where} order by ${orderBy} limit (select ${limit} + 1))`,
+    )
+    .join(" union all ");
+
 /** Moves the filters that the index can check into the scan, so that it skips the other rows. */
 function narrowScan(scan: IndexScan, filter: ValidatedJobFilter): IndexScan {
   let { name, where } = scan;
@@ -267,15 +283,14 @@ export async function listJobs(
   const { status, queue, phase, retrying, limit, after } = request;
   if (status !== "queued" && status !== "running")
     return listFinishedJobs(executor, tables, request);
-  const withQueueFilter = (scan: IndexScan): IndexScan =>
-    queue === null ? scan : restrictToQueue(scan);
+  const [unblocked, blocked] = unfinishedScans(queue !== null);
   if (phase === "blocked" || typeof after?.key === "string")
-    return scanPage(executor, tables, withQueueFilter(BLOCKED_JOBS_SCAN), request);
-  const found = await scanPage(executor, tables, withQueueFilter(UNBLOCKED_JOBS_SCAN), request);
+    return scanPage(executor, tables, blocked, request);
+  const found = await scanPage(executor, tables, unblocked, request);
   const mayBeBlocked = status === "queued" && phase === null && retrying !== true;
   if (!mayBeBlocked || found.next !== null) return found;
   const rest = { ...request, after: null, limit: limit - found.jobs.length };
-  const blockedPage = await scanPage(executor, tables, withQueueFilter(BLOCKED_JOBS_SCAN), rest);
+  const blockedPage = await scanPage(executor, tables, blocked, rest);
   return { jobs: [...found.jobs, ...blockedPage.jobs], next: blockedPage.next };
 }
 

@@ -9,11 +9,9 @@ import type { JobPage } from "../job-pages.js";
 import { EACH_NAME_SQL, HAS_NAME_SQL } from "../name-filter.js";
 import { inTimeRangeSql } from "../state-filters.js";
 import {
-  BLOCKED_JOBS_SCAN,
   MAX_SCANNED_ROWS,
   optionalFiltersSql,
-  restrictToQueue,
-  UNBLOCKED_JOBS_SCAN,
+  unfinishedJobsSql,
   type ValidatedJobFilter,
 } from "./list-jobs.js";
 import { addChildProgress, readStoredJob, STORED_JOB_COLUMNS } from "./stored-job.js";
@@ -68,15 +66,7 @@ const MAX_UNFINISHED_JOBS = 300_000;
  *    means that too many jobs are unfinished.
  * 2. `page` reads those jobs, unless some are missing.
  */
-function namedJobsSql(hasQueue: boolean): string {
-  // With a constant limit, a planner that expects few rows may read and sort all of them.
-  const unfinished = [UNBLOCKED_JOBS_SCAN, BLOCKED_JOBS_SCAN]
-    .map((scan) => (hasQueue ? restrictToQueue(scan) : scan))
-    .map(
-      ({ where, orderBy }) =>
-        `(select id, name from {jobs} where ${where} order by ${orderBy} limit (select ${MAX_UNFINISHED_JOBS} + 1))`,
-    );
-  return `
+const namedJobsSql = (hasQueue: boolean): string => `
   with named as materialized (
     select job.id from ${EACH_NAME_SQL} cross join unnest(array['done', 'failed', 'cancelled']) as ended (state)
     cross join lateral (
@@ -86,7 +76,7 @@ function namedJobsSql(hasQueue: boolean): string {
     ) as job
     union all
     select case when nth <= ${MAX_UNFINISHED_JOBS} then id end from (
-      select *, row_number() over () as nth from (${unfinished.join(" union all ")}) as job limit ${MAX_UNFINISHED_JOBS} + 1
+      select *, row_number() over () as nth from (${unfinishedJobsSql("id, name", hasQueue, MAX_UNFINISHED_JOBS)}) as job limit ${MAX_UNFINISHED_JOBS} + 1
     ) as job where ${HAS_NAME_SQL} or nth > ${MAX_UNFINISHED_JOBS}
     limit ${MAX_NAMED_JOBS} + 1
   ),
@@ -98,7 +88,6 @@ function namedJobsSql(hasQueue: boolean): string {
   select to_json(page)::text as job from page
   union all
   select null from search where not is_complete`;
-}
 
 const LIST_NAMED_JOBS = statementByShape<boolean>(
   (hasQueue) => `list_named${hasQueue ? "_queue" : ""}_jobs`,

@@ -6,7 +6,7 @@ import { toJobReason } from "../../admin/report/explain-job.js";
 import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
 import { formatJobOutput } from "../../admin/report/job-output.js";
 import { type JobReport, readJobReport } from "../../admin/report/job-report.js";
-import { formatPreciseDuration, formatTime } from "../../admin-shared/format.js";
+import { formatPreciseDuration, formatTime, pluralize } from "../../admin-shared/format.js";
 import { hidePayloads, type Shown } from "../../admin-shared/hidden-data.js";
 import { escapeJsonLine, toSanitizedJson } from "../../admin-shared/json-text.js";
 import { flattenCauses } from "../../errors.js";
@@ -151,7 +151,7 @@ function formatOutputSection(
   if (chunks.length === 0) return [];
   const text = isShown
     ? formatJobOutput(chunks)
-    : `${chunks.length} ${chunks.length === 1 ? "chunk" : "chunks"} (use --payload to show)`;
+    : `${pluralize(chunks.length, "chunk")} (use --payload to show)`;
   const lines = toPrintable(text, false).trim().split("\n");
   const head = output.applyStyle("bold", isCut ? "Output (truncated at the size limit)" : "Output");
   return ["", head, ...lines.map((line) => `  ${line}`)];

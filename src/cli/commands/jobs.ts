@@ -144,24 +144,16 @@ async function listPages(
       const page = await readJobList(scope, { ...filter, status }, request);
       pages.push({ ...page, status, next: page.next && cursors.encode(page.next) });
     }
-    const found = await addPreviews(
-      scope,
-      pages.flatMap((page) => page.jobs),
-      options.payload === true,
-    );
+    const listed = pages.flatMap((page) => page.jobs);
+    const found = await addPreviews(scope, listed, options.payload === true);
     // A preview searches each state separately, so each search that stopped early has a cursor.
     const unfinished = pages.filter(({ searched }) => !isPreview || searched > 0);
     const further = isPreview ? unfinished.map(({ status, next }) => ({ status, next })) : [];
     const next = isPreview ? null : (pages[0]?.next ?? null);
-    return {
-      data: { jobs: found, next, ...(further.length > 0 && { further }) },
-      text: (output) =>
-        joinParagraphs([
-          formatJobsTable(output, found, now),
-          ...unfinished.map((page) => getPaginationHint(page, formatTimeOptions(options))),
-          ...(isPreview ? pages.map(getMoreJobsHint) : []),
-        ]),
-    };
+    return toListResult({ jobs: found, next, ...(further.length > 0 && { further }) }, now, [
+      ...unfinished.map((page) => getPaginationHint(page, formatTimeOptions(options))),
+      ...(isPreview ? pages.map(getMoreJobsHint) : []),
+    ]);
   });
 }
 
@@ -183,12 +175,8 @@ async function listJobsByKey(
       isOneJob && found.length === 0 && (await describeRemovedJob(db, { tables, jobs }, key));
     if (removed) return { data: { jobs: [], next: null }, text: () => removed };
     const next = isOneJob ? null : (found[limit - 1]?.id.toString() ?? null);
-    const text: CommandResult["text"] = (output) =>
-      joinParagraphs([
-        formatJobsTable(output, found, now),
-        getPaginationHint({ next, searched: 0 }, ""),
-      ]);
-    const result = { data: { jobs: found, next }, text };
+    const hint = getPaginationHint({ next, searched: 0 }, "");
+    const result = toListResult({ jobs: found, next }, now, [hint]);
     return found.length === 0 ? withTenantKeyHint(result, page) : result;
   });
 }
@@ -214,15 +202,10 @@ async function listMentions(
     const reach = reached
       ? `jobs enqueued ${formatUtc(reached.createdAt)}. To search further, add --after ${reached.id}`
       : "the oldest job.";
-    return {
-      data: { jobs: found, next: reached?.id.toString() ?? null },
-      text: (output) =>
-        joinParagraphs([
-          formatJobsTable(output, found, now),
-          `Searched for "${toPrintable(text)}" back to ${reach}`,
-          found.length > 0 && !options.payload && "To see the matching fields, add --payload.",
-        ]),
-    };
+    return toListResult({ jobs: found, next: reached?.id.toString() ?? null }, now, [
+      `Searched for "${toPrintable(text)}" back to ${reach}`,
+      found.length > 0 && !options.payload && "To see the matching fields, add --payload.",
+    ]);
   });
 }
 
@@ -230,6 +213,15 @@ interface ListedJob extends TaggedJob {
   readonly mention?: Mention;
   readonly payloadPreview?: string | undefined;
 }
+
+const toListResult = (
+  data: { readonly jobs: readonly ListedJob[]; readonly next: string | null },
+  now: Date,
+  hints: readonly (string | false)[],
+): CommandResult => ({
+  data,
+  text: (output) => joinParagraphs([formatJobsTable(output, data.jobs, now), ...hints]),
+});
 
 /** Reduces a job to the fields that every list has. */
 function omitJobDetails(job: StoredJobDetails | undefined): readonly StoredJob[] {

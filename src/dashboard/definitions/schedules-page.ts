@@ -11,7 +11,16 @@ import { findRunnableSchedule } from "../actions/run-schedule.js";
 import { seenInput } from "../actions/seen.js";
 import { mayUse, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { button, formatKey, hiddenInput, relativeTime, timeElement } from "../ui/widgets.js";
+import {
+  ACTION_HEADING,
+  badge,
+  button,
+  formatKey,
+  headings,
+  hiddenInput,
+  relativeTime,
+  timeElement,
+} from "../ui/widgets.js";
 
 type Schedule = StoredSchedule | StoredUserSchedule;
 /** Undefined if the job is gone, and null if the role may not read all of it. */
@@ -41,7 +50,8 @@ function scheduleTable(
 ): Markup {
   const isUsers = all.some((schedule) => "key" in schedule);
   return html`<table class="schedules" aria-labelledby="${isUsers ? "users" : "title"}">
-<thead><tr><th scope="col">${isUsers ? "Job and key" : "Schedule"}</th><th scope="col">Next</th><th scope="col">Pattern</th><th scope="col">Last due</th><th scope="col">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
+<thead><tr>${headings(isUsers ? "Job and key" : "Schedule", "Next", "Pattern", "Last due", "Latest job")}
+${headings(request.mayAct && ACTION_HEADING)}</tr></thead>
 <tbody>${all.map((schedule) => scheduleRow(request, schedule, jobs && jobs.find(({ id }) => id === schedule.lastJobId)))}</tbody>
 </table>`;
 }
@@ -49,24 +59,19 @@ function scheduleTable(
 function describeOutcome(job: LatestJob | undefined, now: Date): Markup {
   if (job === undefined) return html`<small>no longer stored, outcome unknown</small>`;
   if ("outcome" in job)
-    return html`<span class="badge ${job.outcome}">${job.outcome}</span> <small>${relativeTime(job.finishedAt, now)}, ${job.isDeleted ? "deleted" : "pruned"}</small>`;
+    return html`${badge(job.outcome)} <small>${relativeTime(job.finishedAt, now)}, ${job.isDeleted ? "deleted" : "pruned"}</small>`;
   const { status, finishedAt, createdAt, lastError } = job;
   const state = status === "queued" && job.waitsFor === "retry" ? "retrying" : status;
-  return html`<span class="badge ${state}">${state}</span> <small>${finishedAt === null && "enqueued "}${relativeTime(finishedAt ?? createdAt, now)}</small>
+  return html`${badge(state)} <small>${finishedAt === null && "enqueued "}${relativeTime(finishedAt ?? createdAt, now)}</small>
 ${status !== "done" && lastError !== null && html`<span class="error">${lastError}</span>`}`;
 }
 
 const pausedBadge = (pausedAt: Date | null, now: Date): Markup | null =>
-  pausedAt &&
-  html` <span class="badge paused">paused</span> <small>${relativeTime(pausedAt, now)}</small>`;
+  pausedAt && html` ${badge("paused")} <small>${relativeTime(pausedAt, now)}</small>`;
 
-/** A cell with the schedule's buttons. `key` identifies a schedule created at run time. */
-function actionsCell(
-  request: PageRequest,
-  pausedAt: Date | null,
-  name: string,
-  key?: string,
-): Markup {
+function actionsCell(request: PageRequest, schedule: Schedule): Markup {
+  const { name, pausedAt } = schedule;
+  const key = "key" in schedule ? schedule.key : undefined;
   const [action, label] =
     pausedAt === null ? ["pause-schedule", "Pause"] : ["resume-schedule", "Resume"];
   const keyField = key !== undefined && hiddenInput("key", key);
@@ -76,7 +81,8 @@ function actionsCell(
   const runButton =
     mayRun &&
     html`${hiddenInput("ask", "yes")}${button("run-schedule", "Run now", `Run now: ${scheduleLabel}`)} `;
-  return html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${keyField}${seenInput({ pausedAt })}${runButton}${button(action, label, `${label} ${scheduleLabel}`)}</form></td>`;
+  return html`<td class="end"><form method="post">${hiddenInput("name", name)}${keyField}${seenInput({ pausedAt })}
+${runButton}${button(action, label, `${label} ${scheduleLabel}`)}</form></td>`;
 }
 
 function nameCell(schedule: Schedule, now: Date): Markup {
@@ -101,7 +107,7 @@ ${name && html`<small class="reason"><a href="${paths.listUrl({ name })}">All ${
 
 function scheduleRow(request: PageRequest, schedule: Schedule, job: FoundJob): Markup {
   const { now, mayAct } = request;
-  const { name, nextDueAt, pausedAt } = schedule;
+  const { nextDueAt, pausedAt } = schedule;
   const [prefix, lastDueAt] = describeLastDue(schedule) ?? [];
   return html`<tr>
 ${nameCell(schedule, now)}
@@ -109,7 +115,7 @@ ${nameCell(schedule, now)}
 <td>${schedule.cron && html`<code>${schedule.cron}</code> <small>${describeZoneAndBounds(schedule)}</small>`}</td>
 <td>${prefix}${lastDueAt && (prefix ? timeElement(lastDueAt) : relativeTime(lastDueAt, now))}</td>
 ${latestJobCell(request, schedule, job)}
-${mayAct && actionsCell(request, pausedAt, name, "key" in schedule ? schedule.key : undefined)}
+${mayAct && actionsCell(request, schedule)}
 </tr>`;
 }
 

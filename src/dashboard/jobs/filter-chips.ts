@@ -1,13 +1,11 @@
 /** Shows a list's active filters, and how a search was understood. */
 import { splitPayloadConditions } from "../../admin/payload-filters.js";
 import { parseTimeFilters, type TimeFilterKey } from "../../admin-shared/time-filters.js";
-import type { JobsQuery, PageRequest } from "../request.js";
+import type { FilterName, JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { timeElement } from "../ui/widgets.js";
 import { timeHeading } from "./job-table.js";
 import { lookupUrl } from "./search-text.js";
-
-export type FilterName = Exclude<keyof JobsQuery, "status" | "count" | "groups" | "after">;
 
 export const filterLabels = ({ status }: JobsQuery): Readonly<Record<FilterName, string>> => ({
   name: "Name",

@@ -5,6 +5,7 @@ import { isQueryCanceled } from "../../db/errors/sql-errors.js";
 import { isQueueError } from "../../errors.js";
 import { JOB_STATES } from "../../row/types.js";
 import {
+  type FilterName,
   getQueryParam,
   type JobsQuery,
   type Page,
@@ -16,7 +17,7 @@ import {
 import { html, type Markup } from "../ui/html.js";
 import { pinTimes, timeAttribute, timeLabel } from "../ui/typed-time.js";
 import { hiddenInput } from "../ui/widgets.js";
-import { type FilterName, filterLabels } from "./filter-chips.js";
+import { filterLabels } from "./filter-chips.js";
 import { lookupUrl, STATE_WORDS } from "./search-text.js";
 
 export const NARROWING_ADVICE =

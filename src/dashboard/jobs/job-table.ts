@@ -6,7 +6,14 @@ import { isNeverDue, type TextSegment } from "../../admin-shared/format.js";
 import type { JobState } from "../../row/types.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { jobSummary, relativeTime, renderKey, renderSentence } from "../ui/widgets.js";
+import {
+  badge,
+  headings,
+  jobSummary,
+  relativeTime,
+  renderKey,
+  renderSentence,
+} from "../ui/widgets.js";
 
 /** The timestamp column shown for each job state: its heading and its field. */
 const TIME_COLUMN_BY_STATUS = {
@@ -100,13 +107,13 @@ export function jobsTable(
   const hasTenants = isMentions || jobs.some(({ tenant }) => tenant !== undefined);
   return html`<table class="job-rows" aria-labelledby="${isMentions ? "mentions-title" : "title"}">
 <thead><tr>${isSelectable && html`<th scope="col" class="choice"><span class="unseen">Select</span></th>`}
-<th scope="col">Job</th>${hasTenants && html`<th scope="col">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}
+${headings("Job", hasTenants && "Tenant")}${status === undefined && html`<th scope="col" class="end">State</th>`}
 <th scope="col">Queue</th><th scope="col" class="end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
 <tbody>${jobs.map((job) => {
     const at = job[TIME_COLUMN_BY_STATUS[job.status][1]];
     return html`<tr id="${isMentions ? "mention" : "job"}-${job.id}">
 ${isSelectable && html`<td class="choice"><input type="checkbox" name="job" value="${job.id}" aria-label="Select job ${job.id}"></td>`}
-${jobCells(request, selection, job, hasTenants)}${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
+${jobCells(request, selection, job, hasTenants)}${status === undefined && html`<td class="end">${badge(job.status)}</td>`}
 <td class="short">${job.queue}</td>
 <td class="end">${job.attempts} of ${job.maxAttempts}</td>
 <td class="end">${job.isBlocked ? html`<span class="badge">blocked</span>` : at && renderJobTime(job, at, request.now)}</td>

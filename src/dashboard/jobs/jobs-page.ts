@@ -1,7 +1,7 @@
 /** The pages that list jobs. */
 
-import { readJobList } from "../../admin/lists/job-list.js";
-import type { ListFilter } from "../../admin/lists/list-counts.js";
+import { type JobList, readJobList } from "../../admin/lists/job-list.js";
+import { isPartOfState, type ListFilter } from "../../admin/lists/list-counts.js";
 import { suggestPayloadConditions } from "../../admin/payload-filters.js";
 import type { ScannedJobPage } from "../../admin/report/fill-page.js";
 import { hasSearchFilter } from "../../admin/state-filters.js";
@@ -17,7 +17,7 @@ import {
   toJobSelection,
 } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { ACTIONS_BY_STATUS, button, capitalize, formatCount } from "../ui/widgets.js";
+import { ACTIONS_BY_STATUS, button, capitalize, formatCount, hiddenInput } from "../ui/widgets.js";
 import { filterChips } from "./filter-chips.js";
 import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
 import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
@@ -29,24 +29,22 @@ const PAGE_SIZE = 50;
 
 /** Time budget for finding enough matching jobs to fill the first page. */
 const SEARCH_BUDGET_MS = 100;
-/**
- * A longer time limit for finding jobs that match a filter. It applies where matches are likely:
- * after the first page, and when filtering by error, phase, `retrying` or the "running" status.
- * A search by payload or enqueue time gets it too.
- */
 const LONG_SEARCH_BUDGET_MS = 2_000;
 /** Lets the recent jobs of a common name be found behind a burst of other jobs. */
 const NAME_BUDGET_MS = 500;
 
+/** Whether matches are likely, or the operator is searching for particular jobs. */
+function isWorthLongSearch(request: PageRequest, selection: JobsQuery): boolean {
+  if (readPosition(request).after !== undefined || hasSearchFilter(selection)) return true;
+  if (selection.status === undefined) return request.query.has("typed");
+  return selection.status === "running" || isPartOfState(selection);
+}
+
 function getSearchBudgetMs(request: PageRequest, selection: JobsQuery): number {
-  const { status, error, phase, retrying, name } = selection;
-  const isSearch = readPosition(request).after !== undefined || hasSearchFilter(selection);
-  if (status !== undefined) {
-    const isLikely = status === "running" || (error ?? phase ?? retrying) !== undefined;
-    return isSearch || isLikely ? LONG_SEARCH_BUDGET_MS : SEARCH_BUDGET_MS;
-  }
-  if (request.isRefresh) return 0;
-  if (isSearch || request.query.has("typed")) return LONG_SEARCH_BUDGET_MS;
+  const { status, name } = selection;
+  if (status === undefined && request.isRefresh) return 0;
+  if (isWorthLongSearch(request, selection)) return LONG_SEARCH_BUDGET_MS;
+  if (status !== undefined) return SEARCH_BUDGET_MS;
   return name === undefined ? 0 : NAME_BUDGET_MS;
 }
 
@@ -57,7 +55,7 @@ export async function recentJobsPage(request: PageRequest): Promise<Page | strin
   if (status === undefined) return listPage(request, { ...parseJobsQuery(query), status }, true);
   query.set("status", status);
   query.delete("before");
-  return `${paths.to({ page: "jobs" })}?${query.toString()}`;
+  return paths.to({ page: "jobs" }, query);
 }
 
 /** The jobs of one state or tag. */
@@ -90,8 +88,7 @@ async function listPage(
   const total = totalLabel(request, list.total);
   const name = (shown: JobsQuery): string =>
     isRecent ? `Recent ${describeFilter(shown)}` : capitalize(describeFilter(shown));
-  // "0" hides the "Live" switch, since each refresh would repeat a long scan.
-  const live = (list.isLong ?? hasSearchFilter(selection)) ? "0" : isRecent && isFirst && "2";
+  const live = liveAttribute(list, selection, isRecent && isFirst);
   return {
     status: 200,
     title: name(selection),
@@ -99,7 +96,7 @@ async function listPage(
     sidebar: stateLinks(request, selection, list, isRecent && total),
     hasJobs: listed.length > 0,
     content: html`<div class="list-head">
-<h1 id="title"${live && html` data-live="${live}"`}>${name(status ? { status, phase, retrying } : {})}</h1>
+<h1 id="title"${live}>${name(status ? { status, phase, retrying } : {})}</h1>
 ${!isRecent && total}</div>
 ${filterForm(request, selection)}${filterChips(request, selection)}
 ${summary}
@@ -107,6 +104,12 @@ ${listed.length > 0 && bulkActionsForm(request, selection, listed, list.total)}
 ${await scanNote(request, selection, list)}
 ${pager(request, list)}`,
   };
+}
+
+/** "0" hides the "Live" switch, since each refresh would repeat a long scan. */
+function liveAttribute(list: JobList, selection: JobsQuery, isNewest: boolean): Markup | false {
+  if (list.isLong ?? hasSearchFilter(selection)) return html` data-live="0"`;
+  return isNewest && html` data-live="2"`;
 }
 
 /** Says that no job was found, or that the search stopped before it had read every job. */
@@ -117,14 +120,11 @@ async function scanNote(
 ): Promise<Markup | false> {
   const isMiss = jobs.length === 0;
   const hint = isMiss && payloadHint(request, selection);
-  const readings = isMiss && (await otherReadings(request, request.query.get("typed") ?? ""));
+  const readings = isMiss && (await otherReadings(request, selection));
   if (searched > 0)
     return html`${readings}<p class="empty">${isMiss ? "No" : "Showing"} matches among the
 ${formatScannedJobCount(searched, next)}.${hint}${hasSearchFilter(selection) && ` ${NARROWING_ADVICE}`}</p>`;
-  return (
-    isMiss &&
-    html`${readings}<p class="empty">${request.query.has("typed") ? "No jobs match these filters." : noJobsMessage(request, selection)}${hint}</p>`
-  );
+  return isMiss && html`${readings}<p class="empty">${noJobsMessage(request)}${hint}</p>`;
 }
 
 function payloadHint({ paths }: PageRequest, selection: JobsQuery): Markup | false {
@@ -134,21 +134,9 @@ function payloadHint({ paths }: PageRequest, selection: JobsQuery): Markup | fal
   return html` ${hint.reason} Did you mean <a href="${paths.listUrl({ ...selection, where: hint.where })}">${hint.where}</a>?`;
 }
 
-/**
- * Returns the message for an empty job list. Filters are case-sensitive, so it suggests any job or
- * queue name that differs from the filter only in case.
- */
-function noJobsMessage(request: PageRequest, { name, queue }: JobsQuery): string {
-  if (readPosition(request).after !== undefined) return "No more jobs found.";
-  const { defined } = request;
-  const findCaseVariant = (names: readonly string[], input = ""): string | undefined =>
-    names.includes(input)
-      ? undefined
-      : names.find((each) => each.toLowerCase() === input.toLowerCase());
-  const suggestion = findCaseVariant(defined.names, name) ?? findCaseVariant(defined.queues, queue);
-  return suggestion === undefined
-    ? "No jobs found."
-    : `No jobs found. Names are case-sensitive: did you mean "${suggestion}"?`;
+function noJobsMessage(request: PageRequest): string {
+  if (request.query.has("typed")) return "No jobs match these filters.";
+  return readPosition(request).after === undefined ? "No jobs found." : "No more jobs found.";
 }
 
 const formatScannedJobCount = (searched: number, next: string | null): string =>
@@ -164,11 +152,10 @@ function bulkActionsForm(
   const actions = request.mayAct && status !== undefined ? ACTIONS_BY_STATUS[status] : [];
   const table = jobsTable(request, selection, jobs, actions.length > 0);
   if (actions.length === 0) return table;
-  const shown = jobs.map(({ id }) => id).join(",");
   const buttons = (scope: string, label: string): readonly Markup[] =>
     actions.map(([action, text]) => button(action + scope, text, `${text}: ${label}`));
   return html`<form method="post">
-<input type="hidden" name="shown" value="${shown}">
+${hiddenInput("shown", jobs.map(({ id }) => id).join())}
 ${table}
 <div class="actions">
 <span>Selected: ${buttons("", "selected jobs")}</span>

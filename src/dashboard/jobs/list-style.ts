@@ -78,7 +78,8 @@ export const LIST_CSS = `
 @container (max-width: 800px) {
   .job-rows, .job-rows tbody { display: block; background: none; outline: 0; }
   .job-rows thead { display: none; }
-  .job-rows tbody tr { position: relative; display: flex; flex-wrap: wrap; align-items: baseline; gap: 4px 12px; margin-bottom: 8px; padding: 10px 12px; background: var(--card); border: 1px solid var(--line); border-radius: 8px; }
+  .job-rows tbody tr { position: relative; display: flex; flex-wrap: wrap; align-items: baseline; gap: 4px 12px;
+    margin-bottom: 8px; padding: 10px 12px; background: var(--card); border: 1px solid var(--line); border-radius: 8px; }
   .job-rows tr td[class] { max-width: 100%; padding: 0; white-space: normal; }
   .job-rows td:empty { display: none; }
   .job-rows td:last-child { margin-left: auto; }

@@ -2,11 +2,11 @@
  * The jobs that mention a search's text. The search's own page has only a link to them, so that no
  * scan can delay or lose an exact match. Its script follows that link, and then the next ones.
  */
-import { findMentions, parseMentionQuery } from "../../admin/search/mentions.js";
+import { findMentions, type MentionQuery, parseMentionQuery } from "../../admin/search/mentions.js";
 import { checkInteger } from "../../base/options.js";
 import type { Page, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { relativeTime } from "../ui/widgets.js";
+import { joinWithOr, relativeTime } from "../ui/widgets.js";
 import { jobsTable, loadListDetails } from "./job-table.js";
 import { lookupUrl } from "./search-text.js";
 
@@ -15,33 +15,29 @@ const PAGE_SIZE = 50;
 const BUDGET_MS = { script: 300, link: 2_000 };
 
 const nextLink = ({ paths }: PageRequest, q: string, mentions: string, label: string): Markup =>
-  html`<a rel="next" href="${paths.to({ page: "search" })}?${new URLSearchParams({ q, mentions }).toString()}">${label}</a>`;
+  html`<a rel="next" href="${paths.to({ page: "search" }, { q, mentions })}">${label}</a>`;
 
 /** Says how the text was read, and links to its other readings. */
-function explainReading(request: PageRequest, typed: string): Markup | false {
-  const { text, values, name } = parseMentionQuery(typed, request.appQueue.jobs);
+function explainReading(request: PageRequest, typed: string, query: MentionQuery): Markup | false {
+  const { text, values, name } = query;
   const link = (q: string): Markup => html`<a href="${lookupUrl(request, q)}">${q}</a>`;
-  const alone = values.slice(0, 5).map((value, index) => [index > 0 && " or ", link(value.text)]);
+  const eachAlone = (texts: readonly string[]): Markup =>
+    html`You can also search for ${joinWithOr(texts.slice(0, 5).map(link))} alone`;
   if (values.some((value) => value.text !== text))
-    return html`You can also search for ${alone} alone, in any field.`;
+    return html`${eachAlone(values.map((value) => value.text))}, in any field.`;
   const [first = "", ...others] = /["'“‘„«`<]/.test(typed) ? [] : typed.split(/\s+/);
   const words = text.split(/\s+/);
-  const label =
-    name === undefined &&
-    others.length >= words.length &&
-    html`The word <bdi>${first}</bdi> was taken as a label, and does not narrow the search.
-You can also search for ${link(text)} alone, or for the phrase ${link(`"${typed}"`)}.`;
-  const parts = words.slice(0, 5).map((word, index) => html`${index > 0 && " or "}${link(word)}`);
-  const phrase =
-    others.length > 0 &&
-    words.length > 1 &&
-    html`These words must occur together, in this order. You can also search for ${parts} alone.`;
-  return label || phrase;
+  if (name === undefined && others.length >= words.length)
+    return html`The word <bdi>${first}</bdi> was taken as a label, and does not narrow the search.
+${eachAlone([text])}, or for the phrase ${link(`"${typed}"`)}.`;
+  const isPhrase = others.length > 0 && words.length > 1;
+  return isPhrase && html`These words must occur together, in this order. ${eachAlone(words)}.`;
 }
 
 function heading(request: PageRequest, typed: string): Markup {
-  const { text, name } = parseMentionQuery(typed, request.appQueue.jobs);
-  const reading = explainReading(request, typed);
+  const query = parseMentionQuery(typed, request.appQueue.jobs);
+  const { text, name } = query;
+  const reading = explainReading(request, typed, query);
   return html`<h2 id="mentions-title">${name === undefined ? "Jobs" : html`<bdi>${name}</bdi> jobs`} that mention <bdi>${text}</bdi></h2>
 ${reading && html`<p class="none">${reading}</p>`}`;
 }

@@ -3,9 +3,10 @@ import { splitPayloadConditions } from "../../admin/payload-filters.js";
 import { findNearWord } from "../../admin/search/copied-text.js";
 import { findNearTag } from "../../admin/search/search-jobs.js";
 import { STATUS_BY_PHASE } from "../../admin/state-filters.js";
-import { getQueryParam, type PageRequest } from "../request.js";
+import { type JobsQuery, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { parsePeriod } from "../ui/typed-time.js";
+import { joinWithOr } from "../ui/widgets.js";
 import { mentionsSection } from "./mentions-section.js";
 import {
   FIELDS,
@@ -111,8 +112,7 @@ export async function suggestReadings(request: PageRequest, text: string): Promi
   const url = await findFiltersUrl(request, text, filters);
   if (url !== undefined) offers.set(filters, url);
   const key = respellKey(text);
-  if (key !== text && !offers.has(key))
-    offers.set(key, `${paths.to({ page: "search" })}?q=${encodeURIComponent(key)}`);
+  if (key !== text && !offers.has(key)) offers.set(key, paths.to({ page: "search" }, { q: key }));
   const [since, until] = parsePeriod(request.query, text) ?? [];
   if (since !== undefined) {
     offers.set(
@@ -121,18 +121,22 @@ export async function suggestReadings(request: PageRequest, text: string): Promi
     );
     offers.set("all jobs due, started or finished then", paths.listUrl({ since, until }));
   }
-  const links = [...offers].map(
-    ([label, href], index) => html`${index > 0 && " or "}<a href="${href}">${label}</a>`,
-  );
-  return links.length > 0 && html`<p class="notice">Did you mean ${links}?</p>`;
+  const links = [...offers].map(([label, href]) => html`<a href="${href}">${label}</a>`);
+  return links.length > 0 && html`<p class="notice">Did you mean ${joinWithOr(links)}?</p>`;
 }
 
 /** What an empty list adds. A word with "=" was only guessed to be a filter, so it may be any text. */
-export async function otherReadings(request: PageRequest, typed: string): Promise<Markup | false> {
-  const tag = getQueryParam(request.query, "tag");
-  const text = typed || (tag && `tag:${spell(tag)}`);
+export async function otherReadings(
+  request: PageRequest,
+  list: JobsQuery,
+): Promise<Markup | false> {
+  const typed = request.query.get("typed") ?? "";
+  const filled = (["name", "queue", "tag"] as const).flatMap((field) =>
+    list[field] === undefined ? [] : `${field}:${spell(list[field])}`,
+  );
+  const text = typed || filled.join(" ");
   if (!text) return false;
   if (request.isRefresh) return html`<div id="readings" data-keep></div>`;
-  const isGuess = tag !== typed && PAIR.test(typed) && !typed.startsWith("payload.");
+  const isGuess = list.tag !== typed && PAIR.test(typed) && !typed.startsWith("payload.");
   return html`<div id="readings">${await suggestReadings(request, text)}${isGuess && mentionsSection(request, typed, true)}</div>`;
 }

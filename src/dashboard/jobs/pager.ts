@@ -36,14 +36,21 @@ function pageUrl(request: PageRequest, { after, seen }: Position, back: string[]
   return isTooLong ? pageUrl(request, { after, seen }, back.slice(1)) : url;
 }
 
+function previousLink(request: PageRequest, back: readonly string[]): Markup | false {
+  const [, seen, after] = /^(\d*)\.(.*)$/s.exec(back.at(-1) ?? "") ?? [];
+  if (seen === undefined) return false;
+  const href = pageUrl(request, toPosition(seen, after), back.slice(0, -1));
+  return html`<a rel="prev" href="${href}">Previous page</a>`;
+}
+
 export function pager(request: PageRequest, { jobs, next, searched }: ScannedJobPage): Markup {
   const { after, seen } = readPosition(request);
   const back = after === undefined ? [] : request.query.getAll("back");
-  const [, earlierSeen, earlierAfter] = /^(\d*)\.(.*)$/s.exec(back.at(-1) ?? "") ?? [];
   const onward = { after: next ?? undefined, seen: seen === undefined ? seen : seen + jobs.length };
+  const nextUrl = pageUrl(request, onward, [...back, `${seen ?? ""}.${after ?? ""}`]);
   return html`<nav class="pager" aria-label="Pagination">
 ${after !== undefined && html`<a href="${pageUrl(request, toPosition("", null))}">First page</a>`}
-${earlierSeen !== undefined && html`<a rel="prev" href="${pageUrl(request, toPosition(earlierSeen, earlierAfter), back.slice(0, -1))}">Previous page</a>`}
-${next !== null && html`<a rel="next" href="${pageUrl(request, onward, [...back, `${seen ?? ""}.${after ?? ""}`])}">${searched > 0 ? "Search further" : "Next page"}</a>`}
+${previousLink(request, back)}
+${next !== null && html`<a rel="next" href="${nextUrl}">${searched > 0 ? "Search further" : "Next page"}</a>`}
 </nav>`;
 }

@@ -2,13 +2,14 @@
 import { parseRecentFilter } from "../../admin/job-pages.js";
 import { unwrap } from "../../admin/search/copied-text.js";
 import { escapePattern } from "../../admin/search/mention-matcher.js";
-import { getImpliedStatus } from "../../admin/state-filters.js";
+import { isTagInUse } from "../../admin/search/search-jobs.js";
+import { findStatus, getImpliedStatus } from "../../admin/state-filters.js";
 import { parseTagSelector } from "../../admin/tag-lookup.js";
-import { parseTagPairs, userFacingMessage } from "../../admin-shared/format.js";
-import { TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
+import { userFacingMessage } from "../../admin-shared/format.js";
 import { isQueueError, usageError } from "../../errors.js";
 import { JOB_STATES } from "../../row/types.js";
 import {
+  FILTER_NAMES,
   getQueryParam,
   type JobsQuery,
   type PageRequest,
@@ -26,16 +27,10 @@ const OTHER_QUOTES = /"(?:[^"\\]|\\.)*"|(?<=^|[\s:=])['`“‘„«](.+?)['`”�
 /** Looks like a tag or a payload's field with its value, unlike a URL or a line of JSON. */
 export const PAIR = /^(?:[^\s"=/?:{[<]|"[^"]*")+=[^=]/;
 export const STATE_WORDS: readonly string[] = [...JOB_STATES, "retrying"];
+/** The filters that a search names with a prefix. A payload's has its own, and an error's is a hash. */
 export const FIELDS: readonly (keyof JobsQuery)[] = [
   "status",
-  "name",
-  "queue",
-  "tag",
-  "limitKey",
-  "phase",
-  "behind",
-  "retrying",
-  ...TIME_FILTER_KEYS,
+  ...FILTER_NAMES.filter((name) => name !== "where" && name !== "error"),
 ];
 
 type Term = readonly [field: keyof JobsQuery, value: string];
@@ -78,8 +73,7 @@ function parseNamedTerm(word: string): Term | undefined {
   const name = prefix.toLowerCase().replace(/^state$/, "status");
   if (name === "tenant") return ["tag", `tenant=${unquote(quoted)}`];
   // Apps have states of their own, so `status:paid` is a key.
-  if (name === "status" && !parseStatus(new URLSearchParams({ status: unquote(quoted) })))
-    return undefined;
+  if (name === "status" && !findStatus(unquote(quoted))) return undefined;
   const field = FIELDS.find((each) => each.toLowerCase() === name);
   return field && [field, unquote(quoted)];
 }
@@ -110,26 +104,27 @@ function completeName(word: string, names: readonly string[]): Term | undefined 
   return name === undefined || others.length > 0 ? undefined : ["name", name];
 }
 
+interface Link {
+  readonly page: "jobs" | "recent" | "search";
+  readonly id: string | undefined;
+  readonly query: URLSearchParams;
+}
+
 /**
  * Reads a pasted link to a job, a list or a search. Its host is ignored: behind a proxy we do not
  * know ours, and so no text can lead off the dashboard.
  */
-export function parseLink(
-  { paths: { basePath } }: PageRequest,
-  text: string,
-):
-  | { page: "jobs" | "recent" | "search"; id: string | undefined; query: URLSearchParams }
-  | undefined {
+export function parseLink({ paths: { basePath } }: PageRequest, text: string): Link | undefined {
   const [, path = "", search] =
     /^(?:https?:\/\/[^/]+)?(\/[^\s?#]*)(\?[^#]*)?/.exec(unwrap(text)) ?? [];
   const [, subpath = ""] = path.split(new RegExp(`${escapePattern(basePath)}(.*)`));
   const [, page, id] = /(?:^|\/)(jobs|recent|search)(?:\/(\d+))?\/?$/.exec(subpath) ?? [];
   const query = new URLSearchParams(search);
   const isOurs =
-    query.size === 0 || [...FIELDS, "where", "error", "q"].some((name) => query.has(name));
+    query.size === 0 || [...FILTER_NAMES, "status", "q"].some((name) => query.has(name));
   query.delete("told");
   query.set("typed", text);
-  return page && (id || isOurs) ? { page: page as "jobs", id, query } : undefined;
+  return page && (id || isOurs) ? { page: page as Link["page"], id, query } : undefined;
 }
 
 /**
@@ -140,8 +135,7 @@ export function parseLink(
 export async function findListUrl(request: PageRequest): Promise<string | undefined> {
   const text = request.query.get("q")?.trim() ?? "";
   const link = parseLink(request, text);
-  if (link !== undefined)
-    return link.id ? undefined : `${request.paths.to(link)}?${link.query.toString()}`;
+  if (link !== undefined) return link.id ? undefined : request.paths.to(link, link.query);
   const terms = await parseSearchText(text, {
     ...request,
     hasTag: (tag) => isTagInUse(request, tag),
@@ -153,7 +147,7 @@ export async function findListUrl(request: PageRequest): Promise<string | undefi
   changeState(query, new Map(terms));
   addTerms(query, terms);
   if (text !== "") query.set("typed", text);
-  return `${request.paths.to({ page: query.has("status") ? "jobs" : "recent" })}?${query.toString()}`;
+  return request.paths.to({ page: query.has("status") ? "jobs" : "recent" }, query);
 }
 
 /** Like {@link findListUrl}, but returns the reason instead if the list would refuse its filters. */
@@ -203,14 +197,4 @@ function addTerms(query: URLSearchParams, terms: readonly Term[]): void {
 
 /** The search for an id or a key. With `tenant`, even an empty one, it tries no filters. */
 export const lookupUrl = ({ paths }: PageRequest, q: string): string =>
-  `${paths.to({ page: "search" })}?${new URLSearchParams({ q, tenant: "" }).toString()}`;
-
-async function isTagInUse({ admin, db }: PageRequest, tag: string): Promise<boolean> {
-  try {
-    return (await admin.findJobs(db, { tags: parseTagPairs([tag]) }, { limit: 1 })).length > 0;
-  } catch (error) {
-    // No job has a tag that is invalid.
-    if (isQueueError(error, "INVALID_OPTION")) return false;
-    throw error;
-  }
-}
+  paths.to({ page: "search" }, { q, tenant: "" });

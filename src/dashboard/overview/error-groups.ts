@@ -14,7 +14,6 @@ const MAX_JOBS_TO_GROUP = 10_000;
 /** The same under a tag, whose index is slower to read. */
 const MAX_TAGGED_TO_GROUP = 500;
 
-/** Twenty groups would push the jobs off the screen. */
 export async function foldedGroups(
   request: PageRequest,
   selection: JobsQuery,
@@ -30,12 +29,13 @@ export async function foldedGroups(
   if (isRefresh && (isOnRequest || selection.tag !== undefined))
     return html`<div id="groups" data-keep></div>`;
   const groups = await errorGroupsSection(request, selection, filter);
-  if (groups === undefined) return undefined;
-  if (selection.error !== undefined) return html`<div id="groups">${groups}</div>`;
-  const isOpen = ["count", "groups"].some((name) => query.has(name));
-  return html`<div id="groups"><details class="groups"${isOpen && html` open`}>
-<summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details></div>`;
+  return groups && html`<div id="groups">${selection.error ? groups : fold(query, groups)}</div>`;
 }
+
+/** Twenty groups would push the jobs off the screen. */
+const fold = (query: URLSearchParams, groups: Markup): Markup =>
+  html`<details class="groups"${(query.has("count") || query.has("groups")) && html` open`}>
+<summary><b>Error groups</b> <small>Since when, and for whom</small></summary>${groups}</details>`;
 
 /**
  * Renders failed or retrying jobs grouped by error. If the user clicked a "Count all" link, it

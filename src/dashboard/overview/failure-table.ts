@@ -5,7 +5,14 @@ import type { TenantFailures } from "../../admin/sql/list-failures.js";
 import { formatCommand, shellQuote } from "../../admin-shared/format.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
-import { button, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
+import {
+  ACTION_HEADING,
+  button,
+  formatCount,
+  headings,
+  hiddenInput,
+  relativeTime,
+} from "../ui/widgets.js";
 import { hasTenants, SAMPLE_CAPTION, sinceCell, tenantLinks } from "./group-cells.js";
 import { moreGroups } from "./more-groups.js";
 
@@ -26,13 +33,12 @@ export function failureTable(
   headingId: string,
   filter: ErrorGroupFilter = {},
 ): Markup {
-  const { isAtLeast } = found;
   const groups = found.groups.toSorted((a, b) => b.jobs - a.jobs);
-  return html`<table class="failures" aria-labelledby="${headingId}">${isAtLeast && SAMPLE_CAPTION}
-<thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}
-<th scope="col">Since</th><th scope="col">Last</th><th scope="col" class="end">Jobs</th>
-${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
-<tbody>${groups.map((group) => failureRow(request, group, filter, hasTenants(groups, filter)))}</tbody>
+  const showsTenants = hasTenants(groups, filter);
+  return html`<table class="failures" aria-labelledby="${headingId}">${found.isAtLeast && SAMPLE_CAPTION}
+<thead><tr>${headings("Error", showsTenants && "Tenants", "Since", "Last")}
+<th scope="col" class="end">Jobs</th>${headings(request.mayAct && ACTION_HEADING)}</tr></thead>
+<tbody>${groups.map((group) => failureRow(request, group, filter, showsTenants))}</tbody>
 </table>
 ${moreGroups(request, found, { status: "failed", ...filter })}`;
 }

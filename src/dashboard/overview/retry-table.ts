@@ -2,7 +2,7 @@
 import type { RetryGroup, WaitingSurvey } from "../../admin/sql/survey-waiting.js";
 import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
-import { formatCount, relativeTime } from "../ui/widgets.js";
+import { formatCount, headings, relativeTime } from "../ui/widgets.js";
 import { hasTenants, SAMPLE_CAPTION, sinceCell, tenantLinks } from "./group-cells.js";
 import { moreGroups } from "./more-groups.js";
 
@@ -18,8 +18,8 @@ export function retryTable(
   if (groups.length === 0)
     return html`<p class="none">No retrying jobs${isAtLeast && " among those examined"}.</p>${more}`;
   return html`<table class="failures" aria-labelledby="retrying">${isAtLeast && SAMPLE_CAPTION}
-<thead><tr><th scope="col">Error</th>${hasTenants(groups, filter) && html`<th scope="col">Tenants</th>`}
-<th scope="col">Oldest</th><th scope="col">Next attempt</th><th scope="col" class="end">Jobs</th></tr></thead>
+<thead><tr>${headings("Error", hasTenants(groups, filter) && "Tenants", "Oldest", "Next attempt")}
+<th scope="col" class="end">Jobs</th></tr></thead>
 <tbody>${groups.map((group) => retryRow(request, group, survey, filter))}</tbody>
 </table>
 ${more}`;

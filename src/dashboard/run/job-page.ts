@@ -17,10 +17,11 @@ import { editPayloadHint, editPayloadLink } from "../forms/edit-payload-form.js"
 import { enqueueAgainLink } from "../forms/enqueue-form.js";
 import { sendLinks } from "../forms/send-form.js";
 import { missingJobPage } from "../jobs/removed-jobs.js";
-import type { Page, PageRequest } from "../request.js";
+import { mayUse, type Page, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import {
   ACTIONS_BY_STATUS,
+  badge,
   button,
   capitalize,
   formatCount,
@@ -47,6 +48,8 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
   const output = await loadOutput(request, job);
   const mayRerun = request.mayAct && !hasReason(reasons, "replaced");
   const renderAction = (row: TimelineRow): HtmlValue => mayRerun && rerunFromStepForm(job, row);
+  const isStarted = hasStarted(job, steps);
+  const editLink = mayRerun && editPayloadLink(request, job, isStarted);
   const tenant = (await request.loadTenants([id])).get(id);
   const fields = [
     ...getJobFields(withChildJobProgress(job, steps), parent, now),
@@ -59,10 +62,10 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     status: 200,
     title: `${name} #${id}`,
     content: html`<div class="job-head" data-live="${refreshIntervalSeconds(job, now)}">
-<h1>${name} <small>#${id}</small> <span class="badge ${status}">${status}</span></h1>
+<h1>${name} <small>#${id}</small> ${badge(status)}</h1>
 ${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${renderSentence(request, text)}</p>`)}
-${editPayloadHint(request, job, hasStarted(job, steps), parent?.id)}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
-${request.mayAct && actionButtons(job, steps, reasons, mayRerun && editPayloadLink(request, job, hasStarted(job, steps)))}${optInForm(request, job, steps)}</div>
+${editPayloadHint(request, job, isStarted, parent?.id)}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
+${request.mayAct && actionButtons(job, steps, reasons, editLink)}${optInForm(request, job, isStarted)}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>
 ${renderWaterfall(request, { job, ...timeline, lines: output.log, renderAction })}
 ${mayHaveDroppedErrors(job) && html`<p class="none">Only the last 10 failed attempts are kept.</p>`}
@@ -215,16 +218,11 @@ function actionButtons(
 }
 
 /** Renders the form that the `allow` option enables for a job in this state, if any. */
-function optInForm(
-  { mayAct, allow }: PageRequest,
-  job: StoredJobDetails,
-  steps: readonly StoredStep[],
-): HtmlValue {
+function optInForm(request: PageRequest, job: StoredJobDetails, isStarted: boolean): HtmlValue {
   const { id, availableAt, finishedAt } = job;
-  if (!mayAct) return undefined;
   if (finishedAt !== null)
-    return allow.has("delete") && jobActionForm(job, button("delete", "Delete"));
-  if (hasStarted(job, steps) || !allow.has("reschedule")) return undefined;
+    return mayUse(request, "delete") && jobActionForm(job, button("delete", "Delete"));
+  if (isStarted || !mayUse(request, "reschedule")) return undefined;
   const fields = {
     job: `${id}`,
     runAt: formatUtc(availableAt),
@@ -234,7 +232,7 @@ function optInForm(
 }
 
 const jobActionForm = (job: StoredJobDetails, fields: HtmlValue, seen = getJobFacts(job)): Markup =>
-  html`<form method="post" class="actions"><input type="hidden" name="job" value="${job.id}">${seenInput(seen)}${fields}</form>`;
+  html`<form method="post" class="actions">${hiddenInput("job", `${job.id}`)}${seenInput(seen)}${fields}</form>`;
 
 /**
  * Renders the "Run again from this step" form for a failed or cancelled job. The step must be
@@ -263,7 +261,8 @@ function outputAndLogSections(
   request: PageRequest,
   { chunks, moreChunks, isCut, log: lines, earlierLines }: StoredOutput,
 ): Markup {
-  const output = html`${textBlock(formatJobOutput(chunks), MAX_PAYLOAD_CHARS)}${moreChunks > 0 && html`<p class="none">And ${formatCount(moreChunks)} more chunks.</p>`}${isCut && html`<p class="none">The output was truncated at the size limit.</p>`}`;
+  const output = html`${textBlock(formatJobOutput(chunks), MAX_PAYLOAD_CHARS)}${moreChunks > 0 && html`<p class="none">And ${formatCount(moreChunks)} more chunks.</p>`}
+${isCut && html`<p class="none">The output was truncated at the size limit.</p>`}`;
   const log = html`${earlierLines > 0 && html`<p class="none">And ${formatCount(earlierLines)} earlier lines.</p>`}${logList(request, lines, true)}`;
   return html`${request.showPayloads && chunks.length + moreChunks > 0 && collapsibleSection("Output", output)}
 ${lines.length + earlierLines > 0 && collapsibleSection("Log", log)}`;

@@ -43,11 +43,12 @@ export function renderRowDetails(
   const hasStart = row.bars.some(({ from, to, tone }) => tone !== "failed" || to > from);
   const tryStarts = tries.map(({ startedAt }) => Number(startedAt));
   const startMs = Math.min(barsStartMs(row.bars), ...tryStarts);
+  const start = hasStart && html`Started ${absoluteTime(new Date(startMs), request.now)}`;
   return html`${row.errors.toReversed().map((error) => renderAttemptError(request, error, row, history))}
 ${renderStepErrors(row, tries)}
 ${request.showPayloads && renderStepValue(row, details)}
 ${lines.length > 0 && html`<h3>Log</h3>${logList(request, lines)}`}
-<p class="${row.kind === "jobs" ? "unseen" : "when"}">${hasStart && html`Started ${absoluteTime(new Date(startMs), request.now)}`}${row.steps.map((step) => renderWaitDetails(step, request.now))}</p>`;
+<p class="${row.kind === "jobs" ? "unseen" : "when"}">${start}${row.steps.map((step) => renderWaitDetails(step, request.now))}</p>`;
 }
 
 /** Shows an error in full only at its latest occurrence, which lists the earlier ones. */
@@ -118,14 +119,20 @@ ${endedAt === null && dueAt !== null && html`<br>${due} ${absoluteTime(dueAt, no
 }
 
 /** Log fields may be as sensitive as payloads, so they are shown only with `showPayloads`. */
-export const logList = (
+export function logList(
   { showPayloads }: PageRequest,
   lines: readonly StoredLogLine[],
   withSteps = false,
-): Markup =>
-  html`<ol class="log" tabindex="0" aria-label="Log">${lines
-    .map((line) => hidePayloads(line, showPayloads))
-    .map(
-      ({ at, level, message, fields, error, step }) =>
-        html`<li class="log-${level}"><time datetime="${at.toISOString()}" title="${formatUtc(at)}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${message}${fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}${error !== undefined && html`<br><small>${omitLibraryFrames(error)}</small>`}</span></li>`,
-    )}</ol>`;
+): Markup {
+  const items = lines.map((line) => {
+    const { at, level, message, fields, error, step } = hidePayloads(line, showPayloads);
+    const time = html`<time datetime="${at.toISOString()}" title="${formatUtc(at)}">${at.toISOString().slice(11, -1)}</time>`;
+    return html`<li class="log-${level}">${time} <b>${level}</b> <span>${[
+      withSteps && step !== null && html`<small class="tag">${step}</small> `,
+      message,
+      fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`,
+      error !== undefined && html`<br><small>${omitLibraryFrames(error)}</small>`,
+    ]}</span></li>`;
+  });
+  return html`<ol class="log" tabindex="0" aria-label="Log">${items}</ol>`;
+}

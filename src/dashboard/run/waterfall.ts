@@ -178,7 +178,10 @@ function buildChildJobLine(
   const { id, status, createdAt, lastError } = child;
   const bars = buildChildJobBars(child, now);
   const title = html`${name} <small>#${id}</small>`;
-  const label = html`${createdAt === null ? html`<span>${title}</span>` : html`<a href="${paths.to({ page: "job", id })}">${title}</a>`} <small${status === "done" && html` class="unseen"`}>${status}</small>`;
+  const href = paths.to({ page: "job", id });
+  const link =
+    createdAt === null ? html`<span>${title}</span>` : html`<a href="${href}">${title}</a>`;
+  const label = html`${link} <small${status === "done" && html` class="unseen"`}>${status}</small>`;
   const error =
     status !== "done" && lastError !== null && html`<span class="why">${lastError}</span>`;
   const draw = (axis: Axis): Markup =>
@@ -218,9 +221,12 @@ function renderLineCells({ toPercent }: Axis, label: Markup, bars: readonly Bar[
   const link = bars.length > 1 && html`<line x1="${first}" x2="${last}" y1="15" y2="15"></line>`;
   const shapes = bars.slice(-MAX_BARS_PER_LINE).map(({ tone, from, to }) => {
     const left = toPercent(from);
-    return html`<rect class="is-${tone}" x="${formatPercent(left)}" width="${formatPercent(Math.max(toPercent(to) - left, 0.1))}" y="${tone === "waiting" ? 12 : 9}" height="${tone === "waiting" ? 6 : 12}" rx="2"></rect>`;
+    const width = formatPercent(Math.max(toPercent(to) - left, 0.1));
+    const [y, height] = tone === "waiting" ? [12, 6] : [9, 12];
+    return html`<rect class="is-${tone}" x="${formatPercent(left)}" width="${width}" y="${y}" height="${height}" rx="2"></rect>`;
   });
-  return html`<span class="what">${label}</span> <span class="took">${hasLength && formatPreciseDuration(barsEndMs(bars) - barsStartMs(bars))}</span><svg class="track" aria-hidden="true">${link}${shapes}</svg>`;
+  const took = hasLength && formatPreciseDuration(barsEndMs(bars) - barsStartMs(bars));
+  return html`<span class="what">${label}</span> <span class="took">${took}</span><svg class="track" aria-hidden="true">${link}${shapes}</svg>`;
 }
 
 const renderAxisLabels = ({ ticks }: Axis): Markup =>

@@ -64,7 +64,8 @@ table + .none, ul + .none { margin-top: 8px; }
 form:has(:checked) .if-empty, form:not(:has(:checked)) .if-ticked { display: none; }
 .remark { border-left: 3px solid var(--warn); padding-left: 10px; margin-bottom: 8px; }
 
-.badge { display: inline-block; border: 1px solid; border-radius: 4px; padding: 0 6px; font-size: 12px; font-weight: 500; line-height: 18px; vertical-align: 2px; color: var(--soft); white-space: nowrap; }
+.badge { display: inline-block; border: 1px solid; border-radius: 4px; padding: 0 6px;
+  font-size: 12px; font-weight: 500; line-height: 18px; vertical-align: 2px; color: var(--soft); white-space: nowrap; }
 .done { color: var(--good); } .failed, .bad { color: var(--bad); } .running { color: var(--link); } .paused { color: var(--warn); vertical-align: 0; }
 
 dt { color: var(--soft); font-size: 12px; }
@@ -114,7 +115,8 @@ ul, ol { list-style: none; margin: 0; padding: 0; }
 .json-form fieldset { margin: 18px 0 0; padding: 0; border: 0; }
 .json-form legend { padding: 0; font-weight: 600; }
 .json-form fieldset label { margin: 6px 0 0; font-weight: 400; }
-.json-form textarea { display: block; width: 100%; margin-top: 8px; padding: 10px 12px; font: 13px/1.5 ui-monospace, "SF Mono", Menlo, Consolas, monospace; color: var(--ink); background: var(--card); border: 1px solid var(--faint); border-radius: 6px; resize: vertical; }
+.json-form textarea { display: block; width: 100%; margin-top: 8px; padding: 10px 12px; font: 13px/1.5 ui-monospace, "SF Mono", Menlo, Consolas, monospace;
+  color: var(--ink); background: var(--card); border: 1px solid var(--faint); border-radius: 6px; resize: vertical; }
 .json-form .rejected, .json-form [aria-invalid] { max-width: none; border-color: var(--bad); outline-color: var(--bad); }
 .json-form .rejected a { text-decoration: underline; }
 .json-form .actions { align-items: center; gap: 16px; margin-top: 18px; }

@@ -25,15 +25,13 @@ export function renderTextSegment({ paths, now }: PageRequest, segment: TextSegm
     case "progress":
       return progressBar(segment.progress);
     case "job":
-      return html`${jobAnchor(paths, segment)}${statusBadge(segment.status)}`;
+      return jobWithState(paths, segment);
     case "id":
       return html`<a href="${paths.to({ page: "job", id: segment.id })}">${segment.id}</a>`;
     case "jobs":
       return html`<a href="${paths.jobsUrl(segment.filter)}">${segment.text}</a>`;
     case "tags":
       return tagLinks(paths, segment.tags);
-    case "schedules":
-      return html`<a href="${paths.to({ page: "schedules" })}">${segment.text}</a>`;
   }
 }
 
@@ -49,8 +47,17 @@ export function formatKey(stored: string): string {
   return tenant === undefined ? key : `${key} (tenant ${tenant})`;
 }
 
-const statusBadge = (status: JobState | undefined): HtmlValue =>
-  status && html` <span class="badge ${status}">${status}</span>`;
+/** A job's state or outcome, in its colour. */
+export const badge = (state: string): Markup => html`<span class="badge ${state}">${state}</span>`;
+
+/** Table headings. Omits those that are `false`. */
+export const headings = (...texts: readonly HtmlValue[]): HtmlValue =>
+  texts.map((text) => text && html`<th scope="col">${text}</th>`);
+
+export const ACTION_HEADING = html`<span class="unseen">Action</span>`;
+
+export const joinWithOr = (choices: readonly Markup[]): HtmlValue =>
+  choices.map((choice, index) => [index > 0 && " or ", choice]);
 
 const dangerClass = (action: string): HtmlValue =>
   /^(cancel|delete|free-key)\b/.test(action) && html` class="danger"`;
@@ -88,8 +95,11 @@ const progressBar = (progress: Progress | null): Markup | null =>
   html`${progress.of && html`<progress max="${progress.of}" value="${progress.done ?? 0}"></progress> `}${formatProgress(progress)}`;
 
 /** A link to a job, with its name and id. */
-export const jobAnchor = (paths: Paths, { id, name }: Pick<StoredJob, "id" | "name">): Markup =>
+const jobAnchor = (paths: Paths, { id, name }: Pick<StoredJob, "id" | "name">): Markup =>
   html`<a href="${paths.to({ page: "job", id })}">${name} <small>#${id}</small></a>`;
+
+const jobWithState = (paths: Paths, job: Extract<TextSegment, { kind: "job" }>): Markup =>
+  html`${jobAnchor(paths, job)}${job.status && html` ${badge(job.status)}`}`;
 
 /** For each tag, a link to the jobs that have it. */
 const tagLinks = (paths: Paths, tags: StoredJob["tags"]): readonly Markup[] =>
