@@ -74,7 +74,8 @@ test.each([
       match[2],
     ]);
     for (const [label = "", href = "", count] of counts) {
-      if (label === "Workers") continue;
+      const isJobId = href.endsWith(`jobs/${count}`);
+      if (label === "Workers" || isJobId) continue;
       const list = pages.get(resolveLink(path, href))?.body ?? "";
       const kinds = [...list.matchAll(/class="preview">&quot;(\w+)/g)].map(([, kind]) => kind);
       expect([label, href, kinds.length]).toEqual([label, href, Number(count)]);

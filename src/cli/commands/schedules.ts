@@ -1,10 +1,11 @@
 /** The commands that list schedules and user schedules. */
 
 import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
-import { formatRelativeTime, formatTime } from "../../admin-shared/format.js";
+import { formatRelativeTime, formatTime, formatUtc } from "../../admin-shared/format.js";
 import { describeLastDue } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import { defineCommand, parseIntegerOption, stringOption } from "../command.js";
+import { widen } from "../terminal/output.js";
 import { formatTable } from "../terminal/table.js";
 
 const formatPattern = (schedule: StoredSchedule | StoredUserSchedule): string =>
@@ -24,7 +25,8 @@ If an unpaused schedule is long overdue, no scheduler is running or it was remov
     }));
     const last = (schedule: StoredSchedule): string => {
       const [prefix, dueAt] = describeLastDue(schedule) ?? [];
-      return dueAt === undefined ? "" : `${prefix}${formatTime(dueAt, now)}`;
+      if (dueAt === undefined) return "";
+      return prefix ? prefix + formatUtc(dueAt) : formatTime(dueAt, now);
     };
     const next = ({ pausedAt, nextDueAt, endAt }: StoredSchedule): string => {
       if (pausedAt !== null) return `paused since ${formatTime(pausedAt, now)}`;
@@ -37,7 +39,7 @@ If an unpaused schedule is long overdue, no scheduler is running or it was remov
       text: (output) =>
         all.length === 0
           ? "No schedules have been registered by a scheduler yet."
-          : formatTable(output, all, [
+          : formatTable(widen(output, 120), all, [
               { header: "name", value: ({ name }) => name, mayShrink: true },
               { header: "cron", value: formatPattern },
               { header: "next due", value: next, mayShrink: true },
