@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { browse, REFRESH_HEADERS } from "../dashboard/fixture.js";
+import { browse, REFRESH_HEADERS, resolveLink } from "../dashboard/fixture.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { openPageCountingSession, type PageCountingSession } from "../support/pages-read.js";
 
@@ -107,8 +107,8 @@ describe("five old failed payments behind 100,000 newer failures", () => {
    */
   const searchToEnd = async (path: string): Promise<string> => {
     const { text, body } = await browse(fixture, { db: session.db }).get(path);
-    const nextPath = /href="[^"]*(\/jobs[^"]*)">Search further</.exec(body)?.[1];
-    return nextPath === undefined ? text : searchToEnd(nextPath.replaceAll("&amp;", "&"));
+    const href = /href="([^"]*)">Search further</.exec(body)?.[1];
+    return href === undefined ? text : searchToEnd(resolveLink(path, href));
   };
 
   test.each(["queue=payments", "name=charge", "queue=payments&name=charge"])(
@@ -145,8 +145,8 @@ describe("five old failed payments behind 100,000 newer failures", () => {
     const slow = browse(fixture, { db: { execute, selectDistinctOn: () => undefined } });
     const { text, body } = await slow.get(payments);
     expect(text).toContain("No matches among the 20,000 jobs searched.");
-    const nextPath = /href="[^"]*(\/jobs[^"]*)">Search further</.exec(body)?.[1] ?? "";
-    expect(await searchToEnd(nextPath.replaceAll("&amp;", "&"))).toMatch(/charge #\d+ .* charge #/);
+    const href = /href="([^"]*)">Search further</.exec(body)?.[1] ?? "";
+    expect(await searchToEnd(resolveLink(payments, href))).toMatch(/charge #\d+ .* charge #/);
   });
 });
 

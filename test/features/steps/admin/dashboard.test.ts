@@ -45,7 +45,9 @@ async function insertParentWithChildren(
 test("the job page shows the steps, and only the first children of a large fan-out", async () => {
   const { parent, child } = await insertParentWithChildren(3_000);
   const { text, body } = await browse(fixture).get(`/jobs/${parent}`);
-  expect(body).toMatch(/3,000 of 3,000 jobs &quot;mail&quot;: <a href="\.\.\/jobs\/(\d+)">\1<\/a>, /);
+  expect(body).toMatch(
+    /3,000 of 3,000 jobs &quot;mail&quot;: <a href="\.\.\/jobs\/(\d+)">\1<\/a>, /,
+  );
   expect(text).toMatch(/customer done .* approval timed out .* Message approved , key ada/);
   expect(text).toMatch(/letters 0 of 3,000 done .* mail #\d+ queued .* And 2,992 queued/);
   expect(text).toContain("Progress 0 of 3,000");
