@@ -14,6 +14,9 @@ import {
 
 const MIN_VALUES = 10;
 
+/** With the prefix E, a backslash does not depend on `standard_conforming_strings`. */
+const literal = (text: string): string => `E'${text.replaceAll("\\", "\\\\")}'`;
+
 /** Latin, Greek and Cyrillic capitals are listed, because a class would depend on the locale. */
 const NAME = String.raw`[A-Z\u00c0-\u00de\u0100-\u017f\u0391-\u03a9\u0400-\u042f][^ ,:;()]*`;
 /** Capitalized words with their particles, such as "van der"; quoted text; a host or a file. */
@@ -32,14 +35,18 @@ const REASON_PHRASES = [
   "Service Unavailable",
   "Gateway Timeout",
 ];
-const WORDS_BEFORE_IDENTIFIER = ["(reading", "(setting", "column", "constraint", "relation"];
+/** What follows is an identifier or a reason. A requeue of "Issuer down" must spare "Stolen card". */
+const WORDS_BEFORE_CAUSE = [
+  ...["(reading", "(setting", "column", "constraint", "relation"],
+  ...["failed:", "declined:", "denied:", "refused:", "rejected:", "reason:", "because"],
+];
 /** Such as EPIPE, AccessDenied or 'card_declined'. */
 const CODE = String.raw`^.(?:[A-Z]\w*[A-Z_]\w*|.[a-z]+_[a-z_]+.)$`;
 
 /** SQL condition: a part names a cause, however many different ones there are. */
 const isCauseSql = (before: string, part: string): string => `
-      ${isOneOfSql(`split_part(${before}, ' ', -1)`, WORDS_BEFORE_IDENTIFIER)}
-      or ${isOneOfSql(`btrim(${part}, ' (.')`, REASON_PHRASES)} or rtrim(${part}, '.') ~ '${CODE}'`;
+      ${isOneOfSql(`split_part(${before}, ' ', -1)`, WORDS_BEFORE_CAUSE)}
+      or ${isOneOfSql(`btrim(${part}, ' (.')`, REASON_PHRASES)} or rtrim(${part}, '.') ~ ${literal(CODE)}`;
 
 /** An outline's only digits are those of a status after a keyword, at its end. */
 const WORDS_SQL = "rtrim(outline, '0123456789')";
@@ -50,8 +57,8 @@ const DIGITS_SQL = `substr(outline, length(${WORDS_SQL}) + 1)`;
  * the odd ones. A word after "user" and the like is first given a capital, to make it a part.
  */
 const PIECES_SQL = String.raw`string_to_array(regexp_replace(
-      regexp_replace(${WORDS_SQL}, '(?:[Uu]ser|[Tt]enant|[Cc]ustomer|[Aa]ccount):? (?=[a-z])', '\&Xx', 'g'),
-      '${PART}', chr(1) || '\&' || chr(1), 'g'), chr(1))`;
+      regexp_replace(${WORDS_SQL}, '(?:[Uu]ser|[Tt]enant|[Cc]ustomer|[Aa]ccount):? (?=[a-z])', E'\\&Xx', 'g'),
+      ${literal(PART)}, chr(1) || E'\\&' || chr(1), 'g'), chr(1))`;
 
 /** The text around the first four parts. Later ones always count. */
 const SKELETON_SQL = "array[pieces[1], pieces[3], pieces[5], pieces[7]] || pieces[9:]";
@@ -77,7 +84,7 @@ const PARTS: readonly Part[] = [
 
 /** Numbers that no server sends show that the 404 among them is no status either. */
 const NUMBER_BIT = 1 << PARTS.length;
-const NO_STATUS_SQL = String.raw`case when ${NUMBER_SQL} !~ '^\D*(?:[2-5][0-3]\d|451|499)?\D*$' then ${NUMBER_SQL} end`;
+const NO_STATUS_SQL = `case when ${NUMBER_SQL} !~ '^[^0-9]*(?:[2-5][0-3][0-9]|451|499)?[^0-9]*$' then ${NUMBER_SQL} end`;
 
 const ignoresSql = (bit: number): string => `(ignored & ${bit}::bigint) <> 0`;
 

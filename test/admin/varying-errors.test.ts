@@ -104,9 +104,19 @@ const CASES: Readonly<Record<string, readonly (readonly string[])[]>> = {
     ...fill("Error: Call failed: %", REASONS),
   ]),
   "a reason among names": [
-    fill("Error: Sync failed: %", PEOPLE),
-    ["Error: Sync failed: Bad Gateway"],
+    fill("Error: Cannot sync: %", PEOPLE),
+    ["Error: Cannot sync: Bad Gateway"],
   ],
+  "reasons after a verdict": apart(
+    ['declined: "%"', "failed: %", "rejected: '%'"].flatMap((verdict) =>
+      fill(
+        `Error: Payment ${verdict}`,
+        list(
+          "Stolen, Fraudulent, Issuer Down, Lost, Expired, Blocked, Unknown, Disputed, Frozen, Closed",
+        ),
+      ),
+    ),
+  ),
   "bugs in the code": apart([
     ...fill("TypeError: Cannot read properties of undefined (reading '%')", FIELDS),
     ...fill("TypeError: order.% is not a function", FIELDS),
@@ -174,6 +184,15 @@ test("one job name must show that a part varies, and its group then has the jobs
   expect(await readGroups()).toEqual(sortGroups(apart(errors)));
   await insertFailed(errors.slice(9, 10));
   expect(await readGroups()).toEqual(sortGroups([[...errors, ...errors.slice(9, 10)]]));
+});
+
+test("groups do not depend on standard_conforming_strings", async () => {
+  await insertFailed([...fill("Error: Tenant % is closed", SLUGS), ...fill("Error: Cannot bill %", PEOPLE)]);
+  const { groups } = await db.transaction(async (tx) => {
+    await tx.execute("set local standard_conforming_strings = off");
+    return admin.listFailures(tx);
+  });
+  expect(groups.map(({ jobs }) => jobs)).toEqual([12, 12]);
 });
 
 test("doctor counts the most common error as the groups do", async () => {
