@@ -50,15 +50,12 @@ export function createSession<C extends { readonly db: PgDatabase }>(
   const reporter = createDeferringReporter(actions);
   const createTransactionRunner =
     (config: object): TransactionRunner =>
-    async (callback) => {
-      let result: Awaited<ReturnType<typeof callback>> | undefined;
-      await reporter.afterCommit(() =>
-        db.transaction(async (tx) => {
-          await setTransactionTimeouts(drizzleExecutor(tx), STATEMENT_TIMEOUT_MS);
-          result = await callback(tx, await readSession(tx, tables));
-        }, config),
-      );
-      return result as Awaited<ReturnType<typeof callback>>;
+    <T>(callback: (tx: PgExecutor, session: SessionInfo) => Promise<T>) => {
+      const run = async (tx: PgExecutor): Promise<T> => {
+        await setTransactionTimeouts(drizzleExecutor(tx), STATEMENT_TIMEOUT_MS);
+        return callback(tx, await readSession(tx, tables));
+      };
+      return reporter.afterCommit(() => db.transaction(run, config) as Promise<T>);
     };
   const withJobs = (jobs: AnyJobDefinitions): C & Session => ({
     ...connection,

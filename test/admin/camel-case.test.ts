@@ -51,7 +51,7 @@ test("the admin's code reads no result column whose name has an underscore", () 
     .map((path) => path.replaceAll("\\", "/"))
     .filter((path) => /^(admin.*|.*\/admin|row\/installed|.*\/overrides-sql)\.ts$/.test(path));
   const readsOne = (path: string) =>
-    /\["[a-z]+_[a-z_]+"\]/.test(readFileSync(`src/${path}`, "utf8"));
+    /[\w.)\]]\["[a-z]+_[a-z_]+"\]/.test(readFileSync(`src/${path}`, "utf8"));
   expect(files.length).toBeGreaterThan(50);
   expect(files.filter(readsOne)).toEqual([]);
 });

@@ -12,7 +12,7 @@ import { dropRoles, uniqueRole } from "../support/roles.js";
 
 const { tables } = createQueue({ jobs: {} });
 const fixture = await openFixture();
-const context = { db: fixture.db, executor: drizzleExecutor(fixture.db), tables };
+const context = { executor: drizzleExecutor(fixture.db), tables };
 afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
@@ -23,6 +23,12 @@ const insertJobs = (name: string, outcome: string, count: number, error: string 
      select 'default', $1, '{}', $2, $2, now(), format($4, chr(96 + n)) from generate_series(1, $3) as n`,
     [name, outcome, count, error],
   );
+
+test("its commands accept a job name that starts with a dash", async () => {
+  await insertJobs("-old", "failed", 5, "No ink.");
+  const [finding] = await checkFailures(context);
+  expect(finding?.remedy).toContain("drizzle-queue requeue --status failed --name=-old ");
+});
 
 test("reports a job name once five of its jobs, and at least half, have failed", async () => {
   await insertJobs("half", "failed", 5, "No ink.");
@@ -125,7 +131,7 @@ test("checks access although an unrelated role is dropped meanwhile", async () =
       // This snapshot still lists the role after it has been dropped.
       await tx.execute("select 1");
       await dropRoles(role);
-      return checkAccess({ db: tx, executor: drizzleExecutor(tx), tables });
+      return checkAccess({ executor: drizzleExecutor(tx), tables });
     },
     { isolationLevel: "repeatable read" },
   );

@@ -1,4 +1,5 @@
 /** Each cause reads the same in every view, and leads to exactly the jobs that it counts. */
+import type { ProblemOptions } from "drizzle-queue/admin";
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
 import type { Cause } from "../../src/admin/diagnosis/incident.js";
 import { runInProcess } from "../cli/in-process.js";
@@ -34,6 +35,10 @@ const LATER = "now() + interval '1 hour'";
 const ERROR = { attempts: "1", last_error: `'Error: ${SECRET}'` };
 const FAILED = { ...ERROR, status: "'failed'", outcome: "'failed'", finished_at: "now()" };
 const RETRYING = { ...ERROR, waits_for: "'retry'", available_at: LATER, started_at: ago(1) };
+const SNOOZED = {
+  ...{ created_at: ago(180), first_due_at: ago(180), started_at: ago(1) },
+  ...{ waits_for: "'snooze'", available_at: LATER, released_at: LATER, lease_version: "1" },
+};
 const UNREADABLE = {
   last_error: "'STORED_PAYLOAD_INVALID: no'",
   available_at: "now()",
@@ -113,7 +118,10 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
       says: "Queue mails is throttled until",
       rating: "hint holds",
       fix: ["clear-throttle", "clear-throttle mails"],
-      rows: [WORKER, throttle("", 30), counted(3, dueFor(12)), jobs(1, { available_at: LATER })],
+      rows: [
+        ...[WORKER, throttle("", 30), counted(3, dueFor(12)), counted(2, { name: "'sync'" })],
+        jobs(1, { available_at: LATER }),
+      ],
     },
     {
       says: "Limit key umbrella in mails is throttled until",
@@ -235,7 +243,18 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
     {
       says: "is still unfinished after 3 h.",
       kind: "late",
-      rows: [WORKER, jobs(1, leased(180, LATER))],
+      rows: [WORKER, jobs(1, leased(180, LATER)), jobs(1, {})],
+    },
+    {
+      says: "has snoozed, and is still unfinished after 3 h.",
+      kind: "late",
+      rows: [WORKER, jobs(1, SNOOZED), jobs(1, {})],
+    },
+    {
+      says: "in queue mails is still unfinished after 3 h.",
+      kind: "late",
+      fix: ["resume-queue", "resume-queue mails"],
+      rows: [WORKER, pause("mails"), jobs(1, SNOOZED)],
     },
   ],
   failing: [
@@ -309,6 +328,7 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
 
 /** The causes that a job's explanation has too. */
 const REASONS = /^(unserved|paused|held|limited|due|lost|unreadable|blocked|key_held)$/;
+const OF_ONE_JOB = /^(blocked|key_held|late|cut_off|unfinished|crashing|schedule_failed)$/;
 const problems = { finishWithinByQueue: { mails: { hours: 2 } } };
 
 const arrange = (rows: readonly string[]) =>
@@ -324,8 +344,8 @@ const run = async (...args: string[]) =>
   JSON.parse((await runInProcess([...args, "--json"], fixture.url)).output);
 
 /** The markup of the overview's incident that says this. */
-async function findOnOverview(says: string): Promise<string | undefined> {
-  const { body } = await browse(fixture, { problems }).get();
+async function findOnOverview(says: string, options: ProblemOptions = problems) {
+  const { body } = await browse(fixture, { problems: options }).get();
   const items = body.match(/<li( class="bad")?><div><p>.*?<\/li>/gs) ?? [];
   return items.find((item) => item.replaceAll(/<[^>]*>/g, "").includes(says));
 }
@@ -352,6 +372,9 @@ describe.each(Object.entries(CASES))("%s", (cause, cases) => {
         listed.push(...ids);
       }
       expect(sorted(listed)).toEqual(await listCounted());
+      // An incident that is about one job has it as the first row.
+      const single = new Set([...item.matchAll(/href="[^"]*\/jobs\/(\d+)"/g)].map(([, id]) => id));
+      expect([...single]).toEqual(OF_ONE_JOB.test(cause) ? ["1"] : []);
       const reported = await admin.listProblems(fixture.db, problems);
       expect(reported.map((problem) => problem.kind)).toEqual(kind ? [kind] : []);
       expect(JSON.stringify(reported)).not.toMatch(/s3cret|ada|umbrella/);
@@ -408,6 +431,17 @@ test("a throttled key does not hide that the other keys are behind too", async (
   expect(await findOnOverview("is behind")).toBeUndefined();
 });
 
+test.each<ProblemOptions>([
+  { lateAfter: { minutes: 2 } },
+  { lateAfterByQueue: { mails: { minutes: 2 } } },
+])("an alarm that comes sooner than a note has its cause and its jobs: %j", async (options) => {
+  await arrange([WORKER, jobs(3, dueFor(4))]);
+  expect(await findOnOverview("is behind")).toBeUndefined();
+  expect(await findOnOverview("is behind. 3 jobs are waiting", options)).toMatch(
+    /^<li class="bad"/,
+  );
+});
+
 test("doctor, status and the overview count a large backlog alike", async () => {
   await arrange([WORKER, jobs(31_000, dueFor(12)), jobs(7, { available_at: LATER })]);
   const says = "is behind. 31,000 jobs are waiting";
@@ -416,6 +450,8 @@ test("doctor, status and the overview count a large backlog alike", async () => 
   expect(findPrinted(findings, "large backlog: 31,007 queued jobs")).toBeDefined();
   expect(findPrinted((await run("status")).incidents, says)).toBeDefined();
   expect(await findOnOverview(says)).toBeDefined();
+  const { output } = await runInProcess(["status"], fixture.url);
+  expect(output).toMatch(/^mails +mail .* 12 min +7 /m);
 });
 
 test.each([
@@ -423,6 +459,6 @@ test.each([
   ["throttled", throttle("", 30)],
 ])("beyond twelve queues, the overview still lists one that is %s", async (badge, stop) => {
   const busy = Array.from({ length: 13 }, (_, nth) => jobs(1, { queue: `'busy${nth}'` }));
-  await arrange([...busy, stop]);
-  expect((await browse(fixture).get()).text).toContain(` mails ${badge} `);
+  await arrange([...busy, stop.replace("'mails'", "'undefined_queue'")]);
+  expect((await browse(fixture).get()).text).toContain(` undefined_queue ${badge} `);
 });

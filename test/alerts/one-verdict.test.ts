@@ -158,6 +158,23 @@ describe("doctor", () => {
     expect(await listPrinted()).toMatchObject([{ check: "failures", level: "warning" }]);
   });
 
+  test("keeps the warning of a rate of failures if an alarm for crashes replaces it", async () => {
+    await runStatements(
+      db,
+      WORKER,
+      `insert into queue_jobs (queue, name, payload, status, attempts, lease_version, locked_by, started_at, lease_until, expired_leases, last_error, error_history)
+       select 'default', 'mail', '{}', 'running', 6, 6, 'w', now(), now() + interval '1 hour', 5, 'LEASE_EXPIRED: lost',
+         jsonb_agg(jsonb_build_object('at', now())) from generate_series(1, 5)`,
+    );
+    const fact = expect.stringContaining("Workers keep dying");
+    expect(await listPrinted()).toMatchObject([{ check: "problems", level: "hint", fact }]);
+    await fixture.rows(
+      `insert into queue_jobs (queue, name, payload, status, outcome, attempts, finished_at)
+       select 'default', 'mail', '{}', 'failed', 'failed', 1, now() from generate_series(1, 5)`,
+    );
+    expect(await listPrinted()).toMatchObject([{ check: "failures", level: "warning", fact }]);
+  });
+
   test("gives the route's remedy if that knows why a queue is behind", async () => {
     await runStatements(
       db,

@@ -96,14 +96,18 @@ export async function findAlarms(
   const now = new Date(nowMs);
   const ungranted = reader === "monitor" ? [] : facts.ungranted;
   const pausedQueues = await listPausedQueues(executor, tables);
-  const isPaused = (name: string): boolean => pausedQueues.some(({ queue }) => queue === name);
   const allWaits = await listReadyWaits(executor, tables, SAMPLE_SIZE, facts.mayReadMessages);
-  const waits = allWaits.filter(({ queue }) => !isPaused(queue));
+  const waits = allWaits.filter((wait) => !pausedQueues.some(({ queue }) => queue === wait.queue));
   const lastHour = ungranted.includes(activity)
     ? undefined
     : await readActivity(executor, tables, REPORT_PERIODS.hour);
   const late = await findLateJobs(executor, tables, rules, { nowMs, waits, lastHour });
-  const unfinished = await findUnfinishedJobs(executor, tables, rules.finishMsByQueue, isPaused);
+  const unfinished = await findUnfinishedJobs(
+    executor,
+    tables,
+    rules.finishMsByQueue,
+    pausedQueues,
+  );
   const incidents = [
     ...late,
     ...unfinished.filter((job) => !late.some(({ queue }) => queue === job.queue)),

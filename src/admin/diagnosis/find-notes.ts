@@ -4,7 +4,7 @@ import { type HeldUpKey, MAX_COUNTED_JOBS } from "../../features/ordering/admin.
 import type { JobCounts } from "../sql/count-jobs.js";
 import { requeueOr } from "./find-alarms.js";
 import { type Incident, type JobSet, toNote } from "./incident.js";
-import { selectJobs } from "./job-sets.js";
+import { hasUnreadJobs, selectJobs } from "./job-sets.js";
 import type { Reading } from "./reading.js";
 
 /** A worker with a free slot normally recovers an expired lease within seconds. */
@@ -35,13 +35,10 @@ export function findNotes(reading: Reading): readonly Incident[] {
       return toNote({ cause: "lost", queue, name, since }, selectJobs(reading, [count], "lost"));
     }),
     ...served.flatMap(({ queue, name, unreadable }) => {
+      if (unreadable === 0) return [];
       const filter = { status: "queued", phase: "unreadable", queue, name } as const;
-      const isAtLeast = reading.queues.find((each) => each.queue === queue)?.names[0]?.due
-        .isAtLeast;
-      const count = { jobs: unreadable, isAtLeast: isAtLeast === true };
-      return unreadable > 0
-        ? toNote({ cause: "unreadable", queue, name }, [{ filter, count }])
-        : [];
+      const count = { jobs: unreadable, isAtLeast: hasUnreadJobs(reading, queue) };
+      return toNote({ cause: "unreadable", queue, name }, [{ filter, count }]);
     }),
   ];
 }
@@ -69,9 +66,8 @@ function toBlockedKeyNote(key: HeldUpKey): Incident {
   const job = { queue, name, id, key };
   if (status === "failed")
     return toNote({ cause: "key_held", ...job }, jobs, ...requeueOr("skip", id));
-  const note = toNote({ cause: "blocked", ...job }, jobs);
   // A sleep or a delay is intended, so only a retry gets the advice to hurry.
   const hasErrored = status === "queued" && attempts > 0 && lastError !== null;
-  const isRetry = hasErrored && !isNeverDue(availableAt);
-  return isRetry ? { ...note, actions: [{ command: "run-now", target: id }] } : note;
+  if (!hasErrored || isNeverDue(availableAt)) return toNote({ cause: "blocked", ...job }, jobs);
+  return toNote({ cause: "blocked", ...job }, jobs, { command: "run-now", target: id });
 }

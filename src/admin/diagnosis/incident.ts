@@ -37,8 +37,11 @@ export interface Causes {
   /** It has waited too long because drains keep running out of time for it. */
   readonly cut_off: OfJob & { readonly waitedMs: number };
   /** A job has outlasted `finishWithinByQueue`. */
-  readonly unfinished: OfJob &
-    Readonly<{ ageMs: number; state: "running" | "paused" | "snoozed" | "queued" }>;
+  readonly unfinished: OfJob & {
+    readonly ageMs: number;
+    readonly state: "running" | "paused" | "snoozed" | "queued";
+    readonly pausedAt: Date | undefined;
+  };
   /** Every recent attempt of a job name has failed. */
   readonly failing: OfName & Readonly<{ attempts: number; error?: string | undefined }>;
   readonly crashing: OfJob & { readonly isFailing: boolean };

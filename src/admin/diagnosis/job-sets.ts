@@ -6,24 +6,28 @@ import type { JobSet } from "./incident.js";
 
 type Counted = Pick<QueueCounts, "counts" | "queues">;
 
+/** Whether some due jobs of the queue were not read, so that it may have more of any name. */
+export const hasUnreadJobs = ({ queues }: Counted, queue: string): boolean =>
+  queues.some((each) => each.queue === queue && each.names.some(({ due }) => due.isAtLeast));
+
 /** Selects the due or lost jobs of `names` with few filters: all queues, whole queues, or names. */
 export function selectJobs(
-  { counts, queues }: Counted,
+  counted: Counted,
   names: readonly JobCounts[],
   phase: "due" | "lost",
 ): readonly JobSet[] {
-  const all = counts.filter((each) => each[phase] > 0);
+  const all = counted.counts.filter((each) => each[phase] > 0);
   const chosen = all.filter((each) => names.includes(each));
   const state = { status: phase === "due" ? "queued" : "running", phase } as const;
   const toSet = (of: readonly JobCounts[], subject: object, due: Count): JobSet =>
     phase === "due"
       ? { filter: { ...state, ...subject }, count: due, oldestDueAt: earliestDueAt(of) }
       : { filter: { ...state, ...subject }, count: addCounts(of.map(({ lost }) => exactly(lost))) };
-  const sets = queues.flatMap(({ queue, due, names: [first] }) => {
+  const sets = counted.queues.flatMap(({ queue, due }) => {
     const ofQueue = all.filter((each) => each.queue === queue);
     const own = ofQueue.filter((each) => chosen.includes(each));
     if (own.length > 0 && own.length === ofQueue.length) return toSet(own, { queue }, due);
-    const isAtLeast = first?.due.isAtLeast === true;
+    const isAtLeast = hasUnreadJobs(counted, queue);
     return own.map((each) =>
       toSet([each], { queue, name: each.name }, { jobs: each.due, isAtLeast }),
     );

@@ -101,11 +101,12 @@ export async function findLateJobs(
   const rows = await executor.run(READ_LATE_QUEUES(tables, { queues, names }));
   return overdue.flatMap(({ wait: { wasCutOff, ...job }, lateMs, hasFinished }, index) => {
     const facts: QueueFacts = JSON.parse(String(rows[index]?.["facts"]));
+    const { throttledMs, suspendedMs, runningMs } = facts;
     const isLimited = isUnderLimit(facts, rules.limitedQueues.has(job.queue));
-    if (isMeantToWait(facts, lateMs, { isLimited, hasFinished })) return [];
+    const isExcused = Math.min(throttledMs ?? Infinity, suspendedMs ?? Infinity) <= lateMs;
+    if ((isLimited || throttledMs !== null) && (hasFinished || isExcused)) return [];
     const explain = { command: "job", target: job.id } as const;
     if (wasCutOff) return toAlarm({ cause: "cut_off", ...job }, explain);
-    const { runningMs } = facts;
     const options = { status: "running", queue: job.queue };
     if (runningMs !== null && runningMs > lateMs)
       return toAlarm({ cause: "hung", ...job, runningMs }, { command: "jobs", options });
@@ -130,18 +131,3 @@ function findLastDoneMs(
  */
 const isUnderLimit = ({ limit }: QueueFacts, isDeclared: boolean): boolean =>
   limit !== null && (isDeclared || limit.isApplied !== false);
-
-interface QueueState {
-  readonly isLimited: boolean;
-  /** Whether a job of the name has finished within `lateMs`. */
-  readonly hasFinished: boolean;
-}
-
-function isMeantToWait(
-  { throttledMs, suspendedMs }: QueueFacts,
-  lateMs: number,
-  { isLimited, hasFinished }: QueueState,
-): boolean {
-  if (!isLimited && throttledMs === null) return false;
-  return hasFinished || Math.min(throttledMs ?? Infinity, suspendedMs ?? Infinity) <= lateMs;
-}

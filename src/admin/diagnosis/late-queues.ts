@@ -14,7 +14,7 @@ import { epochMsToDate } from "../../row/read.js";
 import { displayLimitKeySql, hasNoLease, isDue, isReady } from "../../row/states.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import { type Incident, type JobSet, NOTE_AFTER_MS, toNote } from "./incident.js";
-import { selectJobs } from "./job-sets.js";
+import { hasUnreadJobs, selectJobs } from "./job-sets.js";
 import type { Reading } from "./reading.js";
 import { findWaitCauses, type WaitCause } from "./wait-cause.js";
 
@@ -59,19 +59,22 @@ const READ_QUEUE_DELAYS = statement(
   ),
 );
 
-const isLate = (dueAt: Date | number | string | null, now: Date): boolean =>
-  dueAt !== null && Number(now) - Number(dueAt) > NOTE_AFTER_MS;
+/** A queue whose alarm comes sooner than a note needs its cause and its jobs by then. */
+function isLate({ now, rules }: Reading, queue: string, dueAt: Date | null): boolean {
+  const alarmMs = rules.lateMsByQueue.get(queue) ?? rules.lateMs;
+  return dueAt !== null && Number(now) - Number(dueAt) > Math.min(NOTE_AFTER_MS, alarmMs);
+}
 
 export async function findLateQueues(
   executor: Executor,
   tables: TableNames,
   reading: Reading,
 ): Promise<readonly Incident[]> {
-  const { now, counts, unserved, throttles } = reading;
+  const { counts, unserved, throttles } = reading;
   const served = counts.filter(
     (each) => each.due > 0 && !each.isPaused && !unserved.includes(each),
   );
-  const late = served.filter(({ oldestDueAt }) => isLate(oldestDueAt, now));
+  const late = served.filter(({ queue, oldestDueAt }) => isLate(reading, queue, oldestDueAt));
   if (late.length === 0) return [];
   const queues = [...new Set(late.map(({ queue }) => queue))].map((queue) => {
     const held = throttles.flatMap((each) => (each.queue === queue && each.limitKey) || []);
@@ -82,11 +85,7 @@ export async function findLateQueues(
   return rows.flatMap((row) => {
     const found: LateQueue = JSON.parse(String(row["found"]));
     const isOwn = ({ queue }: JobCounts): boolean => queue === found.queue;
-    return explainQueue(
-      reading,
-      found,
-      (late.filter(isOwn).length > 1 ? served : late).filter(isOwn),
-    );
+    return explainQueue(reading, found, served.filter(isOwn), late.filter(isOwn));
   });
 }
 
@@ -94,7 +93,8 @@ export async function findLateQueues(
 function explainQueue(
   reading: Reading,
   { queue, usage, isApplied, groups }: LateQueue,
-  names: readonly JobCounts[],
+  served: readonly JobCounts[],
+  late: readonly JobCounts[],
 ): readonly Incident[] {
   const { now } = reading;
   const findCause = (...limits: (LimitUsageJson | null | undefined)[]): WaitCause =>
@@ -105,18 +105,20 @@ function explainQueue(
   const free = groups.find(({ heldKey }) => heldKey === null);
   const inForce = isApplied === false ? { ...usage, running: null, starts: null } : usage;
   const cause = findCause(inForce, free?.usage);
-  // Unless all due jobs were read, the queue may have other names too.
-  const isCut = reading.queues.find((each) => each.queue === queue)?.names[0]?.due.isAtLeast;
-  const name = names.length === 1 && !isCut ? names[0]?.name : undefined;
+  // A throttle holds every name, but otherwise one name alone may be behind.
+  const names = late.length > 1 || cause.reason === "held" ? served : late;
+  const name = names.length === 1 && !hasUnreadJobs(reading, queue) ? names[0]?.name : undefined;
   const others = toWaitNote({ queue, name }, cause, selectJobs(reading, names, "due"));
   const ofKeys = groups.flatMap(({ heldKey: limitKey, usage: own, oldestMs, ...count }) => {
-    if (limitKey === null || !isLate(oldestMs, now)) return [];
+    const oldestDueAt = epochMsToDate(oldestMs);
+    if (limitKey === null || !isLate(reading, queue, oldestDueAt)) return [];
     const filter = { status: "queued", phase: "due", queue, limitKey } as const;
-    const jobs = [{ filter, count, oldestDueAt: epochMsToDate(oldestMs) }];
-    return toWaitNote({ queue }, findCause(own), jobs);
+    return toWaitNote({ queue }, findCause(own), [{ filter, count, oldestDueAt }]);
   });
   if (cause.reason === "held" || ofKeys.length === 0) return [others];
-  return free && isLate(free.oldestMs, now) ? [...ofKeys, others] : ofKeys;
+  return free && isLate(reading, queue, epochMsToDate(free.oldestMs))
+    ? [...ofKeys, others]
+    : ofKeys;
 }
 
 function toWaitNote(

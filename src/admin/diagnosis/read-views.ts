@@ -37,12 +37,8 @@ export async function readOverviewData(
   const [executor, tables] = [drizzleExecutor(scope.db), scope.tables];
   const reading = await readQueues(scope, options, rules);
   const survey = await surveyWaitingJobs(executor, tables, reading.surveyLimits);
-  const failures = await listFailures(
-    executor,
-    tables,
-    checkFailuresFilter({}, ERROR_GROUPS),
-    true,
-  );
+  const filter = checkFailuresFilter({}, ERROR_GROUPS);
+  const failures = await listFailures(executor, tables, filter, true);
   return { ...reading, survey, failures, incidents: await diagnose(scope, reading, survey) };
 }
 

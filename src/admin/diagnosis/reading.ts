@@ -13,10 +13,11 @@ import type { AdminScope } from "../scope.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import type { StoredWorker } from "../sql/queue-controls.js";
 import { type CheapReading, DEFAULT_RULES, findAlarms } from "./find-alarms.js";
-import { type ProblemRules } from "./incident.js";
+import type { ProblemRules } from "./incident.js";
 
 /** It holds no permissions, so that viewers and operators can share it. */
 export interface Reading extends CheapReading, QueueCounts {
+  readonly rules: ProblemRules;
   readonly workers: readonly StoredWorker[];
   /** Whether a worker is registered, or jobs show that one is active. */
   readonly hasWorkers: boolean;
@@ -50,6 +51,7 @@ export async function readQueues(
   return {
     ...cheap,
     ...counted,
+    rules,
     workers,
     hasWorkers: hasLiveWorker || workerNote !== undefined,
     workerNote,

@@ -20,11 +20,16 @@ export function formatAction(
   return ["drizzle-queue", command, ...words].join(" ");
 }
 
-function toPlainText(segment: TextSegment, now: Date): string {
-  if (typeof segment === "string") return segment;
-  if (segment.kind === "job") return `Job ${segment.id} ("${segment.name}")`;
-  if (segment.kind === "time") return formatTime(segment.at, now);
-  return "text" in segment ? `"${segment.text}"` : "";
+/** Words a sentence as plain text, with its names in quotes and its times in UTC. */
+export function toPlainText(text: readonly TextSegment[], now: Date): string {
+  const words = text.map((segment) => {
+    if (typeof segment === "string") return segment;
+    if (segment.kind === "time") return formatTime(segment.at, now);
+    if (segment.kind === "job") return `Job ${segment.id} ("${segment.name}")`;
+    if (segment.kind === "id") return segment.id;
+    return "text" in segment ? `"${segment.text}"` : "";
+  });
+  return words.join("");
 }
 
 export function describeForTerminal(
@@ -51,6 +56,5 @@ export function describeForTerminal(
       : advice,
     commands.charAt(0).toUpperCase() + commands.slice(1),
   ];
-  const text = fact.map((segment) => toPlainText(segment, now)).join("");
-  return { fact: text, remedy: remedy.join(" ").trimEnd() };
+  return { fact: toPlainText(fact, now), remedy: remedy.join(" ").trimEnd() };
 }

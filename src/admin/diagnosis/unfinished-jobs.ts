@@ -6,6 +6,7 @@ import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { PAYLOAD_INVALID_SINCE_SQL } from "../../features/unreadable/sql.js";
 import { hasLiveLease, isDue, isDueLater, isReady } from "../../row/states.js";
 import { FIRST_DUE_AT_SQL } from "../../row/wait-times.js";
+import type { PausedQueue } from "../sql/queue-controls.js";
 import { type Incident, SAMPLE_SIZE, toAlarm } from "./incident.js";
 
 interface UnfinishedJob {
@@ -47,7 +48,7 @@ export async function findUnfinishedJobs(
   executor: Executor,
   tables: TableNames,
   maxMsByQueue: ReadonlyMap<string, number>,
-  isPaused: (queue: string) => boolean,
+  pausedQueues: readonly PausedQueue[],
 ): Promise<readonly Incident[]> {
   if (maxMsByQueue.size === 0) return [];
   const bounds = JSON.stringify(
@@ -56,10 +57,11 @@ export async function findUnfinishedJobs(
   const rows = await executor.run(LIST_UNFINISHED_JOBS(tables, { bounds }));
   return rows.map((row) => {
     const { isRunning, hasSnoozed, ...job }: UnfinishedJob = JSON.parse(String(row["job"]));
-    const waiting = isPaused(job.queue) ? "paused" : hasSnoozed ? "snoozed" : "queued";
+    const { pausedAt } = pausedQueues.find(({ queue }) => queue === job.queue) ?? {};
+    const waiting = pausedAt ? "paused" : hasSnoozed ? "snoozed" : "queued";
     const state = isRunning ? "running" : waiting;
     return toAlarm(
-      { cause: "unfinished", ...job, state },
+      { cause: "unfinished", ...job, state, pausedAt },
       state === "paused"
         ? { command: "resume-queue", target: job.queue }
         : { command: "job", target: job.id },

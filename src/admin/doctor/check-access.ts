@@ -1,7 +1,6 @@
 /** `doctor` checks for access by untrusted roles, and for missing grants. */
 
 import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
-import type { Executor } from "../../db/executor.js";
 import type { Grant } from "../../db/grants/grants.js";
 import type { PrivilegedOperation } from "../../db/grants/required-grants.js";
 import { allowsAllRowsSql, allTables } from "../../db/grants/row-security.js";
@@ -16,16 +15,9 @@ import {
 } from "../../row/installed.js";
 
 /** Checks that untrusted roles see no rows of the queue. */
-export const checkAccess = async ({
-  executor,
-  tables,
-}: DoctorContext): Promise<readonly Finding[]> =>
-  checkUntrustedGrants(await findUntrustedGrants(executor, tables), tables);
-
-function checkUntrustedGrants(
-  exposures: readonly UntrustedGrant[],
-  { schema }: TableNames,
-): readonly Finding[] {
+export async function checkAccess(queue: DoctorContext): Promise<readonly Finding[]> {
+  const { schema } = queue.tables;
+  const exposures = await findUntrustedGrants(queue);
   const open = exposures.filter(({ kind, isRestricted }) => kind !== "table" || !isRestricted);
   /**
    * Whether the grant does no more than let signed-in users enqueue jobs. That is a supported
@@ -152,10 +144,8 @@ const FIND_UNTRUSTED_GRANTS = statement(
 );
 
 /** Finds the queue objects that untrusted roles can access. Reads only the system catalogs. */
-async function findUntrustedGrants(
-  executor: Executor,
-  tables: TableNames,
-): Promise<readonly UntrustedGrant[]> {
+async function findUntrustedGrants(queue: DoctorContext): Promise<readonly UntrustedGrant[]> {
+  const { executor, tables } = queue;
   const values = {
     roles: pgTextArray(WEB_CLIENT_ROLES),
     schema: tables.schema,

@@ -1,11 +1,11 @@
 /** The `doctor` check for high job failure rates. */
 
-import { type DoctorContext, type Finding } from "../../admin-shared/finding.js";
-import { shellQuote } from "../../admin-shared/format.js";
+import type { DoctorContext, Finding } from "../../admin-shared/finding.js";
 import { statement } from "../../db/statements/statement.js";
 import { OUTLINED_SQL } from "../../row/error-fingerprint.js";
 import { errorGroupCtes } from "../../row/error-patterns.js";
 import { hasOutcome, isFinished } from "../../row/states.js";
+import { formatAction } from "../diagnosis/terminal-text.js";
 
 /** A job name is reported only if at least this many of its jobs failed in the last day. */
 const MIN_FAILURES_TO_REPORT = 5;
@@ -26,7 +26,7 @@ export async function checkFailures(queue: DoctorContext): Promise<readonly Fail
 
 function toFailureFinding(stats: FailureStats): FailureFinding {
   const { queue, name, failed, done, deleted, error, occurrences } = stats;
-  const filter = `--name ${shellQuote(name)} --queue ${shellQuote(queue)}`;
+  const options = { status: "failed", name, queue };
   const errorLabel = occurrences > 1 ? `Most common error (${occurrences} times)` : "Latest error";
   const errorDetail = error === null ? "" : ` ${errorLabel}: ${error}`;
   // Treat the failure rate as unknown if at least half of the jobs were deleted. An app that
@@ -41,7 +41,7 @@ function toFailureFinding(stats: FailureStats): FailureFinding {
     queue,
     name,
     fact: `Failed: ${share} named "${name}" in queue "${queue}".${errorDetail}`,
-    remedy: `See drizzle-queue jobs --status failed ${filter}. After fixing the cause: drizzle-queue requeue --status failed ${filter}`,
+    remedy: `See ${formatAction({ command: "jobs", options })}. After fixing the cause: ${formatAction({ command: "requeue", options })}`,
   };
 }
 

@@ -79,7 +79,7 @@ const FIND_SNAPSHOT_HOLDERS = statement(
  * given age. Reads only system views.
  */
 export async function findSnapshotHolders(
-  { executor, tables }: Pick<DoctorContext, "executor" | "tables">,
+  { executor, tables }: DoctorContext,
   { ms, transactions }: SnapshotAge,
 ): Promise<readonly SnapshotHolder[]> {
   const rows = await executor.run(FIND_SNAPSHOT_HOLDERS(tables, { ms, transactions }));

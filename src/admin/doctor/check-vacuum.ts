@@ -155,9 +155,6 @@ const READ_TABLE_INFO = statement(
   ) as info`,
 );
 
-/** The JSON row that `READ_TABLE_INFO` returns. */
-type TableInfoRow = Omit<TableInfo, "vacuumedAt"> & { readonly vacuumedAt: number | null };
-
 /**
  * Reads catalog data and statistics for tables in the queue's schema, without scanning them. Omits
  * tables that do not exist.
@@ -170,7 +167,7 @@ export async function readTableInfo(
   const values = { schema: tables.schema, names: pgTextArray(names) };
   const rows = await executor.run(READ_TABLE_INFO(tables, values));
   return rows.map((row) => {
-    const json: TableInfoRow = JSON.parse(String(row["info"]));
+    const json = JSON.parse(String(row["info"]));
     return { ...json, vacuumedAt: epochMsToDateOrNull(json.vacuumedAt) };
   });
 }

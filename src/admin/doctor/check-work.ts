@@ -50,13 +50,12 @@ const RATINGS: ByCause<Rating | undefined> = {
 
 /** @param isPooled Whether workers probably use a pooler, where idle ones leave no trace. */
 export async function checkWork(scope: AdminScope, isPooled: boolean): Promise<readonly Finding[]> {
-  const { db, tables } = scope;
-  const executor = drizzleExecutor(db);
+  const [executor, tables] = [drizzleExecutor(scope.db), scope.tables];
   const reading = await readQueues(scope, {
     chooseLimit: (allowed) => Math.max(SMALL_QUEUE_JOBS, allowed),
   });
   const incidents = await diagnose(scope, reading);
-  const rates = new Set(await checkFailures({ db, executor, tables }));
+  const rates = new Set(await checkFailures({ executor, tables }));
   const findings = incidents.flatMap((incident) => {
     const rating = applyByCause(RATINGS, incident, reading.now);
     // A name's rate of failures says nothing more than an alarm for its failures or crashes.

@@ -69,11 +69,6 @@ export interface CountOptions {
   readonly depth?: "front" | "totals" | "names";
 }
 
-interface Context {
-  readonly executor: Executor;
-  readonly tables: TableNames;
-}
-
 /** Returns the highest limit at which scans of these sizes stay within the budget of rows. */
 function shareRows(sizes: readonly number[]): number {
   const headRows = sizes.reduce((rows, size) => rows + Math.min(size, SMALL_QUEUE_JOBS), 0);
@@ -89,7 +84,7 @@ function shareRows(sizes: readonly number[]): number {
 }
 
 /** The survey reads the due jobs a second time, so it gets less if the budget is short. */
-function chooseSurveyLimits(indexed: QueueCounts["indexed"]): QueueCounts["surveyLimits"] {
+function chooseSurveyLimits(indexed: readonly IndexedJobs[]): SurveyLimits {
   const share = (side: "due" | "later"): number => shareRows(indexed.map((each) => each[side]));
   const due = share("due") === MAX_ROWS ? MAX_ROWS : Math.ceil(share("due") / 4);
   return { due, later: Math.min(SMALL_QUEUE_JOBS, share("later")) };
@@ -100,10 +95,9 @@ export async function readQueueCounts(
   tables: TableNames,
   { failedLimit = 1, chooseLimit = (allowed) => allowed, depth = "totals" }: CountOptions = {},
 ): Promise<QueueCounts> {
-  const context = { executor, tables };
   const indexed = await (depth === "front"
     ? countIndexedJobs(executor, tables, { due_limit: MIN_ROWS, later_limit: 0 })
-    : countInIndex(context));
+    : countInIndex(executor, tables));
   const sizes = indexed.map(
     ({ due, later }) => due + (later > SMALL_QUEUE_JOBS ? MAX_ROWS : later),
   );
@@ -122,7 +116,7 @@ export async function readQueueCounts(
     return { queue, counts, entries, isCut };
   });
   const cut = byQueue.filter(({ isCut }) => isCut);
-  const running = cut.length > 0 ? await countRunning(context, cut) : [];
+  const running = cut.length > 0 ? await countRunning(executor, tables, cut) : [];
   const needsSample =
     depth !== "front" && cut.some(({ entries }) => depth === "names" || entries.isAtLeast);
   const estimates = needsSample ? await estimateDueJobs(executor, tables) : [];
@@ -135,15 +129,15 @@ export async function readQueueCounts(
 }
 
 /** Counts again with a higher limit, as long as the other queues leave enough of the budget. */
-async function countInIndex({ executor, tables }: Context): Promise<readonly IndexedJobs[]> {
+async function countInIndex(
+  executor: Executor,
+  tables: TableNames,
+): Promise<readonly IndexedJobs[]> {
   let limits = { due_limit: SMALL_QUEUE_JOBS, later_limit: SMALL_QUEUE_JOBS };
   let indexed = await countIndexedJobs(executor, tables, limits);
   for (;;) {
     const large = indexed.filter(({ isAtLeast }) => isAtLeast);
-    const spent = sum(
-      indexed.filter(({ due }) => due > SMALL_QUEUE_JOBS),
-      "due",
-    );
+    const spent = indexed.reduce((jobs, { due }) => jobs + (due > SMALL_QUEUE_JOBS ? due : 0), 0);
     const share = limits.due_limit + (INDEX_BUDGET - spent) / large.length;
     if (large.length === 0 || share < MIN_GROWTH * limits.due_limit) return indexed;
     limits = { ...limits, due_limit: Math.ceil(share) };
@@ -168,7 +162,8 @@ type Summary = { readonly counts: readonly JobCounts[]; readonly total: QueueCou
  * on the order of claims: running jobs lead their queue, unless a worker skips the names that wait.
  */
 async function countRunning(
-  { executor, tables }: Context,
+  executor: Executor,
+  tables: TableNames,
   heads: readonly QueueHead[],
 ): Promise<readonly Running[]> {
   // A role of the app's own may list jobs without these grants.
@@ -235,11 +230,8 @@ function summarizeBacklog(
   const atLeast = (jobs: number, name: string | null, most = Infinity): Count => {
     const estimate = estimates.find((each) => each.name === name)?.jobs;
     if (estimate === undefined) return { jobs, isAtLeast: true };
-    return {
-      jobs,
-      isAtLeast: true,
-      estimate: Math.round(Math.max(jobs, Math.min(most, estimate))),
-    };
+    const likely = Math.round(Math.max(jobs, Math.min(most, estimate)));
+    return { jobs, isAtLeast: true, estimate: likely };
   };
   const runningCount = (jobs: number): Count => ({ jobs, isAtLeast: found.isAtLeast });
   const leased = sum(counts, "running") + sum(counts, "lost");

@@ -122,31 +122,23 @@ const COUNT_JOBS_SQL = `
   from (
     select queue, name,
       ${sumByStateSql("due")} as due,
-      date_part('epoch', min(oldest_at) filter (where state = 'due')) * 1000::float8 as oldest_due_at,
+      date_part('epoch', min(oldest_at) filter (where state = 'due')) * 1000::float8 as "oldestDueAt",
       ${sumByStateSql("scheduled")} as scheduled,
       ${sumByStateSql("blocked")} as blocked,
       ${sumByStateSql("running")} as running,
       ${sumByStateSql("lost")} as lost,
-      date_part('epoch', min(oldest_at) filter (where state = 'lost')) * 1000::float8 as oldest_lost_at,
+      date_part('epoch', min(oldest_at) filter (where state = 'lost')) * 1000::float8 as "oldestLostAt",
       ${sumByStateSql("failed")} as failed,
       ${sumByStateSql("due", "unreadable")} as unreadable,
       ${sumByStateSql("due", "limited")} as limited,
       bool_or(bool_or(is_capped)) over (partition by queue)
-        or sum(${sumByStateSql("failed")}) over () >= $failed_limit::int::numeric as is_at_least,
-      exists (select from {controls} as control where control.queue = counted.queue and paused_at is not null) as is_paused
+        or sum(${sumByStateSql("failed")}) over () >= $failed_limit::int::numeric as "isAtLeast",
+      exists (select from {controls} as control where control.queue = counted.queue and paused_at is not null) as "isPaused"
     from counted group by queue, name
     order by queue, name
   ) as counts`;
 
 const COUNT_JOBS = statement("count_jobs", withoutJit(COUNT_JOBS_SQL, "counts"));
-
-interface JobCountsJson
-  extends Omit<JobCounts, "oldestDueAt" | "oldestLostAt" | "isAtLeast" | "isPaused"> {
-  readonly oldest_due_at: number | string | null;
-  readonly oldest_lost_at: number | string | null;
-  readonly is_at_least: boolean;
-  readonly is_paused: boolean;
-}
 
 interface CountLimits {
   /** Maximum unfinished jobs counted per queue and priority. */
@@ -166,14 +158,8 @@ export async function countJobs(
   const limits = { limit, failed_limit: failedLimit, blocked_limit: blockedLimit };
   const rows = await executor.run(COUNT_JOBS(tables, limits));
   return rows.map((row) => {
-    const counts: JobCountsJson = JSON.parse(String(row["counts"]));
-    const { oldest_due_at, oldest_lost_at, is_at_least, is_paused, ...numbers } = counts;
-    return {
-      ...numbers,
-      oldestDueAt: epochMsToDateOrNull(oldest_due_at),
-      oldestLostAt: epochMsToDateOrNull(oldest_lost_at),
-      isAtLeast: is_at_least,
-      isPaused: is_paused,
-    };
+    const counts = JSON.parse(String(row["counts"]));
+    const oldestDueAt = epochMsToDateOrNull(counts.oldestDueAt);
+    return { ...counts, oldestDueAt, oldestLostAt: epochMsToDateOrNull(counts.oldestLostAt) };
   });
 }

@@ -1,5 +1,5 @@
 /** Pauses and resumes queues, and lists the workers. */
-import type { Executor, Row } from "../../db/executor.js";
+import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { NOTIFY_WORKERS_SQL } from "../../engine/listen/sql.js";
@@ -125,20 +125,14 @@ const LIST_WORKERS = statement(
   ) as worker order by worker."startedAt", worker.id`,
 );
 
-/** A worker row as JSON. Times are milliseconds since 1970. */
-interface WorkerJson extends Omit<StoredWorker, "startedAt" | "seenAt"> {
-  readonly startedAt: number;
-  readonly seenAt: number;
-}
-
 /** Lists the registered workers, oldest first. Takes no locks. */
-export const listWorkers = async (
+export async function listWorkers(
   executor: Executor,
   tables: TableNames,
-): Promise<readonly StoredWorker[]> =>
-  (await executor.run(LIST_WORKERS(tables))).map(parseWorkerRow);
-
-function parseWorkerRow(row: Row): StoredWorker {
-  const json: WorkerJson = JSON.parse(String(row["worker"]));
-  return { ...json, startedAt: epochMsToDate(json.startedAt), seenAt: epochMsToDate(json.seenAt) };
+): Promise<readonly StoredWorker[]> {
+  const rows = await executor.run(LIST_WORKERS(tables));
+  return rows.map(({ worker }) => {
+    const { startedAt, seenAt, ...json } = JSON.parse(String(worker));
+    return { ...json, startedAt: epochMsToDate(startedAt), seenAt: epochMsToDate(seenAt) };
+  });
 }

@@ -1,8 +1,9 @@
 /** Reads when jobs last ran. This is the only trace of drains and of workers behind a pooler. */
 import type { Executor } from "../../db/executor.js";
-import { serverStatement, statementByShape } from "../../db/statements/statement.js";
+import { statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
+import { canReadTable } from "../../row/installed.js";
 import { isFinished } from "../../row/states.js";
 
 /** The recent runs of one queue and job name. Times are in epoch milliseconds. */
@@ -70,18 +71,13 @@ const READ_RECENT_RUNS = statementByShape<boolean>(
   "read_recent_runs",
 );
 
-const MAY_READ_TABLE = serverStatement(
-  "may_read_table",
-  "select has_table_privilege(to_regclass($table::text), 'select')::text as allowed",
-);
-
 /** Summarizes the latest runs of the last day, from a bounded number of rows. Takes no locks. */
 export async function readRecentRuns(
   executor: Executor,
   tables: TableNames,
 ): Promise<readonly RecentRuns[]> {
   // The grants that `doctor` requires do not include the statistics.
-  const [access] = await executor.run(MAY_READ_TABLE({ table: tables.activity }));
-  const rows = await executor.run(READ_RECENT_RUNS(tables, access?.["allowed"] === "true", {}));
+  const hasActivity = await canReadTable(executor, tables, "activity");
+  const rows = await executor.run(READ_RECENT_RUNS(tables, hasActivity, {}));
   return rows.map((row): RecentRuns => JSON.parse(String(row["runs"])));
 }

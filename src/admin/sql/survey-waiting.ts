@@ -181,14 +181,13 @@ interface SurveyJson extends Omit<WaitingSurvey, "groups"> {
   })[];
 }
 
-/** Takes no locks. A single number limits both sides of the present. */
+/** Takes no locks. */
 export async function surveyWaitingJobs(
   executor: Executor,
   tables: TableNames,
-  limits: number | SurveyLimits,
+  { due, later }: SurveyLimits,
   page: GroupPage = SUMMARY_PAGE,
 ): Promise<WaitingSurvey> {
-  const { due, later } = typeof limits === "number" ? { due: limits, later: limits } : limits;
   const values = { limit: later, dueLimit: due, groupLimit: MAX_GROUPS, errorHash: null, ...page };
   return readSurvey(await executor.run(SURVEY_WAITING(tables, values)));
 }

@@ -19,27 +19,24 @@ interface ChangeResult {
   readonly isFailure?: boolean;
 }
 
-/** Pauses, resumes or removes one queue or schedule. `user` is set if `--key` is given. */
-type ChangeByName = (
-  admin: QueueAdmin,
-  tx: PgExecutor,
-  name: string,
-  user?: UserScheduleKey,
-) => Promise<ChangeResult>;
-
 /** A command that changes queues or schedules by name. */
 interface ChangeCommand extends Pick<Command, "about" | "examples"> {
   readonly kind: "queue" | "schedule";
-  readonly options?: Command["options"];
-  readonly change: ChangeByName;
+  /** Changes one of them. `user` is set if `--key` is given. */
+  readonly change: (
+    admin: QueueAdmin,
+    tx: PgExecutor,
+    name: string,
+    user?: UserScheduleKey,
+  ) => Promise<ChangeResult>;
 }
 
 /** Defines a command that atomically changes all the named queues or schedules. */
-const defineChangeCommand = ({ kind, options = {}, change, ...help }: ChangeCommand): Command =>
+const defineChangeCommand = ({ kind, change, ...help }: ChangeCommand): Command =>
   defineCommand({
     usage: `<${kind}> …`,
     ...help,
-    options,
+    options: kind === "schedule" ? USER_SCHEDULE_OPTIONS : {},
     async run({ args, options: values, open }) {
       const user = parseUserScheduleKey(values);
       if (args.length === 0)
@@ -48,8 +45,11 @@ const defineChangeCommand = ({ kind, options = {}, change, ...help }: ChangeComm
       const results: (ChangeResult & { readonly name: string })[] = [];
       // Use one transaction, so that an error leaves no partial changes.
       await queue.writeTransaction(async (tx) => {
-        for (const name of args)
-          results.push({ name, ...(await change(queue.admin, tx, name, user)) });
+        for (const name of args) {
+          const result = await change(queue.admin, tx, name, user);
+          const missing = { text: describeMissingSchedule(user), isFailure: true };
+          results.push({ name, ...result, ...(result.answer === "missing" && missing) });
+        }
       });
       return {
         data: { [`${kind}s`]: results.map(({ name, answer }) => ({ name, answer })) },
@@ -96,14 +96,11 @@ export const pauseSchedule = defineChangeCommand({
   kind: "schedule",
   about: `Stop a schedule from enqueuing jobs until it is resumed. The pause survives restarts.
 Jobs that are already enqueued still run.`,
-  options: USER_SCHEDULE_OPTIONS,
   examples: ["pause-schedule nightly", "pause-schedule digest --key ada"],
   async change(admin, tx, name, user) {
     const answer = await (user === undefined
       ? admin.pauseSchedule(tx, name)
       : admin.pauseUserSchedule(tx, { name, ...user }));
-    if (answer === "missing")
-      return { answer, text: describeMissingSchedule(user), isFailure: true };
     return { answer, text: answer === "paused" ? "paused" : "already paused" };
   },
 });
@@ -111,14 +108,11 @@ Jobs that are already enqueued still run.`,
 export const resumeSchedule = defineChangeCommand({
   kind: "schedule",
   about: "Resume a paused schedule. Occurrences missed during the pause are skipped.",
-  options: USER_SCHEDULE_OPTIONS,
   examples: ["resume-schedule nightly", "resume-schedule digest --key ada"],
   async change(admin, tx, name, user) {
     const answer = await (user === undefined
       ? admin.resumeSchedule(tx, name)
       : admin.resumeUserSchedule(tx, { name, ...user }));
-    if (answer === "missing")
-      return { answer, text: describeMissingSchedule(user), isFailure: true };
     return { answer, text: answer === "resumed" ? "resumed" : "not paused" };
   },
 });
@@ -127,14 +121,11 @@ export const removeSchedule: Command = defineChangeCommand({
   kind: "schedule",
   about: `Delete a user schedule, or the record of a schedule that is no longer in your code.
 A worker that still has the schedule registers it again, unpaused. Enqueued jobs still run.`,
-  options: USER_SCHEDULE_OPTIONS,
   examples: ["remove-schedule nightly", "remove-schedule digest --key ada"],
   async change(admin, tx, name, user) {
     const answer = await (user === undefined
       ? admin.removeSchedule(tx, name)
       : admin.removeUserSchedule(tx, { name, ...user }));
-    if (answer === "missing")
-      return { answer, text: describeMissingSchedule(user), isFailure: true };
     const note = user === undefined ? ". If it is still in a worker's code, it starts again." : "";
     return { answer, text: `removed${note}` };
   },

@@ -136,16 +136,20 @@ function formatCountsTable(
     ]
       .filter((part) => part !== false)
       .join(", ");
-  const countRetries = ({ queue, name }: JobCounts, field: "backingOff" | "retrying"): number =>
+  type Surveyed = "scheduled" | "backingOff" | "retrying";
+  const surveyed = ({ queue, name }: JobCounts, field: Surveyed): number =>
     waiting.find((each) => each.queue === queue && each.name === name)?.[field] ?? 0;
   const describeDue = ({ queue, name, due }: JobCounts): string | number => {
     const { names = [] } = queues.find((each) => each.queue === queue) ?? {};
     const count = names.find((each) => each.name === name)?.due;
     return count?.isAtLeast ? describeCount(count) : due;
   };
+  // A backlog hides later jobs from `counts`, but not from the survey.
+  const countScheduled = (count: JobCounts): number =>
+    Math.max(count.scheduled, surveyed(count, "scheduled")) - surveyed(count, "backingOff");
   const retryColumn: TableColumn<JobCounts> = {
     header: "retrying",
-    value: (count) => countRetries(count, "retrying"),
+    value: (count) => surveyed(count, "retrying"),
   };
   return formatTable(output, counts, [
     { header: "queue", value: ({ queue }) => queue, mayShrink: true },
@@ -155,10 +159,7 @@ function formatCountsTable(
       header: "oldest",
       value: ({ oldestDueAt: at }) => (at === null ? "" : formatDuration(Number(now) - Number(at))),
     },
-    {
-      header: "scheduled",
-      value: (count) => Math.max(0, count.scheduled - countRetries(count, "backingOff")),
-    },
+    { header: "scheduled", value: countScheduled },
     ...(waiting.some(({ retrying }) => retrying > 0) ? [retryColumn] : []),
     { header: "blocked", value: ({ blocked }) => blocked },
     { header: "running", value: ({ running }) => running },

@@ -47,10 +47,14 @@ function renderLimitRow(request: PageRequest, entry: CountedLimitEntry): Markup 
 function renderControls(request: PageRequest, entry: CountedLimitEntry): Markup {
   const { mayAct, now } = request;
   const { queue, limitKey, saturated, until, limit, current, pausedAt } = entry;
-  const undoable = (text: Markup, seen: Facts, action: string, label: string): Markup =>
-    html`<div><span>${text}</span> ${mayAct && html`<form method="post">${hiddenInput("name", queue)}${limitKey !== null && hiddenInput("key", limitKey)}${seenInput(seen)}${button(action, label, `${label}: ${formatLimitTarget(entry)}`)}</form>`}</div>`;
+  const target = [hiddenInput("name", queue), limitKey !== null && hiddenInput("key", limitKey)];
+  const undoable = (text: Markup, seen: Facts, action: string, label: string): Markup => {
+    const undo = button(action, label, `${label}: ${formatLimitTarget(entry)}`);
+    return html`<div><span>${text}</span> ${mayAct && html`<form method="post">${target}${seenInput(seen)}${undo}</form>`}</div>`;
+  };
   const change = html`<a href="?${new URLSearchParams({ change: queue }).toString()}#change" aria-label="Change the limit of ${queue}">Change</a>`;
-  return html`${current && html`<div><span>${formatLimit(current)}</span> ${mayUse(request, "set-limit") && change}</div>`}${limit ? undoable(html`override: ${formatLimit(limit)}`, { limit }, "reset-limit", "Reset") : saturated && html`<div>${saturated.maxRunning} at once</div>`}
+  return html`${current && html`<div><span>${formatLimit(current)}</span> ${mayUse(request, "set-limit") && change}</div>`}\
+${limit ? undoable(html`override: ${formatLimit(limit)}`, { limit }, "reset-limit", "Reset") : saturated && html`<div>${saturated.maxRunning} at once</div>`}
 ${until && undoable(html`<span class="badge paused">throttled</span> ends ${relativeTime(until, now)}`, { until }, "clear-throttle", "Clear throttle")}
 ${pausedAt && undoable(html`<span class="badge paused">paused</span> ${relativeTime(pausedAt, now)}`, { pausedAt }, "resume-queue", "Resume")}`;
 }

@@ -50,7 +50,8 @@ function renderStatistics(job: JobActivity, period: ActivityPeriod): Markup {
   return html`<div class="large">${activityCharts(job, period)}</div>
 <h2 id="numbers">Statistics</h2>
 <table class="numbers" aria-labelledby="numbers">
-<thead><tr><th scope="col">Time (${zoneLabel(period)})</th><th scope="col">Done</th><th scope="col">Failed</th><th scope="col">Retried</th><th scope="col">Wait time</th><th scope="col" class="wide">p99</th><th scope="col">Run time</th><th scope="col" class="wide">p99</th></tr></thead>
+<thead><tr><th scope="col">Time (${zoneLabel(period)})</th><th scope="col">Done</th><th scope="col">Failed</th><th scope="col">Retried</th>\
+<th scope="col">Wait time</th><th scope="col" class="wide">p99</th><th scope="col">Run time</th><th scope="col" class="wide">p99</th></tr></thead>
 <tbody>${job.slices.toReversed().map((slice) => statisticsRow(slice, period))}</tbody>
 </table>`;
 }

@@ -85,7 +85,12 @@ export function activityTable(
   });
   rows.sort((a, b) => (sort === "name" ? a.name.localeCompare(b.name, "en") : b.rank - a.rank));
   const heading = (key: string): Markup =>
-    html`<th scope="col"${key === sort && html` aria-sort="${key === "name" ? "ascending" : "descending"}"`}><a href="${paths.activityUrl({ period, sort: key })}">${COLUMNS[key]?.[0] ?? "Job"}</a></th>`;
+    html`<th scope="col"${key === sort && html` aria-sort="${key === "name" ? "ascending" : "descending"}"`}>\
+<a href="${paths.activityUrl({ period, sort: key })}">${COLUMNS[key]?.[0] ?? "Job"}</a></th>`;
+  const comparison =
+    period === "week"
+      ? "Nothing older is kept, so choose Hour or Day to see changes."
+      : `Changes compare the last ${period} with the whole days (UTC) before it, up to six. A dash means fewer than ${MIN_SAMPLES} runs on either side.`;
   return html`<table class="activity" aria-labelledby="activity">
 <thead><tr>${SORT_KEYS.map(heading)}</tr></thead>
 <tbody>${rows.slice(0, MAX_NAMES_SHOWN).map(
@@ -96,5 +101,5 @@ ${cells.map((cell) => html`<td>${cell?.[1] ?? html`<span class="zero">–</span>
   )}</tbody>
 </table>
 <p class="none">${rows.length > MAX_NAMES_SHOWN && `And ${formatCount(rows.length - MAX_NAMES_SHOWN)} more. `}Errors are the attempts that failed or were retried. Times are medians.
-${period === "week" ? "Nothing older is kept, so choose Hour or Day to see changes." : `Changes compare the last ${period} with the whole days (UTC) before it, up to six. A dash means fewer than ${MIN_SAMPLES} runs on either side.`}</p>`;
+${comparison}</p>`;
 }

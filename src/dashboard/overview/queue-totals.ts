@@ -1,7 +1,7 @@
 /** Adds up the overview's job counts for each job name, for each queue, and overall. */
 
-import { earliestDueAt } from "../../admin/diagnosis/job-sets.js";
-import type { Reading } from "../../admin/diagnosis/reading.js";
+import { earliestDueAt, hasUnreadJobs } from "../../admin/diagnosis/job-sets.js";
+import type { OverviewReading } from "../../admin/diagnosis/read-views.js";
 import type { JobCounts, StoredWorker } from "../../admin/index.js";
 import { type DueAndRunning, NO_JOBS, SMALL_QUEUE_JOBS } from "../../admin/report/queue-counts.js";
 import type { WaitingCounts } from "../../admin/sql/survey-waiting.js";
@@ -26,8 +26,7 @@ export interface QueueSummary extends JobTotals {
   readonly names: readonly (JobTotals & { readonly name: string })[];
 }
 
-interface QueueSummaryInput extends Reading {
-  readonly waiting: readonly WaitingCounts[];
+interface QueueSummaryInput extends OverviewReading {
   /** The cap that was applied when counting failed jobs across all queues. */
   readonly failedLimit: number;
 }
@@ -37,11 +36,11 @@ export function summarizeQueues(
   definedQueues: readonly string[],
   input: QueueSummaryInput,
 ): { total: JobTotals; queues: readonly QueueSummary[] } {
-  const { pausedQueues, failedLimit } = input;
+  const { pausedQueues, throttles, failedLimit } = input;
   const workers = input.workers.filter(({ isAlive }) => isAlive);
   const counts = mergeCounts(input);
   const isFailedCapped = sum(counts, "failed") >= failedLimit;
-  const usedQueues = [...counts, ...pausedQueues].map(({ queue }) => queue);
+  const usedQueues = [...counts, ...pausedQueues, ...throttles].map(({ queue }) => queue);
   const queues = [...new Set([...definedQueues, ...usedQueues])].sort().map((queue) => {
     const rows = counts.filter((count) => count.queue === queue);
     return summarizeQueue(queue, rows, input, isFailedCapped);
@@ -72,7 +71,7 @@ function summarizeQueue(
   // If counting stopped early in this queue, the count of every job name is a lower bound.
   const tally = (rows: readonly NameCounts[], servedBy: readonly StoredWorker[]) => ({
     ...sumUncapped(rows, servedBy),
-    due: { jobs: 0, isAtLeast: counted?.names.some(({ due }) => due.isAtLeast) ?? false },
+    due: { jobs: 0, isAtLeast: hasUnreadJobs(input, queue) },
     running: { jobs: 0, isAtLeast: counted?.running.isAtLeast ?? false },
     scheduled: {
       jobs: sum(rows, "scheduled") - sum(rows, "backingOff"),
@@ -110,7 +109,7 @@ interface NameCounts
 }
 
 /** Adds the survey's counts, including the job names that a backlog hid from `countJobs`. */
-function mergeCounts({ counts, waiting, unserved }: QueueSummaryInput): readonly NameCounts[] {
+function mergeCounts({ counts, survey, unserved }: QueueSummaryInput): readonly NameCounts[] {
   const toKey = ({ queue, name }: JobCounts | WaitingCounts): string =>
     JSON.stringify([queue, name]);
   const merged = new Map<string, NameCounts>();
@@ -118,7 +117,7 @@ function mergeCounts({ counts, waiting, unserved }: QueueSummaryInput): readonly
     const isUnserved = unserved.includes(count);
     merged.set(toKey(count), { ...count, backingOff: 0, retrying: 0, isUnserved });
   }
-  for (const count of waiting) {
+  for (const count of survey.counts) {
     const known = merged.get(toKey(count));
     merged.set(toKey(count), { ...NO_JOBS, isUnserved: false, ...known, ...count });
   }

@@ -39,12 +39,8 @@ export async function readOrShareOverview(request: PageRequest): Promise<Overvie
   const readings = readingsByDashboard.get(defined) ?? new Map<string, Reading>();
   readingsByDashboard.set(defined, readings);
   for (const [key, each] of readings) if (hasExpired(each)) readings.delete(key);
-  const key = JSON.stringify([
-    reader,
-    request.paths.route,
-    query.get("period"),
-    query.get("failed"),
-  ]);
+  const view = [request.paths.route, query.get("period"), query.get("failed")];
+  const key = JSON.stringify([reader, view]);
   const latest = readings.get(key);
   if (latest && servesTab(latest, shownAtMs)) return latest.overview;
   const overview = readOverview(request, reader);

@@ -17,7 +17,8 @@ main:has(.queues) { max-width: 1392px; }
 #stuck { margin: -6px 0 6px; font-size: 15px; }
 .fine::before { content: "\\2713"; color: var(--good); font-weight: 700; margin-right: 8px; }
 .stuck li { display: flex; align-items: center; gap: 12px; padding: 6px 12px; }
-.stuck li::before { content: "\\2013"; flex: none; width: 20px; height: 20px; border: 1px solid var(--warn); border-radius: 50%; color: var(--warn); font-weight: 700; line-height: 18px; text-align: center; }
+.stuck li::before { content: "\\2013"; flex: none; width: 20px; height: 20px; border: 1px solid var(--warn); border-radius: 50%;
+  color: var(--warn); font-weight: 700; line-height: 18px; text-align: center; }
 .stuck .bad::before { content: "!"; border-color: var(--bad); background: var(--bad); color: var(--card); }
 .stuck .bad { color: inherit; }
 .stuck div { flex: 1; min-width: 0; overflow-wrap: anywhere; }
@@ -46,7 +47,8 @@ figure { display: flex; flex-direction: column; justify-content: space-between; 
 figcaption { display: flex; flex-wrap: wrap; gap: 0 10px; color: var(--soft); font-size: 12px; }
 figcaption .title { margin-right: auto; color: var(--ink); font-weight: 500; }
 figcaption b { color: var(--ink); font-weight: 600; }
-figure .done { --mark: var(--bar); } figure .failed { --mark: var(--bad); } figure .retried { --mark: var(--amber); } figure .longest { --mark: var(--pale); } figure .median { --mark: var(--bar-ink); }
+figure .done { --mark: var(--bar); } figure .failed { --mark: var(--bad); } figure .retried { --mark: var(--amber); }
+figure .longest { --mark: var(--pale); } figure .median { --mark: var(--bar-ink); }
 figure .mark { color: inherit; white-space: nowrap; }
 figure .mark::before { content: ""; display: inline-block; width: 8px; height: 9px; margin-right: 4px; background: var(--mark); forced-color-adjust: none; }
 figure .mark:is(.retried, .median)::before { width: 4px; }

@@ -27,20 +27,12 @@ function describeTimeLeft(ms: number): string {
 
 /** Spans the measured range, so that it shows the direction rather than the size of a change. */
 function sparkline(points: readonly DuePoint[]): Markup {
-  const scale = (values: readonly number[], size: number): readonly number[] => {
+  const scale = (read: (point: DuePoint) => number, size: number): readonly number[] => {
+    const values = points.map(read);
     const [min, max] = [Math.min(...values), Math.max(...values)];
-    return values.map((value) =>
-      Math.round(size * (max > min ? (value - min) / (max - min) : 0.5)),
-    );
+    return values.map((each) => Math.round(size * (max > min ? (each - min) / (max - min) : 0.5)));
   };
-  const xs = scale(
-    points.map(({ atSeconds }) => atSeconds),
-    60,
-  );
-  const ys = scale(
-    points.map(({ due }) => -due),
-    14,
-  );
+  const [xs, ys] = [scale(({ atSeconds }) => atSeconds, 60), scale(({ due }) => -due, 14)];
   const line = xs.map((x, index) => `${x},${ys[index]}`).join(" ");
   return html`<svg class="spark" viewBox="-1 -1 62 16" aria-hidden="true"><polyline points="${line}"/></svg>`;
 }

@@ -51,6 +51,8 @@ function getSeenFacts(incident: Incident): Facts | undefined {
   switch (incident.cause) {
     case "paused":
       return { pausedAt: incident.since };
+    case "unfinished":
+      return incident.pausedAt && { pausedAt: incident.pausedAt };
     case "held":
       return { until: incident.until };
     case "key_held":

@@ -32,7 +32,11 @@ export async function workersPage(request: PageRequest): Promise<Page> {
 <p class="none">${omitted > 0 && `And ${omitted} more workers. `}A claimed job is running, or is prefetched and waits in its worker for a free slot.</p>`;
   const content = html`<h1 id="workers">Workers</h1>
 ${alive.length === 0 && html`<p class="none">${note}</p>`}
-${(found.next !== null || found.searched > 0) && html`<p class="remark">The search stopped early, so some claimed jobs may be missing. The <a href="${paths.jobsUrl({ status: "running" })}">list of running jobs</a> can search each queue further.</p>`}
+${
+  (found.next !== null || found.searched > 0) &&
+  html`<p class="remark">The search stopped early, so some claimed jobs may be missing. \
+The <a href="${paths.jobsUrl({ status: "running" })}">list of running jobs</a> can search each queue further.</p>`
+}
 ${rows.length > 0 && table}`;
   return { status: 200, title: "Workers", content };
 }
