@@ -19,7 +19,7 @@ const CASES = [
 ] as const;
 
 const startTimes = (freed: readonly number[]): string =>
-  `array(select ((extract(epoch from now()) - 60 - ago) * 1e6)::bigint as at from unnest('{${freed}}'::int[]) as ago order by at)`;
+  `array(select ((extract(epoch from now()) - 60 - ago) * 1e6)::bigint as at from unnest('{${freed.join()}}'::int[]) as ago order by at)`;
 
 async function insertRunning(freed: readonly number[]): Promise<string> {
   const rows = await fixture.rows<{ id: number }>(
@@ -27,9 +27,9 @@ async function insertRunning(freed: readonly number[]): Promise<string> {
      select 'default', 'sync', '{}', 'acme', now() - interval '1 minute', case when ago < 0 then 'running' else 'done' end,
        case when ago >= 0 then 'done' end, case when ago >= 0 then now() - ago * interval '1 s' end,
        case when ago < 0 then now() + interval '1 minute' end
-     from unnest('{${freed}}'::int[]) as ago returning id::int`,
+     from unnest('{${freed.join()}}'::int[]) as ago returning id::int`,
   );
-  return `'[${rows.map(({ id }) => id)}]'`;
+  return `'[${rows.map(({ id }) => id).join()}]'`;
 }
 
 const LIMITS = {

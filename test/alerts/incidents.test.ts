@@ -20,7 +20,7 @@ const dueFor = (minutes: number): Columns => ({
 });
 function jobs(count: number, columns: Columns): string {
   const all = { queue: "'mails'", name: "'mail'", payload: "'{}'", ...columns };
-  return `insert into queue_jobs (${Object.keys(all)}) select ${Object.values(all)} from generate_series(1, ${count})`;
+  return `insert into queue_jobs (${Object.keys(all).join()}) select ${Object.values(all).join()} from generate_series(1, ${count})`;
 }
 /** The jobs that the incident must count and list. */
 const counted = (count: number, columns: Columns): string =>
@@ -28,16 +28,25 @@ const counted = (count: number, columns: Columns): string =>
 
 const leased = (startedMinutes: number, leaseUntil: string): Columns => ({
   ...dueFor(startedMinutes),
-  ...{ status: "'running'", attempts: "1", lease_version: "1", locked_by: "'w'" },
-  ...{ started_at: ago(startedMinutes), lease_until: leaseUntil },
+  status: "'running'",
+  attempts: "1",
+  lease_version: "1",
+  locked_by: "'w'",
+  started_at: ago(startedMinutes),
+  lease_until: leaseUntil,
 });
 const LATER = "now() + interval '1 hour'";
 const ERROR = { attempts: "1", last_error: `'Error: ${SECRET}'` };
 const FAILED = { ...ERROR, status: "'failed'", outcome: "'failed'", finished_at: "now()" };
 const RETRYING = { ...ERROR, waits_for: "'retry'", available_at: LATER, started_at: ago(1) };
 const SNOOZED = {
-  ...{ created_at: ago(180), first_due_at: ago(180), started_at: ago(1) },
-  ...{ waits_for: "'snooze'", available_at: LATER, released_at: LATER, lease_version: "1" },
+  created_at: ago(180),
+  first_due_at: ago(180),
+  started_at: ago(1),
+  waits_for: "'snooze'",
+  available_at: LATER,
+  released_at: LATER,
+  lease_version: "1",
 };
 const UNREADABLE = {
   last_error: "'STORED_PAYLOAD_INVALID: no'",
@@ -94,8 +103,11 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
       says: "No workers are running. 6 jobs are waiting",
       rating: "error workers",
       rows: [
-        ...[counted(3, dueFor(5)), counted(2, { ...dueFor(3), queue: "'video'" })],
-        ...[counted(1, leased(4, ago(3))), pause("idle"), jobs(4, { queue: "'idle'" })],
+        counted(3, dueFor(5)),
+        counted(2, { ...dueFor(3), queue: "'video'" }),
+        counted(1, leased(4, ago(3))),
+        pause("idle"),
+        jobs(4, { queue: "'idle'" }),
       ],
     },
     {
@@ -119,7 +131,10 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
       rating: "hint holds",
       fix: ["clear-throttle", "clear-throttle mails"],
       rows: [
-        ...[WORKER, throttle("", 30), counted(3, dueFor(12)), counted(2, { name: "'sync'" })],
+        WORKER,
+        throttle("", 30),
+        counted(3, dueFor(12)),
+        counted(2, { name: "'sync'" }),
         jobs(1, { available_at: LATER }),
       ],
     },
@@ -128,8 +143,12 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
       rating: "hint backlog",
       fix: ["clear-throttle", "clear-throttle mails --limit-key umbrella"],
       rows: [
-        ...[WORKER, PER_KEY, throttle("acme", 5), throttle("umbrella", 30)],
-        ...[counted(4, ofKey("umbrella", 12)), jobs(9, ofKey("initech", 1))],
+        WORKER,
+        PER_KEY,
+        throttle("acme", 5),
+        throttle("umbrella", 30),
+        counted(4, ofKey("umbrella", 12)),
+        jobs(9, ofKey("initech", 1)),
       ],
     },
   ],
@@ -138,7 +157,9 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
       says: "mail in mails is behind, and at its limit: 1 at once. 3 jobs are waiting",
       rating: "hint backlog",
       rows: [
-        ...[WORKER, jobs(1, leased(1, LATER)), counted(3, dueFor(12))],
+        WORKER,
+        jobs(1, leased(1, LATER)),
+        counted(3, dueFor(12)),
         "insert into queue_limits (queue, max_running, running) select 'mails', 1, jsonb_agg(id) from queue_jobs where status = 'running'",
       ],
     },
@@ -149,8 +170,11 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
       rating: "hint backlog",
       kind: "late",
       rows: [
-        ...[WORKER, counted(3, dueFor(20)), counted(2, { ...dueFor(12), name: "'sync'" })],
-        ...[jobs(1, leased(1, LATER)), jobs(1, { queue: "'video'" })],
+        WORKER,
+        counted(3, dueFor(20)),
+        counted(2, { ...dueFor(12), name: "'sync'" }),
+        jobs(1, leased(1, LATER)),
+        jobs(1, { queue: "'video'" }),
       ],
     },
     {
@@ -199,8 +223,10 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
       kind: "blocked",
       fix: ["skip", "skip 1"],
       rows: [
-        ...[WORKER, jobs(1, { ...FAILED, ordering_key: "'ada'", holds_key: "true" })],
-        ...[counted(5, behind("ada")), jobs(2, behind("bob"))],
+        WORKER,
+        jobs(1, { ...FAILED, ordering_key: "'ada'", holds_key: "true" }),
+        counted(5, behind("ada")),
+        jobs(2, behind("bob")),
         jobs(2, { ...behind("ada"), queue: "'video'" }),
       ],
     },
@@ -263,8 +289,13 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
       rating: "warning failures",
       kind: "failing",
       rows: [
-        ...[WORKER, ONLY_ERRORS, counted(2, RETRYING), counted(6, FAILED), jobs(1, {})],
-        ...[jobs(1, { ...RETRYING, name: "'sync'" }), jobs(1, { ...FAILED, queue: "'video'" })],
+        WORKER,
+        ONLY_ERRORS,
+        counted(2, RETRYING),
+        counted(6, FAILED),
+        jobs(1, {}),
+        jobs(1, { ...RETRYING, name: "'sync'" }),
+        jobs(1, { ...FAILED, queue: "'video'" }),
       ],
     },
     {
@@ -354,66 +385,84 @@ type Printed = Record<"fact" | "remedy" | "level" | "check", string> & { isProbl
 const findPrinted = (all: readonly Printed[], says: string): Printed | undefined =>
   all.find(({ fact }) => fact.replaceAll('"', "").includes(says));
 
-describe.each(Object.entries(CASES))("%s", (cause, cases) => {
-  describe.each(cases)("$says", ({ says, rows, rating, kind, fix }) => {
-    beforeEach(() => arrange(rows));
+/** Follows every link of an incident, and returns the ids on those that list its jobs. */
+async function followLinks(item: string): Promise<number[]> {
+  const listed: unknown[] = [];
+  for (const [, href = "", text = ""] of item.matchAll(/href="([^"]*)">View (.*?)</g)) {
+    const { status, body } = await browse(fixture).get(resolveLink("", href));
+    expect(status).toBe(200);
+    if (!/^(\d.*)?jobs?\b/.test(text)) continue;
+    const ids = [...body.matchAll(/<tr id="job-(\d+)"/g)].map(([, id]) => id);
+    // Each of several links has a count of its own.
+    expect(text).toMatch(new RegExp(`^(jobs|${ids.length} )`));
+    listed.push(...ids);
+  }
+  return sorted(listed);
+}
 
-    test("on the overview links to its jobs, and is an alarm if the route reports it", async () => {
-      const item = (await findOnOverview(says)) ?? "";
-      expect(item).toMatch(/<small>.*(<a |<button)/s);
-      expect(item).not.toMatch(/drizzle-queue| --\w|docs\/|set-limit|use clear-throttle/);
-      const listed: unknown[] = [];
-      for (const [, href = "", text] of item.matchAll(/href="([^"]*)">View (.*?)</g)) {
-        const { status, body } = await browse(fixture).get(resolveLink("", href));
-        expect(status).toBe(200);
-        if (!/^(\d.*)?jobs?\b/.test(String(text))) continue;
-        const ids = [...body.matchAll(/<tr id="job-(\d+)"/g)].map(([, id]) => id);
-        if (/^\d/.test(String(text))) expect(ids).toHaveLength(parseInt(String(text), 10));
-        listed.push(...ids);
-      }
-      expect(sorted(listed)).toEqual(await listCounted());
-      // An incident that is about one job has it as the first row.
-      const single = new Set([...item.matchAll(/href="[^"]*\/jobs\/(\d+)"/g)].map(([, id]) => id));
-      expect([...single]).toEqual(OF_ONE_JOB.test(cause) ? ["1"] : []);
-      const reported = await admin.listProblems(fixture.db, problems);
-      expect(reported.map((problem) => problem.kind)).toEqual(kind ? [kind] : []);
-      expect(JSON.stringify(reported)).not.toMatch(/s3cret|ada|umbrella/);
-      expect(item.startsWith('<li class="bad"')).toBe(kind !== undefined);
-    });
+/** Runs the commands of a remedy that list jobs, and returns their ids. */
+async function runListCommands(remedy: string): Promise<number[]> {
+  const listed: { id: number }[] = [];
+  for (const [, command = ""] of remedy.matchAll(/list the .*?: drizzle-queue (jobs [^;]*)/g))
+    listed.push(...(await run(...command.replace(/ --url \S+/, "").split(" "))).jobs);
+  return sorted(listed.map(({ id }) => id));
+}
 
-    // The commands have no options for alarms.
-    if (cause !== "unfinished")
-      test("in status and doctor has the commands that list its jobs", async () => {
-        const printed = findPrinted((await run("status")).incidents, says);
-        expect(printed?.isProblem).toBe(kind !== undefined);
-        const finding = findPrinted((await run("doctor")).findings, says);
-        expect(finding && `${finding.level} ${finding.check}`).toBe(rating);
-        expect((finding ?? printed)?.remedy).toBe(printed?.remedy);
-        if (fix)
-          expect(printed?.remedy.replace(/ --url \S+/g, "")).toContain(`drizzle-queue ${fix[1]}`);
-        const listed: { id: number }[] = [];
-        for (const [, command = ""] of String(printed?.remedy).matchAll(
-          /list the .*?: drizzle-queue (jobs [^;]*)/g,
-        ))
-          listed.push(...(await run(...command.replace(/ --url \S+/, "").split(" "))).jobs);
-        expect(sorted(listed.map(({ id }) => id))).toEqual(await listCounted());
-      });
+const ALL = Object.entries(CASES).flatMap(([cause, cases]) =>
+  cases.map((each) => ({ cause, ...each })),
+);
 
-    if (REASONS.test(cause))
-      test("has the cause that explains its oldest job", async () => {
-        const [oldest = 0] = await listCounted();
-        const reasons = await admin.explainJob(fixture.db, oldest);
-        expect(reasons?.[0]?.reason).toBe(cause);
-      });
+describe("on the overview, an incident links to its jobs, and is an alarm if the route has it", () => {
+  test.each(ALL)("$cause: $says", async ({ cause, says, rows, kind }) => {
+    await arrange(rows);
+    const item = (await findOnOverview(says)) ?? "";
+    expect(item).toMatch(/<small>.*(<a |<button)/s);
+    expect(item).not.toMatch(/drizzle-queue| --\w|docs\/|set-limit|use clear-throttle/);
+    expect(await followLinks(item)).toEqual(await listCounted());
+    // An incident that is about one job has it as the first row.
+    const single = new Set([...item.matchAll(/href="[^"]*\/jobs\/(\d+)"/g)].map(([, id]) => id));
+    expect([...single]).toEqual(OF_ONE_JOB.test(cause) ? ["1"] : []);
+    const reported = await admin.listProblems(fixture.db, problems);
+    expect(reported.map((problem) => problem.kind)).toEqual(kind ? [kind] : []);
+    expect(JSON.stringify(reported)).not.toMatch(/s3cret|ada|umbrella/);
+    expect(item.startsWith('<li class="bad"')).toBe(kind !== undefined);
+  });
+});
 
-    if (fix)
-      test("ends with its button", async () => {
-        const body = (await findOnOverview(says)) ?? "";
-        const fields = hiddenFields({ body } as never, `value="${fix[0]}"`);
-        expect(fields).toHaveProperty("seen");
-        await browse(fixture).post("", { ...fields, action: fix[0] });
-        expect(await findOnOverview(says)).toBeUndefined();
-      });
+describe("in status and doctor, an incident has the commands that list its jobs and end it", () => {
+  // The commands have no options for alarms.
+  test.each(ALL.filter(({ cause }) => cause !== "unfinished"))("$cause: $says", async (each) => {
+    const { says, rows, rating, kind, fix } = each;
+    await arrange(rows);
+    const printed = findPrinted((await run("status")).incidents, says);
+    const remedy = String(printed?.remedy);
+    expect(printed?.isProblem).toBe(kind !== undefined);
+    const finding = findPrinted((await run("doctor")).findings, says);
+    expect(finding && `${finding.level} ${finding.check}`).toBe(rating);
+    expect((finding ?? printed)?.remedy).toBe(remedy);
+    expect(remedy.replace(/ --url \S+/g, "")).toContain(`drizzle-queue ${fix?.[1] ?? ""}`);
+    expect(await runListCommands(remedy)).toEqual(await listCounted());
+  });
+});
+
+describe("an incident has the cause that explains its oldest job", () => {
+  test.each(ALL.filter(({ cause }) => REASONS.test(cause)))("$cause: $says", async (each) => {
+    await arrange(each.rows);
+    const [oldest = 0] = await listCounted();
+    const reasons = await admin.explainJob(fixture.db, oldest);
+    expect(reasons?.[0]?.reason).toBe(each.cause);
+  });
+});
+
+describe("an incident ends with its button", () => {
+  test.each(ALL.filter(({ fix }) => fix))("$cause: $says", async ({ says, rows, fix }) => {
+    await arrange(rows);
+    const action = String(fix?.[0]);
+    const body = (await findOnOverview(says)) ?? "";
+    const fields = hiddenFields({ body } as never, `value="${action}"`);
+    expect(fields).toHaveProperty("seen");
+    await browse(fixture).post("", { ...fields, action });
+    expect(await findOnOverview(says)).toBeUndefined();
   });
 });
 

@@ -104,6 +104,8 @@ test("numbers and times are read as they are typed", async () => {
 
 test.for<[Record<string, string>, string]>([
   [{ ...HOLD, for: "" }, '"For how long" must be a length of time'],
+  [{ ...HOLD, key: " " }, '"Limit key" has only spaces'],
+  [{ ...CHANGE, key: "\u200b", running: "1" }, '"Limit key" has only spaces'],
   [{ ...HOLD, name: "" }, 'Choose a "Queue"'],
   [{ ...CHANGE, running: "1001" }, '"Jobs at once" must be a whole number from 1 to 1,000'],
   [{ ...CHANGE, keystarts: "x" }, '"Starts per key and period" must be a whole number'],

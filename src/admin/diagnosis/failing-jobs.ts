@@ -46,9 +46,10 @@ export async function addFailingJobs(
         count: { jobs: failed, isAtLeast: failed >= MAX_COUNTED_JOBS },
       },
     ];
-    const error = survey.groups.find(isOfName)?.latest.lastError ?? rows[index]?.["error"];
+    const ofFailed = rows[index]?.["error"] as string | null;
+    const error = survey.groups.find(isOfName)?.latest.lastError ?? ofFailed;
     const jobs = sets.filter(({ count }) => count.jobs > 0);
     const actions = jobs.length > 0 ? [] : alarm.actions;
-    return { ...alarm, error: error ? String(error) : undefined, jobs, actions };
+    return { ...alarm, error: error || undefined, jobs, actions };
   });
 }

@@ -101,10 +101,10 @@ export async function findLateJobs(
   const rows = await executor.run(READ_LATE_QUEUES(tables, { queues, names }));
   return overdue.flatMap(({ wait: { wasCutOff, ...job }, lateMs, hasFinished }, index) => {
     const facts: QueueFacts = JSON.parse(String(rows[index]?.["facts"]));
-    const { throttledMs, suspendedMs, runningMs } = facts;
+    const { throttledMs, runningMs } = facts;
     const isLimited = isUnderLimit(facts, rules.limitedQueues.has(job.queue));
-    const isExcused = Math.min(throttledMs ?? Infinity, suspendedMs ?? Infinity) <= lateMs;
-    if ((isLimited || throttledMs !== null) && (hasFinished || isExcused)) return [];
+    const mayWait = isLimited || throttledMs !== null;
+    if (mayWait && (hasFinished || measureSinceExcusedMs(facts) <= lateMs)) return [];
     const explain = { command: "job", target: job.id } as const;
     if (wasCutOff) return toAlarm({ cause: "cut_off", ...job }, explain);
     const options = { status: "running", queue: job.queue };
@@ -131,3 +131,6 @@ function findLastDoneMs(
  */
 const isUnderLimit = ({ limit }: QueueFacts, isDeclared: boolean): boolean =>
   limit !== null && (isDeclared || limit.isApplied !== false);
+
+const measureSinceExcusedMs = ({ throttledMs, suspendedMs }: QueueFacts): number =>
+  Math.min(throttledMs ?? Infinity, suspendedMs ?? Infinity);

@@ -89,6 +89,9 @@ export async function findLateQueues(
   });
 }
 
+const findCause = ({ now }: Reading, ...usage: (LimitUsageJson | null | undefined)[]): WaitCause =>
+  findWaitCauses({ now, limits: usage.flatMap((each) => (each ? parseLimitUsage(each) : [])) })[0];
+
 /** Each throttled key with late jobs is an incident of its own, and all other jobs are one. */
 function explainQueue(
   reading: Reading,
@@ -96,29 +99,24 @@ function explainQueue(
   served: readonly JobCounts[],
   late: readonly JobCounts[],
 ): readonly Incident[] {
-  const { now } = reading;
-  const findCause = (...limits: (LimitUsageJson | null | undefined)[]): WaitCause =>
-    findWaitCauses({
-      now,
-      limits: limits.flatMap((each) => (each ? parseLimitUsage(each) : [])),
-    })[0];
   const free = groups.find(({ heldKey }) => heldKey === null);
   const inForce = isApplied === false ? { ...usage, running: null, starts: null } : usage;
-  const cause = findCause(inForce, free?.usage);
-  // A throttle holds every name, but otherwise one name alone may be behind.
-  const names = late.length > 1 || cause.reason === "held" ? served : late;
+  const cause = findCause(reading, inForce, free?.usage);
+  if (cause.reason === "held")
+    return [toWaitNote({ queue }, cause, selectJobs(reading, served, "due"))];
+  const names = late.length > 1 ? served : late;
   const name = names.length === 1 && !hasUnreadJobs(reading, queue) ? names[0]?.name : undefined;
   const others = toWaitNote({ queue, name }, cause, selectJobs(reading, names, "due"));
   const ofKeys = groups.flatMap(({ heldKey: limitKey, usage: own, oldestMs, ...count }) => {
     const oldestDueAt = epochMsToDate(oldestMs);
     if (limitKey === null || !isLate(reading, queue, oldestDueAt)) return [];
     const filter = { status: "queued", phase: "due", queue, limitKey } as const;
-    return toWaitNote({ queue }, findCause(own), [{ filter, count, oldestDueAt }]);
+    return toWaitNote({ queue }, findCause(reading, own), [{ filter, count, oldestDueAt }]);
   });
-  if (cause.reason === "held" || ofKeys.length === 0) return [others];
-  return free && isLate(reading, queue, epochMsToDate(free.oldestMs))
-    ? [...ofKeys, others]
-    : ofKeys;
+  const areOthersLate = groups.some(
+    (each) => each === free && isLate(reading, queue, epochMsToDate(each.oldestMs)),
+  );
+  return ofKeys.length === 0 || areOthersLate ? [...ofKeys, others] : ofKeys;
 }
 
 function toWaitNote(

@@ -1,6 +1,7 @@
 /** Changes the limit of a queue or limit key that an operator has named. */
 import { drizzleExecutor } from "../../db/executor.js";
 import type { LimitOverride } from "../../define/queue-limits.js";
+import { usageError } from "../../errors.js";
 import type { LimitTarget } from "../../features/limits/admin.js";
 import type { StoredOverride } from "../../features/limits/overrides-sql.js";
 import { countWaitingJobs } from "../../features/limits/state-sql.js";
@@ -31,9 +32,12 @@ export async function resolveTypedTarget(
   queue: string,
   typed: string,
 ): Promise<LimitTarget> {
+  if (typed === "") return { queue };
   const trimmed = typed.replaceAll(/^[\s\p{Cf}]+|[\s\p{Cf}]+$/gu, "");
   const limitKey = trimmed.replace(/^["'“‘„](.+)["'”’“]$/s, "$1");
-  if (limitKey === "") return { queue };
+  // A paste that went wrong must not hold every customer.
+  if (limitKey === "")
+    throw usageError('"Limit key" has only spaces. Type a key, or clear it for the whole queue.');
   const exact = limitKey === typed ? [] : [{ queue, limitKey: typed }];
   const [waiting] = await countWaitingJobs(drizzleExecutor(db), tables, exact, 1);
   return { queue, limitKey: waiting ? typed : limitKey };

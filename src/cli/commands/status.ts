@@ -68,10 +68,18 @@ percentile (p99) of the wait time and run time of an attempt.`,
     const { now, counts, queues, backlogs, pausedQueues, fullKeys, activity, workers } = report;
     return {
       data: {
-        ...{ database, now, counts, queues, backlogs, pausedQueues, fullKeys, period, workers },
+        database,
+        now,
+        counts,
+        queues,
+        backlogs,
+        pausedQueues,
+        fullKeys,
+        period,
+        workers,
         unserved: report.unserved.map(({ queue, name }) => ({ queue, name })),
         holds: report.throttles.slice(0, MAX_LISTED_THROTTLES),
-        activity: activity.map(({ slices: _, ...totals }) => totals),
+        activity: activity.map(({ slices: _slices, ...totals }) => totals),
         retrying: report.survey.groups,
         omittedRetries: report.survey.omitted,
         incidents: report.incidents.map((each) => {

@@ -48,23 +48,14 @@ const BUTTONS: Partial<Record<Action["command"], string>> = {
 
 /** What a button must find unchanged. Without it, the operator acts on the job's own page. */
 function getSeenFacts(incident: Incident): Facts | undefined {
-  switch (incident.cause) {
-    case "paused":
-      return { pausedAt: incident.since };
-    case "unfinished":
-      return incident.pausedAt && { pausedAt: incident.pausedAt };
-    case "held":
-      return { until: incident.until };
-    case "key_held":
-      return incident.key && { holdsKey: true, startedAt: incident.key.head.startedAt };
-    case "blocked":
-      // Its form has `retryOnly`, which leaves alone a job that has moved on.
-      return {};
-    case "schedule_overdue":
-      return { pausedAt: null };
-    default:
-      return undefined;
-  }
+  if (incident.cause === "paused") return { pausedAt: incident.since };
+  if (incident.cause === "unfinished") return incident.pausedAt && { pausedAt: incident.pausedAt };
+  if (incident.cause === "held") return { until: incident.until };
+  if (incident.cause === "schedule_overdue") return { pausedAt: null };
+  if (incident.cause === "key_held")
+    return incident.key && { holdsKey: true, startedAt: incident.key.head.startedAt };
+  // The form of a slow key has `retryOnly`, which leaves alone a job that has moved on.
+  return incident.cause === "blocked" ? {} : undefined;
 }
 
 function renderIncident(request: PageRequest, incident: Incident): Markup {
