@@ -491,6 +491,19 @@ test.each<ProblemOptions>([
   );
 });
 
+test.each(["status", "doctor"])("%s prints each command on one line", async (command) => {
+  const queue = "a queue with a long name ".repeat(4).trim();
+  await arrange([pause(queue), jobs(1, { queue: `'${queue}'` })]);
+  const output = (await runInProcess([command], fixture.url)).output.replaceAll(/ --url \S+/g, "");
+  expect(output).toContain(`drizzle-queue resume-queue '${queue}';`);
+  expect(output).toContain(`drizzle-queue jobs --status queued --phase due --queue '${queue}'\n`);
+});
+
+test("a queue that is behind has its exact total, even if its names were not all counted", async () => {
+  await arrange([WORKER, jobs(1, { ...dueFor(13), name: "'old'" }), jobs(31_000, dueFor(12))]);
+  expect(await findOnOverview("Queue mails is behind. 31,001 jobs are waiting")).toBeDefined();
+});
+
 test("doctor, status and the overview count a large backlog alike", async () => {
   await arrange([WORKER, jobs(31_000, dueFor(12)), jobs(7, { available_at: LATER })]);
   const says = "is behind. 31,000 jobs are waiting";

@@ -4,7 +4,7 @@ import { type HeldUpKey, MAX_COUNTED_JOBS } from "../../features/ordering/admin.
 import type { JobCounts } from "../sql/count-jobs.js";
 import { requeueOr } from "./find-alarms.js";
 import { type Incident, type JobSet, toNote } from "./incident.js";
-import { hasUnreadJobs, selectJobs } from "./job-sets.js";
+import { hasUnreadJobs, selectJobs, widenToBacklogs } from "./job-sets.js";
 import type { Reading } from "./reading.js";
 
 /** A worker with a free slot normally recovers an expired lease within seconds. */
@@ -47,8 +47,10 @@ export function findNotes(reading: Reading): readonly Incident[] {
 function findUnserved(reading: Reading): readonly Incident[] {
   const { unserved, workers, hasWorkers } = reading;
   const names = unserved.filter((count) => hasWaitingJobs(count) && !count.isPaused);
-  if (names.length > 0 && !hasWorkers)
-    return [toNote({ cause: "unserved", hasHandler: false }, selectWaitingJobs(reading, names))];
+  if (names.length > 0 && !hasWorkers) {
+    const jobs = selectWaitingJobs(reading, widenToBacklogs(reading, names));
+    return [toNote({ cause: "unserved", hasHandler: false }, jobs)];
+  }
   return names.map((count) => {
     const { queue, name } = count;
     const hasHandler = workers.some((each) => each.isAlive && each.names.includes(name));

@@ -10,6 +10,14 @@ type Counted = Pick<QueueCounts, "counts" | "queues">;
 export const hasUnreadJobs = ({ queues }: Counted, queue: string): boolean =>
   queues.some((each) => each.queue === queue && each.names.some(({ due }) => due.isAtLeast));
 
+/** Adds the other names of each queue whose total is known, but not how it divides among them. */
+export const widenToBacklogs = (counted: Counted, names: readonly JobCounts[]): JobCounts[] =>
+  counted.counts.filter((each) =>
+    hasUnreadJobs(counted, each.queue)
+      ? names.some(({ queue }) => queue === each.queue)
+      : names.includes(each),
+  );
+
 /** Selects the due or lost jobs of `names` with few filters: all queues, whole queues, or names. */
 export function selectJobs(
   counted: Counted,

@@ -14,7 +14,7 @@ import { epochMsToDate } from "../../row/read.js";
 import { displayLimitKeySql, hasNoLease, isDue, isReady } from "../../row/states.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import { type Incident, type JobSet, NOTE_AFTER_MS, toNote } from "./incident.js";
-import { hasUnreadJobs, selectJobs } from "./job-sets.js";
+import { hasUnreadJobs, selectJobs, widenToBacklogs } from "./job-sets.js";
 import type { Reading } from "./reading.js";
 import { findWaitCauses, type WaitCause } from "./wait-cause.js";
 
@@ -102,11 +102,12 @@ function explainQueue(
   const free = groups.find(({ heldKey }) => heldKey === null);
   const inForce = isApplied === false ? { ...usage, running: null, starts: null } : usage;
   const cause = findCause(reading, inForce, free?.usage);
-  if (cause.reason === "held")
-    return [toWaitNote({ queue }, cause, selectJobs(reading, served, "due"))];
+  const select = (names: readonly JobCounts[]): readonly JobSet[] =>
+    selectJobs(reading, widenToBacklogs(reading, names), "due");
+  if (cause.reason === "held") return [toWaitNote({ queue }, cause, select(served))];
   const names = late.length > 1 ? served : late;
   const name = names.length === 1 && !hasUnreadJobs(reading, queue) ? names[0]?.name : undefined;
-  const others = toWaitNote({ queue, name }, cause, selectJobs(reading, names, "due"));
+  const others = toWaitNote({ queue, name }, cause, select(names));
   const ofKeys = groups.flatMap(({ heldKey: limitKey, usage: own, oldestMs, ...count }) => {
     const oldestDueAt = epochMsToDate(oldestMs);
     if (limitKey === null || !isLate(reading, queue, oldestDueAt)) return [];

@@ -41,7 +41,7 @@ function toFailureFinding(stats: FailureStats): FailureFinding {
     queue,
     name,
     fact: `Failed: ${share} named "${name}" in queue "${queue}".${errorDetail}`,
-    remedy: `See ${formatAction({ command: "jobs", options })}. After fixing the cause: ${formatAction({ command: "requeue", options })}`,
+    remedy: `To list the jobs: ${formatAction({ command: "jobs", options })}; after fixing the cause: ${formatAction({ command: "requeue", options })}`,
   };
 }
 

@@ -17,7 +17,8 @@ import { formatBytes } from "../../features/backlog/admin.js";
 import { formatSaturatedKey, formatThrottle } from "../../features/limits/admin.js";
 import { defineCommand, parseIntegerOption, stringOption, UsageError } from "../command.js";
 import { formatOmittedGroups } from "../terminal/omitted-groups.js";
-import { joinParagraphs, type Terminal, toPrintable, wrapText } from "../terminal/output.js";
+import { joinParagraphs, type Terminal, toPrintable } from "../terminal/output.js";
+import { formatFactAndRemedy } from "../terminal/remedy.js";
 import { formatTable, type TableColumn } from "../terminal/table.js";
 
 const MAX_LISTED_THROTTLES = 10;
@@ -123,7 +124,7 @@ function formatIncidents(output: Terminal, { incidents, now }: StatusReading): r
   const listed = incidents.slice(0, MAX_LISTED_INCIDENTS).map((incident) => {
     const { fact, remedy } = describeForTerminal(incident, now);
     const text = `${incident.isAlarm ? "Problem" : "Note"}: ${fact}`;
-    return [text, remedy].map((line) => wrapText(output, toPrintable(line), "  ")).join("\n  ");
+    return formatFactAndRemedy(output, { fact: text, remedy }, "  ");
   });
   const omitted = incidents.length - listed.length;
   return omitted > 0 ? [...listed, `And ${omitted} more (use --json to show all)`] : listed;
