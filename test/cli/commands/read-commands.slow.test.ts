@@ -60,6 +60,16 @@ describe("the status command", () => {
       .split("\n");
     expect(rest.join("\n")).toMatchInlineSnapshot(`
       "
+      Note: No worker serves "report" in "default". 1 job is waiting, the oldest for 5 min.
+        Run a worker or drain that has the handler. If the job was moved or renamed, add the old queue to
+        its queues option, or the old name to the job's earlierNames. To list the jobs:
+        drizzle-queue jobs --url … --status queued --phase due --queue default
+
+      Note: Queue "mails" was paused 2 h ago. 1 job is waiting.
+        Resume the queue to start its jobs. Run:
+        drizzle-queue resume-queue --url … mails; to list the jobs:
+        drizzle-queue jobs --url … --status running --phase lost --queue mails
+
       queue    name    due  oldest  scheduled  retrying  blocked  running  failed  note
       default  report    1  5 min           0         1        0        0       1  unserved
       mails    mail      0                  0         0        1        1       0  paused, 1 lost
