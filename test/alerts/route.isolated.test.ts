@@ -92,7 +92,7 @@ describe.each(DRIVERS)("on $driver, the route", (driver) => {
       expect(status).toBe(503);
       expect(text.split("\n")).toEqual([
         expect.stringMatching(/^A "mail" job in queue "default" has waited 13 h/),
-        expect.stringMatching(/^Queue "video" has been paused for 13 h/),
+        expect.stringMatching(/^Queue "video" was paused 13 h ago/),
       ]);
     }));
 });
