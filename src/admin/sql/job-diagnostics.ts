@@ -93,11 +93,7 @@ const MAY_BE_OVERTAKEN_SQL = `(
 
 const JOB_DIAGNOSTICS_SQL = `
   with lately_run as materialized (${LATELY_RUN_SQL}),
-  queue_usage as materialized (
-    select queue, ${QUEUE_USAGE_SQL} as usage
-    from (select queue from {jobs} where id = any($ids::text::bigint[]) group by queue having bool_or(${isUnfinished()})) as target
-  )
-  select to_json(found)::text as job from (
+  found as materialized (
     select ${STORED_JOB_COLUMNS}, error_history -> -1 ->> 'step' as "errorStep", ${START_DEADLINE_SQL} as "startBy",
       date_part('epoch', statement_timestamp()) * 1000::float8 as now,
       (select date_part('epoch', paused_at) * 1000::float8 from {controls} as control where control.queue = job.queue) as "pausedAt",
@@ -109,7 +105,7 @@ const JOB_DIAGNOSTICS_SQL = `
         where ${isBlocked("job.")}) as head,
       case when ${isFailedAndBlocksKey()} then id
         when ordering_key is not null then (${blockingFailedJobSql("job.queue", "job.ordering_key")}) end as "blockingJobId",
-      (select usage from queue_usage where queue = job.queue) as "limit",
+      ${isUnfinished()} as "isUnfinished",
       case when ${IS_PAYLOAD_INVALID_SQL} then json_build_object(
         'since', date_part('epoch', ${PAYLOAD_INVALID_SINCE_SQL}) * 1000::float8, 'workers', ${triedWorkerCountSql}
       ) end as unreadable,
@@ -128,7 +124,12 @@ const JOB_DIAGNOSTICS_SQL = `
       $is_detailed::boolean and ${MAY_BE_OVERTAKEN_SQL} is true as "mayBeOvertaken",
       $is_detailed::boolean and ${HAS_STEPS_SQL} as "hasSteps", fair_key is not null and ${isUnfinished()} as "hasKey"
     from {jobs} as job where id = any($ids::text::bigint[])
-  ) as found`;
+  ),
+  queue_usage as materialized (
+    select queue, ${QUEUE_USAGE_SQL} as usage from (select distinct queue from found where "isUnfinished") as target
+  )
+  select to_json(row)::text as job
+  from (select *, (select usage from queue_usage where queue = found.queue) as "limit" from found) as row`;
 
 const READ_DIAGNOSTICS = statement("read_diagnostics", withoutJit(JOB_DIAGNOSTICS_SQL, "job"));
 
