@@ -50,7 +50,6 @@ export function createPaths(basePath: string): (url: URL) => Paths {
       jobsUrl: (jobs) => withQuery("jobs", jobs),
       listUrl: (jobs) => withQuery(jobs.status === undefined ? "recent" : "jobs", jobs),
       activityUrl: (activity) => withQuery("activity", activity),
-      formUrl: (page, query) => to({ page }, query),
     };
   };
 }

@@ -71,8 +71,6 @@ export interface DashboardDeps extends AdminScope {
   readonly definitions: ReadonlyMap<string, JobDefinition>;
   /** The code-defined schedules that can be run now. */
   readonly schedules: ReadonlyMap<string, ValidSchedule>;
-  /** Returns a map from job id to tenant. */
-  readonly loadTenants: (ids: readonly number[]) => Promise<ReadonlyMap<number, string>>;
   /** The queues and job names of the app's own definitions. */
   readonly defined: { readonly queues: readonly string[]; readonly names: readonly string[] };
 }
@@ -165,7 +163,6 @@ export interface Paths {
   /** Like `jobsUrl`, but without a state it leads to the recent jobs of all states. */
   readonly listUrl: (jobs: JobsQuery) => string;
   readonly activityUrl: (activity: ActivityQuery) => string;
-  readonly formUrl: (page: FormName, query: Readonly<Record<string, string>>) => string;
 }
 
 /** @throws {QueueError} `INVALID_OPTION` unless the input is a job id in decimal digits. */

@@ -186,8 +186,16 @@ test("one job name must show that a part varies, and its group then has the jobs
   expect(await readGroups()).toEqual(sortGroups([[...errors, ...errors.slice(9, 10)]]));
 });
 
-test("groups do not depend on standard_conforming_strings", async () => {
-  await insertFailed([...fill("Error: Tenant % is closed", SLUGS), ...fill("Error: Cannot bill %", PEOPLE)]);
+// PostgreSQL 19 rejects the setting.
+const [isSettable] = await fixture.rows(
+  "select where current_setting('server_version_num')::int < 190000",
+);
+
+test.runIf(isSettable)("groups do not depend on standard_conforming_strings", async () => {
+  await insertFailed([
+    ...fill("Error: Tenant % is closed", SLUGS),
+    ...fill("Error: Cannot bill %", PEOPLE),
+  ]);
   const { groups } = await db.transaction(async (tx) => {
     await tx.execute("set local standard_conforming_strings = off");
     return admin.listFailures(tx);

@@ -1,6 +1,8 @@
 /** The forms that delete a job, and that free the key of one that is gone. Both ask first. */
+
 import { readRemovedJob } from "../../admin/find-jobs.js";
 import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
+import { getJobTenants } from "../../admin-shared/job-tenants.js";
 import { type Page, type PageRequest, parseJobId } from "../request.js";
 import { html } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";
@@ -16,7 +18,7 @@ export async function submitDelete(
   const job = await request.admin.getJob(request.db, id);
   if (job === undefined) return encodeResults(["missing"]);
   const { name, status, finishedAt, lastError, idempotencyKey: key } = job;
-  const tenant = (await request.loadTenants([id])).get(id);
+  const tenant = (await getJobTenants(request.db, request.appQueue, [id])).get(id);
   const keyBox =
     key &&
     html`<p><label><input type="checkbox" name="freeKey">

@@ -2,7 +2,6 @@
 import { actIfUnchanged } from "../../admin/seen/act-if-unchanged.js";
 import { encodeFacts, type Facts } from "../../admin/seen/facts.js";
 import type { Subject } from "../../admin/seen/read-facts.js";
-import { getJobTenants } from "../../admin-shared/job-tenants.js";
 import { formatLimit } from "../../features/limits/admin.js";
 import type { PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
@@ -54,9 +53,7 @@ export async function unlessChanged<R>(
 ): Promise<R | Refusal> {
   const seen = form.get("seen");
   if (!seen) return act(request);
-  const checked = await actIfUnchanged(request, subject, seen, (locked) =>
-    act({ ...locked, loadTenants: (ids) => getJobTenants(locked.db, locked.appQueue, ids) }),
-  );
+  const checked = await actIfUnchanged(request, subject, seen, act);
   if (checked.outcome === "acted") return checked.result;
   if (checked.outcome === "busy")
     return {

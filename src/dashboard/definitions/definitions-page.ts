@@ -18,7 +18,7 @@ export function definitionsPage(request: PageRequest): Page {
   const items = [...definitions].map(
     ([name, definition]) =>
       html`<li><div><h2>${name}</h2><small>${formatOptions(definition)}</small><code>${formatShape(definition.payload)}</code></div>
-${mayUse(request, "enqueue") && html`<a class="button" href="${paths.formUrl("enqueue", { name })}" aria-label="${`Enqueue ${name}`}">Enqueue</a>`}</li>`,
+${mayUse(request, "enqueue") && html`<a class="button" href="${paths.to({ page: "enqueue" }, { name })}" aria-label="${`Enqueue ${name}`}">Enqueue</a>`}</li>`,
   );
   const content = html`<h1 data-live="0">${title}</h1><ul class="definitions">${items}</ul>`;
   return { status: 200, title, content };

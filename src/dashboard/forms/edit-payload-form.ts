@@ -209,5 +209,5 @@ export function editPayloadLink(
   const canRequeue = job.status === "failed" || job.status === "cancelled";
   if ((hasStarted && !canRequeue) || !mayEdit(request, job)) return undefined;
   const query = { job: String(job.id), name, ...(!canRequeue && { waiting: "1" }) };
-  return html` <a class="button" href="${request.paths.formUrl("edit-payload", query)}">Edit payload${canRequeue && " and requeue"}</a>`;
+  return html` <a class="button" href="${request.paths.to({ page: "edit-payload" }, query)}">Edit payload${canRequeue && " and requeue"}</a>`;
 }

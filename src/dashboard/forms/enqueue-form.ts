@@ -89,5 +89,5 @@ function adviseOnConflict(job: StoredJob | undefined, url: string): HtmlValue {
 export function enqueueAgainLink(request: PageRequest, job: StoredJob): HtmlValue {
   const name = currentJobName(request.appQueue.jobs, job.name);
   if (!mayUse(request, "enqueue") || !request.definitions.has(name)) return undefined;
-  return html`<p class="actions"><a class="button" href="${request.paths.formUrl("enqueue", { name, job: String(job.id) })}">Enqueue another</a></p>`;
+  return html`<p class="actions"><a class="button" href="${request.paths.to({ page: "enqueue" }, { name, job: String(job.id) })}">Enqueue another</a></p>`;
 }

@@ -68,7 +68,7 @@ export function sendLinks(
   return waits.map(({ message, key }) => {
     if (message === null || key === null || !request.appQueue.messages?.[message]) return undefined;
     const seen = encodeWait(getMessageWaits(job, waits, { message, key }));
-    const url = request.paths.formUrl("send", { job: String(job.id), message, key, seen });
+    const url = request.paths.to({ page: "send" }, { job: String(job.id), message, key, seen });
     return html`<p class="actions"><a class="button" href="${url}">Send ${message}${waits.length > 1 && html` <small>${key}</small>`}</a></p>`;
   });
 }

@@ -1,8 +1,10 @@
 /** The table of jobs that the lists and the search show. */
+
 import type { TaggedJob } from "../../admin/index.js";
 import { addPreviews, readWaitReasons } from "../../admin/lists/job-list.js";
 import type { Mention } from "../../admin/search/mention-matcher.js";
 import { isNeverDue, type TextSegment } from "../../admin-shared/format.js";
+import { getJobTenants } from "../../admin-shared/job-tenants.js";
 import type { JobState } from "../../row/types.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
@@ -40,7 +42,11 @@ export async function loadListDetails(
   request: PageRequest,
   jobs: readonly TaggedJob[],
 ): Promise<readonly ListedJob[]> {
-  const tenants = await request.loadTenants(jobs.map(({ id }) => id));
+  const tenants = await getJobTenants(
+    request.db,
+    request.appQueue,
+    jobs.map(({ id }) => id),
+  );
   const reasons = await readWaitReasons(request, jobs);
   return (await addPreviews(request, jobs, request.showPayloads)).map((job) => ({
     ...job,

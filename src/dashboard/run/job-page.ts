@@ -1,4 +1,5 @@
 /** The job detail page: status, actions, a waterfall timeline, and the job's data. */
+
 import type { StoredJobDetails, StoredOutput, StoredStep } from "../../admin/index.js";
 import type { Explanation } from "../../admin/report/explain-job.js";
 import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
@@ -8,6 +9,7 @@ import { readStepDetails } from "../../admin/report/job-run.js";
 import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
 import { formatUtc } from "../../admin-shared/format.js";
 import { hidePayloads } from "../../admin-shared/hidden-data.js";
+import { getJobTenants } from "../../admin-shared/job-tenants.js";
 import { toSanitizedJson } from "../../admin-shared/json-text.js";
 import type { JobState } from "../../row/types.js";
 import { ASK_FIELD } from "../actions/requeue-forms.js";
@@ -50,7 +52,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
   const renderAction = (row: TimelineRow): HtmlValue => mayRerun && rerunFromStepForm(job, row);
   const isStarted = hasStarted(job, steps);
   const editLink = mayRerun && editPayloadLink(request, job, isStarted);
-  const tenant = (await request.loadTenants([id])).get(id);
+  const tenant = (await getJobTenants(request.db, request.appQueue, [id])).get(id);
   const fields = [
     ...getJobFields(withChildJobProgress(job, steps), parent, now),
     ...(tenant === undefined ? [] : [{ name: "tenant", text: tenant }]),

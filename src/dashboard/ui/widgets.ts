@@ -130,24 +130,6 @@ export const messagePage = (status: number, title: string, text: HtmlValue): Pag
   content: html`<h1>${title}</h1><p>${text}</p>`,
 });
 
-/** Shows a warning about an action, with a button that resubmits the form as `confirmed`. */
-export function confirmationPage(
-  request: PageRequest,
-  form: URLSearchParams,
-  verb: string,
-  text: HtmlValue,
-): Page {
-  const fields = [...form].map(([name, value]) => hiddenInput(name, value));
-  const title = `Confirm ${verb}`;
-  const submit = html`<button name="confirmed" value="yes"${dangerClass(form.get("action") ?? "")}>${capitalize(verb)}</button>`;
-  return {
-    status: 200,
-    title,
-    content: html`<h1 data-live="0">${title}</h1><p>${text}</p>
-<form method="post">${fields}${submit} <a href="?${request.query.toString()}">Back</a></form>`,
-  };
-}
-
 const numberFormat = new Intl.NumberFormat("en");
 
 /** Formats a count, with a trailing "+" if it is a lower bound other than zero. */

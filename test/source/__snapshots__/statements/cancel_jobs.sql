@@ -4,7 +4,9 @@ with item as materialized (
   left join lateral (
     select id
     from {jobs}
-    where id = requested.id and (finished_at is null or holds_key and outcome = 'failed' and blockers = 0)
+    where id = requested.id
+    and (finished_at is null or holds_key and outcome = 'failed' and blockers = 0)
+    and true
     for no key update skip locked
   ) as job on true
   where (

@@ -4,7 +4,10 @@ with item as materialized (
   left join lateral (
     select id
     from {jobs}
-    where id = requested.id and finished_at is not null and outcome in ('failed', 'cancelled')
+    where id = requested.id
+    and finished_at is not null
+    and outcome in ('failed', 'cancelled')
+    and (finished_at > to_timestamp($seenAt::float8)) is not true
     for no key update skip locked
   ) as job on true
   where (
