@@ -37,9 +37,9 @@ const REASON_PHRASES = [
 ];
 /** What follows is an identifier or a reason. A requeue of "Issuer down" must spare "Stolen card". */
 const WORDS_BEFORE_CAUSE = [
-  ...["(reading", "(setting", "column", "constraint", "relation"],
-  ...["failed:", "declined:", "denied:", "refused:", "rejected:", "reason:", "because"],
-];
+  ["(reading", "(setting", "column", "constraint", "relation"],
+  ["failed:", "declined:", "denied:", "refused:", "rejected:", "reason:", "because"],
+].flat();
 /** Such as EPIPE, AccessDenied or 'card_declined'. */
 const CODE = String.raw`^.(?:[A-Z]\w*[A-Z_]\w*|.[a-z]+_[a-z_]+.)$`;
 

@@ -125,7 +125,7 @@ test(`the groups partition the jobs, and the ids of ${PREVIOUS_VERSION} select w
   await fc.assert(fc.asyncProperty(errors, check), { numRuns: 2, endOnFailure: true });
 });
 
-const PEOPLE = [..."ABCDEFGHIJKL"].map((letter) => `${letter}va ${letter}an`);
+const PEOPLE = Array.from("ABCDEFGHIJKL", (letter) => `${letter}va ${letter}an`);
 const CONTACTS = PEOPLE.map((name) => `FailJob: Contact ${name} has no email address`);
 const ROWS = Array.from({ length: 120 }, (_, nth) => `Error: Import of row failed: ${395 + nth}`);
 

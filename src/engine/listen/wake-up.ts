@@ -169,6 +169,8 @@ export function createWakeUpListener(
     return isNewlyWaiting;
   };
 
+  const needsRowUpdate = (shouldWait: boolean): boolean => isOutdated || shouldWait !== isWaiting;
+
   /** Reconnects, reissues LISTEN and refreshes the worker's row, as needed. */
   const update = async (): Promise<void> => {
     // Claims share this connection, and may have reconnected it without LISTEN.
@@ -183,7 +185,7 @@ export function createWakeUpListener(
     if (!isListening) return;
     // Notifications help only if jobs arrive rarely and a slot is free.
     const shouldWait = !arrivals.isFrequent() && settings.queues.some(lifecycle.hasFreeSlot);
-    const hasChanged = isNewSession || isOutdated || shouldWait !== isWaiting;
+    const hasChanged = isNewSession || needsRowUpdate(shouldWait);
     const isDue = hasChanged || monotonicMs() - lastPingMs >= timing.checkEveryMs;
     const isNewlyWaiting = isDue && (await writeRow(shouldWait));
     // Poll for jobs that arrived while the worker was not listening or not marked as waiting. A
