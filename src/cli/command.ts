@@ -1,8 +1,8 @@
 /** Types for defining CLI commands, and parsers for numeric and time arguments. */
 
 import type { Session } from "../admin/session.js";
+import { parseTypedDuration } from "../admin-shared/typed-numbers.js";
 import type { Duration } from "../base/duration.js";
-import { parseTimeSpan } from "../base/time-units.js";
 import type { Target } from "./database/target.js";
 import type { Terminal } from "./terminal/output.js";
 import { UsageError } from "./usage-error.js";
@@ -113,12 +113,7 @@ export function parseInteger(label: string, text: string): number {
 export const parseIntegerOption = (option: string, text: string | undefined): number | undefined =>
   text === undefined ? undefined : parseInteger(option, text);
 
-/** @throws {UsageError} Unless the value is a whole number with a unit, such as `90m`. */
-export function parseDuration(option: string, text: string): Duration {
-  const span = parseTimeSpan(text.trim());
-  if (span === undefined)
-    throw new UsageError(
-      `${option} must be a whole number of ms, s, m, h or d, such as 90m, got "${text}".`,
-    );
-  return { [span.unit.field]: span.amount };
-}
+/** @throws {QueueError} `INVALID_OPTION` unless the text is a length of time with its unit. */
+export const parseDuration = (option: string, text: string): Duration => ({
+  milliseconds: parseTypedDuration(option, text, { minMs: 0 }),
+});

@@ -227,6 +227,7 @@ export async function canReadTable(
     | "limits"
     | "messages"
     | "processedKeys"
+    | "schedules"
     | "steps"
     | "userSchedules"
     | "workers",

@@ -1,7 +1,9 @@
 /** Each cause reads the same in every view, and leads to exactly the jobs that it counts. */
 import type { ProblemOptions } from "drizzle-queue/admin";
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
+import { findNotes } from "../../src/admin/diagnosis/find-notes.js";
 import type { Cause } from "../../src/admin/diagnosis/incident.js";
+import { describeForTerminal } from "../../src/admin/diagnosis/terminal-text.js";
 import { runInProcess } from "../cli/in-process.js";
 import { browse, hiddenFields, resolveLink } from "../dashboard/fixture.js";
 import { openFixture } from "../support/fixture.js";
@@ -285,7 +287,7 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
   ],
   failing: [
     {
-      says: `The last 50 attempts of mail in queue mails have all failed. Latest error: Error: ${SECRET}`,
+      says: `The last 50 attempts of mail in queue mails have all failed (latest error: Error: ${SECRET}).`,
       rating: "warning failures",
       kind: "failing",
       rows: [
@@ -296,10 +298,34 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
         jobs(1, {}),
         jobs(1, { ...RETRYING, name: "'sync'" }),
         jobs(1, { ...FAILED, queue: "'video'" }),
+        jobs(1, { ...FAILED, finished_at: ago(30) }),
       ],
     },
     {
-      says: `have all failed. Latest error: Error: ${SECRET}`,
+      says: "(latest error: Error: 500).",
+      rating: "warning failures",
+      kind: "failing",
+      rows: [
+        WORKER,
+        ONLY_ERRORS,
+        counted(4, { ...RETRYING, started_at: ago(4) }),
+        counted(1, { ...FAILED, started_at: ago(3) }),
+        counted(1, { ...RETRYING, last_error: "'Error: 500'" }),
+      ],
+    },
+    {
+      says: "(latest error: Error: 400).",
+      rating: "warning failures",
+      kind: "failing",
+      rows: [
+        WORKER,
+        ONLY_ERRORS,
+        counted(4, RETRYING),
+        counted(1, { ...FAILED, started_at: "now()", last_error: "'Error: 400'" }),
+      ],
+    },
+    {
+      says: `have all failed (latest error: Error: ${SECRET}).`,
       rating: "warning failures",
       kind: "failing",
       rows: [WORKER, ONLY_ERRORS, counted(3, FAILED)],
@@ -404,7 +430,7 @@ async function followLinks(item: string): Promise<number[]> {
 async function runListCommands(remedy: string): Promise<number[]> {
   const listed: { id: number }[] = [];
   for (const [, command = ""] of remedy.matchAll(/list the .*?: drizzle-queue (jobs [^;]*)/g))
-    listed.push(...(await run(...command.replace(/ --url \S+/, "").split(" "))).jobs);
+    listed.push(...(await run(...command.replaceAll(/ --url \S+|'/g, "").split(" "))).jobs);
   return sorted(listed.map(({ id }) => id));
 }
 
@@ -466,6 +492,57 @@ describe("an incident ends with its button", () => {
   });
 });
 
+test("that no worker runs comes first, before older problems", async () => {
+  await arrange([...["a", "b", "c"].map((queue) => pause(queue, 1_440)), jobs(1, dueFor(2))]);
+  expect(await findOnOverview("")).toContain("No workers are running");
+  expect((await run("status")).incidents.map(({ isProblem }: Printed) => isProblem)).toEqual([
+    false,
+    true,
+    true,
+    true,
+  ]);
+});
+
+test("a killed worker's last run is not taken for a drain's", async () => {
+  const done = { status: "'done'", outcome: "'done'", started_at: ago(1), finished_at: ago(1) };
+  await arrange([jobs(1, dueFor(1)), jobs(1, done)]);
+  const explain = async () => (await admin.explainJob(fixture.db, 1))?.[0]?.text;
+  expect(await explain()).toContain("such a job has just run");
+  await fixture.rows(`${WORKER}; update queue_workers set seen_at = ${ago(1)}`);
+  expect(await explain()).toContain("No running worker serves");
+});
+
+test("the backlog of a queue that was just resumed is not blamed on its workers", async () => {
+  await arrange([WORKER, pause("mails", 30), jobs(3, dueFor(30))]);
+  await admin.resumeQueue(fixture.db, "mails");
+  expect(await findOnOverview("is behind")).toMatch(/<small>After a pause.* If it does not shrink/);
+});
+
+test("a retry that blocks a key and is about to start has no delay to skip", async () => {
+  await arrange(CASES.blocked[0].rows);
+  const blockedKeys = await admin.listBlockedKeys(fixture.db);
+  const now = new Date(Number(blockedKeys[0]?.head.availableAt) - 300);
+  const reading = { now, blockedKeys, counts: [], unserved: [], pausedQueues: [] };
+  const [note] = findNotes(reading as never).map((each) => describeForTerminal(each, now));
+  expect(note?.fact).toContain("and is due now.");
+  expect(note?.remedy).toMatch(/^They will continue when it finishes\. To list/);
+});
+
+test("doctor reports a throttle once, with a command that clears it", async () => {
+  const throttles = [throttle("acme", 5), throttle("umbrella", 30)];
+  await arrange([WORKER, PER_KEY, ...throttles, jobs(4, ofKey("umbrella", 12))]);
+  const { findings } = await run("doctor");
+  expect(findings.filter(({ fact }: Printed) => fact.includes("umbrella"))).toHaveLength(1);
+  expect(findPrinted(findings, "Throttled:")?.remedy).toMatch(
+    /clear-throttle --url \S+ mails --limit-key acme$/,
+  );
+});
+
+test("schedules marks one that is overdue", async () => {
+  await arrange(CASES.schedule_overdue[0].rows);
+  expect((await runInProcess(["schedules"], fixture.url)).output).toContain("overdue: ");
+});
+
 test("a throttled key does not hide that the other keys are behind too", async () => {
   await arrange([
     WORKER,
@@ -475,7 +552,7 @@ test("a throttled key does not hide that the other keys are behind too", async (
     jobs(9, ofKey("initech", 12)),
   ]);
   expect(await findOnOverview("Limit key acme")).toContain(" 2 jobs are waiting");
-  expect(await findOnOverview("is behind")).toContain("Add workers");
+  expect(await findOnOverview("is behind")).toContain("add workers");
   await fixture.rows("update queue_jobs set available_at = now() where fair_key = 'initech'");
   expect(await findOnOverview("is behind")).toBeUndefined();
 });
@@ -509,7 +586,8 @@ test("doctor, status and the overview count a large backlog alike", async () => 
   const says = "is behind. 31,000 jobs are waiting";
   const { findings } = await run("doctor");
   expect(findPrinted(findings, says)).toBeDefined();
-  expect(findPrinted(findings, "large backlog: 31,007 queued jobs")).toBeDefined();
+  // Only the incident knows whether more workers would help.
+  expect(findPrinted(findings, "large backlog: 31,007 queued jobs")?.remedy).toMatch(/^To keep it/);
   expect(findPrinted((await run("status")).incidents, says)).toBeDefined();
   expect(await findOnOverview(says)).toBeDefined();
   const { output } = await runInProcess(["status"], fixture.url);

@@ -63,12 +63,14 @@ describe("the overview", () => {
     expect(alarms).toContainEqual(expect.stringContaining("A user schedule"));
   });
 
-  test("has only a note while the route is quiet, and lists alarms first", async () => {
+  test("has only a note while the route is quiet, and lists alarms first unless no worker runs", async () => {
     await runStatements(db, waitingFor(3));
     const note = { isProblem: false, fact: expect.stringContaining("No workers are running") };
     expect(await readIncidents(db)).toMatchObject([note]);
     await fixture.rows("insert into queue_controls values ('video', now() - interval '1 day')");
-    expect(await readIncidents(db)).toMatchObject([{ isProblem: true }, note]);
+    expect(await readIncidents(db)).toMatchObject([note, { isProblem: true }]);
+    await runStatements(db, WORKER, waitingFor(12));
+    expect(await readIncidents(db)).toMatchObject([{ isProblem: true }, { isProblem: false }]);
   });
 
   test("judges by the route's options", async () => {
@@ -213,19 +215,19 @@ describe("a throttle", () => {
     expect(incidents).toMatchObject([
       { isProblem: false, fact: expect.stringContaining("is throttled") },
     ]);
-    expect(incidents[0]?.remedy).not.toContain("Add workers");
+    expect(incidents[0]?.remedy).not.toContain("add workers");
   });
 
   test("of a limit key without due jobs is not blamed", async () => {
     await runStatements(db, WORKER, waitingFor(12), throttle("acme", 60));
     const incidents = await readIncidents(db);
-    expect(incidents).toMatchObject([{ remedy: expect.stringMatching(/^Add workers/) }]);
+    expect(incidents).toMatchObject([{ remedy: expect.stringMatching(/add workers/) }]);
     expect(JSON.stringify(incidents)).not.toContain("acme");
   });
 
   test.each([
     [2, [], 1],
-    [16, [expect.stringContaining("Add workers")], 0],
+    [16, [expect.stringContaining("add workers")], 0],
   ])("that ended %i minutes ago is judged the same after pruning", async (minutes, texts, rows) => {
     await runStatements(
       db,

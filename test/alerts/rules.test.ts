@@ -67,7 +67,7 @@ describe("a late job", () => {
     await addWaitingJob();
     const executor = drizzleExecutor(drizzle({ client: pool }));
     const { incidents } = await findAlarms(executor, queue.tables, DEFAULT_RULES, "operator");
-    expect(incidents).toMatchObject([{ cause: "late", isMoving: false }]);
+    expect(incidents).toMatchObject([{ cause: "late", sinceDoneMs: undefined }]);
   });
 
   test("is not blamed on a job that has only just started", async () => {
@@ -77,7 +77,16 @@ describe("a late job", () => {
        values ('default', 'sync', '{}', 'running', 1, 1, 'w', now(), now() + interval '1 hour')`,
     );
     await addActivity({});
-    expect(await listTexts()).toEqual([expect.stringContaining("finishing, but too slowly")]);
+    expect(await listTexts()).toEqual([expect.stringContaining("add workers")]);
+  });
+
+  test("is not said to have a worker because one was running minutes ago", async () => {
+    await addWaitingJob();
+    await addActivity({ minutesAgo: 10 });
+    const [text] = await listTexts();
+    expect(text).toMatch(
+      /last finished about (9|10) min ago\. Check that a worker or drain is still/,
+    );
   });
 
   test("of a limited queue may be waiting for the limit", async () => {

@@ -354,7 +354,7 @@ async function fallBehind(
   );
 }
 
-const TOO_SLOW = /too slowly\. Add workers/;
+const TOO_SLOW = /last finished about .* If it does not shrink, add workers/;
 
 const LIMITS: readonly Situation[] = [
   situation(

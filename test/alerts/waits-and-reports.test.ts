@@ -107,20 +107,20 @@ describe("the report on a queue that is behind", () => {
   }
 
   test("advises more workers if it has no limit", async () => {
-    expect(await readRemedy({})).toMatch(/^Add workers, or raise their concurrency\./);
+    expect(await readRemedy({})).toMatch(/add workers or raise their concurrency\./);
   });
 
   test("advises more workers if the app has removed its limit", async () => {
     await readRemedy({ default: { running: 5 } });
     await fixture.rows("delete from queue_jobs where status = 'queued'");
-    expect(await readRemedy({})).toMatch(/^Add workers/);
+    expect(await readRemedy({})).toMatch(/add workers/);
   });
 
   test.each<QueueLimits>([
     { default: { running: 5, starts: { ...starts, count: 50 } } },
     { default: { running: 50, perKey: { running: 3 } } },
   ])("advises more workers if they do not use up the limit %j", async (limits) => {
-    expect(await readRemedy(limits)).toMatch(/^Add workers/);
+    expect(await readRemedy(limits)).toMatch(/add workers/);
   });
 
   const ONCE = { starts: { ...starts, count: 1 } };
@@ -132,13 +132,13 @@ describe("the report on a queue that is behind", () => {
   ])("advises set-limit %s at the limit %j, or %j", async (text, limits, override) => {
     const remedy = await readRemedy(limits, override);
     expect(remedy).toContain(`drizzle-queue set-limit ${text}`);
-    expect(remedy).not.toContain("Add workers");
+    expect(remedy).not.toContain("add workers");
   });
 
   test("does not blame a rate limit that the app has removed", async () => {
     await readRemedy({ default: ONCE });
     await fixture.rows("delete from queue_jobs where status = 'queued'");
-    expect(await readRemedy({})).toMatch(/^Add workers/);
+    expect(await readRemedy({})).toMatch(/add workers/);
   });
 });
 

@@ -95,3 +95,23 @@ test
   }
   expect(faults).toEqual([]);
 });
+
+test.skipIf(browser === undefined)(
+  "in Chromium, Limits keeps a queue's name on one line",
+  async () => {
+    if (browser === undefined) throw new Error("Chromium did not start.");
+    await fixture.rows(
+      `insert into queue_limits (queue, max_running, max_per_key) values ('notifications', 1000, 1000);
+     insert into queue_controls (queue, paused_at) values ('notifications', now())`,
+    );
+    const page = await browser.newPage({ viewport: { width: 667, height: 800 } });
+    onTestFinished(() => page.close());
+    await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}/limits`);
+    const lines = await page.evaluate(`[...document.querySelectorAll("td.wide")].map((cell) => {
+    const range = document.createRange();
+    range.selectNodeContents(document.createTreeWalker(cell, NodeFilter.SHOW_TEXT).nextNode());
+    return range.getClientRects().length;
+  })`);
+    expect(lines).toEqual([1, 1, 1]);
+  },
+);

@@ -78,6 +78,14 @@ test("a live refresh of a tag's failed list neither groups nor counts", async ()
   expect(await findCostlyStatements(REFRESH_HEADERS)).toEqual([]);
 });
 
+test("a live refresh keeps a total that it has not counted, and updates one that it has", async () => {
+  const refresh = (path: string) => browse(fixture).get(path, REFRESH_HEADERS);
+  const { body, text } = await refresh("/jobs?status=failed");
+  expect(body).toContain('<p class="total" data-keep>');
+  expect(text).toContain("All matching:");
+  expect(readTotal(await refresh("/jobs?status=failed&name=report"))).toBe("3");
+});
+
 test("the last page is not taken for the total", async () => {
   const next = /rel="next" href="([^"]*)"/.exec((await open("/jobs?where=a=1")).body)?.[1] ?? "";
   const path = resolveLink("/jobs", next);

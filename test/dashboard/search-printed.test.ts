@@ -132,6 +132,8 @@ describe.each(["/search", "/recent"])("typed at %s", (start) => {
     "failed to='pat@example.com'",
     `https://app.example${BASE_PATH}/jobs/1?told=requeued-1#payload`,
     `<http://localhost:3000/prefix${BASE_PATH}/jobs/1>`,
+    `app.example${BASE_PATH}/jobs/1`,
+    `localhost:3000${BASE_PATH}/jobs?status=failed`,
     `${BASE_PATH}/jobs?status=failed&name=sendReceipt&since=2020-01-01+10%3A00%3A00+UTC`,
     `https://elsewhere.example${BASE_PATH}/recent?tag=tenant%3Dacme`,
     `https://app.example${BASE_PATH}/search?q=receipt+8812`,
@@ -206,4 +208,39 @@ test.each(DRIVERS)("on $driver, errors, times and near tags are found", async (d
   for (const text of ["550 (5.1.1)", "2020-01-01 10:00:03"])
     expect(await search(text, "/search", { db: app.db })).toEqual([JOB]);
   expect((await open("/search?q=tenant:amce", { db: app.db })).text).toContain("mean tenant:acme");
+});
+
+test("several ids find their jobs", async () => {
+  expect(await search("1, 2")).toEqual([OTHER, JOB]);
+});
+
+test("an error group's id finds its jobs", async () => {
+  const id = /error=([\da-f]+)/.exec((await open("/")).body)?.[1] ?? "";
+  expect(await search(id)).toEqual([JOB]);
+});
+
+test("a schedule finds its latest job", async () => {
+  const schedule = { key: "user-10", cron: "0 0 * * *", context: "acme" };
+  await fixture.db.transaction((tx) => queue.schedule(tx, "other", null, schedule));
+  await fixture.rows(
+    `update queue_user_schedules set last_job_id = ${OTHER};
+     insert into queue_schedules (name, last_due_at, last_job_id) values ('purge-carts', now(), ${JOB})`,
+  );
+  expect(await search("purge-carts")).toEqual([JOB]);
+  expect(await search("user-10 (tenant acme)")).toEqual([OTHER]);
+});
+
+test("the error of a retry is found behind any number of newer jobs", async () => {
+  const retries = await fixture.rows<{ id: number }>(
+    `insert into queue_jobs (queue, name, payload, attempts, waits_for, last_error, available_at)
+     select 'default', 'other', '{}', 1, 'retry', 'Error: Webhook failed: 503', now() + delay
+     from unnest(array['1 hour', '-1 minute']::interval[]) as delay returning id::int`,
+  );
+  await fixture.rows(
+    `insert into queue_jobs (queue, name, payload, status, outcome, finished_at)
+     select 'default', 'other', '{}', 'done', 'done', now() from generate_series(1, 10000)`,
+  );
+  expect(await search("Error: Webhook failed: 503")).toEqual(
+    retries.map(({ id }) => id).toReversed(),
+  );
 });

@@ -73,15 +73,25 @@ export const adviseOnMissingWorker = (queue: string, hasHandler: boolean): strin
 const hasWaited = (late: Incident<"late" | "hung" | "cut_off">, now: Date, why = ""): Text =>
   richText`A ${named(late.name)} job in queue ${named(late.queue)} has waited ${formatDuration(late.waitedMs)} for a worker${why}.${waiting(late, now)}`;
 
-function describeHead({ head }: HeldUpKey, hasErrored: boolean, now: Date): string {
+/** A shorter delay is over before anyone has read of it. */
+export const isDelayed = (dueAt: Date, now: Date): boolean => Number(dueAt) - Number(now) > 2_000;
+
+export const hasErrored = ({ status, attempts, lastError }: HeldUpKey["head"]): boolean =>
+  status === "queued" && attempts > 0 && lastError !== null;
+
+function describeHead({ head }: HeldUpKey, now: Date): string {
   const { lostAt, status, startedAt, availableAt, lastError } = head;
   if (lostAt !== undefined) return `lost its worker ${ago(lostAt, now)}`;
   if (status === "running")
     return `has been running for ${formatDuration(Number(now) - Number(startedAt ?? now))}`;
   if (isNeverDue(availableAt)) return "is waiting in a step";
-  const due = `is due ${formatRelativeTime(availableAt, now)}`;
-  return hasErrored ? `errored (${lastError}) and ${due}` : due;
+  const due = `is due ${isDelayed(availableAt, now) ? formatRelativeTime(availableAt, now) : "now"}`;
+  return hasErrored(head) ? `errored (${lastError}) and ${due}` : due;
 }
+
+/** One reading cannot tell where a backlog is heading, and a resumed pause leaves no trace. */
+const ADVICE_IF_BEHIND =
+  "After a pause, a throttle or an outage, the backlog may only need time. If it does not shrink, add workers or raise their concurrency.";
 
 const ADVICE_IF_UNFINISHED = {
   running: "It is running. If its handler hangs, give the job a timeout.",
@@ -131,7 +141,7 @@ const WORDINGS: ByCause<Wording> = {
   },
   due: (incident, now) => ({
     fact: richText`${subject(incident)} is behind.${waiting(incident, now)}`,
-    advice: "Add workers, or raise their concurrency.",
+    advice: ADVICE_IF_BEHIND,
   }),
   lost: (incident, now) => ({
     fact: richText`${countJobs(incident)} ${subject(incident)} lost ${total(incident.jobs).jobs === 1 ? "its" : "their"} worker ${ago(incident.since, now)}.`,
@@ -144,10 +154,9 @@ const WORDINGS: ByCause<Wording> = {
   }),
   blocked: (incident, now) => {
     const { key, actions } = incident;
-    const hasErrored = actions.length > 0;
     return {
-      fact: richText`Key ${named(key.orderingKey)} in ${named(key.queue)} waits for ${job(incident)}, which ${describeHead(key, hasErrored, now)}.${waiting(incident, now)}`,
-      advice: `They will continue when it finishes.${hasErrored ? " Run it now to skip the delay." : ""}`,
+      fact: richText`Key ${named(key.orderingKey)} in ${named(key.queue)} waits for ${job(incident)}, which ${describeHead(key, now)}.${waiting(incident, now)}`,
+      advice: `They will continue when it finishes.${actions.length > 0 ? " Run it now to skip the delay." : ""}`,
     };
   },
   key_held: (incident, now) => {
@@ -168,8 +177,9 @@ const WORDINGS: ByCause<Wording> = {
         ifIntended:
           "If the limit is meant to keep its jobs from finishing for this long, set lateAfterByQueue.",
       };
-    const advice = incident.isMoving
-      ? "Jobs of its name are finishing, but too slowly. Add workers, or raise their concurrency."
+    const { sinceDoneMs } = incident;
+    const advice = sinceDoneMs
+      ? `A job of its name last finished about ${formatDuration(sinceDoneMs)} ago. Check that a worker or drain is still running. ${ADVICE_IF_BEHIND}`
       : "Check that a worker or drain is running, serves this job and has a free slot. If it is meant to run this rarely, raise lateAfter.";
     return { fact, advice };
   },
@@ -187,7 +197,7 @@ const WORDINGS: ByCause<Wording> = {
     advice: ADVICE_IF_UNFINISHED[incident.state],
   }),
   failing: ({ queue, name, attempts, error }) => ({
-    fact: richText`The last ${attempts.toLocaleString("en")} attempts of ${named(name)} in queue ${named(queue)} have all failed.${error === undefined ? "" : ` Latest error: ${error}`}`,
+    fact: richText`The last ${attempts.toLocaleString("en")} attempts of ${named(name)} in queue ${named(queue)} have all failed${error === undefined ? "" : ` (latest error: ${error})`}.`,
     advice: "Look for a cause that all of them share, such as a revoked key.",
     ifIntended:
       "If its jobs are meant to fail, filter out the name: see docs/guide/monitoring.md#ignore-a-job-that-is-meant-to-fail in drizzle-queue.",

@@ -8,12 +8,12 @@ import { surveyWaitingJobs, type WaitingSurvey } from "../sql/survey-waiting.js"
 import { addFailingJobs } from "./failing-jobs.js";
 import { listAlarmTables } from "./find-alarms.js";
 import { findNotes } from "./find-notes.js";
-import { type Cause, type Incident, toNote } from "./incident.js";
+import { type Cause, compareUrgency, type Incident, toNote } from "./incident.js";
 import { findLateQueues } from "./late-queues.js";
 import type { Reading } from "./reading.js";
 
 /**
- * Returns the incidents of a reading, alarms first. It reads more only for those that need it.
+ * Returns the incidents of a reading, the most urgent first. It reads more only for those that need it.
  *
  * @param survey Saves a statement if the caller has one.
  */
@@ -39,7 +39,7 @@ export async function diagnose(
     const retries = survey ?? (await surveyWaitingJobs(executor, tables, surveyLimits));
     incidents.push(...(await addFailingJobs(executor, tables, failing, retries)));
   }
-  return incidents.toSorted((a, b) => Number(b.isAlarm) - Number(a.isAlarm));
+  return incidents.toSorted(compareUrgency);
 }
 
 const OWN_REASONS = ["unserved", "lost", "unreadable"] as const;

@@ -151,9 +151,10 @@ async function findFailingJobs(
   const alarms = new Map<string, Incident>();
   const lastDay = lastHour && (await readActivity(executor, tables, REPORT_PERIODS.day));
   const failing = await findFailingNames(executor, tables, lastHour ?? [], lastDay ?? []);
-  for (const { queue, name, errors: attempts } of failing) {
+  for (const { queue, name, errors: attempts, sinceMinute } of failing) {
     const list = { command: "jobs", options: { queue, name } } as const;
-    alarms.set(`${queue}\0${name}`, toAlarm({ cause: "failing", queue, name, attempts }, list));
+    const streak = { queue, name, attempts, since: new Date(sinceMinute * 60_000) };
+    alarms.set(`${queue}\0${name}`, toAlarm({ cause: "failing", ...streak }, list));
   }
   const crashing = mayReadErrors ? await findCrashingNames(executor, tables, lastHour ?? []) : [];
   for (const { queue, name, id } of crashing) {

@@ -2,6 +2,7 @@
 import { isNeverDue } from "../../admin-shared/format.js";
 import { type HeldUpKey, MAX_COUNTED_JOBS } from "../../features/ordering/admin.js";
 import type { JobCounts } from "../sql/count-jobs.js";
+import { hasErrored, isDelayed } from "./describe.js";
 import { requeueOr } from "./find-alarms.js";
 import { type Incident, type JobSet, toNote } from "./incident.js";
 import { hasUnreadJobs, selectJobs, widenToBacklogs } from "./job-sets.js";
@@ -28,7 +29,7 @@ export function findNotes(reading: Reading): readonly Incident[] {
       const resume = { command: "resume-queue", target: queue } as const;
       return jobs.length > 0 ? toNote({ cause: "paused", queue, since }, jobs, resume) : [];
     }),
-    ...blockedKeys.map(toBlockedKeyNote),
+    ...blockedKeys.map((key) => toBlockedKeyNote(key, now)),
     ...served.flatMap((count) => {
       const { queue, name, oldestLostAt: since } = count;
       if (since === null || Number(now) - Number(since) <= LOST_AFTER_MS) return [];
@@ -59,9 +60,9 @@ function findUnserved(reading: Reading): readonly Incident[] {
   });
 }
 
-function toBlockedKeyNote(key: HeldUpKey): Incident {
+function toBlockedKeyNote(key: HeldUpKey, now: Date): Incident {
   const { queue, waiting, head } = key;
-  const { id, name, status, attempts, lastError, availableAt } = head;
+  const { id, name, status, availableAt } = head;
   const filter = { status: "queued", queue, behind: id } as const;
   const count = { jobs: waiting, isAtLeast: waiting >= MAX_COUNTED_JOBS };
   const jobs = waiting > 0 ? [{ filter, count }] : [];
@@ -69,7 +70,7 @@ function toBlockedKeyNote(key: HeldUpKey): Incident {
   if (status === "failed")
     return toNote({ cause: "key_held", ...job }, jobs, ...requeueOr("skip", id));
   // A sleep or a delay is intended, so only a retry gets the advice to hurry.
-  const hasErrored = status === "queued" && attempts > 0 && lastError !== null;
-  if (!hasErrored || isNeverDue(availableAt)) return toNote({ cause: "blocked", ...job }, jobs);
+  if (!hasErrored(head) || isNeverDue(availableAt) || !isDelayed(availableAt, now))
+    return toNote({ cause: "blocked", ...job }, jobs);
   return toNote({ cause: "blocked", ...job }, jobs, { command: "run-now", target: id });
 }

@@ -31,7 +31,12 @@ export interface Causes {
   readonly blocked: OfJob & { readonly key: HeldUpKey };
   readonly key_held: OfJob & { readonly key?: HeldUpKey };
   /** A job has waited too long, and the cheap reading cannot tell why. */
-  readonly late: OfJob & Readonly<{ waitedMs: number; isLimited: boolean; isMoving: boolean }>;
+  readonly late: OfJob & {
+    readonly waitedMs: number;
+    readonly isLimited: boolean;
+    /** Roughly since a job of its name finished. Undefined unless one is known to have lately. */
+    readonly sinceDoneMs: number | undefined;
+  };
   /** It has waited too long behind a job that keeps running. */
   readonly hung: OfJob & Readonly<{ waitedMs: number; runningMs: number }>;
   /** It has waited too long because drains keep running out of time for it. */
@@ -42,8 +47,9 @@ export interface Causes {
     readonly state: "running" | "paused" | "snoozed" | "queued";
     readonly pausedAt: Date | undefined;
   };
-  /** Every recent attempt of a job name has failed. */
-  readonly failing: OfName & Readonly<{ attempts: number; error?: string | undefined }>;
+  /** Every recent attempt of a job name has failed. `since` is after its last success. */
+  readonly failing: OfName &
+    Readonly<{ attempts: number; since: Date; error?: string | undefined }>;
   readonly crashing: OfJob & { readonly isFailing: boolean };
   readonly schedule_failed: OfJob & { readonly schedule: string };
   /**
@@ -71,6 +77,7 @@ export interface JobSet {
     readonly retrying?: true;
     readonly limitKey?: string;
     readonly behind?: number;
+    readonly since?: string;
   };
   readonly count: Count;
   /** When the oldest of them became due. */
@@ -121,6 +128,13 @@ export const toNote = (
   jobs: readonly JobSet[],
   ...actions: Action[]
 ): Incident => ({ ...evidence, isAlarm: false, jobs, actions });
+
+/** The order of every view. Without any worker, no other remedy helps, so that comes first. */
+export const compareUrgency = (a: Incident, b: Incident): number =>
+  Number(isOutage(b)) - Number(isOutage(a)) || Number(b.isAlarm) - Number(a.isAlarm);
+
+const isOutage = ({ cause, queue }: Incident): boolean =>
+  cause === "unserved" && queue === undefined;
 
 /** When an incident is an alarm. */
 export interface ProblemRules {

@@ -87,31 +87,31 @@ export async function findLateJobs(
     lastDay ??= await readActivity(executor, tables, WHOLE_DAY);
     return Math.max(HOUR_MS + 1, nowMs - findLastDoneMs(wait, lastDay, 60));
   };
-  const overdue: { wait: ReadyWait; lateMs: number; hasFinished: boolean }[] = [];
+  const overdue: { wait: ReadyWait; lateMs: number; doneMs: number }[] = [];
   for (const wait of waits) {
     const lateMs = rules.lateMsByQueue.get(wait.queue) ?? rules.lateMs;
     if (wait.waitedMs <= lateMs) continue;
-    const hasFinished = (await measureSinceDoneMs(wait)) <= lateMs;
-    if (!(hasFinished && rules.limitedQueues.has(wait.queue)))
-      overdue.push({ wait, lateMs, hasFinished });
+    const doneMs = await measureSinceDoneMs(wait);
+    if (doneMs > lateMs || !rules.limitedQueues.has(wait.queue))
+      overdue.push({ wait, lateMs, doneMs });
   }
   if (overdue.length === 0) return [];
   const queues = pgTextArray(overdue.map(({ wait }) => wait.queue));
   const names = pgTextArray(overdue.map(({ wait }) => wait.name));
   const rows = await executor.run(READ_LATE_QUEUES(tables, { queues, names }));
-  return overdue.flatMap(({ wait: { wasCutOff, ...job }, lateMs, hasFinished }, index) => {
+  return overdue.flatMap(({ wait: { wasCutOff, ...job }, lateMs, doneMs }, index) => {
     const facts: QueueFacts = JSON.parse(String(rows[index]?.["facts"]));
     const { throttledMs, runningMs } = facts;
     const isLimited = isUnderLimit(facts, rules.limitedQueues.has(job.queue));
     const mayWait = isLimited || throttledMs !== null;
-    if (mayWait && (hasFinished || measureSinceExcusedMs(facts) <= lateMs)) return [];
+    if (mayWait && Math.min(doneMs, measureSinceExcusedMs(facts)) <= lateMs) return [];
     const explain = { command: "job", target: job.id } as const;
     if (wasCutOff) return toAlarm({ cause: "cut_off", ...job }, explain);
     const options = { status: "running", queue: job.queue };
     if (runningMs !== null && runningMs > lateMs)
       return toAlarm({ cause: "hung", ...job, runningMs }, { command: "jobs", options });
-    const isMoving = hasFinished && lastHour !== undefined;
-    return toAlarm({ cause: "late", ...job, isLimited, isMoving }, explain);
+    const sinceDoneMs = doneMs <= lateMs ? lastHour && Math.max(60_000, doneMs) : undefined;
+    return toAlarm({ cause: "late", ...job, isLimited, sinceDoneMs }, explain);
   });
 }
 

@@ -104,7 +104,7 @@ function checkBacklog({ queue, jobs, bytes, isAtLeast }: Backlog, reading: Readi
   if (jobs < LARGE_BACKLOG_JOBS && bytes < LARGE_BACKLOG_BYTES) return [];
   const queued = describeCount(isAtLeast ? countQueued(reading, queue) : { jobs, isAtLeast });
   const fact = `Queue "${queue}" has a large backlog: ${queued} queued jobs, with ${isAtLeast ? "at least " : ""}${formatBytes(bytes)} of payloads.`;
-  const remedy = `If it keeps growing, add workers, or limit it with waiting: { jobs, bytes }. To list the jobs: ${formatAction({ command: "jobs", options: { status: "queued", queue } })}`;
+  const remedy = `To keep it from filling the disk, limit it with waiting: { jobs, bytes }. To list the jobs: ${formatAction({ command: "jobs", options: { status: "queued", queue } })}`;
   return { ...hint("backlog"), fact, remedy };
 }
 
@@ -126,14 +126,15 @@ function checkThrottles(
   { throttles }: Reading,
   incidents: readonly Incident[],
 ): readonly Finding[] {
-  const reported = incidents.flatMap((each) =>
-    each.cause === "held" && each.limitKey === null ? each.queue : [],
+  const held = incidents.filter((each) => each.cause === "held");
+  const others = throttles.filter(
+    ({ queue, limitKey }) => !held.some((it) => it.queue === queue && it.limitKey === limitKey),
   );
-  const others = throttles.filter(({ queue, limitKey }) => limitKey || !reported.includes(queue));
-  if (others.length === 0) return [];
+  if (others[0] === undefined) return [];
+  const { queue: target, limitKey } = others[0];
+  const options = { limitKey: limitKey ?? undefined };
   const items = others.map((each) => `${formatLimitTarget(each)} until ${formatUtc(each.until)}`);
-  const remedy =
-    "A throttle expires automatically; resuming the queue does not clear it. To clear it now: drizzle-queue clear-throttle";
+  const remedy = `A throttle expires automatically; resuming the queue does not clear it. To clear ${others.length > 1 ? "the first" : "it"} now: ${formatAction({ command: "clear-throttle", target, options })}`;
   return [{ ...hint("holds"), fact: `Throttled: ${formatList(items)}.`, remedy }];
 }
 

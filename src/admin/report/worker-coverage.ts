@@ -9,7 +9,7 @@ import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import type { StoredWorker } from "../sql/queue-controls.js";
-import { type RecentRuns, readRecentRuns } from "../sql/recent-runs.js";
+import { HEARTBEAT_SLACK_MS, type RecentRuns, readRecentRuns } from "../sql/recent-runs.js";
 
 /** What is known about jobs and workers at one point in time. */
 export interface WorkerEvidence {
@@ -25,8 +25,6 @@ type JobKind = Pick<JobCounts, "queue" | "name">;
 /** Bounds on how long a due job may wait for an unregistered worker before it is reported. */
 const MIN_PATIENCE_MS = 60_000;
 const MAX_PATIENCE_MS = 2 * 3_600_000;
-/** How long after its last heartbeat a dead worker's jobs may still appear to have run. */
-const HEARTBEAT_SLACK_MS = 75_000;
 
 /** Reads the recent runs that no registered worker accounts for, unless they cannot matter. */
 export async function readUnregisteredRuns(

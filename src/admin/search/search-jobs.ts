@@ -13,6 +13,7 @@ import { addTenantPrefix, checkTenant, TENANT_PREFIX } from "../../define/tenant
 import { isQueueError } from "../../errors.js";
 import { canReadTable } from "../../row/installed.js";
 import type { JobOutcome } from "../../row/types.js";
+import { parseErrorHash } from "../job-pages.js";
 import type { AdminScope } from "../scope.js";
 import { addChildProgress, readStoredJob } from "../sql/stored-job.js";
 import {
@@ -26,6 +27,7 @@ import { type KeyForms, listKeyForms } from "./key-forms.js";
 import { escapePattern } from "./mention-matcher.js";
 import {
   COUNT_KEYS_IN_USE,
+  FIND_LATEST_RUNS,
   FIND_PROCESSED_KEY,
   FIND_RECORDS_BY_ID,
   GET_FOUND_JOBS,
@@ -131,7 +133,7 @@ export async function searchJobs(
   const { jobs, isExact } =
     unique.length + pruned.length > 0
       ? { jobs: unique, isExact: true }
-      : await scanForValue(context, query, bare);
+      : await scanForValue(context, query, bare, await findLatestRuns(context, forms, definitions));
   return {
     jobs: jobs.slice(0, MAX_RESULTS),
     pruned: pruned.slice(0, MAX_RESULTS),
@@ -282,10 +284,26 @@ async function scanForKey(
   return rows.map(({ found }) => JSON.parse(String(found)));
 }
 
+async function findLatestRuns(
+  { executor, tables }: SearchContext,
+  { keys }: KeyForms,
+  definitions: AnyJobDefinitions,
+): Promise<readonly number[]> {
+  const values = { keys: pgTextArray(keys), names: pgTextArray(Object.keys(definitions)) };
+  const ids: number[] = [];
+  for (const table of ["schedules", "userSchedules"] as const)
+    if (await canReadTable(executor, tables, table))
+      for (const { id } of await executor.run(FIND_LATEST_RUNS(tables, table, values)))
+        ids.push(Number(id));
+  return ids;
+}
+
+/** @param latestRuns The jobs of the schedules that the text names. They are loose matches. */
 async function scanForValue(
   context: SearchContext,
   { text: typed, period }: SearchQuery,
   text: string,
+  latestRuns: readonly number[],
 ): Promise<Pick<SearchResult, "jobs" | "isExact">> {
   // A page collapses an error's white space, and may cut it off.
   const words = escapePattern(text.replace(/(?<=.)…$/, "")).replaceAll(/\s+/g, String.raw`\s+`);
@@ -293,6 +311,7 @@ async function scanForValue(
     typed: typed.trim(),
     text,
     error_pattern: String.raw`(?:^|\W)${words}${text.endsWith("…") ? "" : String.raw`(?:\W|$)`}`,
+    errorHash: /^[\da-f]{12,16}$/.test(text) ? parseErrorHash("The search text", text) : null,
     times: period ? `[${period.join(",")})` : null,
   };
   const rows = await context.executor.run(SCAN_FOR_VALUE(context.tables, values));
@@ -301,17 +320,22 @@ async function scanForValue(
   );
   const isExact = matches[0]?.isExact === true;
   const ids = matches.flatMap((each) => (each.isExact === isExact ? each.id : []));
-  return { jobs: await getJobs(context, ids), isExact };
+  return { jobs: await getJobs(context, [...ids, ...latestRuns]), isExact };
 }
 
 /**
  * Reads an id as pages and commands print it: `7`, `#7`, `Job 7` or `report #7`. Among other words
- * it may be an order's number, so then it counts only if they include that job's name.
+ * it may be an order's number, so then it counts only if they include that job's name. A list of ids
+ * has a comma and a space between them.
  */
 function parseId(text: string): {
   readonly id: readonly number[];
   readonly hasId: (job: Pick<TaggedJob, "id" | "name">) => boolean;
 } {
+  if (/^#?\d{1,15}(?:,\s+#?\d{1,15})+(?:,\s*…)?$/.test(text)) {
+    const ids = Array.from(text.match(/\d+/g) ?? [], Number);
+    return { id: ids, hasId: (job) => ids.includes(job.id) };
+  }
   const [match, digits] = /(?:^|\bjob\s+#?|(?<![=:"])#)(\d+)\b/i.exec(text) ?? [];
   const id = Number(digits);
   return {

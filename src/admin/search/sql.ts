@@ -9,19 +9,25 @@ import { statement, statementByShape } from "../../db/statements/statement.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { TENANT_PREFIX } from "../../define/tenant.js";
 import { deletedOutcomeSql, keyOutcomeSql } from "../../row/deleted-key.js";
+import { hasErrorSql } from "../../row/error-patterns.js";
 import { RELEASED_KEY_MARKER } from "../../row/outcome-sql.js";
 import {
   DISPLAY_IDEMPOTENCY_KEY_SQL,
   hasOutcome,
   isBlocked,
   isDebounced,
+  isDue,
+  isDueLater,
   isFailedAndBlocksKey,
   isFinished,
   isReady,
+  isRetrying,
+  READY_PAIRS_CTE,
 } from "../../row/states.js";
 import { type KeyTable, keyUsesSql } from "../key-match.js";
 import { HAS_NAME_SQL } from "../name-filter.js";
 import { STORED_JOB_COLUMNS } from "../sql/stored-job.js";
+import { retryErrorSql } from "../sql/survey-waiting.js";
 
 /** The maximum number of results of each kind. */
 export const MAX_RESULTS = 50;
@@ -170,20 +176,45 @@ export const SCAN_FOR_KEY = statement(
   ),
 );
 
+const VALUE_COLUMNS =
+  "id, tags, fair_key, name, queue, locked_by, created_at, available_at, started_at, finished_at";
+
+/** No index has only the retrying jobs, but they are due soon, or became due recently. */
+const nearestRetriesSql = (condition: string, direction: string): string => `
+  select ${VALUE_COLUMNS}, ${retryErrorSql("nearest")} from (select queue as of_queue, priority as level from pair) as target cross join lateral (
+    select ${VALUE_COLUMNS}, last_error, ${isRetrying()} as is_retrying from {jobs}
+    where queue = of_queue and priority = level and ${isReady()} and ${condition}
+    order by available_at ${direction}, id ${direction} limit (select greatest(200, 30000 / count(*)) from pair)
+  ) as nearest where is_retrying`;
+
 /** A limit key or a tag's value is an exact match. What else a job's page shows is a loose one. */
 export const SCAN_FOR_VALUE = statement(
   "scan_for_value",
   withoutJit(
     `
+    with recursive ${READY_PAIRS_CTE}
     select json_build_object('id', id, 'isExact', is_exact)::text as found from (
       select *, (fair_key in ($typed::text, $text::text) or jsonb_path_query_array(tags, '$.*') ?| array[$typed::text, $text::text]) is true as is_exact
-      from (${likelyJobsSql("id, tags, fair_key, name, queue, locked_by, last_error, created_at, available_at, started_at, finished_at")}) as scanned
+      from (
+        ${likelyJobsSql(`${VALUE_COLUMNS}, last_error`)}
+        union all ${nearestRetriesSql(isDueLater(), "asc")} union all ${nearestRetriesSql(isDue(), "desc")}
+      ) as scanned
     ) as job
     where is_exact or $text::text in (name, queue, locked_by) or last_error ~* $error_pattern::text
       or (select $times::text::tstzrange) @> any(array[created_at, available_at, started_at, finished_at])
+      or case when $errorHash::bigint is not null and last_error is not null then ${hasErrorSql()} end
     group by id, is_exact order by is_exact desc, id desc limit ${MAX_RESULTS} + 1`,
     "found",
   ),
+);
+
+/** Finds the latest job of a schedule by its name, or of a user schedule by its key. */
+export const FIND_LATEST_RUNS = statementByShape<"schedules" | "userSchedules">(
+  (table) => `find_latest_runs_of_${table}`,
+  (table) => `
+  select last_job_id::text as id from {${table}} where last_job_id is not null
+    and ${table === "schedules" ? "name" : "name = any($names::text::text[]) and key"} = any($keys::text::text[]) limit ${MAX_RESULTS}`,
+  "find_latest_runs",
 );
 
 export const LIST_LIKELY_TAGS = statement(

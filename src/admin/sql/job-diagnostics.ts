@@ -32,6 +32,7 @@ import {
 } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
 import type { StoredWorker } from "./queue-controls.js";
+import { HEARTBEAT_SLACK_MS } from "./recent-runs.js";
 import {
   HAS_STEPS_SQL,
   readStoredJob,
@@ -79,11 +80,18 @@ export interface JobDiagnostics {
 }
 
 const LATELY_RUN_SQL = `
-        select queue, name, priority from (
-          select queue, name, priority, started_at from {jobs}
+        select queue, name, priority, finished_at from (
+          select queue, name, priority, started_at, finished_at from {jobs}
           where ${isFinished()} and ${hasOutcome("done")} and finished_at > statement_timestamp() - interval '2 minutes'
           order by finished_at desc, id desc limit 200
         ) as latest where started_at is not null`;
+
+/** The last runs of a worker that was killed are no sign of one that does not register. */
+const UNEXPLAINED_RUNS_SQL = `
+        select queue, name from lately_run where not exists (
+          select from {workers} where not (${WORKER_IS_ALIVE}) and lately_run.name = any(names)
+            and lately_run.finished_at < seen_at + interval '${HEARTBEAT_SLACK_MS} milliseconds'
+        )`;
 
 const MAY_BE_OVERTAKEN_SQL = `(
         (select priority from {jobs} where queue = job.queue and ${isReady()} order by priority limit 1) < job.priority
@@ -99,7 +107,7 @@ const JOB_DIAGNOSTICS_SQL = `
       (select date_part('epoch', paused_at) * 1000::float8 from {controls} as control where control.queue = job.queue) as "pausedAt",
       (select coalesce(jsonb_agg(distinct jsonb_build_object('queues', queues, 'names', array[job.name])), '[]')
         from {workers} where ${WORKER_IS_ALIVE} and job.name = any(names)) as workers,
-      ${isUnfinished("job.")} and (job.queue, job.name) in (select queue, name from lately_run) as "hasRunLately",
+      ${isUnfinished("job.")} and (job.queue, job.name) in (${UNEXPLAINED_RUNS_SQL}) as "hasRunLately",
       (select json_build_object('id', head.id, 'status', head.status)
         from (${firstJobOfKeySql("job.queue", "job.ordering_key", 0, "id, status")}) as head
         where ${isBlocked("job.")}) as head,

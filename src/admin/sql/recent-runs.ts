@@ -17,6 +17,9 @@ export interface RecentRuns {
   readonly usualGapMs: number;
 }
 
+/** How long after its last heartbeat a dead worker's jobs may still appear to have run. */
+export const HEARTBEAT_SLACK_MS = 75_000;
+
 const MAX_ROWS_READ = 1_000;
 
 /** Statistics also cover attempts that were retried, and jobs that were deleted when done. */

@@ -68,11 +68,15 @@ export interface RetryGroup extends MainTenants {
   };
 }
 
+export type LatestError = Readonly<{ error: string | null; startedMs: number | null }>;
+
 /** The result of {@link surveyWaitingJobs}. */
 export interface WaitingSurvey extends OmittedGroups {
   readonly counts: readonly WaitingCounts[];
   /** A page of the groups, largest first. */
   readonly groups: readonly RetryGroup[];
+  /** The error of each name's retry that started last, whether or not its group is listed. */
+  readonly latestErrors: readonly (Pick<RetryGroup, "queue" | "name"> & LatestError)[];
   /** The number of groups, including those not listed. */
   readonly groupCount: number;
   /** Whether some jobs were not examined, so that more may be retrying. */
@@ -162,6 +166,10 @@ export const surveySql = (ctes: string, isSampled: string): string =>
       'failureTimes', json_build_array(first_at, ${FIRST_FAILURE_SQL}),
       'latest', json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
     ) order by jobs desc, id desc), '[]') from shown as largest),
+    'latestErrors', array(
+      select distinct on (queue, name) json_build_object('queue', queue, 'name', name, 'error', last_error, 'startedMs', date_part('epoch', last_at) * 1000::float8)
+      from retry_group order by queue, name, last_at desc nulls last
+    ),
     'omitted', ${omittedGroupsSql("omitted")},
     'groupCount', (select count(*) from retry_group),
     'isAtLeast', ${isSampled}

@@ -2,7 +2,7 @@
 
 import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
 import { formatRelativeTime, formatTime, formatUtc } from "../../admin-shared/format.js";
-import { describeLastDue } from "../../features/schedules/admin.js";
+import { describeLastDue, isOverdue } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import { defineCommand, parseIntegerOption, stringOption } from "../command.js";
 import { widen } from "../terminal/output.js";
@@ -30,7 +30,8 @@ If an unpaused schedule is long overdue, no scheduler is running or it was remov
     };
     const next = ({ pausedAt, nextDueAt, endAt }: StoredSchedule): string => {
       if (pausedAt !== null) return `paused since ${formatTime(pausedAt, now)}`;
-      if (nextDueAt !== null) return formatTime(nextDueAt, now);
+      const mark = isOverdue({ pausedAt, nextDueAt }, now) ? "overdue: " : "";
+      if (nextDueAt !== null) return mark + formatTime(nextDueAt, now);
       // The time is also null after a resume, until a scheduler computes it.
       return endAt !== undefined && endAt <= now ? "never" : "";
     };

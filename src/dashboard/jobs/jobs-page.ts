@@ -154,12 +154,13 @@ function bulkActionsForm(
   if (actions.length === 0) return table;
   const buttons = (scope: string, label: string): readonly Markup[] =>
     actions.map(([action, text]) => button(action + scope, text, `${text}: ${label}`));
+  const isCounted = !request.isRefresh || !total.isAtLeast;
   return html`<form method="post">
 ${hiddenInput("shown", jobs.map(({ id }) => id).join())}
 ${table}
 <div class="actions">
 <span>Selected: ${buttons("", "selected jobs")}</span>
-<span>All matching (${formatCount(total.jobs, total.isAtLeast)}): ${buttons(":all", `all ${describeFilter(selection)}`)}</span>
+<span>All matching${isCounted && ` (${formatCount(total.jobs, total.isAtLeast)})`}: ${buttons(":all", `all ${describeFilter(selection)}`)}</span>
 <details><summary>More</summary><span>All ${jobs.length} shown: ${buttons(":shown", "all jobs shown")}</span></details>
 </div>
 ${jobs.some(({ isBlocked }) => isBlocked) && html`<p class="none">Cancelling a job lets the next job with the same ordering key start.</p>`}

@@ -20,7 +20,9 @@ const countText = (count: Count): string =>
 /** A refresh leaves most counts as they are, so they carry their time. */
 const countedAt = (now: Date): Markup => timeElement(now, `${now.toISOString().slice(11, 19)} UTC`);
 
-export function totalLabel({ query }: PageRequest, total: Count): Markup {
+export function totalLabel({ query, isRefresh }: PageRequest, total: Count): Markup {
+  // A refresh counts only the jobs of its page.
+  if (isRefresh && total.isAtLeast) return html`<p class="total" data-keep></p>`;
   const params = new URLSearchParams(query);
   params.delete("told");
   params.set("count", "all");

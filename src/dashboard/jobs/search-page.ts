@@ -50,7 +50,7 @@ function missAdvice({ paths, showPayloads }: PageRequest, text: string): Markup 
 function describeLookup({ showPayloads }: PageRequest, { isExact, jobs }: SearchResult): Markup {
   const verdict = showPayloads || jobs.length > 0 ? "No exact match." : "No jobs found.";
   return html`<p class="none">${!isExact && html`<b>${verdict}</b> `}Looked up as an id, a key, a tenant and a tag, in all states.
-${!isExact && "Errors, times, names and workers were compared only in the newest jobs and the latest failures."}
+${!isExact && "Errors, times, names and workers were compared only in the newest jobs, the latest failures and the nearest retries."}
 ${!showPayloads && "Payloads were not searched."}</p>`;
 }
 

@@ -116,7 +116,9 @@ interface Link {
  */
 export function parseLink({ paths: { basePath } }: PageRequest, text: string): Link | undefined {
   const [, path = "", search] =
-    /^(?:https?:\/\/[^/]+)?(\/[^\s?#]*)(\?[^#]*)?/.exec(unwrap(text)) ?? [];
+    /^(?:https?:\/\/[^/]+|[\w-]+(?:[.:][\w-]+)+|localhost)?(\/[^\s?#]*)(\?[^#]*)?/.exec(
+      unwrap(text),
+    ) ?? [];
   const [, subpath = ""] = path.split(new RegExp(`${escapePattern(basePath)}(.*)`));
   const [, page, id] = /(?:^|\/)(jobs|recent|search)(?:\/(\d+))?\/?$/.exec(subpath) ?? [];
   const query = new URLSearchParams(search);

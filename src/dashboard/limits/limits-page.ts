@@ -36,7 +36,7 @@ function renderLimitRow(request: PageRequest, entry: CountedLimitEntry): Markup 
     html`<a href="${request.paths.jobsUrl({ ...jobs, queue, limitKey: limitKey ?? undefined })}">${text}</a>`;
   return html`<tr>
 <th scope="row"${limitKey === null && html` class="of-queue"`}>${link({ status: "queued" }, limitKey ?? "whole queue")}<small class="narrow">${queue}</small></th>
-<td class="wide">${queue}</td>
+<td class="wide"><span>${queue}</span></td>
 <td>${renderControls(request, entry)}</td>
 <td class="end">${saturated && link(COUNTED_JOBS.running, `${saturated.running} of ${saturated.maxRunning}`)}${entry.running && link(COUNTED_JOBS.running, describeCount(entry.running))}</td>
 <td class="end">${link(COUNTED_JOBS.due, describeCount(waiting))}</td>

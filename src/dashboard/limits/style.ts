@@ -1,5 +1,6 @@
 export const LIMITS_CSS = `
 .limits th:first-child { min-width: 6em; }
+.limits .wide span { display: block; width: max-content; max-width: 10em; }
 .limits div { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 10px; }
 .limits div + div { margin-top: 8px; }
 .limits .of-queue { font-style: italic; font-weight: 400; }

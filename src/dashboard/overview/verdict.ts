@@ -1,6 +1,6 @@
 /** The top of the overview: what is wrong, with causes and remedies. */
 import { describeIncident, describeJobSet } from "../../admin/diagnosis/describe.js";
-import type { Action, Incident } from "../../admin/diagnosis/incident.js";
+import { type Action, compareUrgency, type Incident } from "../../admin/diagnosis/incident.js";
 import type { Facts } from "../../admin/seen/facts.js";
 import { pluralize } from "../../admin-shared/format.js";
 import { seenInput } from "../actions/seen.js";
@@ -19,10 +19,12 @@ export function renderVerdict(request: PageRequest, all: readonly Incident[]): M
   const rank = (incident: Incident): number =>
     all.filter(({ cause }) => cause === incident.cause).indexOf(incident);
   const ranks = new Map(all.map((incident) => [incident, rank(incident)]));
-  const varied = all.toSorted((a, b) => Number(ranks.get(a)) - Number(ranks.get(b)));
+  const varied = all.toSorted(
+    (a, b) => compareUrgency(a, b) || Number(ranks.get(a)) - Number(ranks.get(b)),
+  );
   const problems = varied.filter(({ isAlarm }) => isAlarm);
   const notes = varied.filter(({ isAlarm }) => !isAlarm);
-  const listed = [...problems, ...notes.slice(0, MAX_NOTES_LISTED)];
+  const listed = varied.slice(0, problems.length + MAX_NOTES_LISTED);
   const headline = [
     problems.length > 0 && html`<span class="bad">${pluralize(problems.length, "problem")}</span>`,
     problems.length > 0 && notes.length > 0 && ", ",

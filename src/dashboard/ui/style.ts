@@ -47,7 +47,7 @@ header a[aria-current] { color: var(--ink); border-color: var(--link); font-weig
 #live.lost { color: var(--bad); }
 #not-live { position: sticky; top: 0; z-index: 2; height: 0; pointer-events: none; }
 #not-live p { width: fit-content; margin: 0 auto; padding: 0 8px; border-radius: 0 0 6px 6px; background: var(--warn); color: var(--card); font-size: 12px; }
-.kept:not(:empty)::after { content: "This part is not live. Reload to update it."; color: var(--soft); font-size: 12px; }
+.kept:not(:empty)::after { content: " This part is not live. Reload to update it."; color: var(--soft); font-size: 12px; }
 
 main { container-type: inline-size; max-width: 1152px; margin: 0 auto; padding: 20px 16px 48px; }
 h1 { font-size: 20px; line-height: 1.3; margin: 0 0 14px; }

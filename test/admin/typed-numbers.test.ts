@@ -1,9 +1,10 @@
 import { expect, test } from "vitest";
-import { parseTypedCount, parseTypedDuration } from "../../src/dashboard/forms/typed-numbers.js";
+import { parseTypedCount, parseTypedDuration } from "../../src/admin-shared/typed-numbers.js";
 import { random } from "../support/seed.js";
 
 const count = (text: string) => parseTypedCount("Jobs", text, 1_000_000);
-const duration = (text: string) => parseTypedDuration("Time", text, "minutes", 30 * 86_400_000);
+const duration = (text: string) =>
+  parseTypedDuration("Time", text, { field: "minutes", maxMs: 30 * 86_400_000 });
 
 test.for([
   "1000",
