@@ -230,6 +230,8 @@ async function renderRoute(request: PageRequest, route: Route): Promise<Page | R
 /** Maximum size of the body of an action's form, which contains up to 100,000 encoded job ids. */
 const MAX_FORM_BYTES = 1_000_000;
 
+const [PLUS, SPACE] = [0x2b, 0x20];
+
 const formTooLarge = (maxBytes: number): QueueError =>
   usageError(`The form exceeds the size limit of ${maxBytes} bytes.`);
 
@@ -255,7 +257,13 @@ async function readForm(
     chunks.push(chunk);
   }
   const decoder = new TextDecoder();
-  const text = chunks.map((chunk) => decoder.decode(chunk, { stream: true })).join("");
+  // Node's `URLSearchParams` takes 32 bytes of heap for each "+" that it turns into a space.
+  const decode = (chunk: Uint8Array): string =>
+    decoder.decode(
+      chunk.map((byte) => (byte === PLUS ? SPACE : byte)),
+      { stream: true },
+    );
+  const text = chunks.map(decode).join("");
   return new URLSearchParams(text + decoder.decode());
 }
 
