@@ -63,7 +63,7 @@ export interface NewJob {
    * The serialized context. A missing context is `"null"`, so that a debounced job always
    * overwrites the old context along with the payload. Null if the queue has no `context` option.
    */
-  readonly context: string | null;
+  context: string | null;
   /** The serialized trace context, set just before the insert. Null without a tracer. */
   traceContext: string | null;
   /** For a child job, the id of the parent's step that waits for it. */
