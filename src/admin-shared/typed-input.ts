@@ -82,7 +82,10 @@ export function assertNothingLost(
         ? "is not in the schema and would be dropped"
         : `would become ${JSON.stringify(stored).slice(0, 100)}`,
   }));
-  const texts = issues.map(({ path, message }) => `${path.join(".") || "it"} ${message}`);
+  // The others are only counted. Their paths could each repeat a very long key.
+  const texts = issues.map(({ path, message }, index) =>
+    index < MAX_NAMED_FIELDS ? `${path.join(".") || "it"} ${message}` : "",
+  );
   throw new QueueError(
     "INVALID_PAYLOAD",
     `${label} was not saved: ${formatList(texts, MAX_NAMED_FIELDS)}. Correct or remove ${losses.length === 1 ? "it" : "them"}.`,

@@ -4,7 +4,7 @@ import { isObject } from "../base/options.js";
 import { tryOrUndefined } from "../base/safe-read.js";
 import { stringifyAnyDepth } from "../base/stringify-any-depth.js";
 import { QueueError, usageError } from "../errors.js";
-import { assertNoContext, type JobContext, MAX_CONTEXT_BYTES } from "./job-context.js";
+import { assertNoContext, CONTEXT_SIZE_LIMIT, type JobContext } from "./job-context.js";
 import type { JobOwner } from "./job-definition.js";
 import { parseAnyVersion, parseStoredValue, parseValue } from "./parse-payload.js";
 import type { Schema } from "./schema.js";
@@ -268,8 +268,6 @@ export function resolveCallTenant(jobContext: JobContext | undefined, override: 
   const caller = job.sharedKeys ? (findCallingJob(job) ?? job) : requireCallingJob(job);
   return caller.sharedKeys ? NO_TENANT : resolveTenant(jobContext, JSON.parse(caller.stored));
 }
-
-const CONTEXT_SIZE_LIMIT = { maxBytes: MAX_CONTEXT_BYTES, option: "the context size limit" };
 
 /**
  * Resolves a new job's context: the explicit option, else the calling job's context, else

@@ -4,7 +4,7 @@ import { getUnstorableReason, isObject, utf8Length } from "../base/options.js";
 import type { Issue } from "../errors.js";
 
 /** The deepest nesting that is accepted. PostgreSQL and V8 both fail at some depth. */
-const MAX_DEPTH = 100;
+export const MAX_DEPTH = 100;
 
 /** Any JSON value. */
 export type JsonValue =
@@ -47,9 +47,7 @@ export interface JsonOptions {
 
 interface JsonCopyState extends Required<JsonOptions> {
   readonly maxBytes: number;
-  /**
-   * How much of `maxBytes` is left. This is optimistic, since any non-string counts as one byte.
-   */
+  /** How much of `maxBytes` is left. This is optimistic, since it ignores most punctuation. */
   remainingBytes: number;
 }
 
@@ -91,13 +89,22 @@ function copyValue(input: unknown, path: PathStack, state: JsonCopyState): JsonV
   if (ArrayBuffer.isView(input) && input.byteLength / 8 > state.remainingBytes)
     throw tooLargeError(state);
   const value = state.convert(input, path);
-  state.remainingBytes -= typeof value === "string" ? value.length + 1 : 1;
+  state.remainingBytes -= getMinLength(value, state);
   // Check the size while copying: repeated references to one object can make the JSON exponentially
   // larger than the value in memory.
   if (state.remainingBytes < 0) throw tooLargeError(state);
   if (isObject(value)) return copyObject(value, path, state);
   checkLeaf(value, path);
   return value;
+}
+
+/** Formatting a number twice is worth its time only in a value that is already large. */
+const MEASURE_NUMBERS_AFTER_BYTES = 100_000;
+
+function getMinLength(value: unknown, { maxBytes, remainingBytes }: JsonCopyState): number {
+  if (typeof value === "string") return value.length + 1;
+  const isLarge = maxBytes - remainingBytes > MEASURE_NUMBERS_AFTER_BYTES;
+  return isLarge && typeof value === "number" ? String(value).length + 1 : 1;
 }
 
 type JsonLeaf = null | string | number | boolean | undefined;
@@ -135,8 +142,11 @@ function copyObject(value: object, path: PathStack, state: JsonCopyState): JsonV
     path.push(key);
     checkString(key, path);
     const property = copyValue((value as Record<string, unknown>)[key], path, state);
-    if (property !== undefined) setOwnProperty(properties, key, property);
     path.pop();
+    if (property === undefined) continue;
+    setOwnProperty(properties, key, property);
+    state.remainingBytes -= key.length;
+    if (state.remainingBytes < 0) throw tooLargeError(state);
   }
   return properties;
 }

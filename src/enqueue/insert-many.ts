@@ -301,9 +301,16 @@ function enqueueBatchValues(jobs: readonly NewJob[]): Values {
   const overrides = jobs.map((job) => serializeOverrides(job, defaults));
   return {
     ...defaults,
-    payloads: `[${jobs.map(({ payload }) => payload).join(",")}]`,
-    overrides: overrides.some((json) => json !== "{}") ? `[${overrides.join(",")}]` : null,
+    payloads: joinAsArray(jobs.map(({ payload }) => payload)),
+    overrides: overrides.some((json) => json !== "{}") ? joinAsArray(overrides) : null,
   };
+}
+
+/** Edits `items`. Adding the brackets afterwards would make V8 copy the whole text once more. */
+function joinAsArray(items: string[]): string {
+  items[0] = `[${items[0]}`;
+  items[items.length - 1] += "]";
+  return items.join(",");
 }
 
 /**
@@ -316,5 +323,6 @@ function serializeOverrides(job: NewJob, defaults: NewJob): string {
     if (job[field] === defaults[field]) continue;
     members += `${members && ","}"${field}":${JSON.stringify(job[field])}`;
   }
-  return `{${members}}`;
+  // Unlike a concatenation, the result of `join` does not keep its many parts in memory.
+  return members === "" ? "{}" : ["{", members, "}"].join("");
 }

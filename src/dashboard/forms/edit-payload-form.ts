@@ -52,6 +52,7 @@ A delayed job keeps its time. The old payload is not kept. Fields that a key or 
     },
     backUrl: paths.to({ page: "job", id }),
     fields: [["payload", schema]],
+    maxPayloadBytes: appQueue.maxPayloadBytes,
     isCorrection: true,
     prefill: async (texts) => ({ payload: readPayload(await loadJob(texts)) }),
     controls: (texts) =>

@@ -25,6 +25,7 @@ export function enqueueForm(request: PageRequest): JsonForm {
     intro: html`<p class="none">Adds a job to the queue <b>${definition.queue}</b>. Prefilled ${id ? `from job ${id}` : "with a sample payload"}.</p>`,
     backUrl: paths.to(id ? { page: "job", id } : { page: "definitions" }),
     fields: [["payload", definition.payload], ...(context ? [["context", context] as const] : [])],
+    maxPayloadBytes: appQueue.maxPayloadBytes,
     async prefill() {
       const job = id === undefined ? {} : (await readJobRun(request, id, 0))?.job;
       if (job === undefined) throw usageError(`Job ${id} was not found. It may have been pruned.`);

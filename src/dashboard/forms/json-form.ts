@@ -1,6 +1,8 @@
 /** Renders and submits forms whose fields contain JSON. */
+import { JsonMeter } from "../../admin-shared/json-meter.js";
 import { parseTypedJson, toSanitizedJson } from "../../admin-shared/json-text.js";
 import { assertNothingLost, toCurrentInput } from "../../admin-shared/typed-input.js";
+import { CONTEXT_SIZE_LIMIT } from "../../define/job-context.js";
 import type { Schema } from "../../define/schema.js";
 import {
   describeDefinitionError,
@@ -34,6 +36,7 @@ export interface JsonForm {
   readonly intro: Markup;
   readonly backUrl: string;
   readonly fields: readonly Field[];
+  readonly maxPayloadBytes: number | undefined;
   /** Whether the form replaces a stored value, whose long numbers it may keep. */
   readonly isCorrection?: boolean;
   /** Loads the values to show instead of samples. It may set the `texts` that `controls` reads. */
@@ -105,6 +108,9 @@ function parseField(name: string, schema: Schema, text: string | null, form: Jso
   const invalid = (reason: string): QueueError =>
     new QueueError("INVALID_PAYLOAD", `${capitalize(name)} ${reason}.`);
   if (text === null) throw invalid("was not received. Mount the dashboard before body parsers");
+  const { maxBytes = Number.POSITIVE_INFINITY, option } =
+    name === "context" ? CONTEXT_SIZE_LIMIT : { maxBytes: form.maxPayloadBytes, option: undefined };
+  new JsonMeter(capitalize(name), maxBytes, option).add(text);
   try {
     const value =
       text.trim() === "" ? undefined : parseTypedJson(capitalize(name), text, form.isCorrection);

@@ -23,6 +23,7 @@ export function sendForm(request: PageRequest): JsonForm {
 <p class="none">Its subscribers and other jobs that wait for this key receive it too. ${jobContext?.tenant && "It is sent as this job's tenant."}</p>`,
     backUrl: paths.to({ page: "job", id }),
     fields: [["value", messageSchema(messages, ref.message)]],
+    maxPayloadBytes: appQueue.maxPayloadBytes,
     async prefill(texts) {
       // The link names the wait that the job's page showed, which may have ended before the click.
       if (query.has("seen")) return {};

@@ -17,7 +17,11 @@ afterAll(async () => {
 
 const SLOW = { timeout: 120_000 };
 
-function update(file: string | Buffer, maxPayloadBytes: number, { isPiped = false } = {}) {
+function update(
+  file: string | Buffer,
+  maxPayloadBytes: number,
+  { isPiped = false, verb = "update" } = {},
+) {
   writeAppFiles(folder, {
     "payload.json": file,
     "app.mjs": `import { createQueue, defineJob } from "drizzle-queue"; import { z } from "zod";
@@ -27,7 +31,7 @@ function update(file: string | Buffer, maxPayloadBytes: number, { isPiped = fals
     process.execPath,
     "--max-old-space-size=128",
     "node_modules/drizzle-queue/dist/cli/main.js",
-    ...`update 1 --app app.mjs --url ${fixture.url} --payload`.split(" "),
+    ...`${verb} 1 --app app.mjs --url ${fixture.url} --payload`.split(" "),
     isPiped ? "@/dev/stdin" : "@payload.json",
   ];
   const [program = "", ...args] = isPiped
@@ -43,9 +47,24 @@ test.each([
   ["records", records, 1_048_576],
   ["records, with the highest limit", records, 33_554_432],
   ["spaces in a string", () => `"\\"${" ".repeat(60_000_000)}"`, 1_048_576],
+  ["embeddings", () => `[${"0.123456789012345,".repeat(1_000_000)}0]`, 1_048_576],
+  ["one number", () => `0.${"7".repeat(60_000_000)}`, 1_048_576],
   ["UTF-16", () => Buffer.from(`\uFEFF${records()}`, "utf16le"), 1_048_576],
 ])("refuses a large file of %s", SLOW, (_, create, maxBytes) => {
   expect(update(create(), maxBytes)).toMatchObject(TOO_LARGE);
+});
+
+test.each([
+  ["levels", () => "[".repeat(500_000) + "]".repeat(500_000), "nested deeper than 100 levels"],
+  ["zeros", () => `1.${"0".repeat(100_000_000)}`, "Remove its padding"],
+])("requeue refuses a large file of %s", SLOW, (_, create, reason) => {
+  const refusal = { status: 2, stderr: expect.stringContaining(reason) };
+  expect(update(create(), 1_048_576, { verb: "requeue" })).toMatchObject(refusal);
+});
+
+test("accepts more indentation than the heap could hold", SLOW, async () => {
+  expect(update(`[1,${" ".repeat(140_000_000)}"  "]`, 1_048_576)).toMatchObject({ status: 0 });
+  expect(await fixture.rows("select payload from queue_jobs")).toEqual([{ payload: [1, "  "] }]);
 });
 
 test.skipIf(process.platform === "win32")("refuses a large payload from a pipe", SLOW, () => {
