@@ -47,6 +47,11 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   ERASE_TENANT_JOBS: BOOLEANS.map((dryRun) => ({ dryRun, hasOutput: !dryRun })),
   ERASE_TENANT_ROWS: TENANT_SCANS.filter(({ jobId }) => jobId === undefined),
   FIND_TENANT_ROWS: [...TENANT_SCANS, LIMIT_KEY_SCAN],
+  MEASURE_TENANT_BATCH: [
+    ["jobs", "processedKeys", "steps", "output"],
+    ["messages"],
+    ["userSchedules"],
+  ],
   READ_PRUNED_OWNERS: BOOLEANS,
   FIND_IDS_BY_KEY: ["idempotency", "ordering"],
   FIND_UNREFERENCED_JOBS: ["not exists (select from pg_class)"],

@@ -7,6 +7,7 @@
 
 import { statement, statementByShape } from "../../db/statements/statement.js";
 import { IS_STILL_OPEN_SQL } from "../../db/transactions/caller-transaction.js";
+import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { OWNER_FIELDS_SQL } from "../../define/job-owner.js";
 import { NOTIFY_WORKERS_SQL } from "../../engine/listen/sql.js";
 import { notifyOrderingKeysSql } from "../../features/ordering/sql.js";
@@ -21,7 +22,13 @@ import {
   isUnfinished,
 } from "../../row/states.js";
 import { notifyParentsSql } from "../sql/change-jobs.js";
-import { belongsToTargetSql, LOCK_UNCHANGED_JOB_SQL, requestedJobsSql } from "./sql.js";
+import {
+  belongsToTargetSql,
+  LOCK_UNCHANGED_JOB_SQL,
+  lookUpSql,
+  REQUESTED_IDS_SQL,
+  requestedJobsSql,
+} from "./sql.js";
 
 /** The tables that can contain a tenant's data. */
 export type TenantTable =
@@ -35,13 +42,14 @@ export type TenantTable =
   | "limits"
   | "controls";
 
-/** A walk along a table's primary key, since no index finds all of a tenant's rows. */
+/** A walk through a table, since no index finds all of a tenant's rows. */
 export interface TenantScan {
   readonly name: string;
   readonly table: TenantTable;
   /** The primary key, if it is not `id`. */
   readonly key?: "queue";
-  readonly isDescending?: true;
+  /** A partial index to follow backwards, instead of the primary key forwards. */
+  readonly index?: { readonly columns: readonly string[]; readonly condition: string };
   /** SQL condition: the row belongs to the tenant or, if `resolveJobOwner` decides, it may. */
   readonly matches: string;
   /** Set if the rows belong to pruned jobs, whose tenants are looked up in the other tables. */
@@ -66,11 +74,11 @@ const keyTagSql = (table: "jobs" | "journal"): string => `(
 const NEEDS_CONTEXT_SQL =
   "$reads_context::boolean and tags -> 'tenant' is null and context <> 'null'";
 
-const jobsScan = (name: string, condition: string): TenantScan => ({
+const jobsScan = (name: string): TenantScan => ({
   name,
   table: "jobs",
   jobId: "id",
-  matches: `${condition} and (${isTenantJobSql(DISPLAY_IDEMPOTENCY_KEY_SQL)} or (${NEEDS_CONTEXT_SQL}))`,
+  matches: `${isTenantJobSql(DISPLAY_IDEMPOTENCY_KEY_SQL)} or (${NEEDS_CONTEXT_SQL})`,
 });
 
 const orphanScan = (table: "steps" | "output"): TenantScan => ({
@@ -96,9 +104,15 @@ const IS_TENANT_LIMIT_SQL = `limit_key = $tenant::text and ${inTenantQueueSql("o
 export const TENANT_SCANS: readonly TenantScan[] = [
   { name: "user_schedules", table: "userSchedules", matches: hasPrefixSql("key") },
   // Empty each ordering key from the back, or a job could start without its predecessors.
-  { ...jobsScan("blocked_jobs", isBlocked()), isDescending: true },
+  {
+    ...jobsScan("blocked_jobs"),
+    index: {
+      columns: ["queue", "ordering_key", "id"],
+      condition: `${isBlocked()} and ordering_key is not null`,
+    },
+  },
   // Oldest first, so that a parent is erased before its missing children can wake it.
-  jobsScan("jobs", "true"),
+  jobsScan("jobs"),
   { name: "journal", table: "journal", jobId: "id", matches: isTenantJobSql("idempotency_key") },
   {
     name: "keys",
@@ -131,26 +145,85 @@ export const FIND_RUNNING_JOBS = statement(
   `select string_agg(id::text, ',') as ids from {jobs} where id = any($ids::text::bigint[]) and ${hasStatus("running")}`,
 );
 
-export const ROWS_PER_PAGE = 2_000;
+/** Few of a table's rows are one tenant's, so a page reads many more rows than it may return. */
+const ROWS_PER_PAGE = 50_000;
+const CANDIDATES_PER_PAGE = 2_000;
+/** Rows that are not cached can take a disk read each, and the app may have a statement timeout. */
+const IS_LATE_SQL = "clock_timestamp() > statement_timestamp() + interval '500 ms'";
 
 const keyType = (key: string): string => (key === "id" ? "bigint" : "text");
 
-/** Reads the page after `$after`, and returns its candidate rows and the next cursor. No locks. */
+/**
+ * Reads the page after the cursor `$after`, and returns its candidate rows and the next cursor. No
+ * locks.
+ *
+ * 1. Number the rows in the order of the index. The hidden limit keeps the planner from sorting them.
+ * 2. Keep the candidates, and the page's last row as the cursor. Once the statement is late, keep
+ *    every row, so that the limit on candidates soon ends the page.
+ * 3. Return a cursor if either limit was reached.
+ */
 export const FIND_TENANT_ROWS = statementByShape<TenantScan>(
   ({ name }) => `find_tenant_${name}`,
-  ({ table, key = "id", jobId = key, isDescending, matches }) => {
-    const [follows, order, last] = isDescending ? ["<", "desc", "min"] : [">", "asc", "max"];
-    return `
-  select case when count(*) = ${ROWS_PER_PAGE} then ${last}(${key})::text end as next,
+  ({ table, key = "id", jobId = key, index, matches }) => {
+    const { columns = [key], condition = "true" } = index ?? {};
+    const [follows, direction] = index ? ["<", "desc"] : [">", "asc"];
+    const order = columns.map((column) => `${column} ${direction}`).join(", ");
+    const after = columns.map((each, nth) => `($after::text::json ->> ${nth})::${keyType(each)}`);
+    const page = `
+  select case when count(*) = ${CANDIDATES_PER_PAGE} or max(nth) = ${ROWS_PER_PAGE}
+      then (array_agg(json_build_array(${columns.join(", ")}) order by nth desc))[1]::text
+    end as next,
+    max(nth)::text as scanned,
     (json_agg(json_build_object(
       'id', ${jobId}::text ${table === "jobs" ? `, 'queue', queue, ${OWNER_FIELDS_SQL.jobs}` : ""}
-    ) order by ${key} ${order}) filter (where ${matches}))::text as candidates
+    ) order by nth) filter (where ${matches}))::text as candidates
   from (
-    select * from {${table}} where $after::text is null or ${key} ${follows} $after::text::${keyType(key)}
-    order by ${key} ${order} limit ${ROWS_PER_PAGE}
+    select * from (
+      select *, row_number() over (order by ${order} rows unbounded preceding) as nth from {${table}}
+      where ${condition} and ($after::text is null or (${columns.join(", ")}) ${follows} (${after.join(", ")}))
+      order by ${order} limit (select ${ROWS_PER_PAGE})
+    ) as page
+    where (${matches}) or nth = ${ROWS_PER_PAGE} or ${IS_LATE_SQL} limit ${CANDIDATES_PER_PAGE}
   ) as page`;
+    return withoutJit(page, "next", "scanned", "candidates");
   },
   "find_tenant_rows",
+);
+
+/** The columns that can be large, in the tables whose rows are erased in batches. */
+const LARGE_COLUMNS: Partial<Record<TenantTable, readonly string[]>> = {
+  jobs: ["payload", "result", "context", "error_history"],
+  steps: ["value", "children"],
+  output: ["chunks", "log"],
+  processedKeys: ["result"],
+  messages: ["value"],
+  userSchedules: ["payload"],
+};
+
+const ROWS_PER_BATCH = 5_000;
+/** PostgreSQL stores a large value in TOAST rows of about this size, and deletes each of them. */
+const TOAST_ROW_BYTES = 2_000;
+
+/**
+ * Returns how many of the `$ids`, from the first, make a batch, or no row if all do. A job can have
+ * one row or thousands, so only the number of rows keeps a statement and its locks short. The ids
+ * are those of the first table, and the other tables refer to them.
+ */
+export const MEASURE_TENANT_BATCH = statementByShape<readonly TenantTable[]>(
+  (tables) => `measure_tenant_${tables.join("_").toLowerCase()}`,
+  (tables) => {
+    const sizes = tables.map((table) => {
+      const bytes = LARGE_COLUMNS[table]?.map((each) => `coalesce(pg_column_size(${each}), 0)`);
+      const column = table === tables[0] ? "id" : "job_id";
+      return `select ${bytes?.join(" + ")} as bytes from (${lookUpSql(table, column, "requested.id")}) as owned`;
+    });
+    return `
+  select nth::text as size from ${REQUESTED_IDS_SQL} with ordinality as requested(id, nth)
+  cross join lateral (${sizes.join(" union all ")}) as stored
+  cross join lateral generate_series(0, bytes / ${TOAST_ROW_BYTES})
+  offset ${ROWS_PER_BATCH} limit 1`;
+  },
+  "measure_tenant_batch",
 );
 
 /**

@@ -31,7 +31,7 @@ import {
   FIND_RUNNING_JOBS,
   FIND_TENANT_ROWS,
   LIMIT_KEY_SCAN,
-  ROWS_PER_PAGE,
+  MEASURE_TENANT_BATCH,
   TENANT_SCANS,
   type TenantScan,
   type TenantTable,
@@ -99,8 +99,8 @@ type Search = DeleteContext & Pick<Erasure, "queue" | "tenant" | "limitQueues" |
 
 /** One pass erases, one catches what was written meanwhile, and one verifies. */
 const MAX_PASSES = 3;
-/** Small, because each job can have thousands of steps and output rows. */
-const BATCH_SIZE = 100;
+/** Small, because other tenants' claims need the rows of limits that a batch has locked. */
+const LIMITS_PER_BATCH = 100;
 
 const NO_ROWS: EraseReport["rows"] = {
   jobs: 0,
@@ -247,7 +247,7 @@ async function* scanPages(search: Search, scan: TenantScan): AsyncGenerator<read
     const candidates = readJson<readonly Candidate[]>(page?.["candidates"]);
     if (candidates !== null) yield candidates;
     after = page?.["next"] as string | null;
-    scannedRows += ROWS_PER_PAGE;
+    scannedRows += Number(page?.["scanned"]);
     if (after !== null) search.queue.onProgress?.(scan.name, scannedRows);
   } while (after !== null);
 }
@@ -255,16 +255,35 @@ async function* scanPages(search: Search, scan: TenantScan): AsyncGenerator<read
 async function* findBatches(erasure: Erasure, scan: TenantScan): AsyncGenerator<Batch> {
   for await (const candidates of scanPages(erasure, scan)) {
     const rows = scan.table === "jobs" ? filterTenantJobs(erasure, candidates) : candidates;
-    const { executor, queue, sharedWork } = erasure;
+    const { executor, queue, sharedWork, counted } = erasure;
     const ids = [...new Set(rows.map(({ id }) => id))];
     if (scan.table === "jobs")
       for (const id of await findSharedWork(executor, queue, ids.map(Number))) sharedWork.add(id);
-    const found = scan.jobId === undefined ? ids : ids.filter((id) => !sharedWork.has(Number(id)));
+    const isSkipped = (id: string): boolean => sharedWork.has(Number(id)) || counted.has(id);
+    const found = scan.jobId === undefined ? ids : ids.filter((id) => !isSkipped(id));
     const groups = scan.isOrphanScan ? await groupOrphans(erasure, found) : [{ ids: found }];
-    for (const group of groups)
-      for (let start = 0; start < group.ids.length; start += BATCH_SIZE)
-        yield { ...group, ids: group.ids.slice(start, start + BATCH_SIZE) };
+    for (const group of groups) yield* splitBatch(erasure, scan, group);
   }
+}
+
+async function* splitBatch(search: Search, scan: TenantScan, batch: Batch): AsyncGenerator<Batch> {
+  const rest = [...batch.ids];
+  while (rest.length > 0)
+    yield { ...batch, ids: rest.splice(0, await measureBatch(search, scan, rest)) };
+}
+
+/** Returns how many of the ids, from the first, one statement may erase. */
+async function measureBatch(
+  { executor, tables, hasOutput }: Search,
+  { table, key, jobId }: TenantScan,
+  ids: readonly string[],
+): Promise<number> {
+  if (key === "queue") return LIMITS_PER_BATCH;
+  const measured: TenantTable[] = jobId ? ["jobs", "processedKeys", "steps"] : [table];
+  if (jobId && hasOutput) measured.push("output");
+  const values = { ids: pgTextArray(ids) };
+  const [row] = await executor.run(MEASURE_TENANT_BATCH(tables, measured, values));
+  return Number(row?.["size"] ?? ids.length);
 }
 
 /** Returns the tenant's jobs, and records the ambiguous ones. */
@@ -317,11 +336,9 @@ async function eraseRows(
 async function eraseJobs(
   erasure: Erasure,
   scan: TenantScan,
-  jobIds: readonly string[],
+  ids: readonly string[],
 ): Promise<readonly number[]> {
   const { executor, tables, dryRun, counted } = erasure;
-  const ids = jobIds.filter((id) => !counted.has(id));
-  if (ids.length === 0) return [];
   if (dryRun) for (const id of ids) counted.add(id);
   const values = {
     ...tenantValues(erasure),

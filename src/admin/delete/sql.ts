@@ -28,9 +28,12 @@ export async function prepareDelete(
   return { executor, tables, isInTransaction, hasOutput: row?.["installed"] === true };
 }
 
+/** The subquery hides the number of ids, or JIT would compile a statement that has many. */
+export const REQUESTED_IDS_SQL = "unnest((select $ids::text::bigint[]))";
+
 /** SQL for the jobs in `$ids`, as of the snapshot. `version` is null if a job has no row. */
 export const requestedJobsSql = (columns: string): string => `
-  select requested.id, job.* from unnest($ids::text::bigint[]) as requested(id)
+  select requested.id, job.* from ${REQUESTED_IDS_SQL} as requested(id)
   left join lateral (
     select xmin as version, name, ${DISPLAY_IDEMPOTENCY_KEY_SQL} as key, ${columns}
     from {jobs} as candidate where id = requested.id limit 1
@@ -45,12 +48,16 @@ export const LOCK_UNCHANGED_JOB_SQL = `(
 ) is not null`;
 
 /**
- * SQL condition for the rows whose `job_id` is in the CTE `target`. The lateral join forces an
- * index lookup per job, whatever the statistics are.
+ * SQL for the rows whose `column` equals `id`. The order and the unknown limit force an index lookup.
+ * With a plain `=`, the planner reads the whole table for each job if one job has most of its rows.
  */
+export const lookUpSql = (table: keyof TableNames, column: string, id: string): string =>
+  `select * from {${table}} where ${column} = any(array[${id}]) order by ${column} limit (select null::bigint)`;
+
+/** SQL condition for the rows whose `job_id` is in the CTE `target`. */
 export const belongsToTargetSql = (table: keyof TableNames, condition = "true"): string => `
   id = any(array(
     select owned.id from target
-    cross join lateral (select * from {${table}} where job_id = target.id offset 0) as owned
+    cross join lateral (${lookUpSql(table, "job_id", "target.id")}) as owned
     where ${condition}
   ))`;

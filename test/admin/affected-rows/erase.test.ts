@@ -153,11 +153,12 @@ test.each([
 });
 
 test.each([
-  ["jobs", "2", ["3", "4", "5"]],
-  ["blocked_jobs", "5", ["4", "1"]],
-  ["overrides", "b", ["c"]],
-])("the scan of %s continues after %s", async (name, after, ids) => {
-  const blocked = { ...ACME, blockers: 1 };
+  ["jobs", [2], ["3", "4", "5", "8", "9"]],
+  ["blocked_jobs", ["api", "b", 5], ["4", "1", "8"]],
+  ["overrides", ["b"], ["c"]],
+])("the scan of %s continues after %j", async (name, cursor, ids) => {
+  const after = JSON.stringify(cursor);
+  const blocked = { ...ACME, blockers: 1, queue: "api", ordering_key: "b" };
   const scan = TENANT_SCANS.find((each) => each.name === name);
   assert(scan);
   const [page] = await expectRows(
@@ -171,6 +172,8 @@ test.each([
         job(5, blocked),
         job(6),
         job(7, OTHER, { context: "acme" }),
+        job(8, blocked, { ordering_key: "a" }),
+        job(9, blocked, { ordering_key: "c" }),
         ...["a", "b", "c"].map((key) =>
           row("controls", { queue: key, of_queue: "api", limit_key: "acme" }),
         ),

@@ -256,22 +256,22 @@ test("removes the unconfirmed starts that a crashed worker left behind", async (
 test("works in batches across pages, and empties an ordering key from the back", async () => {
   const items = Array.from({ length: 4_500 }, (_, nth) => ({
     name: "ordered" as const,
-    payload: `${nth / 10}`,
-    options: { context: nth % 10 === 0 ? "acme" : "globex" },
+    payload: `${nth / 2}`,
+    options: { context: nth % 2 === 0 ? "acme" : "globex" },
   }));
   await db.transaction((tx) => queue.enqueueMany(tx, items));
-  expect((await admin.eraseTenant(db, "acme", { dryRun: true })).rows.jobs).toBe(450);
-  let remaining = 450;
+  expect((await admin.eraseTenant(db, "acme", { dryRun: true })).rows.jobs).toBe(2_250);
+  let remaining = 2_250;
   const observed = intercept(db, async () => {
     const left = await fixture.rows(
       `select payload from queue_jobs where context = '"acme"' order by id`,
     );
     expect(left).toEqual(left.map((_, nth) => ({ payload: `${nth}` })));
-    expect(remaining - left.length).toBeLessThanOrEqual(100);
+    expect(remaining - left.length).toBeLessThanOrEqual(2_000);
     remaining = left.length;
   });
   expect(await admin.eraseTenant(observed, "acme")).toMatchObject({
-    rows: { jobs: 450 },
+    rows: { jobs: 2_250 },
     isComplete: true,
   });
 });

@@ -65,7 +65,8 @@ test.each([
   ["a script's", " --json", 2_000, ""],
 ])("%s erase-tenant shows progress only if it is of use", async (_, flag, stepMs, expected) => {
   await fixture.rows(
-    "insert into queue_jobs (queue, name, payload) select 'default', 'pay', '{}' from generate_series(1, 4001)",
+    `insert into queue_jobs (queue, name, payload, tags)
+    select 'default', 'pay', '{}', '{"tenant": "acme"}' from generate_series(1, 4001)`,
   );
   let nowMs = Math.ceil(performance.now());
   const clock = vi.spyOn(performance, "now").mockImplementation(() => (nowMs += stepMs));
