@@ -34,6 +34,8 @@ function readTicks(pid: number): { readonly own: number; readonly exited: number
   return { own: user + system, exited: endedUser + endedSystem };
 }
 
+export const exitedChildrenCpuMs = (pid: number): number => readTicks(pid).exited * TICK_MS;
+
 function totalTicks(pid: number): number {
   const { own, exited } = readTicks(pid);
   return own + exited;

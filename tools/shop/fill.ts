@@ -20,8 +20,10 @@ const INCIDENT_JOBS = 83;
 export interface FillOptions {
   /** The number of jobs, without `waiting`. At least {@link MIN_JOBS}. */
   readonly jobs: number;
-  /** Additional due jobs, spread over 200 more queues. @default 0 */
+  /** Additional due jobs, spread over more queues. @default 0 */
   readonly waiting?: number;
+  /** The number of those queues, up to 200. @default 200 */
+  readonly queues?: number;
   /** Decides each past job's tenant, outcome and duration. @default 1 */
   readonly seed?: number;
   /** Is told when a stage begins. */
@@ -42,7 +44,7 @@ export async function fillShop(db: ShopDatabase, options: FillOptions): Promise<
   await runIncidents(db);
   onStage("Enqueuing the backlog");
   await enqueueBacklog(db, backlog);
-  await db.$client.query(WAITING_JOBS_SQL, [waiting, IMPORT_QUEUES]);
+  await db.$client.query(WAITING_JOBS_SQL, [waiting, IMPORT_QUEUES.slice(0, options.queues)]);
   onStage("Vacuuming");
   await db.$client.query("vacuum analyze");
   await db.$client.query("comment on table shop_ledger is 'filled'");

@@ -1,4 +1,4 @@
-/** `npm run bench:dashboard`: what the pages and read-only commands cost, beside the last release. */
+/** `npm run bench:dashboard`: what pages, commands and calls cost, beside the last release. */
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { cpus, loadavg, tmpdir } from "node:os";
@@ -8,15 +8,29 @@ import { parseArgs } from "node:util";
 import { PREVIOUS_VERSION } from "../../../test/compatibility/versions.js";
 import { withShop } from "../../shop/database.js";
 import { interleave } from "../benchmark.js";
+import { startDelayProxy } from "../delay.js";
 import { startBenchServer } from "../server.js";
+import type { DelayProxy } from "../store.js";
 import { installApp, openReader, type Reader } from "./reader.js";
-import { listInputs, type Read, toRead } from "./reads.js";
 import { failureOf, METHOD, type Row, renderRows, type Sample } from "./report.js";
 import { openScene, type Scene, type Size } from "./scene.js";
+import { isChange, listWork } from "./work.js";
 
 const SIZES: Readonly<Record<string, Size>> = {
-  small: { template: "shop10k", title: "10,000 jobs", jobs: 10_000 },
-  "300k": { template: "shop300k", title: "300,000 jobs", jobs: 300_000 },
+  "40k": {
+    template: "shop40k",
+    title: "40,000 jobs in 20 queues, a quarter of them waiting",
+    jobs: 33_100,
+    waiting: 6_900,
+    queues: 15,
+  },
+  "400k": {
+    template: "shop400k",
+    title: "400,000 jobs in 200 queues, a quarter of them waiting",
+    jobs: 328_000,
+    waiting: 72_000,
+    queues: 195,
+  },
   "3m": { template: "shop3m", title: "3 million jobs", jobs: 3_000_000 },
   queues200: {
     template: "queues200",
@@ -28,29 +42,31 @@ const SIZES: Readonly<Record<string, Size>> = {
 
 const HELP = `npm run bench:dashboard -- [options]
 
-Measures the dashboard's pages and the read-only commands on the shop of "npm run shop", beside
+Measures every page, command, admin method and test helper on the shop of "npm run shop", beside
 ${PREVIOUS_VERSION}, and prints a Markdown report. Exits with 1 if the source fails or exceeds the cap.
 
-  --sizes A,B    Of small, 300k, 3m and queues200 (default: all but small)
-  --pages REGEX  Only the matching pages and commands: '^/' is all pages, '^/$' the overview
+  --sizes A,B    Of 40k, 400k, 3m and queues200 (default: the first two)
+  --seed N       The seed of the shop's history (default 1)
+  --only REGEX   Only the matching work: '^/' is all pages, '^/$' the overview, '\\(' all calls
   --also INPUT   Add a page or a command: '/search?q=acme', 'jobs --retrying' (repeatable)
-  --list         Print the selected pages and commands, and exit
+  --list         Print the selected work, and exit
   --rounds N     Measured rounds, after one that warms up (default 3)
-  --cap N        Give up on a page or command after N seconds (default 20)
+  --cap N        Give up on a page, command or call after N seconds (default 20)
   --stale        Plan with the statistics of a day on which no job waited or failed
   --postgres-js  Use postgres.js instead of node-postgres
   --viewer       Connect with the grants of the viewer role, as a read-only user
-  --server URL   Keep the filled shops on this server, as shop10k, shop300k, shop3m and queues200,
-                 and reuse those that it has. Only copies of them are changed. It must be
-                 PostgreSQL 15 or newer on this machine, with pg_stat_statements preloaded, and
-                 the URL a superuser's (default: a temporary server)
+  --server URL   Keep the filled shops on this server, with names such as shop40k_1, and reuse those
+                 that it has. Only copies of them are changed. It must be PostgreSQL 15 or newer
+                 on this machine, with pg_stat_statements preloaded, and the URL a superuser's
+                 (default: a temporary server)
   --out FILE     Also write the report to this file, after each size
 `;
 
 const { values: options } = parseArgs({
   options: {
-    sizes: { type: "string", default: "300k,3m,queues200" },
-    pages: { type: "string", default: "" },
+    sizes: { type: "string", default: "40k,400k" },
+    seed: { type: "string", default: "1" },
+    only: { type: "string", default: "" },
     also: { type: "string", multiple: true, default: [] },
     list: { type: "boolean", default: false },
     rounds: { type: "string", default: "3" },
@@ -64,24 +80,25 @@ const { values: options } = parseArgs({
   },
 });
 
-function positiveInteger(flag: "rounds" | "cap"): number {
+function positiveInteger(flag: "rounds" | "cap" | "seed"): number {
   if (/^[1-9]\d*$/.test(options[flag])) return Number(options[flag]);
   throw new Error(`--${flag} must be a positive integer, not "${options[flag]}".`);
 }
 
 const rounds = positiveInteger("rounds");
 const capSeconds = positiveInteger("cap");
+const seed = positiveInteger("seed");
 const driver = options["postgres-js"] ? "postgres" : "pg";
 const sizes = options.sizes.split(",").map((name) => {
   const size = SIZES[name];
-  if (size !== undefined) return size;
+  if (size !== undefined) return { ...size, seed, template: `${size.template}_${seed}` };
   throw new Error(`Unknown size "${name}". Available: ${Object.keys(SIZES).join(", ")}.`);
 });
 const inputs = [
-  ...listInputs(options.viewer).filter((input) => new RegExp(options.pages).test(input)),
+  ...listWork(options.viewer).filter((input) => new RegExp(options.only).test(input)),
   ...options.also,
 ];
-if (inputs.length === 0) throw new Error("--pages matches nothing. --list prints the choices.");
+if (inputs.length === 0) throw new Error("--only matches nothing. --list prints the choices.");
 // With an empty URL, the driver would connect to a default server.
 if (options.server === "") throw new Error("--server is empty.");
 
@@ -92,7 +109,11 @@ const log = (text: string): void =>
 const interruption = new AbortController();
 process.once("SIGINT", () => interruption.abort(new Error("Interrupted.")));
 
-async function measureOnce(scene: Scene, reader: Reader, read: Read): Promise<Sample> {
+async function measureOnce(
+  scene: Scene,
+  reader: Reader,
+  label: string,
+): Promise<Omit<Sample, "trips">> {
   const cap = new AbortController();
   let cancelled: Promise<void> | undefined;
   let timer: NodeJS.Timeout;
@@ -104,7 +125,7 @@ async function measureOnce(scene: Scene, reader: Reader, read: Read): Promise<Sa
   };
   timer = setTimeout(giveUp, capSeconds * 1_000);
   const sample = await scene
-    .measure(() => reader.read(read, cap.signal))
+    .measure(() => reader.read(label, scene.idOf, cap.signal))
     .finally(() => clearTimeout(timer));
   await cancelled;
   interruption.signal.throwIfAborted();
@@ -113,30 +134,59 @@ async function measureOnce(scene: Scene, reader: Reader, read: Read): Promise<Sa
 
 type Side = "source" | "release";
 
-async function measureRow(scene: Scene, readers: Record<Side, Reader>, read: Read): Promise<Row> {
+/** Long enough that round trips which are sent together overlap. */
+const DELAY_MS = 3;
+
+function countSequential(startsMs: readonly number[]): number {
+  let lastMs = Number.NEGATIVE_INFINITY;
+  return startsMs.filter((atMs) => atMs - lastMs >= DELAY_MS && (lastMs = atMs)).length;
+}
+
+interface Stage {
+  readonly scene: Scene;
+  readonly proxy: DelayProxy;
+  readonly readers: Record<Side, Record<"direct" | "delayed", Reader>>;
+}
+
+async function measureRow({ scene, proxy, readers }: Stage, label: string): Promise<Row> {
   const samples: Record<Side, Sample[]> = { source: [], release: [] };
+  const trips = { source: 0, release: 0 };
   await interleave(["source", "release"] as const, rounds + 1, async (side, round) => {
     if (failureOf(samples[side]) !== undefined) return;
-    const sample = await measureOnce(scene, readers[side], read);
-    // Round 0 warms up.
-    if (round > 0 || sample.failure !== undefined) samples[side].push(sample);
+    if (isChange(label)) await scene.prepareChange();
+    // Round 0 warms up, and counts the round trips.
+    const stopRecording = round === 0 ? await proxy.recordRoundTrips() : undefined;
+    const sample = await measureOnce(
+      scene,
+      readers[side][round === 0 ? "delayed" : "direct"],
+      label,
+    );
+    if (stopRecording) trips[side] = countSequential(await stopRecording());
+    if (round > 0 || sample.failure !== undefined)
+      samples[side].push({ ...sample, trips: trips[side] });
   });
-  return { label: read.label, ...samples };
+  return { label, ...samples };
 }
 
 async function measureSize(size: Size, serverUrl: string, apps: string): Promise<string> {
   const { stale: isStale, viewer: isViewer } = options;
   await using scene = await openScene(size, { serverUrl, isStale, isViewer, log });
-  const open = (side: Side) => openReader(join(apps, side), scene.url, { driver, isViewer });
+  const proxy = await startDelayProxy({ urlOf: () => scene.url }, DELAY_MS);
+  const open = async (side: Side) => ({
+    direct: await openReader(join(apps, side), scene.url, { driver, isViewer }),
+    delayed: await openReader(join(apps, side), proxy.urlOf(""), { driver, isViewer }),
+  });
   const readers = { source: await open("source"), release: await open("release") };
   const rows: Row[] = [];
   try {
-    for (const input of inputs) {
-      log(`${size.template}: ${input}`);
-      rows.push(await measureRow(scene, readers, toRead(input, scene.landmarks)));
+    for (const label of inputs) {
+      log(`${size.template}: ${label}`);
+      rows.push(await measureRow({ scene, proxy, readers }, label));
     }
   } finally {
-    await Promise.all([readers.source.close(), readers.release.close()]);
+    const opened = Object.values(readers).flatMap((each) => Object.values(each));
+    await Promise.all(opened.map((reader) => reader.close()));
+    await proxy.dispose();
   }
   if (rows.some(({ source }) => failureOf(source) !== undefined)) process.exitCode = 1;
   const age = `The shop was filled ${scene.ageHours.toFixed(1)} hours before.`;
@@ -155,9 +205,10 @@ async function describeRun(serverUrl: string): Promise<string> {
     `Driver: ${options["postgres-js"] ? "postgres.js" : "node-postgres"}`,
     `Role: ${options.viewer ? "viewer" : "owner"}`,
     `Statistics: ${options.stale ? "stale" : "fresh"}`,
+    `Seed: ${seed}`,
     `Rounds: ${rounds}`,
   ];
-  return `# Pages and read-only commands, beside ${PREVIOUS_VERSION}\n\n${facts.join(". ")}.\n\n${METHOD}`;
+  return `# Pages, commands and calls, beside ${PREVIOUS_VERSION}\n\n${facts.join(". ")}.\n\n${METHOD}`;
 }
 
 async function measureAll(serverUrl: string): Promise<void> {

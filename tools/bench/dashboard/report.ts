@@ -2,19 +2,25 @@
 import { PREVIOUS_VERSION } from "../../../test/compatibility/versions.js";
 import { summarize } from "../benchmark.js";
 import { formatNumber, markdownTable } from "../markdown.js";
-import type { Timing } from "./reader.js";
+import type { ProcessCost, Timing } from "./reader.js";
 import type { DatabaseCost } from "./scene.js";
 
-export type Sample = Timing & DatabaseCost;
+export type Sample = Timing & ProcessCost & DatabaseCost & { readonly trips: number };
 
-/** The rounds of one page or command. A side's rounds end with its first failure. */
+/** The rounds of one page, command or call. A side's rounds end with its first failure. */
 export interface Row {
   readonly label: string;
   readonly source: readonly Sample[];
   readonly release: readonly Sample[];
 }
 
-const MEASURES = { firstMs: "first content, ms", buffers: "buffers", cpuMs: "database CPU, ms" };
+const MEASURES = {
+  trips: "trips",
+  cpuMs: "database CPU, ms",
+  processMs: "process CPU, ms",
+  firstMs: "first content, ms",
+  buffers: "buffers",
+} as const;
 
 export const failureOf = (samples: readonly Sample[]): string | undefined =>
   samples.at(-1)?.failure;
@@ -26,11 +32,10 @@ const medianOf = (samples: readonly Sample[], measure: keyof typeof MEASURES): n
     : Number.NaN;
 
 function toCells({ label, source, release }: Row): readonly string[] {
-  const figures = (["firstMs", "buffers", "cpuMs"] as const).flatMap((measure) =>
+  const figures = (Object.keys(MEASURES) as (keyof typeof MEASURES)[]).flatMap((measure) =>
     [source, release].map((samples) => medianOf(samples, measure)),
   );
-  const cpuRatio = medianOf(source, "cpuMs") / medianOf(release, "cpuMs");
-  return [`\`${label}\``, ...[...figures, cpuRatio].map(formatNumber)];
+  return [`\`${label}\``, ...figures.map(formatNumber)];
 }
 
 const describeFailures = ({ label, source, release }: Row): readonly string[] =>
@@ -40,13 +45,17 @@ const describeFailures = ({ label, source, release }: Row): readonly string[] =>
 
 export function renderRows(rows: readonly Row[]): string {
   const head = Object.values(MEASURES).flatMap((title) => [title, PREVIOUS_VERSION]);
-  const table = markdownTable(["", ...head, "CPU ratio"], rows.map(toCells), 1);
+  const table = markdownTable(["", ...head], rows.map(toCells), 1);
   const failures = rows.flatMap(describeFailures);
   return failures.length === 0 ? table : `${table}\n\nNot finished:\n\n${failures.join("\n")}`;
 }
 
 export const METHOD = `Each figure is a median. The column after it is that of ${PREVIOUS_VERSION}, and the two take turns on one database.
 
-- **First content** is the time until the first bytes of a page, after its redirects, or of a command's output, including the start of Node. Requests that a page's script makes later are not measured. Every load uses a new dashboard on a warm connection.
+- **Trips** are sequential round trips: those that overlap count once, and so does a login. They are counted in the round that warms up, through a proxy that delays each response. A test helper's include the enqueue of its job.
+- **Process CPU** is that of Node. A command's includes its start, and is counted in steps of 10 ms. A command that keeps running is stopped as soon as it is ready.
+- **First content** is the time until the first bytes of a page, after its redirects, or of a command's output, including the start of Node, or until a call returns. Requests that a page's script makes later are not measured. Every load uses a new dashboard on a warm connection.
 - **Buffers** are the shared buffers that finished statements hit or read, without those of planning.
-- **Database CPU** includes planning, JIT compilation and parallel workers. A server process that has exited, as a command's has, is counted in steps of 10 ms. Sessions that others open or close on the server add to it.`;
+- **Database CPU** includes planning, JIT compilation and parallel workers. A server process that has exited, as a command's has, is counted in steps of 10 ms. Sessions that others open or close on the server add to it.
+
+Before each change, the tenant \`bench\` gets 1,000 new jobs: 400 are done, 300 have failed, and 300 are due in an hour.`;

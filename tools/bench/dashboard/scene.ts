@@ -8,6 +8,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import type pg from "pg";
 import { roleGrantsSql } from "../../../src/db/grants/roles.js";
+import { tagColumns } from "../../../src/row/insert.js";
 import { queue } from "../../shop/app.js";
 import { findLandmarks, type Landmark, withShop } from "../../shop/database.js";
 import { type FillOptions, fillShop } from "../../shop/fill.js";
@@ -33,10 +34,15 @@ export interface DatabaseCost {
   readonly cpuMs: number;
 }
 
+export type JobOfScene = Landmark | "new queued job" | "new failed job";
+
 export interface Scene extends AsyncDisposable {
   /** The URL for the measured pages and commands. */
   readonly url: string;
-  readonly landmarks: ReadonlyMap<Landmark, number>;
+  /** @throws If the shop lacks the job. */
+  readonly idOf: (job: JobOfScene) => number;
+  /** Undoes the changes to schedules, limits and pauses, and replaces the tenant `bench`'s jobs. */
+  prepareChange(): Promise<void>;
   /** How long ago the template was filled. */
   readonly ageHours: number;
   /** Runs `read`, and adds what the server has spent meanwhile. */
@@ -103,6 +109,22 @@ const STALE_STATISTICS_SQL = `
   ) where starelid = 'quiet_day'::regclass;
   drop table quiet_day`;
 
+const RESTORED_TABLES = ["schedules", "user_schedules", "controls", "limits"];
+
+const TAGS = tagColumns(`'{"tenant": "bench"}'::jsonb`);
+
+/** A tenant of 1,000 jobs: 400 are done, 300 have failed, and 300 are due in an hour. */
+const NEW_JOBS_SQL = `
+  with job as (
+    insert into queue_jobs (queue, name, payload, context, tags, tag_hashes, available_at, status, outcome, finished_at, last_error)
+    select 'default', 'cleanUp', '{"what": "carts"}', '{"tenant": "bench"}', ${TAGS.tags}, ${TAGS.tag_hashes},
+      now() + case when outcome is null then interval '1 hour' else '0' end, coalesce(outcome, 'queued'), outcome,
+      case when outcome is not null then now() end, case when outcome = 'failed' then 'The disk is full' end
+    from generate_series(1, 1000) as nth, lateral (select case when nth <= 400 then 'done' when nth <= 700 then 'failed' end as outcome) as job
+    returning id, status
+  )
+  select min(id) from job group by status order by status desc`;
+
 const THIS_DATABASE = "(select oid from pg_database where datname = current_database())";
 
 /** Copies the shop, after filling it if the server does not have it. Disposing drops the copy. */
@@ -163,7 +185,7 @@ async function prepareCopy(monitor: pg.Client, url: string, { isStale }: SceneOp
   const [ageHours = 0] = await readNumbers(
     "select date_part('epoch', now() - created_at) / 3600 from queue_jobs order by id desc limit 1",
   );
-  const landmarks = await withShop(url, findLandmarks);
+  const ids = new Map<JobOfScene, number>(await withShop(url, findLandmarks));
   await runAndKill(url);
   if (isStale) await monitor.query(STALE_STATISTICS_SQL);
   const running = await readNumbers(
@@ -172,8 +194,24 @@ async function prepareCopy(monitor: pg.Client, url: string, { isStale }: SceneOp
   const heartbeatSql = HEARTBEAT_SQL.replace("$running", `'{${running.join(",")}}'`);
   const postmaster = await readPostmasterPid(monitor);
   const otherSessions = `from pg_stat_activity where datid = ${THIS_DATABASE} and pid <> pg_backend_pid()`;
+  const [lastId] = await readNumbers("select max(id) from queue_jobs");
+  for (const table of RESTORED_TABLES)
+    await monitor.query(`create temporary table saved_${table} as table queue_${table}`);
   return {
-    landmarks,
+    idOf(job: JobOfScene): number {
+      const id = ids.get(job);
+      if (id === undefined) throw new Error(`The shop has no ${job}.`);
+      return id;
+    },
+    async prepareChange(): Promise<void> {
+      for (const table of RESTORED_TABLES)
+        await monitor.query(
+          `delete from queue_${table}; insert into queue_${table} overriding system value table saved_${table}`,
+        );
+      await monitor.query(`delete from queue_jobs where id > ${lastId}`);
+      const [queued = 0, failed = 0] = await readNumbers(NEW_JOBS_SQL);
+      ids.set("new queued job", queued).set("new failed job", failed);
+    },
     ageHours,
     async measure<T>(read: () => Promise<T>): Promise<T & DatabaseCost> {
       await monitor.query(`${heartbeatSql}; select pg_stat_statements_reset(0, ${THIS_DATABASE})`);

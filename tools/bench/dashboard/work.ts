@@ -1,17 +1,9 @@
-/** What the benchmark measures: every page of the dashboard, and every command that only reads. */
-import type { Landmark } from "../../shop/database.js";
-
-/** A page's path, which starts with a slash, or a command's arguments, separated by spaces. */
-export interface Read {
-  readonly label: string;
-  readonly input: string;
-}
-
-export const isPage = ({ input }: Read): boolean => input.startsWith("/");
+/** What the benchmark measures: every page, command, admin method and test helper. */
+import { CHANGING_CALLS, READING_CALLS } from "./calls.js";
 
 const search = (text: string): string => `/search?q=${text}`;
 
-/** `{…}` stands for the job id of a landmark. */
+/** `{…}` stands for the id of a job of the scene. */
 const PAGES = [
   "/",
   "/?period=week",
@@ -64,14 +56,15 @@ const FORMS = [
   "/send?message=approved&key=901&job={order that awaits approval}",
 ];
 
-/** `init`, `build` and `sql` are missing because they read no jobs. */
 const COMMANDS = [
   "status",
   "status --period week",
   "doctor",
   "jobs",
   "jobs --status queued",
+  "jobs --status running",
   "jobs --status failed",
+  "jobs --retrying",
   "jobs --status done --name nightlyBilling",
   "jobs --tag tenant=shop-7",
   "jobs --status done --where orderId=8812",
@@ -85,20 +78,47 @@ const COMMANDS = [
   "schedules",
   "user-schedules",
   "check app.ts",
+  "studio",
+  "sql",
+  "init --dry-run",
+  "build worker.ts",
 ];
 
-/** Even a dry run reads tables that the `viewer` role may not. */
-const ERASURES = ["erase-tenant shop-7 --dry-run", "erase-tenant acme --dry-run"];
+/** These need more than the grants of the `viewer` role, as even a dry run of an erasure does. */
+const CHANGING_COMMANDS = [
+  "worker worker.ts",
+  "dev worker.ts",
+  "cancel {new queued job} --yes",
+  "cancel --tag tenant=bench --include-scheduled --yes",
+  "requeue {new failed job} --yes",
+  "requeue --tag tenant=bench --yes",
+  "run-now {new queued job}",
+  "skip {new failed job}",
+  "update {new queued job} --priority 1",
+  "reschedule {new queued job} --delay 2h",
+  "delete {new failed job} --yes",
+  "delete --status failed --tag tenant=bench --yes",
+  "erase-tenant shop-7 --dry-run",
+  "erase-tenant acme --dry-run",
+  "erase-tenant bench --yes",
+  "pause-queue mails",
+  "resume-queue mails",
+  "set-limit payments --running 2",
+  "reset-limit payments",
+  "set-throttle mails --for 5m",
+  "clear-throttle mails",
+  "pause-schedule billing",
+  "resume-schedule billing",
+  "run-schedule purge-carts worker.ts",
+  "remove-schedule billing",
+];
 
-export const listInputs = (isViewer: boolean): readonly string[] =>
-  isViewer ? [...PAGES, ...COMMANDS] : [...PAGES, ...FORMS, ...COMMANDS, ...ERASURES];
+const CHANGES = [...CHANGING_COMMANDS, ...Object.keys(CHANGING_CALLS)];
 
-/** @throws If the input names a landmark that the shop lacks. */
-export function toRead(label: string, landmarks: ReadonlyMap<Landmark, number>): Read {
-  const input = label.replace(/\{(.+?)\}/g, (_, landmark: Landmark) => {
-    const id = landmarks.get(landmark);
-    if (id === undefined) throw new Error(`The shop has no ${landmark}.`);
-    return String(id);
-  });
-  return { label, input };
+/** Each label is a page's path, a command's arguments or a call. Changes come last. */
+export function listWork(isViewer: boolean): readonly string[] {
+  const reads = [...PAGES, ...COMMANDS, ...Object.keys(READING_CALLS)];
+  return isViewer ? reads : [...reads, ...FORMS, ...CHANGES];
 }
+
+export const isChange = (label: string): boolean => CHANGES.includes(label);
