@@ -1,5 +1,5 @@
 /** Reads where a connection leads. A worker's process uses this without loading the admin API. */
-import { drizzleExecutor, type PgExecutor } from "../db/executor.js";
+import { drizzleExecutor, type Executor, type PgExecutor } from "../db/executor.js";
 import { statement } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { isQueueError } from "../errors.js";
@@ -17,8 +17,8 @@ const READ_SESSION = statement(
   "select current_database()::text as database, date_part('epoch', statement_timestamp()) * 1000::float8 as now",
 );
 
-export async function readSession(db: PgExecutor, tables: TableNames): Promise<SessionInfo> {
-  const [row] = await drizzleExecutor(db).run(READ_SESSION(tables));
+export async function readSession(executor: Executor, tables: TableNames): Promise<SessionInfo> {
+  const [row] = await executor.run(READ_SESSION(tables));
   return { database: String(row?.["database"]), now: epochMsToDate(Number(row?.["now"])) };
 }
 
@@ -29,7 +29,7 @@ interface App {
 
 /** Returns undefined if the database is down, which the app's worker reports. */
 export const readDatabaseName = ({ db, queue }: App): Promise<string | undefined> =>
-  readSession(db, queue.tables).then(
+  readSession(drizzleExecutor(db), queue.tables).then(
     ({ database }) => database,
     () => undefined,
   );

@@ -1,9 +1,11 @@
 /** A command's session: the admin layer on one connection, without the app's code. */
+
 import type { AnyJobDefinitions } from "../admin-shared/arguments.js";
 import { type ActionReporter, createDeferringReporter } from "../admin-shared/report-action.js";
 import { isPermissionDenied } from "../db/errors/sql-errors.js";
 import { drizzleExecutor, type PgDatabase, type PgExecutor } from "../db/executor.js";
 import { assertRowsVisible } from "../db/grants/row-security.js";
+import { joinReads } from "../db/statements/join-reads.js";
 import { labelSql } from "../db/statements/statement.js";
 import type { TableNames, TableOptions } from "../db/table-names.js";
 import { setTransactionTimeouts } from "../db/transactions/transaction-settings.js";
@@ -16,6 +18,14 @@ import type { AdminScope } from "./scope.js";
 export type TransactionRunner = <T>(
   callback: (tx: PgExecutor, session: SessionInfo) => Promise<T>,
 ) => Promise<T>;
+
+/** A Drizzle database backed by a single connection. */
+export interface Connection {
+  readonly db: PgDatabase;
+  /** The backend's id as reported at login, and the `application_name` that was sent. */
+  readonly readLogin: () => Promise<{ pid: number | undefined; applicationName: string }>;
+  close(): Promise<void>;
+}
 
 export interface Session extends AdminScope {
   /** What workers have stored about their jobs. Empty unless the command selects by a job's name. */
@@ -52,8 +62,12 @@ export function createSession<C extends { readonly db: PgDatabase }>(
     (config: object): TransactionRunner =>
     <T>(callback: (tx: PgExecutor, session: SessionInfo) => Promise<T>) => {
       const run = async (tx: PgExecutor): Promise<T> => {
-        await setTransactionTimeouts(drizzleExecutor(tx), STATEMENT_TIMEOUT_MS);
-        return callback(tx, await readSession(tx, tables));
+        const joined = joinReads(drizzleExecutor(tx));
+        const [session] = await Promise.all([
+          readSession(joined, tables),
+          setTransactionTimeouts(joined, STATEMENT_TIMEOUT_MS),
+        ]);
+        return callback(tx, session);
       };
       return reporter.afterCommit(() => db.transaction(run, config) as Promise<T>);
     };

@@ -1,6 +1,6 @@
 /** Types for defining CLI commands, and parsers for numeric and time arguments. */
 
-import type { Session } from "../admin/session.js";
+import type { Connection, Session } from "../admin/session.js";
 import { parseTypedDuration } from "../admin-shared/typed-numbers.js";
 import type { Duration } from "../base/duration.js";
 import type { Target } from "./database/target.js";
@@ -59,10 +59,9 @@ export interface CommandContext<O extends CommandOptions = CommandOptions> {
 }
 
 /** The CLI's connection to the queue tables. The app's code is not available. */
-export interface QueueConnection extends Session {
+export interface QueueConnection extends Session, Connection {
   /** The host and port in the URL. Empty if the URL has no single host. */
   readonly host: string;
-  close(): Promise<void>;
 }
 
 export interface CommandResult {

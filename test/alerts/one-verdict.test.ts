@@ -28,8 +28,7 @@ afterAll(async () => {
   await dropRoles(role);
 });
 
-const runDoctor = () =>
-  db.transaction((tx) => runDoctorChecks(tx, { admin, tables, isPooled: false }));
+const runDoctor = () => db.transaction((tx) => runDoctorChecks(tx, { tables, isPooled: false }));
 const CHECKS_OF_WORK =
   /^(workers|lost_jobs|failures|problems|held_keys|backlog|paused_queues|holds|schedules)$/;
 const listPrinted = async () =>

@@ -2,7 +2,6 @@
 import { type SQL, sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob } from "drizzle-queue";
-import { createAdmin } from "drizzle-queue/admin";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
 import { runDoctorChecks } from "../../src/admin/doctor/run-checks.js";
@@ -37,8 +36,7 @@ export const insertWrite = (tenant: number | undefined, item: string): SQL =>
 
 /** Returns all findings of `doctor`. */
 export async function runDoctor(db: PgExecutor, schema: string): Promise<readonly Finding[]> {
-  const admin = createAdmin({ queue: createQueue({ jobs: {}, tables: { schema } }) });
-  const options = { admin, tables: tableNames({ schema }), isPooled: false };
+  const options = { tables: tableNames({ schema }), isPooled: false };
   return (await runDoctorChecks(db, options)).findings;
 }
 

@@ -120,7 +120,7 @@ async function expectSuggestedGrantWorks(operation: Operation, role: Role): Prom
 
 /** Returns the doctor remedies that suggest a GRANT. */
 async function getDoctorGrants(db: NodePgDatabase): Promise<readonly string[]> {
-  const options = { admin, tables: shop.tables, isPooled: false };
+  const options = { tables: shop.tables, isPooled: false };
   const { findings } = await db.transaction((tx) => runDoctorChecks(tx, options));
   return findings.flatMap(({ remedy }) => (remedy.includes("run: grant") ? [remedy] : []));
 }

@@ -87,7 +87,6 @@ describe.for(["0.1.0", "0.2.0", "0.4.0", "0.5.0", "0.13.0"] as const)(
     test("doctor names the migration commands", async () => {
       const { db } = database;
       const { findings } = await runDoctorChecks(db, {
-        admin,
         tables: queue.tables,
         isPooled: false,
       });

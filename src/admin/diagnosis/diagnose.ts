@@ -2,8 +2,9 @@
  * The fuller reading, for `doctor`, `status` and the overview. It finds the causes and the jobs of
  * the cheap reading's alarms, and adds notes. It never adds or removes an alarm (ADR 0073).
  */
-import { drizzleExecutor } from "../../db/executor.js";
-import type { AdminScope } from "../scope.js";
+
+import type { Executor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
 import { surveyWaitingJobs, type WaitingSurvey } from "../sql/survey-waiting.js";
 import { addFailingJobs } from "./failing-jobs.js";
 import { listAlarmTables } from "./find-alarms.js";
@@ -18,28 +19,35 @@ import type { Reading } from "./reading.js";
  * @param survey Saves a statement if the caller has one.
  */
 export async function diagnose(
-  { db, tables }: AdminScope,
+  executor: Executor,
+  tables: TableNames,
   reading: Reading,
   survey?: WaitingSurvey,
 ): Promise<readonly Incident[]> {
-  const executor = drizzleExecutor(db);
   const { ungranted, hiddenRows, surveyLimits } = reading;
   const hidden = listAlarmTables(tables).filter(
     (table) => ungranted.includes(table) || hiddenRows?.filtered.includes(table),
   );
+  const failing = reading.incidents.filter((each) => each.cause === "failing");
+  const explainFailing = async (): Promise<readonly Incident[]> =>
+    addFailingJobs(
+      executor,
+      tables,
+      failing,
+      survey ?? (await surveyWaitingJobs(executor, tables, surveyLimits)),
+    );
+  const [lateQueues, failingNames] = await Promise.all([
+    findLateQueues(executor, tables, reading),
+    failing.length > 0 ? explainFailing() : [],
+  ]);
   const incidents = [
     ...(hidden.length > 0 ? [toNote({ cause: "hidden", tables: hidden }, [])] : []),
     ...findNotes(reading),
-    ...(await findLateQueues(executor, tables, reading)),
+    ...lateQueues,
   ];
-  const failing = reading.incidents.filter((each) => each.cause === "failing");
   for (const alarm of reading.incidents)
     if (alarm.cause !== "failing") addAlarm(incidents, refineSchedule(alarm, reading));
-  if (failing.length > 0) {
-    const retries = survey ?? (await surveyWaitingJobs(executor, tables, surveyLimits));
-    incidents.push(...(await addFailingJobs(executor, tables, failing, retries)));
-  }
-  return incidents.toSorted(compareUrgency);
+  return [...incidents, ...failingNames].toSorted(compareUrgency);
 }
 
 const OWN_REASONS = ["unserved", "lost", "unreadable"] as const;

@@ -90,24 +90,35 @@ export async function findAlarms(
 ): Promise<CheapReading> {
   const { jobs, messages, steps, userSchedules, activity } = tables;
   const names = { jobs, messages, steps, userSchedules, activity };
-  const [row] = await executor.run(READ_PROBLEM_FACTS(tables, names));
+  const [[row], pausedQueues] = await Promise.all([
+    executor.run(READ_PROBLEM_FACTS(tables, names)),
+    listPausedQueues(executor, tables),
+  ]);
   const facts: Facts = JSON.parse(String(row?.["facts"]));
   const { nowMs, mayReadErrors } = facts;
   const now = new Date(nowMs);
   const ungranted = reader === "monitor" ? [] : facts.ungranted;
-  const pausedQueues = await listPausedQueues(executor, tables);
-  const allWaits = await listReadyWaits(executor, tables, SAMPLE_SIZE, facts.mayReadMessages);
+  const readPeriod = (period: "hour" | "day"): Promise<readonly StoredActivity[]> | undefined =>
+    ungranted.includes(activity)
+      ? undefined
+      : readActivity(executor, tables, REPORT_PERIODS[period]);
+  const [allWaits, lastHour, lastDay = [], unfinished, overdue] = await Promise.all([
+    listReadyWaits(executor, tables, SAMPLE_SIZE, facts.mayReadMessages),
+    readPeriod("hour"),
+    readPeriod("day"),
+    findUnfinishedJobs(executor, tables, rules.finishMsByQueue, pausedQueues),
+    findOverdueSchedules(executor, tables, {
+      now,
+      lateMs: rules.lateMs,
+      hasUserSchedules: !ungranted.includes(userSchedules),
+      wantsNotes: reader === "operator",
+    }),
+  ]);
   const waits = allWaits.filter((wait) => !pausedQueues.some(({ queue }) => queue === wait.queue));
-  const lastHour = ungranted.includes(activity)
-    ? undefined
-    : await readActivity(executor, tables, REPORT_PERIODS.hour);
-  const late = await findLateJobs(executor, tables, rules, { nowMs, waits, lastHour });
-  const unfinished = await findUnfinishedJobs(
-    executor,
-    tables,
-    rules.finishMsByQueue,
-    pausedQueues,
-  );
+  const [late, failing] = await Promise.all([
+    findLateJobs(executor, tables, rules, { nowMs, waits, lastHour }),
+    findFailingJobs(executor, tables, [lastHour ?? [], lastDay], mayReadErrors),
+  ]);
   const incidents = [
     ...late,
     ...unfinished.filter((job) => !late.some(({ queue }) => queue === job.queue)),
@@ -119,19 +130,14 @@ export async function findAlarms(
     ...facts.blocking.map((job) =>
       toAlarm({ cause: "key_held", ...job }, ...requeueOr("skip", job.id)),
     ),
-    ...(await findOverdueSchedules(executor, tables, {
-      now,
-      lateMs: rules.lateMs,
-      hasUserSchedules: !ungranted.includes(userSchedules),
-      wantsNotes: reader === "operator",
-    })),
+    ...overdue,
     ...facts.failedRuns.map((job) =>
       toAlarm({ cause: "schedule_failed", ...job }, ...requeueOr("delete", job.id), {
         command: "job",
         target: job.id,
       }),
     ),
-    ...(await findFailingJobs(executor, tables, lastHour, mayReadErrors)),
+    ...failing,
   ];
   return { now, incidents, waits, pausedQueues, lastHour, mayReadErrors, ungranted };
 }
@@ -145,18 +151,19 @@ export const requeueOr = (command: "skip" | "delete", target: number): readonly 
 async function findFailingJobs(
   executor: Executor,
   tables: TableNames,
-  lastHour: readonly StoredActivity[] | undefined,
+  [lastHour, lastDay]: readonly [readonly StoredActivity[], readonly StoredActivity[]],
   mayReadErrors: boolean,
 ): Promise<readonly Incident[]> {
   const alarms = new Map<string, Incident>();
-  const lastDay = lastHour && (await readActivity(executor, tables, REPORT_PERIODS.day));
-  const failing = await findFailingNames(executor, tables, lastHour ?? [], lastDay ?? []);
+  const [failing, crashing] = await Promise.all([
+    findFailingNames(executor, tables, lastHour, lastDay),
+    mayReadErrors ? findCrashingNames(executor, tables, lastHour) : [],
+  ]);
   for (const { queue, name, errors: attempts, sinceMinute } of failing) {
     const list = { command: "jobs", options: { queue, name } } as const;
     const streak = { queue, name, attempts, since: new Date(sinceMinute * 60_000) };
     alarms.set(`${queue}\0${name}`, toAlarm({ cause: "failing", ...streak }, list));
   }
-  const crashing = mayReadErrors ? await findCrashingNames(executor, tables, lastHour ?? []) : [];
   for (const { queue, name, id } of crashing) {
     const key = `${queue}\0${name}`;
     const evidence = { cause: "crashing", queue, name, id, isFailing: alarms.has(key) } as const;

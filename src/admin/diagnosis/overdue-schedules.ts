@@ -27,11 +27,11 @@ export async function findOverdueSchedules(
   { now, lateMs, hasUserSchedules, wantsNotes }: OverdueQuery,
 ): Promise<readonly Incident[]> {
   const [minMs, limit] = wantsNotes ? [Math.min(lateMs, NOTE_AFTER_MS), 1_000] : [lateMs, 100];
-  const inCode = await executor.run(LIST_SCHEDULES(tables));
+  const [inCode, stuck] = await Promise.all([
+    executor.run(LIST_SCHEDULES(tables)),
+    hasUserSchedules ? executor.run(listStuckUserSchedulesSql(tables, minMs, limit)) : [],
+  ]);
   const all = inCode.map(parseScheduleRow<StoredSchedule>);
-  const stuck = hasUserSchedules
-    ? await executor.run(listStuckUserSchedulesSql(tables, minMs, limit))
-    : [];
   const measureOverdueMs = createOverdueMeasure(now);
   const ofCode = inCode.flatMap((row) => {
     const each = parseScheduleRow<StoredSchedule>(row);

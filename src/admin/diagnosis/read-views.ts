@@ -1,5 +1,7 @@
 /** Everything that the overview, `status` and the Workers page show, each as one read. */
+
 import { drizzleExecutor } from "../../db/executor.js";
+import { joinReads } from "../../db/statements/join-reads.js";
 import {
   type ActivityPeriod,
   type JobActivity,
@@ -7,8 +9,10 @@ import {
   readActivity,
   toJobActivity,
 } from "../../features/activity/admin.js";
+import { readLiveActivity } from "../../features/activity/live.js";
 import { type Backlog, listBacklogs } from "../../features/backlog/admin.js";
 import type { FullKey } from "../../features/limits/state-sql.js";
+import { canReadTable } from "../../row/installed.js";
 import { checkFailuresFilter } from "../job-pages.js";
 import { listFullJobPage, type ScannedJobPage } from "../report/fill-page.js";
 import { type CountOptions, readQueueCounts, SMALL_QUEUE_JOBS } from "../report/queue-counts.js";
@@ -24,6 +28,8 @@ import { type Reading, readQueues } from "./reading.js";
 export interface OverviewReading extends Reading {
   readonly survey: WaitingSurvey;
   readonly failures: TenantFailures;
+  /** Unlike `lastHour`, it has the jobs that no worker has reported yet. Undefined without a grant. */
+  readonly liveHour: readonly JobActivity[] | undefined;
 }
 
 /** Grouping failed jobs by error is ten times slower than counting them. */
@@ -34,12 +40,17 @@ export async function readOverviewData(
   options: CountOptions,
   rules: ProblemRules,
 ): Promise<OverviewReading> {
-  const [executor, tables] = [drizzleExecutor(scope.db), scope.tables];
-  const reading = await readQueues(scope, options, rules);
+  const [executor, tables] = [joinReads(drizzleExecutor(scope.db)), scope.tables];
+  const [reading, failures, liveHour] = await Promise.all([
+    readQueues(executor, tables, options, rules),
+    listFailures(executor, tables, checkFailuresFilter({}, ERROR_GROUPS), true),
+    canReadTable(executor, tables, "activity").then((isGranted) =>
+      isGranted ? readLiveActivity(executor, tables, "hour") : undefined,
+    ),
+  ]);
   const survey = await surveyWaitingJobs(executor, tables, reading.surveyLimits);
-  const filter = checkFailuresFilter({}, ERROR_GROUPS);
-  const failures = await listFailures(executor, tables, filter, true);
-  return { ...reading, survey, failures, incidents: await diagnose(scope, reading, survey) };
+  const incidents = await diagnose(executor, tables, reading, survey);
+  return { ...reading, survey, failures, liveHour, incidents };
 }
 
 interface StatusOptions {
@@ -63,8 +74,8 @@ export async function readStatus(
   { limit, period, listsAllRetries }: StatusOptions,
 ): Promise<StatusReading> {
   const { admin, db, tables } = scope;
-  const executor = drizzleExecutor(db);
-  const reading = await readQueues(scope, {
+  const executor = joinReads(drizzleExecutor(db));
+  const reading = await readQueues(executor, tables, {
     failedLimit: 1_000_000,
     depth: "names",
     chooseLimit: (allowed) => limit ?? Math.max(SMALL_QUEUE_JOBS, allowed),
@@ -84,7 +95,7 @@ export async function readStatus(
   return {
     ...reading,
     survey,
-    incidents: await diagnose(scope, reading, survey),
+    incidents: await diagnose(executor, tables, reading, survey),
     backlogs: backlogs.filter(({ jobs }) => jobs > 0),
     fullKeys: counts.some(({ limited }) => limited > 0) ? await admin.listSaturatedKeys(db) : [],
     period,

@@ -1,17 +1,19 @@
 /** The evidence of the fuller reading, which `doctor`, `status` and the overview share. */
-import { drizzleExecutor } from "../../db/executor.js";
+
+import type { Executor } from "../../db/executor.js";
 import { findHiddenRows, type RowSecurityReport } from "../../db/grants/row-security.js";
-import type { StoredHold } from "../../features/limits/overrides-sql.js";
-import type { HeldUpKey } from "../../features/ordering/admin.js";
+import type { TableNames } from "../../db/table-names.js";
+import { listThrottles, type StoredHold } from "../../features/limits/overrides-sql.js";
+import { type HeldUpKey, listBlockedKeys } from "../../features/ordering/admin.js";
+import { canReadTable } from "../../row/installed.js";
 import { type CountOptions, type QueueCounts, readQueueCounts } from "../report/queue-counts.js";
 import {
   describeUnregisteredWorkers,
   findJobsWithoutWorker,
   readUnregisteredRuns,
 } from "../report/worker-coverage.js";
-import type { AdminScope } from "../scope.js";
 import type { JobCounts } from "../sql/count-jobs.js";
-import type { StoredWorker } from "../sql/queue-controls.js";
+import { listWorkers, type StoredWorker } from "../sql/queue-controls.js";
 import { type CheapReading, DEFAULT_RULES, findAlarms } from "./find-alarms.js";
 import type { ProblemRules } from "./incident.js";
 
@@ -30,24 +32,36 @@ export interface Reading extends CheapReading, QueueCounts {
   readonly hiddenRows: RowSecurityReport | undefined;
 }
 
-/** Runs its statements in turn, so that it needs only one connection. */
+const ALL_THROTTLES = { queue: null, limitKey: null, limit: 1_000 };
+/** Later reads ask for these grants, and then find the answers known. */
+const OPTIONAL_TABLES = ["limits", "workers", "activity"] as const;
+
+/** @param executor A result of `joinReads`. */
 export async function readQueues(
-  { admin, db, tables }: AdminScope,
+  executor: Executor,
+  tables: TableNames,
   options: CountOptions,
   rules: ProblemRules = DEFAULT_RULES,
 ): Promise<Reading> {
-  const executor = drizzleExecutor(db);
-  const cheap = await findAlarms(executor, tables, rules, "operator");
-  const workers = await admin.listWorkers(db);
-  const counted = await readQueueCounts(executor, tables, options);
+  const [cheap, workers, counted, throttles, hiddenRows] = await Promise.all([
+    findAlarms(executor, tables, rules, "operator"),
+    listWorkers(executor, tables),
+    readQueueCounts(executor, tables, options),
+    listThrottles(executor, tables, ALL_THROTTLES),
+    findHiddenRows(executor, tables),
+    ...OPTIONAL_TABLES.map((table) => canReadTable(executor, tables, table)),
+  ]);
   const { counts } = counted;
-  const unregisteredRuns = await readUnregisteredRuns(executor, tables, { counts, workers });
-  const evidence = { now: cheap.now, counts, workers, unregisteredRuns };
-  const hasLiveWorker = workers.some(({ isAlive }) => isAlive);
-  const workerNote = hasLiveWorker ? undefined : describeUnregisteredWorkers(evidence);
   const hasBlockedKeys =
     counts.some(({ blocked }) => blocked > 0) ||
     cheap.incidents.some(({ cause }) => cause === "key_held");
+  const [unregisteredRuns, blockedKeys] = await Promise.all([
+    readUnregisteredRuns(executor, tables, { counts, workers }),
+    hasBlockedKeys ? listBlockedKeys(executor, tables) : [],
+  ]);
+  const evidence = { now: cheap.now, counts, workers, unregisteredRuns };
+  const hasLiveWorker = workers.some(({ isAlive }) => isAlive);
+  const workerNote = hasLiveWorker ? undefined : describeUnregisteredWorkers(evidence);
   return {
     ...cheap,
     ...counted,
@@ -56,8 +70,8 @@ export async function readQueues(
     hasWorkers: hasLiveWorker || workerNote !== undefined,
     workerNote,
     unserved: findJobsWithoutWorker(evidence),
-    throttles: await admin.listThrottles(db),
-    blockedKeys: hasBlockedKeys ? await admin.listBlockedKeys(db) : [],
-    hiddenRows: await findHiddenRows(executor, tables),
+    throttles,
+    blockedKeys,
+    hiddenRows,
   };
 }

@@ -193,15 +193,15 @@ export async function checkGrants(queue: DoctorContext): Promise<readonly Findin
     identifyingGrant,
     ...requiredGrants([use]),
   ]);
-  const findings: Finding[] = [];
-  for (const { role } of roles) {
-    const missing = await findMissingObjects(executor, tables, wanted, String(role));
+  const byRole = await Promise.all(
+    roles.map(({ role }) => findMissingObjects(executor, tables, wanted, String(role))),
+  );
+  return byRole.flatMap((missing) => {
     const uses = GRANT_BY_OPERATION.flatMap(([use, identifyingGrant]) =>
       missing.grants.includes(identifyingGrant) ? [] : [use],
     );
-    findings.push(...reportMissingGrants("warning", missing, tables, uses));
-  }
-  return findings;
+    return reportMissingGrants("warning", missing, tables, uses);
+  });
 }
 
 /**

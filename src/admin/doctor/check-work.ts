@@ -1,8 +1,7 @@
 /** Turns the diagnosis into findings, and adds those that only `doctor` reports. */
 import { addCounts, type Count, describeCount } from "../../admin-shared/count.js";
-import { type Finding, formatList } from "../../admin-shared/finding.js";
+import { type DoctorContext, type Finding, formatList } from "../../admin-shared/finding.js";
 import { formatUtc } from "../../admin-shared/format.js";
-import { drizzleExecutor } from "../../db/executor.js";
 import { type Backlog, formatBytes, listBacklogs } from "../../features/backlog/admin.js";
 import { formatLimitTarget } from "../../features/limits/admin.js";
 import { adviseOnMissingWorker } from "../diagnosis/describe.js";
@@ -12,7 +11,6 @@ import { applyByCause, type ByCause, type Incident } from "../diagnosis/incident
 import { type Reading, readQueues } from "../diagnosis/reading.js";
 import { describeForTerminal, formatAction } from "../diagnosis/terminal-text.js";
 import { SMALL_QUEUE_JOBS } from "../report/queue-counts.js";
-import type { AdminScope } from "../scope.js";
 import { checkFailures } from "./check-failures.js";
 
 type Rating = Pick<Finding, "level" | "check">;
@@ -49,13 +47,18 @@ const RATINGS: ByCause<Rating | undefined> = {
 };
 
 /** @param isPooled Whether workers probably use a pooler, where idle ones leave no trace. */
-export async function checkWork(scope: AdminScope, isPooled: boolean): Promise<readonly Finding[]> {
-  const [executor, tables] = [drizzleExecutor(scope.db), scope.tables];
-  const reading = await readQueues(scope, {
-    chooseLimit: (allowed) => Math.max(SMALL_QUEUE_JOBS, allowed),
-  });
-  const incidents = await diagnose(scope, reading);
-  const rates = new Set(await checkFailures({ executor, tables }));
+export async function checkWork(
+  { executor, tables }: DoctorContext,
+  isPooled: boolean,
+): Promise<readonly Finding[]> {
+  const chooseLimit = (allowed: number): number => Math.max(SMALL_QUEUE_JOBS, allowed);
+  const [reading, failures, backlogs] = await Promise.all([
+    readQueues(executor, tables, { chooseLimit }),
+    checkFailures({ executor, tables }),
+    listBacklogs(executor, tables, LARGE_BACKLOG_JOBS, []),
+  ]);
+  const incidents = await diagnose(executor, tables, reading);
+  const rates = new Set(failures);
   const findings = incidents.flatMap((incident) => {
     const rating = applyByCause(RATINGS, incident, reading.now);
     // A name's rate of failures says nothing more than an alarm for its failures or crashes.
@@ -69,9 +72,7 @@ export async function checkWork(scope: AdminScope, isPooled: boolean): Promise<r
     ...(hasMissingWorker ? [] : checkUpcomingJobs(reading, isPooled)),
     ...findings,
     ...rates,
-    ...(await listBacklogs(executor, tables, LARGE_BACKLOG_JOBS, [])).flatMap((backlog) =>
-      checkBacklog(backlog, reading),
-    ),
+    ...backlogs.flatMap((backlog) => checkBacklog(backlog, reading)),
     ...checkThrottles(reading, incidents),
     ...checkHiddenRows(reading),
   ];

@@ -1,12 +1,11 @@
 /** Connects the CLI to the database, using whichever driver the app has installed. */
 
-import { createSession, ping } from "../../admin/session.js";
+import { type Connection, createSession, ping } from "../../admin/session.js";
 import {
   DEFAULT_MAX_PIPELINE,
   isPostgresJs3,
   warnOfLowMaxPipeline,
 } from "../../db/drivers/max-pipeline.js";
-import type { PgDatabase } from "../../db/executor.js";
 import type { TableNames, TableOptions } from "../../db/table-names.js";
 import { setAuditTarget, withAuditLog } from "../audit-log.js";
 import { type QueueConnection, UsageError } from "../command.js";
@@ -40,12 +39,6 @@ export async function connectToTarget(
 export async function connectToQueue(url: string, tables: TableNames): Promise<QueueConnection> {
   const host = URL.canParse(url) ? new URL(url).host : "";
   return createSession({ ...(await connect(url)), host }, tables, withAuditLog({}));
-}
-
-/** A Drizzle database backed by a single connection. */
-interface Connection {
-  readonly db: PgDatabase;
-  close(): Promise<void>;
 }
 
 const APPLICATION_NAME = "drizzle-queue cli";
@@ -99,7 +92,10 @@ async function connectWithNodePostgres(url: string, tls: TlsMode): Promise<Conne
   // reports the lost connection.
   pool.on("error", () => undefined);
   pool.on("connect", (client) => client.on("error", () => undefined));
-  return { db: drizzleOrm.drizzle({ client: pool }), close: () => pool.end() };
+  const login = { pid: undefined, applicationName: APPLICATION_NAME };
+  pool.on("connect", (client) => (login.pid = Reflect.get(client, "processID")));
+  const db = drizzleOrm.drizzle({ client: pool });
+  return { db, readLogin: async () => login, close: () => pool.end() };
 }
 
 async function connectWithPostgresJs(url: string, mode: TlsMode): Promise<Connection | undefined> {
@@ -123,7 +119,16 @@ async function connectWithPostgresJs(url: string, mode: TlsMode): Promise<Connec
     fetch_types: false,
     onnotice: () => undefined,
   });
-  return { db: drizzleOrm.drizzle({ client }), close: () => client.end({ timeout: 1 }) };
+  const db = drizzleOrm.drizzle({ client });
+  return {
+    db,
+    // Only a result has the login's details.
+    readLogin: async () => ({
+      pid: Object(await ping(db)).state?.pid,
+      applicationName: APPLICATION_NAME,
+    }),
+    close: () => client.end({ timeout: 1 }),
+  };
 }
 
 const toNodePostgresSsl = (mode: string): boolean | object =>

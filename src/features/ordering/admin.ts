@@ -1,8 +1,10 @@
 /** The admin API that lists blocked ordering keys. */
+
 import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
 import { assertKnownOptions, checkInteger } from "../../base/options.js";
-import type { PgExecutor, Row } from "../../db/executor.js";
+import type { Executor, PgExecutor, Row } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
+import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { blockingFailedJobSql, firstJobOfKeySql, unfinishedJobsOfKeySql } from "../../row/heads.js";
 import { epochMsToDate, epochMsToDateOrNull } from "../../row/read.js";
@@ -134,12 +136,20 @@ export interface OrderingAdmin {
   ) => Promise<readonly HeldUpKey[]>;
 }
 
+const DEFAULT_KEYS = 20;
+
+export const listBlockedKeys = async (
+  executor: Executor,
+  tables: TableNames,
+  limit = DEFAULT_KEYS,
+): Promise<readonly HeldUpKey[]> =>
+  (await executor.run(LIST_BLOCKED_KEYS(tables, { limit }))).map(parseBlockedKey);
+
 export const orderingAdmin = ({ tables }: AdminQueueConfig): OrderingAdmin => ({
   async listBlockedKeys(db, options = {}) {
     assertKnownOptions("listBlockedKeys()", options, ["limit"]);
-    const { limit = 20 } = options;
+    const { limit = DEFAULT_KEYS } = options;
     checkInteger("listBlockedKeys(): limit", limit, 1, 1_000);
-    const rows = await toExecutor("listBlockedKeys", db).run(LIST_BLOCKED_KEYS(tables, { limit }));
-    return rows.map(parseBlockedKey);
+    return listBlockedKeys(toExecutor("listBlockedKeys", db), tables, limit);
   },
 });

@@ -220,7 +220,7 @@ describe("the conversion", () => {
       instrumentation: [],
     });
   const findings = async () =>
-    (await runDoctorChecks(database.db, { admin, tables, isPooled: false })).findings.filter(
+    (await runDoctorChecks(database.db, { tables, isPooled: false })).findings.filter(
       ({ check }) => check === "old_rows",
     );
 

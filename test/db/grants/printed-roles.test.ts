@@ -258,7 +258,7 @@ test("the viewer role sees what the owner sees, in the admin API, the dashboard 
   for (const path of ["", "/jobs", `/jobs/${work.id}`, `/jobs/${parent.id}`, "/schedules"])
     expect({ path, ...(await browser.get(path)) }).toMatchObject({ path, status: 200 });
 
-  const options = { admin, tables: queue.tables, isPooled: false };
+  const options = { tables: queue.tables, isPooled: false };
   const { findings } = await runDoctorChecks(as.viewer, options);
   const aboutGrants = findings.filter(({ check }) => check === "privileges");
   expect(aboutGrants.filter(({ level }) => level !== "hint")).toEqual([]);

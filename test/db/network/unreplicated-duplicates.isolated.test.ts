@@ -86,7 +86,6 @@ async function waitsForStandby(call: (tx: Tx) => PromiseLike<unknown>): Promise<
 
 async function findings(name: string) {
   const report = await runDoctorChecks(fixture.db, {
-    admin,
     tables: queue.tables,
     isPooled: false,
   });

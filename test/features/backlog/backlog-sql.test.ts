@@ -201,7 +201,6 @@ describe("backlog statistics", () => {
   test("the doctor command reports a queue with more than 10,000 waiting jobs", async () => {
     await seed(10_001);
     const { findings } = await runDoctorChecks(fixture.db, {
-      admin: admin as never,
       tables: queue.tables,
       isPooled: false,
     });

@@ -680,7 +680,6 @@ test("a missing output table makes worker.start() reject only if a job has an ou
     await waitForStatus(id);
     expect((await spy.next("statement.errored")).error.code).toBe("TABLES_MISSING");
     const { findings } = await runDoctorChecks(db, {
-      admin,
       tables: tableNames(),
       isPooled: false,
     });

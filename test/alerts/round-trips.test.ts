@@ -1,0 +1,31 @@
+/** The views of the diagnosis stay quick on a distant database, also while much is wrong. */
+import pg from "pg";
+import { afterAll, beforeAll, expect, test, vi } from "vitest";
+import { runInProcess } from "../cli/in-process.js";
+import { browse } from "../dashboard/fixture.js";
+import { openFixture } from "../support/fixture.js";
+import { runStatements } from "../support/roles.js";
+import { EVERY_KIND_SQL } from "./every-kind.js";
+import { admin } from "./scene.js";
+
+const fixture = await openFixture();
+beforeAll(() => runStatements(fixture.db, ...[EVERY_KIND_SQL].flat()));
+afterAll(() => fixture.close());
+
+const runDoctor = async () => (await runInProcess(["doctor"], fixture.url)).output;
+const listProblems = async () => JSON.stringify(await admin.listProblems(fixture.db));
+
+test.each([
+  ["doctor", runDoctor, 15],
+  ["the overview", async () => (await browse(fixture).get()).text, 8],
+  ["listProblems", listProblems, 8],
+])("%s sends few statements", async (_, read, most) => {
+  const query = vi.spyOn(pg.Client.prototype, "query");
+  try {
+    expect(await read()).toContain("have all failed");
+    expect(query.mock.calls.length).toBeGreaterThan(0);
+    expect(query.mock.calls.length).toBeLessThanOrEqual(most);
+  } finally {
+    query.mockRestore();
+  }
+});
