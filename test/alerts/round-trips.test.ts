@@ -1,12 +1,14 @@
 /** The views of the diagnosis stay quick on a distant database, also while much is wrong. */
 import pg from "pg";
-import { afterAll, beforeAll, expect, test, vi } from "vitest";
+import { afterAll, beforeAll, expect, onTestFinished, test, vi } from "vitest";
+import { isBehindPooler } from "../../src/admin/doctor/run-checks.js";
+import { connectToQueue } from "../../src/cli/database/connect.js";
 import { runInProcess } from "../cli/in-process.js";
 import { browse } from "../dashboard/fixture.js";
 import { openFixture } from "../support/fixture.js";
 import { runStatements } from "../support/roles.js";
 import { EVERY_KIND_SQL } from "./every-kind.js";
-import { admin } from "./scene.js";
+import { admin, queue } from "./scene.js";
 
 const fixture = await openFixture();
 beforeAll(() => runStatements(fixture.db, ...[EVERY_KIND_SQL].flat()));
@@ -28,4 +30,15 @@ test.each([
   } finally {
     query.mockRestore();
   }
+});
+
+test("doctor sees from the login that a connection is direct", async () => {
+  const connection = await connectToQueue(fixture.url, queue.tables);
+  onTestFinished(() => connection.close());
+  const openOther = vi.fn(() => connectToQueue(fixture.url, queue.tables));
+  expect(await isBehindPooler(connection, openOther)).toBe(false);
+  expect(openOther).not.toHaveBeenCalled();
+  // A pooler makes up the id. Two clients that get the same backend then prove it.
+  const readLogin = async () => ({ ...(await connection.readLogin()), pid: 1 });
+  expect(await isBehindPooler({ ...connection, readLogin }, async () => connection)).toBe(true);
 });

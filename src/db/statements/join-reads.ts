@@ -48,16 +48,22 @@ export function joinReads(executor: Executor): Executor {
     });
   };
   return {
-    run(statement) {
+    async run(statement) {
       const key = JSON.stringify([statement.text, statement.values]);
-      const known = results.get(key);
-      if (known) return known;
-      const { promise, resolve, reject } = withResolvers<readonly Row[]>();
-      results.set(key, promise);
-      if (waiting.push({ statement, resolve, reject }) === 1) sendWaiting();
-      return promise;
+      if (!results.has(key)) {
+        const { promise, resolve, reject } = withResolvers<readonly Row[]>();
+        results.set(key, promise);
+        if (waiting.push({ statement, resolve, reject }) === 1) sendWaiting();
+      }
+      return Array.from((await results.get(key)) ?? [], (row) => ({ ...row }));
     },
   };
+}
+
+/** The parts are inserted last, because they have been compiled already. */
+function joinedSql(parts: string): string {
+  const template = withoutJit("PARTS", "nth", "fields").replaceAll(/\s+/g, " ").trim();
+  return labelSql("join_reads", qualifyBuiltIns(template)).replace("PARTS", () => parts);
 }
 
 async function runJoined(
@@ -75,8 +81,7 @@ async function runJoined(
     // "offset 0" has each read planned as if it were alone.
     return `select '${nth}'::text, pg_catalog.to_json(joined_row)::text from (select * from (${text}) as part offset 0) as joined_row`;
   });
-  const template = labelSql("join_reads", qualifyBuiltIns(withoutJit("PARTS", "nth", "fields")));
-  const text = template.replace("PARTS", () => parts.join(" union all "));
+  const text = joinedSql(parts.join(" union all "));
   // Its text varies, so an executor that prepares statements by name cannot run it.
   const rows = await executor.run({ name: "drizzle_queue_join_reads", text, values });
   const byRead = reads.map((): Row[] => []);

@@ -32,8 +32,9 @@ async function recordTraffic() {
     parsers.set(id, parser);
     for (const sql of parser.push(chunk).flatMap((message) => extractSentSql(message) ?? [])) {
       const label = /^\/\* drizzle-queue:([a-z_]{1,32}) \*\/ \w/.exec(sql)?.[1];
-      if (label !== undefined) labels.add(label);
-      else if (!UNLABELLED.test(sql)) unlabelled.add(sql);
+      if (label === undefined && !UNLABELLED.test(sql)) unlabelled.add(sql);
+      // Reads that are sent as one statement keep their own names inside it.
+      for (const each of sql.match(/(?<=\/\* drizzle-queue:)\w+/g) ?? []) labels.add(each);
     }
     return "pass";
   });
