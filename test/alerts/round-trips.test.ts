@@ -35,7 +35,9 @@ test.each([
 test("doctor sees from the login that a connection is direct", async () => {
   const connection = await connectToQueue(fixture.url, queue.tables);
   onTestFinished(() => connection.close());
-  const openOther = vi.fn(() => connectToQueue(fixture.url, queue.tables));
+  const openOther = vi.fn<() => ReturnType<typeof connectToQueue>>(() =>
+    connectToQueue(fixture.url, queue.tables),
+  );
   expect(await isBehindPooler(connection, openOther)).toBe(false);
   expect(openOther).not.toHaveBeenCalled();
   // A pooler makes up the id. Two clients that get the same backend then prove it.
