@@ -12,10 +12,10 @@ export const hasUnreadJobs = ({ queues }: Counted, queue: string): boolean =>
 
 /** Adds the other names of each queue whose total is known, but not how it divides among them. */
 export const widenToBacklogs = (counted: Counted, names: readonly JobCounts[]): JobCounts[] =>
-  counted.counts.filter((each) =>
-    hasUnreadJobs(counted, each.queue)
-      ? names.some(({ queue }) => queue === each.queue)
-      : names.includes(each),
+  counted.counts.filter(
+    (each) =>
+      names.includes(each) ||
+      (names.some(({ queue }) => queue === each.queue) && hasUnreadJobs(counted, each.queue)),
   );
 
 /** Selects the due or lost jobs of `names` with few filters: all queues, whole queues, or names. */
@@ -32,9 +32,11 @@ export function selectJobs(
       ? { filter: { ...state, ...subject }, count: due, oldestDueAt: earliestDueAt(of) }
       : { filter: { ...state, ...subject }, count: addCounts(of.map(({ lost }) => exactly(lost))) };
   const sets = counted.queues.flatMap(({ queue, due }) => {
+    const own = chosen.filter((each) => each.queue === queue);
+    // This is called for each late queue, so the other queues must cost little.
+    if (own.length === 0) return [];
     const ofQueue = all.filter((each) => each.queue === queue);
-    const own = ofQueue.filter((each) => chosen.includes(each));
-    if (own.length > 0 && own.length === ofQueue.length) return toSet(own, { queue }, due);
+    if (own.length === ofQueue.length) return toSet(own, { queue }, due);
     const isAtLeast = hasUnreadJobs(counted, queue);
     return own.map((each) =>
       toSet([each], { queue, name: each.name }, { jobs: each.due, isAtLeast }),
