@@ -63,8 +63,14 @@ const PIECES_SQL = String.raw`string_to_array(regexp_replace(
 /** The text around the first four parts. Later ones always count. */
 const SKELETON_SQL = "array[pieces[1], pieces[3], pieces[5], pieces[7]] || pieces[9:]";
 
-/** A part of a message: its text, and its value if it may be ignored. */
-type Part = Readonly<Record<"text" | "value", string>>;
+/** A part of a message. */
+interface Part {
+  readonly text: string;
+  /** The text, if it has a place where a value may be. */
+  readonly candidate: string;
+  /** SQL condition: a candidate may be ignored. It reads only the skeleton of `pieces`. */
+  readonly isValue: (candidate: string) => string;
+}
 
 const FIRST_WORD_SQL = "split_part(outline, ' ', 2)";
 const NUMBER_SQL = `coalesce(ending, ${DIGITS_SQL})`;
@@ -74,17 +80,20 @@ const PARTS: readonly Part[] = [
   // The word after the error's name has a capital anyway. It is "Contact" as often as "Ivo".
   {
     text: FIRST_WORD_SQL,
-    value: `case when pieces[1] not like '% %' and pieces[2] like ' % %' then ${FIRST_WORD_SQL} end`,
+    candidate: `case when pieces[1] not like '% %' and pieces[2] like ' % %' then ${FIRST_WORD_SQL} end`,
+    isValue: (word) => `${word} is not null`,
   },
   ...[2, 4, 6, 8].map((nth) => ({
     text: `pieces[${nth}]`,
-    value: `case when not (${isCauseSql(`pieces[${nth - 1}]`, `pieces[${nth}]`)}) then pieces[${nth}] end`,
+    candidate: `pieces[${nth}]`,
+    isValue: (part: string) => `not (${isCauseSql(`pieces[${nth - 1}]`, part)})`,
   })),
 ];
 
 /** Numbers that no server sends show that the 404 among them is no status either. */
 const NUMBER_BIT = 1 << PARTS.length;
-const NO_STATUS_SQL = `case when ${NUMBER_SQL} !~ '^[^0-9]*(?:[2-5][0-3][0-9]|451|499)?[^0-9]*$' then ${NUMBER_SQL} end`;
+const NO_STATUS_SQL = `case when ending <> '' or right(outline, 1) between '0' and '9' then
+      case when ${NUMBER_SQL} !~ '^[^0-9]*(?:[2-5][0-3][0-9]|451|499)?[^0-9]*$' then ${NUMBER_SQL} end end`;
 
 const ignoresSql = (bit: number): string => `(ignored & ${bit}::bigint) <> 0`;
 
@@ -95,8 +104,8 @@ const ignoresSql = (bit: number): string => `(ignored & ${bit}::bigint) <> 0`;
 const ID_HEAD_SQL = `((ignored - 256::bigint) << 8) | (hashtextextended(
       split_part(outline, ' ', 1) || case when ${ignoresSql(1)} then '' else ${FIRST_WORD_SQL} end, 0) & 255::bigint)`;
 const KEPT_PARTS_SQL = PARTS.map(
-  ({ text, value }, nth) =>
-    `case when ${ignoresSql(1 << nth)} and ${value} is not null then null else ${text} end`,
+  ({ text, candidate, isValue }, nth) =>
+    `case when ${ignoresSql(1 << nth)} and ${isValue(candidate)} then null else ${text} end`,
 ).join(", ");
 const PATTERN_ID_SQL = `((${ID_HEAD_SQL}) << 40) | (hashtextextended((${SKELETON_SQL} || array[${KEPT_PARTS_SQL},
       case when not ${ignoresSql(NUMBER_BIT)} then ${DIGITS_SQL} || ${ENDING_STATUS_SQL} end])::text, 0) & ${2 ** 40 - 1})`;
@@ -108,6 +117,10 @@ export const hasErrorSql = (id = "$errorHash::bigint"): string => `(
         then ${id} = (select ${PATTERN_ID_SQL} from (select ${PIECES_SQL} as pieces offset 0) as split) else false end
       from (select (${id} >> 48) & 255::bigint as ignored) as pattern
     ) else false end from ${OUTLINED_SQL})`;
+
+/** A part's bit if it has enough values. The test of a value is costly, so this stops early. */
+const varyingBitSql = ({ isValue }: Part, nth: number): string => `coalesce((
+        select ${1 << nth} from unnest(candidates_${nth}) as part where ${isValue("part")} offset ${MIN_VALUES - 1} limit 1), 0)`;
 
 /**
  * CTEs that end in `grouped`: the rows of `query`, with their group's id as `error_hash`. The query
@@ -122,22 +135,25 @@ export const hasErrorSql = (id = "$errorHash::bigint"): string => `(
 export const errorGroupCtes = (query: string, filter = "null::bigint"): string => `
   outlined_row as materialized (${query}),
   variant as materialized (
-    select *, sum(cardinality(numbers)) over (partition by skeleton) >= ${MIN_VALUES} as is_common from (
+    select *, hashtextextended((${SKELETON_SQL})::text, 0) as skeleton from (
       select *, ${PIECES_SQL} as pieces from (
-        select outline, name, case when ending is not null then ${ENDING_STATUS_SQL} end as ending, array_agg(${NO_STATUS_SQL}) as numbers
-        from (select distinct outline, name, ending from outlined_row where ${filter} is null) as job group by 1, 2, 3
+        select outline, name, case when ending is not null then ${ENDING_STATUS_SQL} end as ending,
+          string_agg(${NO_STATUS_SQL}, ' ') as numbers
+        from outlined_row where ${filter} is null group by 1, 2, 3
       ) as job offset 0
-    ) as split cross join hashtextextended((${SKELETON_SQL})::text, 0) as skeleton
+    ) as split
   ),
   varying as (
     select skeleton, bit_or(flag)::bigint as ignored from (
-      select skeleton, flag from variant cross join lateral (
-        values ${PARTS.map(({ value }, nth) => `(${1 << nth}, ${value})`).join(", ")}
-        union all select ${NUMBER_BIT}, unnest(numbers)
-      ) as part (flag, value)
-      where value is not null and is_common
-      group by skeleton, flag, name having count(distinct value) >= ${MIN_VALUES}
-    ) as part group by skeleton
+      select skeleton, ${PARTS.map(varyingBitSql).join(" | ")} as flag from (
+        select skeleton, min(pieces) as pieces, ${PARTS.map(({ candidate }, nth) => `array_agg(distinct ${candidate}) as candidates_${nth}`).join(", ")}
+        from variant where skeleton in (select skeleton from variant group by skeleton having count(*) >= ${MIN_VALUES})
+        group by skeleton, name
+      ) as alike
+      union all
+      select skeleton, ${NUMBER_BIT} from (select skeleton, name, unnest(string_to_array(numbers, ' ')) as number from variant) as job
+      group by skeleton, name having count(distinct number) >= ${MIN_VALUES}
+    ) as part group by skeleton having bit_or(flag) > 0
   ),
   patterns as (select jsonb_object_agg(${OUTLINE_ID_SQL}, ${PATTERN_ID_SQL}) from variant join varying using (skeleton)),
   grouped as materialized (
