@@ -15,7 +15,13 @@ import type { FullKey } from "../../features/limits/state-sql.js";
 import { canReadTable } from "../../row/installed.js";
 import { checkFailuresFilter } from "../job-pages.js";
 import { listFullJobPage, type ScannedJobPage } from "../report/fill-page.js";
-import { type CountOptions, readQueueCounts, SMALL_QUEUE_JOBS } from "../report/queue-counts.js";
+import {
+  type CountOptions,
+  NO_JOBS,
+  type QueueCounts,
+  readQueueCounts,
+  SMALL_QUEUE_JOBS,
+} from "../report/queue-counts.js";
 import { describeUnregisteredWorkers, readUnregisteredRuns } from "../report/worker-coverage.js";
 import type { AdminScope } from "../scope.js";
 import { SUMMARY_PAGE } from "../sql/group-pages.js";
@@ -85,7 +91,7 @@ export async function readStatus(
   const survey = await surveyWaitingJobs(
     executor,
     tables,
-    { due: reading.limit, later: limit ?? SMALL_QUEUE_JOBS },
+    { ...reading.surveyLimits, due: reading.limit, later: limit ?? SMALL_QUEUE_JOBS },
     listsAllRetries ? { groupOrder: "largest", groupOffset: 0 } : SUMMARY_PAGE,
   );
   const stored =
@@ -104,16 +110,25 @@ export async function readStatus(
 }
 
 export async function readWorkers(
-  { admin, db, tables }: AdminScope,
+  scope: AdminScope,
   now: Date,
 ): Promise<Pick<Reading, "workers" | "workerNote"> & { readonly running: ScannedJobPage }> {
+  const { admin, db, tables } = scope;
   const executor = drizzleExecutor(db);
   const workers = await admin.listWorkers(db);
-  const counted = await readQueueCounts(executor, tables);
   const filter = { status: "running", limit: 1_000, fillMs: 300 } as const;
-  const running = await listFullJobPage(admin, db, filter, { readCounts: async () => counted });
+  const readCounts = (): Promise<QueueCounts> => readQueueCounts(executor, tables);
+  const running = await listFullJobPage(scope, filter, { readCounts });
   if (workers.some(({ isAlive }) => isAlive)) return { workers, running, workerNote: undefined };
-  const known = { counts: counted.counts, workers, now };
+  const leased = running.jobs.filter(({ leaseUntil }) => leaseUntil !== null && leaseUntil > now);
+  const counts = leased.map(({ queue, name }) => ({
+    ...NO_JOBS,
+    queue,
+    name,
+    running: 1,
+    isPaused: false,
+  }));
+  const known = { counts, workers, now };
   const unregisteredRuns = await readUnregisteredRuns(executor, tables, known);
   const workerNote = describeUnregisteredWorkers({ ...known, unregisteredRuns });
   return { workers, running, workerNote };

@@ -11,6 +11,7 @@ import {
 } from "../../features/limits/state-sql.js";
 import { readQueueCounts } from "../report/queue-counts.js";
 import type { ActingScope } from "../seen/read-facts.js";
+import { countJobs } from "../sql/count-jobs.js";
 
 /** The state of one limit key, or of a whole queue. */
 export interface LimitEntry extends Subject {
@@ -59,12 +60,11 @@ export async function readCurrentLimits(
 export async function readLimits(scope: ActingScope): Promise<LimitsReading> {
   const { admin, appQueue, db, tables } = scope;
   const executor = drizzleExecutor(db);
-  const { counts, queues: totals } = await readQueueCounts(executor, tables);
-  const known = [...Object.values(appQueue.jobs), ...totals].map(({ queue }) => queue);
+  const { counts } = await countJobs(executor, tables, { limit: 1, failedLimit: 1 });
+  const known = [...Object.values(appQueue.jobs), ...counts].map(({ queue }) => queue);
   const queues = [...new Set(known)].toSorted();
   const overrides = await admin.listOverrides(db);
-  const hasLimitKeys = counts.some(({ limited }) => limited > 0);
-  const saturated = hasLimitKeys ? await admin.listSaturatedKeys(db, { limit: 1_000 }) : [];
+  const saturated = await admin.listSaturatedKeys(db, { limit: 1_000 });
   const merged = new Map<string, LimitEntry>();
   for (const entry of [
     ...(await readCurrentLimits(scope, queues, overrides)),
@@ -85,12 +85,14 @@ export async function readLimits(scope: ActingScope): Promise<LimitsReading> {
       return { ...entry, waiting: { jobs, isAtLeast: jobs >= cap } };
     })
     .toSorted((a, b) => b.waiting.jobs - a.waiting.jobs);
-  const ofQueues = [...merged.values()]
-    .filter(({ limitKey }) => limitKey === null)
-    .map((entry) => {
-      const total = totals.find(({ queue }) => queue === entry.queue);
-      return { ...entry, running: total?.running ?? exactly(0), waiting: total?.due ?? exactly(0) };
-    });
+  const wholeQueues = [...merged.values()].filter(({ limitKey }) => limitKey === null);
+  const counted = await readQueueCounts(executor, tables, {
+    queues: wholeQueues.map(({ queue }) => queue),
+  });
+  const ofQueues = wholeQueues.map((entry) => {
+    const total = counted.queues.find(({ queue }) => queue === entry.queue);
+    return { ...entry, running: total?.running ?? exactly(0), waiting: total?.due ?? exactly(0) };
+  });
   const entries = [...ofQueues, ...ofKeys.slice(0, MAX_KEYS_LISTED)];
   return {
     queues,

@@ -5,7 +5,7 @@ import { checkInteger } from "../../base/options.js";
 import { parseRecentFilter } from "../job-pages.js";
 import { summarizeWait } from "../report/explain-job.js";
 import { listFullJobPage, type ScannedJobPage } from "../report/fill-page.js";
-import { type QueueCounts, readQueueCounts } from "../report/queue-counts.js";
+import { type CountOptions, type QueueCounts, readQueueCounts } from "../report/queue-counts.js";
 import type { AdminScope } from "../scope.js";
 import { readJobDiagnostics } from "../sql/job-diagnostics.js";
 import { MAX_SCANNED_ROWS } from "../sql/list-jobs.js";
@@ -41,15 +41,19 @@ export async function readJobList(
   request: ListRequest,
 ): Promise<JobList> {
   const { db, tables } = scope;
-  const { status, phase } = filter;
-  // A list of running jobs needs the same counts as the links beside it. Lists of other jobs need
-  // only the figure for one link, which is not worth reading a backlog for.
-  const depth = phase === "due" ? "names" : status === "running" ? "totals" : "front";
+  const { status, phase, queue } = filter;
+  const queues = queue === undefined ? undefined : [queue];
+  // A list of running jobs needs their total, unless it has them all. Other lists need only the
+  // figure for one link, which is not worth reading a backlog for.
+  let depth: NonNullable<CountOptions["depth"]> =
+    phase === "due" ? "names" : status === "running" ? "totals" : "front";
   let counted: Promise<QueueCounts> | undefined;
   const readCounts = (): Promise<QueueCounts> =>
-    (counted ??= readQueueCounts(toExecutor("listJobs", db), tables, { depth }));
+    (counted ??= readQueueCounts(toExecutor("listJobs", db), tables, { depth, queues }));
   const counting = { ...scope, readCounts };
   const page = await readPage(counting, filter, request);
+  const isWhole = page.next === null && request.after === undefined;
+  if (status === "running" && phase === undefined && isWhole) depth = "front";
   return { ...page, ...(await countList(counting, filter, request, page)) };
 }
 
@@ -67,7 +71,7 @@ async function readPage(
   const { status } = filter;
   if (status === undefined) return fillRecentPage(scope, filter, request);
   const context = { definitions: appQueue.jobs, readCounts };
-  return listFullJobPage(admin, db, { ...filter, status, after, limit, fillMs }, context);
+  return listFullJobPage(scope, { ...filter, status, after, limit, fillMs }, context);
 }
 
 async function fillRecentPage(

@@ -1,15 +1,22 @@
 /**
  * Fills a page of jobs by calling `listJobs` repeatedly, since one call may return a short page.
  */
+import { type AnyJobDefinitions, toExecutor } from "../../admin-shared/arguments.js";
 import type { PgExecutor } from "../../db/executor.js";
-import { allJobNames, type FormerNamesByJob } from "../../define/earlier-names.js";
+import { allJobNames } from "../../define/earlier-names.js";
 import type { QueueAdmin } from "../admin.js";
-import type { JobFilter, JobPage } from "../job-pages.js";
+import {
+  type JobFilter,
+  type JobPage,
+  parseListJobsOptions,
+  serializeCursor,
+} from "../job-pages.js";
+import type { AdminScope } from "../scope.js";
+import { findRunningIds } from "../sql/count-due.js";
 import type { JobCounts } from "../sql/count-jobs.js";
-import { MAX_SCANNED_ROWS } from "../sql/list-jobs.js";
-import { parseStateFilters } from "../state-filters.js";
+import { listJobsAmong, MAX_SCANNED_ROWS } from "../sql/list-jobs.js";
 import type { TaggedJob } from "../tag-lookup.js";
-import type { QueueCounts } from "./queue-counts.js";
+import { INDEX_BUDGET, type QueueCounts } from "./queue-counts.js";
 
 export interface PageScanOptions extends JobFilter {
   readonly limit: number;
@@ -21,8 +28,8 @@ export interface PageScanOptions extends JobFilter {
 }
 
 export interface ListContext {
-  readonly definitions?: FormerNamesByJob;
-  /** Tells which queues have running jobs. */
+  readonly definitions?: AnyJobDefinitions;
+  /** Tells which queues have running jobs, if too many jobs are unfinished to read them all. */
   readonly readCounts: () => Promise<QueueCounts>;
 }
 
@@ -42,19 +49,30 @@ export interface ScannedJobPage extends Pick<JobPage, "next"> {
  *
  * Finds running jobs in all queues, however many queued jobs sort before them.
  */
-export function listFullJobPage(
-  admin: QueueAdmin,
-  db: PgExecutor,
+export async function listFullJobPage(
+  { admin, db, tables }: AdminScope,
   { fillMs = 0, ...filter }: PageScanOptions,
   { definitions = {}, readCounts }: ListContext,
 ): Promise<ScannedJobPage> {
-  // Validate here, since `listJobs` is not called if no job is running.
-  parseStateFilters("listJobs()", filter, [filter.status]);
   const deadlineMs = performance.now() + fillMs;
-  const names = filter.name === undefined ? undefined : allJobNames(definitions, filter.name);
-  if (filter.status === "running" && filter.queue === undefined)
+  if (filter.status !== "running" || filter.queue !== undefined)
+    return scanUntilPageFull(admin, db, filter, deadlineMs);
+  // The cursor is that of the last job's queue, so either search can continue the other.
+  const queue = parseCursorQueue(filter.after);
+  const request = { ...parseListJobsOptions({ ...filter, queue }, definitions), queue: null };
+  const executor = toExecutor("listJobs", db);
+  const ids = await findRunningIds(executor, tables, INDEX_BUDGET);
+  if (ids === null) {
+    const names = filter.name === undefined ? undefined : allJobNames(definitions, filter.name);
     return fillPageOfRunningJobs(admin, db, filter, { names, deadlineMs, readCounts });
-  return scanUntilPageFull(admin, db, filter, deadlineMs);
+  }
+  const { jobs, next } = await listJobsAmong(executor, tables, request, ids);
+  const cursor = next && serializeCursor({ ...request, queue: next.queue }, next);
+  return {
+    jobs,
+    next: cursor,
+    searched: next && jobs.length < filter.limit ? MAX_SCANNED_ROWS : 0,
+  };
 }
 
 async function scanUntilPageFull(
@@ -92,10 +110,7 @@ async function fillPageOfRunningJobs(
   { after, limit, ...filter }: PageScanOptions,
   { names, deadlineMs, readCounts }: RunningScan,
 ): Promise<ScannedJobPage> {
-  const cursorQueue = after === undefined ? "" : parseCursorQueue(after);
-  // The cursor is invalid. Let `listJobs` throw the appropriate error.
-  if (cursorQueue === undefined)
-    return { ...(await admin.listJobs(db, { ...filter, after })), searched: 0 };
+  const cursorQueue = parseCursorQueue(after) ?? "";
   const { counts, queues, limit: rowsRead } = await readCounts();
   const named = counts.filter(({ name }) => names?.includes(name) ?? true);
   const running = countRunningByQueue(named, filter);
@@ -124,8 +139,8 @@ const isScanIncomplete = (
   from?: string,
 ): boolean => next !== null && jobs.length < expected && (from === undefined || jobs.length > 0);
 
-/** Extracts the queue from the filter embedded in a cursor. Undefined if the cursor is invalid. */
-function parseCursorQueue(next: string): string | undefined {
+/** Extracts the queue from the filter embedded in a cursor. Undefined without a valid cursor. */
+function parseCursorQueue(next = ""): string | undefined {
   try {
     const [[, queue]] = JSON.parse(next) as [[unknown, unknown]];
     return typeof queue === "string" ? queue : undefined;

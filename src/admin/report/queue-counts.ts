@@ -27,7 +27,7 @@ export const SMALL_QUEUE_JOBS = 10_000;
 /** A count is repeated only if its limit can grow by this factor. */
 const MIN_GROWTH = 1.05;
 /** How many due jobs are counted in the index, in all larger queues together: at least 300,000. */
-const INDEX_BUDGET = 301_000 * MIN_GROWTH;
+export const INDEX_BUDGET = 301_000 * MIN_GROWTH;
 /**
  * How many rows one statement reads in all queues together, and its bounds for each. With many
  * large queues, a job that no worker serves is therefore seen only near the front of its queue.
@@ -67,6 +67,8 @@ export interface CountOptions {
    * also estimates the job names of a backlog whose total is exact. @default "totals"
    */
   readonly depth?: "front" | "totals" | "names";
+  /** The queues whose unfinished jobs are counted. @default all */
+  readonly queues?: readonly string[] | undefined;
 }
 
 /** Returns the highest limit at which scans of these sizes stay within the budget of rows. */
@@ -84,7 +86,7 @@ function shareRows(sizes: readonly number[]): number {
 }
 
 /** The survey reads the due jobs a second time, so it gets less if the budget is short. */
-function chooseSurveyLimits(indexed: readonly IndexedJobs[]): SurveyLimits {
+function chooseSurveyLimits(indexed: readonly IndexedJobs[]): Omit<SurveyLimits, "skipped"> {
   const share = (side: "due" | "later"): number => shareRows(indexed.map((each) => each[side]));
   const due = share("due") === MAX_ROWS ? MAX_ROWS : Math.ceil(share("due") / 4);
   return { due, later: Math.min(SMALL_QUEUE_JOBS, share("later")) };
@@ -93,20 +95,25 @@ function chooseSurveyLimits(indexed: readonly IndexedJobs[]): SurveyLimits {
 export async function readQueueCounts(
   executor: Executor,
   tables: TableNames,
-  { failedLimit = 1, chooseLimit = (allowed) => allowed, depth = "totals" }: CountOptions = {},
+  {
+    failedLimit = 1,
+    chooseLimit = (allowed) => allowed,
+    depth = "totals",
+    queues,
+  }: CountOptions = {},
 ): Promise<QueueCounts> {
   const indexed = await (depth === "front"
-    ? countIndexedJobs(executor, tables, { due_limit: MIN_ROWS, later_limit: 0 })
-    : countInIndex(executor, tables));
+    ? countIndexedJobs(executor, tables, { due_limit: MIN_ROWS, later_limit: 0 }, queues)
+    : countInIndex(executor, tables, queues));
   const sizes = indexed.map(
     ({ due, later }) => due + (later > SMALL_QUEUE_JOBS ? MAX_ROWS : later),
   );
-  const surveyLimits = chooseSurveyLimits(indexed);
   const [limit, blockedLimit] =
     depth === "front"
       ? [MIN_ROWS, 1]
       : [chooseLimit(shareRows(sizes)), chooseLimit(SMALL_QUEUE_JOBS)];
-  const read = await countJobs(executor, tables, { limit, failedLimit, blockedLimit });
+  const limits = { limit, failedLimit, blockedLimit, queues };
+  const { counts: read, retryQueues } = await countJobs(executor, tables, limits);
   const byQueue = [...new Set(read.map(({ queue }) => queue))].map((queue) => {
     const counts = read.filter((each) => each.queue === queue);
     const pairs = indexed.filter((each) => each.queue === queue);
@@ -125,6 +132,11 @@ export async function readQueueCounts(
     return found ? summarizeBacklog(each, found, estimates) : summarizeWhole(each);
   });
   const counts = summaries.flatMap((each) => each.counts);
+  const skipped = byQueue.filter(({ queue, isCut }) => !isCut && !retryQueues.has(queue));
+  const surveyLimits = {
+    ...chooseSurveyLimits(indexed),
+    skipped: skipped.map(({ queue }) => queue),
+  };
   return { counts, queues: summaries.map(({ total }) => total), indexed, limit, surveyLimits };
 }
 
@@ -132,9 +144,10 @@ export async function readQueueCounts(
 async function countInIndex(
   executor: Executor,
   tables: TableNames,
+  wanted: readonly string[] | undefined,
 ): Promise<readonly IndexedJobs[]> {
   let limits = { due_limit: SMALL_QUEUE_JOBS, later_limit: SMALL_QUEUE_JOBS };
-  let indexed = await countIndexedJobs(executor, tables, limits);
+  let indexed = await countIndexedJobs(executor, tables, limits, wanted);
   for (;;) {
     const large = indexed.filter(({ isAtLeast }) => isAtLeast);
     const spent = indexed.reduce((jobs, { due }) => jobs + (due > SMALL_QUEUE_JOBS ? due : 0), 0);

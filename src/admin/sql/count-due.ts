@@ -1,13 +1,19 @@
 /** Counts a backlog that is too large for `countJobs`, which reads every row. Takes no locks. */
 import type { Count } from "../../admin-shared/count.js";
 import type { Executor } from "../../db/executor.js";
-import { pgTextArray, serverStatement, statement } from "../../db/statements/statement.js";
+import {
+  pgTextArray,
+  readJson,
+  serverStatement,
+  statement,
+} from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import {
   hasLease,
   hasLiveLease,
   hasNoLease,
+  hasStatus,
   isDue,
   isDueLater,
   isReady,
@@ -40,7 +46,7 @@ const COUNT_INDEXED_JOBS = statement(
   from pair,
     lateral (select count(*) as due from (${scanPairSql("", isDue(), "$due_limit")}) as entry) as due_jobs,
     lateral (select count(*) as later from (${scanPairSql("", isDueLater(), "$later_limit")}) as entry) as later_jobs
-  where $queues::text is null or queue = any($queues::text::text[])`,
+  where $queues::text is null or queue = any((select $queues::text::text[])::text[])`,
     "counts",
   ),
 );
@@ -101,6 +107,33 @@ export async function countRunningJobs(
   const values = { queues: pgTextArray(queues), limit };
   const rows = await executor.run(COUNT_RUNNING_JOBS(tables, values));
   return rows.map(({ counts }) => JSON.parse(String(counts)));
+}
+
+/**
+ * The range covers all queues. The planner assumes that it is narrow, so it never scans the table,
+ * and usually reads each page once although many queues share it.
+ */
+const FIND_RUNNING_IDS = statement(
+  "find_running_ids",
+  withoutJit(
+    `
+  select to_json(array(
+    select id from {jobs} where ${isReady()} and ${hasStatus("running")}
+      and queue between (select ''::text) and (select queue from {jobs} where ${isReady()} order by queue desc limit 1)
+  ))::text as ids
+  where (select id from {jobs} where ${isReady()} order by queue, priority, available_at, id offset (select $limit::int) limit 1) is null`,
+    "ids",
+  ),
+);
+
+/** Finds all running jobs. Null if that would read more than `limit` unfinished jobs. */
+export async function findRunningIds(
+  executor: Executor,
+  tables: TableNames,
+  limit: number,
+): Promise<readonly number[] | null> {
+  const [row] = await executor.run(FIND_RUNNING_IDS(tables, { limit }));
+  return readJson(row?.["ids"]);
 }
 
 const MAX_JOBS_FOR_TENANTS = 50_000;

@@ -1,6 +1,6 @@
 /** Counts jobs by queue, name and state. */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statements/statement.js";
+import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { IS_PAYLOAD_INVALID_SQL } from "../../features/unreadable/sql.js";
@@ -59,20 +59,26 @@ export interface JobCounts {
   readonly isPaused: boolean;
 }
 
-/** Counts the first `$limit` jobs of one queue and priority, by name and state. */
+/**
+ * Counts the first `$limit` jobs of one queue and priority, by name and state. With a constant
+ * limit, a planner that expects few rows may read and sort all of them.
+ */
 const COUNT_PER_PRIORITY_SQL = `
       select name, state, count(*) as jobs, sum(count(*)) over ()::bigint >= $limit::int as is_capped, min(since) as oldest_at,
-        count(*) filter (where is_unreadable) as unreadable, count(*) filter (where is_limited) as limited
+        count(*) filter (where is_unreadable) as unreadable, count(*) filter (where is_limited) as limited, bool_or(has_run) as has_run
       from (
         select name, ${displayStateSql()} as state, coalesce(lease_until, greatest(${displayDueAtSql()}, started_at)) as since,
-          ${displayLimitKeySql()} is not null as is_limited,
+          ${displayLimitKeySql()} is not null as is_limited, lease_version > 0 or last_error is not null as has_run,
           -- AND does not short-circuit on null, so test explicitly to skip jobs without an error.
           last_error is not null and ${IS_PAYLOAD_INVALID_SQL} as is_unreadable
         from {jobs}
         where queue = pair.queue and priority = pair.priority and ${isReady()}
-        order by available_at, id limit $limit::int
+        order by available_at, id limit (select $limit::int)
       ) as first
       group by name, state`;
+
+const isWantedSql = (source: string): string =>
+  `$queues::text is null or ${source}.queue = any((select $queues::text::text[])::text[])`;
 
 /** Sums a column of the partial counts for one job state. */
 const sumByStateSql = (state: string, column = "jobs"): string =>
@@ -101,18 +107,19 @@ const COUNT_JOBS_SQL = `
   counted as (
     select pair.queue, job.*
     from pair cross join lateral (${COUNT_PER_PRIORITY_SQL}) as job
+    where ${isWantedSql("pair")}
     union all
-    select blocked_queue.queue, job.name, 'blocked', job.jobs, job.is_capped, null, 0, 0
+    select blocked_queue.queue, job.name, 'blocked', job.jobs, job.is_capped, null, 0, 0, false
     from blocked_queue cross join lateral (
       select name, count(*) as jobs, sum(count(*)) over ()::bigint >= $blocked_limit::int as is_capped
       from (
         select name from {jobs}
         where queue = blocked_queue.queue and ${isBlocked()}
-        order by ordering_key, id limit $blocked_limit::int
+        order by ordering_key, id limit (select $blocked_limit::int)
       ) as first group by name
-    ) as job
+    ) as job where ${isWantedSql("blocked_queue")}
     union all
-    select queue, name, 'failed', count(*), false, null, 0, 0 from (
+    select queue, name, 'failed', count(*), false, null, 0, 0, false from (
       select queue, name from {jobs}
       -- With constants instead of the two subqueries, the planner may read and sort the whole table.
       where ${isFinished()} and outcome = (select 'failed'::text) order by finished_at desc, id desc limit (select $failed_limit::int)
@@ -131,6 +138,7 @@ const COUNT_JOBS_SQL = `
       ${sumByStateSql("failed")} as failed,
       ${sumByStateSql("due", "unreadable")} as unreadable,
       ${sumByStateSql("due", "limited")} as limited,
+      bool_or(has_run and state in ('due', 'scheduled')) as "mayRetry",
       bool_or(bool_or(is_capped)) over (partition by queue)
         or sum(${sumByStateSql("failed")}) over () >= $failed_limit::int::numeric as "isAtLeast",
       exists (select from {controls} as control where control.queue = counted.queue and paused_at is not null) as "isPaused"
@@ -147,19 +155,31 @@ interface CountLimits {
   readonly failedLimit: number;
   /** Maximum jobs counted per queue among those that an ordering key blocks. @default limit */
   readonly blockedLimit?: number;
+  /** The queues whose unfinished jobs are counted. @default all */
+  readonly queues?: readonly string[] | undefined;
+}
+
+interface CountedJobs {
+  readonly counts: readonly JobCounts[];
+  /** The queues in which a waiting job has run before, so that it may be retrying. */
+  readonly retryQueues: ReadonlySet<string>;
 }
 
 /** Counts jobs up to the given row limits. Takes no locks. */
 export async function countJobs(
   executor: Executor,
   tables: TableNames,
-  { limit, failedLimit, blockedLimit = limit }: CountLimits,
-): Promise<readonly JobCounts[]> {
+  { limit, failedLimit, blockedLimit = limit, queues }: CountLimits,
+): Promise<CountedJobs> {
   const limits = { limit, failed_limit: failedLimit, blocked_limit: blockedLimit };
-  const rows = await executor.run(COUNT_JOBS(tables, limits));
-  return rows.map((row) => {
-    const counts = JSON.parse(String(row["counts"]));
-    const oldestDueAt = epochMsToDateOrNull(counts.oldestDueAt);
-    return { ...counts, oldestDueAt, oldestLostAt: epochMsToDateOrNull(counts.oldestLostAt) };
+  const values = { ...limits, queues: queues === undefined ? null : pgTextArray(queues) };
+  const rows = await executor.run(COUNT_JOBS(tables, values));
+  const retryQueues = new Set<string>();
+  const counts = rows.map((row): JobCounts => {
+    const { mayRetry, ...count } = JSON.parse(String(row["counts"]));
+    if (mayRetry) retryQueues.add(count.queue);
+    const oldestDueAt = epochMsToDateOrNull(count.oldestDueAt);
+    return { ...count, oldestDueAt, oldestLostAt: epochMsToDateOrNull(count.oldestLostAt) };
   });
+  return { counts, retryQueues };
 }

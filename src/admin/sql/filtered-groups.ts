@@ -17,7 +17,7 @@ import { hasRetryErrorSql, SURVEYED_COLUMNS, surveySql } from "./survey-waiting.
 
 /** A retry is due soon or became due recently, so this scans outward from the present. */
 const scanSql = (condition: string, direction: string): string => `
-      select *, row_number() over () = $scanLimit::int as is_at_limit from (
+      select array_agg(id) filter (where is_retrying) as ids, count(*) = $scanLimit::int as is_at_limit from (
         select id, ${isRetrying()} as is_retrying from {jobs}
         where queue = pair.queue and priority = pair.priority and ${isReady()} and ${condition}
         order by available_at ${direction}, id ${direction} limit (select $scanLimit::int)
@@ -33,7 +33,7 @@ export const LIST_RETRIES = statement(
   ),
   examined as materialized (
     select queue, ${SURVEYED_COLUMNS}
-    from (select * from {jobs} where id = any(array(select id from nearest where is_retrying)) offset 0) as scanned
+    from (select * from {jobs} where id = any(array(select unnest(ids) from nearest)) offset 0) as scanned
     where ${optionalFiltersSql(hasRetryErrorSql("scanned"))}
   )`,
     "exists (select from nearest where is_at_limit)",

@@ -1,6 +1,11 @@
 /** Lists jobs, either with keyset pagination or as a complete list of ids. */
 import type { Executor, Row } from "../../db/executor.js";
-import { readIntegers, statementByShape, type Values } from "../../db/statements/statement.js";
+import {
+  pgIntArray,
+  readIntegers,
+  statementByShape,
+  type Values,
+} from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { jobKindSql } from "../../engine/prune/stored-retention.js";
@@ -256,7 +261,8 @@ const jobPageSql = (variant: PageQueryVariant): string => {
       select to_json(last_scanned)::text
       from (
         select id, queue, priority, ordering_key, ${isBlocked()} as is_blocked, ${epochMicrosTextSql(at)} as at
-        from (${scanSql} offset (select ${MAX_SCANNED_ROWS} - 1) limit 1) as scanned
+        -- Asking only for the id spares reading the rows a second time.
+        from {jobs} where id = (select id from (${scanSql} offset (select ${MAX_SCANNED_ROWS} - 1) limit 1) as scanned)
       ) as last_scanned
     ) end`;
   return withoutJit(variant.isPerName ? mergeNamesSql(text) : text, "job", "last");
@@ -294,6 +300,18 @@ export async function listJobs(
   return { jobs: [...found.jobs, ...blockedPage.jobs], next: blockedPage.next };
 }
 
+/** Returns a page of the given unfinished jobs, in the order of {@link listJobs}. */
+export function listJobsAmong(
+  executor: Executor,
+  tables: TableNames,
+  request: ListJobsRequest,
+  ids: readonly number[],
+): Promise<ListJobsResult> {
+  const where = "id = any((select $ids::text::bigint[])::bigint[])";
+  const scan = { ...UNBLOCKED_JOBS_SCAN, name: "given", where };
+  return scanPage(executor, tables, scan, { ...request, ids: pgIntArray(ids) });
+}
+
 /** Whether there is a filter that {@link LIST_FAILED_JOBS} would ignore. */
 const filtersWithinName = (filter: ValidatedJobFilter): boolean =>
   (filter.errorHash ?? filter.limitKey) !== null || hasTimeRange(filter) || hasSearchFilter(filter);
@@ -328,7 +346,7 @@ async function scanPage(
   executor: Executor,
   tables: TableNames,
   scan: IndexScan,
-  request: ListJobsRequest,
+  request: ListJobsRequest & { readonly ids?: string },
 ): Promise<ListJobsResult> {
   const shape = { ...narrowScan(scan, request), isFirst: request.after === null };
   const rows = await executor.run(LIST_JOBS(tables, shape, toQueryParams(request)));

@@ -6,7 +6,7 @@
  */
 import type { UnknownRecord } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statements/statement.js";
+import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import {
@@ -34,7 +34,10 @@ import {
 import { type MainTenants, mainTenantsSql, TENANT_TAG_SQL } from "./main-tenants.js";
 
 /** The most jobs to examine on each side of the present, per queue and priority. */
-export type SurveyLimits = Readonly<Record<"due" | "later", number>>;
+export interface SurveyLimits extends Readonly<Record<"due" | "later", number>> {
+  /** The queues whose due jobs were all counted, and are no retries. They are not read again. */
+  readonly skipped: readonly string[];
+}
 
 /** Counts of the examined jobs of one queue and job name. */
 export interface WaitingCounts {
@@ -102,7 +105,12 @@ const scanSql = (condition: string, direction: string, limit: string, wanted = "
       ) as nearest where nth = ${limit} or ${wanted}`;
 
 /** `countJobs` counts the due jobs, so they are read here only for retries and the latest names. */
-const DUE_JOBS_SQL = scanSql(isDue(), "desc", "$dueLimit::int", `nth <= 20 or ${isRetrying()}`);
+const DUE_JOBS_SQL = scanSql(
+  `${isDue()} and pair.queue <> all((select $skipped::text::text[])::text[])`,
+  "desc",
+  "$dueLimit::int",
+  `nth <= 20 or ${isRetrying()}`,
+);
 
 /** SQL for the error of a retrying job. A step with its own retries keeps it in the step's row. */
 export const retryErrorSql = (job: string): string => `coalesce((
@@ -193,10 +201,11 @@ interface SurveyJson extends Omit<WaitingSurvey, "groups"> {
 export async function surveyWaitingJobs(
   executor: Executor,
   tables: TableNames,
-  { due, later }: SurveyLimits,
+  { due, later, skipped }: SurveyLimits,
   page: GroupPage = SUMMARY_PAGE,
 ): Promise<WaitingSurvey> {
-  const values = { limit: later, dueLimit: due, groupLimit: MAX_GROUPS, errorHash: null, ...page };
+  const limits = { limit: later, dueLimit: due, skipped: pgTextArray(skipped) };
+  const values = { ...limits, groupLimit: MAX_GROUPS, errorHash: null, ...page };
   return readSurvey(await executor.run(SURVEY_WAITING(tables, values)));
 }
 
