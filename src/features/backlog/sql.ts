@@ -93,18 +93,24 @@ export function backlogInsertGuard(
 }
 
 /**
- * SQL that selects up to `limit` queued jobs of a queue, whether due or not.
+ * SQL that selects up to `limit` queued jobs of a queue, whether due or not, from the index of the
+ * ready or of the blocked jobs.
  *
- * Ready and blocked jobs are in separate partial indexes. A range condition with `order by` forces
- * a scan of each index. With `=`, the planner may scan the whole table, including finished jobs.
+ * A range condition with `order by` forces a scan of the index. With `=`, the planner may scan the
+ * whole table, including finished jobs.
  */
-export function queuedJobsSql(queue: string, columns: string, limit: string): string {
-  const indexScanSql = (indexPredicate: string): string => `(
+export const scanQueuedSql = (
+  index: string,
+  queue: string,
+  columns: string,
+  limit: string,
+): string => `(
     select ${columns} from {jobs}
-    where queue >= ${queue} and queue <= ${queue} and ${indexPredicate} and ${hasStatus("queued")}
+    where queue >= ${queue} and queue <= ${queue} and ${index} and ${hasStatus("queued")}
     order by queue limit ${limit})`;
-  return `${indexScanSql(isReady())} union all ${indexScanSql(isBlocked())} limit ${limit}`;
-}
+
+const queuedJobsSql = (queue: string, columns: string, limit: string): string =>
+  `${scanQueuedSql(isReady(), queue, columns, limit)} union all ${scanQueuedSql(isBlocked(), queue, columns, limit)} limit ${limit}`;
 
 /** The stored size of a payload. `pg_column_size` does not have to fetch a TOASTed value. */
 export const PAYLOAD_BYTES_SQL = "pg_catalog.pg_column_size(payload)";
