@@ -7,6 +7,7 @@ import { readLimits } from "../../src/admin/limits/read-limits.js";
 import { readJobList } from "../../src/admin/lists/job-list.js";
 import type { ListScope } from "../../src/admin/lists/list-counts.js";
 import { openFixture } from "../support/fixture.js";
+import { runStatements } from "../support/roles.js";
 import { admin, queue } from "./fixture.js";
 
 const QUEUES = 50;
@@ -29,8 +30,12 @@ afterAll(() => fixture.close());
 const ROWS_READ = sql`select (seq_tup_read + idx_tup_fetch)::int as rows from pg_stat_xact_user_tables where relname = 'queue_jobs'`;
 
 /** Returns the result of `read`, and how many times it has read the table's rows over. */
-const measure = <T>(read: (scope: ListScope & { appQueue: typeof queue }) => Promise<T>) =>
+const measure = <T>(
+  read: (scope: ListScope & { appQueue: typeof queue }) => Promise<T>,
+  ...settings: string[]
+) =>
   fixture.db.transaction(async (db) => {
+    await runStatements(db, ...settings);
     const countRows = async () => Number((await db.execute(ROWS_READ)).rows[0]?.["rows"]);
     const before = await countRows();
     const result = await read({ admin, db, tables: queue.tables, appQueue: queue });
@@ -38,11 +43,14 @@ const measure = <T>(read: (scope: ListScope & { appQueue: typeof queue }) => Pro
   });
 
 test("countJobs and listBacklogs stop at their limit, even if the planner prefers to sort", async () => {
-  const { result, passes } = await measure(async ({ db }) => {
-    await db.execute(sql`set local random_page_cost = 100; set local enable_seqscan = off`);
-    await admin.countJobs(db, { limit: 100 });
-    return admin.listBacklogs(db, { limit: 100 });
-  });
+  const { result, passes } = await measure(
+    async ({ db }) => {
+      await admin.countJobs(db, { limit: 100 });
+      return admin.listBacklogs(db, { limit: 100 });
+    },
+    "set local random_page_cost = 100",
+    "set local enable_seqscan = off",
+  );
   expect(result).toHaveLength(QUEUES);
   expect(passes).toBeLessThan(0.5);
 });
