@@ -1,5 +1,7 @@
 /** How many rows of the jobs table the counts and lists read, when many queues have waiting jobs. */
 import { sql } from "drizzle-orm";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { checkJobs } from "drizzle-queue/admin";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { DEFAULT_RULES } from "../../src/admin/diagnosis/find-alarms.js";
 import { readOverviewData, readWorkers } from "../../src/admin/diagnosis/read-views.js";
@@ -88,4 +90,23 @@ test("a search that stops at its limit has read its rows once", async () => {
   );
   expect(result).toEqual({ jobs: [], next: expect.any(String) });
   expect(passes).toBeLessThan(0.81);
+});
+
+test("checkJobs reads thousands of jobs in each round trip", async () => {
+  let statements = 0;
+  const db = drizzle({ client: fixture.pool, logger: { logQuery: () => (statements += 1) } });
+  const { names } = await checkJobs({ queue, db });
+  expect(names).toMatchObject([{ name: "report", jobs: JOBS }]);
+  expect(statements).toBeLessThan(15);
+});
+
+test.for(["rare", "report"])("listJournal reads only a page of the %s jobs", async (name) => {
+  await fixture.rows(`
+    insert into queue_jobs (queue, name, payload, status, outcome, finished_at)
+    select 'old', case when n <= 3 then 'rare' else 'report' end, '{}', 'done', 'done', now() + n * interval '1 ms'
+    from generate_series(1, 5000) as n;
+    analyze queue_jobs`);
+  const { result, passes } = await measure(({ db }) => admin.listJournal(db, { name, limit: 3 }));
+  expect(result.entries.map((entry) => entry.name)).toEqual([name, name, name]);
+  expect(passes * JOBS).toBeLessThan(20);
 });

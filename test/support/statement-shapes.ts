@@ -77,6 +77,7 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   LIST_NAMED_JOBS: BOOLEANS,
   LIST_READY_WAITS: BOOLEANS,
   SEARCH_KEYS: [idempotencyIndex("processedKeys"), ORDERING_INDEXES[0]],
+  FIND_LATEST_RUNS: ["schedules", "userSchedules"],
   FIND_RECORDS_BY_ID: ["processedKeys", "journal"],
   LOOK_AT_JOBS: BOOLEANS.map((reads) => ({
     journal: reads,
