@@ -1,3 +1,4 @@
+import { MAX_INT32 } from "../base/options.js";
 import type { WorkerContext } from "./context.js";
 import type { JobLoops } from "./job-loops.js";
 import type { AttemptLifecycle } from "./lease/lifecycle.js";
@@ -24,7 +25,15 @@ export function createWorkMonitor(
   };
   return {
     hasWork,
-    queryWhileIdle,
+    /** Sends no further claim until the returned function is called. For `drainJobs`. */
+    suspendClaims(): () => void {
+      const releases = context.capacity.all.map((pool) => pool.reserve(MAX_INT32));
+      return () => {
+        for (const release of releases) release();
+        context.loops.wake();
+      };
+    },
+    claimNow: (): void => context.loops.poll(),
     /**
      * Queries when work is next due, and starts any that is due now. Returns undefined if the
      * worker became busy during the query.

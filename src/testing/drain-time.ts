@@ -10,15 +10,19 @@ import { getClient } from "../db/destination.js";
 import type { Executor, PgDatabase } from "../db/executor.js";
 import { pgIntArray, pgTextArray, statement } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
+import { jobsByAllNames } from "../define/earlier-names.js";
+import type { JobMap } from "../define/job-definition.js";
 import type { CheckedHandlers } from "../engine/attempt/handlers.js";
 import { PAUSED_QUEUES_SQL } from "../engine/claim/request.js";
-import type { WorkMonitor } from "../engine/workload.js";
+import type { NextDue, NextDueFragment } from "../engine/next-due.js";
 import {
   displayWaitsForSql,
   hasStatus,
+  isBlocked,
   isDue,
   isDueLater,
   isFinished,
+  isReady,
   isUnfinished,
 } from "../row/states.js";
 import { belongsToCurrentJob } from "../row/steps.js";
@@ -98,7 +102,7 @@ const jobLeaseKey = ({ id, leaseVersion }: JobLeaseRef): string => `${id} ${leas
  * @param fastForwards Whether to skip ahead to the next due time. If false, the clock only stays as
  * far ahead as earlier calls left it.
  */
-export function createSimulatedTime(db: PgDatabase, fastForwards: boolean) {
+export function createSimulatedTime(db: PgDatabase, fastForwards: boolean, definitions: JobMap) {
   // Tolerate an invalid `db` here. The worker validates it.
   const client: object = Object(getClient(Object(db)) ?? db);
   /**
@@ -137,8 +141,10 @@ export function createSimulatedTime(db: PgDatabase, fastForwards: boolean) {
     return time;
   };
 
-  const loadQueuedJobs = async (database: JobQueryScope) =>
-    (await listDueTimes(database)).map((job) => {
+  const trackQueuedJobs = (listed: readonly QueuedJobTimes[]) =>
+    listed.map((found) => {
+      // PostgreSQL encodes infinity as a string in JSON.
+      const job = { ...found, dueAtMs: Number(found.dueAtMs), dueInMs: Number(found.dueInMs) };
       const time = getClockState(job.id, job.createdMs);
       const passedMs = handlerRunAtTimes.has(Math.round(job.dueAtMs)) ? clock.aheadMs : 0;
       const due = time.due?.atMs === job.dueAtMs ? time.due : { atMs: job.dueAtMs, passedMs };
@@ -165,6 +171,7 @@ export function createSimulatedTime(db: PgDatabase, fastForwards: boolean) {
   };
 
   return {
+    fastForwards,
     event(event: QueueEvent): void {
       if (event.type === "attempt.errored")
         scheduled.add(jobLeaseKey({ id: event.jobId, leaseVersion: event.leaseVersion }));
@@ -190,30 +197,23 @@ export function createSimulatedTime(db: PgDatabase, fastForwards: boolean) {
     /** Records the jobs that are already delayed. Call before starting the worker. */
     async begin(database: JobQueryScope): Promise<void> {
       if (!fastForwards) return;
-      const jobs = await loadQueuedJobs(database);
+      const jobs = trackQueuedJobs(await listDueTimes(database));
       for (const job of jobs) scheduled.add(jobLeaseKey(job));
       // The report lists only jobs that ran. A job that waits without a timeout would never become
       // due, so make it due once to include it.
       const neverDue = jobs.filter(({ dueInMs }) => dueInMs === Infinity);
-      await makeJobsDueNow(database.executor, database.tables, neverDue);
+      if (neverDue.length > 0) await advanceTime(database, { targets: neverDue });
     },
     /**
-     * Advances the clock to the next due time, unless the worker has found work in the meantime.
-     * Returns false if there is nothing left to wait for.
+     * Advances the clock to the next due time. Returns false if there is nothing left to wait for.
+     *
+     * @param nextDue The result of a check with {@link DUE_TIMES_FRAGMENT} that found nothing due.
      */
-    async jump(
-      database: JobQueryScope,
-      workload: Pick<WorkMonitor, "queryWhileIdle">,
-    ): Promise<boolean> {
-      const { executor, tables } = database;
-      const snapshot = await workload.queryWhileIdle(async () => ({
-        jobs: await loadQueuedJobs(database),
-        deadlines: fastForwards ? await findNextDeadline(database) : [],
-      }));
-      // The worker became busy during the query, so the result is stale. Try again once it is idle.
-      if (snapshot === undefined) return true;
-      const { jobs, deadlines } = snapshot;
-      const all = [...jobs.flatMap(getJumpTargets), ...deadlines];
+    async jump(database: JobQueryScope, nextDue: NextDue): Promise<boolean> {
+      const [listed, deadline] = nextDue.whenIdle as [QueuedJobTimes[], ClockJump | null];
+      const jobs = trackQueuedJobs(listed);
+      const all = jobs.flatMap(getJumpTargets);
+      if (fastForwards && deadline !== null) all.push(deadline);
       const targets = chooseTargets(all.sort((a, b) => a.inMs - b.inMs));
       const last = targets.at(-1);
       if (last === undefined) return false;
@@ -224,9 +224,11 @@ export function createSimulatedTime(db: PgDatabase, fastForwards: boolean) {
         due.passedMs += ms;
       }
       const startedIds = jobs.filter(({ leaseVersion }) => leaseVersion > 0).map(({ id }) => id);
-      await executor.run(ADVANCE_TIME(tables, { ids: pgIntArray(startedIds), ms }));
+      const keepingKeys = Object.entries(jobsByAllNames(definitions)).flatMap(([name, job]) =>
+        job.keepKeyMs ? name : [],
+      );
       for (const target of targets) madeDue.add(jobLeaseKey(target));
-      await makeJobsDueNow(executor, tables, targets);
+      await advanceTime(database, { targets, ms, startedIds, keepingKeys });
       return true;
     },
   };
@@ -290,76 +292,49 @@ const NEXT_STEP_DUE_AT_SQL = `(
   select min(due_at) from {steps} as step where job_id = job.id and ended_at is null and ${belongsToCurrentJob("step")}
 )`;
 
-const LIST_DUE_TIMES = statement(
-  "list_due_times",
-  `
-  select json_build_object(
+/** SQL for a JSON array of the {@link QueuedJobTimes} of all served jobs. Unbounded, so for tests only. */
+const DUE_TIMES_SQL = `
+  select coalesce(json_agg(json_build_object(
     'id', id, 'name', name, 'leaseVersion', lease_version, 'isChild', parent_id is not null,
     'createdMs', case when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000::float8) / 1000::float8) else 0 end,
     'dueAtMs', ${toMsSql("available_at")},
     'dueInMs', ${toMsSql("available_at")} - ${toMsSql("statement_timestamp()")},
     'waitInMs', ${toMsSql(NEXT_STEP_DUE_AT_SQL)} - ${toMsSql("statement_timestamp()")}
-  )::text as found
+  ) order by id), '[]')
   from {jobs} as job
-  -- A job that is never due and waits for nothing was postponed indefinitely.
-  where ${isUnfinished()} and ${hasStatus("queued")} and (isfinite(available_at) or ${displayWaitsForSql()} in ('message', 'children'))
-    and queue in (select unnest($queues::text::text[])) and name in (select unnest($names::text::text[]))
+  -- Ready and blocked jobs each have an index by queue, so the jobs of other queues are not read.
+  where queue = any($queues::text::text[]) and (${isReady()} or ${isBlocked()})
+    and name in (select unnest($names::text::text[]))
+    -- A job that is never due and waits for nothing was postponed indefinitely.
+    and ${hasStatus("queued")} and (isfinite(available_at) or ${displayWaitsForSql()} in ('message', 'children'))
     -- Jobs in a paused queue cannot run, so making them due would only lose their due time.
-    and queue not in (${PAUSED_QUEUES_SQL})
-  order by id`,
-);
+    and queue not in (${PAUSED_QUEUES_SQL})`;
 
-/** Lists the due times of all queued jobs that the worker serves. Unbounded, so for tests only. */
+const LIST_DUE_TIMES = statement("list_due_times", `select (${DUE_TIMES_SQL})::text as found`);
+
 async function listDueTimes(database: JobQueryScope): Promise<readonly QueuedJobTimes[]> {
   const { executor, tables, served } = database;
   const values = { queues: pgTextArray(served.queues), names: pgTextArray(served.names) };
-  const rows = await executor.run(LIST_DUE_TIMES(tables, values));
-  return rows.map(({ found }) => {
-    // PostgreSQL encodes infinity as a string in JSON.
-    const job: QueuedJobTimes = JSON.parse(String(found));
-    return { ...job, dueAtMs: Number(job.dueAtMs), dueInMs: Number(job.dueInMs) };
-  });
+  const [row] = await executor.run(LIST_DUE_TIMES(tables, values));
+  return JSON.parse(String(row?.["found"]));
 }
 
 /** SQL condition: the job is queued and due, and its deadline for starting has not passed. */
 const IS_DUE_WITH_DEADLINE = `start_by > statement_timestamp() and ${isUnfinished()} and ${hasStatus("queued")} and ${isDue()}`;
 
-const NEXT_START_DEADLINE = statement(
-  "next_start_deadline",
-  `
+/** SQL for the {@link ClockJump} to the earliest deadline by which a due job must start. */
+const NEXT_START_DEADLINE_SQL = `
   select json_build_object(
     'kind', 'wait', 'id', id, 'leaseVersion', lease_version, 'inMs', ${toMsSql("start_by - statement_timestamp()")}
-  )::text as found
+  )
   from {jobs}
   where ${IS_DUE_WITH_DEADLINE} and isfinite(start_by) and queue = any($queues::text::text[]) and name = any($names::text::text[])
-  order by start_by limit 1`,
-);
+  order by start_by limit 1`;
 
-/** Finds the earliest deadline by which a due job must start, for the test clock to skip to. */
-async function findNextDeadline(database: JobQueryScope): Promise<ClockJump[]> {
-  const { executor, tables, served } = database;
-  const values = { queues: pgTextArray(served.queues), names: pgTextArray(served.names) };
-  const rows = await executor.run(NEXT_START_DEADLINE(tables, values));
-  return rows.map(({ found }): ClockJump => JSON.parse(String(found)));
-}
-
-const MAKE_JOBS_DUE_NOW = statement(
-  "make_jobs_due_now",
-  `
-  with later as materialized (
-    select job.id, target.ordinal from {jobs} as job
-    -- The version must be the same: a job that was claimed since may have been snoozed.
-    join unnest($ids::text::bigint[], $versions::text::int[]) with ordinality as target (id, version, ordinal)
-      on job.id = target.id and job.lease_version = target.version
-    where ${isUnfinished()} and ${hasStatus("queued")} and ${isDueLater()}
-    for no key update of job skip locked
-  )
-  update {jobs} as job
-  set ${setDueAt("statement_timestamp() - ($count::int + 1 - later.ordinal)::float8 * interval '1 microsecond'")},
-    start_by = case when isfinite(available_at) then start_by - (available_at - statement_timestamp()) else start_by end
-  from later where job.id = later.id
-  returning job.id`,
-);
+/** Makes the check for due work also read the times to which the clock can jump. */
+export const DUE_TIMES_FRAGMENT: NextDueFragment = {
+  whenIdle: `json_build_array((${DUE_TIMES_SQL}), (${NEXT_START_DEADLINE_SQL}))`,
+};
 
 /** A job's id and lease version. It stops matching the row once the job is claimed again. */
 interface JobLeaseRef {
@@ -368,25 +343,11 @@ interface JobLeaseRef {
 }
 
 /**
- * Makes delayed jobs due now, in the given order. Skips locked rows and jobs that were claimed
- * since they were read. For tests only.
+ * 1. `throttles` to `waits`: simulates `$ms` of elapsed time by shortening throttles, start
+ *    deadlines, the retention of idempotency keys, and the sleeps and timeouts of steps.
+ * 2. `later`: makes the target jobs due. No other job's due time changes.
  *
- * @returns How many jobs became due.
- */
-export async function makeJobsDueNow(
-  executor: Executor,
-  tables: TableNames,
-  jobs: readonly JobLeaseRef[],
-): Promise<number> {
-  const ids = pgIntArray(jobs.map(({ id }) => id));
-  const versions = pgIntArray(jobs.map(({ leaseVersion }) => leaseVersion));
-  return (await executor.run(MAKE_JOBS_DUE_NOW(tables, { ids, versions, count: jobs.length })))
-    .length;
-}
-
-/**
- * Simulates `$ms` of elapsed time by shortening throttles, start deadlines, the retention of
- * idempotency keys, and the sleeps and timeouts of steps. It does not change the jobs' due times.
+ * No job is updated twice: `deadlines` takes due ones, `kept_keys` finished ones, and `later` the rest.
  */
 const ADVANCE_TIME = statement(
   "advance_time",
@@ -401,9 +362,57 @@ const ADVANCE_TIME = statement(
   ),
   kept_keys as (
     update {jobs} set keep_key_ms = greatest(keep_key_ms::float8 - $ms::float8, 0)
-    where id = any(array(select id from {jobs} where keep_key_ms > 0 and ${isFinished()} for no key update skip locked))
+    where id = any(array(
+      select id from {jobs} where name = any($keeping_keys::text::text[]) and idempotency_key is not null
+        and keep_key_ms > 0 and ${isFinished()} for no key update skip locked
+    ))
+  ),
+  waits as (
+    update {steps} set due_at = due_at - $ms::float8 * interval '1 millisecond'
+    -- A null position also matches waits that lost a step.race, which may be awaited again.
+    where job_id = any($started_ids::text::bigint[]) and position is null and due_at is not null
+  ),
+  later as materialized (
+    select job.id, target.ordinal from {jobs} as job
+    -- The version must be the same: a job that was claimed since may have been snoozed.
+    join unnest($ids::text::bigint[], $versions::text::int[]) with ordinality as target (id, version, ordinal)
+      on job.id = target.id and job.lease_version = target.version
+    where ${isUnfinished()} and ${hasStatus("queued")} and ${isDueLater()}
+    for no key update of job skip locked
   )
-  update {steps} set due_at = due_at - $ms::float8 * interval '1 millisecond'
-  -- A null position also matches waits that lost a step.race, which may be awaited again.
-  where job_id in (select unnest($ids::text::bigint[])) and position is null and due_at is not null`,
+  update {jobs} as job
+  set ${setDueAt("statement_timestamp() - ($count::int + 1 - later.ordinal)::float8 * interval '1 microsecond'")},
+    start_by = case when isfinite(available_at) then start_by - (available_at - statement_timestamp()) else start_by end
+  from later where job.id = later.id
+  returning job.id`,
 );
+
+interface TimeAdvance {
+  /** The delayed jobs that become due, in this order. */
+  readonly targets: readonly JobLeaseRef[];
+  readonly ms?: number;
+  /** The jobs that may have steps. */
+  readonly startedIds?: readonly number[];
+  /** The job names that keep their idempotency keys for a limited time. */
+  readonly keepingKeys?: readonly string[];
+}
+
+/**
+ * Stores a jump of the clock. Skips locked jobs, and targets that were claimed since they were read.
+ *
+ * @returns How many jobs became due.
+ */
+export async function advanceTime(
+  { executor, tables }: Pick<JobQueryScope, "executor" | "tables">,
+  { targets, ms = 0, startedIds = [], keepingKeys = [] }: TimeAdvance,
+): Promise<number> {
+  const values = {
+    ms,
+    started_ids: pgIntArray(startedIds),
+    keeping_keys: pgTextArray(keepingKeys),
+    ids: pgIntArray(targets.map(({ id }) => id)),
+    versions: pgIntArray(targets.map(({ leaseVersion }) => leaseVersion)),
+    count: targets.length,
+  };
+  return (await executor.run(ADVANCE_TIME(tables, values))).length;
+}

@@ -8,7 +8,7 @@ import pg from "pg";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { drizzleExecutor } from "../../src/db/executor.js";
-import { makeJobsDueNow } from "../../src/testing/drain-time.js";
+import { advanceTime } from "../../src/testing/drain-time.js";
 import { createEmptyDatabase } from "../support/database.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 
@@ -106,10 +106,10 @@ test("fast-forwarding does not change the due time of a job that was claimed in 
   const { retrying } = await drain(fixture.db, { runsScheduled: false });
   expect(retrying).toMatchObject([{ id }]);
   const retry = (leaseVersion: number) =>
-    makeJobsDueNow(drizzleExecutor(fixture.db), queue.tables, [
-      { id: id + 1, leaseVersion },
-      { id, leaseVersion },
-    ]);
+    advanceTime(
+      { executor: drizzleExecutor(fixture.db), tables: queue.tables },
+      { targets: [id + 1, id].map((each) => ({ id: each, leaseVersion })) },
+    );
   const { leaseVersion = 0 } = (await fixture.job(id)) ?? {};
   expect(await retry(leaseVersion - 1)).toBe(0);
   expect(await retry(leaseVersion)).toBe(1);
@@ -135,7 +135,7 @@ test("drainJobs does not return early if a retry starts during its query for the
     // If drainJobs returned too early, it would abort this sleep.
     await pause(200, undefined, { signal });
   };
-  await drain(drizzle(pool), { handlers: { ...handlers, error } });
+  await drain(drizzle(pool), { handlers: { ...handlers, error }, runsScheduled: false });
   await pool.end();
   expect((await fixture.job(id))?.status).toBe("done");
 });
