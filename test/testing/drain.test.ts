@@ -67,7 +67,11 @@ function createStubbedDrain(steps: readonly ((simulate: WorkerSimulator) => Part
     },
   );
   const deps = { worker, workload: () => workload, executor, tables, served, log, timer };
-  const time = { fastForwards: false, begin: () => Promise.resolve(), jump: () => Promise.resolve(false) };
+  const time = {
+    fastForwards: false,
+    begin: () => Promise.resolve(),
+    jump: () => Promise.resolve(false),
+  };
   const drain = createTestDrain({ ...deps, time });
   return { drain, log, queryCount: () => queryCount };
 }
