@@ -2,7 +2,6 @@ import { isPermissionDenied } from "../db/errors/sql-errors.js";
 import type { Executor } from "../db/executor.js";
 import { pgTextArray, statementByShape } from "../db/statements/statement.js";
 import type { TableNames } from "../db/table-names.js";
-import { withoutJit } from "../db/transactions/transaction-settings.js";
 import { usesCustomOrdering } from "../define/order-rules.js";
 import type { WorkerContext, WorkerSetup } from "../engine/context.js";
 import {
@@ -94,6 +93,16 @@ type NextDueQuery = (
 const QUICK_CHECK_MAX_ROWS = 50;
 
 /**
+ * `withoutJit`, for a query of one row that is planned at every call. The planner would copy the
+ * whole query once for a subquery around it, and again to flatten a union whose branches have the
+ * same type. Those copies cost a tenth of the check.
+ */
+const withoutJitOrCopies = (query: string): string => `
+  select null::varchar as found from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+  union all (${query})
+  limit 1`;
+
+/**
  * The SQL fragments of the query for when a worker next has work. Anything that can delay a job, or
  * that makes jobs runnable in a background task, needs an entry here.
  */
@@ -134,7 +143,7 @@ export function createNextDueQuery(
   // The statement is built for each worker, because its SQL depends on the worker's options.
   const find = statementByShape<readonly string[]>(
     (included) => [statementName, ...included].join("_"),
-    (included) => withoutJit(nextDueSql(fragments, included), "found"),
+    (included) => withoutJitOrCopies(nextDueSql(fragments, included)),
     "find_next_due",
   );
   const queues = pgTextArray(options.queues);

@@ -1,5 +1,5 @@
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/db/executor.js";
+import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { toNextDue } from "../../src/engine/next-due.js";
 import {
@@ -8,6 +8,7 @@ import {
   type NextDueOptions,
 } from "../../src/worker/find-next-due.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
+import { createCompleteDueQuery, DUE_OPTIONS } from "../support/worker-statements.js";
 
 let fixture: Fixture;
 beforeAll(async () => {
@@ -55,6 +56,20 @@ test("reports no due work for an empty table", async () => {
     schedules: 0,
     schedulesMs: null,
   });
+});
+
+test("the estimated cost is too low for JIT compilation, however many queues are served", async () => {
+  await insert({ queue: "'queue ' || n % 10" }, 2_000);
+  await fixture.rows("analyze queue_jobs");
+  const costs: number[] = [];
+  const run: Executor["run"] = async ({ text, values }) => {
+    const [row] = await fixture.rows(`explain (format json) ${text}`, [...values]);
+    costs.push(row?.["QUERY PLAN"][0].Plan["Total Cost"]);
+    return fixture.rows(text, [...values]);
+  };
+  const queues = Array.from({ length: 200 }, (_, n) => `queue ${n}`);
+  await createCompleteDueQuery({ ...DUE_OPTIONS, queues })({ run }, "full");
+  expect(costs[0]).toBeLessThan(100);
 });
 
 test("rounding a due time to milliseconds does not change whether it is due", () => {

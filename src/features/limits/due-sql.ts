@@ -80,7 +80,7 @@ export const limitsDueFragment = (limits: readonly ClaimLimit[]): NextDueFragmen
     onJob: `${HAS_LIMIT_KEY}${limits.length > 0 ? " or queue in (select unnest($limited::text::text[]))" : ""}`,
   },
   ctes: QUEUE_LIMIT_CTE,
-  queueAvailableAt: "(select opens_at from queue_limit where queue = served.queue)",
+  queueAvailableAt: "(select opens_at from queue_limit where queue = level.queue)",
   values: {
     limits: JSON.stringify(limits.map(limitValues)),
     limited: pgTextArray(limits.map(({ queue }) => queue)),
