@@ -162,6 +162,7 @@ export function createJobLoops(
     updatePauses,
     wake: claimLoop.wake,
     claimed: claimLoop.claimed,
+    isPolling: claimLoop.isPolling,
     awaitInFlightClaims: claimLoop.awaitInFlightClaims,
     /** Stops claiming. Resolves when all outcomes have been written. */
     finish(): Promise<unknown> {

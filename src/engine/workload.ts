@@ -10,9 +10,10 @@ export type WorkMonitor = ReturnType<typeof createWorkMonitor>;
 export function createWorkMonitor(
   context: WorkerContext,
   lifecycle: Pick<AttemptLifecycle, "hasWork" | "flushDelayedReleases">,
-  loops: Pick<JobLoops, "claimed" | "awaitInFlightClaims">,
+  loops: Pick<JobLoops, "claimed" | "isPolling" | "awaitInFlightClaims">,
 ) {
   const { tasks } = context;
+  let isSuspended = false;
   /** Whether the worker has a leased job, an unwritten outcome or a busy background task. */
   const hasWork = (): boolean => lifecycle.hasWork() || tasks.hasWork();
   /** Runs `query`. Returns undefined if the worker had work meanwhile, making the result stale. */
@@ -28,7 +29,9 @@ export function createWorkMonitor(
     /** Sends no further claim until the returned function is called. For `drainJobs`. */
     suspendClaims(): () => void {
       const releases = context.capacity.all.map((pool) => pool.reserve(MAX_INT32));
+      isSuspended = true;
       return () => {
+        isSuspended = false;
         for (const release of releases) release();
         context.loops.wake();
       };
@@ -39,8 +42,9 @@ export function createWorkMonitor(
      * worker became busy during the query.
      */
     async checkRemaining(query: () => Promise<NextDue>): Promise<NextDue | undefined> {
-      // The query is costly, and its result is useless if a claim in flight returns a job.
-      await loops.awaitInFlightClaims();
+      // The query is costly, and its result is useless if a claim in flight returns a job. A poll
+      // returns none, and no claim follows it while claims are suspended.
+      if (!(isSuspended && loops.isPolling())) await loops.awaitInFlightClaims();
       const result = hasWork() ? undefined : await queryWhileIdle(query);
       if (result === undefined) return undefined;
       if (result.tasks.length > 0) tasks.runNow(result.tasks);

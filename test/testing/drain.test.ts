@@ -63,6 +63,7 @@ function createStubbedDrain(steps: readonly ((simulate: WorkerSimulator) => Part
     { hasWork: () => log.leased().length > 0, flushDelayedReleases: () => undefined },
     {
       claimed: () => ({ claims: 0, jobs }),
+      isPolling: () => false,
       awaitInFlightClaims: () => awaitInFlightClaims,
     },
   );

@@ -95,6 +95,7 @@ export function createClaimLoop(options: ClaimLoopOptions) {
    */
   let slowScan: Promise<void> | undefined;
   let notifiedJobs: NotifiedJob[] = [];
+  let lastRequest: ClaimRequest | undefined;
   let claims = 0;
   let claimedJobs = 0;
   let isFinishing = false;
@@ -151,6 +152,7 @@ export function createClaimLoop(options: ClaimLoopOptions) {
 
   const claim = (request: ClaimRequest) => {
     const response = options.send(request);
+    lastRequest = request;
     // Pause for one event loop iteration after the response, so that short handlers can finish. The
     // next claim then refills their slots and writes their outcomes. The pause is scheduled before
     // the handlers start, so that this loop resumes before the loop that writes outcomes.
@@ -212,6 +214,8 @@ export function createClaimLoop(options: ClaimLoopOptions) {
         await iterate();
     },
     awaitInFlightClaims,
+    /** Whether the latest request only checked for due jobs, and so cannot return any. */
+    isPolling: (): boolean => lastRequest?.poll !== undefined,
     /**
      * Tells the loop that `job` was enqueued. Omit `job` if the ids of the new jobs are unknown.
      */
