@@ -1,8 +1,6 @@
-select null::text as found
+select null::varchar as found
 from (select generate_series(1, 1000000000000000) where (select false)) as nothing
-union all
-select *
-from (
+union all (
   with served as materialized (
     select queue
     from unnest($queues::text::text[]) as listed (queue)
@@ -205,14 +203,10 @@ from (
     limit $maxRows::int
   ),
   first_jobs as materialized (
-    select level.*, first.*
-    from (
-      select queue,
-      priority,
-      greatest(null::timestamptz, (select opens_at from queue_limit where queue = served.queue)) as opens_at
-      from served
-      cross join generate_series(0, 9) as priority
-    ) as level
+    select level.*,
+    greatest(null::timestamptz, (select opens_at from queue_limit where queue = level.queue)) as opens_at,
+    first.*
+    from (served cross join generate_series(0, 9) as priority) as level
     cross join lateral (
       select count(*) as number,
       max(due_at) as last_due_at,
@@ -351,10 +345,7 @@ from (
   )
   select json_build_object(
     'schedules',
-    (
-      select json_build_array(number, extract(epoch from at), undated)
-      from (select 0 as number, null::timestamptz as at, null::json as undated) as schedule
-    ),
+    '[0, null, null]'::json,
     'needs',
     array_remove(
       array[case
@@ -577,5 +568,5 @@ from (
     ) end
   )::text as found
   from start_times
-) as uncompiled
-limit 1000000
+)
+limit 1
