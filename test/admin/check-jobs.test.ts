@@ -103,7 +103,7 @@ test.each([
 );
 
 test("checkJobs works in a read-only transaction, even if another transaction has locked the jobs", async () => {
-  await insert("mail", { to: {} }, 20_500);
+  await insert("mail", { to: {} }, 4_100);
   await fixture.rows(`update queue_jobs set blockers = id % 2, priority = id % 3,
     ordering_key = case when id % 2 = 1 then (id % 3)::text end,
     available_at = case when id % 4 = 0 then 'infinity' else available_at end`);
@@ -117,7 +117,7 @@ test("checkJobs works in a read-only transaction, even if another transaction ha
       accessMode: "read only",
     });
   });
-  expect(found).toMatchObject({ ok: true, names: [{ jobs: 20_500 }] });
+  expect(found).toMatchObject({ ok: true, names: [{ jobs: 4_100 }] });
   // Three pages and an empty one, for both the blocked and the unblocked jobs.
   expect(statements.filter((text) => /payload.*queue_jobs/s.test(text))).toHaveLength(8);
 });

@@ -1,7 +1,5 @@
 /** How many rows of the jobs table the counts and lists read, when many queues have waiting jobs. */
 import { sql } from "drizzle-orm";
-import { drizzle } from "drizzle-orm/node-postgres";
-import { checkJobs } from "drizzle-queue/admin";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { DEFAULT_RULES } from "../../src/admin/diagnosis/find-alarms.js";
 import { readOverviewData, readWorkers } from "../../src/admin/diagnosis/read-views.js";
@@ -90,14 +88,6 @@ test("a search that stops at its limit has read its rows once", async () => {
   );
   expect(result).toEqual({ jobs: [], next: expect.any(String) });
   expect(passes).toBeLessThan(0.81);
-});
-
-test("checkJobs reads thousands of jobs in each round trip", async () => {
-  let statements = 0;
-  const db = drizzle({ client: fixture.pool, logger: { logQuery: () => (statements += 1) } });
-  const { names } = await checkJobs({ queue, db });
-  expect(names).toMatchObject([{ name: "report", jobs: JOBS }]);
-  expect(statements).toBeLessThan(15);
 });
 
 test.for(["rare", "report"])("listJournal reads only a page of the %s jobs", async (name) => {

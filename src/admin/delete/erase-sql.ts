@@ -148,8 +148,11 @@ export const FIND_RUNNING_JOBS = statement(
 /** Few of a table's rows are one tenant's, so a page reads many more rows than it may return. */
 const ROWS_PER_PAGE = 50_000;
 const CANDIDATES_PER_PAGE = 2_000;
-/** Rows that are not cached can take a disk read each, and the app may have a statement timeout. */
-const IS_LATE_SQL = "clock_timestamp() > statement_timestamp() + interval '500 ms'";
+/** How long a statement should take: half a second, or a quarter of the app's statement timeout. */
+const BUDGET_SQL =
+  "(select least(interval '500 ms', nullif(current_setting('statement_timeout'), '0')::interval / 4::float8))";
+/** Rows that are not cached can take a disk read each. */
+const IS_LATE_SQL = `clock_timestamp() > statement_timestamp() + ${BUDGET_SQL}`;
 
 const keyType = (key: string): string => (key === "id" ? "bigint" : "text");
 
@@ -200,7 +203,7 @@ const LARGE_COLUMNS: Partial<Record<TenantTable, readonly string[]>> = {
   userSchedules: ["payload"],
 };
 
-const ROWS_PER_BATCH = 5_000;
+const ROWS_DELETED_PER_SECOND = 10_000;
 /** PostgreSQL stores a large value in TOAST rows of about this size, and deletes each of them. */
 const TOAST_ROW_BYTES = 2_000;
 
@@ -221,7 +224,7 @@ export const MEASURE_TENANT_BATCH = statementByShape<readonly TenantTable[]>(
   select nth::text as size from ${REQUESTED_IDS_SQL} with ordinality as requested(id, nth)
   cross join lateral (${sizes.join(" union all ")}) as stored
   cross join lateral generate_series(0, bytes / ${TOAST_ROW_BYTES})
-  offset ${ROWS_PER_BATCH} limit 1`;
+  offset (date_part('epoch', ${BUDGET_SQL}) * ${ROWS_DELETED_PER_SECOND}::float8)::int limit 1`;
   },
   "measure_tenant_batch",
 );

@@ -214,8 +214,9 @@ export function createClaimLoop(options: ClaimLoopOptions) {
         await iterate();
     },
     awaitInFlightClaims,
-    /** Whether the latest request only checked for due jobs, and so cannot return any. */
-    isPolling: (): boolean => lastRequest?.poll !== undefined,
+    /** Whether only a check for due jobs can be in flight, which returns none. */
+    isPolling: (): boolean =>
+      lastRequest?.poll !== undefined && inFlight.size <= 1 && slowScan === undefined,
     /**
      * Tells the loop that `job` was enqueued. Omit `job` if the ids of the new jobs are unknown.
      */

@@ -1,6 +1,10 @@
 /** An erasure sends few statements, and each of them reads and deletes a bounded number of rows. */
 import { afterAll, afterEach, assert, expect, onTestFinished, test } from "vitest";
-import { FIND_TENANT_ROWS, TENANT_SCANS } from "../../../src/admin/delete/erase-sql.js";
+import {
+  FIND_TENANT_ROWS,
+  MEASURE_TENANT_BATCH,
+  TENANT_SCANS,
+} from "../../../src/admin/delete/erase-sql.js";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { openFixture } from "../../support/fixture.js";
 import { openPageCountingSession } from "../../support/pages-read.js";
@@ -64,6 +68,19 @@ test("a page that is late ends after 2,000 rows, with a cursor and only the tena
   );
   expect(page).toMatchObject({ scanned: "2000", next: "[2000]" });
   expect(JSON.parse(String(page?.["candidates"]))).toMatchObject([{ id: "7" }, { id: "2000" }]);
+});
+
+test("a short statement timeout makes batches smaller", async () => {
+  await insertJobs(2_100);
+  const measure = (timeout: string) =>
+    db.transaction(async (tx) => {
+      await tx.execute(`set local statement_timeout = '${timeout}'`);
+      const ids = `{${Array.from({ length: 2_100 }, (_, nth) => nth + 1).join()}}`;
+      return drizzleExecutor(tx).run(MEASURE_TENANT_BATCH(queue.tables, ["jobs"], { ids }));
+    });
+  expect(await measure("0")).toEqual([]);
+  expect(await measure("1min")).toEqual([]);
+  expect(await measure("800ms")).toEqual([{ size: "2001" }]);
 });
 
 test("erases small jobs 2,000 at a time", async () => {
