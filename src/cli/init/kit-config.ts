@@ -13,6 +13,7 @@ import {
   readText,
   toAppPath,
 } from "./app-files.js";
+import { hasGeneratedNotice } from "./generated-files.js";
 
 type Patterns = string | readonly string[] | undefined;
 
@@ -134,12 +135,16 @@ export function passesFilter(name: string, filter: readonly string[]): boolean {
   return filter.length === 0 || filter.some((glob) => matchesGlob(name, glob));
 }
 
-/** @throws {UsageError} If a filter is computed, so that its text cannot be edited. */
+/** @throws {UsageError} If a filter is computed, or the file is generated, so that it cannot be edited. */
 export function planFilters(file: string, config: KitConfig, filters: Filters): FileChange[] {
   const before = readText(file);
   let text = before;
   for (const [key, patterns] of Object.entries(filters)) {
     const list = `[${patterns.map((glob) => JSON.stringify(glob)).join(", ")}]`;
+    if (hasGeneratedNotice(file))
+      throw new UsageError(
+        `${file} looks generated. Have its generator set ${key}: ${list}, and run init again.`,
+      );
     const edit = config[key as keyof Filters] === undefined ? addProperty : replaceProperty;
     const edited = edit(text, key, list);
     if (edited === undefined)

@@ -4,6 +4,7 @@ import { posix } from "node:path";
 import { UsageError } from "../command.js";
 import { blankComments, type FileChange, readText, type Sources, toAppPath } from "./app-files.js";
 import { restyleLike } from "./code-style.js";
+import { hasGeneratedNotice, seemsGenerated } from "./generated-files.js";
 import { isSchemaFile, type KitConfig, toList } from "./kit-config.js";
 import { type ResolvedTableOptions, TABLES } from "./table-options.js";
 import { TABLE_EXPORTS, type TablesCode } from "./templates.js";
@@ -34,7 +35,7 @@ export function assertNamesAreFree(
 /**
  * Creates a file if the config's folder or glob would match it, and otherwise extends one.
  *
- * @throws {UsageError} If no file matches the config.
+ * @throws {UsageError} If no file matches the config, or only generated ones do.
  */
 export function planSchemaFile(
   sources: Sources,
@@ -48,6 +49,7 @@ export function planSchemaFile(
     throw new UsageError(
       `Pass --schema-file <file> to choose the file for the queue's tables. It must match the schema of your drizzle-kit config: ${toList(config.schema).join(", ")}`,
     );
+  assertHandwritten(path, Boolean(option));
   if (!existsSync(path)) {
     const text = restyleLike(files[0], imports === "" ? exports : `${imports}\n${exports}`);
     return { path, text, action: "create" };
@@ -59,9 +61,18 @@ export function planSchemaFile(
   return { path, text, action: "update" };
 }
 
+function assertHandwritten(path: string, isNamedByUser: boolean): void {
+  // A path is only a hint, which the user overrules by naming the file.
+  if (isNamedByUser ? hasGeneratedNotice(path) : seemsGenerated(path))
+    throw new UsageError(
+      `${path} looks generated. If its generator removed the queue's tables, drizzle-kit would drop them. Add the path of a new file to the schema list of your drizzle-kit config, and run init with --schema-file <that path>.`,
+    );
+}
+
 function chooseFile(config: KitConfig, files: readonly string[]): string | undefined {
   const added = files
     .map((path) => posix.join(path, "..", posix.basename(path).replace(/^[^.]*/, "queue")))
-    .find((path) => isSchemaFile(config, path) && !existsSync(path));
-  return added ?? files.find((path) => /(^|\/)schema\.\w+$/.test(path)) ?? files[0];
+    .filter((path) => isSchemaFile(config, path) && !existsSync(path));
+  const named = files.filter((path) => /(^|\/)schema\.\w+$/.test(path));
+  return [...added, ...named, ...files].find((path) => !seemsGenerated(path)) ?? files[0];
 }
