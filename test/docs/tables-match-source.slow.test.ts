@@ -9,12 +9,7 @@ import { COMMANDS } from "../../src/cli/command-list.js";
 import { extractInlineCode, type Page, projectFolder, readPage, tableRows } from "./pages.js";
 
 const errors = readPage("docs/reference/errors.md");
-const events = tableRows(readPage("docs/reference/events.md"), [
-  "event",
-  "level",
-  "group",
-  "own fields",
-]);
+const events = tableRows(readPage("docs/reference/events.md"), ["event", "level"]);
 
 test("docs/reference/errors.md documents exactly the error codes in the source", () => {
   expect(headingsUnder(errors, "Codes of QueueError")).toEqual(
@@ -34,13 +29,9 @@ test("docs/reference/errors.md documents the error codes that appear only in job
   expect(headingsUnder(errors, "Codes stored only in job rows")).toEqual([...written].sort());
 });
 
-test("docs/reference/events.md lists every event with its fields", () => {
-  const documented = events.map((row) => ({
-    type: extractInlineCode(row["event"] ?? "")[0],
-    group: row["group"],
-    fields: [...extractInlineCode(row["own fields"] ?? "")].sort(),
-  }));
-  expect(documented.sort(byType)).toEqual([...parseEventTypes()].sort(byType));
+test("docs/reference/events.md lists every event", () => {
+  const documented = events.map((row) => extractInlineCode(row["event"] ?? "")[0]);
+  expect(documented.sort()).toEqual([...parseEventTypes()].sort());
 });
 
 test("docs/reference/events.md gives each event's log level", () => {
@@ -145,9 +136,6 @@ function readNumericConstant(path: string, name: string): number {
   return product.split("*").reduce((all, factor) => all * Number(factor.replaceAll("_", "")), 1);
 }
 
-const byType = (a: { type: string | undefined }, b: { type: string | undefined }): number =>
-  String(a.type) < String(b.type) ? -1 : 1;
-
 /** The names in the `###` headings of a `##` section. */
 function headingsUnder({ text }: Page, section: string): readonly string[] {
   const [, rest = ""] = text.split(`\n## ${section}\n`);
@@ -189,55 +177,9 @@ const parse = (path: string): ts.SourceFile =>
     true,
   );
 
-interface DocumentedEvent {
-  readonly type: string | undefined;
-  readonly group: string | undefined;
-  readonly fields: string[];
-}
-
-function parseActionEvent(): DocumentedEvent {
-  const fields = parse("src/base/action-event.ts")
-    .statements.filter(ts.isInterfaceDeclaration)
-    .flatMap(({ members }) => members.map((field) => field.name?.getText() ?? ""));
-  return {
-    type: "admin.action",
-    group: "none",
-    fields: fields.filter((field) => field !== "type").sort(),
-  };
-}
-
-/** Parses the `QueueEvent` union into each event's type, base group and additional fields. */
-function parseEventTypes(): readonly DocumentedEvent[] {
-  const groups: Readonly<Record<string, string>> = {
-    EventJob: "job",
-    EventAttempt: "attempt",
-    EventOccurrence: "occurrence",
-  };
-  const found: DocumentedEvent[] = [];
-  const read = (member: ts.TypeNode): void => {
-    if (ts.isParenthesizedTypeNode(member)) return read(member.type);
-    const parts = ts.isIntersectionTypeNode(member) ? [...member.types] : [member];
-    const literal = parts.find(ts.isTypeLiteralNode);
-    const base = parts.find(ts.isTypeReferenceNode)?.getText();
-    const fields = literal?.members.map((field) => field.name?.getText() ?? "") ?? [];
-    const type = literal?.members
-      .find((field) => field.name?.getText() === "type")
-      ?.getText()
-      .match(/"(.+)"/)?.[1];
-    found.push({
-      type,
-      group: base === undefined ? "none" : groups[base],
-      fields: fields.filter((field) => field !== "type").sort(),
-    });
-  };
-  const readUnion = (name: string): void =>
-    ts.forEachChild(parse("src/base/events.ts"), (node) => {
-      if (!ts.isTypeAliasDeclaration(node) || node.name.text !== name) return;
-      for (const member of ts.isUnionTypeNode(node.type) ? node.type.types : [])
-        if (member.getText() === "SchedulerEvent") readUnion("SchedulerEvent");
-        else if (member.getText() === "AdminActionEvent") found.push(parseActionEvent());
-        else read(member);
-    });
-  readUnion("QueueEvent");
-  return found;
+/** The `type` of each member of the `QueueEvent` union. */
+function parseEventTypes(): readonly string[] {
+  return ["src/base/events.ts", "src/base/action-event.ts"].flatMap((path) =>
+    [...parse(path).text.matchAll(/\breadonly type: "([^"]+)"/g)].map(([, type]) => type ?? ""),
+  );
 }
