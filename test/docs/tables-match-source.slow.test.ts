@@ -30,7 +30,7 @@ test("docs/reference/errors.md documents the error codes that appear only in job
 });
 
 test("docs/reference/events.md lists every event", () => {
-  const documented = events.map((row) => extractInlineCode(row["event"] ?? "")[0]);
+  const documented = events.map((row) => extractInlineCode(row["event"] ?? "")[0] ?? "");
   expect(documented.sort()).toEqual([...parseEventTypes()].sort());
 });
 
