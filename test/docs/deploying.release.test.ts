@@ -166,7 +166,7 @@ beforeAll(async () => {
   const oneImage = findBlock(".worker .worker", "docs/reference/runtimes.md");
   getStage = build(app, [
     DOCKERFILE.replace(WORKER_STAGE, ""),
-    changeWorkerStage("sources", findBlock(".bin/drizzle-queue")),
+    changeWorkerStage("sources", findBlock('CMD ["node_modules')),
     changeWorkerStage("shared", oneImage).replace("worker.mjs", ".worker/worker.mjs"),
     WORKER_STAGE,
   ]);

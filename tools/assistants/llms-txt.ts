@@ -1,7 +1,7 @@
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { projectFolder, readPage } from "../../test/docs/pages.js";
-import { manualPages } from "./manual.js";
+import { GUIDE, manualPages } from "./manual.js";
 import { SKILL_PATH } from "./skill.js";
 
 /**
@@ -14,7 +14,7 @@ export function buildLlmsTxt(): string {
 
 > ${withoutLinks(summary)}
 
-These files belong to the installed version. Read the skill before you write code for jobs, then the page that answers your question.
+These files belong to the installed version. Read the skill before you write code for jobs, then the page that answers your question. The guide leads in order to a tested, deployed worker. Open a topic only when you need it.
 
 ## Skill
 
@@ -45,7 +45,7 @@ function manualSections(): readonly string[] {
         `- [${title}](${path}): ${firstSentence(path)}`,
         ...(path === "docs/api/README.md" ? entryPointLinks() : []),
       ]);
-    return `## ${name}\n\n${lines.join("\n")}`;
+    return `## ${name === GUIDE ? name : `Topics: ${name}`}\n\n${lines.join("\n")}`;
   });
 }
 

@@ -1,18 +1,23 @@
 import type { DefaultTheme } from "vitepress";
 import { readPage } from "../../test/docs/pages.js";
-import { type ManualPage, manualPages } from "../assistants/manual.js";
+import { GUIDE, type ManualPage, manualPages } from "../assistants/manual.js";
 import { linkedPath, pageLink } from "./contents.js";
 
 export const API_CONTENTS = "docs/api/README.md";
 
-/** Builds the sidebar from the manual's contents. A group opens when it has the current page. */
+/** Builds the sidebar from the contents. A group of topics opens when it has the current page. */
 export function sidebar(): DefaultTheme.SidebarItem[] {
   const pages = manualPages();
-  return [...new Set(pages.map(({ group }) => group))].map((text, index) => ({
-    text,
-    collapsed: index > 0,
-    items: pages.filter(({ group }) => group === text).map(sidebarItem),
-  }));
+  const itemsOf = (name: string): DefaultTheme.SidebarItem[] =>
+    pages.filter(({ group }) => group === name).map(sidebarItem);
+  const topics = [...new Set(pages.map(({ group }) => group))].filter((name) => name !== GUIDE);
+  return [
+    { text: GUIDE, items: [{ text: "Overview", link: pageLink("README.md") }, ...itemsOf(GUIDE)] },
+    {
+      text: "Topics",
+      items: topics.map((text) => ({ text, collapsed: true, items: itemsOf(text) })),
+    },
+  ];
 }
 
 function sidebarItem({ title, path }: ManualPage): DefaultTheme.SidebarItem {

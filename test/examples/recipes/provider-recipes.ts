@@ -263,7 +263,7 @@ export const RECIPES: readonly Recipe[] = [
   },
   {
     name: "Batch handlers",
-    block: ["docs/guide/workers.md", "vectorsOf"],
+    block: ["docs/reference/batches.md", "vectorsOf"],
     async start({ run, call, provider }) {
       async function vectorsOf(texts: string[]) {
         // The first call uses up the quota, so that the bulk call is refused.
