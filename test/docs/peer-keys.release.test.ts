@@ -3,8 +3,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { expect, test } from "vitest";
 import { createGate } from "../support/fixture.js";
 import { waitUntil } from "../support/wait-until.js";
-import { type Library, openBullMq, openGraphileWorker, openPgBoss } from "./peers/libraries.js";
-import { advice, openJobKeyRecipe, openPorted, statelyOptions } from "./peers/ported.js";
+import { type Library, openBullMq, openGraphileWorker, openPgBoss, type Post, type SqlLibrary } from "./peers/libraries.js";
+import { advice, openJobKeyRecipe, openPeriodRecipe, openPorted, openSingletonRecipe, statelyOptions } from "./peers/ported.js";
 
 const HOUR_MS = 3_600_000;
 const SOON_MS = 2_000;
@@ -79,9 +79,10 @@ const bullMq = (options: (key: string) => object) => async () =>
   );
 
 const slowRetry = { backoff: { hours: 1 } };
-const keepKey = (row: string) => () =>
+const keepKey = (row: string, options?: object) => () =>
   openPorted({
     ...slowRetry,
+    ...options,
     ...advice("Say how long keys last", row, "keepKey: "),
     idempotencyKey: (post: { postId: string }) => post.postId,
   });
@@ -163,6 +164,13 @@ test.for([
     theirs: { ...FIRST_WINS, failed: "a" },
     differences: { failed: "ab" },
   },
+  {
+    title: "BullMQ's jobId without removeOnComplete",
+    peer: bullMq((jobId) => ({ jobId: `post-${jobId}` })),
+    port: keepKey("without `removeOnComplete`", { comparePayloads: false }),
+    theirs: { ...FIRST_WINS, failed: "a", done: "a" },
+    differences: {},
+  },
 ])("the port of $title differs only as stated", async ({ peer, port, theirs, differences }) => {
   const ported = await port();
 
@@ -179,6 +187,87 @@ test("pg-boss's standard policy ignores a key, like a job without one", async ()
   }
 
   expect([await peer.count(), await port.count()]).toEqual([2, 2]);
+});
+
+test("the port of jobId throws for a different payload without comparePayloads", async () => {
+  const port = await keepKey("without `removeOnComplete`")();
+  await port.add({ postId: "1", text: "a" }, new Date());
+
+  await expect(port.add({ postId: "1", text: "b" }, new Date())).rejects.toMatchObject({
+    code: "IDEMPOTENCY_CONFLICT",
+  });
+});
+
+/** Holds every "a" open and then lets it throw. Returns the runs before and after that. */
+async function runSingletons(library: Library, jobOptions: (key: string) => object, workerOptions: object) {
+  const gate = createGate();
+  const runs: string[] = [];
+  for (const [postId, text] of [["1", "a"], ["2", "a"], ["1", "b"], ["1", "c"]] as const) {
+    await library.add({ postId, text }, new Date(), jobOptions(postId));
+  }
+  try {
+    await library.work(async ({ postId, text }) => {
+      runs.push(postId + text);
+      await gate.opened;
+      if (text === "a") throw new Error("The site is down.");
+    }, workerOptions);
+    await waitUntil("a job of each key starts", () => runs.length >= 2);
+    await sleep(SETTLE_MS);
+    const held = runs.splice(0).toSorted();
+    gate.open();
+    await waitUntil("the waiting jobs run", () => runs.length >= 2);
+    return { held, duringBackoff: runs.toSorted() };
+  } finally {
+    gate.open();
+  }
+}
+
+test("pg-boss's singleton policy and its port run one job for each key, and go on during a backoff", async () => {
+  const peer = await openPgBoss({ policy: "singleton", retryDelay: 3_600 });
+  const port = await openSingletonRecipe(slowRetry);
+
+  const results = await Promise.all([
+    runSingletons(peer, (singletonKey) => ({ singletonKey }), { localConcurrency: 4 }),
+    runSingletons(port, () => ({}), {}),
+  ]);
+
+  const expected = { held: ["1a", "2a"], duringBackoff: ["1b", "1c"] };
+  expect(results).toEqual([expected, expected]);
+});
+
+/** Sends in a transaction, whose `now()` is the time that pg-boss sees. */
+async function sendOncePerSecond(peer: SqlLibrary, post: Post) {
+  const client = await peer.fixture.pool.connect();
+  try {
+    await client.query("begin");
+    const { rows } = await client.query("select extract(epoch from now())::float8 as seconds");
+    const db = { executeSql: (text: string, values: unknown[]) => client.query(text, values) };
+    const options = { db, singletonKey: post.postId, singletonSeconds: 1 };
+    const id = await peer.add(post, new Date(), options);
+    await client.query("commit");
+    return { seconds: Number(rows[0].seconds), created: id !== null };
+  } finally {
+    client.release();
+  }
+}
+
+test("pg-boss's singletonSeconds and its port accept the same jobs", async () => {
+  const [peer, addToPort] = [await openPgBoss(), await openPeriodRecipe()];
+  const theirs: boolean[] = [];
+  const ours: boolean[] = [];
+
+  await waitUntil("each key has had jobs in three periods, and some were dropped", async () => {
+    for (const postId of ["1", "2"]) {
+      const post = { postId, text: String(theirs.length) };
+      const { seconds, created } = await sendOncePerSecond(peer, post);
+      theirs.push(created);
+      // The example's period is a minute, so its clock runs 60 times as fast.
+      ours.push((await addToPort(post, seconds * 60_000)).created);
+    }
+    return theirs.filter(Boolean).length >= 6 && theirs.includes(false);
+  });
+
+  expect(ours).toEqual(theirs);
 });
 
 test("concurrent calls of the port of jobKey leave one job", async () => {

@@ -1,9 +1,9 @@
 /** Checks the tables of docs/guide/switching.md against our defaults and the settings that we accept. */
 import { defineJob } from "drizzle-queue";
-import { describe, expect, test } from "vitest";
+import { expect, test } from "vitest";
 import { z } from "zod";
 import { DEFAULT_BACKOFF } from "../../src/define/backoff.js";
-import { readPage } from "./pages.js";
+import { readPage, tableRows } from "./pages.js";
 
 const LIBRARIES = [
   "BullMQ",
@@ -21,8 +21,8 @@ const defaults = defineJob({ payload });
 function readTable(library: string) {
   const section = sections.find((text) => text.startsWith(`${library}\n`)) ?? "";
   return (section.match(/^\| \w.*/gm) ?? []).map((line) => {
-    const [, topic = "", theirs = "", ours = "", advice = ""] = line.split(/\s*\|\s*/);
-    return { topic, theirs, ours, advice };
+    const [, topic = "", theirs = "", advice = ""] = line.split(/\s*\|\s*/);
+    return { topic, theirs, advice };
   });
 }
 
@@ -47,20 +47,20 @@ function expectDelay(delayMs: number | undefined, seconds: number): void {
   expect(delayMs).toBeLessThanOrEqual(seconds * 1_010);
 }
 
-describe.for(LIBRARIES)("the table for %s", (library) => {
-  test("states our defaults", () => {
-    expect(readRow(library, "attempts").ours).toBe(String(defaults.maxAttempts));
-    expect(readRow(library, "timeout").ours).toBe(`${Number(defaults.timeoutMs) / 60_000} minutes`);
-    const base = Number(/^Doubles from (\d+) seconds$/.exec(readRow(library, "backoff").ours)?.[1]);
-    for (const attempt of [1, 2, 3]) {
-      expectDelay(DEFAULT_BACKOFF(attempt), base * 2 ** (attempt - 1));
-    }
-  });
+test("the page states our defaults", () => {
+  const rows = tableRows(readPage("docs/guide/switching.md"), ["", "drizzle-queue"]);
+  const ours = Object.fromEntries(rows.map((row) => [row[""], row["drizzle-queue"]]));
+  expect(ours["attempts"]).toBe(String(defaults.maxAttempts));
+  expect(ours["timeout"]).toBe(`${Number(defaults.timeoutMs) / 60_000} minutes`);
+  const base = Number(/^Doubles from (\d+) seconds$/.exec(ours["backoff"])?.[1]);
+  for (const attempt of [1, 2, 3]) {
+    expectDelay(DEFAULT_BACKOFF(attempt), base * 2 ** (attempt - 1));
+  }
+});
 
-  test("advises only options that defineJob accepts", () => {
-    const definitions = readTable(library).map(({ advice }) => defineAsAdvised(advice));
-    expect(definitions.filter(Boolean)).not.toEqual([]);
-  });
+test.for(LIBRARIES)("the table for %s advises only options that defineJob accepts", (library) => {
+  const definitions = readTable(library).map(({ advice }) => defineAsAdvised(advice));
+  expect(definitions.filter(Boolean)).not.toEqual([]);
 });
 
 // BullMQ's single attempt needs two settings, which switching-settings.test.ts runs.

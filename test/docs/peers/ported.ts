@@ -87,6 +87,37 @@ function wrap(fixture: Fixture, queue: ReturnType<typeof createPostQueue>): SqlL
 export const openPorted = async (options: object): Promise<SqlLibrary> =>
   wrap(await openDatabase(), createPostQueue(options));
 
+/** Opens the example for pg-boss's `singleton` policy, keyed by post. */
+export async function openSingletonRecipe(overrides: object): Promise<Library> {
+  const bindings = {
+    z,
+    defineJob: (printed: { limitKey: (team: object) => string }) =>
+      defineJob({
+        ...printed,
+        ...overrides,
+        payload,
+        limitKey: (post) => printed.limitKey({ teamId: post.postId }),
+      }),
+    createQueue: (printed: { jobs: { importTeam: ReturnType<typeof defineJob> } }) =>
+      createQueue({ ...printed, jobs: { publish: printed.jobs.importTeam } }),
+  };
+  const queue = evaluateDocsBlock(GUIDE, "importTeam", "queue", bindings);
+  return wrap(await openDatabase(), queue as ReturnType<typeof createPostQueue>);
+}
+
+/** Opens the example for pg-boss's `singletonSeconds`. The result enqueues as if it were `nowMs`. */
+export async function openPeriodRecipe() {
+  const { db } = await openDatabase();
+  return (post: Post, nowMs: number) => {
+    const define = (options: object) => defineJob({ ...options, payload: z.unknown() });
+    const bindings = { createQueue, Date: { now: () => nowMs }, db, defineJob: define, z };
+    const refreshTeam = evaluateDocsBlock(GUIDE, "refreshTeam", "refreshTeam", bindings) as (
+      team: object,
+    ) => Promise<{ created: boolean }>;
+    return refreshTeam({ teamId: post.postId, text: post.text });
+  };
+}
+
 /** Opens the example for graphile-worker's `jobKey`, with `overrides` added to its definition. */
 export async function openJobKeyRecipe(overrides: object): Promise<Library> {
   const fixture = await openDatabase();
