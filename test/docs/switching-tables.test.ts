@@ -52,7 +52,7 @@ test("the page states our defaults", () => {
   const ours = Object.fromEntries(rows.map((row) => [row[""], row["drizzle-queue"]]));
   expect(ours["attempts"]).toBe(String(defaults.maxAttempts));
   expect(ours["timeout"]).toBe(`${Number(defaults.timeoutMs) / 60_000} minutes`);
-  const base = Number(/^Doubles from (\d+) seconds$/.exec(ours["backoff"])?.[1]);
+  const base = Number(/^Doubles from (\d+) seconds$/.exec(ours["backoff"] ?? "")?.[1]);
   for (const attempt of [1, 2, 3]) {
     expectDelay(DEFAULT_BACKOFF(attempt), base * 2 ** (attempt - 1));
   }
