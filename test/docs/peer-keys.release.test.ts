@@ -3,8 +3,22 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { expect, test } from "vitest";
 import { createGate } from "../support/fixture.js";
 import { waitUntil } from "../support/wait-until.js";
-import { type Library, openBullMq, openGraphileWorker, openPgBoss, type Post, type SqlLibrary } from "./peers/libraries.js";
-import { advice, openJobKeyRecipe, openPeriodRecipe, openPorted, openSingletonRecipe, statelyOptions } from "./peers/ported.js";
+import {
+  type Library,
+  openBullMq,
+  openGraphileWorker,
+  openPgBoss,
+  type Post,
+  type SqlLibrary,
+} from "./peers/libraries.js";
+import {
+  advice,
+  openJobKeyRecipe,
+  openPeriodRecipe,
+  openPorted,
+  openSingletonRecipe,
+  statelyOptions,
+} from "./peers/ported.js";
 
 const HOUR_MS = 3_600_000;
 const SOON_MS = 2_000;
@@ -199,10 +213,19 @@ test("the port of jobId throws for a different payload without comparePayloads",
 });
 
 /** Holds every "a" open and then lets it throw. Returns the runs before and after that. */
-async function runSingletons(library: Library, jobOptions: (key: string) => object, workerOptions: object) {
+async function runSingletons(
+  library: Library,
+  jobOptions: (key: string) => object,
+  workerOptions: object,
+) {
   const gate = createGate();
   const runs: string[] = [];
-  for (const [postId, text] of [["1", "a"], ["2", "a"], ["1", "b"], ["1", "c"]] as const) {
+  for (const [postId, text] of [
+    ["1", "a"],
+    ["2", "a"],
+    ["1", "b"],
+    ["1", "c"],
+  ] as const) {
     await library.add({ postId, text }, new Date(), jobOptions(postId));
   }
   try {
