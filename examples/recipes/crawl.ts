@@ -57,11 +57,13 @@ async function addPages(tx: Tx, crawl: string, urls: string[]) {
 
 async function closePage(tx: Tx, { crawl, url }: Page, status: string, links: string[] = []) {
   await tx.select().from(crawls).where(eq(crawls.id, crawl)).for("update");
-  const isOpen = and(eq(pages.crawl, crawl), eq(pages.status, "open"));
-  const isThisPage = and(isOpen, eq(pages.url, url));
-  const closed = await tx.update(pages).set({ status }).where(isThisPage).returning();
-  if (closed.length === 0) return; // a requeued page has been counted already
+  const isThisPage = and(eq(pages.crawl, crawl), eq(pages.url, url));
+  const [page] = await tx.select().from(pages).where(isThisPage);
+  if (page?.status === "done") return; // a late follow-up must not overwrite a success
+  await tx.update(pages).set({ status }).where(isThisPage);
+  if (page?.status !== "open") return; // a requeued page has been counted already
   await addPages(tx, crawl, links);
+  const isOpen = and(eq(pages.crawl, crawl), eq(pages.status, "open"));
   const [open] = await tx.select().from(pages).where(isOpen).limit(1);
   if (!open) await queue.enqueue(tx, "finishCrawl", crawl);
 }

@@ -30,6 +30,13 @@ test("the skill covers the core API", () => {
   for (const name of ["defineJob", "enqueue(tx", "createWorker", "commit(", "step(", "runHandler"])
     expect(skillPage.text).toContain(name);
   for (const name of ["cron:", "admin.cancel(", "limits:"]) expect(skillPage.text).toContain(name);
+  for (const name of ["whenFailed:", "whenCancelled:", "progress(", "step.commit(", "keepKey:"])
+    expect(skillPage.text).toContain(name);
+});
+
+test("building the skill fails if its source omits a marked section, or names an unknown one", () => {
+  expect(() => buildSkill("# Skill\n")).toThrow(/does not include .*docs\/guide\/steps\.md 1/);
+  expect(() => buildSkill("<!-- include docs/guide/steps.md 99 -->\n")).toThrow(/99 is missing/);
 });
 
 test("a docs section copied into the skill has its relative links rewritten, except in code", () => {

@@ -1,6 +1,6 @@
-import { SnoozeJob } from "drizzle-queue";
 import { afterEach, describe, expect, test, vi } from "vitest";
 import { createTestDrain, queue } from "../drain/fixture.js";
+import { snoozeIfLimited } from "../examples/recipes/provider.js";
 import { openFixture } from "../support/fixture.js";
 import { evaluateDocsBlock } from "./evaluate-block.js";
 
@@ -8,8 +8,8 @@ afterEach(() => void vi.useRealTimers());
 
 describe("the recipe for an API's rate limit", () => {
   function callWith(response: Response): Promise<void> {
-    const { report } = evaluateDocsBlock("docs/guide/concurrency.md", "retry-after", "handlers", {
-      SnoozeJob,
+    const { report } = evaluateDocsBlock("docs/guide/concurrency.md", "snoozeIfLimited", "handlers", {
+      snoozeIfLimited,
       queue,
       db: {},
       defineHandlers: (_queue: object, _db: object, handlers: object) => handlers,
@@ -34,6 +34,7 @@ describe("the recipe for an API's rate limit", () => {
       await expect(callWith(new Response(null, { status: 429, headers }))).rejects.toMatchObject({
         name: "SnoozeJob",
         delayMs,
+        throttle: "queue",
       });
     },
   );

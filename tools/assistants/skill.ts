@@ -5,20 +5,31 @@ import { manualPages } from "./manual.js";
 /** The path at which coding assistants discover a package's skills. */
 export const SKILL_PATH = "skills/drizzle-queue/SKILL.md";
 
-const SKILL_HEADER = `---
-name: drizzle-queue
-description: How to define, enqueue, run and test background jobs, schedules and durable functions with drizzle-queue, the PostgreSQL job queue for Drizzle ORM. Use it whenever code imports drizzle-queue, or an app on Drizzle needs background work.
----
-
-# drizzle-queue
-
-The essentials from the installed version's manual. [llms.txt](../../llms.txt) lists all its pages.`;
+/** The skill's own text. It is as deep in the tree as the skill, so its links need no change. */
+export const SKILL_SOURCE_PATH = "tools/assistants/skill-source.md";
 
 /**
- * Concatenates the manual's sections between `<!-- skill -->` and `<!-- /skill -->`, in page order.
+ * Builds the skill from its source, in which a line such as `<!-- include docs/guide/jobs.md 2 -->`
+ * stands for that page's second section between `<!-- skill -->` and `<!-- /skill -->`.
+ *
+ * @throws unless the source includes each marked section of the manual exactly once.
  */
-export const buildSkill = (): string =>
-  `${[SKILL_HEADER, ...manualPages().flatMap(({ path }) => extractSkillSections(readPage(path)))].join("\n\n")}\n`;
+export function buildSkill(source: string = readPage(SKILL_SOURCE_PATH).text): string {
+  const unused = new Map<string, string>(
+    manualPages().flatMap(({ path }) =>
+      extractSkillSections(readPage(path)).map((text, index) => [`${path} ${index + 1}`, text] as const),
+    ),
+  );
+  const skill = source.replaceAll(/^<!-- include (.+) -->$/gm, (_, name: string) => {
+    const text = unused.get(name);
+    if (text === undefined) throw new Error(`The section ${name} is missing, or included twice.`);
+    unused.delete(name);
+    return text;
+  });
+  if (unused.size > 0)
+    throw new Error(`${SKILL_SOURCE_PATH} does not include ${[...unused.keys()].join(", ")}.`);
+  return skill;
+}
 
 /**
  * Returns the sections of a page that are marked for the skill.

@@ -164,7 +164,7 @@ export const RECIPES: readonly Recipe[] = [
   },
   {
     name: "Back off after a 429",
-    block: ["docs/guide/concurrency.md", "retry-after"],
+    block: ["docs/guide/concurrency.md", "snoozeIfLimited"],
     start: startReports,
     work: forEachId("/"),
   },

@@ -69,6 +69,7 @@ test("a crawl ends once, after all its pages, although they link to each other",
   crawl.services.findLinks = async () => ["late"];
   await run(crawl);
   expect(await count("name = 'visit'")).toBe(urls.length);
+  expect((await db.execute("select from pages where status = 'done'")).rows).toHaveLength(21);
   expect(ends).toEqual([
     "crawl:site",
     [
