@@ -8,13 +8,18 @@ afterEach(() => void vi.useRealTimers());
 
 describe("the recipe for an API's rate limit", () => {
   function callWith(response: Response): Promise<void> {
-    const { report } = evaluateDocsBlock("docs/guide/concurrency.md", "snoozeIfLimited", "handlers", {
-      snoozeIfLimited,
-      queue,
-      db: {},
-      defineHandlers: (_queue: object, _db: object, handlers: object) => handlers,
-      fetch: async () => response,
-    }) as { report: (context: object) => Promise<void> };
+    const { report } = evaluateDocsBlock(
+      "docs/guide/concurrency.md",
+      "snoozeIfLimited",
+      "handlers",
+      {
+        snoozeIfLimited,
+        queue,
+        db: {},
+        defineHandlers: (_queue: object, _db: object, handlers: object) => handlers,
+        fetch: async () => response,
+      },
+    ) as { report: (context: object) => Promise<void> };
     return report({ payload: {} });
   }
 
@@ -34,7 +39,7 @@ describe("the recipe for an API's rate limit", () => {
       await expect(callWith(new Response(null, { status: 429, headers }))).rejects.toMatchObject({
         name: "SnoozeJob",
         delayMs,
-        throttle: "queue",
+        holds: "queue",
       });
     },
   );

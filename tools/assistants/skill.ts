@@ -17,7 +17,9 @@ export const SKILL_SOURCE_PATH = "tools/assistants/skill-source.md";
 export function buildSkill(source: string = readPage(SKILL_SOURCE_PATH).text): string {
   const unused = new Map<string, string>(
     manualPages().flatMap(({ path }) =>
-      extractSkillSections(readPage(path)).map((text, index) => [`${path} ${index + 1}`, text] as const),
+      extractSkillSections(readPage(path)).map(
+        (text, index) => [`${path} ${index + 1}`, text] as const,
+      ),
     ),
   );
   const skill = source.replaceAll(/^<!-- include (.+) -->$/gm, (_, name: string) => {
