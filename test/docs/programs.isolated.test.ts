@@ -164,7 +164,10 @@ test.each([
   "the backoff example waits $seconds s if Retry-After is $header",
   async ({ header, seconds }) => {
     const example = codeBlocks(readPage("docs/guide/retries.md")).find(({ code }) =>
-      code.includes("retry-after"),
+      code.includes("retryAfterSeconds"),
+    );
+    const helpers = codeBlocks(readPage("docs/guide/provider-limits.md")).find(({ code }) =>
+      code.includes("function retryAfterSeconds"),
     );
     // With null the response has no header, and with undefined there is no response.
     const code = `
@@ -173,6 +176,7 @@ test.each([
     import { z } from "zod";
     import { db } from "./db.js";
     const Date = class extends globalThis.Date { static now = () => 1_800_000_000_000; };
+    ${helpers?.code}
     ${example?.code}
     const header = ${header};
     const headers = header === null ? {} : { "retry-after": header };

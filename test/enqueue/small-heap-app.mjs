@@ -69,9 +69,7 @@ const dashboard = createDashboard({
 
 async function post(path, field, text) {
   // A browser sends a space as "+". Replacing it in a string would itself exhaust the heap.
-  const value = Buffer.from(encodeURIComponent(text)).map((byte) =>
-    byte === 0x7e ? 0x2b : byte,
-  );
+  const value = Buffer.from(encodeURIComponent(text)).map((byte) => (byte === 0x7e ? 0x2b : byte));
   const body = Buffer.concat([Buffer.from(`${field}=`), value, Buffer.from("&payload=&context=")]);
   const init = { method: "POST", headers: { "sec-fetch-site": "same-origin" }, body };
   const response = await dashboard(new Request(`https://app.example/queue/${path}`, init));

@@ -15,7 +15,7 @@ import * as quotas from "../../../examples/recipes/quotas.js";
 import { outbox, relayTo } from "../../../examples/relay/outbox.js";
 import { codeBlocks, readPage } from "../../docs/pages.js";
 import { db } from "./app.js";
-import { type Provider, snoozeIfLimited } from "./provider.js";
+import { type Provider, retryAfterSeconds, snoozeIfLimited } from "./provider.js";
 
 /** Stands for a client that a recipe leaves to the reader. It throws unless the call succeeds. */
 export type Call = (method: "GET" | "HEAD" | "POST", path: string, key?: string) => Promise<void>;
@@ -177,10 +177,12 @@ export const RECIPES: readonly Recipe[] = [
   },
   {
     name: "Custom backoff",
-    block: ["docs/guide/retries.md", "retry-after"],
+    block: ["docs/guide/retries.md", "retryAfterSeconds"],
     async start({ run, provider }) {
       const callApi = defineJob({ payload: z.url() });
-      const queue = createQueue({ jobs: { callApi: await run<typeof callApi>({}, "callApi") } });
+      const queue = createQueue({
+        jobs: { callApi: await run<typeof callApi>({ retryAfterSeconds }, "callApi") },
+      });
       for (const id of IDS) await queue.enqueueNow(db, "callApi", `https://example.com/${id}`);
       const handlers = defineHandlers(queue, db, {
         async callApi({ payload: url }) {

@@ -9,6 +9,13 @@ export const snoozeIfLimited = evaluateDocsBlock(
   { SnoozeJob },
 ) as (response: Response) => void;
 
+export const retryAfterSeconds = evaluateDocsBlock(
+  "docs/guide/provider-limits.md",
+  "function retryAfterSeconds",
+  "retryAfterSeconds",
+  {},
+) as (response: Response) => number;
+
 export interface Fault {
   readonly kind: "quota" | "429" | "lost response";
   /** The period of the quota, or how long the 429 lasts. */
