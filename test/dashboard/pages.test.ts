@@ -255,8 +255,8 @@ test("responds with 404 for a job that does not exist", async () => {
 });
 
 test.each<[path: string, statements: number]>([
-  // Half of them are those of `listProblems`.
-  ["", 20],
+  // Its independent reads are joined.
+  ["", 6],
   ["/jobs?status=failed", 3],
   ["/jobs/1", 2],
   ["/schedules", 3],

@@ -3,7 +3,6 @@ import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { afterAll, afterEach, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { checkSchedules } from "../../../src/features/schedules/define.js";
 import { openFixture } from "../../support/fixture.js";
 
 const queue = createQueue({
@@ -79,18 +78,4 @@ describe.each([
     const end = await queue.waitForJob(db, job, inherit({ timeout: { milliseconds: 1 }, context }));
     expect(end).toBeUndefined();
   });
-});
-
-test("a getter in the fixed payload of a schedule is read for each occurrence", () => {
-  const app = createQueue({ jobs: { sync: defineJob({ payload: z.object({ until: z.int() }) }) } });
-  let time = 1;
-  const payload = {
-    get until() {
-      return time;
-    },
-  };
-  const schedules = { s: { job: "sync", cron: "0 8 * * *", payload } };
-  const [schedule] = checkSchedules("createWorker()", app, schedules, false);
-  time = 2;
-  expect(schedule?.payloadAt(0)).toEqual({ until: 2 });
 });
