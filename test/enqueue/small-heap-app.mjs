@@ -53,7 +53,7 @@ const TEXTS = {
   numbers: () => `[${"1,".repeat(1_800_000)}1]`,
   "long numbers": () => `[${`0.${"7".repeat(1_000)},`.repeat(7_000)}1]`,
   strings: () => `[${'"",'.repeat(800_000)}1]`,
-  keys: () => `{${list(380_000, (index) => `"${index}":1`)}}`,
+  keys: () => `{${list(380_000, (index) => `"${index}":1`).join()}}`,
   levels: () => "[".repeat(500_000) + "]".repeat(500_000),
   spaces: () => `"${"~".repeat(7_000_000)}"`,
 };
