@@ -53,6 +53,17 @@ test("logs a repeated warning once a minute with the suppressed count, and a new
   ]);
 });
 
+test("logs a permanent failure even if a retry with the same error was just logged", () => {
+  const { event } = createConsoleWarnings();
+  const error = { name: "Error", message: "HTTP 500" };
+  event({ type: "attempt.errored", ...attempt, error, retryInMs: 1 });
+  for (const jobId of [1, 2]) event({ type: "job.failed", ...attempt, jobId, error });
+  expect(logCalls.map(([, text]) => text)).toEqual([
+    "drizzle-queue: attempt.errored",
+    "drizzle-queue: job.failed",
+  ]);
+});
+
 test("limits the log volume even if every warning is different", () => {
   const { event } = createConsoleWarnings();
   for (let nth = 0; nth < 10_000; nth += 1) event(connectionLostEvent("main", `refused ${nth}`));
