@@ -48,8 +48,8 @@ test("the CLI reports which user schedules are stuck, and why", async () => {
     (await runCommand(args, { databaseUrl: fixture.url })).output;
   expect(await run("user-schedules", "--stuck")).toMatch(/bill +eve.*\n.*digest +bob<i>.*No fit/);
   const findings = await run("doctor", "--json");
-  expect(findings).toContain("failing to enqueue: digest.");
-  expect(findings).toContain("no scheduler has picked them up: bill.");
+  expect(findings).toMatch(/"digest\\" is failing to enqueue/);
+  expect(findings).toMatch(/"bill\\" was due .* but no job was enqueued/);
 });
 
 test("the dashboard shows stuck user schedules, and searches by key", async () => {

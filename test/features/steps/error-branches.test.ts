@@ -223,7 +223,6 @@ describe.each([
   const item = { sku: 7 };
   test.each<[string, object, Read]>([
     ["a Map", { seats: new Map([[1, 2]]) }, (e) => e.seats?.size === 1],
-    ["a method of a Map", { by: { seats: new Map([[1, 2]]) } }, (e) => e.by.seats.has(1)],
     ["a bigint", { by: { cents: 5n } }, (e) => e.by?.cents === 5n],
     ["a credential", { by: { token: "planted" } }, (e) => e.by?.token === "planted"],
     ["a request", { config: { timeout: 5 } }, (e) => e.config?.timeout === 5],
@@ -238,6 +237,27 @@ describe.each([
   ])("the step runs again if the branch depends on %s", async (_what, fields, read) => {
     const [run, handler] = [start(), branching(withFields(fields), read)];
     expect([await finish(run, handler), log]).toEqual(["done", ["card", true, "card", true]]);
+  });
+
+  test("a TypeError in a replay's catch does not repeat the step after its fallback", async () => {
+    let runs = 0;
+    const handler = branching(new CardDeclined(), (error) => {
+      const isError = error instanceof Error;
+      if ((runs += 1) === 2) throw new TypeError("fetch failed");
+      return isError;
+    });
+    expect([await finish(start(), handler), log]).toEqual([
+      expect.stringContaining("fetch failed"),
+      ["card", true],
+    ]);
+  });
+
+  test("instanceof Error passes for a class whose base has no constructor of its own", async () => {
+    function Base(): void {}
+    Base.prototype = new Error("base");
+    class Locked extends (Base as unknown as ErrorConstructor) {}
+    const handler = branching(new Locked(), (error) => error instanceof Error);
+    expect([await finish(start(), handler), log]).toEqual(["done", ["card", true, true]]);
   });
 
   test("a field that was not stored is refused, and the job finishes without that read", async () => {

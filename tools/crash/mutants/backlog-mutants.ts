@@ -14,12 +14,12 @@ export const BACKLOG_MUTANTS = [
   },
   {
     name: "blocked jobs do not count toward the backlog",
-    changes: [["indexScanSql(isBlocked())", 'indexScanSql("false")']],
+    changes: [["scanQueuedSql(isBlocked(), queue,", 'scanQueuedSql("false", queue,']],
     shownBy: EVERY_KIND,
   },
   {
     name: "running jobs count toward the backlog",
-    changes: [['${indexPredicate} «and ${hasStatus("queued")}»', ""]],
+    changes: [['${index} «and ${hasStatus("queued")}»', ""]],
     shownBy: "does not count running jobs",
   },
   {

@@ -57,7 +57,10 @@ export const listLostNames = ({ lostClass, lostParents = [] }: ClassNames): read
 export function listLostClasses(error: object, classes: ErrorClasses): readonly unknown[] {
   const chain = getPrototypeChain(error);
   const kept = chain.findIndex((each) => findClassName(classes, each) !== undefined);
-  const lost = chain.slice(0, Math.max(0, kept));
+  // A prototype such as `new Error()` belongs to no class of its own.
+  const lost = chain
+    .slice(0, Math.max(0, kept))
+    .filter((each) => Object.hasOwn(each, "constructor"));
   return [...new Set(lost.map((each) => tryGetProperty(each, "constructor")))];
 }
 

@@ -237,16 +237,6 @@ export class StepErrors {
     return this.#run.endWithRerun(() => this.#discardStep(diverged));
   }
 
-  /** The same, for a handler that has thrown. Returns whether a step will run again. */
-  async discardDiverged(): Promise<boolean> {
-    const diverged = this.#branches.findDiverged(true);
-    if (diverged === undefined) return false;
-    return this.#discardStep(diverged).then(
-      () => true,
-      () => false,
-    );
-  }
-
   #discardStep(diverged: ErrorRecord): Promise<void> {
     this.#warnOfRepeat([diverged], REPEAT_ADVICE.diverged);
     return this.#discardErrors(this.#thrown.filter(({ step }) => step === diverged.step));
