@@ -45,7 +45,7 @@ interface StatementInfo {
 export interface Connection extends Executor {
   /**
    * @throws when the statement fails. If no response arrives before the deadline, the connection is
-   * also dropped.
+   * also dropped. The time that it waits behind other statements does not count.
    */
   run(statement: Statement): Promise<readonly Row[]>;
   /**
@@ -106,6 +106,8 @@ export function createConnection(options: ConnectionOptions): Connection {
   let lostAtMs: number | undefined;
   let isClosed = false;
   let inFlight = 0;
+  /** The response to the latest statement, while it is awaited. */
+  let lastInLine: Promise<unknown> | undefined;
   /** Set if the current session is behind a transaction pooler. */
   let pooled: Executor | undefined;
   /** The names of the statements prepared in the current session. */
@@ -221,6 +223,24 @@ export function createConnection(options: ConnectionOptions): Connection {
     else onLost(error);
   };
 
+  /** Waits for the response to the statement whose turn it is, until it counts as lost. */
+  const watch = async <T>(session: Session, info: StatementInfo, sent: Promise<T>): Promise<T> => {
+    const response = withDeadline(deadlineMs, info.label, sent).catch(async (error: unknown) => {
+      const ended = terminateStuckBackend(session, error);
+      // Wait until the stuck backend is terminated, so that its statement cannot take effect
+      // after the worker's next one. A lease renewal is idempotent and urgent, so it does not
+      // wait.
+      if (role !== "renewal") await ended;
+      throw error;
+    });
+    try {
+      return await rejectIfResponseLost(session, info, response);
+    } catch (error) {
+      if (error instanceof DeadlineError || isReadOnlyError(error)) await drop(session, error);
+      throw error;
+    }
+  };
+
   const withSession = async <T>(
     info: StatementInfo,
     action: (session: Session) => Promise<T>,
@@ -232,23 +252,18 @@ export function createConnection(options: ConnectionOptions): Connection {
       (await ensureConnected().catch((error: unknown) => {
         throw markFailedBeforeSend(error);
       }));
-    const pending = withDeadline(deadlineMs, info.label, action(session));
-    const response = pending.catch(async (error: unknown) => {
-      const ended = terminateStuckBackend(session, error);
-      // Wait until the stuck backend is terminated, so that its statement cannot take effect
-      // after the worker's next one. A lease renewal is idempotent and urgent, so it does not
-      // wait.
-      if (role !== "renewal") await ended;
-      throw error;
-    });
+    const sent = action(session);
+    const onTurn = (): Promise<T> => watch(session, info, sent);
+    // A session answers in order, so silence means nothing until the previous statement has ended.
+    // If that one is lost, dropping the session rejects this one too.
+    const response = lastInLine ? Promise.race([sent, lastInLine]).then(onTurn, onTurn) : onTurn();
+    if (driver.hasDedicatedConnections) lastInLine = response;
     inFlight += 1;
     try {
-      return await rejectIfResponseLost(session, info, response);
-    } catch (error) {
-      if (error instanceof DeadlineError || isReadOnlyError(error)) await drop(session, error);
-      throw error;
+      return await response;
     } finally {
       inFlight -= 1;
+      if (lastInLine === response) lastInLine = undefined;
     }
   };
 

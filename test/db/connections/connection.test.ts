@@ -2,7 +2,9 @@ import { once } from "node:events";
 import { type AddressInfo, connect, createServer } from "node:net";
 import type { QueueEvent } from "drizzle-queue";
 import { afterEach, expect, test, vi } from "vitest";
+import { createMutex } from "../../../src/base/mutex.js";
 import { withDeadline } from "../../../src/base/time.js";
+import { withResolvers } from "../../../src/base/with-resolvers.js";
 import { createConnection } from "../../../src/db/connections/connection.js";
 import type { PoolerDetector } from "../../../src/db/connections/pooler-detector.js";
 import type { Driver } from "../../../src/db/drivers/driver.js";
@@ -259,4 +261,64 @@ test("when a statement misses its deadline, a second connection terminates its s
   });
   await expect(connection.run(statement("a"))).rejects.toThrow("No response after 50 ms");
   expect(peerCalls).toEqual(["drizzle_queue_terminate_backend", 42]);
+});
+
+/** A connection that answers each statement 400 ms after the previous one, except one named "lost". */
+function createSlowConnection() {
+  vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "setImmediate", "performance"] });
+  const mutex = createMutex();
+  const { promise: destroyed, reject } = withResolvers<never>();
+  const answer = (name: string) =>
+    new Promise<Row[]>((resolve) => name === "lost" || setTimeout(resolve, 400, []));
+  const { driver } = createDriver((name) => mutex(() => Promise.race([destroyed, answer(name)])));
+  const events: QueueEvent[] = [];
+  const checks: string[] = [];
+  const connection = createConnection({
+    role: "main",
+    driver: {
+      ...driver,
+      connect: async (options) => ({
+        ...(await driver.connect(options)),
+        transferredBytes: () => 0,
+        destroy: () => reject(new Error("Closed.")),
+      }),
+    },
+    deadlineMs: 1_000,
+    poolerDetector,
+    readOnlyMonitor: undefined,
+    otherConnection: () => ({
+      async run({ name }) {
+        checks.push(name);
+        return [];
+      },
+    }),
+    emit: (event) => events.push(event),
+  });
+  const runAll = (names: readonly string[]) =>
+    Promise.all(names.map((name) => connection.run(statement(name)).then(() => "ok", String)));
+  return { runAll, events, checks };
+}
+
+test("statements that wait behind answered ones are neither checked on nor taken for lost", async () => {
+  const { runAll, events, checks } = createSlowConnection();
+  const results = runAll(Array(20).fill("a"));
+  await vi.advanceTimersByTimeAsync(20 * 400);
+  expect(await results).toEqual(Array(20).fill("ok"));
+  expect({ events, checks }).toEqual({ events: [], checks: [] });
+});
+
+test("a lost statement has one deadline from its turn, and ends those behind it", async () => {
+  const { runAll, events, checks } = createSlowConnection();
+  const results = runAll(["a", "lost", "b", "c"]);
+  await vi.advanceTimersByTimeAsync(400 + 999);
+  expect(events).toEqual([]);
+  await vi.advanceTimersByTimeAsync(10);
+  expect(await results).toEqual([
+    "ok",
+    "DeadlineError: No response after 1000 ms: lost.",
+    "Error: Closed.",
+    "Error: Closed.",
+  ]);
+  expect(events).toMatchObject([{ type: "connection.lost" }]);
+  expect(checks).toEqual(["drizzle_queue_terminate_backend"]);
 });
