@@ -13,8 +13,8 @@ export interface StopReport {
    */
   readonly released: number;
   /**
-   * The ids of jobs whose handlers were still running. Other workers claim them when their leases
-   * expire.
+   * The ids of jobs whose handlers were still running, or whose outcomes the database had not
+   * confirmed. Other workers claim them when their leases expire.
    */
   readonly abandoned: readonly number[];
 }
@@ -35,7 +35,7 @@ export const listAbandoned = (ids: readonly number[]): string =>
   `Abandoned until their leases expire: jobs ${ids.join(", ")}.`;
 
 export const adviseOnAbandoned = (ids: readonly number[]): string =>
-  `${ids.length} ${ids.length === 1 ? "job was" : "jobs were"} still running at shutdown. ${listAbandoned(ids)} The attempt counts, so a job on its last attempt fails. Pass the handler's signal on to what it awaits, or raise gracePeriod.`;
+  `${ids.length} ${ids.length === 1 ? "job was" : "jobs were"} still running at shutdown, or still waiting for the database to store the outcome. ${listAbandoned(ids)} The attempt counts, so a job on its last attempt fails. Pass the handler's signal on to what it awaits, or raise gracePeriod.`;
 
 const DISCONNECT_TIMEOUT_MS = 400;
 
@@ -50,7 +50,7 @@ const DISCONNECT_TIMEOUT_MS = 400;
  * 4. Stop renewing leases, and close the connections.
  */
 export async function stopWorker(
-  { connections, tasks }: WorkerContext,
+  { connections, tasks, leasedJobs }: WorkerContext,
   { lifecycle, loops, leaseKeeper, wakeUp, forced }: ShutdownDeps,
   gracePeriodMs: number,
 ): Promise<StopReport> {
@@ -87,7 +87,9 @@ export async function stopWorker(
   const closed = connections.close(DISCONNECT_TIMEOUT_MS, wakeUp?.stop(DISCONNECT_TIMEOUT_MS));
   await awaitAtMost(DISCONNECT_TIMEOUT_MS * 1.25, closed);
   const left = isForced ? stuck.filter(({ phase }) => phase !== "finished") : stillRunning;
+  const unwritten = [...leasedJobs.all()].filter(({ commit }) => commit !== "committed");
   // Deduplicate, since several attempts of the same job may be stuck.
-  const abandoned = [...new Set(left.map(({ job }) => job.id))];
-  return { released: lifecycle.releasedCount(), abandoned };
+  const abandoned = new Set([...left, ...unwritten].map(({ job }) => job.id));
+  const released = lifecycle.releasedIds().filter((id) => !abandoned.has(id));
+  return { released: released.length, abandoned: [...abandoned] };
 }

@@ -202,6 +202,21 @@ describe("stop", () => {
     expect(await countByStatus()).toEqual([{ status: "done", attempts: 2, count: 1 }]);
   });
 
+  test("reports a job as abandoned if its handler has returned but its outcome is not written", async () => {
+    setTiming({ finalWriteMs: 20 });
+    const gate = createGate();
+    const worker = createTestWorker(() => gate.opened, 4, fixture.db, longLeaseQueue);
+    await worker.start();
+    const [job] = await enqueue(1);
+    await fixture.spy.next("job.started");
+    const report = await fixture.db.transaction(async (tx) => {
+      await tx.execute(sql`select from queue_jobs for update`);
+      gate.open();
+      return worker.stop({ gracePeriod: { milliseconds: 20 } });
+    });
+    expect(report).toEqual({ released: 0, abandoned: [job?.id] });
+  });
+
   test("stops only once if called repeatedly or concurrently", async () => {
     const worker = createTestWorker(() => {});
     await worker.start();

@@ -62,7 +62,7 @@ test("releases the unstarted jobs of a paused queue, including those of a late c
   lifecycle.releaseUnstarted(context.pauses.update(["default"], 0).paused);
   claimAll([{ id: 5 }]);
   expect(settle()).toEqual(["3 release", "5 release"]);
-  expect(lifecycle.releasedCount()).toBe(0);
+  expect(lifecycle.releasedIds().length).toBe(0);
 });
 
 test("neither claims nor starts jobs while no transaction can begin", () => {
@@ -103,6 +103,23 @@ test("holds back an outcome, and a shutdown, until the job's output is stored", 
   stored.resolve({ kind: "cancel" });
   expect(await flushed).toEqual(["1 cancel"]);
   expect(await lifecycle.awaitOutputFlushes()).toEqual([]);
+});
+
+test("stops claiming while a thousand outcomes wait for their output", async () => {
+  const stored = withResolvers<Outcome>();
+  const { lifecycle, claim, finish } = simulateWorker({
+    feature: { beforeOutcome: () => stored.promise },
+  });
+  for (const job of manyJobs(1_000)) {
+    expect(lifecycle.hasFreeSlot()).toBe(true);
+    const leased = claim(job);
+    leased.attachOutput({} as RunOutput);
+    await finish(leased);
+  }
+  expect(lifecycle.hasFreeSlot()).toBe(false);
+  stored.resolve({ kind: "cancel" });
+  await advance(0);
+  expect(lifecycle.hasFreeSlot()).toBe(true);
 });
 
 test("a suspended job frees its slot once its deferred functions have finished", async () => {
@@ -175,9 +192,9 @@ describe("shutdown", () => {
     lifecycle.close();
     for (const leased of jobs) await finish(leased, { kind: "release" });
     expect(settle()).toEqual(["3 release", "1 release", "2 release"]);
-    expect([lifecycle.releasedCount(), lifecycle.hasFreeSlot()]).toEqual([1, false]);
+    expect([lifecycle.releasedIds().length, lifecycle.hasFreeSlot()]).toEqual([1, false]);
     claimAll(manyJobs(4, { leaseVersion: 2 }));
-    expect([settle().length, lifecycle.releasedCount()]).toEqual([4, 2]);
+    expect([settle().length, lifecycle.releasedIds().length]).toEqual([4, 2]);
   });
 
   test("can release a job whose handler is still running", async () => {
