@@ -284,10 +284,7 @@ export const WORKER_STATEMENTS: readonly (readonly [
           writeOutput(executor, tables, ids.map(buildOutputFlush), isInTransaction),
       ] as const,
   ),
-  [
-    "load output",
-    (executor, [id = 0]) => loadOutput(executor, tables, { id, leaseVersion: 1, claimedUs: 0 }),
-  ],
+  ["load output", (executor, ids) => loadOutput(executor, tables, ids.map(buildOutputFlush))],
   ["may use output", (executor) => hasOutputPrivileges(executor, tables, "select", "delete")],
   ["prune output", (executor) => pruneOutput(executor, tables, 0)],
   [

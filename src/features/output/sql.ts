@@ -7,7 +7,12 @@
  */
 
 import type { Executor } from "../../db/executor.js";
-import { type BatchResults, ROW_LOCKED } from "../../db/statements/batcher.js";
+import {
+  BATCH_FULL,
+  type BatchResults,
+  MAX_BATCH_CHARS,
+  ROW_LOCKED,
+} from "../../db/statements/batcher.js";
 import {
   pgTextArray,
   readIntegers,
@@ -17,8 +22,15 @@ import {
 } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { OrphanSweepPage } from "../../engine/prune/orphans.js";
-import { type Attempt, FENCE, fenceSql, fenceValues } from "../../row/fence.js";
+import { type Attempt, fenceSql, fenceValues } from "../../row/fence.js";
 import { belongsToCurrentJob } from "../../row/steps.js";
+import {
+  attemptParams,
+  batchItemCte,
+  batchLimitSql,
+  IS_CLAIM_CURRENT,
+  type StepRequest,
+} from "../steps/sql/batch.js";
 
 /**
  * A row of the output table. Its `chunks` replace the job's output from index `from` on. If `from`
@@ -139,32 +151,45 @@ export interface OutputHistory {
   readonly steps: readonly string[] | null;
 }
 
+/** SQL for the approximate size of an output row in the response. */
+const ROW_BYTES_SQL =
+  "100 + coalesce(octet_length(chunks), 0) + coalesce(octet_length(log), 0) + coalesce(octet_length(notes), 0)";
+
 const LOAD_OUTPUT = statement(
   "load_output",
   `
-  with job as materialized (select created_at from {jobs} where id = $id::bigint and ${FENCE}),
-  step as materialized (
-    select kind, name, ended_at from {steps} as step where job_id = $id::bigint and ${belongsToCurrentJob("step", "$id::bigint")}
-  )
-  select (
+  with ${batchItemCte({}, batchLimitSql(MAX_BATCH_CHARS, ROW_BYTES_SQL, "true", "{output}"))}
+  select stored.steps, (
     select json_agg(json_build_object(
       'from', chunks_from, 'chunks', chunks, 'log', log, 'notes', notes,
-      'isBeforeStart', (written_at < (select max(ended_at) from step where kind = 'start')) is true
+      'isBeforeStart', (written_at < stored.restarted_at) is true
     ) order by lease_version, number)::text
-    from {output} where job_id = $id::bigint and job_created_at = (select created_at from job)
-  ) as earlier, (
-    select coalesce(json_agg(name) filter (where kind = 'step'), '[]')::text from step where kind <> 'start' having count(*) > 0
-  ) as steps`,
+    from {output} where job_id = item.job_id and job_created_at = (select created_at from {jobs} where ${IS_CLAIM_CURRENT} limit 1)
+  ) as earlier
+  from item cross join lateral (
+    select max(ended_at) filter (where kind = 'start') as restarted_at,
+      case when bool_or(kind <> 'start') then coalesce(json_agg(name) filter (where kind = 'step'), '[]')::text end as steps
+    from {steps} as step where job_id = item.job_id and ${belongsToCurrentJob("step", "item.job_id")}
+  ) as stored
+  order by nth`,
 );
 
-/** Loads the output rows and recorded step names of a job's earlier runs. */
+/**
+ * Loads the output rows and recorded step names of several jobs' earlier runs. Once the response
+ * reaches its size limit, the remaining jobs are left for the next batch.
+ */
 export async function loadOutput(
   executor: Executor,
   tables: TableNames,
-  attempt: Attempt,
-): Promise<OutputHistory> {
-  const [row] = await executor.run(LOAD_OUTPUT(tables, fenceValues(attempt)));
-  return { rows: readJson(row?.["earlier"]) ?? [], steps: readJson(row?.["steps"]) };
+  loads: readonly StepRequest[],
+): Promise<BatchResults<OutputHistory>> {
+  const rows = await executor.run(LOAD_OUTPUT(tables, attemptParams(loads)));
+  return loads.map((_, nth) => {
+    const row = rows[nth];
+    return row
+      ? { rows: readJson(row["earlier"]) ?? [], steps: readJson(row["steps"]) }
+      : BATCH_FULL;
+  });
 }
 
 /**

@@ -8,6 +8,7 @@
  */
 
 import type { Executor } from "../../db/executor.js";
+import { type BatchResults, ROW_LOCKED } from "../../db/statements/batcher.js";
 import { parseTaggedRows } from "../../db/statements/compose.js";
 import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -37,32 +38,44 @@ export interface StartDeadline {
   readonly hasPassed: boolean;
 }
 
+const MAY_CLEAR_SQL = `${batchFenceSql("starting")} and ${hasStatus("running")} and not ${MISSED_DEADLINE_SQL}`;
+
 const CLEAR_DEADLINES = statement(
   "clear_deadlines",
   `with cleared as (
     update {jobs} set start_by = null
-    where id = any($starting_ids::text::bigint[]) and ${batchFenceSql("starting")} and ${hasStatus("running")} and not ${MISSED_DEADLINE_SQL}
-      and start_by is not null
+    where id = any(array(
+      select id from {jobs} where id = any($starting_ids::text::bigint[]) and start_by is not null and ${MAY_CLEAR_SQL}
+      for no key update skip locked
+    ))
+    returning id
   )
-  select json_build_object('id', id, 'at', start_by, 'hasPassed', ${MISSED_DEADLINE_SQL})::text as found
+  select json_build_object(
+    'id', id, 'at', start_by, 'hasPassed', ${MISSED_DEADLINE_SQL},
+    'isLocked', ${MAY_CLEAR_SQL} and id not in (select id from cleared)
+  )::text as found
   from {jobs} where id = any($starting_ids::text::bigint[]) and start_by is not null`,
 );
 
 /**
  * Clears the deadlines of the claimed jobs that have not missed them.
  *
- * @returns The deadlines before this statement, including missed ones, by job id.
+ * @returns Each job's deadline before this statement, if it had one, including a missed one.
  */
 export async function clearDeadlines(
   executor: Executor,
   tables: TableNames,
   starting: readonly Attempt[],
-): Promise<ReadonlyMap<number, StartDeadline>> {
-  const rows = await executor.run(CLEAR_DEADLINES(tables, batchFenceValues("starting", starting)));
-  const found = rows.map((row): StartDeadline & Pick<Attempt, "id"> =>
-    JSON.parse(String(row["found"])),
+): Promise<BatchResults<StartDeadline | undefined>> {
+  // The fence takes one attempt per job. If this worker has claimed a job again, that is the later.
+  const latest = [...new Map(starting.map((attempt) => [attempt.id, attempt])).values()];
+  const rows = await executor.run(CLEAR_DEADLINES(tables, batchFenceValues("starting", latest)));
+  const found = rows.map(
+    (row): StartDeadline & { readonly id: number; readonly isLocked: boolean } =>
+      JSON.parse(String(row["found"])),
   );
-  return new Map(found.map((deadline) => [deadline.id, deadline]));
+  const byId = new Map(found.map((deadline) => [deadline.id, deadline]));
+  return starting.map(({ id }) => (byId.get(id)?.isLocked ? ROW_LOCKED : byId.get(id)));
 }
 
 const RESTORE_DEADLINE = statement(

@@ -3,6 +3,7 @@
  * called, and a background task finds late jobs that are never claimed.
  */
 import { monotonicMs, sleep, withJitter } from "../../base/time.js";
+import { createBatcher } from "../../db/statements/batcher.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
 import { parseStoredPayload, parseStoredValue } from "../../define/parse-payload.js";
@@ -36,6 +37,8 @@ function failAsLate({ id: jobId, name: jobName, attempts: attempt }: ClaimedJob)
   return { kind: "fail", error };
 }
 
+type ClearDeadline = (job: ClaimedJob) => Promise<StartDeadline | undefined>;
+
 /** The result of the deadline check for the jobs of one handler call. */
 interface DeadlineCheck {
   readonly rejected: ReadonlyMap<LeasedJob, Outcome | Promise<Outcome>>;
@@ -51,17 +54,23 @@ interface DeadlineCheck {
  * although it had started in time.
  */
 export function withDeadlineCheck(context: WorkerContext, runJob: RunJob): RunJob {
+  const clear: ClearDeadline = createBatcher((jobs) =>
+    clearDeadlines(context.connectionFor("short"), context.tables, jobs),
+  );
   /** Caches the deadline query, which all jobs of a batch share. Null if none has a deadline. */
   const checks = new WeakMap<HandlerBatch, Promise<DeadlineCheck> | null>();
   const getBatchCheck = (batch: HandlerBatch): Promise<DeadlineCheck> | null => {
     if (!checks.has(batch))
-      checks.set(batch, batch.jobs.some(hasDeadline) ? checkDeadlines(context, batch.jobs) : null);
+      checks.set(
+        batch,
+        batch.jobs.some(hasDeadline) ? checkDeadlines(context, clear, batch.jobs) : null,
+      );
     return checks.get(batch) ?? null;
   };
   return (leased, batch, lifecycle) => {
     const check = batch
       ? getBatchCheck(batch)
-      : hasDeadline(leased) && checkDeadlines(context, [leased]);
+      : hasDeadline(leased) && checkDeadlines(context, clear, [leased]);
     if (!check) return runJob(leased, batch, lifecycle);
     return check.then(({ rejected, startableBatch }) => {
       const outcome = rejected.get(leased);
@@ -83,28 +92,32 @@ const hasDeadline = ({ job }: LeasedJob): boolean => job.hasDeadline;
  */
 async function checkDeadlines(
   context: WorkerContext,
+  clear: ClearDeadline,
   jobs: readonly LeasedJob[],
 ): Promise<DeadlineCheck> {
-  const { connectionFor, tables, jobContext } = context;
+  const { jobContext } = context;
   const rejected = new Map<LeasedJob, Outcome | Promise<Outcome>>();
   // A job that this worker cannot parse is released to other workers, so it keeps its deadline.
-  const starting = jobs.filter(
-    ({ definition, job }) =>
-      parseStoredPayload(definition, job.payload).ok &&
-      (jobContext === undefined || parseStoredValue(jobContext.schema, job.context).ok),
-  );
-  try {
-    const attempts = starting.map(({ job }) => job);
-    const deadlines = await clearDeadlines(connectionFor("short"), tables, attempts);
-    for (const leased of jobs) {
-      const deadline = deadlines.get(leased.job.id);
-      if (deadline?.hasPassed) rejected.set(leased, failAsLate(leased.job));
-      else if (!mayStillStart(leased))
-        rejected.set(leased, restoreDeadlineAndRelease(context, leased, deadline));
+  const isReadable = ({ definition, job }: LeasedJob): boolean =>
+    parseStoredPayload(definition, job.payload).ok &&
+    (jobContext === undefined || parseStoredValue(jobContext.schema, job.context).ok);
+  const errors = new Set<unknown>();
+  const check = async (leased: LeasedJob): Promise<StartDeadline | undefined> => {
+    try {
+      return isReadable(leased) ? await clear(leased.job) : undefined;
+    } catch (error) {
+      errors.add(error);
+      rejected.set(leased, postponeUntilFixed(error, leased));
+      return undefined;
     }
-  } catch (error) {
-    context.reportError("check deadlines", error);
-    for (const leased of jobs) rejected.set(leased, postponeUntilFixed(error, leased));
+  };
+  const deadlines = await Promise.all(jobs.map(check));
+  for (const error of errors) context.reportError("check deadlines", error);
+  for (const [index, leased] of jobs.entries()) {
+    const deadline = deadlines[index];
+    if (deadline?.hasPassed) rejected.set(leased, failAsLate(leased.job));
+    else if (!rejected.has(leased) && !mayStillStart(leased))
+      rejected.set(leased, restoreDeadlineAndRelease(context, leased, deadline));
   }
   return { rejected, startableBatch: { jobs: jobs.filter((leased) => !rejected.has(leased)) } };
 }

@@ -57,17 +57,22 @@ export const attemptParams = (requests: readonly StepRequest[]): Values => ({
 
 /**
  * SQL for how many of a batch's requests one statement should process. It adds up the size of each
- * job's step rows, in request order, and stops once the total reaches `limit`.
+ * job's rows in `table`, in request order, and stops once the total reaches `limit`.
  *
- * @param size SQL for the size of the row `step`.
+ * @param size SQL for the size of a row.
  * @param filter SQL condition for the rows to include.
  */
-export const batchLimitSql = (limit: number, size: string, filter = "true"): string => `
+export const batchLimitSql = (
+  limit: number,
+  size: string,
+  filter = "true",
+  table = "{steps} as step",
+): string => `
   with recursive fitting as (
     select 1 as nth, 0::bigint as before
     union all
     select nth + 1, before + (
-      select coalesce(sum(${size}), 0) from {steps} as step
+      select coalesce(sum(${size}), 0) from ${table}
       where job_id = (select $job_id::text::bigint[])[nth] and ${filter}
     )
     from fitting where before < ${limit} and nth < (select cardinality($job_id::text::bigint[]))
