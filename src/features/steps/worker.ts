@@ -124,6 +124,11 @@ const NEVER = Infinity;
 const MINUTE_MS = 60_000;
 const POLLS_PER_USAGE_CHECK = 60;
 /**
+ * `drainJobs` finds undelivered messages whenever its worker is idle, so the poll serves only a
+ * worker that stays busy. At the test's poll interval, it would occupy a distant connection.
+ */
+const TEST_MESSAGE_POLL_MS = 250;
+/**
  * Limits how often extra scans for missed wake-ups run. The pause after a scan is its duration
  * times this factor, so scanning takes at most a tenth of the time.
  */
@@ -150,7 +155,8 @@ export function createJobWaker(context: WorkerContext, statements = WAKE_STATEME
   const declaresMessages = Object.keys(context.messages).length > 0;
   const { pollIntervalMs } = context.settings;
   /** Messages are also polled, because not every worker receives notifications. */
-  const messagePollMs = declaresMessages ? pollIntervalMs : NEVER;
+  const deliveryMs = context.isSingleVersion ? TEST_MESSAGE_POLL_MS : pollIntervalMs;
+  const messagePollMs = declaresMessages ? deliveryMs : NEVER;
   const usageCheckMs = Math.min(messagePollMs, POLLS_PER_USAGE_CHECK * pollIntervalMs, MINUTE_MS);
   const lockBackoff = createRetryBackoff();
   /**

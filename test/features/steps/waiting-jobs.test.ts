@@ -122,3 +122,21 @@ test("retrying to resume a parent job whose row is locked does not keep the work
   expect(tasks.hasWork()).toBe(false);
   await tasks.finish();
 });
+
+test.for([
+  { worker: "an app's", isSingleVersion: false, least: 80, most: 130 },
+  { worker: "a test's", isSingleVersion: true, least: 3, most: 6 },
+])("$worker worker polls for messages $least to $most times a second", async (given) => {
+  vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "setImmediate", "performance"] });
+  onTestFinished(() => void vi.useRealTimers());
+  const deliver = vi.fn<Statements["deliver"]>(async () => ({ last: null, hasLockedJobs: false }));
+  const { isSingleVersion } = given;
+  const { tasks } = setUpWaitingJobs(
+    { deliver },
+    { messages: { paid: z.null() }, settings: { pollIntervalMs: 10 }, isSingleVersion },
+  );
+  tasks.start();
+  await vi.advanceTimersByTimeAsync(1_000);
+  expect(deliver.mock.calls.length).toBeGreaterThanOrEqual(given.least);
+  expect(deliver.mock.calls.length).toBeLessThanOrEqual(given.most);
+});
