@@ -1,5 +1,7 @@
 /** An incident as plain text, with a command in place of each of the dashboard's links and buttons. */
+
 import { formatTime, shellQuote, type TextSegment } from "../../admin-shared/format.js";
+import { splitTenantPrefix } from "../../define/tenant.js";
 import { describeIncident, describeJobSet } from "./describe.js";
 import type { Action, Incident, JobSet } from "./incident.js";
 
@@ -27,7 +29,9 @@ export function toPlainText(text: readonly TextSegment[], now: Date): string {
     if (segment.kind === "time") return formatTime(segment.at, now);
     if (segment.kind === "job") return `Job ${segment.id} ("${segment.name}")`;
     if (segment.kind === "id") return segment.id;
-    return "text" in segment ? `"${segment.text}"` : "";
+    if (!("text" in segment)) return "";
+    const [key, tenant] = splitTenantPrefix(segment.text);
+    return tenant === undefined ? `"${key}"` : `"${key}" (tenant ${tenant})`;
   });
   return words.join("");
 }
