@@ -25,6 +25,8 @@ const MAX_ROWS_BY_STATEMENT: Readonly<Record<string, number>> = {
   "find what is due next, with every fragment": 10 * 200 + 1,
   // Reads the job row and the first and last output row of 2,000 jobs, and deletes 10,000 rows.
   "prune output": 3 * 2_000 + 2 * 10_000,
+  // For each of 100 jobs, its own row, and its 20 output rows twice: to measure and to return them.
+  "load output": 100 * (1 + 2 * 20),
   // Two pages of keys, and the lowest and highest id.
   "expire deleted keys": 2 * 5_000 + 2,
 };
