@@ -72,7 +72,7 @@ export async function stopWorker(
   const cleanedUp = stuck.map(lifecycle.abandonAtShutdown);
   const stillRunning = stuck.filter(({ hasRunEnded }) => !hasRunEnded);
   const remainingGraceMs = Math.max(0, graceEndsAtMs - monotonicMs());
-  const settled = lifecycle.awaitOutputFlushes().then(loops.finish);
+  const settled = lifecycle.awaitExpectedOutcomes().then(loops.finish);
   await awaitAtMost(
     isForced ? timing.releaseMs : remainingGraceMs + timing.finalWriteMs,
     Promise.race([Promise.all([settled, ...cleanedUp]), releaseTimeout]),

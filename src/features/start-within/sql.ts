@@ -68,7 +68,8 @@ export async function clearDeadlines(
   starting: readonly Attempt[],
 ): Promise<BatchResults<StartDeadline | undefined>> {
   // The fence takes one attempt per job. If this worker has claimed a job again, that is the later.
-  const latest = [...new Map(starting.map((attempt) => [attempt.id, attempt])).values()];
+  const inOrder = starting.toSorted((a, b) => a.leaseVersion - b.leaseVersion);
+  const latest = [...new Map(inOrder.map((attempt) => [attempt.id, attempt])).values()];
   const rows = await executor.run(CLEAR_DEADLINES(tables, batchFenceValues("starting", latest)));
   const found = rows.map(
     (row): StartDeadline & { readonly id: number; readonly isLocked: boolean } =>

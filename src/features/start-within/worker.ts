@@ -164,9 +164,12 @@ export function addLateJobsTask(context: WorkerContext, lifecycle: AttemptLifecy
       if (tasks.isStopping()) return Infinity;
       const sentAtMs = monotonicMs();
       const response = claimLateJobs(connectionFor("background"), tables, settings.queues, names);
-      const late = await timeClaim(context.emitClaimTiming, "claim_late", response);
-      for (const job of late) lifecycle.settleWithoutRun(job, sentAtMs, failAsLate(job));
-      if (late.length === MAX_LATE_JOBS_PER_CLAIM) task.request();
+      const failed = timeClaim(context.emitClaimTiming, "claim_late", response).then((late) => {
+        for (const job of late) lifecycle.settleWithoutRun(job, sentAtMs, failAsLate(job));
+        if (late.length === MAX_LATE_JOBS_PER_CLAIM) task.request();
+      });
+      lifecycle.expectOutcomes(failed);
+      await failed;
       return withJitter(settings.pollIntervalMs);
     },
   });

@@ -98,11 +98,11 @@ test("holds back an outcome, and a shutdown, until the job's output is stored", 
     await finish(leased);
   }
   expect(settle()).toEqual(["2 done", "3 done"]);
-  const flushed = lifecycle.awaitOutputFlushes().then(() => settle());
+  const flushed = lifecycle.awaitExpectedOutcomes().then(() => settle());
   await advance(0);
   stored.resolve({ kind: "cancel" });
   expect(await flushed).toEqual(["1 cancel"]);
-  expect(await lifecycle.awaitOutputFlushes()).toEqual([]);
+  expect(await lifecycle.awaitExpectedOutcomes()).toEqual([]);
 });
 
 test("stops claiming while a thousand outcomes wait for their output", async () => {

@@ -72,3 +72,30 @@ test("a job gets its deadline back if its lease runs out while the deadline is b
   expect(await fixture.rows("select start_by::text from queue_jobs")).toEqual(before);
   expect(handler).not.toHaveBeenCalled();
 });
+
+test("a worker that stops during its claim of late jobs still fails them", async () => {
+  await fixture.rows(`
+    create function on_clear() returns trigger language plpgsql as $$ begin perform pg_advisory_xact_lock(1); return new; end $$;
+    create trigger on_claim before update on queue_jobs for each row when (new.status = 'running') execute function on_clear()`);
+  await queue.enqueueNow(db, "code", undefined, { delay: { hours: 1 } });
+  await fixture.rows("update queue_jobs set start_by = now() - interval '1 second'");
+  await using worker = createCodeWorker(() => {});
+  const { stopped } = await db.transaction(async (tx) => {
+    await tx.execute("select pg_advisory_xact_lock(1)");
+    await worker.start();
+    await waitUntil("the claim waits for the lock", async () => {
+      const waiting = await fixture.rows(
+        "select from pg_stat_activity where datname = current_database() and wait_event = 'advisory'",
+      );
+      return waiting.length > 0;
+    });
+    const stopping = worker.stop();
+    // Gives a shutdown that does not wait for the claim the time to end its settle loop.
+    await tx.execute("select pg_sleep(0.1)");
+    return { stopped: stopping };
+  });
+  expect([await stopped, await readJobs()]).toMatchObject([
+    { abandoned: [] },
+    [{ status: "failed" }],
+  ]);
+});
