@@ -161,7 +161,7 @@ export const requeue = defineJobChangeCommand({
 With a filter, several ids, --payload or --keep-time, a delayed or snoozed job keeps its time.
 Completed steps are kept, and failed child jobs are requeued too.
 A filter skips and reports jobs that could duplicate a side effect. Pass their ids to run them.
-In a terminal, it asks first if a whenFailed follow-up has run, or if it discards steps or a payload.
+In a terminal, it asks before it discards steps or a payload, or if a whenFailed follow-up has run.
 --from-start and --from repeat completed steps, so they require ids instead of a filter.
 --payload corrects one job's payload, and imports your app to validate it. If the job has run
 steps, add --keep-steps, --from-start or --from.`,

@@ -189,8 +189,10 @@ test("dev, the studio and run-schedule run a schedule now, and the schedules com
   ]);
   expect(await runNow(studio)).toContain("Enqueued.");
   const listing = await startCli(folder, ["schedules", "--url", fixture.url]);
-  // The column between the next due time and the last job is blank.
-  await expect.poll(listing.output, SLOW).toMatch(/yearly +0 0 1 1 \* Asia\/Tokyo +(\S+ )+ +2\n/);
+  // A run by hand is no occurrence, so the schedule has not been due since it was registered.
+  await expect
+    .poll(listing.output, SLOW)
+    .toMatch(/yearly +0 0 1 1 \* Asia\/Tokyo +(\S+ )+ +not since .* UTC +2\n/);
   const command = await startCli(folder, [
     "run-schedule",
     "yearly",
