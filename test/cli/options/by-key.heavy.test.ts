@@ -73,7 +73,7 @@ test("reschedule moves a job by key or id, and rejects a missing or invalid time
     await Promise.all([run(`reschedule ${id}`), run(`reschedule ${id} --delay 5`)]),
   ).toMatchObject([
     { code: 2, errors: expect.stringContaining("either --run-at or --delay") },
-    { code: 2, errors: expect.stringContaining("such as 90m") },
+    { code: 2, errors: expect.stringContaining("such as 90s") },
   ]);
   expect(await fixture.job(id)).toMatchObject({ availableMs: Date.UTC(2090, 0, 1, 14) });
   expect(await run(`reschedule ${id} --delay 2h`)).toMatchObject({ code: 0 });
