@@ -176,6 +176,13 @@ export const RECIPES: readonly Recipe[] = [
     outlastsSeconds: DEFAULT_RETRIES_SECONDS,
   },
   {
+    name: "Snooze",
+    block: ["docs/guide/retries.md", "Not ready after an hour."],
+    start: startReports,
+    work: forEachId("/exports/"),
+    outlastsSeconds: DEFAULT_RETRIES_SECONDS,
+  },
+  {
     name: "Custom backoff",
     block: ["docs/guide/retries.md", "retryAfterSeconds"],
     async start({ run, provider }) {
