@@ -8,6 +8,7 @@ import { defineHandlers } from "drizzle-queue/worker";
 import pg from "pg";
 import { expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
+import { SHUTDOWN_RESERVE_MS } from "../../src/drain/drain-run.js";
 import { codeBlocks, readPage } from "../docs/pages.js";
 import { openFixture } from "../support/fixture.js";
 import { createSkippableClock, NEVER_MS, setTiming } from "../support/timing.js";
@@ -29,7 +30,7 @@ const queue = createQueue({ jobs: { job }, limits: { default: { running: 1 } } }
 test.for([
   { does: "runs the short jobs that a call left", minutes: [4, 4, 0, 0, 0], calls: [2, 3] },
   { does: "goes on after a call that only had errors", minutes: [-4, -4, 0], calls: [0, 1] },
-  { does: "gives up on a job that is always too long", minutes: [60], calls: [0, 0] },
+  { does: "gives up on a job that is always too long", minutes: [60], calls: [0] },
   { does: "goes on after a call that only finished steps", minutes: [4], steps: 3, calls: [0, 1] },
   { does: "stops at its total deadline", minutes: [4, 4, 4, 4, 4, 4, 4], calls: [2, 2, 2] },
 ])("the guide's run-once script $does", async ({ minutes, steps = 0, calls }) => {
@@ -44,7 +45,8 @@ test.for([
       for (let nth = 0; nth < steps; nth += 1)
         await step(`part ${nth}`, () => clock.skip(payload * 60_000));
       if (steps > 0) return;
-      clock.skip(Math.min(Math.abs(payload), CALL_MINUTES) * 60_000);
+      // Only up to the abort. Past the deadline, the last check for due work would race its timer.
+      clock.skip(Math.min(Math.abs(payload) * 60_000, CALL_MINUTES * 60_000 - SHUTDOWN_RESERVE_MS));
       if (payload > CALL_MINUTES) await once(signal, "abort");
       signal.throwIfAborted();
       if (payload < 0) throw new Error("Not today.");
