@@ -85,8 +85,9 @@ export async function runWorker(config: ProcessConfig): Promise<void> {
     db: isOnPostgresJs ? await openPostgresJs(config) : pools.db,
     concurrency: level.concurrency,
     retention: { done: getDoneRetention(index) },
-    // A fault makes SERIALIZABLE the default.
-    isolationLevel: "read committed",
+    // A fault makes SERIALIZABLE the default. Crash points have no such fault, and must reach the
+    // statement that checks the default.
+    isolationLevel: level.name === "point" ? undefined : "read committed",
     instrumentation,
     handlers,
   });
