@@ -39,7 +39,12 @@ export async function followTutorial({ path, text }: Page): Promise<void> {
   const worker = start(folder, `${devCommand} --port 0`);
   await waitForOutput(worker, /job\.done.*\n/);
   expect(worker.output).toContain("Rendering 2026-11");
-  expect(worker.output.trimEnd().split("\n").length).toBeLessThanOrEqual(8);
+  // A background task tunes the new table, which may be logged before or after the job.
+  const lines = worker.output
+    .replace(/^storage\.set .*\n/m, "")
+    .trimEnd()
+    .split("\n");
+  expect(lines.length, worker.output).toBeLessThanOrEqual(8);
   const { rows } = await database.pool.query("select body from reports");
   expect(rows).toEqual([{ body: "Sales in 2026-11" }]);
 
