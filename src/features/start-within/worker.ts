@@ -168,8 +168,7 @@ export function addLateJobsTask(context: WorkerContext, lifecycle: AttemptLifecy
         for (const job of late) lifecycle.settleWithoutRun(job, sentAtMs, failAsLate(job));
         if (late.length === MAX_LATE_JOBS_PER_CLAIM) task.request();
       });
-      lifecycle.expectOutcomes(failed);
-      await failed;
+      await lifecycle.expectOutcomes(failed);
       return withJitter(settings.pollIntervalMs);
     },
   });

@@ -105,6 +105,22 @@ test("holds back an outcome, and a shutdown, until the job's output is stored", 
   expect(await lifecycle.awaitExpectedOutcomes()).toEqual([]);
 });
 
+test("reports an error in expected work to its caller, while a shutdown waits for the rest", async () => {
+  const { lifecycle } = simulateWorker({});
+  const [failing, slow] = [withResolvers<void>(), withResolvers<void>()];
+  const failed = lifecycle.expectOutcomes(failing.promise);
+  void lifecycle.expectOutcomes(slow.promise);
+  const onEnded = vi.fn<() => void>();
+  const ended = lifecycle.awaitExpectedOutcomes().finally(onEnded);
+  failing.reject(new Error("connection lost"));
+  await expect(failed).rejects.toThrow("connection lost");
+  await advance(0);
+  expect(onEnded).not.toHaveBeenCalled();
+  slow.resolve();
+  await ended;
+  expect(await lifecycle.awaitExpectedOutcomes()).toEqual([]);
+});
+
 test("stops claiming while a thousand outcomes wait for their output", async () => {
   const stored = withResolvers<Outcome>();
   const { lifecycle, claim, finish } = simulateWorker({
