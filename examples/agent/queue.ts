@@ -13,7 +13,7 @@ const answer = defineJob({
   maxAttempts: 5,
   backoff: { base: { seconds: 0.5 }, max: { seconds: 10 } }, // the user is waiting
   retryIf: (error) => !APICallError.isInstance(error) || error.isRetryable,
-  lease: { seconds: 2 }, // recovers quickly after a kill; use 10 s or more in production
+  lease: { seconds: 10 }, // the answer resumes this long after a kill
 });
 const savePartialAnswer = defineJob({ payload: z.object({ id: z.number() }) });
 
