@@ -74,8 +74,14 @@ test("a job gets its deadline back if its lease runs out while the deadline is b
 });
 
 test("a worker that stops during its claim of late jobs still fails them", async () => {
+  // On the main connection, an ordinary claim would queue behind it and delay the shutdown too. The
+  // trigger polls for the lock, because the worker's lock timeout would end a wait.
   await fixture.rows(`
-    create function on_clear() returns trigger language plpgsql as $$ begin perform pg_advisory_xact_lock(1); return new; end $$;
+    create function on_clear() returns trigger language plpgsql as $$ begin
+      if current_setting('application_name') <> 'drizzle-queue listen' then return null; end if;
+      while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.01); end loop;
+      return new;
+    end $$;
     create trigger on_claim before update on queue_jobs for each row when (new.status = 'running') execute function on_clear()`);
   await queue.enqueueNow(db, "code", undefined, { delay: { hours: 1 } });
   await fixture.rows("update queue_jobs set start_by = now() - interval '1 second'");
@@ -85,7 +91,7 @@ test("a worker that stops during its claim of late jobs still fails them", async
     await worker.start();
     await waitUntil("the claim waits for the lock", async () => {
       const waiting = await fixture.rows(
-        "select from pg_stat_activity where datname = current_database() and wait_event = 'advisory'",
+        "select from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'",
       );
       return waiting.length > 0;
     });
