@@ -32,7 +32,8 @@ afterEach(() => database.drop());
 const SETTINGS: readonly (readonly [what: string, ...statements: string[]])[] = [
   ["serializable by default", "default_transaction_isolation = 'serializable'"],
   ["repeatable read by default", "default_transaction_isolation = 'repeatable read'"],
-  ["short timeouts", "statement_timeout = '2s'", "lock_timeout = '200ms'"],
+  // Writers wait while another extends a table, which takes long if that backend gets no CPU.
+  ["short timeouts", "statement_timeout = '2s'", "lock_timeout = '1s'"],
   [
     "idle session and transaction timeouts",
     "idle_session_timeout = '1s'",
@@ -101,7 +102,8 @@ async function runJobs(throughPooler = false): Promise<void> {
   // The worker's connections must survive idle timeouts. The LISTEN connection idles for seconds.
   expect(spy.all("connection.lost")).toEqual([]);
   expect(spy.all("lease.lost")).toEqual([]);
-  expect(spy.all("attempt.errored")).toHaveLength(20);
+  const errors = spy.all("attempt.errored").map(({ error }) => error.message);
+  expect(errors).toEqual(Array.from({ length: 20 }, () => "once"));
 }
 
 async function effects(): Promise<readonly unknown[]> {
