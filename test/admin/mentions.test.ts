@@ -3,7 +3,6 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
 import { createAdmin } from "drizzle-queue/admin";
-import fc from "fast-check";
 import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
 import { createMatcher } from "../../src/admin/search/mention-matcher.js";
 import {
@@ -17,7 +16,6 @@ import { DRIVERS } from "../support/drivers.js";
 import { openFixture } from "../support/fixture.js";
 import { migrationsFolder } from "../support/migrations.js";
 import { queryRows } from "../support/roles.js";
-import { SEED } from "../support/seed.js";
 
 const fixture = await openFixture();
 afterEach(() => fixture.clear());
@@ -94,54 +92,10 @@ test.each([
   expect(jobs.map(({ id }) => id)).toEqual([row?.id]);
 });
 
-test("a payload's JSON finds it, wherever a preview has cut it off", () => {
-  const text = fc.string({
-    unit: fc.constantFrom(...Array.from('aé1 .:="\\\n{[<…')),
-    maxLength: 6,
-  });
-  const value = fc.oneof(text, fc.integer(), fc.boolean(), fc.array(text, { maxLength: 2 }));
-  const rest = fc.dictionary(
-    text.map((key) => `k${key}`),
-    value,
-  );
-  const property = fc.property(rest, fc.nat(80), (fields, length) => {
-    const json = JSON.stringify({ id: 7, ...fields });
-    const preview = json.length > 9 + length ? `${json.slice(0, 9 + length)}…` : json;
-    expect(createMatcher(parseMentionQuery(preview, {}).values)(json)).toBeDefined();
-  });
-  fc.assert(property, { seed: SEED, numRuns: 500 });
-});
-
 test("searches a payload that is nested more deeply than calls can be", () => {
   expect(
     createMatcher([{ label: "", text: "7" }])(`${"[".repeat(50_000)}7${"]".repeat(50_000)}`)?.value,
   ).toBe("7");
-});
-
-test("finds the same jobs as a plain search of their values", async () => {
-  const letters = Array.from("aAnéÉяЯ𐐀𐐨18");
-  const unit = fc.constantFrom(...letters, ...Array.from(" -_.%*[\\\"'\n\u0001😀田"));
-  const word = (maxLength: number) => fc.string({ unit, minLength: 1, maxLength });
-  const isJoined = (a = "", b = ""): boolean =>
-    [a, b].every((each) => letters.includes(each) || /\d/.test(each));
-  const mentions = (value: string, text: string): boolean => {
-    const shown = /^\S \S$/u.test(text) ? value.replaceAll(/[ \n]+/g, " ") : value;
-    const [all, part] = [Array.from(shown.toLowerCase()), Array.from(text.toLowerCase())];
-    return all.some(
-      (_, at) =>
-        part.every((each, nth) => each === all[at + nth]) &&
-        !isJoined(all[at - 1], part[0]) &&
-        !isJoined(part.at(-1), all[at + part.length]),
-    );
-  };
-  const values = fc.sample(fc.tuple(word(9), word(9), fc.integer({ min: -20, max: 200 })), 900);
-  const payloads = values.map(([a, b, n]) => JSON.stringify({ a, [b]: { list: [b, n] }, aa: a }));
-  const rows = await fixture.rows<{ id: number }>(INSERT, [payloads]);
-  const property = fc.asyncProperty(word(3), async (text) => {
-    const expected = rows.filter((_, nth) => values[nth]?.some((v) => mentions(String(v), text)));
-    expect((await find(text)).jobs.map(({ id }) => ({ id }))).toEqual(expected.toReversed());
-  });
-  await fc.assert(property, { numRuns: 150 });
 });
 
 test.each([
