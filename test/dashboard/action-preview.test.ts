@@ -105,6 +105,24 @@ const anyCase = fc.record({
 });
 type Case = typeof anyCase extends fc.Arbitrary<infer T> ? T : never;
 
+/** Leaves a cancelled job that can be requeued, which few random cases do. */
+const REQUEUEABLE: Case = {
+  families: [
+    {
+      tenant: "a",
+      children: [
+        { tenant: "a", children: [{ tenant: "a" }] },
+        { tenant: "b", children: [{ tenant: "b" }] },
+      ],
+    },
+  ],
+  delayed: "a",
+  name: ["name=region"],
+  filter: ["where=tenant=a"],
+  relatives: [],
+  includesScheduled: true,
+};
+
 async function cancelInCli({ name, filter, relatives, includesScheduled }: Case) {
   const flags = [...name, ...filter, ...relatives.map((kind) => `with-${kind}`)];
   const line = [
@@ -148,7 +166,7 @@ async function cancelInDashboard({ name, filter, relatives, includesScheduled }:
 }
 
 test.for([
-  ["CLI", cancelInCli, "requeue --tag tenant=a"],
+  ["CLI", cancelInCli, "requeue --tag tenant=a --include-scheduled"],
   ["dashboard", cancelInDashboard, "delete --name bill"],
 ] as const)("the %s counts the changed jobs, woken parents and follow-ups", ([, cancel, next]) =>
   fc.assert(
@@ -165,11 +183,11 @@ test.for([
 
       const line = `${next} --status cancelled --yes --json`;
       const { selected } = JSON.parse(await run(`${line} --dry-run`));
-      await run(line);
+      expect(await runInProcess(line.split(" "), fixture.url)).not.toMatchObject({ code: 2 });
       const remaining = await list(CANCELLED);
       expect(cancelled.filter((id) => !remaining.includes(id))).toEqual(selected);
     }),
-    { numRuns: 10 },
+    { numRuns: 11, examples: [[REQUEUEABLE]] },
   ),
 );
 
