@@ -86,6 +86,9 @@ test.each([
   ['{"a": 1, "b": {"c": "x y"}}', '{"a":1,"b":{"c":"x y"}}', '{"a":2,"b":{"c":"x y"}}'],
   ["a b", '"a \\n b"', '"ab"'],
   ["…ddle of a wo…", '"middle of a word"', '"middle of the word"'],
+  ["Loading……", '"Loading… done"', '"Loading"'],
+  ["……and so", '"wait…and so"', '"and so"'],
+  ['{"to":"……', '{"to":"…"}', '{"to":"a"}'],
 ])("%j finds %s, and not %s", async (typed, match, other) => {
   const [row] = await fixture.rows<{ id: number }>(INSERT, [[match, other]]);
   const { jobs } = await find(typed, parseMentionQuery(typed, {}));

@@ -27,7 +27,7 @@ export const escapePattern = (text: string): string =>
 
 /** An ellipsis stands for the rest of a word, since our pages cut long values with one. */
 function listSpellings(typed: string): readonly string[] {
-  const text = typed.replaceAll(/^…(?=[^…])|(?<=[^…])…$/g, "");
+  const text = typed.replace(/(?<=.)…$/s, "").replace(/^…(?=.)/s, "");
   const timestamp = text.replace(/(?<=\d-\d\d) (?=\d)/, "T");
   return [...new Set([text, text.normalize("NFC"), text.normalize("NFD"), timestamp])];
 }
