@@ -45,12 +45,16 @@ const storedStarts = async (): Promise<readonly { readonly at: number }[]> =>
   (await database.pool.query("select jsonb_array_elements(starts) as at from queue_limits")).rows;
 
 /** Claims as a second worker on `client`, with a limit of one running job. */
-async function claimOn(client: pg.PoolClient): Promise<Result | undefined> {
+async function claimOn(
+  client: pg.PoolClient,
+  change: Partial<ClaimRequest> = {},
+  keyLimit: Partial<ClaimLimit> = {},
+): Promise<Result | undefined> {
   const clientExecutor = {
     run: async ({ text, values }: Statement) => (await client.query<Row>(text, [...values])).rows,
   };
-  const limit = { queue: "default", running: 1, starts: null, perMs: null };
-  const request = claimRequest({ workerId: "worker-2", limit });
+  const limit = { queue: "default", running: 1, starts: null, perMs: null, ...keyLimit };
+  const request = claimRequest({ workerId: "worker-2", limit, ...change });
   return (await claimJobs(clientExecutor, tableNames(), request))();
 }
 
@@ -254,6 +258,31 @@ describe("concurrent claims", () => {
     other.release();
     expect((await claim({ running: 1 })).jobs).toHaveLength(1);
   });
+
+  test.for([
+    ["a plain claim", undefined, {}],
+    ["a scan", fullScan, {}],
+    ["a per-key claim", fullScan, { perKey: 1 }],
+  ] as const)(
+    "%s that finds the limit row locked does not make the next claim skip the oldest job",
+    async ([, scan, keyLimit], { onTestFinished }) => {
+      await seed(2);
+      if ("perKey" in keyLimit)
+        await run("update queue_jobs set fair_key = 'a', line_checked_at = statement_timestamp()");
+      const { rows } = await run("select min(id)::int as id from queue_jobs");
+      const [holder, loser] = [await database.pool.connect(), await database.pool.connect()];
+      onTestFinished(() => {
+        for (const client of [holder, loser]) client.release(true);
+      });
+      await holder.query("begin; select from queue_limits for no key update");
+      // The transaction keeps the claim's locks, as if its statement were still running.
+      await loser.query("begin");
+      const change = { scan, peeksPastLimit: true };
+      expect(await claimOn(loser, change, keyLimit)).toMatchObject({ limit: { isBusy: true } });
+      await holder.query("rollback");
+      expect((await claim({ running: 1, ...keyLimit }, change)).jobs).toMatchObject(rows);
+    },
+  );
 
   test("claims nothing if the limit row changed after the claim's snapshot", async () => {
     await seed(2);
