@@ -195,6 +195,7 @@ describe.each<[string, unknown]>([
   ])("gives %s the default delay", async (_place, options) => {
     const fail = (): Promise<void> => Promise.reject(new Error("429"));
     const queue = createQueue({ jobs: { call: defineJob({ payload: z.string(), backoff }) } });
+    const startedMs = Date.now();
     const end = await runHandler({
       queue,
       handlers: { call: ({ step }) => (options ? step("call", fail, options) : fail()) },
@@ -203,7 +204,9 @@ describe.each<[string, unknown]>([
       steps: createTestSteps(queue),
     });
     const delayMs = end.kind === "wait" ? end.dueInMs : end.kind === "retry" && end.delayMs;
-    expect(delayMs).toBeGreaterThanOrEqual(3_750);
+    // A wait reports what is left of its delay.
+    const passedMs = end.kind === "wait" ? Date.now() - startedMs : 0;
+    expect(delayMs).toBeGreaterThanOrEqual(3_750 - passedMs);
     expect(delayMs).toBeLessThanOrEqual(5_000);
   });
 });
