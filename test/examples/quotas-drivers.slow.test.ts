@@ -6,6 +6,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest"
 import { createHandlers, queue, quotas, raiseQuota, spend } from "../../examples/recipes/quotas.js";
 import { queue as twoWindows } from "../../examples/recipes/two-windows.js";
 import { DRIVERS } from "../support/drivers.js";
+import { expireLeasesAfterKill } from "../support/expire-leases.js";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
 import { seedKeyStarts } from "../support/key-starts.js";
 import { waitUntil } from "../support/wait-until.js";
@@ -53,9 +54,7 @@ async function crash(recipe: "quotas" | "two-windows"): Promise<void> {
   await child.waitFor("called");
   child.kill("SIGKILL");
   await child.exit;
-  await fixture.rows(
-    "update queue_jobs set lease_until = statement_timestamp() - interval '1 minute' where status = 'running'",
-  );
+  await expireLeasesAfterKill(fixture.pool);
 }
 
 describe.each(DRIVERS)("on $driver", ({ open }) => {

@@ -4,6 +4,7 @@ import { createWorker } from "drizzle-queue/worker";
 import { expect, test } from "vitest";
 import { createDatabase } from "../support/database.js";
 import { createEventSpy } from "../support/events.js";
+import { expireLeasesAfterKill } from "../support/expire-leases.js";
 import { spawnWorkerProcess } from "../support/worker-process.js";
 import { queue } from "./processes/jobs.js";
 
@@ -71,7 +72,7 @@ test("a job that always crashes its worker fails after exactly maxAttempts attem
     attempts.push((await worker.waitFor("poisoned"))["attempt"]);
     expect(await worker.exit).toEqual(KILLED_ITSELF);
     expect(await isFailed()).toBe(false);
-    await database.pool.query("update queue_jobs set lease_until = now()");
+    await expireLeasesAfterKill(database.pool);
   }
   // No attempts remain, so the next worker marks the job as failed without running it.
   const last = spawnWorkerProcess(script, { env });

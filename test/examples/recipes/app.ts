@@ -4,6 +4,7 @@ import { createDrain } from "drizzle-queue/drain";
 import { createWorker } from "drizzle-queue/worker";
 import { expect, onTestFinished } from "vitest";
 import { type AppDatabase, DRIVERS } from "../../support/drivers.js";
+import { expireLeasesAfterKill } from "../../support/expire-leases.js";
 import type { Fixture } from "../../support/fixture.js";
 import { quickSingleAttempts } from "../../support/longest-run.js";
 import { spawnWorkerProcess } from "../../support/worker-process.js";
@@ -60,9 +61,6 @@ export async function crash(
   await child.waitFor("stuck");
   child.kill("SIGKILL");
   await child.exit;
-  const expired = await fixture.rows(
-    "update queue_jobs set lease_until = now() - interval '1 minute' where status = 'running' returning id",
-  );
-  expect(expired).not.toEqual([]);
+  expect(await expireLeasesAfterKill(fixture.pool)).toBeGreaterThan(0);
   return child.messages.filter(({ type }) => type === "output").map((message) => message["line"]);
 }

@@ -1,6 +1,7 @@
 /** Runs a recipe on competing workers, and kills a real worker process in the middle of it. */
 import { createWorker, type Worker } from "drizzle-queue/worker";
 import { expect } from "vitest";
+import { expireLeasesAfterKill } from "../../support/expire-leases.js";
 import type { Fixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";
 import { spawnWorkerProcess } from "../../support/worker-process.js";
@@ -77,16 +78,7 @@ export function createHarness(fixture: Fixture) {
     const stuck = await child.waitFor("stuck");
     child.kill("SIGKILL");
     await child.exit;
-    // A claim that the process had already sent could still commit after the leases are expired.
-    await waitUntil("the killed worker's statements have ended", async () => {
-      const busy = await fixture.rows(`select from pg_stat_activity where state <> 'idle' and
-        datname = current_database() and backend_type = 'client backend' and pid <> pg_backend_pid()`);
-      return busy.length === 0;
-    });
-    const expired = await fixture.rows(
-      "update queue_jobs set lease_until = now() - interval '1 minute' where status = 'running' returning id",
-    );
-    expect(expired).not.toEqual([]);
+    expect(await expireLeasesAfterKill(fixture.pool)).toBeGreaterThan(0);
     return stuck["args"] as unknown[];
   }
 
