@@ -158,10 +158,14 @@ due_jobs as materialized (
     and expired_leases < 2
     and (available_at, id) > (active_pairs.position_at, active_pairs.position_id)
     order by available_at, id
-    limit ((select capacity from queue_capacity) + $read_limit::int - $claim_limit::int)
+    limit (
+      (select capacity from queue_capacity) + least((select capacity from queue_capacity), $read_limit::int - $claim_limit::int)
+    )
     for no key update skip locked
   ) as job
-  limit ((select capacity from queue_capacity) + $read_limit::int - $claim_limit::int)
+  limit (
+    (select capacity from queue_capacity) + least((select capacity from queue_capacity), $read_limit::int - $claim_limit::int)
+  )
 ),
 payload_cutoff as materialized (
   select max_jobs

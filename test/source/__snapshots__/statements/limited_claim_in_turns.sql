@@ -287,7 +287,9 @@ keys_in_order as materialized (
   select *,
   row_number() over (rows unbounded preceding) as nth_key,
   case
-  when key = '' then ((select capacity from queue_capacity) + $read_limit::int - $claim_limit::int)
+  when key = '' then (
+    (select capacity from queue_capacity) + least((select capacity from queue_capacity), $read_limit::int - $claim_limit::int)
+  )
   else greatest(0, least(max_running - running, starts_left)) end as key_capacity
   from (
     select shared_cursor.queue,
@@ -568,14 +570,18 @@ locked_jobs as materialized (
       where name = any($names::text::text[]) and (priority, at, id) < (backlog.priority, job.available_at, job.id)
     )
   )
-  limit ((select capacity from queue_capacity) + $read_limit::int - $claim_limit::int)
+  limit (
+    (select capacity from queue_capacity) + least((select capacity from queue_capacity), $read_limit::int - $claim_limit::int)
+  )
 ),
 visited_keys as materialized (
   select *
   from keys_in_order
   limit (
     select case
-    when count(*) >= ((select capacity from queue_capacity) + $read_limit::int - $claim_limit::int) then coalesce(max(nth_key), 0) end
+    when count(*) >= (
+      (select capacity from queue_capacity) + least((select capacity from queue_capacity), $read_limit::int - $claim_limit::int)
+    ) then coalesce(max(nth_key), 0) end
     from locked_jobs
   )
 ),

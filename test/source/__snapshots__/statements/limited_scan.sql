@@ -203,10 +203,14 @@ due_jobs as materialized (
     )
     and expired_leases + (lease_until is not null)::int < 2
     order by available_at, id
-    limit ((select capacity from queue_capacity) + $read_limit::int - $claim_limit::int)
+    limit (
+      (select capacity from queue_capacity) + least((select capacity from queue_capacity), $read_limit::int - $claim_limit::int)
+    )
     for no key update skip locked
   ) as job
-  limit ((select capacity from queue_capacity) + $read_limit::int - $claim_limit::int)
+  limit (
+    (select capacity from queue_capacity) + least((select capacity from queue_capacity), $read_limit::int - $claim_limit::int)
+  )
 ),
 poison_suspect as materialized (
   select job.*, job.cannot_run_again or least($free::int, (select capacity from queue_capacity)) > 0 as is_taken
@@ -226,7 +230,12 @@ poison_suspect as materialized (
     from scan_ranges as range
     left join (
       select id, available_at, priority, is_early, rank
-      from due_jobs offset greatest(((select capacity from queue_capacity) + $read_limit::int - $claim_limit::int) - 1, 0)
+      from due_jobs offset greatest(
+        (
+          (select capacity from queue_capacity) + least((select capacity from queue_capacity), $read_limit::int - $claim_limit::int)
+        ) - 1,
+        0
+      )
     ) as last on true
     where range.is_before_cursor
     or last.id is null
