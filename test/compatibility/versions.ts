@@ -15,13 +15,14 @@ export const VERSIONS = [
   "0.11.0",
   "0.12.0",
   "0.13.0",
+  "0.14.0",
 ] as const;
 export type Version = (typeof VERSIONS)[number];
 /** The only release that is packed, and whose processes may run beside those of the source. */
 export const PREVIOUS_VERSION = VERSIONS.at(-1) as Version;
 
 /** The first release of each table format. Only their fixtures have a migration. */
-export const FORMAT_VERSIONS = ["0.1.0", "0.2.0", "0.3.0", "0.5.0", "0.6.0"] as const;
+export const FORMAT_VERSIONS = ["0.1.0", "0.2.0", "0.3.0", "0.5.0", "0.6.0", "0.14.0"] as const;
 
 /** Compares versions by their numbers. As text, 0.10.0 would come before 0.9.0. */
 export const isAtLeast = (version: string, oldest: string): boolean =>

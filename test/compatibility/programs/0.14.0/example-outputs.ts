@@ -1,4 +1,4 @@
-/** What each example of 0.13.0 prints below the lines that name its databases. */
+/** What each example of 0.14.0 prints below the lines that name its databases. */
 export const EXAMPLE_OUTPUTS: Readonly<Record<string, string>> = {
   "transactional-enqueue": `
 Committed: orders 1, jobs 1

@@ -1,11 +1,11 @@
-/** The manual and the examples of 0.13.0, read from its package, so that no edit changes them. */
+/** The manual and the examples of 0.14.0, read from its package, so that no edit changes them. */
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import type { Page } from "../../../docs/pages.js";
 
 export const releaseFolder: string = fileURLToPath(
-  new URL("../../../../node_modules/drizzle-queue-0.13.0", import.meta.url),
+  new URL("../../../../node_modules/drizzle-queue-0.14.0", import.meta.url),
 );
 
 export const readReleasedPage = (path: string): Page => ({

@@ -6,13 +6,13 @@ import { readPage } from "../../../docs/pages.js";
 type Check = "compiles" | "prints" | "runs" | "parses";
 
 /**
- * The programs of 0.13.0 that a later release breaks on purpose. A key is the title of a test, as
+ * The programs of 0.14.0 that a later release breaks on purpose. A key is the title of a test, as
  * in `"parses: requeue 4711 --force"`. Its value quotes the upgrade step in CHANGELOG.md.
  */
 const INTENDED_BREAKS: Readonly<Partial<Record<`${Check}: ${string}`, string>>> = {};
 
 /**
- * Adds a test for each program. That of an intended break must fail, except on 0.13.0 itself, so
+ * Adds a test for each program. That of an intended break must fail, except on 0.14.0 itself, so
  * that the list excuses nothing else.
  */
 export function testEachProgram<T>(
