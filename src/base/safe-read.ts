@@ -26,3 +26,20 @@ export const getAggregatedErrors = (
 
 export const hasQueryParameters = (error: unknown): boolean =>
   tryOrUndefined(() => "query" in Object(error) && "params" in Object(error)) === true;
+
+const MAX_ERRORS_IN_CHAIN = 1_000;
+
+/** The members of an `AggregateError`. */
+export const getMembers = (error: unknown): readonly unknown[] | undefined =>
+  tryOrUndefined(() =>
+    getAggregatedErrors(error, MAX_ERRORS_IN_CHAIN, error instanceof AggregateError),
+  );
+
+/** The error, its causes, and the members of each `AggregateError` among them. */
+export function collectErrorChain(thrown: unknown): ReadonlySet<unknown> {
+  const chain = new Set([thrown]);
+  for (const each of chain)
+    for (const cause of [tryGetProperty(each, "cause"), ...(getMembers(each) ?? [])])
+      if (cause !== undefined && chain.size < MAX_ERRORS_IN_CHAIN) chain.add(cause);
+  return chain;
+}

@@ -1,5 +1,6 @@
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createTestSteps, runHandler } from "drizzle-queue/testing";
+import { expect } from "vitest";
 import { z } from "zod";
 import { type Flow, queue } from "./fixture.js";
 
@@ -23,9 +24,9 @@ export function catching(call: () => Promise<unknown>, hasOptions: boolean, read
   return { flow, seen };
 }
 
-/** Runs a handler twice in the test kit, and returns the dropped fields of the second run. */
-export async function replayInKit(flow: Flow, errorClasses = {}): Promise<readonly string[]> {
-  const jobs = defineJobs({ flow: defineJob({ payload: z.string() }) });
+/** Runs a handler in the test kit until it waits, and then replays it. */
+export async function replayInKit(flow: Flow, errorClasses = {}): Promise<void> {
+  const jobs = defineJobs({ flow: defineJob({ payload: z.string(), maxAttempts: 1 }) });
   const kit = createQueue({ jobs, messages: queue.messages, errorClasses });
   const options = {
     queue: kit,
@@ -34,7 +35,15 @@ export async function replayInKit(flow: Flow, errorClasses = {}): Promise<readon
     payload: "ada",
     steps: createTestSteps(kit),
   } as const;
-  await runHandler(options);
-  const { warnings = [] } = await runHandler(options);
-  return warnings.flatMap((each) => ("field" in each ? String(each.field) : []));
+  const outcomes = [await runHandler(options), await runHandler(options)];
+  expect(outcomes).toMatchObject([{ kind: "wait" }, { kind: "wait" }]);
+}
+
+/** What a replay reads from the error of `call`. */
+export async function readCopy(call: () => Promise<unknown>, read: Read, hasOptions = false) {
+  const { flow, seen } = catching(call, hasOptions, read);
+  await replayInKit(flow);
+  expect(seen).toHaveLength(hasOptions ? 2 : 3);
+  expect(seen.at(-1)).toEqual(seen.at(-2));
+  return seen.at(-1) as Caught;
 }

@@ -11,13 +11,13 @@ import {
   StepFailedError,
 } from "drizzle-queue";
 import pg from "pg";
-import { describe, expect, test, vi } from "vitest";
+import { describe, expect, test } from "vitest";
+import { collectErrorChain } from "../../../src/base/safe-read.js";
 import { sanitizeError } from "../../../src/base/sanitize-error.js";
 import type { ErrorClasses } from "../../../src/define/messages.js";
 import { errorKind } from "../../../src/errors.js";
 import { deserializeError } from "../../../src/features/steps/errors/deserialize.js";
 import { serializeError } from "../../../src/features/steps/errors/serialize.js";
-import { collectErrorChain } from "../../../src/features/steps/errors/untracked-reads.js";
 
 class PaymentError extends Error {
   readonly status = 402;
@@ -35,22 +35,10 @@ class CardDeclined extends PaymentError {
   }
 }
 
-/**
- * Serializes and restores an error, as a replay does. `onMiss` fires when code tests a class or
- * reads a field that was not preserved.
- */
+/** Serializes and restores an error, as a replay does. */
 function replay<T>(thrown: T, classes: ErrorClasses = {}, replayClasses = classes) {
   const stored = JSON.stringify(serializeError(thrown, classes));
-  const onMiss = vi.fn<() => void>();
-  return {
-    error: deserializeError(JSON.parse(stored), replayClasses, {
-      onMiss,
-      onUse: () => {},
-      onLostClass: onMiss,
-    }) as T,
-    stored,
-    onMiss,
-  };
+  return { error: deserializeError("card", JSON.parse(stored), replayClasses) as T, stored };
 }
 
 describe("a step error restored on replay", () => {
@@ -70,12 +58,11 @@ describe("a step error restored on replay", () => {
     null,
     undefined,
   ])("round-trips %s without loss", (thrown) => {
-    const { error, onMiss } = replay(thrown);
+    const { error } = replay(thrown);
     expect(error).toStrictEqual(thrown);
     expect(errorKind(error)).toBe(errorKind(thrown));
     expect(isQueueError(error)).toBe(isQueueError(thrown));
     expect(JSON.stringify(serializeError(thrown, {}))).not.toContain("lostClass");
-    expect(onMiss).not.toHaveBeenCalled();
   });
 
   test("restores a DOMException with its name and code", () => {
@@ -91,49 +78,39 @@ describe("a step error restored on replay", () => {
   });
 
   test("restores a class listed in errorClasses, with its methods and getter values", () => {
-    const { error, onMiss } = replay(new CardDeclined("no"), { CardDeclined });
+    const { error } = replay(new CardDeclined("no"), { CardDeclined });
     expect(error instanceof CardDeclined && error.isStolen() && error.isFinal()).toBe(true);
     expect(error.stack).toContain("error-copy.test.ts");
-    expect(onMiss).not.toHaveBeenCalled();
   });
 
   test("falls back to the nearest superclass in errorClasses if its own class is not listed", () => {
     const thrown = new Error("outer", { cause: new CardDeclined("no") });
     expect(serializeError(thrown, { PaymentError }).cause?.lostClass).toBe("CardDeclined");
-    const { error, onMiss } = replay(thrown, { PaymentError });
+    const { error } = replay(thrown, { PaymentError });
     const cause = error.cause as CardDeclined;
     expect([cause.status, cause.reason, cause.isFinal()]).toEqual([402, "stolen", true]);
-    expect(onMiss).not.toHaveBeenCalled();
     expect([cause instanceof CardDeclined, cause instanceof PaymentError]).toEqual([false, true]);
-    expect(onMiss).toHaveBeenCalled();
   });
 
   test("fails instanceof if its class has since been removed from errorClasses", () => {
-    const { error, onMiss } = replay(new CardDeclined("no"), { CardDeclined }, {});
+    const { error } = replay(new CardDeclined("no"), { CardDeclined }, {});
     expect(error instanceof CardDeclined).toBe(false);
-    expect(onMiss).toHaveBeenCalled();
   });
 
-  test("reports a call to a method that was lost in serialization", () => {
-    const { error, onMiss } = replay(new CardDeclined("no"));
-    expect(() => error.isStolen()).toThrow(TypeError);
-    expect(onMiss).toHaveBeenCalledOnce();
+  test("gets its class, or a superclass, if that has since been listed", () => {
+    expect(replay(new CardDeclined("no"), {}, { CardDeclined }).error.isStolen()).toBe(true);
+    expect(replay(new CardDeclined("no"), {}, { PaymentError }).error.isFinal()).toBe(true);
   });
 
-  test("reports when the app reads an object-valued field that was not stored", () => {
-    const request = { status: 404, headers: { authorization: "secret" } };
-    const { error, stored, onMiss } = replay(Object.assign(new CardDeclined("no"), { request }));
-    expect(stored).not.toContain("secret");
-    sanitizeError(error);
-    errorKind(error);
-    collectErrorChain(error);
-    expect(serializeError(error, {})).toMatchObject({
-      lostClass: "CardDeclined",
-      lostFields: expect.arrayContaining(["request"]),
-    });
-    expect(onMiss).not.toHaveBeenCalled();
-    expect(error.request).toBeUndefined();
-    expect(onMiss).toHaveBeenCalledOnce();
+  test("is not made an instance of a class that was listed under the same name", () => {
+    const other = new (class CardDeclined extends Error {})();
+    expect(replay(other, { CardDeclined }).error).not.toBeInstanceOf(CardDeclined);
+  });
+
+  test("can be stored again, although it lacks a field", () => {
+    const thrown = Object.assign(new CardDeclined("no"), { seats: new Map() });
+    const { error } = replay(replay(thrown).error);
+    expect([error.constructor.name, error.status]).toEqual(["CardDeclined", 402]);
   });
 
   test("passes the AI SDK's isInstance check", () => {
@@ -150,14 +127,13 @@ describe("a step error restored on replay", () => {
       detail: "Key (email)=(secret) already exists.",
     });
     const thrown = new DrizzleQueryError("insert 'secret'", ["secret"], cause);
-    const { error, stored, onMiss } = replay(thrown);
+    const { error, stored } = replay(thrown);
     expect(stored).not.toContain("secret");
     expect(JSON.parse(stored)).toMatchObject({ code: "23505", message: "duplicate key" });
     expect(error).toBeInstanceOf(DrizzleQueryError);
     const { code, constraint } = error.cause as pg.DatabaseError;
     expect([code, constraint]).toEqual(["23505", "users_email"]);
     expect(sanitizeError(error)).toMatchObject({ code: "23505", message: "duplicate key" });
-    expect(onMiss).not.toHaveBeenCalled();
     const listed = replay(thrown, { DatabaseError: pg.DatabaseError });
     expect(listed.error.cause).toBeInstanceOf(pg.DatabaseError);
   });
@@ -174,8 +150,9 @@ describe("a step error restored on replay", () => {
     revoke();
     for (const thrown of [circular, proxy, long, 1n, Symbol("s"), () => 1, Object.create(null)]) {
       const { stored } = replay(thrown as unknown);
-      expect(stored.length).toBeLessThan(50_000);
-      expect(stored).not.toMatch(/\\u0000|\\ud[89a-f]/);
+      // The fields have 32,000 characters, and an escaped one takes up to six.
+      expect(stored.length).toBeLessThan(200_000);
+      expect(stored).not.toMatch(/(?<!\\)\\(u0000|ud[89a-f])/);
       expect(collectErrorChain(thrown).has(thrown)).toBe(true);
     }
     expect(

@@ -1,8 +1,7 @@
 import { setTimeout as pause } from "node:timers/promises";
 import { sql } from "drizzle-orm";
-import { FailJob, SnoozeJob, StepFailedError } from "drizzle-queue";
+import { FailJob, StepFailedError } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
-import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import pLimit from "p-limit";
 import { beforeEach, describe, expect, test, vi } from "vitest";
 import { createGate } from "../../support/fixture.js";
@@ -27,17 +26,21 @@ beforeEach(() => {
  * succeed, which the tests can detect.
  */
 const flakyFn =
-  (name: string, failures = 0) =>
+  (name: string, failures = 0, isFinal = false) =>
   () => {
     log.push(name);
-    if (log.filter((each) => each === name).length <= failures) throw new Declined(`No ${name}.`);
-    return name;
+    if (log.filter((each) => each === name).length > failures) return name;
+    throw isFinal
+      ? Object.assign(new FailJob(`No ${name}.`), { code: "DECLINED" })
+      : new Declined(`No ${name}.`);
   };
 const runStep = ({ step }: Context, name: string, failures = 0) =>
   step(name, flakyFn(name, failures));
+const decline = ({ step }: Context, name: string, failures = 1) =>
+  step(name, flakyFn(name, failures, true));
 const nap = ({ step }: Context, name = "nap") => step.sleep(name, { seconds: 0.001 });
 const cardOrInvoice = (context: Context) =>
-  runStep(context, "card", 1).catch(() => runStep(context, "invoice"));
+  decline(context, "card").catch(() => runStep(context, "invoice"));
 async function withFinally(
   first: Promise<unknown>,
   last: () => Promise<unknown>,
@@ -55,14 +58,14 @@ async function run(flow: Flow): Promise<unknown> {
   return await app.result(await app.enqueue("ada", "retried"));
 }
 
-describe("a step whose error the handler caught", () => {
+describe("a step whose final error the handler caught", () => {
   const cases: Record<string, readonly [Flow, calls: string, warned?: string[]]> = {
     "after a wait ends": [
       async (context) => [await cardOrInvoice(context), await nap(context)],
       "card invoice",
     ],
     "if there is no fallback step": [
-      async (context) => [await runStep(context, "card", 1).catch(String), await nap(context)],
+      async (context) => [await decline(context, "card").catch(String), await nap(context)],
       "card",
     ],
     "when a later step is retried": [
@@ -80,11 +83,11 @@ describe("a step whose error the handler caught", () => {
       async (context) => {
         const gate = createGate();
         const mail = runStep(context, "mail", 1).finally(gate.open);
-        const card = context.step("card", () => gate.opened.then(flakyFn("card", 1)));
+        const card = context.step("card", () => gate.opened.then(flakyFn("card", 1, true)));
         await Promise.allSettled([mail, card.catch(() => runStep(context, "invoice"))]);
         return mail;
       },
-      "mail card invoice mail",
+      "mail card mail invoice",
       ["mail"],
     ],
     "after one transient error outside steps": [
@@ -101,7 +104,7 @@ describe("a step whose error the handler caught", () => {
     ],
     "if a parallel branch begins a step while `catch` awaits something else": [
       async (context) => {
-        const pay = runStep(context, "card", 1).catch(async (error) => {
+        const pay = decline(context, "card").catch(async (error) => {
           if (error instanceof Error && log.includes("invoice"))
             await waitUntil("the mail is sent", () => log.includes("mail"));
           return runStep(context, "invoice");
@@ -119,7 +122,7 @@ describe("a step whose error the handler caught", () => {
     ],
     "in `Promise.any`": [
       async (context) => {
-        await Promise.any([runStep(context, "a", 1), runStep(context, "b")]);
+        await Promise.any([decline(context, "a"), runStep(context, "b")]);
         return nap(context);
       },
       "a b",
@@ -127,7 +130,7 @@ describe("a step whose error the handler caught", () => {
     "on replay of a loop that reuses its name": [
       async (context) => {
         for (let round = 0; ; round += 1) {
-          if (await runStep(context, "poll", 2).catch(() => false)) return nap(context);
+          if (await decline(context, "poll", 2).catch(() => false)) return nap(context);
           await nap(context, `round ${round}`);
         }
       },
@@ -135,7 +138,7 @@ describe("a step whose error the handler caught", () => {
     ],
     "if the handler branches on the error code": [
       async (context) => {
-        await runStep(context, "card", 1).catch((error) =>
+        await decline(context, "card").catch((error) =>
           runStep(context, error.code === "DECLINED" ? "invoice" : "alert"),
         );
         return nap(context);
@@ -173,7 +176,7 @@ describe("a step whose error the handler caught", () => {
   test("is not rerun if a deploy adds a step to the `catch` block", async () => {
     let isDeployed = false;
     await run(async (context) => {
-      await runStep(context, "card", 1).catch(async () => {
+      await decline(context, "card").catch(async () => {
         if (isDeployed) await runStep(context, "audit");
         await runStep(context, "invoice");
       });
@@ -193,72 +196,51 @@ describe("a step whose error the handler caught", () => {
       await nap(context);
       return null;
     });
-    expect(app.fixture.spy.all("step.errored")).toHaveLength(1);
+    expect(app.fixture.spy.all("step.errored")).toHaveLength(3);
     expect([...codes]).toEqual(["22012"]);
   });
 
   test("has its error stored before the fallback step starts", async () => {
     const observed = await run((context) =>
-      runStep(context, "card", 1).catch(() => context.step("invoice", () => app.recordedSteps())),
+      decline(context, "card").catch(() => context.step("invoice", () => app.recordedSteps())),
     );
     expect(observed).toEqual(["1 card"]);
   });
 });
 
-describe("a caught step error that still ends the attempt", () => {
-  const cases: Record<
-    string,
-    readonly [(context: Context, error: unknown) => Promise<unknown>, warned: string[]]
-  > = {
-    "rethrows after a logging step": [
-      (context, error) => runStep(context, "log").then(() => error),
-      ["card"],
-    ],
-    "rethrows after a wait": [(context, error) => nap(context).then(() => error), ["card"]],
-    "wraps the error as a cause": [
-      (context, cause) => runStep(context, "log").then(() => new Error("Unpaid.", { cause })),
-      ["card"],
-    ],
-    "throws a new error": [
-      (context) => runStep(context, "log").then(() => new Error("Unpaid.")),
-      ["card"],
-    ],
-    "throws SnoozeJob": [
-      (context) => runStep(context, "log").then(() => new SnoozeJob({ delay: { seconds: 0 } })),
-      ["card"],
-    ],
+describe("a step's error that ends the attempt", () => {
+  const cases: Record<string, (error: unknown) => unknown> = {
+    rethrows: (error) => error,
+    "wraps the error as a cause": (cause) => new Error("Unpaid.", { cause }),
+    "throws a new error": () => new Error("Unpaid."),
   };
 
   test.for(Object.entries(cases))(
-    "runs the step again on the job's retry (the handler %s)",
-    async ([, [toThrow, warned]]) => {
-      const paid = await run((context) =>
-        runStep(context, "card", 1).catch(async (error) =>
-          Promise.reject(await toThrow(context, error)),
-        ),
+    "does not run the step again after its fallback (the handler %s)",
+    async ([, toThrow]) => {
+      await using _worker = await app.start((context) =>
+        runStep(context, "card", 3).catch(async (error) => {
+          await runStep(context, "refund");
+          await nap(context);
+          throw toThrow(error);
+        }),
       );
-      expect([paid, repeatedSteps()]).toEqual(["card", warned]);
+      await app.error(await app.enqueue("ada", "retried"));
+      expect(log.join(" ")).toBe("card card card refund");
     },
   );
 
-  test("does not count a failed attempt when the handler rethrows a replayed step error", async () => {
-    await using _worker = await app.start((context) =>
-      withFinally(runStep(context, "card", 1), () => nap(context)),
-    );
-    expect(await app.result(await app.enqueue())).toBe("card");
-  });
-
-  test("retries every step that failed in Promise.allSettled", async () => {
+  test("retries every step that failed in Promise.allSettled, before the next step", async () => {
     await run(async (context) => {
       const results = await Promise.allSettled(["a", "b"].map((name) => runStep(context, name, 1)));
       await runStep(context, "report");
       if (results.some(({ status }) => status === "rejected")) throw new Error("Some have failed.");
       return null;
     });
-    expect(log.join(" ")).toBe("a b report a b");
+    expect([log.join(" "), repeatedSteps()]).toEqual(["a b a b report", ["a", "b"]]);
   });
 
-  test("exhausts the job's attempts if several steps keep failing", async () => {
+  test("fails the job if the handler rethrows the first of several final errors", async () => {
     await using _worker = await app.start(async (context) => {
       const errors: unknown[] = [];
       for (const name of ["a", "b", "c"])
@@ -266,36 +248,31 @@ describe("a caught step error that still ends the attempt", () => {
       throw errors[0];
     });
     expect(await app.error(await app.enqueue("ada", "retried"))).toMatchObject({ step: "a" });
+    expect(log.join(" ")).toBe("a a a b b b c");
   });
 
-  test("retries an earlier failed step too, if the handler still throws after the last one", async () => {
+  test("retries each failed step if the handler counts failures, and then throws", async () => {
     const result = await run(async (context) => {
       let failures = 0;
       for (const name of ["a", "b"]) await runStep(context, name, 1).catch(() => (failures += 1));
       if (failures > 0) throw new Error("Some have failed.");
       return "all";
     });
-    expect([result, log.join(" ")]).toEqual(["all", "a b b a"]);
+    expect([result, log.join(" ")]).toEqual(["all", "a a b b"]);
   });
 
-  test("runHandler retries the step in the next run, as a worker does", async () => {
-    const steps = createTestSteps(queue);
-    const retried: Flow = (context) =>
-      runStep(context, "card", 1).catch(() =>
-        runStep(context, "log").then(() => Promise.reject(new Error("Unpaid."))),
-      );
-    const job = { queue, db: app.fixture.db, name: "retried", payload: "ada", steps } as const;
-    const runOnce = () => runHandler({ ...job, handlers: { retried: retried as never } });
-    expect(await runOnce()).toMatchObject({ kind: "retry" });
-    expect(await runOnce()).toMatchObject({ kind: "done", warnings: [{ type: "step.repeated" }] });
-  });
-
-  test("fails the job after its last attempt and names the step", async () => {
+  test("names the step after `finally`, and a requeue gives it new attempts", async () => {
     await using _worker = await app.start((context) =>
-      withFinally(runStep(context, "card", 99), () => runStep(context, "log")),
+      withFinally(runStep(context, "card", 5), () => runStep(context, "log")),
     );
-    expect(await app.error(await app.enqueue("ada", "retried"))).toMatchObject({ step: "card" });
-    expect(log.join(" ")).toBe("card log card card");
+    const id = await app.enqueue("ada", "retried");
+    expect(await app.error(id)).toMatchObject({ step: "card" });
+    expect(log.join(" ")).toBe("card card card log");
+    await admin.requeue(app.fixture.db, id);
+    expect([await app.result(id), log.join(" ")]).toEqual([
+      "card",
+      "card card card log card card card",
+    ]);
   });
 });
 
@@ -321,7 +298,7 @@ test("when one of several parallel steps throws, all run their `finally` and fre
   expect([finallyCount, limit.activeCount, log.length]).toEqual([20, 0, 11]);
 });
 
-test("emits no step.repeated warning if p-limit starts the next step just after one throws", async () => {
+test("p-limit starts no step after one throws, and causes no warning", async () => {
   const limit = pLimit(1);
   await run(async (context) => {
     const all = Promise.all(
@@ -329,7 +306,7 @@ test("emits no step.repeated warning if p-limit starts the next step just after 
     );
     return all.catch((error) => Promise.resolve().then(() => Promise.reject(error)));
   });
-  expect([log.join(" "), repeatedSteps()]).toEqual(["a b a", []]);
+  expect([log.join(" "), repeatedSteps()]).toEqual(["a a b", []]);
 });
 
 describe("a step with retry options", () => {

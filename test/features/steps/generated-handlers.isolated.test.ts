@@ -47,11 +47,6 @@ class Simulation {
   readonly effects = new Set<string>();
   readonly paths = new Set<string>();
   points = 0;
-  /**
-   * True after a warning that a step with a caught error will rerun, which can change a race's
-   * winner.
-   */
-  isWarned = false;
   readonly #plan: Plan;
   readonly #schedule: FaultSchedule;
   /**
@@ -60,8 +55,8 @@ class Simulation {
    */
   readonly #handled = new Set<string>();
   readonly #sent = new Set<string>();
-  /** Steps that reran without a warning although their error was handled. */
-  #ranAgain: string[] = [];
+  /** Steps that reran although their error was handled. */
+  readonly #ranAgain: string[] = [];
   #limit = pLimit(2);
 
   constructor(plan: Plan, schedule: Partial<FaultSchedule> = {}) {
@@ -165,13 +160,16 @@ class Simulation {
       steps: this.steps,
       abort: onFault((faultKind) => faultKind === faultKind.toUpperCase()) as Promise<AbortCode>,
       handlers: {
-        plan: (context) =>
-          Promise.race([
+        plan: (context) => {
+          // One attempt calls the handler again after a step's last error.
+          caught.length = 0;
+          return Promise.race([
             onFault((faultKind) => faultKind === "own error").then(() =>
               Promise.reject(new Error("Own.")),
             ),
             runPlan(this.#plan, context, hooks),
-          ]),
+          ]);
+        },
       },
     });
     const end = await Promise.race([run, onFault(isDead).then(() => undefined)]);
@@ -183,7 +181,8 @@ class Simulation {
     await this.#checkCleanup(() => openResources);
     if (end.kind === "done") for (const [path, to] of lateResults) this.#onNodeResult(path, to);
     if (end.kind === "wait") for (const name of caught) this.#handled.add(name);
-    for (const warning of end.warnings ?? []) this.#onWarning(warning, fault);
+    for (const { type, step } of end.warnings ?? [])
+      if (type !== "step.repeated") this.faults.push(`${type} ${step}`);
     return end;
   }
 
@@ -196,19 +195,6 @@ class Simulation {
     for (let turn = 0; turn < 100 && countUnreleased() > 0; turn += 1)
       await new Promise(setImmediate);
     if (countUnreleased() > 0) this.faults.push("something is still held");
-  }
-
-  /**
-   * Allows the one documented exception: after the handler throws its own error, steps whose errors
-   * it caught may rerun. Any other warning is a violation.
-   */
-  #onWarning({ type, step }: { type: string; step: string }, fault: Fault | undefined): void {
-    if (type !== "step.repeated" || fault !== "own error") this.faults.push(`${type} ${step}`);
-    if (type !== "step.repeated") return;
-    this.#ranAgain = this.#ranAgain.filter((name) => name.split("#")[0] !== step);
-    this.isWarned = true;
-    this.ends.clear();
-    for (const name of this.#handled) if (name.split("#")[0] === step) this.#handled.delete(name);
   }
 
   #onStepCalled(name: string, caughtBefore: readonly string[]): void {
@@ -243,10 +229,8 @@ async function runWithoutFaults(plan: Plan) {
 
 /** Runs the plan with faults, and returns the actual and the expected outcome. */
 async function runWithFaults(plan: Plan, schedule: Partial<FaultSchedule>, end: SimulationResult) {
-  const simulation = new Simulation(plan, schedule);
-  const actual = await simulation.play();
-  const { result, ends } = simulation.isWarned ? actual : end;
-  return { actual: { ...actual, schedule }, expected: { ...end, result, ends, schedule } };
+  const actual = await new Simulation(plan, schedule).play();
+  return { actual: { ...actual, schedule }, expected: { ...end, schedule } };
 }
 
 test(

@@ -6,7 +6,14 @@ import { defineJob } from "../../../src/define/define-job.js";
 /** The jobs and messages that generated handlers use. */
 export const queue = createQueue({
   jobs: {
-    plan: defineJob({ payload: z.object({}), result: z.string(), maxAttempts: 100 }),
+    plan: defineJob({
+      payload: z.object({}),
+      result: z.string(),
+      maxAttempts: 100,
+      backoff: { seconds: 0.001 },
+      // The errors of steps are final from the second attempt, and injected faults never.
+      retryIf: (error, { attempt }) => attempt < 2 || Object(error).code !== "NO",
+    }),
     other: defineJob({ payload: z.object({}), result: z.number() }),
   },
   messages: { word: z.number() },

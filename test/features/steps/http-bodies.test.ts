@@ -5,12 +5,13 @@ import { inspect } from "node:util";
 import axios from "axios";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
+import { StepFailedError } from "drizzle-queue";
 import fc from "fast-check";
 import got from "got";
 import ky from "ky";
 import { ofetch } from "ofetch";
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from "vitest";
-import { type Caught, catching, type Read, replayInKit } from "./catching.js";
+import { type Caught, catching, type Read, readCopy, replayInKit } from "./catching.js";
 import { queue, useFlows } from "./fixture.js";
 
 const app = useFlows();
@@ -50,14 +51,6 @@ const UNPARSED: readonly Client[] = [
   ["ofetch, bytes", () => fetchPost({ responseType: "arrayBuffer" }), (e) => e.response._data],
 ];
 const toText = (body: Caught): string => Buffer.from(body).toString();
-
-/** What a replay reads from the error of `call`, and the fields of which it warns. */
-async function readCopy(call: () => Promise<unknown>, read: Read) {
-  const { flow, seen } = catching(call, false, read);
-  const warned = await replayInKit(flow);
-  expect(seen).toHaveLength(2);
-  return { value: seen[1] as Caught, warned };
-}
 
 const anyKey = fc.constantFrom("id", "token", "password", "__proto__", "a@b.c", "", "7", "toJSON");
 const anyText = fc.oneof(
@@ -102,7 +95,7 @@ describe.each([...PARSED, ...UNPARSED])("%s", (_, call, readBody) => {
     return inspect(reads, { depth: null, maxArrayLength: null, maxStringLength: null });
   };
 
-  test("each read of a copy equals that of the original, in the first run and the replay", async () => {
+  test("each read of a copy equals that of the original, in the first run and each replay", async () => {
     const replies = fc.sample(anyReply, 15);
     const originals: unknown[] = [];
     const runs: unknown[][] = [];
@@ -114,9 +107,9 @@ describe.each([...PARSED, ...UNPARSED])("%s", (_, call, readBody) => {
         reply = each;
         const ship = async (): Promise<void> => void (await call());
         seen.push(await step(`plain ${at}`, ship).catch(readAll));
-        seen.push(
-          await step(`final ${at}`, ship, { maxAttempts: 1 }).catch((e) => readAll(e.cause)),
-        );
+        const final = await step(`final ${at}`, ship, { maxAttempts: 1 }).catch((e) => e);
+        if (!(final instanceof StepFailedError)) throw final;
+        seen.push(await readAll(final.cause));
       }
       await step.waitFor("approved", "ada");
     });
@@ -125,9 +118,9 @@ describe.each([...PARSED, ...UNPARSED])("%s", (_, call, readBody) => {
     await app.approve();
     await app.result(id);
     const expected = originals.flatMap((each) => [each, each]);
-    expect(runs).toEqual([expected, expected]);
+    expect(runs.slice(-2)).toEqual([expected, expected]);
+    for (const seen of runs) expect(seen).toEqual(expected.slice(0, seen.length));
     expect(app.fixture.spy.all("step.errored")).toHaveLength(expected.length);
-    expect(app.fixture.spy.all("step.error_field_dropped")).toEqual([]);
   });
 
   const readJson: Read = async (error) => {
@@ -139,24 +132,23 @@ describe.each([...PARSED, ...UNPARSED])("%s", (_, call, readBody) => {
   test("a body just below the limit is whole", async () => {
     const body = { trace: "é".repeat(45_000), items: Array.from({ length: 2_000 }, (_, n) => n) };
     reply = { body: JSON.stringify(body) };
-    expect(await readCopy(call, readJson)).toEqual({ value: body, warned: [] });
+    expect(await readCopy(call, readJson)).toEqual(body);
   });
 
-  test("an oversized body keeps its small fields, and warns", async () => {
+  test("an oversized body keeps its small fields", async () => {
     const errors = [{ trace: "😀".repeat(200_000), code: "first" }, { code: "second" }];
     reply = {
       body: JSON.stringify({ ids: Array(900).fill("i".repeat(200)), errors, id: "seat_42" }),
     };
-    const { value, warned } = await readCopy(call, readJson);
+    const value = await readCopy(call, readJson);
     expect(Object.keys(value)).toEqual(["ids", "errors", "id"]);
     expect(value).toMatchObject({ id: "seat_42", errors: [{ code: "first" }, { code: "second" }] });
     expect(value.errors[0].trace).toMatch(/^😀+$/u);
     expect(new Set(value.ids)).toEqual(new Set(["i".repeat(200)]));
     expect(Buffer.byteLength(JSON.stringify(value))).toBeLessThan(101_000);
-    expect(warned).toHaveLength(1);
   });
 
-  test("an echoed credential is redacted, even if escaped, and warns", async () => {
+  test("an echoed credential is redacted, even if escaped", async () => {
     const echo = (token: string, encoded: string) => ({
       id: 7,
       text: `Bad ${token}.`,
@@ -164,24 +156,16 @@ describe.each([...PARSED, ...UNPARSED])("%s", (_, call, readBody) => {
       by: { [token]: 1 },
     });
     reply = { body: JSON.stringify(echo(TOKEN, encodeURIComponent(TOKEN))).replaceAll("/", "\\/") };
-    const { value, warned } = await readCopy(call, readJson);
+    const value = await readCopy(call, readJson);
     expect(value).toEqual(echo("[redacted]", "[redacted]"));
-    expect(warned).toHaveLength(1);
   });
-});
-
-test.each(PARSED)("%s: a field beside a redacted one does not warn", async (_, call, readBody) => {
-  reply = { body: JSON.stringify({ id: "seat_42", echo: TOKEN }) };
-  const read: Read = async (error) => (await readBody(error)).id;
-  expect(await readCopy(call, read)).toEqual({ value: "seat_42", warned: [] });
 });
 
 test.each(UNPARSED)("%s: plain text is redacted and truncated", async (_, call, readBody) => {
   for (const rest of ["", "x".repeat(200_000)]) {
     reply = { body: `Bad ${TOKEN}${rest}`, headers: { "content-type": "text/plain" } };
-    const { value, warned } = await readCopy(call, readBody);
+    const value = await readCopy(call, readBody);
     expect(toText(value)).toBe(`Bad [redacted]${rest}`.slice(0, 100_000));
-    expect(warned).toHaveLength(1);
   }
 });
 
@@ -203,7 +187,7 @@ test.each<[string, object]>([
   reply = { body: `ada, en: ${TOKEN}` };
   const call = () => post({ headers: {}, ...options });
   for (const each of [call, () => call().catch(onlyResponse)])
-    expect((await readCopy(each, readData)).value).toBe("ada, en: [redacted]");
+    expect(await readCopy(each, readData)).toBe("ada, en: [redacted]");
 });
 
 test.each([
@@ -217,24 +201,21 @@ test.each([
   ["password", "password"],
 ])("an echo of the request's %s %s is kept", async (name, value) => {
   reply = { body: value };
-  expect(await readCopy(() => post({ data: { [name]: value } }), readData)).toEqual({
-    value,
-    warned: [],
-  });
+  expect(await readCopy(() => post({ data: { [name]: value } }), readData)).toEqual(value);
 });
 
 test.each([{ header: { "X-Vault-Token": TOKEN } }, { _data: { password: TOKEN } }])(
   "a credential is recognized where superagent keeps it: %j",
   async (request) => {
     const call = () => onlyResponse({ response: { status: 401, body: `ada: ${TOKEN}`, request } });
-    expect((await readCopy(call, (e) => e.response.body)).value).toBe("ada: [redacted]");
+    expect(await readCopy(call, (e) => e.response.body)).toBe("ada: [redacted]");
   },
 );
 
 test("a wrapper's response is redacted with the credentials of its cause", async () => {
   reply = { body: TOKEN };
   const call = () => kyPost().catch((cause) => Promise.reject({ cause, response: cause.response }));
-  expect((await readCopy(call, (e) => e.response.text())).value).toBe("[redacted]");
+  expect(await readCopy(call, (e) => e.response.text())).toBe("[redacted]");
 });
 
 test("a credential is recognized in an echo of the whole URL or body", async () => {
@@ -245,7 +226,7 @@ test("a credential is recognized in an echo of the whole URL or body", async () 
     encodeURIComponent(params.password),
   ];
   reply = { body: JSON.stringify(echoes) };
-  expect((await readCopy(() => post({ params }), readData)).value).toEqual([
+  expect(await readCopy(() => post({ params }), readData)).toEqual([
     "/?password=[redacted]",
     '{"password":"[redacted]"}',
     "[redacted]",
@@ -258,14 +239,15 @@ test.each<Read>([(e) => e, (e) => e.response])(
     reply = { body: "" };
     const call = () =>
       post().catch((e) => Promise.reject({ response: { status: 409 }, data: pick(e) }));
-    expect(await readCopy(call, (e) => e.data)).toEqual({ value: {}, warned: ["data"] });
+    const printed = inspect(await readCopy(call, (e) => e.data), { depth: null, showHidden: true });
+    expect(printed).not.toMatch(/authorization|seats/i);
   },
 );
 
 test("thousands of tiny fields do not crowd out the error", async () => {
   const rows = Object.fromEntries(Array.from({ length: 9_000 }, (_, n) => [`r${n}`, "invalid"]));
   reply = { body: JSON.stringify({ ...rows, error: { code: "quota" } }) };
-  expect((await readCopy(post, readData)).value.error).toEqual({ code: "quota" });
+  expect((await readCopy(post, readData)).error).toEqual({ code: "quota" });
 });
 
 test("a database whose encoding lacks a body's characters stores it too", async () => {
@@ -288,35 +270,23 @@ test("a database whose encoding lacks a body's characters stores it too", async 
   await spy.next("job.waits");
   await db.transaction((tx) => queue.send(tx, "approved", "ada", "yes"));
   await spy.next("job.done");
-  expect(seen).toEqual([body, body]);
+  expect(seen).toEqual([body, body, body]);
   expect(spy.all("step.errored")).toHaveLength(1);
 });
 
-test("secret headers keep their type, and warn", async () => {
+test("secret headers keep their type", async () => {
   reply = { body: "", headers: { "set-cookie": ["a=1", "b=2"], "x-auth-token": "t" } };
   expect(
     await readCopy(post, ({ response }) => [
       response.headers["set-cookie"],
       response.headers["x-auth-token"],
     ]),
-  ).toEqual({
-    value: [["[redacted]", "[redacted]"], "[redacted]"],
-    warned: ["response.headers.set-cookie"],
-  });
+  ).toEqual([["[redacted]", "[redacted]"], "[redacted]"]);
 });
 
-test("a warning does not quote a key that may be data", async () => {
-  reply = { body: JSON.stringify({ "pat@example.com": TOKEN }) };
-  const { warned } = await readCopy(post, (error) => Object.values(error.response.data));
-  expect(warned).toEqual(["response.data.*"]);
-});
-
-test("the URL of a response is part of the request, so reading it warns", async () => {
+test("the URL of a response is part of the request, and is not kept", async () => {
   reply = { body: "{}" };
-  expect(await readCopy(kyPost, (e) => e.response.url)).toEqual({
-    value: "",
-    warned: ["response.url"],
-  });
+  expect(await readCopy(kyPost, (e) => e.response.url)).toBe("");
 });
 
 test.each(["application/json", "text/event-stream"])(
@@ -325,7 +295,7 @@ test.each(["application/json", "text/event-stream"])(
     reply = { body: "[1]", headers: { "content-type": type } };
     const call = () => fetchPost({ responseType: "stream" });
     const { flow, seen } = catching(call, false, (e) => new Response(e.data).text());
-    expect(await replayInKit(flow)).toEqual(["data"]);
+    await replayInKit(flow);
     expect(seen[0]).toBe("[1]");
   },
 );
@@ -341,7 +311,7 @@ test("a body that is circular, too deep or not JSON keeps its other fields", asy
       true,
       (e) => JSON.parse(JSON.stringify(e.response.data)).id,
     );
-    expect(await replayInKit(flow)).toHaveLength(1);
+    await replayInKit(flow);
     expect(seen).toEqual([7, 7]);
   }
 });

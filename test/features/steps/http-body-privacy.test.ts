@@ -21,7 +21,7 @@ const ERRORS = [
 const payload = z.enum(["fails", "waits", "retries"]);
 const queue = createQueue({
   jobs: {
-    book: defineJob({ payload, whenFailed: "alert", whenCancelled: "undo" }),
+    book: defineJob({ payload, whenFailed: "alert", whenCancelled: "undo", retryIf: () => false }),
     alert: defineJob({ payload: failedJob(payload) }),
     undo: defineJob({ payload: cancelledJob(payload) }),
   },
@@ -54,6 +54,7 @@ test("only the handler receives the body and headers of a step's error", async (
         const maxAttempts = ending === "fails" ? 1 : 2;
         await step("last", () => Promise.reject(new AggregateError(ERRORS, "Seat taken")), {
           maxAttempts,
+          retryIf: () => true,
           backoff: () => 3_600_000,
         });
       },

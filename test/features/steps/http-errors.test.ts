@@ -18,7 +18,7 @@ import {
   PREVIOUS_VERSION,
   type Release,
 } from "../../compatibility/releases.js";
-import { type Caught, catching, type Read, replayInKit } from "./catching.js";
+import { type Caught, catching, type Read, readCopy, replayInKit } from "./catching.js";
 import { type Flow, queue, useFlows } from "./fixture.js";
 
 const app = useFlows();
@@ -60,7 +60,8 @@ interface Client {
   readonly call: () => Promise<unknown>;
   /** Reads the status in two ways, `Retry-After`, and the error's code. */
   readonly kept: Read;
-  readonly dropped: Read;
+  /** Reads a part of the response that repeats a credential. */
+  readonly redacted: Read;
 }
 const ANSWERS = [409, 409, "7", "shipped"];
 const CLIENTS = {
@@ -72,7 +73,7 @@ const CLIENTS = {
       e.response?.headers.get("Retry-After"),
       e.response?.data.errors[0].code,
     ],
-    dropped: (e) => e.response?.data.message.includes("key"),
+    redacted: (e) => e.response?.data.message,
   },
   ky: {
     call: () => ky.post(url(), { headers }),
@@ -82,8 +83,7 @@ const CLIENTS = {
       e.response.headers.get("retry-after"),
       (e.data ?? (await e.response.clone().json())).errors[0].code,
     ],
-    dropped: async (e) =>
-      e.data?.message ?? JSON.parse(await e.response?.clone().text()).message.length,
+    redacted: async (e) => e.data?.message ?? JSON.parse(await e.response?.clone().text()).message,
   },
   got: {
     call: () => got.post(url(), { headers, username: "u", password: SECRET, responseType: "json" }),
@@ -93,7 +93,7 @@ const CLIENTS = {
       e.response.headers["retry-after"],
       e.response.body.errors[0].code,
     ],
-    dropped: (e) => JSON.parse(new TextDecoder().decode(e.response?.rawBody)).errors[0].code,
+    redacted: (e) => JSON.parse(new TextDecoder().decode(e.response?.rawBody)).message,
   },
   ofetch: {
     call: () => ofetch(url(), { method: "POST", headers }),
@@ -103,7 +103,7 @@ const CLIENTS = {
       e.response.headers.get("retry-after"),
       e.data.errors[0].code,
     ],
-    dropped: (e) => [Object.fromEntries(e.response.headers), e.response.headers.getSetCookie()],
+    redacted: (e) => [Object.fromEntries(e.response.headers), e.response.headers.getSetCookie()],
   },
   aws: {
     call: () =>
@@ -121,7 +121,7 @@ const CLIENTS = {
       e.$response.headers["retry-after"],
       e.name,
     ],
-    dropped: (e) => e.$response?.headers["x-token"].length,
+    redacted: (e) => e.$response?.headers["x-token"],
   },
 } satisfies Record<string, Client>;
 
@@ -169,7 +169,9 @@ async function restoreJob(release: string, client: string, hasOptions: boolean):
 }
 
 async function startWorker(release: Release, flow: Flow) {
-  const jobs = { flow: release.queue.defineJob({ payload: z.string(), result: z.unknown() }) };
+  const jobs = {
+    flow: release.queue.defineJob({ payload: z.string(), result: z.unknown(), maxAttempts: 1 }),
+  };
   const worker = release.worker.createWorker({
     queue: release.queue.createQueue({ jobs, messages: queue.messages }),
     db: app.fixture.db,
@@ -189,7 +191,7 @@ function log(error: Caught): void {
 }
 
 describe.each([true, false])("a step with options: %s", (hasOptions) => {
-  describe.each(Object.entries<Client>(CLIENTS))("%s", (_, { call, kept, dropped }) => {
+  describe.each(Object.entries<Client>(CLIENTS))("%s", (_, { call, kept, redacted }) => {
     test("has true answers in every run, and stores no secret", async () => {
       const { flow, seen } = catching(call, hasOptions, kept);
       await using _worker = await app.start(flow);
@@ -201,24 +203,21 @@ describe.each([true, false])("a step with options: %s", (hasOptions) => {
       await app.approve();
       await app.result(id);
       expect(app.fixture.spy.all("step.errored")).toHaveLength(1);
-      expect(app.fixture.spy.all("step.error_field_dropped")).toEqual([]);
-      expect(await replayInKit(flow)).toEqual([]);
-      expect(seen).toEqual([ANSWERS, ANSWERS, ANSWERS, ANSWERS]);
+      await replayInKit(flow);
+      expect(seen).toEqual(Array(hasOptions ? 4 : 6).fill(ANSWERS));
     });
 
-    test("warns once of a dropped field, and does not throw", async () => {
-      const { flow, seen } = catching(call, hasOptions, async (e) => [
-        await dropped(e),
-        await dropped(e),
-      ]);
-      expect(await replayInKit(flow)).toHaveLength(1);
-      expect(seen).toHaveLength(2);
+    test("a redacted part can be read", async () => {
+      const value = inspect(await readCopy(call, redacted, hasOptions));
+      expect(value).toContain("[redacted]");
+      expect(value).not.toContain(SECRET);
     });
 
-    test("does not warn if the error is logged", async () => {
+    test("the error can be logged", async () => {
       const { flow, seen } = catching(call, hasOptions, log);
-      expect([await replayInKit(flow), await replayInKit(flow, { AxiosError })]).toEqual([[], []]);
-      expect(seen).toHaveLength(4);
+      await replayInKit(flow);
+      await replayInKit(flow, { AxiosError });
+      expect(seen).toHaveLength(hasOptions ? 4 : 6);
     });
   });
 
@@ -243,27 +242,43 @@ describe.each([true, false])("a step with options: %s", (hasOptions) => {
       await app.approve();
       await using _second = await start(reader);
       await app.result(id);
-      expect(seen.slice(1)).toEqual([["seat_42", "shipped"]]);
+      expect(seen.length).toBeGreaterThan(1);
+      expect(seen).toEqual(seen.map(() => ["seat_42", "shipped"]));
     });
 
-    test.each([
-      ["0.7.0", [undefined, undefined]],
-      ["0.8.0", ["", "shipped"]],
-    ])("the source replays an error that %s stored", async (release, expected) => {
+    test("the source replays an error that 0.8.0 stored", async () => {
       const { flow, seen } = catching(CLIENTS[name].call, hasOptions, readSeat);
-      const id = await restoreJob(release, name, hasOptions);
+      const id = await restoreJob("0.8.0", name, hasOptions);
       const listed = await app.fixture.rows(UPGRADE_QUERY);
-      expect(listed.map((row) => Number(row["id"]))).toEqual(release === "0.8.0" ? [id] : []);
+      expect(listed.map((row) => Number(row["id"]))).toEqual([id]);
       await app.approve();
       await using _worker = await app.start(flow);
       await app.result(id);
-      expect(seen).toEqual([expected]);
+      expect(seen).toEqual([["", "shipped"]]);
       expect(await app.fixture.rows(UPGRADE_QUERY)).toEqual([]);
+    });
+
+    test.each<[string, Read, object]>([
+      ["resumes if it logs the request", (e) => e.request?.url, { status: "done" }],
+      [
+        "fails with the remedy if it reads the response",
+        readSeat,
+        { status: "failed", last_error: expect.stringContaining("reads response") },
+      ],
+    ])("a job of 0.7.0, which stored no response, %s", async (_, read, expected) => {
+      const id = await restoreJob("0.7.0", name, hasOptions);
+      await app.approve();
+      await using _worker = await app.start(catching(CLIENTS[name].call, hasOptions, read).flow);
+      await app.fixture.spy.next("last_error" in expected ? "job.failed" : "job.done");
+      expect(await app.fixture.rows("select * from queue_jobs where id = $1", [id])).toMatchObject([
+        expected,
+      ]);
+      expect(app.fixture.spy.all("step.errored")).toEqual([]);
     });
   });
 });
 
-test("rethrowing a copy does not warn, and stores no secret", async () => {
+test("rethrowing a copy stores no secret", async () => {
   const calls = [
     ...Object.values<Client>(CLIENTS).map(({ call }) => call),
     () => Promise.reject({ error: { a: 1 }, detail: [{}], status: {} }),
@@ -273,19 +288,7 @@ test("rethrowing a copy does not warn, and stores no secret", async () => {
     step("ship", async () => void (await calls[Number(payload)]?.()), { maxAttempts: 1 }),
   );
   for (const at of calls.keys()) await app.error(await app.enqueue(String(at)));
-  expect(app.fixture.spy.all("step.error_field_dropped")).toEqual([]);
   expect(JSON.stringify(await app.fixture.rows("select * from queue_jobs"))).not.toContain(SECRET);
-});
-
-test("a flat field, as the warning advises, is kept", async () => {
-  const call = () =>
-    CLIENTS.axios.call().catch((cause) => {
-      throw Object.assign(new Error("No.", { cause }), {
-        reason: cause.response.data.message.slice(0, 7),
-      });
-    });
-  const { flow, seen } = catching(call, true, (e) => e.reason);
-  expect([await replayInKit(flow), seen]).toEqual([[], ["Bad key", "Bad key"]]);
 });
 
 test.each(["body", "reader"])(
@@ -300,7 +303,7 @@ test.each(["body", "reader"])(
       },
     );
     await replayInKit(flow);
-    expect(seen).toEqual([409, 409]);
+    expect(seen).toEqual([409, 409, 409]);
   },
 );
 

@@ -4,7 +4,7 @@ import { type Flow, useFlows } from "./fixture.js";
 
 const app = useFlows();
 
-type Context = Pick<Parameters<Flow>[0], "job" | "step">;
+type Context = Pick<Parameters<Flow>[0], "job" | "step" | "commit">;
 
 /**
  * Runs a job with three attempts. Its "ship" step throws three times, and would succeed on a
@@ -15,9 +15,9 @@ type Context = Pick<Parameters<Flow>[0], "job" | "step">;
 async function runOrder(flow: (context: Context, orderSteps: OrderSteps) => Promise<unknown>) {
   const effects: string[] = [];
   let tries = 0;
-  await using _worker = await app.start(({ job, step }) =>
+  await using _worker = await app.start(({ job, step, commit }) =>
     flow(
-      { job, step },
+      { job, step, commit },
       {
         ship: () =>
           step("ship", () => {
@@ -129,15 +129,24 @@ test("after the handler recovers from an error in its last attempt, a later fail
   expect(lastAttemptFlags).toEqual([false, false]);
 });
 
-test("finishing a step in the last attempt resets the attempt count if the handler never read isLastAttempt", async () => {
-  let runs = 0;
+test("a step in `finally` gives no extra attempts to the step before it", async () => {
   const outcome = await runOrder(async (_context, { ship, act }) => {
-    runs += 1;
     try {
       await ship();
     } finally {
-      if (runs === 3) await act("note");
+      await act("note");
     }
   });
-  expect(outcome).toEqual({ status: "done", effects: ["note", "ship"] });
+  expect(outcome).toEqual({ status: "failed", effects: ["note"] });
+});
+
+test("a failed commit after the handler has recovered in its last attempt is retried", async () => {
+  let commits = 0;
+  const outcome = await runOrder(async ({ job, commit }, { ship, act }) => {
+    await ship().catch((error: unknown) =>
+      job.isLastAttempt ? act("refund") : Promise.reject(error),
+    );
+    await commit(() => ((commits += 1) === 1 ? Promise.reject(new Error("Not yet.")) : null));
+  });
+  expect(outcome).toEqual({ status: "done", effects: ["refund"] });
 });

@@ -16,7 +16,9 @@ test.each(["first", "second", "third"])(
   async () => {
     vi.resetModules();
     const { createDrain } = await import("drizzle-queue/drain");
-    const queue = createQueue({ jobs: { post: defineJob({ payload: z.null() }) } });
+    const queue = createQueue({
+      jobs: { post: defineJob({ payload: z.null(), retryIf: () => false }) },
+    });
     await queue.enqueueNow(fixture.db, "post", null);
     const fallback = vi.fn<() => void>();
     await createDrain({

@@ -64,7 +64,7 @@ export async function runPlan(rootPlan: Plan, context: Context, hooks: PlanHooks
     try {
       return await runStep();
     } catch (error) {
-      hooks.onCaught(name);
+      if (Object(error).code === "NO") hooks.onCaught(name);
       throw error;
     } finally {
       release();
@@ -131,7 +131,9 @@ export async function runPlan(rootPlan: Plan, context: Context, hooks: PlanHooks
     for (let round = 0; ; round += 1) {
       const as = `${path}#${round}`;
       const work = () =>
-        round < failures ? Promise.reject(new Error("Not yet.")) : `round ${round}`;
+        round < failures
+          ? Promise.reject(Object.assign(new Error("Not yet."), { code: "NO" }))
+          : `round ${round}`;
       try {
         return await withResource(as, () => runEffectStep(path, work, as));
       } catch (error) {
@@ -215,7 +217,8 @@ export async function runPlan(rootPlan: Plan, context: Context, hooks: PlanHooks
     const running = (async () => {
       if (hooks.shouldSleepBefore(path)) await step.sleep(`nap ${path}`, { seconds: 0.001 });
       const result = await evaluateNode(plan, path);
-      hooks.onResult(path, result);
+      // After a step's original error, the run ends at the next step, whose rejection may be caught.
+      if (!result.includes("RUN_ENDED")) hooks.onResult(path, result);
       return result;
     })();
     pendingNodes.push(running);

@@ -97,7 +97,7 @@ async function runAfter63MiB(maxPayloadBytes?: number): Promise<unknown> {
   const flow: HandlerFor<typeof largeStepQueue, "flow", typeof app.fixture.db> = async ({
     step,
   }) => {
-    await step("refused", () => stringOfMiB(2)).catch(() => undefined);
+    await step("refused", () => stringOfMiB(2), { maxAttempts: 1 }).catch(() => undefined);
     await step("fits", () => stringOfMiB(1));
     await step("one more", () => 1);
   };

@@ -2,11 +2,14 @@
 
 import { Buffer } from "node:buffer";
 import { tryGetProperty, tryOrUndefined } from "../../../base/safe-read.js";
-import { withoutTokens } from "../../../base/sanitize-error.js";
+import {
+  isHttpClientError,
+  withoutCredentials,
+  withoutTokens,
+} from "../../../base/sanitize-error.js";
 
 export const REDACTED = "[redacted]";
 export type Redact = (text: string) => string;
-export const NO_REDACTION: Redact = (text) => text;
 
 /**
  * Applies to the request's fields and the response's headers, never to the response's body. Only
@@ -81,7 +84,7 @@ const findSecretsInPart = (key: string, part: object | string): readonly string[
     ? listHeaders(part).flatMap(([name, value]) => findSecrets(name, value, 1, true))
     : findSecrets(key, part, 0, false);
 
-export type FindSecrets = (key: string, part: object | string) => readonly string[];
+type FindSecrets = (key: string, part: object | string) => readonly string[];
 
 const findInHeadersExcept =
   (...omitted: readonly RegExp[]): FindSecrets =>
@@ -90,11 +93,6 @@ const findInHeadersExcept =
     const kept = listHeaders(part).filter(([name]) => !omitted.some((each) => each.test(name)));
     return findSecretsInPart(key, kept);
   };
-
-/** Omits cookies and the body, where a `token` may be an id that the app quotes in its own error. */
-export const findSecretsForMessage: FindSecrets = findInHeadersExcept(/cookie/i);
-/** A handler acts on the ids in an error's fields, such as the value of a `Lock-Token` header. */
-export const findSecretsForFields: FindSecrets = findInHeadersExcept(/cookie/i, ID_NAME);
 
 /** Google's `key` is a credential. The key of a file or a ticket is not. */
 export const isCredential = (name: string, text: string, isHeader: boolean): boolean =>
@@ -133,11 +131,8 @@ function listSpellings(secret: string): readonly string[] {
 }
 
 /** Returns a function that replaces the credentials of the errors' requests in a text. */
-export function createRedactor(
-  errors: ReadonlySet<unknown>,
-  find: FindSecrets = findSecretsInPart,
-): Redact {
-  const sources = [...errors].flatMap(listRequests);
+function createRedactor(errors: readonly unknown[], find: FindSecrets): Redact {
+  const sources = errors.flatMap(listRequests);
   const found = REQUEST_KEYS.flatMap((key) =>
     sources.flatMap((each) => tryOrUndefined(() => find(key, Object(each)[key] ?? {})) ?? []),
   );
@@ -148,6 +143,40 @@ export function createRedactor(
     .slice(0, MAX_SECRETS)
     .flatMap(listSpellings)
     .sort((a, b) => b.length - a.length);
-  const byForm = found.includes(ERASED) ? withoutTokens : NO_REDACTION;
+  const byForm = found.includes(ERASED) ? withoutTokens : String;
   return (text) => byForm(secrets.reduce((rest, each) => rest.replaceAll(each, REDACTED), text));
+}
+
+/** A longer cause is truncated when it is stored, so no handler can parse it. */
+const MAX_JSON_FIELD_LENGTH = 2_000;
+const JSON_STRING = /"[^"\\]*(?:\\.[^"\\]*)*"/g;
+
+/** Redacts each string of JSON text on its own. Decodes it, since servers escape "/", for example. */
+export const redactJson = (json: string, redact: Redact): string =>
+  json.replace(JSON_STRING, (literal) => {
+    const decoded: string = JSON.parse(literal);
+    const redacted = redact(decoded);
+    return redacted === decoded ? literal : JSON.stringify(redacted);
+  });
+
+/** How to redact each kind of text in an error. Apps act on fields, so those lose the least. */
+export type Redactors = Readonly<Record<"message" | "field" | "body", Redact>>;
+
+export function createRedactors(errors: readonly unknown[]): Redactors {
+  // In a cookie or the request's body, a `token` may be an id that the app quotes in its own error.
+  const inSentence = createRedactor(errors, findInHeadersExcept(/cookie/i));
+  // A header such as `Lock-Token` may hold an id or a credential. Only sentences lose its value.
+  const inValue = createRedactor(errors, findInHeadersExcept(/cookie/i, ID_NAME));
+  const inField: Redact = (text) => (text.includes(" ") ? inSentence(text) : inValue(text));
+  const isHttp = errors.some(isHttpClientError);
+  return {
+    message: (text) => inSentence(isHttp ? withoutCredentials(text) : text),
+    field: (text) =>
+      text.length <= MAX_JSON_FIELD_LENGTH &&
+      /^\s*[{[]/.test(text) &&
+      tryOrUndefined(() => JSON.parse(text))
+        ? redactJson(text, inField)
+        : inField(text),
+    body: createRedactor(errors, findSecretsInPart),
+  };
 }

@@ -1,115 +1,159 @@
-/** Builds the copy of a step's error that later runs throw (ADR 0047). */
-
+/** Builds the copy of a step's error from its row, whichever release wrote that (ADR 0047). */
+import { Buffer } from "node:buffer";
+import { Readable } from "node:stream";
 import { DETAILS_KEY } from "../../../base/error-details.js";
-import { tryGetProperty } from "../../../base/safe-read.js";
-import { findDetails } from "../../../base/sanitize-error.js";
+import { tryGetProperty, tryOrUndefined } from "../../../base/safe-read.js";
 import type { ErrorClasses } from "../../../define/messages.js";
-import { KNOWN_CLASSES, resolvePrototype } from "./classes.js";
-import { defineField } from "./outline.js";
-import { restorePart } from "./restore-response.js";
-import { type SerializedError, storedByCopy } from "./serialize.js";
-import { isTracking, readUntracked } from "./untracked-reads.js";
-import { type OnLostClass, watchClassOfCopy } from "./watch-classes.js";
-import { findOriginal } from "./watch-fields.js";
+import { stepMisusedError } from "../step-rules.js";
+import { resolveClass } from "./classes.js";
+import {
+  type Fields,
+  type Outline,
+  REQUEST_KEY,
+  RESPONSE_KEYS,
+  type SerializedError,
+} from "./stored-error.js";
 
-/** Loggers and promises read these from any error, so a read does not show that the app needs it. */
+/** Loggers and promises read these from any error, so a read must not fail the job. */
 const PROBED_KEYS = new Set(["cause", "errors", "code", "toJSON", "inspect", "then"]);
+/** These are not enumerable, so that a response does not reach the logs. */
+const HIDDEN_KEYS = new Set([...RESPONSE_KEYS, "data", "headers", "cause", "_zod"]);
 
-/** What to do when the app uses something that a copy lacks. */
-export interface CopyListeners {
-  /** It has used a part that may differ from the original's, if only in its identity. */
-  readonly onUse: () => void;
-  /** It has read a value that does differ. `isUnstored`: no earlier read was stored. May throw. */
-  readonly onMiss: (field: string, isUnstored?: boolean) => void;
-  /** May throw. */
-  readonly onLostClass: OnLostClass;
-}
-
-/** Reconstructs a stored error, without calling any of the app's constructors. */
-export function deserializeError(
-  copy: SerializedError,
-  classes: ErrorClasses,
-  listeners: CopyListeners,
-): unknown {
-  if (copy.primitive !== undefined) return copy.primitive[0];
-  const onUse = (): void => void (isTracking && listeners.onUse());
-  const onMiss: CopyListeners["onMiss"] = (...read) =>
-    void (isTracking && listeners.onMiss(...read));
-  const known = { ...KNOWN_CLASSES, ...classes };
-  const prototype = resolvePrototype(copy, known, onUse);
-  const error = errorWithFields(copy, prototype);
-  const restore = (each: SerializedError): unknown => deserializeError(each, classes, listeners);
-  if (copy.cause) defineField(error, "cause", restore(copy.cause), false);
-  if (copy.errors) defineField(error, "errors", copy.errors.map(restore), false);
-  // A class that has been listed since then brings its methods back.
-  for (const key of copy.lostFields ?? [])
-    if (typeof tryGetProperty(prototype, key) !== "function")
-      defineLostField(error, key, copy, { onUse, onMiss, restore });
-  if (copy.lostFields) allowLogging(error, prototype);
-  watchClassOfCopy(
-    error,
-    { stored: copy, original: findOriginal(copy) },
-    known,
-    listeners.onLostClass,
-  );
-  storedByCopy.set(error, copy);
-  return error;
-}
-
-type FieldListeners = Pick<CopyListeners, "onUse" | "onMiss"> & {
-  readonly restore: (nested: SerializedError) => unknown;
-};
-
-const getOwn = <T>(record: Readonly<Record<string, T>> | undefined, key: string): T | undefined =>
-  Object.hasOwn(Object(record), key) ? record?.[key] : undefined;
-
-function defineLostField(
-  error: object,
-  key: string,
-  copy: SerializedError,
-  { onUse, onMiss, restore }: FieldListeners,
-): void {
-  const members: unknown = key === "errors" ? tryGetProperty(error, key) : undefined;
-  let restored: unknown;
-  const get = (): unknown => {
-    // Reading the original's field adds it to `parts`.
-    tryGetProperty(findOriginal(copy), key);
-    const [part, nested] = [getOwn(copy.parts, key), getOwn(copy.nested, key)];
-    if (part === undefined || part.isRead) onUse();
-    if (nested) return (restored ??= restore(nested));
-    if (part) return (restored ??= restorePart(part, key, onMiss));
-    if (!PROBED_KEYS.has(key)) onMiss(key, true);
-    return members;
-  };
-  const set = (value: unknown): void => defineField(error, key, value);
-  Object.defineProperty(error, key, { get, set, configurable: true });
-}
-
-/** Lets the worker and the error's own class format it, without reporting the fields they read. */
-function allowLogging(error: object, prototype: object): void {
-  const details = readUntracked(() => findDetails(error));
-  defineField(error, Symbol.for(DETAILS_KEY), details, false);
-  for (const key of ["toJSON", Symbol.for("nodejs.util.inspect.custom")]) {
-    const format = tryGetProperty(prototype, key);
-    if (typeof format !== "function") continue;
-    const untracked = (...args: unknown[]): unknown =>
-      readUntracked(() => format.apply(error, args)) ?? error;
-    defineField(error, key, untracked, false);
+/** Sets fields without calling an inherited setter, such as that of `__proto__`. */
+function define<T extends object>(target: T, fields: object, enumerable: boolean = false): T {
+  for (const key of Reflect.ownKeys(fields)) {
+    const value: unknown = Reflect.get(fields, key);
+    Object.defineProperty(target, key, { value, enumerable, writable: true, configurable: true });
   }
+  return target;
 }
 
-function errorWithFields(copy: SerializedError, prototype: object): object {
-  const error = prototype === Object.prototype ? {} : createBaseError(copy, prototype);
-  for (const [key, value] of Object.entries(structuredClone(copy.fields ?? {})))
-    defineField(error, key, value);
-  for (const [key, value] of Object.entries(copy.brands ?? {}))
-    defineField(error, Symbol.for(key), value, key !== DETAILS_KEY);
-  return error;
+/** Calls no constructor of the app. */
+export function deserializeError(
+  step: string,
+  stored: SerializedError,
+  classes: ErrorClasses,
+): unknown {
+  if (stored.primitive !== undefined) return stored.primitive[0];
+  const { name, message, stack, cause, errors, parts = {}, nested = {}, brands = {} } = stored;
+  const restore = (each: SerializedError): unknown => deserializeError(step, each, classes);
+  const isPlain = stored.class === "Object" && stored.lostClass === undefined;
+  const copy = isPlain
+    ? {}
+    : define(new Error(message), { name, stack: stack ?? `${name}: ${message}` });
+  define(copy, {
+    ...(cause && { cause: restore(cause) }),
+    ...(errors && { errors: errors.map(restore) }),
+  });
+  const fields: (readonly [string, unknown])[] = [
+    ...Object.entries(structuredClone(stored.fields ?? {})),
+    ...Object.entries(parts).map(([key, part]) => [key, restorePart(key, part)] as const),
+    ...Object.entries(nested).map(([key, each]) => [key, restore(each)] as const),
+  ];
+  // jsonb reorders keys, and every run must get the same copy.
+  for (const [key, value] of fields.sort(([a], [b]) => (a < b ? -1 : 1)))
+    define(copy, { [key]: value }, !(HIDDEN_KEYS.has(key) && Object.hasOwn(parts, key)));
+  for (const [key, value] of Object.entries(brands))
+    define(copy, { [Symbol.for(key)]: value }, key !== DETAILS_KEY);
+  // Earlier releases stored no placeholder for a request.
+  for (const key of stored.lostFields?.filter((each) => REQUEST_KEY.test(each)) ?? [])
+    if (!Object.hasOwn(copy, key)) define(copy, { [key]: { headers: {} } });
+  const missing = stored.lostFields?.filter((key) => !Object.hasOwn(copy, key)) ?? [];
+  return Object.setPrototypeOf(copy, createPrototype(step, stored, missing, classes));
 }
 
-function createBaseError({ name, message, stack }: SerializedError, prototype: object): object {
-  const error = Object.setPrototypeOf(new Error(message), prototype) as object;
-  defineField(error, "name", name, false);
-  defineField(error, "stack", stack ?? `${name}: ${message}`, false);
-  return error;
+/** What the copy lacks is inherited, so that a logger's walk through its own fields cannot throw. */
+function createPrototype(
+  step: string,
+  stored: SerializedError,
+  missing: readonly string[],
+  classes: ErrorClasses,
+): object {
+  const { prototype, lostName } = resolveClass(stored, classes);
+  if (missing.length === 0 && lostName === undefined) return prototype;
+  const standIn = lostName && Object.defineProperty(class {}, "name", { value: lostName });
+  const own = define(Object.create(prototype) as object, {
+    ...(standIn && { constructor: standIn }),
+  });
+  const ifMethod = lostName ? ` If it is a method, list ${lostName} in errorClasses.` : "";
+  for (const key of missing) {
+    // A class that has been listed since then brings its methods back.
+    if (PROBED_KEYS.has(key) || typeof tryGetProperty(prototype, key) === "function") continue;
+    Object.defineProperty(own, key, {
+      get(): never {
+        throw stepMisusedError(
+          `The function reads ${key} from the error of step "${step}", but the error's stored copy lacks it, because it is private, too large or not plain data.${ifMethod} Stop reading it, and requeue the job. If you need the value, catch the error inside the step, return what you need, and requeue the job with --from "${step}".`,
+        );
+      },
+      set(this: object, value: unknown): void {
+        define(this, { [key]: value }, true);
+      },
+    });
+  }
+  return own;
+}
+
+function restorePart(key: string, part: Outline): unknown {
+  if (key === "headers" && part.keys) return restoreHeaders(part);
+  const isResponse = RESPONSE_KEYS.includes(key) && part.fields && !part.keys && !part.as;
+  return isResponse ? restoreResponse(part) : fromOutline(part);
+}
+
+function fromOutline(outline: Outline): unknown {
+  const { value, json, fields, keys = Object.keys(fields ?? {}), as, type, members } = outline;
+  if (as !== undefined && as !== "list") return restoreBody(outline);
+  if (members) return new Set(members);
+  if (type === "Date") return new Date(String(value));
+  if (fields === undefined) return json === undefined ? value : JSON.parse(json);
+  const entries = keys.map((key) => [key, fromOutline(fields[key] ?? {})] as const);
+  return as === "list" ? entries.map(([, item]) => item) : Object.fromEntries(entries);
+}
+
+function restoreBody({ value, as, raw, type }: Outline): unknown {
+  if (as === "stream") return Readable.from([]);
+  const text = raw
+    ? String(fromOutline(raw))
+    : (JSON.stringify(fromOutline(Object(value))) ?? "{}");
+  if (as === "json") return text;
+  const bytes = Buffer.from(text, raw?.encoding);
+  return type === "ArrayBuffer" ? new Uint8Array(bytes).buffer : bytes;
+}
+
+/** A response that had `json()` becomes a `Response` again, and any other a plain object. */
+function restoreResponse(part: Outline): object {
+  const { headers: storedHeaders = {}, json, ...stored } = part.fields ?? {};
+  const headers = restoreHeaders(storedHeaders);
+  const fields = { ...(fromOutline({ fields: stored }) as Fields), headers };
+  const request = { headers: {}, options: {}, res: {} };
+  if (json === undefined) return define(fields, { config: request, request, req: request });
+  const body = restoreBody({ ...json, as: "bytes", value: json }) as Uint8Array<ArrayBuffer>;
+  const init = { headers: tryOrUndefined(() => new Headers(headers as never)) ?? {} };
+  const clone = (): object => restoreResponse(part);
+  return define(new Response(body, init), { ...fields, clone });
+}
+
+/** The result can be read as a plain object, as `Headers` and as `AxiosHeaders`. */
+function restoreHeaders(outline: Outline): object {
+  const headers = fromOutline({ fields: {}, ...outline }) as Record<string, string>;
+  const find = (name: string): string | undefined =>
+    Object.entries(headers).find(([key]) => key.toLowerCase() === name.toLowerCase())?.[1];
+  const isAxios = outline.type === "AxiosHeaders";
+  const native = (): Headers => new Headers(Object.entries(headers));
+  const iterate = (): Iterator<unknown> =>
+    isAxios ? Object.entries(headers).values() : native().entries();
+  const inherited = ["entries", "keys", "values", "forEach", "getSetCookie"].map((key) => [
+    key,
+    (...args: unknown[]): unknown =>
+      Reflect.apply(Reflect.get(Headers.prototype, key), native(), args),
+  ]);
+  const methods = {
+    ...Object.fromEntries(inherited),
+    get: (name: string): unknown => find(name) ?? (isAxios ? undefined : null),
+    has: (name: string): boolean => find(name) !== undefined,
+    getContentType: (): unknown => find("content-type"),
+    getContentLength: (): unknown => find("content-length"),
+    toJSON: (): object => ({ ...headers }),
+    [Symbol.iterator]: iterate,
+  };
+  return define(headers, methods);
 }

@@ -60,6 +60,7 @@ const step = (value: unknown): NewStep => ({
 });
 const SLEEP_STEP: NewStep = { kind: "sleep", name: "nap", position: null, dueInMs: 0 };
 const ERROR = {
+  kind: "error" as const,
   name: "1 a",
   position: 1,
   value: {},

@@ -1,4 +1,11 @@
-import { createQueue, defineJob, defineJobs, type PgDatabase, SnoozeJob } from "drizzle-queue";
+import {
+  createQueue,
+  defineJob,
+  defineJobs,
+  FailJob,
+  type PgDatabase,
+  SnoozeJob,
+} from "drizzle-queue";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import type { HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
@@ -167,27 +174,25 @@ const SCENARIOS: Readonly<Record<string, readonly [Scenario, ...string[]]>> = {
   "the classes of caught errors": [
     async ({ step }, note) => {
       const listed = await step("card", fail(new Declined())).catch((error: unknown) => error);
+      await step("invoice", () => note(listed instanceof Declined));
       const other = await step("bank", fail(new Unlisted())).catch((error: unknown) => error);
-      await step.sleep("nap", { hours: 1 });
-      note(listed instanceof Declined);
-      note(other instanceof Unlisted);
+      await step(other instanceof Unlisted ? "cash" : "alert", () => note("went on"));
     },
-    "true at 1, attempt 1",
+    "true at 2, attempt 1",
     "fail",
+    "step.repeated",
+    "step.repeated",
+    "step.error_class_dropped",
   ],
-  "a step that runs again though its error was caught": [
+  "a step that is retried before its catch goes on": [
     async ({ step, job }, note) => {
       const card = (): void => {
         note("card");
         if (job.attempt === 1) throw new Error("No.");
       };
-      await step("card", card).catch(async () => {
-        await step("invoice", () => note("invoice"));
-        throw new Error("Of its own.");
-      });
+      await step("card", card).catch(() => step("invoice", () => note("invoice")));
     },
     "card at 0, attempt 1",
-    "invoice at 0, attempt 1",
     "card at 1, attempt 2",
     "done",
     "step.repeated",
@@ -230,7 +235,7 @@ test("createTestSteps reports a step in retry backoff as waiting, but not a step
   const steps = createTestSteps(queue);
   const main: Main = async ({ step }) => {
     await step.race([step.waitFor("paid", "never"), step.sleep("limit", { hours: 1 })]);
-    await step("bank", fail(new Unlisted())).catch(() => undefined);
+    await step("bank", fail(new FailJob("No."))).catch(() => undefined);
     await step("card", fail(new Error("No.")), { maxAttempts: 2, backoff });
   };
   const run = () => runHandler({ queue, name: "main", payload: {}, handlers: { main }, steps });

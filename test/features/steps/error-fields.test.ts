@@ -1,0 +1,163 @@
+/** A copy has each field that is plain data, whole, and refuses a read of any other. */
+import { inspect } from "node:util";
+import { createAdmin } from "drizzle-queue/admin";
+import { drainJobs } from "drizzle-queue/testing";
+import { afterAll, afterEach, describe, expect, test } from "vitest";
+import { openFixture } from "../../support/fixture.js";
+import type { Caught, Read } from "./catching.js";
+import { createPayQueue, type Handler, inKit, nap, onWorker } from "./runners.js";
+
+const fixture = await openFixture();
+const { db } = fixture;
+afterEach(() => fixture.clear());
+afterAll(() => fixture.close());
+
+const SECRET = "planted-secret";
+const ONCE = { maxAttempts: 1 };
+const config = { method: "post", url: `/pay?key=${SECRET}`, headers: { "x-pin": SECRET } };
+const withFields = (fields: object): Error => Object.assign(new Error("No."), fields);
+
+describe.each([false, true])("a step with options: %s", (hasOptions) => {
+  /** Reads the error before a wait, and again after it. */
+  function reading(fields: object, read: Read) {
+    const seen: unknown[] = [];
+    const handler: Handler = async ({ step }) => {
+      const fail = () => Promise.reject(withFields(fields));
+      const error: Caught = await (hasOptions
+        ? step("card", fail, ONCE).catch(({ cause }) => cause)
+        : step("card", fail).catch((caught) => caught));
+      await step("audit", () => null);
+      seen.push(read(error));
+      await nap(step);
+    };
+    return { handler, seen };
+  }
+
+  const long = "x".repeat(20_000);
+  test.each<[string, object, Read, unknown]>([
+    ["a list", { errors: [{ code: 7 }] }, (e) => e.errors, [{ code: 7 }]],
+    ["the order of keys", { by: { bb: 1, a: 2 } }, (e) => Object.keys(e.by), ["bb", "a"]],
+    ["a frozen object", { by: Object.freeze({ a: 1 }) }, (e) => e.by, { a: 1 }],
+    ["a list that is then changed", { ids: [{ a: 1 }, { a: 2 }] }, (e) => e.ids.shift(), { a: 1 }],
+    ["a cause that is no error", { cause: { status: 402 } }, (e) => e.cause, { status: 402 }],
+    [
+      "another error",
+      { parent: new TypeError("Inner.") },
+      (e) => e.parent instanceof TypeError,
+      true,
+    ],
+    [
+      "the message of an error in a list",
+      { tries: [new Error("Inner.")] },
+      (e) => e.tries[0].message,
+      "Inner.",
+    ],
+    ["a long text", { body: long }, (e) => e.body, long],
+    [
+      "characters that jsonb rejects",
+      { a: "\0", by: ["\ud800"] },
+      (e) => [e.a, e.by],
+      ["\0", ["\ud800"]],
+    ],
+    ["a Date", { retry: { at: new Date(5) } }, (e) => e.retry.at, new Date(5)],
+    ["Headers", { headers: new Headers({ age: "7" }) }, (e) => e.headers.get("Age"), "7"],
+    ["a response without a status", { response: { a: 1 } }, (e) => e.response, { a: 1 }],
+    [
+      "the other fields of a plain response",
+      { response: { statusCode: 400, message: ["No id"] } },
+      (e) => e.response.message,
+      ["No id"],
+    ],
+    [
+      "a page token",
+      { nextPageToken: "CiAK", page: { nextPageToken: "GjBp" } },
+      (e) => [e.nextPageToken, e.page.nextPageToken],
+      ["CiAK", "GjBp"],
+    ],
+    [
+      "an id beside a credential",
+      { intent: { id: "pi_7", client_secret: SECRET } },
+      (e) => e.intent,
+      { id: "pi_7", client_secret: "[redacted]" },
+    ],
+    [
+      "an id beside an object of credentials",
+      { by: { id: 7, secret: { a: SECRET } } },
+      (e) => e.by.id,
+      7,
+    ],
+    [
+      "small fields beside one that is too large",
+      { all: long + long, by: { a: 1 } },
+      (e) => e.by,
+      { a: 1 },
+    ],
+    [
+      "nothing of a request",
+      { config },
+      (e) => [e.config.url, e.config.headers.accept],
+      [undefined, undefined],
+    ],
+  ])("the copy keeps %s", async (_, fields, read, expected) => {
+    const { handler, seen } = reading(fields, read);
+    const { end } = await inKit(handler, ONCE);
+    expect([end, seen]).toEqual(["done", [expected, expected]]);
+  });
+
+  const circular: Record<string, unknown> = {};
+  circular["self"] = [circular, circular];
+  const loop: unknown[] = [];
+  loop.push(loop);
+  const LOST = Object.entries({
+    "a Map": new Map(),
+    "a nested bigint": { cents: 5n },
+    "an instance of a class": new URL("https://example.com"),
+    "a circular object": circular,
+    "a circular list": loop,
+    "too much text": long + long,
+    "too many items": Array(1_000_000).fill(0),
+  });
+
+  test.each(LOST)("reading a field with %s fails the job with the remedy", async (_, by) => {
+    const { end } = await inKit(reading({ by }, (e) => e.by).handler, ONCE);
+    expect(end).toMatch(/^STEP_MISUSED: .*reads by from the error of step "card".*--from "card"/);
+  });
+
+  test.each(LOST)("a field with %s can be logged and assigned", async (_, by) => {
+    const read: Read = (e) => {
+      inspect([e, { ...e }, e.cause, e.errors, e.code], { showHidden: true });
+      JSON.stringify(e, Object.getOwnPropertyNames(e));
+      e.by = 1;
+      return e.by;
+    };
+    const { handler, seen } = reading({ by }, read);
+    expect([(await inKit(handler, ONCE)).end, seen]).toEqual(["done", [1, 1]]);
+  });
+
+  test("a job that was refused finishes once the read is gone", async () => {
+    await onWorker(db)(reading({ by: new Map() }, (e) => e.by).handler, ONCE);
+    const queue = createPayQueue(ONCE);
+    const [{ id } = {}] = await fixture.rows("select id from queue_jobs");
+    expect(await createAdmin({ queue }).requeue(db, Number(id))).toBe("requeued");
+    const { handler, seen } = reading({ message: "Ran again" }, (e) => e.message);
+    await drainJobs({ queue, db, handlers: { pay: handler } });
+    expect(seen[0]).toBe("No.");
+  });
+
+  test("no credential and no request is stored", async () => {
+    const by = {
+      reason: "stolen",
+      apiKey: SECRET,
+      "set-cookie": [SECRET],
+      secret: { value: SECRET },
+      request: { body: SECRET },
+      headers: { "x-shop-token": SECRET },
+    };
+    const query = withFields({ query: "select $1", parameters: [SECRET], args: [{ a: SECRET }] });
+    const response = { status: 400, url: `https://example.com/?key=${SECRET}`, config };
+    await onWorker(db)(reading({ by, config, query, response }, String).handler, ONCE);
+    const stored = JSON.stringify(await fixture.rows("select value from queue_steps"));
+    expect(stored).toContain("stolen");
+    expect(stored).not.toContain(SECRET);
+  });
+});
