@@ -25,7 +25,7 @@ neverSucceeds: failed after 3 of 3 attempts: Error: still down
 isNotWorthARetry: failed after 1 of 3 attempts: Error: 400: unknown customer
 failsForGood: failed after 1 of 3 attempts: FailJob: the account was closed
 waitsForItsTurn: done after 1 of 3 attempts
-takesTooLong: failed after 1 of 1 attempts: ATTEMPT_TIMED_OUT: Job 6 ("takesTooLong"), attempt 1: it exceeded its timeout of 50 ms.
+takesTooLong: failed after 1 of 3 attempts: ATTEMPT_TIMED_OUT: Job 6 ("takesTooLong"), attempt 1: it exceeded its timeout of 50 ms.
 waitsForItsTurn was snoozed 2 times, which used no attempt.
 `,
   "graceful-stop": `

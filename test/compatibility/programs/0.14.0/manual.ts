@@ -26,6 +26,4 @@ export const MANUAL: readonly Page[] = [
   ...["docs/guide", "docs/reference", "skills", "examples"].flatMap((folder) =>
     listReleasedFiles(folder, /\.md$/),
   ),
-]
-  .filter((path) => path !== "docs/reference/deprecated.md")
-  .map(readReleasedPage);
+].map(readReleasedPage);
