@@ -28,9 +28,7 @@ const FIND_UNSERVED_JOBS = statement(
   where pair.queue <> all($queues::text::text[]) and job.name = any($names::text::text[])
   group by pair.queue, job.name
   having bool_or(${hasLiveLease("job.")}) is not true
-    and not exists (select from {workers} where ${WORKER_IS_ALIVE} and pair.queue = any(queues) and job.name = any(names))
-    -- Workers of release 0.13.0 and earlier do not register for paused queues.
-    and not exists (select from {controls} where queue = pair.queue and paused_at is not null)`,
+    and not exists (select from {workers} where ${WORKER_IS_ALIVE} and pair.queue = any(queues) and job.name = any(names))`,
 );
 
 /**

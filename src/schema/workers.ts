@@ -38,7 +38,7 @@ export function defineWorkersTable<Name extends string>(
   const columns = {
     // `host:pid:random`, the same as a job's `locked_by`.
     id: text("id").primaryKey(),
-    // The queues that the worker serves. Release 0.13.0 and earlier omit paused ones.
+    // The queues that the worker serves, including paused ones.
     queues: text("queues").array().notNull(),
     names: text("names").array().notNull(),
     // Whether the worker is idle, so that it wants a notification for each new job.

@@ -22,12 +22,15 @@ const UNREADABLE = job(
   "'STORED_PAYLOAD_INVALID: no', now(), jsonb_build_array(jsonb_build_object('dueAt', extract(epoch from now())))",
 );
 const WORKER = worker("default");
+const PAUSE = `insert into queue_controls values ('default', ${ago(9)})`;
+const DONE = job("status, outcome, started_at, finished_at", "'done', 'done', now(), now()");
 
 test.each<[string, string[], string[]]>([
   ["due jobs with a live worker", [DUE, WORKER], []],
   ["due jobs without a worker", [DUE], ["error workers"]],
   ["due jobs with a dead worker", [DUE, worker("default", ago(5))], ["error workers"]],
   ["due jobs in a queue that no worker serves", [DUE, worker("mails")], ["error workers"]],
+  ["a drain for a queue that no worker serves", [DUE, DONE, worker("mails")], []],
   ["running jobs whose worker is not registered", [DUE, leased(ago(-1))], []],
   ["unreadable payloads", [UNREADABLE, WORKER], ["warning payloads"]],
   ["scheduled jobs without a worker", [job("available_at", ago(-60))], ["warning workers"]],
@@ -39,12 +42,7 @@ test.each<[string, string[], string[]]>([
   ["a lease that expired 15 s ago", [leased(ago(0.25)), WORKER], []],
   ["a lease that expired 2 min ago", [leased(ago(2)), WORKER], ["warning lost_jobs"]],
   ["a backlog", [job("available_at", ago(11)), WORKER], ["hint backlog"]],
-  [
-    // A worker removes paused queues from its row in queue_workers.
-    "a paused queue",
-    [DUE, worker(""), `insert into queue_controls values ('default', ${ago(9)})`],
-    ["hint paused_queues"],
-  ],
+  ["a paused queue", [DUE, WORKER, PAUSE], ["hint paused_queues"]],
   ["a late schedule", [schedule("null")], ["warning schedules"]],
   ["a paused schedule", [schedule(ago(20))], []],
 ])("doctor reports a problem only if work is stuck, given %s", async (_, rows, expected) => {

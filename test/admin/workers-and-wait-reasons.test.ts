@@ -93,9 +93,9 @@ test("explainJob reports a missing worker, jobs ahead, a blocked ordering key an
     { reason: "blocked", text: expect.stringContaining(`Waiting for job ${head?.id}, `) },
   ]);
   await admin.pauseQueue(fixture.db, "mails");
-  // A worker of release 0.13.0 removes the paused queue from its row.
-  await fixture.rows("update queue_workers set queues = '{}'");
   expect(await getReasons(last)).toEqual(["paused"]);
+  await fixture.rows("update queue_workers set queues = '{reports}'");
+  expect(await getReasons(last)).toEqual(["paused", "unserved"]);
   expect(await getReasons(999_999)).toBeUndefined();
   await expect(admin.explainJob(fixture.db, 0)).rejects.toMatchObject({ code: "INVALID_OPTION" });
 });

@@ -1,6 +1,5 @@
 /** The job, limit and worker rows of the table in docs/reference/edits.md. */
 import { cancelledJob, createQueue, defineJob, FailJob, failedJob } from "drizzle-queue";
-import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
@@ -218,14 +217,13 @@ test.each([
   },
 );
 
-test("a drain warns too, but not of queues that are served, paused, left out on purpose or another app's", async () => {
+test("a drain warns too, but not of queues that are served, left out on purpose or another app's", async () => {
   await fixture.pool.query(`
-    insert into queue_jobs (queue, name, payload) select unnest('{old, served, pooled, paused, default}'::text[]), 'mail', '"ada"';
+    insert into queue_jobs (queue, name, payload) select unnest('{old, served, pooled, default}'::text[]), 'mail', '"ada"';
     insert into queue_jobs (queue, name, payload) values ('foreign', 'fax', '1');
     update queue_jobs set status = 'running', lease_until = now() + interval '1 hour' where queue = 'pooled';
     insert into queue_workers (id, queues, names, poll_interval_ms) values ('a', '{served}', '{mail}', 1000), ('b', '{old}', '{fax}', 1000)`);
   const queue = mailWith({});
-  await createAdmin({ queue }).pauseQueue(db, "paused");
   await createDrain({
     queue,
     db,

@@ -35,9 +35,9 @@ export async function readUnregisteredRuns(
   const { workers } = evidence;
   if (workers.some(({ isAlive }) => isAlive) && findUnregistered(evidence).length === 0) return [];
   const runs = await readRecentRuns(executor, tables);
-  // Queues are not compared, because older workers omit paused ones: see `isServed`.
-  const mayHaveRun = ({ isAlive, names, seenAt }: StoredWorker, run: RecentRuns): boolean =>
-    names.includes(run.name) && (isAlive || run.lastRunMs < Number(seenAt) + HEARTBEAT_SLACK_MS);
+  const mayHaveRun = (worker: StoredWorker, run: RecentRuns): boolean =>
+    isServed([worker], run) &&
+    (worker.isAlive || run.lastRunMs < Number(worker.seenAt) + HEARTBEAT_SLACK_MS);
   return runs.filter((run) => !workers.some((worker) => mayHaveRun(worker, run)));
 }
 
@@ -65,17 +65,11 @@ export function describeUnregisteredWorkers(evidence: WorkerEvidence): string | 
   return `No worker is registered, but a job ran ${formatRelativeTime(new Date(lastRunMs), now)}. Drains and workers behind a pooler do not register.`;
 }
 
-/**
- * Whether any of these workers claims such jobs. Workers of release 0.13.0 and earlier omit paused
- * queues from their registration, so only the name is compared during a pause.
- */
+/** Whether any of these workers is registered for such jobs. */
 export const isServed = (
-  liveWorkers: readonly Pick<StoredWorker, "queues" | "names">[],
-  { queue, name, isPaused }: Pick<JobCounts, "queue" | "name" | "isPaused">,
-): boolean =>
-  liveWorkers.some(
-    ({ queues, names }) => names.includes(name) && (isPaused || queues.includes(queue)),
-  );
+  workers: readonly Pick<StoredWorker, "queues" | "names">[],
+  { queue, name }: JobKind,
+): boolean => workers.some(({ queues, names }) => names.includes(name) && queues.includes(queue));
 
 /** The pairs with unfinished jobs that no live, registered worker serves. */
 function findUnregistered(evidence: Pick<WorkerEvidence, "counts" | "workers">): JobCounts[] {
