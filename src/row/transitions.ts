@@ -173,7 +173,8 @@ export const setDueEarly = (at: string): string =>
 export const setCutOffAt = (isCutOff: string): string => `
   cut_off_at = case when ${isCutOff} then least(${EARLIER_CUT_OFF_AT_SQL}, started_at) end,
   ${setReleasedAt("started_at", `${isCutOff} and ${EARLIER_CUT_OFF_AT_SQL} < started_at`)},
-  -- Release 0.13.0 would take its own note for current, although the job has made progress.
+  -- Rows stored by releases 0.11.0 to 0.13.0 have the note here. It must be cleared too, because
+  -- the progress of a batch leaves no step that would show it to be out of date.
   ${setColumn("unshifted_at", "null", `not (${isCutOff})`)}`;
 
 /**

@@ -113,8 +113,8 @@ export function defineUserSchedulesTable<Name extends string>(
     lastError: text("last_error"),
     // When the schedule was paused. Null if it is not paused.
     pausedAt: timestamptz("paused_at"),
-    // Releases 0.6.0 to 0.13.0 write this instead of `next_due_at` if the pattern has an interval, a
-    // start or an end. It is read until the row's due time next changes.
+    // Rows stored by releases 0.6.0 to 0.13.0 have this instead of `next_due_at` if the pattern has
+    // an interval, a start or an end. It is read until the row's due time next changes.
     extendedDueAt: timestamptz("extended_due_at"),
     // When an operator last ran the schedule, to recognize a repeated request.
     lastManualRunAt: timestamptz("last_manual_run_at"),

@@ -1,4 +1,4 @@
-/** From when the health route counts a job's wait. `compatibility/` repeats this beside 0.13.0. */
+/** From when the health route counts a job's wait. `compatibility/` mixes two releases. */
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
 import { currentRelease } from "../compatibility/releases.js";
 import { DRIVERS } from "../support/drivers.js";
@@ -92,6 +92,15 @@ test("a step that finishes between two aborts starts the wait anew", async () =>
   }
   await pass(10);
   expect(await app.listTexts()).toEqual([]);
+});
+
+test("a job that 0.13.0 stored when it handed it back waits from the start of that run", async () => {
+  await app.enqueue();
+  await pass(60);
+  await app.handBack();
+  await fixture.rows("update queue_jobs set released_at = null, first_due_at = null");
+  await pass(20);
+  expect(await app.listTexts()).toEqual(saying("has waited 20 min"));
 });
 
 describe("a job that has snoozed for 70 minutes", () => {

@@ -11,7 +11,7 @@ export interface StoredDefinition {
   readonly statesKeepKey: boolean;
 }
 
-/** The definitions share a map with the jobs' periods, since 0.13.0 keeps only that map's keys. */
+/** The definitions share a map with the jobs' periods, where 0.14.0 reads and keeps them. */
 const PREFIX = "definition ";
 
 /** jsonb reorders an object's fields, so a comparison needs an order of its own. */
