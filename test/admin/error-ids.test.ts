@@ -3,6 +3,7 @@ import { createAdmin, type QueueAdmin } from "drizzle-queue/admin";
 import fc from "fast-check";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
+import { ERROR_FINGERPRINT_SQL } from "../../src/row/error-fingerprint.js";
 import { tagColumns } from "../../src/row/insert.js";
 import { runInProcess } from "../cli/in-process.js";
 import { importRelease, PREVIOUS_VERSION } from "../compatibility/releases.js";
@@ -152,9 +153,14 @@ test(`patterns partition the jobs too, and the ids of ${PREVIOUS_VERSION} select
     expect(selected.toSorted((a, b) => a - b)).toEqual(
       await admin.listJobIds(db, { status: "failed" }),
     );
-    const earlier = await listGroups(released);
-    expect(groups.length).toBeLessThan(earlier.length);
-    for (const { error, jobs } of earlier.slice(-5))
+    expect(groups).toEqual(await listGroups(released));
+    // A script may hold the id that an error had before a pattern merged it with others.
+    const unmerged = await fixture.rows<{ error: string; jobs: number }>(
+      `select to_hex(${ERROR_FINGERPRINT_SQL}) as error, count(*)::int as jobs from queue_jobs
+       where status = 'failed' group by 1 order by jobs desc, max(id) desc`,
+    );
+    expect(groups.length).toBeLessThan(unmerged.length);
+    for (const { error, jobs } of unmerged.slice(-5))
       expect(await admin.listJobIds(db, { status: "failed", error })).toHaveLength(jobs);
   };
   const errors = fc.array(partsOfPatterns, { minLength: 40, maxLength: 40 });

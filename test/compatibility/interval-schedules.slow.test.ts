@@ -42,15 +42,9 @@ describe.each([
     [PREVIOUS_VERSION, previous, current],
     ["this release", current, previous],
   ] as const)("stored by %s, it fires once per occurrence on the other", async ([, one, other]) => {
-    // Move the due time in whichever column the release stores it.
-    await one.store({ ...pattern, startAt: new Date("2070-01-01Z") });
-    const [stored] = await fixture.rows<{ next_due_at: Date | null }>(
-      "select next_due_at from queue_user_schedules",
-    );
-    const dueColumn = stored?.next_due_at ? "next_due_at" : "extended_due_at";
     await one.store({ ...pattern, ...past });
     await fixture.rows(
-      `update queue_user_schedules set last_due_at = '2015-01-01Z', ${dueColumn} = '2020-01-01Z'`,
+      "update queue_user_schedules set last_due_at = '2015-01-01Z', next_due_at = '2020-01-01Z'",
     );
     for (const app of [other, one]) {
       await app.run();

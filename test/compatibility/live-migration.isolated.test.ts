@@ -62,7 +62,7 @@ test(`a worker and an enqueuer of ${PREVIOUS_VERSION} run on through the migrati
   expect(errors).toEqual([]);
 });
 
-test(`the roles of ${PREVIOUS_VERSION} need no new grant for the new columns`, async () => {
+test(`the roles of ${PREVIOUS_VERSION} need no new grant after the migration`, async () => {
   await upgradeTables(database);
   const as = (role: keyof typeof roles) => createWaitingApp(currentRelease, roles[role].db);
   const id = await as("enqueue").enqueue();

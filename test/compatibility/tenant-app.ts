@@ -63,15 +63,14 @@ export function createTenantWorker(
     instrumentation,
     pollInterval: { milliseconds: 20 },
     handlers: {
-      async flow({ payload, job, step, output, log }) {
+      async flow({ payload, job, step, log }) {
         if (payload === "restarts") return step.restart("retries");
         const call =
           (name: string) =>
-          (key: string, thisTry?: Partial<StepTry<string>>): string => {
+          (key: string, { output }: StepTry<string>): string => {
             service.calls.push({ id: job.id, step: name, key });
             if (service.isBroken && name !== "first") throw new Error("Unavailable.");
-            // Before 0.14.0, a step has no output of its own.
-            (thisTry?.output ?? output).write(name);
+            output.write(name);
             log.info(name);
             return name;
           };

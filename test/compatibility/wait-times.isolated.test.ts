@@ -1,6 +1,11 @@
-/** The previous release neither sets nor clears the columns from which waits are counted. */
+/** The previous release and the source continue the waits that the other has stored. */
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
-import { createWaitingApp, passMinutes, WITHIN_AN_HOUR } from "../alerts/waiting-app.js";
+import {
+  createWaitingApp,
+  lengthenRun,
+  passMinutes,
+  WITHIN_AN_HOUR,
+} from "../alerts/waiting-app.js";
 import { openFixture } from "../support/fixture.js";
 import { currentRelease, importRelease, PREVIOUS_VERSION } from "./releases.js";
 
@@ -52,11 +57,12 @@ describe(`after a rollback to ${PREVIOUS_VERSION}`, () => {
     expect(await current.listTexts()).toEqual([expect.stringContaining("has waited 20 min")]);
   });
 
-  test("a job that is handed back waits from the start of that run", async () => {
+  test("a job that is handed back waits from that moment", async () => {
     await current.enqueue();
     await current.handBack();
     await pass(60);
     await previous.handBack();
+    await lengthenRun(fixture, 40);
     expect(await current.listTexts()).toEqual([]);
     await pass(20);
     expect(await current.listTexts()).toEqual([expect.stringContaining("has waited 20 min")]);

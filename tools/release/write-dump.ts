@@ -5,7 +5,7 @@
  *
  * Given the next version, the source writes a dump in its name instead, which the freeze replaces.
  *
- *     npx tsx tools/release/write-dump.ts 0.14.0
+ *     npx tsx tools/release/write-dump.ts 0.15.0
  */
 import process from "node:process";
 import { drizzle } from "drizzle-orm/node-postgres";

@@ -13,12 +13,10 @@ const CHUNK_INTERVAL_MS = 25;
 export async function writeOutput(attempt: Attempt): Promise<void> {
   const { step, output, signal } = attempt;
   /** @returns The random marker contained in every chunk of this step attempt. */
-  const writeChunks = async (name: string, thisTry?: Partial<StepTry<string>>): Promise<string> => {
+  const writeChunks = async (name: string, thisTry: StepTry<string>): Promise<string> => {
     const mark = randomUUID();
-    // The previous release, which runs beside the source, has only the handler's output.
-    const stepOutput = thisTry?.output ?? output;
     for (const word of buildStepChunks(name, mark)) {
-      stepOutput.write(word);
+      thisTry.output.write(word);
       await pauseFor(CHUNK_INTERVAL_MS, undefined, { signal });
     }
     return mark;
