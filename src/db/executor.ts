@@ -130,34 +130,10 @@ function createBaseExecutor(
         // first.
         if (!suggestGrants && (state === "42501" || state === "25P02")) await grantHintsLoading;
         const queryError = ensureQueryError(error, statement.name);
-        const explainedError = toLoggableError(queryError, statement, suggestGrants);
-        if ("rollback" in target) preservePermissionError(target, explainedError);
-        throw explainedError;
+        throw toLoggableError(queryError, statement, suggestGrants);
       }
     },
   };
-}
-
-/**
- * Keeps a permission error from being masked by "current transaction is aborted".
- *
- * Apps that use row-level security often reset the role in a `finally` block. That statement fails
- * too, and its error would replace the useful one. So this patches the transaction's next `execute`
- * to rethrow the permission error instead.
- */
-function preservePermissionError(
-  tx: { execute(...args: never[]): PromiseLike<unknown> },
-  permissionError: unknown,
-): void {
-  if (sqlState(permissionError) !== "42501" || Object.hasOwn(tx, "execute")) return;
-  Reflect.set(tx, "execute", async (...args: never[]): Promise<unknown> => {
-    Reflect.deleteProperty(tx, "execute");
-    try {
-      return await tx.execute(...args);
-    } catch (error) {
-      throw sqlState(error) === "25P02" ? permissionError : error;
-    }
-  });
 }
 
 /** The lazy query type that a Drizzle database's `execute` returns. */

@@ -6,6 +6,7 @@ import { createWorker, defineHandlers } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { isCausedBy } from "../../../src/db/errors/sql-errors.js";
 import { createDatabase } from "../../support/database.js";
 import { type AppDatabase, DATABASES, DRIVERS } from "../../support/drivers.js";
 import { createEventSpy } from "../../support/events.js";
@@ -185,15 +186,16 @@ describe.each(DATABASES)("role switches on $driver", ({ open }) => {
   };
 
   test.each(Object.entries<(tx: Tx) => Promise<unknown>>(calls))(
-    "%s explains how to fix a permission error, even if a finally block resets the role",
+    "%s explains how to fix a permission error, and leaves the app's next statement its own error",
     async (_, call) => {
-      for (const way of ["set local role", "reset in finally"] as const)
-        await expect(
-          app.db.transaction((tx) => ROLE_SWITCHES[way](tx, () => call(tx))),
-        ).rejects.toMatchObject({
-          message: expect.stringMatching(PERMISSION_ERROR),
-          cause: { code: "42501" },
-        });
+      const denied = { message: expect.stringMatching(PERMISSION_ERROR), cause: { code: "42501" } };
+      await expect(
+        app.db.transaction((tx) => ROLE_SWITCHES["set local role"](tx, () => call(tx))),
+      ).rejects.toMatchObject(denied);
+      const expectDenied = (tx: Tx) => expect(call(tx)).rejects.toMatchObject(denied);
+      await expect(
+        app.db.transaction((tx) => ROLE_SWITCHES["reset in finally"](tx, () => expectDenied(tx))),
+      ).rejects.toSatisfy((error) => isCausedBy(error, "25P02"));
       await app.db.transaction((tx) => call(tx).then(() => insertNote(tx, "set local role")));
       await app.db.transaction((tx) => insertNote(tx, "reset in finally").then(() => call(tx)));
     },
@@ -201,11 +203,11 @@ describe.each(DATABASES)("role switches on $driver", ({ open }) => {
 
   test("last_error explains the fix if a commit callback sends a message under a role that lacks the grants", async () => {
     const { db } = app;
-    await queue.enqueueNow(db, "plain", { way: "reset in finally" });
+    await queue.enqueueNow(db, "plain", { way: "set local role" });
     const handlers = defineHandlers(queue, db, {
       ...createHandlers(db),
       plain: ({ commit }) =>
-        commit((tx) => ROLE_SWITCHES["reset in finally"](tx, () => calls.send(tx))),
+        commit((tx) => ROLE_SWITCHES["set local role"](tx, () => calls.send(tx))),
     });
     await drainJobs({ queue, db, handlers, timeout: { seconds: 25 } });
     expect(await queryRows(db, "select last_error as error from queue_jobs")).toEqual([
