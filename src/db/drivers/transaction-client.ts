@@ -119,7 +119,7 @@ export class TransactionClient implements Executor {
     return response.catch((error: Error) => {
       // The caller gets this error from `beginRow`, and Drizzle then rolls back.
       if (this.beginRow !== undefined && isServerError(error)) return;
-      // Drizzle 0.45 leaks the client now. `watchPoolDisconnects` releases it once it is closed.
+      // Drizzle 0.45 leaks the client now. `watchPoolDisconnects` frees its slot once closed.
       this.destroy(error);
       throw error;
     });

@@ -67,6 +67,15 @@ describe("a connection lost while checked out by the app", () => {
     expect((await pool.query("select 1 as one")).rows).toEqual([{ one: 1 }]);
   });
 
+  test("a query that is already waiting gets the slot, and a late release frees no second one", async () => {
+    const { client, release } = await connectWithCallback();
+    const waiting = pool.query("select 1 as one");
+    await terminateSession(client);
+    expect((await waiting).rows).toEqual([{ one: 1 }]);
+    release();
+    expect([pool.totalCount, pool.idleCount]).toEqual([1, 1]);
+  });
+
   test("the pool recovers its slot if Drizzle leaks the client after a failed BEGIN", async () => {
     const proxy: TcpProxy = await createTcpProxy(fixture.url);
     const proxiedPool = new pg.Pool({ connectionString: proxy.url, max: 1 });

@@ -139,15 +139,26 @@ describe("drizzle-orm/node-postgres", () => {
     expect([pool.Client, pool.options.password]).toEqual([pg.Client, "secret"]);
   });
 
-  test("the pool assigns client.release after 'acquire', and drops an ended client: node-postgres.ts, transaction-client.ts", async () => {
+  test("the pool drops an ended client: transaction-client.ts", async () => {
     const pool = new pg.Pool({ connectionString: database.url });
     onTestFinished(() => pool.end());
-    const hadRelease: boolean[] = [];
-    pool.on("acquire", (client) => hadRelease.push("release" in client));
     const client = Object(await pool.connect());
     void client.end();
     client.release();
-    expect([hadRelease, pool.totalCount]).toEqual([[false], 0]);
+    expect(pool.totalCount).toBe(0);
+  });
+
+  test("pool._clients, _remove and _pulseQueue free a slot, and release still works: node-postgres.ts", async () => {
+    const pool = Object(new pg.Pool({ connectionString: database.url, max: 1 }));
+    onTestFinished(() => pool.end());
+    const client = await pool.connect();
+    const waiting = pool.query("select");
+    expect(pool._clients).toContain(client);
+    pool._remove(client);
+    pool._pulseQueue();
+    await waiting;
+    client.release();
+    expect([pool.totalCount, pool.idleCount]).toEqual([1, 1]);
   });
 
   test("client._pulseQueryQueue, client.pipeline and the signature of query: destination.ts, transact-node-postgres.ts", async () => {
@@ -216,6 +227,12 @@ describe("drizzle-orm/node-postgres", () => {
     const pending = client.query(ECHO.text, ECHO.values);
     expect(spies.map(({ mock }) => mock.calls.length)).toEqual([1, 1]);
     await pending;
+  });
+
+  test("Neon's pool._clients, _remove and _pulseQueue: node-postgres.ts", async () => {
+    const { Pool } = await load("neon-serverless", "@neondatabase/serverless/index.mjs");
+    const { _clients, _remove, _pulseQueue } = new Pool();
+    expect([_clients, typeof _remove, typeof _pulseQueue]).toEqual([[], "function", "function"]);
   });
 
   test("Neon's pool.hasFetchUnsupportedListeners and client: destination.ts, transact-node-postgres.ts", async () => {
