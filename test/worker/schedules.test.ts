@@ -139,7 +139,8 @@ test("a worker is alive but not ready while its scheduler fails", async () => {
 
 test("a worker reports that its schedules ended with the pool, and cannot start on that pool", async () => {
   const pool = new pg.Pool({ connectionString: fixture.url });
-  const worker = create({ db: drizzle(pool) });
+  // The scheduler notices at its next poll.
+  const worker = create({ db: drizzle(pool), letDatabaseSleep: { seconds: 1 } });
   await worker.start();
   await pool.end();
   await fixture.spy.next("scheduler.stopped");
