@@ -2,27 +2,26 @@
  * Tells errors that the app's own functions throw, such as `tags` or `idempotencyKey`, from
  * database errors, whose messages the dashboard must not show.
  */
-import { isObject } from "../base/options.js";
 import { sanitizeError } from "../base/sanitize-error.js";
 import { isQueueError } from "../errors.js";
 
-/** A global symbol, since the CLI and the app may use different copies of this package. */
-const FROM_DEFINITION: unique symbol = Symbol.for("drizzle-queue.from-definition");
+const KEY: unique symbol = Symbol.for("drizzle-queue.definition-errors");
+/** The set is on `globalThis`, since the CLI and the app may use different copies of this package. */
+const globals = globalThis as { [KEY]?: WeakSet<object> };
 
-/** Runs code that calls the app's functions but not the database, and marks what it throws. */
+/** Runs code that calls the app's functions but not the database, and records what it throws. */
 export function callDefinition<T>(call: () => T): T {
   try {
     return call();
   } catch (error) {
-    if (isObject(error)) Reflect.defineProperty(error, FROM_DEFINITION, { value: true });
+    (globals[KEY] ??= new WeakSet()).add(Object(error));
     throw error;
   }
 }
 
-/** No driver throws a primitive or a frozen value, which cannot be marked. */
+/** No driver throws a primitive, which cannot be recorded. */
 export const isDefinitionError = (error: unknown): boolean =>
-  !isQueueError(error) &&
-  (!Object.isExtensible(error) || Object.hasOwn(error as object, FROM_DEFINITION));
+  !isQueueError(error) && (Object(error) !== error || globals[KEY]?.has(error as object) === true);
 
 /** Says what one of the app's functions threw, with the stack frame that names the function. */
 export function describeDefinitionError(thrown: unknown): string {

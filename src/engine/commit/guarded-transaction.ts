@@ -4,6 +4,7 @@
  * Invariant: a handler's writes commit only if its attempt still has the job's lease. The guard,
  * which is the last statement before COMMIT, enforces this.
  */
+import { amendError } from "../../base/amended-errors.js";
 import { tryOrUndefined } from "../../base/safe-read.js";
 import { unwrapDriverError } from "../../base/sanitize-error.js";
 import { monotonicMs, timing } from "../../base/time.js";
@@ -233,13 +234,13 @@ function chooseError(call: Call<unknown> | undefined, end: End): unknown {
   return isAttemptError(error) || isFromAbortedTransaction(end.error) ? error : end.error;
 }
 
-/** Extends the driver's own error, since the app may test its class and code. */
+/** The handler still gets the driver's own error, since it may test its class and code. */
 function explainStatementTimeout(call: Call<unknown>, thrown: unknown): void {
   if (monotonicMs() < call.idleTimeoutAtMs || !isQueryCanceled(thrown)) return;
   const error = unwrapDriverError(thrown) as Error;
   const message = `${error.message}. A statement in commit gets what remains of the job's lease: raise lease, or split the work into steps.`;
-  Reflect.set(error, "stack", error.stack?.replace(error.message, message));
-  error.message = message;
+  amendError(error, "stack", error.stack?.replace(error.message, message));
+  amendError(error, "message", message);
 }
 
 /** Most drivers report only a lost connection when the server has ended an idle transaction. */

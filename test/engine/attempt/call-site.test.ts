@@ -4,6 +4,7 @@ import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { captureCallSite } from "../../../src/engine/attempt/call-site.js";
+import { toStoredError } from "../../../src/engine/attempt/outcome.js";
 import { DRIVERS } from "../../support/drivers.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 
@@ -17,16 +18,15 @@ afterAll(() => fixture.close());
 const job = () => defineJob({ payload: z.string(), maxAttempts: 2 });
 const queue = createQueue({ jobs: { plain: job(), stepped: job(), batched: job() } });
 
-test("a stack that has got the call site can still be assigned and deleted", () => {
-  const error = Object.assign(new Error("No table."), { code: "42P01", severity: "ERROR" });
+test("only the stored copy of an error gets the call site, even if the error is frozen", () => {
   const stack = "Error: No table.\n    at driver (driver.js:1:1)";
-  // Newer versions of V8 define the stack as an accessor.
-  Object.defineProperty(error, "stack", { get: () => stack, set() {}, configurable: true });
-  captureCallSite(captureCallSite)(error);
-  expect(Object.getOwnPropertyDescriptor(error, "stack")).toMatchObject({
-    value: expect.stringContaining("call-site.test"),
-    writable: true,
-    configurable: true,
+  const error = Object.assign(new Error("No table."), { code: "42P01", severity: "ERROR", stack });
+  captureCallSite(captureCallSite)(Object.freeze(error));
+  expect(error.stack).toBe(stack);
+  expect(toStoredError(error)).toMatchObject({
+    code: "42P01",
+    message: "No table.",
+    stack: expect.stringContaining("call-site.test"),
   });
 });
 
@@ -41,7 +41,7 @@ test.for([
   const frames = `\n    at parse (driver.js:2:2)\n    at ${frame.replace("FILE", String(file))}`;
   const error = Object.assign(new Error("No."), { code, stack: `Error: No.${frames}` });
   captureCallSite(captureCallSite)(error);
-  expect(error.stack.replace(frames, "")).toMatch(
+  expect(toStoredError(error).stack?.replace(frames, "")).toMatch(
     isAdded ? /^Error: No\.(\n {4}at .*[\d)]){3}$/ : /^Error: No\.$/,
   );
   expect(Error.stackTraceLimit).toBe(stackTraceLimit);
