@@ -1,5 +1,4 @@
 /** Shortens a sanitized error for events and logs. */
-import { withAmendments } from "./amended-errors.js";
 import { tryGetProperty, tryOrUndefined } from "./safe-read.js";
 import { type SanitizedError, sanitizeError, unwrapDriverError } from "./sanitize-error.js";
 
@@ -32,7 +31,7 @@ export const eventError = (thrown: unknown): EventError =>
 
 /** Converts the error that ended an attempt to an `EventError` with its stack. */
 export function eventErrorWithStack(thrown: unknown): EventError {
-  const error = toEventError(sanitizeError(withAmendments(thrown)), true);
+  const error = toEventError(sanitizeError(thrown), true);
   const className = error.name === "Error" ? findClassName(unwrapDriverError(thrown)) : undefined;
   return className === undefined ? error : { ...error, className };
 }

@@ -82,9 +82,20 @@ const STEP_POINTS: readonly CrashPoint[] = [
   FALLBACK_POINT,
   { name: "steps: retry backoff", by: "worker", statement: WRITE_STEPS_PATTERN, step: "fetch" },
   { name: "steps: record during a wait", by: "worker", statement: /^write_steps_beside_waits/ },
-  { name: "steps: store a caught error", by: "worker", statement: /^change_steps/ },
-  { name: "steps: store a final failure", by: "worker", statement: /^change_steps/, nth: 2 },
-  { name: "steps: end the loser of a race", by: "worker", statement: /^change_steps/, nth: 3 },
+  ...[
+    "count a caught error",
+    "store a caught error",
+    "renew the attempts for a fallback",
+    "store a final failure",
+    "end the loser of a race",
+  ].map(
+    (name, at): CrashPoint => ({
+      name: `steps: ${name}`,
+      by: "worker",
+      statement: /^change_steps/,
+      nth: at + 1,
+    }),
+  ),
   { name: "steps: restart", by: "worker", statement: /(^|_)restart(_|$)/ },
   { name: "steps: writes of a step", by: "worker", statement: /^insert into ledger\.step_effects/ },
   { name: "steps: record in a commit", by: "worker", statement: STEP_COMMIT_PATTERN },

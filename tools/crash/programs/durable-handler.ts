@@ -63,7 +63,7 @@ export async function runBeforeRestart(attempt: Attempt): Promise<never> {
   return step.restart({ ...payload, round: 1 });
 }
 
-/** The "card" step throws and falls back to "invoice". A replay must not try the card again. */
+/** The "card" step throws until it has no retry left. After its fallback, it must not run again. */
 async function pay(attempt: Attempt): Promise<void> {
   const { logStart } = createStepLogger(attempt);
   try {

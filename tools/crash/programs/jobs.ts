@@ -85,7 +85,13 @@ export function createCrashQueue({ name, leaseMs, beside }: CrashLevel) {
       whenFailed: "echo",
     }),
     echo: defineJob({ ...defaults, payload: z.looseObject({ payload: z.unknown().optional() }) }),
-    durable: defineJob({ ...defaults, priority: 3, ...(beside !== undefined && halfWithKey) }),
+    durable: defineJob({
+      ...defaults,
+      priority: 3,
+      // A declined card is retried once, and then the handler falls back.
+      retryIf: (error, { attempt }) => attempt < 2 || Object(error).message !== "declined",
+      ...(beside !== undefined && halfWithKey),
+    }),
     streaming: defineJob({ ...defaults, output: z.string() }),
     leaf: defineJob({ ...defaults, result: z.object({ jobId: z.number(), dice: z.string() }) }),
     // A parent checks for deadlocks only if the child has a key.

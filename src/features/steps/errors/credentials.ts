@@ -108,7 +108,7 @@ function listRequests(error: unknown): readonly unknown[] {
     (key) => tryGetProperty(error, key) ?? tryGetProperty(response, key),
   );
   const sent = {
-    headers: tryOrUndefined(() => Object(request).getHeaders()),
+    headers: tryOrUndefined(() => Object(request).getHeaders?.()),
     url: tryGetProperty(response, "url"),
   };
   return [sent, config, options ?? tryGetProperty(request, "options"), request];
@@ -132,7 +132,7 @@ function listSpellings(secret: string): readonly string[] {
 
 /** Returns a function that replaces the credentials of the errors' requests in a text. */
 function createRedactor(errors: readonly unknown[], find: FindSecrets): Redact {
-  const sources = errors.flatMap(listRequests);
+  const sources = errors.flatMap(listRequests).filter(Boolean);
   const found = REQUEST_KEYS.flatMap((key) =>
     sources.flatMap((each) => tryOrUndefined(() => find(key, Object(each)[key] ?? {})) ?? []),
   );
