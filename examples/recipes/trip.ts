@@ -1,5 +1,5 @@
 /** A saga: cancels the hotel if the flight cannot be booked. */
-import { createQueue, defineJob, FailJob, StepFailedError } from "drizzle-queue";
+import { createQueue, defineJob, FailJob } from "drizzle-queue";
 import { defineHandlers } from "drizzle-queue/worker";
 import { z } from "zod";
 import { db } from "./db.js";
@@ -19,10 +19,9 @@ export const handlers = defineHandlers(queue, db, {
   trip: async ({ payload, step }) => {
     const hotel = await step("hotel", (key) => bookHotel(payload.to, key));
     try {
-      await step("flight", (key) => bookFlight(payload.to, key), { maxAttempts: 10 });
+      await step("flight", (key) => bookFlight(payload.to, key));
     } catch (error) {
-      if (error instanceof StepFailedError)
-        await step("cancel hotel", (key) => cancelHotel(hotel, key));
+      await step("cancel hotel", (key) => cancelHotel(hotel, key));
       throw error;
     }
   },
