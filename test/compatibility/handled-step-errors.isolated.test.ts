@@ -19,15 +19,21 @@ beforeEach(async () => {
 });
 afterEach(() => database.drop());
 
+const SCENARIOS = ["falls back", "refunds", "tries", "races"] as const;
 const queueFor = ({ queue: { createQueue, defineJob } }: Release) =>
   createQueue({
     jobs: {
-      pay: defineJob({ payload: z.enum(["falls back", "tries", "races"]), result: z.string() }),
+      pay: defineJob({
+        payload: z.enum(SCENARIOS),
+        result: z.string(),
+        maxAttempts: 2,
+        backoff: { days: 1 },
+      }),
     },
     messages: { paid: z.string() },
   });
 const adminFor = (release: Release) => release.admin.createAdmin({ queue: queueFor(release) });
-const add = async (scenario: "falls back" | "tries" | "races") =>
+const add = async (scenario: (typeof SCENARIOS)[number]) =>
   (await queueFor(previous).enqueueNow(database.db, "pay", scenario)).id;
 
 const card = (): string => {
@@ -36,7 +42,10 @@ const card = (): string => {
   return "card";
 };
 
-async function runUntil(release: Release, type: "job.waits" | "job.failed" | "job.done") {
+async function runUntil(
+  release: Release,
+  type: "job.waits" | "job.failed" | "job.done" | "attempt.errored",
+) {
   const spy = createEventSpy();
   const worker = release.worker.createWorker({
     queue: queueFor(release),
@@ -47,6 +56,12 @@ async function runUntil(release: Release, type: "job.waits" | "job.failed" | "jo
       async pay({ payload, step }) {
         if (payload === "tries")
           return step("card", card, { maxAttempts: 2, backoff: { days: 1 } });
+        if (payload === "refunds")
+          return step("card", card).catch(async (error) => {
+            await step("refund", () => void log.push("refund"));
+            await step.sleep("until it is booked", { days: 1 });
+            throw error;
+          });
         const paid = await (payload === "races"
           ? step.race([step.waitFor("paid", "a"), step("invoice", () => "invoice")])
           : step("card", card).catch(() =>
@@ -76,16 +91,39 @@ async function runOnReleases(id: number, releases: readonly Release[]): Promise<
   return (await adminFor(currentRelease).getJob(database.db, id))?.result;
 }
 
+/** Has the source run the job's first attempt, and makes the retry due. */
+async function retryOnSource(id: number): Promise<number> {
+  await runUntil(currentRelease, "attempt.errored");
+  await adminFor(previous).runNow(database.db, id);
+  return id;
+}
+
+test(`neither release runs a failed step again after ${PREVIOUS_VERSION} stored its error`, async () => {
+  const releases = [previous, currentRelease, previous, currentRelease];
+  const paid = await runOnReleases(await add("falls back"), releases);
+  expect([paid, log]).toEqual(["invoice", ["card", "invoice"]]);
+});
+
 test.for([
-  { writer: PREVIOUS_VERSION, releases: [previous, currentRelease, previous, currentRelease] },
-  { writer: "this release", releases: [currentRelease, previous, currentRelease, previous] },
-])(
-  "neither release runs a failed step again after $writer stored its error",
-  async ({ releases }) => {
-    const paid = await runOnReleases(await add("falls back"), releases);
-    expect([paid, log]).toEqual(["invoice", ["card", "invoice"]]);
-  },
-);
+  { next: PREVIOUS_VERSION, releases: [previous, currentRelease, previous, currentRelease] },
+  { next: "the source", releases: [currentRelease, previous, currentRelease, previous] },
+])("$next resumes a step that the source retries before its fallback", async ({ releases }) => {
+  const paid = await runOnReleases(await retryOnSource(await add("falls back")), releases);
+  expect([paid, log]).toEqual(["invoice", ["card", "card", "invoice"]]);
+});
+
+test(`a job that rethrows an error of ${PREVIOUS_VERSION} fails with a remedy that works`, async () => {
+  const [id, admin] = [await add("refunds"), adminFor(currentRelease)];
+  await runUntil(previous, "job.waits");
+  await admin.runNow(database.db, id);
+  isDeclined = false;
+  await runUntil(currentRelease, "job.failed");
+  expect((await admin.getJob(database.db, id))?.lastError).toContain('--from "card"');
+  expect(log).toEqual(["card", "refund"]);
+  expect(await admin.requeue(database.db, id, { from: "card" })).toBe("requeued");
+  await runUntil(currentRelease, "job.done");
+  expect(log).toEqual(["card", "refund", "card"]);
+});
 
 test("step.race keeps its winner when old and new workers take turns running the job", async () => {
   expect(

@@ -8,6 +8,7 @@ import { jobStates } from "./topics/job-states.js";
 import { keyRounds } from "./topics/key-rounds.js";
 import { plans } from "./topics/plans.js";
 import { postponedJobs } from "./topics/postponed-jobs.js";
+import { retriedSteps } from "./topics/retried-steps.js";
 import { seats } from "./topics/seats.js";
 import { stepErrors } from "./topics/step-errors.js";
 import { tenants } from "./topics/tenants.js";
@@ -33,4 +34,5 @@ export const TOPICS: readonly Topic[] = [
   postponedJobs,
   throttles,
   waitTimes,
+  retriedSteps,
 ];
