@@ -11,7 +11,9 @@ import { type Fixture, openFixture } from "../../support/fixture.js";
 class CardDeclined extends Error {}
 
 const queue = createQueue({
-  jobs: defineJobs({ order: defineJob({ payload: z.void(), result: z.array(z.unknown()) }) }),
+  jobs: defineJobs({
+    order: defineJob({ payload: z.void(), result: z.array(z.unknown()), retryIf: () => false }),
+  }),
   errorClasses: { CardDeclined },
 });
 

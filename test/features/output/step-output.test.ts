@@ -187,7 +187,7 @@ describe("a step's output after its try has ended", () => {
       const ask: Callback = (_, { output }) => {
         if (outputs.push(output) === 1) throw new Error("503");
       };
-      await step("ask", ask).catch(() => step("ask", ask));
+      await step("ask", ask, { maxAttempts: 1 }).catch(() => step("ask", ask, { maxAttempts: 1 }));
       for (const [at, output] of outputs.splice(0).entries()) output.write(`try ${at + 1}`);
       await step.sleep("nap", { days: 1 });
     };

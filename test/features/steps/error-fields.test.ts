@@ -75,10 +75,22 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
       ["CiAK", "GjBp"],
     ],
     [
+      "fields whose names only resemble a request",
+      { requestedItems: [{ sku: 7 }], by: { requestedAmount: { value: 5 }, options: [{ id: 1 }] } },
+      (e) => [e.requestedItems[0].sku, e.by.requestedAmount.value, e.by.options[0].id],
+      [7, 5, 1],
+    ],
+    [
+      "the fields of an error in a list",
+      { errors: [withFields({ statusCode: 429 })] },
+      (e) => e.errors[0].statusCode,
+      429,
+    ],
+    [
       "an id beside a credential",
       { intent: { id: "pi_7", client_secret: SECRET } },
       (e) => e.intent,
-      { id: "pi_7", client_secret: "[redacted]" },
+      { id: "pi_7" },
     ],
     [
       "an id beside an object of credentials",
@@ -123,6 +135,21 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
     expect(end).toMatch(/^STEP_MISUSED: .*reads by from the error of step "card".*--from "card"/);
   });
 
+  test.each<[string, object, Read]>([
+    ["client_secret", { intent: { client_secret: SECRET } }, (e) => e.intent.client_secret],
+    ["authorization", { by: { authorization: { id: 7 } } }, (e) => e.by.authorization?.id],
+    ["options", { options: { seat: "12A" } }, (e) => e.options?.seat],
+    ["request", { by: { request: { body: SECRET } } }, (e) => e.by.request?.body],
+  ])(
+    "reading the private field %s fails the job, instead of giving a wrong value",
+    async (key, fields, read) => {
+      const { end } = await inKit(reading(fields, read).handler, ONCE);
+      expect(end).toContain(
+        `STEP_MISUSED: The function reads ${key} from the error of step "card"`,
+      );
+    },
+  );
+
   test.each(LOST)("a field with %s can be logged and assigned", async (_, by) => {
     const read: Read = (e) => {
       inspect([e, { ...e }, e.cause, e.errors, e.code], { showHidden: true });
@@ -155,7 +182,10 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
     };
     const query = withFields({ query: "select $1", parameters: [SECRET], args: [{ a: SECRET }] });
     const response = { status: 400, url: `https://example.com/?key=${SECRET}`, config };
-    await onWorker(db)(reading({ by, config, query, response }, String).handler, ONCE);
+    await onWorker(db)(
+      reading({ by, config, query, response, tries: [query] }, String).handler,
+      ONCE,
+    );
     const stored = JSON.stringify(await fixture.rows("select value from queue_steps"));
     expect(stored).toContain("stolen");
     expect(stored).not.toContain(SECRET);

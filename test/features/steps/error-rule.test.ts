@@ -1,5 +1,5 @@
 /** A step that throws is retried before its `catch` goes on, and then goes on with a copy. */
-import { setImmediate } from "node:timers/promises";
+import { setImmediate, setTimeout } from "node:timers/promises";
 import { AxiosError } from "axios";
 import { FailJob, SnoozeJob, StepFailedError } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
@@ -334,6 +334,92 @@ describe.each(listRunners(db))("on %s", (_, run) => {
     expect([end, calls("loser"), calls("final")]).toEqual(["done", 1, 1]);
   });
 
+  test.each<[string, (step: Step) => Promise<unknown>]>([
+    ["options", (step) => step("hotel", flaky("hotel", 1), { maxAttempts: 1 })],
+    ["FailJob", (step) => act(step, "hotel", 1, () => new FailJob("Full"))],
+  ])(
+    "a parallel step is retried before the compensation for one with %s",
+    async (_how, bookHotel) => {
+      await run(async ({ step }) => {
+        const flight = () => setTimeout(50).then(flaky("flight", 1));
+        await Promise.all([bookHotel(step), step("flight", flight)]).catch(async () => {
+          await act(step, "cancel");
+          await act(step, "mail");
+        });
+      });
+      expect(log.join(" ")).toBe("hotel flight flight cancel mail");
+    },
+  );
+
+  test("a fallback does not wait for the loser of its race", async () => {
+    const invoiced = createGate();
+    const { end } = await run(async ({ step }) => {
+      const card = step("card", flaky("card", 1), { maxAttempts: 1 });
+      await step
+        .race([card, step("slow", () => invoiced.opened)])
+        .catch(() => step("invoice", invoiced.open));
+    });
+    expect(end).toBe("done");
+  });
+
+  test("a branch gets its refund although its neighbour fails at the same time", async () => {
+    const { end } = await run(async ({ step }) => {
+      const refunding = act(step, "a", Infinity).catch(async (error) => {
+        await act(step, "refund");
+        throw error;
+      });
+      await Promise.all([refunding, act(step, "b", Infinity)]);
+    });
+    expect([end, log.join(" ")]).toEqual(["Error: Unavailable", "a b a b a b refund"]);
+  });
+
+  test("a step is not retried after its catch saw the last attempt, if another step then succeeds", async () => {
+    await run(async ({ step, job }) => {
+      const label = () => setTimeout(50).then(flaky("label", 2));
+      await Promise.all([act(step, "ship", 3), step("label", label)]).catch(async (error) => {
+        if (job.isLastAttempt) await act(step, "refund");
+        throw error;
+      });
+    });
+    expect([calls("ship"), calls("refund")]).toEqual([3, 1]);
+  });
+
+  test("a catch may snooze although a limiter has called the next step", async () => {
+    const report = await run(async ({ step }) => {
+      const limit = pLimit(1);
+      await Promise.all(
+        ["a", "b"].map((name) => limit(() => act(step, name, name === "a" ? 5 : 0))),
+      ).catch(async () => {
+        await setTimeout(10);
+        throw new SnoozeJob({ delay: { seconds: 0 } });
+      });
+    });
+    expect([report, log.join(" ")]).toEqual([
+      { end: "done", retries: 0, warnings: [] },
+      "a a a a a a b",
+    ]);
+  });
+
+  test("a sleep can still win its race against the retry of a step", async () => {
+    const raced = createGate();
+    await run(async ({ step }) => {
+      const card = step("card", () =>
+        flaky("card", 1)()
+          .then(() => raced.opened)
+          .then(() => "paid"),
+      );
+      log.push(
+        String(
+          await step
+            .race([card, step.sleep("limit", { milliseconds: 500 })])
+            .catch(() => act(step, "invoice")),
+        ),
+      );
+      raced.open();
+    });
+    expect([log.at(-1), calls("invoice")]).toEqual(["undefined", 0]);
+  });
+
   test("a step whose value cannot be stored gets no fallback", async () => {
     const { end } = await run(async ({ step }) => {
       await step("card", () => "x".repeat(2_000_000)).catch(() => act(step, "invoice"));
@@ -389,6 +475,16 @@ test("runHandler goes on in the last attempt without `steps`", async () => {
   const job = { queue: createPayQueue(), name: "pay", payload: null, attempt: 3 } as const;
   const outcome = await runHandler({ ...job, handlers: { pay: fallBack as never } });
   expect([outcome.kind, log]).toEqual(["done", ["card", "invoice"]]);
+});
+
+test("runHandler keeps the progress from before a rerun", async () => {
+  const pay: Handler = async (context) => {
+    await context.step("first", () => context.progress({ done: 1, of: 2 }));
+    await fallBack(context);
+  };
+  const job = { queue: createPayQueue({ maxAttempts: 1 }), name: "pay", payload: null } as const;
+  const outcome = await runHandler({ ...job, handlers: { pay: pay as never } });
+  expect(outcome).toMatchObject({ kind: "done", progress: { done: 1, of: 2 } });
 });
 
 test("the backoff grows with a step's failures, although other steps finish meanwhile", async () => {

@@ -6,18 +6,14 @@ import { tryGetProperty, tryOrUndefined } from "../../../base/safe-read.js";
 import type { ErrorClasses } from "../../../define/messages.js";
 import { stepMisusedError } from "../step-rules.js";
 import { resolveClass } from "./classes.js";
-import {
-  type Fields,
-  type Outline,
-  REQUEST_KEY,
-  RESPONSE_KEYS,
-  type SerializedError,
-} from "./stored-error.js";
+import { type Fields, type Outline, RESPONSE_KEYS, type SerializedError } from "./stored-error.js";
 
 /** Loggers and promises read these from any error, so a read must not fail the job. */
 const PROBED_KEYS = new Set(["cause", "errors", "code", "toJSON", "inspect", "then"]);
 /** These are not enumerable, so that a response does not reach the logs. */
 const HIDDEN_KEYS = new Set([...RESPONSE_KEYS, "data", "headers", "cause", "_zod"]);
+
+const ZOD_ADVICE = " In place of a zod error's method, call a function such as z.flattenError.";
 
 /** Sets fields without calling an inherited setter, such as that of `__proto__`. */
 function define<T extends object>(target: T, fields: object, enumerable: boolean = false): T {
@@ -35,78 +31,105 @@ export function deserializeError(
   classes: ErrorClasses,
 ): unknown {
   if (stored.primitive !== undefined) return stored.primitive[0];
-  const { name, message, stack, cause, errors, parts = {}, nested = {}, brands = {} } = stored;
+  const { name, message, stack, cause, errors } = stored;
   const restore = (each: SerializedError): unknown => deserializeError(step, each, classes);
   const isPlain = stored.class === "Object" && stored.lostClass === undefined;
-  const copy = isPlain
-    ? {}
-    : define(new Error(message), { name, stack: stack ?? `${name}: ${message}` });
-  define(copy, {
-    ...(cause && { cause: restore(cause) }),
-    ...(errors && { errors: errors.map(restore) }),
-  });
-  const fields: (readonly [string, unknown])[] = [
-    ...Object.entries(structuredClone(stored.fields ?? {})),
-    ...Object.entries(parts).map(([key, part]) => [key, restorePart(key, part)] as const),
+  const copy = isPlain ? {} : define(new Error(message), { name, stack: stack ?? message });
+  if (cause) define(copy, { cause: restore(cause) });
+  if (errors) define(copy, { errors: errors.map(restore) });
+  restoreFields(copy, step, stored, restore);
+  return replaceLostFields(copy, step, stored, classes);
+}
+
+function restoreFields(
+  copy: object,
+  step: string,
+  stored: SerializedError,
+  restore: (nested: SerializedError) => unknown,
+): void {
+  const { fields = {}, parts = {}, nested = {}, brands = {} } = stored;
+  const all: (readonly [string, unknown])[] = [
+    ...Object.entries(structuredClone(fields)),
+    ...Object.entries(parts).map(([key, part]) => [key, restorePart(step, key, part)] as const),
     ...Object.entries(nested).map(([key, each]) => [key, restore(each)] as const),
   ];
   // jsonb reorders keys, and every run must get the same copy.
-  for (const [key, value] of fields.sort(([a], [b]) => (a < b ? -1 : 1)))
+  for (const [key, value] of all.sort(([a], [b]) => (a < b ? -1 : 1)))
     define(copy, { [key]: value }, !(HIDDEN_KEYS.has(key) && Object.hasOwn(parts, key)));
   for (const [key, value] of Object.entries(brands))
     define(copy, { [Symbol.for(key)]: value }, key !== DETAILS_KEY);
-  // Earlier releases stored no placeholder for a request.
-  for (const key of stored.lostFields?.filter((each) => REQUEST_KEY.test(each)) ?? [])
-    if (!Object.hasOwn(copy, key)) define(copy, { [key]: { headers: {} } });
-  const missing = stored.lostFields?.filter((key) => !Object.hasOwn(copy, key)) ?? [];
-  return Object.setPrototypeOf(copy, createPrototype(step, stored, missing, classes));
 }
 
-/** What the copy lacks is inherited, so that a logger's walk through its own fields cannot throw. */
-function createPrototype(
+/** Gives the copy its class, and stands in for what was not stored. */
+function replaceLostFields(
+  copy: object,
   step: string,
   stored: SerializedError,
-  missing: readonly string[],
   classes: ErrorClasses,
 ): object {
+  const lost = stored.lostFields?.filter((key) => !Object.hasOwn(copy, key)) ?? [];
+  // Handlers test and log the request, so `config.url` and `config.headers.accept` must not throw.
+  const isRequest = (key: string): boolean =>
+    /^(config|req|request)$/.test(key) || (key === "options" && "response" in copy);
+  for (const key of lost.filter(isRequest)) define(copy, { [key]: { headers: {} } });
   const { prototype, lostName } = resolveClass(stored, classes);
-  if (missing.length === 0 && lostName === undefined) return prototype;
+  // A class that has been listed since then brings its methods back.
+  const missing = lost.filter((key) => typeof tryGetProperty(prototype, key) !== "function");
+  const ifMethod = lostName && ` If it is a method, list ${lostName} in errorClasses.`;
   const standIn = lostName && Object.defineProperty(class {}, "name", { value: lostName });
-  const own = define(Object.create(prototype) as object, {
-    ...(standIn && { constructor: standIn }),
-  });
-  const ifMethod = lostName ? ` If it is a method, list ${lostName} in errorClasses.` : "";
-  for (const key of missing) {
-    // A class that has been listed since then brings its methods back.
-    if (PROBED_KEYS.has(key) || typeof tryGetProperty(prototype, key) === "function") continue;
-    Object.defineProperty(own, key, {
+  const named = standIn ? define(Object.create(prototype), { constructor: standIn }) : prototype;
+  const advice = "_zod" in copy ? ZOD_ADVICE : ifMethod;
+  return Object.setPrototypeOf(copy, refuseReads(named, missing, step, advice));
+}
+
+/**
+ * Extends a prototype with getters that throw. What a copy lacks is inherited in this way, so that a
+ * logger's walk through its own fields cannot throw.
+ */
+function refuseReads(
+  prototype: object,
+  keys: readonly string[],
+  step: string,
+  advice: string = "",
+): object {
+  const extended: object = keys.length === 0 ? prototype : Object.create(prototype);
+  for (const key of keys.filter((each) => !PROBED_KEYS.has(each)))
+    Object.defineProperty(extended, key, {
       get(): never {
         throw stepMisusedError(
-          `The function reads ${key} from the error of step "${step}", but the error's stored copy lacks it, because it is private, too large or not plain data.${ifMethod} Stop reading it, and requeue the job. If you need the value, catch the error inside the step, return what you need, and requeue the job with --from "${step}".`,
+          `The function reads ${key} from the error of step "${step}", but the error's stored copy lacks it, because it is private, too large or not plain data.${advice} Stop reading it, and requeue the job. If you need the value, catch the error inside the step, return what you need, and requeue the job with --from "${step}".`,
         );
       },
       set(this: object, value: unknown): void {
         define(this, { [key]: value }, true);
       },
     });
-  }
-  return own;
+  return extended;
 }
 
-function restorePart(key: string, part: Outline): unknown {
+function restorePart(step: string, key: string, part: Outline): unknown {
   if (key === "headers" && part.keys) return restoreHeaders(part);
   const isResponse = RESPONSE_KEYS.includes(key) && part.fields && !part.keys && !part.as;
-  return isResponse ? restoreResponse(part) : fromOutline(part);
+  return isResponse ? restoreResponse(part) : fromOutline(part, step);
 }
 
-function fromOutline(outline: Outline): unknown {
-  const { value, json, fields, keys = Object.keys(fields ?? {}), as, type, members } = outline;
+function fromOutline(outline: Outline, step: string = ""): unknown {
+  const { fields, as, lostFields = [] } = outline;
   if (as !== undefined && as !== "list") return restoreBody(outline);
+  if (fields === undefined) return restoreLeaf(outline);
+  const keys = outline.keys ?? Object.keys(fields);
+  const entries = keys.map((key) => [key, fromOutline(fields[key] ?? {}, step)] as const);
+  if (as === "list") return entries.map(([, item]) => item);
+  return Object.setPrototypeOf(
+    Object.fromEntries(entries),
+    refuseReads(Object.prototype, lostFields, step),
+  );
+}
+
+function restoreLeaf({ value, json, type, members }: Outline): unknown {
   if (members) return new Set(members);
   if (type === "Date") return new Date(String(value));
-  if (fields === undefined) return json === undefined ? value : JSON.parse(json);
-  const entries = keys.map((key) => [key, fromOutline(fields[key] ?? {})] as const);
-  return as === "list" ? entries.map(([, item]) => item) : Object.fromEntries(entries);
+  return json === undefined ? value : JSON.parse(json);
 }
 
 function restoreBody({ value, as, raw, type }: Outline): unknown {

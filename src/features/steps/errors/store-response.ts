@@ -78,18 +78,29 @@ const truncate = (text: string, { redact, maxBytes }: BodyRules): string => {
   return redacted.slice(0, new TextEncoder().encodeInto(redacted, new Uint8Array(maxBytes)).read);
 };
 
-/** Makes JSON fit. An object keeps its smallest fields, so that a trace cannot crowd out a code. */
+/** Makes JSON fit, without changing its type or the order of its fields. */
 function shorten(value: unknown, rules: BodyRules, bytes: number = jsonBytes(value)): unknown {
-  const { maxBytes } = rules;
-  if (typeof value === "string" && bytes > maxBytes) return truncate(value, rules);
-  if (bytes <= maxBytes || !isObject(value)) return value;
+  if (bytes <= rules.maxBytes) return value;
+  if (typeof value === "string") return truncate(value, rules);
+  if (!isObject(value)) return value;
   const isList = Array.isArray(value);
-  const entries = Object.entries(isList ? value.slice(0, maxBytes) : value);
+  const entries = Object.entries(isList ? value.slice(0, rules.maxBytes) : value);
+  const kept = shortenEntries(entries, isList, rules);
+  const inOrder = entries.filter(([key]) => kept.has(key)).map(([key]) => [key, kept.get(key)]);
+  return isList ? [...kept.values()] : Object.fromEntries(inOrder);
+}
+
+/** An object keeps its smallest fields, so that a trace cannot crowd out the error's code. */
+function shortenEntries(
+  entries: readonly [string, unknown][],
+  isList: boolean,
+  rules: BodyRules,
+): Map<string, unknown> {
   const sized = entries.map(([key, item]) => ({ key, item, size: jsonBytes(item) }));
   const rank = ({ key, size }: (typeof sized)[number]): number =>
-    key.startsWith("error") && size < maxBytes / 2 ? 0 : key.length + size;
+    key.startsWith("error") && size < rules.maxBytes / 2 ? 0 : key.length + size;
   const kept = new Map<string, unknown>();
-  let remaining = maxBytes;
+  let remaining = rules.maxBytes;
   for (const { key, item, size } of isList ? sized : sized.sort((a, b) => rank(a) - rank(b))) {
     remaining -= isList ? 1 : jsonBytes(key) + 2;
     if (remaining <= 0 || size === Infinity) break;
@@ -98,8 +109,7 @@ function shorten(value: unknown, rules: BodyRules, bytes: number = jsonBytes(val
     kept.set(key, shorten(item, { ...rules, maxBytes: share }, size));
     remaining -= Math.min(size, share);
   }
-  const inOrder = entries.filter(([key]) => kept.has(key)).map(([key]) => [key, kept.get(key)]);
-  return isList ? [...kept.values()] : Object.fromEntries(inOrder);
+  return kept;
 }
 
 const copyJson = (value: unknown, rules: BodyRules): string =>

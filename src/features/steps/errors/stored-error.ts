@@ -62,6 +62,8 @@ export interface Outline {
   readonly fields?: Outlines;
   /** The order of the fields. A response has none. */
   readonly keys?: readonly string[];
+  /** The private fields, which the copy lacks. */
+  readonly lostFields?: readonly string[];
   /** What to rebuild, if not a scalar or plain object. Only 0.8.0 wrote `json`. */
   readonly as?: "list" | "json" | "bytes" | "stream";
   /** A body's bytes, as text. */
@@ -74,7 +76,6 @@ export interface Outline {
 export type Outlines = Readonly<Record<string, Outline>>;
 export type Fields = Readonly<Record<string, unknown>>;
 
-export const REQUEST_KEY: RegExp = /^(config|options|req|request.*|command)$/;
 export const RESPONSE_KEYS: readonly string[] = ["response", "$response"];
 
 export const isObject = (value: unknown): value is object => Object(value) === value;
