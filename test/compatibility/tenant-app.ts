@@ -24,6 +24,7 @@ export function createTenantApp(release: Release, current?: () => { org: string 
       result: z.unknown(),
       tags: (flow) => ({ flow }),
       whenCancelled: "undo",
+      retryIf: (error) => Object(error).message !== "Declined.",
     }),
     undo: defineJob({ payload: cancelledJob(payload), queue }),
     unique: defineJob({ payload, queue, idempotencyKey: (key) => key, keepKey: "while open" }),
@@ -69,7 +70,8 @@ export function createTenantWorker(
           (name: string) =>
           (key: string, { output }: StepTry<string>): string => {
             service.calls.push({ id: job.id, step: name, key });
-            if (service.isBroken && name !== "first") throw new Error("Unavailable.");
+            if (service.isBroken && name !== "first")
+              throw new Error(name === "card" ? "Declined." : "Unavailable.");
             output.write(name);
             log.info(name);
             return name;

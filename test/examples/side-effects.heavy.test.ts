@@ -12,6 +12,8 @@ const MIGRATIONS = fileURLToPath(new URL("../../examples/demo/drizzle", import.m
 const PAGE = readFileSync(new URL("../../docs/reference/side-effects.md", import.meta.url), "utf8");
 
 const SHARED_STATE = "globalThis";
+/** The job with a bad step goes on after its error, so that a step is rejected. */
+const AFTER_ENDED_RUN = "process.emit";
 
 /** What each driver may keep after the worker has stopped, and what else may differ in a commit. */
 const DOCUMENTED = [
@@ -19,6 +21,7 @@ const DOCUMENTED = [
     driver: "pg",
     lasting: [
       SHARED_STATE,
+      AFTER_ENDED_RUN,
       'pool.on("error")',
       'pool.on("acquire")',
       'client.on("error")',
@@ -33,7 +36,7 @@ const DOCUMENTED = [
   },
   {
     driver: "postgres",
-    lasting: [SHARED_STATE],
+    lasting: [SHARED_STATE, AFTER_ENDED_RUN],
     inCommit: ["tx.session.options"],
     byScheduler: ["pool.end", "pool[Symbol.asyncDispose]"],
   },

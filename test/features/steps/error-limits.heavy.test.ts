@@ -1,12 +1,15 @@
 /** A loop that catches every error must end, although each final error renews the attempts. */
 import { StepFailedError } from "drizzle-queue";
-import { expect, test } from "vitest";
-import { inKit } from "./runners.js";
+import { expect, onTestFinished, test } from "vitest";
+import { openFixture } from "../../support/fixture.js";
+import { inKit, onWorker } from "./runners.js";
 
 test("a job fails after 10,000 errors of steps with options", async () => {
+  const fixture = await openFixture();
+  onTestFinished(() => fixture.close());
   let calls = 0;
   const poll = () => Promise.reject(String((calls += 1)));
-  const { end } = await inKit(async ({ step }) => {
+  const { end } = await onWorker(fixture.db)(async ({ step }) => {
     for (;;)
       await step("poll", poll, { maxAttempts: 1 }).catch((error) => {
         if (!(error instanceof StepFailedError)) throw error;
