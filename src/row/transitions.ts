@@ -206,6 +206,12 @@ export const SET_WOKEN = /* @__PURE__ */ setDueAt(
 const WAS_WOKEN = "available_at > started_at";
 
 /**
+ * SQL condition: the job is not due yet, or is running and has not been woken. Waking any other job
+ * would move it to the back of its queue, and a stream of messages would keep it there.
+ */
+export const NEEDS_WAKING = `case status when 'running' then not ${WAS_WOKEN} else available_at > statement_timestamp() end`;
+
+/**
  * Suspends a running job until it is woken, or until the time `until` if not null. A job that was
  * woken while running is due immediately. The run does not count as an attempt.
  */

@@ -242,7 +242,7 @@ const updateJobsCtes = (isCorrected: boolean): string => `
   updated_unfinished as (
     update {jobs} as job
     set ${setBlocked("id in (select id from reblocked_heads)")},
-      ${setDueAt("statement_timestamp()", "null", `id in (${idsWithActionSql("'wake'")})`)},
+      ${setDueAt("least(available_at, statement_timestamp())", "null", `id in (${idsWithActionSql("'wake'")})`)},
       parent_id = case when id in (${idsWithActionSql("'keep'")}) then coalesce(${NEW_PARENT_ID_SQL}, ${detachedParentIdSql()}) else parent_id end
     where ${isUnfinished()} and id = any(array(
       select id from reblocked_heads union ${idsWithActionSql("'wake', 'keep'")} except ${idsWithActionSql("'replace'")}

@@ -30,6 +30,13 @@ import {
 const [queue, key] = ["given.queue", "given.ordering_key"];
 
 /**
+ * SQL condition: the enqueue names a time beyond `maxDelay`, which must not be brought forward. Only
+ * a `runAt` can, since a longer `delay` raises the limit with it.
+ */
+const isAppointmentSql = (row: string): string =>
+  `${row}.due_at > statement_timestamp() + ${row}.max_delay`;
+
+/**
  * Builds the `waiting` CTE: the new jobs from `listed`, each with the `job_id` of the job it
  * replaces. That job must have the same name, have never been claimed, and be the last of its
  * ordering key, so that order is preserved.
@@ -44,6 +51,8 @@ export const jobsToReplaceCte = (condition = ""): string => `
       select id from {jobs}
       where id = coalesce((${lastBlockedJobSql(queue, key)}), (${firstJobOfKeySql(queue, key, 0)}))
         and name = given.name and ${hasStatus("queued")} and lease_version = 0
+        -- A due job is not put off, and the new payload must not run early. So both run.
+        and not (${isDue()} and ${isAppointmentSql("given")})
       for no key update skip locked
     ) as job
     -- Only the first job of an ordering key may replace the waiting job. The others come after it.
@@ -63,6 +72,7 @@ export function replaceJobsCte(
   overrides?: ColumnValues,
 ): string {
   const due = `case
+      when ${isAppointmentSql("waiting")} then waiting.due_at
       -- A job that is due keeps its place. Otherwise, enqueues that never pause would put it off
       -- for ever.
       when ${isUnblocked("job.")} and ${isDue()} and job.priority = waiting.priority then available_at

@@ -18,7 +18,7 @@ import {
   lastUnfinishedChildSql,
   unfinishedAwaitedJobsSql,
 } from "../../../row/steps.js";
-import { SET_WOKEN } from "../../../row/transitions.js";
+import { NEEDS_WAKING, SET_WOKEN } from "../../../row/transitions.js";
 import { tenantsMatchSql } from "./messages.js";
 
 type Query<In, Out> = (executor: Executor, tables: TableNames, input: In) => Promise<Out>;
@@ -50,7 +50,7 @@ const wakeJobsCtes = (jobIds: string): string => `
     update {jobs} as job
     set ${SET_WOKEN}
     -- Use an array: a join planned while the table was tiny would scan all jobs.
-    where id = any(array(select id from locked_job))
+    where id = any(array(select id from locked_job)) and ${NEEDS_WAKING}
     returning queue, name
   )`;
 
