@@ -18,6 +18,19 @@ test.each([
   },
 );
 
+test.each([
+  { tookMs: 300, pauseMs: 2_700 },
+  { tookMs: 2_000, pauseMs: 5_000 },
+  { tookMs: 6_000, pauseMs: 6_000 },
+])("after a full scan takes $tookMs ms, the next one waits $pauseMs ms", ({ tookMs, pauseMs }) => {
+  const strategy = createStrategy(["default"], false, { pollIntervalMs: 1_000 });
+  expect(claim(strategy, 0, claimResult({ tookMs }))).toBeNull();
+  strategy.wake();
+  expect(claim(strategy, pauseMs - 100)).not.toBeNull();
+  strategy.wake();
+  expect(claim(strategy, pauseMs + 1)).toBeNull();
+});
+
 /** Simulates one second at the given arrival rate and claim duration, and counts the polls. */
 function pollsPerSecond(jobsPerSecond: number, tookMs: number): number {
   let nowMs = 0;

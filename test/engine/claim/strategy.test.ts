@@ -258,14 +258,14 @@ describe("failed scans", () => {
     expect(fullScan?.scan?.lookbackMs).toBeNull();
     strategy.onError(fullScan ?? claimRequest(), rejection(9_000, 9_000));
     const lookbacks: (number | null | "no scan")[] = [];
-    for (let nowMs = 9_000; nowMs < 80_000; nowMs += 20) {
+    for (let nowMs = 9_000; nowMs < 18_000; nowMs += 20) {
       strategy.wake();
       lookbacks.push(claim(strategy, nowMs));
     }
     expect(lookbacks).not.toContain(null);
     expect(lookbacks).toContain("no scan");
     expect(lookbacks).toContain(10_000);
-    expect(claim(strategy, 90_100)).toBeNull();
+    expect(claim(strategy, 18_000)).toBeNull();
   });
 
   test("backs off after the server rejects a full scan, even if expired leases are waiting", () => {

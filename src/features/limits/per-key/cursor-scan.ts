@@ -7,7 +7,7 @@
  * by a scan, and a scan that finds that the oldest jobs have changed is followed by a claim.
  */
 import { monotonicMs, timing } from "../../../base/time.js";
-import { SCAN_COOLDOWN_FACTOR } from "../../../engine/claim/scan-scheduler.js";
+import { pauseAfterScanMs } from "../../../engine/claim/scan-scheduler.js";
 import type { WorkerContext } from "../../../engine/context.js";
 import type { BacklogCursor } from "./backlog-sql.js";
 import { type CursorScanResult, computeKeyCursors } from "./cursor-scan-sql.js";
@@ -83,7 +83,7 @@ export function createCursorScanner(queue: string) {
       // If reading the index from its start was fast, it has few dead entries, so claims need no
       // saved start positions.
       cursors = scan.tookMs < slowMs ? undefined : (scan.cursors ?? undefined);
-      cooldownEndMs = nowMs + scan.tookMs * SCAN_COOLDOWN_FACTOR;
+      cooldownEndMs = nowMs + pauseAfterScanMs(scan.tookMs);
       return before !== undefined && before !== serializeCursors(cursors);
     },
   };

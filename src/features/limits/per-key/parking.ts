@@ -10,7 +10,7 @@
  * repeat until none is.
  */
 import { monotonicMs } from "../../../base/time.js";
-import { SCAN_COOLDOWN_FACTOR } from "../../../engine/claim/scan-scheduler.js";
+import { pauseAfterScanMs } from "../../../engine/claim/scan-scheduler.js";
 import type { WorkerContext } from "../../../engine/context.js";
 import type { ClaimLimit } from "../claim-limit.js";
 import type { LimitResult } from "../sql.js";
@@ -75,7 +75,7 @@ export function createParkingSchedule(pollIntervalMs: number) {
   const nextSweepMs = (): number => {
     if (sweep.found === 0) return NEVER;
     const normalPauseMs = Math.max(pollIntervalMs, sweep.readMs * SWEEP_COOLDOWN_FACTOR);
-    return sweep.endedMs + (isUrgent ? sweep.readMs * SCAN_COOLDOWN_FACTOR : normalPauseMs);
+    return sweep.endedMs + (isUrgent ? pauseAfterScanMs(sweep.readMs) : normalPauseMs);
   };
 
   const beginSweep = (): void => {

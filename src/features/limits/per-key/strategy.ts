@@ -5,7 +5,7 @@
 import { withJitter } from "../../../base/time.js";
 import type { ClaimCapacity, QueuePriority, RecoveryScan } from "../../../engine/claim/request.js";
 import { PRIORITIES } from "../../../engine/claim/scan-cursors.js";
-import { SCAN_COOLDOWN_FACTOR } from "../../../engine/claim/scan-scheduler.js";
+import { pauseAfterScanMs } from "../../../engine/claim/scan-scheduler.js";
 import {
   type ClaimStrategyOptions,
   dueInMs,
@@ -193,7 +193,7 @@ export function createUnindexedJobSweep() {
   let isUrgent = false;
 
   const nextSweepMs = (): number =>
-    endedMs + wastedMs * (isUrgent ? SCAN_COOLDOWN_FACTOR : SWEEP_COOLDOWN_FACTOR);
+    endedMs + (isUrgent ? pauseAfterScanMs(wastedMs) : wastedMs * SWEEP_COOLDOWN_FACTOR);
 
   return {
     next(nowMs: number): UnindexedJobSearch {
