@@ -219,3 +219,41 @@ test.for([
     expect(result).toMatchObject({ done: 1, ...expected });
   },
 );
+
+test.for([
+  ["is overtaken by a slow job, in its tenth call", 9, true, { cutOff: 1, retrying: 0 }],
+  ["is overtaken by a slow job, in its eleventh call", 10, true, { cutOff: 0, retrying: 1 }],
+  ["waits behind a slow job, in its eleventh call", 10, false, { cutOff: 1, retrying: 0 }],
+] as const)(
+  "beside slow jobs of its name, a job that is too long ends: one that %s",
+  async ([, earlierCalls, isOvertaken, expected]) => {
+    setTiming({ drainGraceMs: 0, afterAbortMs: NEVER_MS, finalWriteMs: NEVER_MS });
+    const clock = createSkippableClock(fixture.spy);
+    const first = await queue.enqueueNow(fixture.db, "throws", null);
+    const second = await queue.enqueueNow(fixture.db, "throws", null);
+    const { id } = isOvertaken ? first : second;
+    await fixture.rows("update queue_jobs set lease_version = $2 where id = $1", [
+      id,
+      earlierCalls,
+    ]);
+    const bothStarted = createGate();
+    const result = await createDrain({
+      queue,
+      db: fixture.db,
+      only: ["throws"],
+      maxDuration: { minutes: CALL_MINUTES },
+      instrumentation: fixture.spy.listener,
+      handlers: {
+        async throws({ job, signal }) {
+          if (job.id === second.id) bothStarted.open();
+          if (job.id !== id) return bothStarted.opened.then(() => clock.skip(30 * 60_000));
+          await fixture.spy.next("job.done");
+          clock.skip((CALL_MINUTES - 30) * 60_000 - 3_000);
+          await once(signal, "abort");
+          signal.throwIfAborted();
+        },
+      },
+    }).now();
+    expect(result).toMatchObject({ done: 1, ...expected });
+  },
+);
