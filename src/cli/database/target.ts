@@ -4,6 +4,7 @@ import { type TableNames, type TableOptions, tableNames } from "../../db/table-n
 import { isReadableFile } from "../project/env-files.js";
 import {
   applyEnvironment,
+  checkOrderIsClear,
   type Environment,
   readEnvironment,
   TABLE_VARIABLES,
@@ -31,13 +32,16 @@ export class Target {
   #tables: TableNames;
   #database: Database | undefined;
 
-  /** @throws {UsageError} If a needed `--env` file cannot be read, or the schema is empty. */
+  /** @throws {UsageError} If a needed `--env` file cannot be read, or the tables are unclear. */
   constructor(options: TargetOptions) {
     this.options = options;
     // A script may pass both flags, and run where the file does not exist.
     const needsFiles = options.url === undefined || options.importsApp;
     const env = needsFiles ? options.env : options.env?.filter(isReadableFile);
     this.environment = readEnvironment({ ...options, env });
+    checkOrderIsClear(options, this.environment, (name) =>
+      TABLE_OPTIONS.some((each) => options[each] === undefined && name === TABLE_VARIABLES[each]),
+    );
     const [schema, prefix] = TABLE_OPTIONS.map((option) => this.#findChoice(option));
     if (schema?.value === "")
       throw new UsageError(`${describeSource(schema)} is empty. Name a schema, such as public.`);

@@ -10,7 +10,7 @@ export interface EnvironmentOptions {
   readonly env?: readonly string[] | undefined;
   /** The variable that holds the database's URL, if a flag or package.json names it. */
   readonly urlVariable?: string | undefined;
-  /** If true, env files that disagree about the database cause a warning instead of an error. */
+  /** If true, env files that disagree cause a warning instead of an error. */
   readonly isReadOnly?: boolean;
   /** The default of NODE_ENV, for a command that sets it. */
   readonly defaultMode?: string | undefined;
@@ -31,8 +31,10 @@ export interface Variable {
 export interface Environment {
   /** The value of NODE_ENV that chose the files. */
   readonly mode: string;
-  /** The `--env` files, or else the ones that Next.js would load. Later files win. */
+  /** The `--env` files, or else the ones that the app's framework would load. Later files win. */
   readonly files: readonly string[];
+  /** The same files, in Vite's order if the app may or may not use Vite. */
+  readonly viteFiles: readonly string[];
   /** The contents of each file. */
   readonly layers: readonly EnvVariables[];
   /** What the app sees. The shell wins over the files, except that `--env` chooses the target. */
@@ -54,8 +56,10 @@ export function readEnvironment(options: EnvironmentOptions): Environment {
   const named = env?.map(readEnvFile);
   const mode = process.env["NODE_ENV"] || chooseMode(named, defaultMode);
   const files = env ?? findEnvFiles(mode);
+  // Next.js skips `.env.local` in tests, so `.env.test` wins in both orders.
+  const viteFiles = env ?? (mode === "test" ? files : findEnvFiles(mode, "vite"));
   const layers = named ?? files.map(readEnvFile);
-  return { mode, files, layers, variables: mergeWithShell(options, { files, layers }) };
+  return { mode, files, viteFiles, layers, variables: mergeWithShell(options, { files, layers }) };
 }
 
 function mergeWithShell(
@@ -77,7 +81,7 @@ function mergeWithShell(
 /**
  * Sets the variables that the app's modules expect, and NODE_ENV if there is a default for it.
  *
- * @throws {UsageError} If the files disagree about the database.
+ * @throws {UsageError} If the files disagree about the database, or their order is unclear.
  */
 export function applyEnvironment(
   options: EnvironmentOptions,
@@ -87,9 +91,28 @@ export function applyEnvironment(
   // These come first, because the files' values may refer to them.
   Object.assign(process.env, overrides);
   checkFilesAgree(options, environment);
+  checkOrderIsClear(options, environment, (name) => name !== "NODE_ENV");
   for (const { name, value, file } of mergeWithShell(options, environment))
     if (file !== undefined && !(name in overrides)) process.env[name] = value;
   if (options.defaultMode !== undefined) process.env["NODE_ENV"] = environment.mode;
+}
+
+/** @throws {UsageError} If the app may use Vite, whose order gives a needed variable another value. */
+export function checkOrderIsClear(
+  { isReadOnly }: EnvironmentOptions,
+  { mode, files, viteFiles, layers }: Environment,
+  isNeeded: (name: string) => boolean,
+): void {
+  const inVite = layerVariables(viteFiles.map((file) => layers[files.indexOf(file)] ?? {}));
+  const names = Object.entries(layerVariables(layers))
+    .filter(([name, value]) => isNeeded(name) && !(name in process.env) && value !== inVite[name])
+    .map(([name]) => name);
+  if (names.length === 0) return;
+  const problem = `.env.local and .env.${mode} disagree about ${names.join(", ")}. Vite prefers .env.${mode}, and other tools .env.local.`;
+  if (isReadOnly) return void process.stderr.write(`${problem} Using .env.local.\n`);
+  throw new UsageError(
+    `${problem} Nothing was changed.\nKeep each variable in only one of them, or name the files to use, of which the last wins. For Vite's order: --env ${viteFiles.join(" --env ")}`,
+  );
 }
 
 export function announceEnvFiles({ mode, files, variables }: Environment): void {

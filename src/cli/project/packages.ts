@@ -46,11 +46,14 @@ export function findInstalled(
   return folder === undefined ? undefined : { ...readManifest(folder), folder };
 }
 
+export function isDeclaredIn(folder: string, name: string): boolean {
+  const { dependencies, devDependencies } = readManifest(folder);
+  return name in { ...dependencies, ...devDependencies };
+}
+
 /** Whether the app or its monorepo's root lists the package. */
 export const isDeclared = (name: string): boolean =>
-  foldersUpwards()
-    .map(readManifest)
-    .some(({ dependencies, devDependencies }) => name in { ...dependencies, ...devDependencies });
+  foldersUpwards().some((folder) => isDeclaredIn(folder, name));
 
 export const isEsmApp = (): boolean => readManifest(".").type === "module";
 
