@@ -19,11 +19,12 @@ export function readPublicVariables({ files, layers }: Environment): PublicVaria
   const [stored, inlined] = [selectPublic(shared), selectPublic(layers)];
   const local = Object.keys(inlined).filter((name) => inlined[name] !== stored[name]);
   // Without the file, a reference to one of its variables is left unexpanded.
-  const isIncomplete = (name: string, value: string): boolean =>
-    local.includes(name) && /\$[{\w]/.test(value);
+  const written = layerVariables(shared, process.env, true);
+  const isIncomplete = (name: string): boolean =>
+    local.includes(name) && /\$[{\w]/.test(written[name] ?? "");
   const warning = `The worker gets no value from a .local file, so it may differ from your web app in ${local.join(", ")}. If that file has the values for production, set them in the shell of the build, or where the worker runs.`;
   return {
-    defaults: Object.fromEntries(Object.entries(stored).filter((each) => !isIncomplete(...each))),
+    defaults: Object.fromEntries(Object.entries(stored).filter(([name]) => !isIncomplete(name))),
     warnings: local.length === 0 ? [] : [warning],
   };
 }

@@ -160,8 +160,15 @@ function findVariable(options: DatabaseOptions, environment: Environment): Varia
   if (chosen.file === undefined) return chosen;
   checkFilesAgree({ ...options, urlVariable: chosen.name }, environment);
   applyTlsVariables(environment);
-  const reference = /\$\{(\w+)[^}]*\}|^\$(\w+)$/.exec(chosen.value);
-  if (reference === null) return chosen;
+  assertComplete(chosen, environment);
+  return chosen;
+}
+
+/** For a host or a database that expands to nothing, the driver would connect to its default. */
+function assertComplete(chosen: Variable, { layers }: Environment): void {
+  const written = layerVariables(layers, process.env, true)[chosen.name] ?? "";
+  const reference = /\$\{(\w+)[^}]*\}|^\$(\w+)$/.exec(written);
+  if (reference === null) return;
   throw new UsageError(
     `${describeSource(chosen)} refers to the variable ${reference[1] ?? reference[2]}, which is not set. Set it, or write out the full URL.`,
   );

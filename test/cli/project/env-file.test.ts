@@ -98,12 +98,12 @@ test.each([
   ["$SHELL_WINS", "shell"],
   ["$CHAIN", "b!"],
   ["${UNSET:-c} ${B:-c}", "c b"],
-  ["pa$sword ${UNSET} $constructor", "pa$sword ${UNSET} $constructor"],
+  ["pa$sword ${UNSET} $constructor", "pa$sword  $constructor"],
   [String.raw`\$B`, "$B"],
   ["${A:-itself}", "itself"],
   ["${UNSET:-${B}} ${B:-${CHAIN}}", "b b"],
   ["${UNSET-${OTHER:-$B/c}}/d", "b/c/d"],
-  ["${UNSET:-${OTHER}}", "${OTHER}"],
+  ["${UNSET:-${OTHER}}", ""],
   ["${UNSET:-{}} ${B:-{}}", "{} b"],
   ["${B:+?key=${B}}${UNSET:+c}", "?key=b"],
   ["pa$$B $$ $${B} ${UNSET:-pa$$word}", "pa$$B $$ $b pa$$word"],
@@ -141,7 +141,7 @@ test("expands references at any depth, and never expands a result again", () => 
       literal.map((text) => [text, text] as const),
       name.map((each) => [`\\$${each}`, `$${each}`] as const),
       name.map((each) => [`$${each}.`, `${shell[each] ?? `$${each}`}.`] as const),
-      name.map((each) => [`\${${each}}`, shell[each] ?? `\${${each}}`] as const),
+      name.map((each) => [`\${${each}}`, shell[each] ?? ""] as const),
       tie("sequence").map(([text, value]) => [`{${text}}`, `{${value}}`] as const),
       fc
         .tuple(name, fc.constantFrom(":-", "-"), tie("sequence"))
@@ -163,11 +163,11 @@ test("expands references at any depth, and never expands a result again", () => 
   fc.assert(property, { seed: 1, numRuns: 1_000 });
 });
 
-test("leaves any text as it is if it has no default, escape or variable that is set", () => {
+test("removes only the braced references from a text with no default, escape or variable that is set", () => {
   const property = fc.property(
     fc.string({ unit: fc.constantFrom(..."${}:ab1 ".split("")) }),
     (text) => {
-      expect(layerVariables([{ A: text }], {})).toEqual({ A: text });
+      expect(layerVariables([{ A: text }], {})).toEqual({ A: text.replaceAll(/\$\{\w+\}/g, "") });
     },
   );
   fc.assert(property, { seed: 1, numRuns: 1_000 });
@@ -207,6 +207,9 @@ describe("database URL", () => {
     [`DATABASE_URL="${URL}";`, "Add the closing quote"],
     [`DATABASE_URL='${URL}`, "Add the closing quote"],
     [`DATABASE_URL=postgres://app:secret@\${DB_HOST}/app`, "refers to the variable DB_HOST"],
+    ["DATABASE_URL=postgres://app:secret@db.example/${DB_NAME}", "refers to the variable DB_NAME"],
+    ["AT=${DB_HOST}\nDATABASE_URL=postgres://app:secret@${AT}/a", "refers to the variable DB_HOST"],
+    ["DATABASE_URL=${POSTGRES_URL}", "refers to the variable POSTGRES_URL"],
     ["DATABASE_URL=$POSTGRES_URL", "refers to the variable POSTGRES_URL"],
   ])(
     "rejects an env file containing %j, naming the file and the reason but not the password",

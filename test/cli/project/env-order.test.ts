@@ -93,6 +93,42 @@ test.each([
   expect(loadAsWorker()).toEqual(expected);
 });
 
+describe("a braced reference", () => {
+  const enterWith = (value: string): void =>
+    enterApp({ ".env": `SHOP_SET=a\nSHOP_EMPTY=\nSHOP_DSN=${value}` });
+
+  test.each([
+    "${SHOP_UNSET}",
+    "https://${SHOP_UNSET}/${SHOP_SET}${SHOP_EMPTY}",
+    "${SHOP_UNSET:-b} ${SHOP_EMPTY:-c}",
+    "${SHOP_UNSET:-${SHOP_OTHER}}",
+    "\\${SHOP_UNSET}",
+  ])("expands as in Next.js and Vite: %s", (value) => {
+    enterWith(value);
+    const [next, vite] = [LOADERS["Next.js"]("development"), LOADERS.Vite("development")];
+    const own = loadAsWorker();
+    expect([own, own]).toEqual([next, vite]);
+  });
+
+  // The loader of Next.js overflows its stack on a variable that refers to itself, and has only `:-`.
+  test.each([
+    "${SHOP_DSN}",
+    "a${SHOP_DSN}b",
+    "${SHOP_DSN:-b}",
+    "${SHOP_UNSET-b} ${SHOP_SET:+b${SHOP_UNSET}} ${SHOP_UNSET+c}",
+    "${shop.unset} ${shop.unset:-b}",
+  ])("expands as in Vite: %s", (value) => {
+    enterWith(value);
+    const expected = LOADERS.Vite("development");
+    expect(loadAsWorker()).toEqual(expected);
+  });
+
+  test.each(["pa$sword", "pa$$word", "pa${word", "$2b$10$abc.def"])("is not in %s", (value) => {
+    enterWith(value);
+    expect(loadAsWorker()["SHOP_DSN"]).toBe(value);
+  });
+});
+
 describe("in another app with a Vite config", () => {
   const KEYS = { ".env.development": "SHOP_KEY=sk_test", ".env.local": "SHOP_KEY=sk_live" };
 
