@@ -44,6 +44,38 @@ describe.each(Object.entries(CALLS))("%s", (_, call) => {
     for (const weekday of suggested) await call(cron.replace(item, weekday));
   });
 
+  test.each([
+    "* 15 3 * * *",
+    "* 0 12 * * *",
+    "* 0,30 * * * *",
+    "* 0-4,30 * * * *",
+    "* */5 * * * *",
+    "* 5/15 * * * *",
+    "* 0-30/10 * * * *",
+    "* 15 3 * * * 2070",
+    "? 15 3 * * *",
+  ])("rejects the seconds of %j, and accepts both remedies", async (cron) => {
+    await expect(call(cron)).rejects.toMatchObject({
+      code: "INVALID_OPTION",
+      message: expect.stringContaining(
+        `60 times in each of its minutes. Write "0${cron.slice(1)}" to run once, or start with "0-59"`,
+      ),
+    });
+    for (const seconds of ["0", "0-59"]) await call(seconds + cron.slice(1));
+  });
+
+  test.each([
+    "* * * * * *",
+    "* * 9-16 * * 1-5",
+    "* 0-29 9 * * *",
+    "* */1 * * * *",
+    "* 0/1 * * * *",
+    "*/10 15 3 * * *",
+    "* 15 3 * *",
+  ])("accepts %j", async (cron) => {
+    await expect(call(cron)).resolves.toBeDefined();
+  });
+
   test("accepts steps that mean the same in every library", async () => {
     for (const weekday of ["*/2", "0/2", "0/1", "SUN/2", "2/2", "7/2", "1-5/2", "MON-FRI/2", "*"])
       await expect(call(`1/2 1/2 1/2 1/2 ${weekday}`)).resolves.toBeDefined();
@@ -76,6 +108,18 @@ describe.each(DRIVERS)("a schedule that an earlier release stored, on $driver", 
       { at: "2023-12-29T00:00:00.000Z" },
     ]);
   });
+
+  test.each([["* 15 3 * * * 2023", "2023-12-31T03:15:59.000Z"]])(
+    "%j keeps running, and can be saved again",
+    async (stored, at) => {
+      await fixture.rows("update queue_user_schedules set cron = $1", [stored]);
+      const app = connect();
+      await storeSchedule(app, "ada", { cron: stored });
+      await using scheduler = createScheduler({ queue, db: app.db, userSchedules: true });
+      await scheduler.start();
+      expect(await fixture.rows("select payload->>'at' as at from queue_jobs")).toEqual([{ at }]);
+    },
+  );
 
   test.each([
     ["another pattern", "ada", "0 0 9 * * 1/2 2023"],
