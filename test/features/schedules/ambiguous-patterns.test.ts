@@ -65,6 +65,28 @@ describe.each(Object.entries(CALLS))("%s", (_, call) => {
   });
 
   test.each([
+    ["2", "MON"],
+    ["1-5", "SUN-THU"],
+    ["1,7", "SUN,SAT"],
+    ["6#3", "FRI#3"],
+    ["6L", "FRIL"],
+    ["MON,4", "MON,WED"],
+  ])("rejects the weekday %j beside ?, and accepts both remedies", async (weekday, named) => {
+    const [quartz, spring] = [`0 0 9 ? * ${named}`, `0 0 9 * * ${weekday}`];
+    await expect(call(`0 0 9 ? * ${weekday}`)).rejects.toMatchObject({
+      code: "INVALID_OPTION",
+      message: expect.stringContaining(`write "${quartz}". To keep Spring's, write "${spring}".`),
+    });
+    for (const cron of [quartz, spring]) await call(cron);
+  });
+
+  test.each([
+    "0 0 9 ? * MON-FRI",
+    "0 0 9 ? * FRI#3",
+    "0 0 9 ? * *",
+    "0 0 9 ? * 0,6",
+    "0 0 9 2 * ?",
+    "0 9 ? * 2",
     "* * * * * *",
     "* * 9-16 * * 1-5",
     "* 0-29 9 * * *",
@@ -120,6 +142,15 @@ describe.each(DRIVERS)("a schedule that an earlier release stored, on $driver", 
       expect(await fixture.rows("select payload->>'at' as at from queue_jobs")).toEqual([{ at }]);
     },
   );
+
+  test("keeps its weekday beside ?, as does the pattern that is suggested for Spring", async () => {
+    await fixture.rows("update queue_user_schedules set cron = '0 0 9 ? * 2'");
+    const startAt = new Date("2070-01-01Z");
+    for (const each of ["0 0 9 ? * 2", "0 0 9 * * 2"]) {
+      const { nextDueAt } = await storeSchedule(connect(), "ada", { cron: each, startAt });
+      expect(nextDueAt?.toUTCString()).toBe("Tue, 07 Jan 2070 09:00:00 GMT");
+    }
+  });
 
   test.each([
     ["another pattern", "ada", "0 0 9 * * 1/2 2023"],

@@ -388,7 +388,7 @@ test.each([
   ["0 8 * * *", "europe/london", "2026-07-01T07:00Z"],
   ["0 8 * * ?", "UTC", "2026-07-01T08:00Z"],
   ["0 0 8 * * ?", "UTC", "2026-07-01T08:00Z"],
-  ["0 0 8 ? * 1-5", "UTC", "2026-07-01T08:00Z"],
+  ["0 0 8 ? * MON-FRI", "UTC", "2026-07-01T08:00Z"],
   ["0 0 8 ? * THU *", "UTC", "2026-07-02T08:00Z"],
 ])("accepts the valid cron pattern %j in the time zone %s", (cron, zone, expected) => {
   expect(parsePattern(cron, zone).nextAfter(parseTime("2026-07-01T00:00Z"))).toBe(
@@ -399,6 +399,7 @@ test.each([
 test.each([
   ["0 8 * * *", "BST", "2026-07-01T02:00Z"],
   ["0 8 * * ? *", "UTC", "2026-07-01T00:08Z"],
+  ["0 0 8 ? * 1-5", "UTC", "2026-07-01T08:00Z"],
 ])(
   "a stored cron pattern still yields occurrences even if a new schedule could not use it: %j in %s",
   (cron, zone, expected) => {
