@@ -285,6 +285,14 @@ async function crash(scene: Scene, count: number, minutes: number): Promise<void
   }
 }
 
+/** A deploy kills `count` running jobs at once, and the next runner recovers them. */
+async function kill(scene: Scene, count: number, maxAttempts: number): Promise<void> {
+  await scene.enqueue("mail", "succeed", { count, maxAttempts });
+  await scene.claimAndVanish();
+  await scene.run();
+  await scene.pass(2);
+}
+
 const DYING = { says: /^Workers keep dying .* drizzle-queue job \d+$/ };
 
 const CRASHES: readonly Situation[] = [
@@ -326,13 +334,14 @@ const CRASHES: readonly Situation[] = [
     crash(scene, 3, 1),
   ),
   situation("a job that has lost five workers in two hours", [], (scene) => crash(scene, 5, 24)),
-  ...[1, 10].map((maxAttempts) =>
-    situation(`a deploy that kills 50 jobs with maxAttempts ${maxAttempts}`, [], async (scene) => {
-      await scene.enqueue("mail", "succeed", { count: 50, maxAttempts });
-      await scene.claimAndVanish();
-      await scene.run();
-      await scene.pass(2);
-    }),
+  situation("a deploy that kills 50 jobs with maxAttempts 10", [], (scene) => kill(scene, 50, 10)),
+  situation("a deploy that kills 19 jobs with maxAttempts 1", [], (scene) => kill(scene, 19, 1)),
+  // That is no crash loop, but the jobs are lost.
+  situation(
+    "a deploy that kills 50 jobs with maxAttempts 1",
+    failing("mail"),
+    (scene) => kill(scene, 50, 1),
+    { says: /^The last 50 attempts .* have all failed/ },
   ),
 ];
 
