@@ -11,6 +11,8 @@ const [, , command = "", ...args] = process.argv;
 const runsJobs: boolean =
   ["worker", "dev"].includes(command) && !args.includes("--help") && !args.includes("-h");
 let hasLostOutput = false;
+/** `--json` replaces the method. */
+const writeOutput: typeof process.stdout.write = process.stdout.write.bind(process.stdout);
 
 // Ignore EPIPE, since the pipe may be closed early: `drizzle-queue jobs | head`.
 process.stdout.on("error", (error: NodeJS.ErrnoException) => {
@@ -44,7 +46,7 @@ const APP_COMMANDS: readonly string[] = [
 const isServing = ["studio", "dev"].includes(command) && process.exitCode === 0;
 if (runsJobs && !isServing) setTimeout(() => process.exit(), FLUSH_LOG_MS).unref();
 if (APP_COMMANDS.includes(command) && !isServing)
-  process.stdout.write("", () =>
+  writeOutput("", () =>
     process.stderr.write("", () =>
       setTimeout(() => process.exit(), command === "worker" ? 1_000 : 0).unref(),
     ),
