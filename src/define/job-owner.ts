@@ -64,7 +64,7 @@ export const isShared = (jobs: OwnerConfig["jobs"], name: OwnerEvidence["name"])
 /** Matches a tenant prefix, and captures its JSON string. */
 const PREFIX_PATTERN = /^tenant:("(?:[^"\\]|\\.)*"):/;
 
-function readKeyTenant(key: string | null): string | null {
+export function readKeyTenant(key: string | null): string | null {
   try {
     return JSON.parse(PREFIX_PATTERN.exec(key ?? "")?.[1] ?? "null");
   } catch {

@@ -156,7 +156,7 @@ async function runPasses(search: Search, dryRun: boolean): Promise<EraseReport> 
 /** Such a job would be reported as running for as long as it repeats the call. */
 async function assertCallerIsNotErased({ executor, tables, queue, tenant }: Search): Promise<void> {
   const ids = runningJobIds.get();
-  if (ids === undefined) return;
+  if (!ids?.length) return;
   const [row] = await executor.run(FIND_RUNNING_JOBS(tables, { ids: pgIntArray(ids) }));
   const tenants = await readTenants(executor, queue, readIntegers(row?.["ids"]));
   if (![...tenants.values()].includes(tenant)) return;

@@ -1,6 +1,6 @@
 /** `admin.readOutput`: reads a job's stored output and log. */
 import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
-import { type ById, scopeIdToTenant } from "../../admin-shared/job-tenants.js";
+import { type ById, scopeIdToTenant, scopePrunedId } from "../../admin-shared/job-tenants.js";
 import { assertKnownOptions, checkInteger, MAX_INT32 } from "../../base/options.js";
 import type { PgExecutor } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
@@ -91,7 +91,7 @@ interface OutputJson {
 
 export const outputAdmin = (queue: AdminQueueConfig): OutputAdmin<ById> => ({
   async readOutput(db, job, options = {}) {
-    const id = await scopeIdToTenant("readOutput", db, queue, job);
+    const scopedId = await scopeIdToTenant("readOutput", db, queue, job);
     assertKnownOptions("readOutput()", options, ["maxBytes"]);
     const { maxBytes = MAX_INT32 } = options;
     checkInteger("readOutput(): maxBytes", maxBytes, 0, MAX_INT32);
@@ -99,6 +99,7 @@ export const outputAdmin = (queue: AdminQueueConfig): OutputAdmin<ById> => ({
     // Check first, because a permission error would abort the caller's transaction.
     if (!(await hasOutputPrivileges(executor, queue.tables, "select")))
       return { chunks: [], moreChunks: 0, isCut: false, log: [], earlierLines: 0 };
+    const id = await scopePrunedId({ executor, hasOutput: true }, queue, job, scopedId);
     const [row] = await executor.run(READ_OUTPUT(queue.tables, { id, bytes: maxBytes }));
     return toStoredOutput(JSON.parse(String(row?.["output"])), maxBytes);
   },
