@@ -1,4 +1,5 @@
 /** Turns the two filters on payloads into statement parameters. */
+import { countMembers } from "../base/copy-data.js";
 import { checkString, isObject, optionError } from "../base/options.js";
 
 const MAX_FILTER_BYTES = 4_000;
@@ -11,22 +12,33 @@ const MAX_DEPTH = 32;
  * any value, so a bulk action would change more jobs than intended.
  */
 export function serializePartialPayload(option: string, payload: unknown): string {
-  checkPart(option, payload, 0);
+  let parts = 0;
+  checkPart(option, payload, 0, (part) => {
+    // Each member takes at least a byte, so this refuses a large filter before it is listed.
+    parts += countMembers(part);
+    if (parts > MAX_FILTER_BYTES) throw optionError(option, `1 to ${MAX_FILTER_BYTES} bytes long`);
+    return Object.entries(part);
+  });
   const json = JSON.stringify(payload);
   checkString(option, json, MAX_FILTER_BYTES);
   return json;
 }
 
-function checkPart(option: string, part: unknown, depth: number): void {
+function checkPart(
+  option: string,
+  part: unknown,
+  depth: number,
+  listMembers: (part: object) => readonly [string, unknown][],
+): void {
   if (typeof part === "string") return checkString(option, part, MAX_FILTER_BYTES, 0);
   if (part === null || typeof part === "boolean" || Number.isFinite(part)) return;
-  const members = isObject(part) && !("toJSON" in part) ? Object.entries(part) : [];
+  const members = isObject(part) && !("toJSON" in part) ? listMembers(part) : [];
   if (members.length === 0)
     throw optionError(option, "a string, number, boolean, null, or a non-empty object or array");
   if (depth === MAX_DEPTH) throw optionError(option, `nested at most ${MAX_DEPTH} levels deep`);
   for (const [key, member] of members) {
     checkString(option, key, MAX_FILTER_BYTES, 0);
-    checkPart(`${option}.${key}`, member, depth + 1);
+    checkPart(`${option}.${key}`, member, depth + 1, listMembers);
   }
 }
 

@@ -102,6 +102,47 @@ test.each<StateFilters>([
   });
 });
 
+const LARGE_FILTER_CASES = [
+  ...["listJobs", "listJobIds"].map((method) => ({ method, filter: { status: "failed" } })),
+  ...["findJobs", "countTaggedJobs", "cancelMany", "requeueMany", "runNowMany", "skipMany"].map(
+    (method) => ({ method, filter: { tags: { tenant: "a" } } }),
+  ),
+];
+
+test.each(LARGE_FILTER_CASES)(
+  "$method refuses a large filter without reading its elements",
+  async ({ method, filter }) => {
+    let reads = 0;
+    const ids = new Proxy(
+      Array.from({ length: 200_000 }, () => 1),
+      {
+        get(target, key) {
+          if (key === "0") reads += 1;
+          return Reflect.get(target, key);
+        },
+      },
+    );
+    for (const large of [{ payload: ids }, { payload: { ids } }, { where: ids }])
+      await expect(Reflect.get(admin, method)(db, { ...filter, ...large })).rejects.toMatchObject({
+        code: "INVALID_OPTION",
+        message: expect.stringContaining(`${method}(): ${Object.keys(large)[0]}`),
+      });
+    expect(reads).toBe(0);
+  },
+);
+
+test("a filter at the size limit is accepted", async () => {
+  expect(await listPages({ payload: Array.from({ length: 1_999 }, () => 1) })).toEqual([]);
+});
+
+test("a list of ids that is too long to copy ignores later changes", async () => {
+  const [id = 0] = await insertJobs("a", ["1"]);
+  const ids = Array.from({ length: 100_001 }, () => id);
+  const results = admin.requeueMany(db, ids);
+  ids.fill(id + 1);
+  expect((await results).at(-1)).toMatchObject({ id, answer: "requeued" });
+});
+
 test("a cursor belongs to its payload filter, and does not reveal it", async () => {
   await insertJobs("acme");
   const { next } = await admin.listJobs(db, { status: "failed", where: "plan=pro", limit: 1 });

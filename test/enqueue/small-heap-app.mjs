@@ -99,6 +99,22 @@ const DOORS = {
         await report(`${name}, ${shape}`, () => call(value));
     }
   },
+  async filters() {
+    const { "numbers that fit": _, ...large } = VALUES;
+    const shapes = { ...large, "typed array": () => new Float64Array(3_000_000) };
+    for (const [shape, create] of Object.entries(shapes)) {
+      const value = create();
+      const tags = { kind: "a" };
+      for (const name of ["listJobs", "listJobIds"])
+        await report(`${name}, ${shape}`, () =>
+          admin[name](db, { status: "failed", payload: value }),
+        );
+      for (const name of ["findJobs", "countTaggedJobs", "cancelMany"])
+        await report(`${name}, ${shape}`, () => admin[name](db, { tags, payload: value }));
+      await report(`where, ${shape}`, () => admin.findJobs(db, { tags, where: value }));
+      await report(`tag, ${shape}`, () => admin.findJobs(db, { tags: { kind: value } }));
+    }
+  },
   async forms() {
     for (const [shape, create] of Object.entries(TEXTS))
       await report(`enqueue form, ${shape}`, () => post(...FORMS["enqueue form"], create()));
