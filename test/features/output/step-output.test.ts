@@ -1,3 +1,4 @@
+import { Readable } from "node:stream";
 import * as ai7 from "ai";
 import { MockLanguageModelV3 } from "ai/test";
 import * as ai6 from "ai-6";
@@ -68,6 +69,27 @@ describe.for(Object.entries(STEPS))("%s", ([, ask]) => {
     });
     expect(end).toMatchObject({ kind: "fail", error: MISUSED, output: [] });
     expect(hasFallenBack).toBe(false);
+  });
+
+  test.for<[string, (output: Output<string>) => unknown]>([
+    ["write", (output) => output.write("lost")],
+    ["pipe", (output) => output.pipe(Readable.from(["lost"]))],
+  ])("fails the job, not the process, if a listener calls the handler's %s", async ([, use]) => {
+    const uncaught: unknown[] = [];
+    const listen = (output: Output<string>) =>
+      new Promise((resolve) => {
+        const stdout = Readable.from(["one", "two"]).on("end", resolve);
+        stdout.on("data", () => {
+          try {
+            use(output);
+          } catch (error) {
+            uncaught.push(error);
+          }
+        });
+      });
+    const end = await runInKit(async (args) => void (await ask(args, () => listen(args.output))));
+    expect(uncaught).toEqual([]);
+    expect(end).toMatchObject({ kind: "fail", error: MISUSED, output: [] });
   });
 });
 
