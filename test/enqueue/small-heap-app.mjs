@@ -4,7 +4,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDashboard } from "drizzle-queue/dashboard";
-import { runHandler } from "drizzle-queue/testing";
+import { runBatch, runHandler } from "drizzle-queue/testing";
 import pg from "pg";
 import { z } from "zod";
 
@@ -46,6 +46,12 @@ const CALLS = {
   schedule: (value) => inTransaction("schedule", "a", value, { key: "key", cron: "0 0 * * *" }),
   updateJob: (value) => admin.updateJob(db, 1, { payload: value }),
   requeue: (value) => admin.requeue(db, 2, { payload: value }),
+};
+
+const kit = { queue, name: "a", handlers: { a: { batch: { max: 2 }, run() {} } } };
+const KIT_CALLS = {
+  runHandler: (value) => runHandler({ ...kit, payload: value }),
+  runBatch: (value) => runBatch({ ...kit, payloads: [value] }),
 };
 
 /** Each of these is nearly as large as a form may be. A "~" stands for a space. */
@@ -92,6 +98,11 @@ const enqueueMany = (length, create, options) => () =>
   );
 
 const DOORS = {
+  async kit() {
+    for (const [method, call] of Object.entries(KIT_CALLS))
+      for (const [name, create] of Object.entries(VALUES))
+        await report(`${method}: ${name}`, () => call(create()));
+  },
   async calls() {
     for (const [shape, create] of Object.entries(VALUES)) {
       const value = create();

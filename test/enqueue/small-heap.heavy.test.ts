@@ -27,6 +27,7 @@ async function countRows(): Promise<number> {
 test.each([
   { door: "calls", cases: 30, added: 3, refusal: /^INVALID_PAYLOAD: .*(larger than|deeper than)/ },
   { door: "filters", cases: 42, added: 0, refusal: /^INVALID_OPTION: .*(payload|where|tags)/ },
+  { door: "kit", cases: 12, added: 0, refusal: /^INVALID_PAYLOAD: .*(larger than|deeper than)/ },
   { door: "forms", cases: 11, added: 1, refusal: /^400: .*Store the data elsewhere/ },
   { door: "batches", cases: 4, added: 40, refusal: /^(INVALID_PAYLOAD|STEP_MISUSED): .*Split/ },
 ])("$door refuse what is too large, and store only what fits", async (expected) => {
