@@ -310,7 +310,7 @@ updated_unfinished as (
   when id in (select id from reblocked_heads) then 1
   else blockers end,
   available_at = case
-  when id in (select id from job_actions where action in ('wake')) then statement_timestamp()
+  when id in (select id from job_actions where action in ('wake')) then least(available_at, statement_timestamp())
   else available_at end,
   waits_for = case
   when id in (select id from job_actions where action in ('wake')) then null
