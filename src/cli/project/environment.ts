@@ -155,9 +155,12 @@ const getDriverVariables = (): [string, string | undefined][] =>
  */
 export function checkFilesAgree(
   { env, isReadOnly, urlVariable = "DATABASE_URL" }: EnvironmentOptions,
-  { files, layers }: Environment,
+  { mode, files, layers }: Environment,
 ): void {
   if (env !== undefined || urlVariable in process.env) return;
+  // In tests, no tool prefers `.env.local` to the files that override it.
+  const isRival = (index: number): boolean =>
+    mode !== "test" || !files[index]?.endsWith(".env.local");
   const steps = layers.map((_, index) => layerVariables(layers.slice(0, index + 1)));
   for (const name of Object.keys(steps.at(-1) ?? {})) {
     if (name in process.env) continue;
@@ -165,7 +168,9 @@ export function checkFilesAgree(
       isPostgresUrl(value) ? describeDatabase(value) : undefined,
     );
     const chosen = databases.at(-1);
-    const other = databases.findLast((each) => each !== undefined && each !== chosen);
+    const other = databases.findLast(
+      (each, index) => each !== undefined && each !== chosen && isRival(index),
+    );
     if (chosen === undefined || other === undefined) continue;
     const loser = files[databases.indexOf(other)];
     const winner = files[databases.indexOf(chosen, databases.lastIndexOf(other))];

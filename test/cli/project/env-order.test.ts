@@ -93,6 +93,13 @@ test.each([
   expect(loadAsWorker()).toEqual(expected);
 });
 
+test("in SvelteKit's tests, the database of .env.test overrides that of .env.local", () => {
+  const [local, own] = ["postgres://localhost/shop", "postgres://localhost/shop_test"];
+  const files = { ".env.local": `SHOP_URL=${local}`, ".env.test": `SHOP_URL=${own}` };
+  enterApp({ "src/app.html": "", ...files }, "test");
+  expect(loadAsWorker({ urlVariable: "SHOP_URL" })).toEqual({ SHOP_URL: own });
+});
+
 describe("a braced reference", () => {
   const enterWith = (value: string): void =>
     enterApp({ ".env": `SHOP_SET=a\nSHOP_EMPTY=\nSHOP_DSN=${value}` });
