@@ -85,6 +85,14 @@ describe.for(DRIVERS)("on $driver", (driver) => {
     expect([ran, (await listJobs()).at(-1)]).toEqual([[1], "2 in 24"]);
   });
 
+  test("a runAt of now replaces a due job, although the app's clock is slightly ahead", async () => {
+    const name = "debounce without a delay";
+    const db = open();
+    await queue.enqueueNow(db, name, 1);
+    await queue.enqueueNow(db, name, 2, { runAt: new Date(Date.now() + 900) });
+    expect(await listJobs()).toEqual(["2 in 0"]);
+  });
+
   test.for<[string, () => EnqueueOptions, string]>([
     ["a delay of a day", () => ({ delay: { days: 1 } }), "2 in 4"],
     ["a runAt within maxDelay", () => ({ runAt: new Date(Date.now() + 30_000) }), "2 in -20"],

@@ -31,10 +31,11 @@ const [queue, key] = ["given.queue", "given.ordering_key"];
 
 /**
  * SQL condition: the enqueue names a time beyond `maxDelay`, which must not be brought forward. Only
- * a `runAt` can, since a longer `delay` raises the limit with it.
+ * a `runAt` can, since a longer `delay` raises the limit with it. The extra second allows for an app
+ * whose clock is ahead of the database's.
  */
 const isAppointmentSql = (row: string): string =>
-  `${row}.due_at > statement_timestamp() + ${row}.max_delay`;
+  `${row}.due_at > statement_timestamp() + ${row}.max_delay + interval '1 second'`;
 
 /**
  * Builds the `waiting` CTE: the new jobs from `listed`, each with the `job_id` of the job it

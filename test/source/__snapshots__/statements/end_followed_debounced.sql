@@ -170,7 +170,10 @@ waiting as materialized (
     and name = given.name
     and status = 'queued'
     and lease_version = 0
-    and not (available_at <= statement_timestamp() and given.due_at > statement_timestamp() + given.max_delay)
+    and not (
+      available_at <= statement_timestamp()
+      and given.due_at > statement_timestamp() + given.max_delay + interval '1 second'
+    )
     for no key update skip locked
   ) as job
   where max_delay is not null
@@ -226,7 +229,7 @@ replaced as (
   max_attempts = waiting.max_attempts,
   trace_context = coalesce(waiting.trace_context, 'null'),
   available_at = case
-  when waiting.due_at > statement_timestamp() + waiting.max_delay then waiting.due_at
+  when waiting.due_at > statement_timestamp() + waiting.max_delay + interval '1 second' then waiting.due_at
   when job.blockers = 0
   and available_at <= statement_timestamp()
   and job.priority = waiting.priority then available_at
