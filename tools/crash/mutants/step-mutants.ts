@@ -128,9 +128,14 @@ export const STEP_MUTANTS: readonly Mutant[] = [
   {
     name: "a caught error is not stored",
     changes: [
+      // The row stays only until the handler has gone on.
       [
-        "return this.#writeChanges(() => true, []);",
-        "return this.storeFinalErrors().then(() => this.#unsavedErrors.clear());",
+        "...stored.map((each) => this.#toRow(each)),",
+        '...stored.filter((each) => each.failure.stage !== "final").map((each) => this.#toRow(each)),',
+      ],
+      [
+        "...discarded.map(({ row }): StepRef",
+        '...[...discarded, ...final.filter((each) => each.failure.stage === "final")].map(({ row }): StepRef',
       ],
     ],
     expects: ["D6"],
