@@ -41,7 +41,6 @@ export interface StoredError extends StoredCause {
   readonly stepRanMs?: readonly [began: number, threw: number] | undefined;
   /**
    * The name of a step whose error the handler caught in this attempt, before this error occurred.
-   * Only 0.14.0 and earlier wrote it.
    */
   readonly afterStep?: string | undefined;
 }

@@ -38,6 +38,8 @@ interface RowMetadata {
   readonly authors?: readonly (readonly [author: ChunkOrigin, count: number])[];
   /** The steps that lost output chunks to the size limit. Null means code outside any step. */
   readonly cut?: readonly ChunkOrigin[];
+  /** Steps that have failed for good. The next run keeps their chunks, in case they fail the job. */
+  readonly failed?: readonly string[];
   /**
    * Describes output that a retry may have to discard. `count` is the number of chunks written
    * outside steps since the last step completed. `records` is the number of steps completed so far.
@@ -78,6 +80,7 @@ export class ChunkList {
    * kept writing. The delay lets the chunks stay if the handler rethrows the error.
    */
   #stepsToDropAtFlush = new Set<string>();
+  #passesOnFailedOutput = false;
   /**
    * The chunk list as it was before a failed step's output was discarded. If that step's error goes
    * on to fail the job, `restoreStepOutput` uses this to bring the output back.
@@ -89,13 +92,15 @@ export class ChunkList {
    * again, such as a step whose result was never stored.
    */
   constructor({ rows, steps }: OutputHistory) {
-    let unrecorded: RowMetadata["unrecorded"];
+    let notes: RowMetadata = {};
     for (const row of rows) {
       if (isRestartBoundary(row)) this.#markChunksPreRestart();
-      if (row.from !== null) ({ unrecorded } = this.#loadStoredRow(row.from, row));
+      if (row.from !== null) notes = this.#loadStoredRow(row.from, row);
     }
+    const { unrecorded, failed = [] } = notes;
     this.#stepsToReplay = new Set(steps);
     this.#recordedSteps = new Set(steps);
+    for (const step of failed) this.onStepError(step);
     // A handler without steps starts from scratch, so its earlier chunks are discarded.
     this.#dropByOrigin((step) => (step === OUTSIDE_STEPS ? !steps : this.#isIncompleteStep(step)));
     this.#chunksToReplay = this.#chunks.filter(({ author }) => author === OUTSIDE_STEPS).reverse();
@@ -162,6 +167,12 @@ export class ChunkList {
     if (this.#lastDroppedStep?.step === step) this.#lastDroppedStep = undefined;
     const authors = new Set(this.#chunks.map(({ author }) => author));
     if (authors.has(step) || this.#truncatedSteps.has(step)) this.#failedSteps.set(step, authors);
+  }
+
+  /** Leaves the chunks of failed steps to the next run, which gets the copies of their errors. */
+  passOnFailedOutput(): void {
+    this.#passesOnFailedOutput = this.#failedSteps.size > 0;
+    if (this.#passesOnFailedOutput) this.#markChanged(this.#chunks.length);
   }
 
   onHandlerThrow(): void {
@@ -276,6 +287,7 @@ export class ChunkList {
     const notes: RowMetadata = {
       ...(authors.some(([author]) => author !== OUTSIDE_STEPS) && { authors }),
       ...(isCut && { cut: [...this.#truncatedSteps] }),
+      ...(this.#passesOnFailedOutput && { failed: [...this.#failedSteps.keys()] }),
       ...(count > 0 && { unrecorded: { count, records: this.#recordedSteps.size } }),
     };
     const chunks = `[${texts.join(",")}]`;
@@ -311,9 +323,8 @@ export class ChunkList {
   }
 
   #isIncompleteStep(author: ChunkOrigin): boolean {
-    return (
-      author !== OUTSIDE_STEPS && author !== PRE_RESTART_ORIGIN && !this.#recordedSteps.has(author)
-    );
+    if (author === OUTSIDE_STEPS || author === PRE_RESTART_ORIGIN) return false;
+    return !this.#recordedSteps.has(author) && !this.#failedSteps.has(author);
   }
 
   #dropByOrigin(shouldDrop: (author: ChunkOrigin) => boolean): void {
