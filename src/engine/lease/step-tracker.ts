@@ -1,7 +1,7 @@
 import type { StoredError } from "../../row/types.js";
 
 /** The fields of a stored error that refer to steps. */
-export type ErrorStepFields = Pick<StoredError, "step" | "stepRanMs">;
+export type ErrorStepFields = Pick<StoredError, "step" | "stepRanMs" | "afterStep">;
 
 type StepErrorLocator = { getFailedStepInfo(error: unknown): ErrorStepFields };
 

@@ -176,7 +176,7 @@ test("derives keys and tags with the job's own tenant", async () => {
     limits: queue.limits,
     context: { schema: z.string(), tenant: (org) => org, current: () => "operator" },
   });
-  const tenantAdmin = createAdmin({ queue: tenants });
+  const tenantAdmin = createAdmin({ queue: tenants, allTenants: true });
   const { id } = await tenants.enqueueNow(db, "invoice", BAD, { context: "acme" });
   await admin.cancel(db, id);
   const options = { payload: GOOD };

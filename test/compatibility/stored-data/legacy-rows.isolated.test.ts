@@ -163,13 +163,13 @@ describe("a durable function with a limit key", () => {
     expect(log.sort()).toEqual(REMAINING_WORK);
   });
 
-  test("repeats once a step whose caught error 0.2.0 did not store, and never again", async () => {
+  test("retries a step whose caught error 0.2.0 did not store, but not its fallback", async () => {
     const ids = await openGroup("fallen back");
-    for (const _day of [1, 2, 3]) {
+    for (let day = 1; day <= 13; day += 1) {
       await admin.runNowMany(database.db, ids);
       await drain();
     }
-    expect(log).toEqual(["card", "last falls back"]);
+    expect(log).toEqual([...Array(10).fill("card"), "last falls back"]);
   });
 
   test("leaves its child's due time as it is when it is requeued from the start", async () => {
