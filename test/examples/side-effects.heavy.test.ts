@@ -31,13 +31,13 @@ const DOCUMENTED = [
       "client.connection.parse",
       "client.connection.bind",
     ],
-    inCommit: ["tx.session.options", "tx.session.client"],
+    inCommit: ["tx.transaction", "tx.session.options", "tx.session.client"],
     byScheduler: ["pool.end"],
   },
   {
     driver: "postgres",
     lasting: [SHARED_STATE, AFTER_ENDED_RUN],
-    inCommit: ["tx.session.options"],
+    inCommit: ["tx.transaction", "tx.session.options"],
     byScheduler: ["pool.end", "pool[Symbol.asyncDispose]"],
   },
 ];

@@ -13,7 +13,7 @@ import {
 import { discardOldPlans } from "./plan-expiry.js";
 import { getTrustOfDrizzle } from "./proxy-trust.js";
 import { type PrepareMode, StatementCache } from "./statement-cache.js";
-import { getSession, hasOriginalMethod } from "./wrappers.js";
+import { copyWith, getSession, hasOriginalMethod } from "./wrappers.js";
 
 interface ScopedSql {
   unsafe(text: string, values?: readonly unknown[], options?: object): unknown;
@@ -157,6 +157,3 @@ export const getFirstRow = (rows: readonly Row[]): Row | undefined =>
 /** The PID that the connection received at login. */
 const getLoginPid = (rows: Result): number | null | undefined =>
   (rows.state ?? (rows.at(-1) as Result | undefined)?.state)?.pid;
-
-const copyWith = <T extends object>(original: T, properties: object): T =>
-  Object.assign(Object.create(Object.getPrototypeOf(original)), original, properties);

@@ -51,6 +51,10 @@ export function isDatabaseWrapped(db: object): boolean {
   );
 }
 
+/** Returns a shallow copy of the same class, with some properties replaced. */
+export const copyWith = <T extends object>(original: T, properties: object): T =>
+  Object.assign(Object.create(Object.getPrototypeOf(original)), original, properties);
+
 class MethodReplacer implements ProxyHandler<object> {
   protected readonly target: object;
   readonly #methods: object;

@@ -7,6 +7,7 @@ import { withOriginalDbRole } from "../../db/transactions/transaction-settings.j
 import { isInRunOf, returnToJob, runAsOwnCall } from "../../define/calling-job.js";
 import { returnToOwnKeys } from "../../enqueue/own-key-guard.js";
 import { awaitCallback } from "../commit/commit-callback.js";
+import { refuseLostWrites } from "../commit/nested-transactions.js";
 import type { LeasedJob } from "./leased-job.js";
 
 /** Calls a function in the queue's async context of this job. The app's stores stay as they are. */
@@ -26,5 +27,6 @@ export function runCommitCallback(
   const asOwner: AsOwner = (call) => asJob(() => runAsOwnCall(call));
   const isRunning = (): boolean => isInRunOf(leased.hooks?.runningJob);
   const callback = beforeCommit ? () => beforeCommit(tx).then(effect) : effect;
-  return awaitCallback(() => ownTransaction(tx, { asOwner, isRunning }, () => asJob(callback)));
+  const run = (): unknown => refuseLostWrites(tx, () => asJob(callback));
+  return awaitCallback(() => ownTransaction(tx, { asOwner, isRunning }, run));
 }

@@ -22,6 +22,7 @@ import { queryTogether } from "../../../src/db/drivers/query-together.js";
 import { StatementCache } from "../../../src/db/drivers/statement-cache.js";
 import { canPipeline } from "../../../src/db/drivers/transact-node-postgres.js";
 import {
+  copyWith,
   getSession,
   hasOriginalMethod,
   isDatabaseWrapped,
@@ -94,6 +95,15 @@ describe.for(DRIVERS)("Drizzle on $driver", ({ open }) => {
       );
     });
     expect((await db.transaction(read))[0]).not.toBe(options);
+  });
+
+  test("tx.session.logger sees each statement, and tx.session can be a copy: nested-transactions.ts", async () => {
+    await openDb().transaction(async (tx) => {
+      const logQuery = vi.fn<(text: string) => void>();
+      Object(tx).session = copyWith(getSession(tx), { logger: { logQuery } });
+      await tx.execute(sql`select 1`);
+      expect(logQuery.mock.calls.map(([text]) => text)).toEqual(["select 1"]);
+    });
   });
 
   test("entityKind, session.transaction and session.prepareQuery look unwrapped, also with replicas: wrappers.ts", () => {
