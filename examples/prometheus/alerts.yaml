@@ -65,7 +65,8 @@ groups:
           min by (messaging_drizzle_queue_job_name) (drizzle_queue:failing_since:timestamp or timestamp(drizzle_queue:outcomes:since_success))
           and on (messaging_drizzle_queue_job_name) drizzle_queue:outcomes:since_success
 
-      # Three failed jobs or 25 retries, spread over at least five minutes, without a success.
+      # Without a success: three failed jobs or 25 retries that span at least five minutes, or
+      # 20 failed jobs in any time, unless the last day had over twice as many successes.
       # It ends with the next success, or a day after the last error. Raise 25 if a job has more attempts.
       - alert: AttemptsAreFailing
         expr: |
@@ -75,6 +76,13 @@ groups:
           and on (messaging_drizzle_queue_job_name) (
             drizzle_queue:outcomes:since_success{messaging_drizzle_queue_outcome="failed"} >= 3
             or drizzle_queue:outcomes:since_success{messaging_drizzle_queue_outcome="retry"} >= 25
+          )
+          or sum by (messaging_drizzle_queue_job_name) (
+            drizzle_queue:outcomes:since_success{messaging_drizzle_queue_outcome="failed"} >= 20
+            and on (messaging_drizzle_queue_job_name) max_over_time(drizzle_queue:outcomes:per_minute[1d]) > 0
+            unless on (messaging_drizzle_queue_job_name)
+              sum_over_time(drizzle_queue:outcomes:per_minute{messaging_drizzle_queue_outcome="done"}[1d])
+              > on (messaging_drizzle_queue_job_name) 2 * drizzle_queue:outcomes:since_success{messaging_drizzle_queue_outcome="failed"}
           )
         annotations:
           summary: Every recent attempt of {{ $labels.messaging_drizzle_queue_job_name }} has failed.

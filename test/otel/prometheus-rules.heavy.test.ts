@@ -212,9 +212,22 @@ describe.skipIf(!hasPromtool)("series that no database shows", () => {
       name: "mail",
       minutesAgo,
       retried: 500,
-      failed: 200,
+      failed: 4,
     }));
     expect(checkAlerts(buildSeries(activity, [observed]), [])).toBe("ok");
+  });
+
+  test.each([
+    ["alerts if a fan-out's 500 jobs fail within a minute", 500, 500, true],
+    ["alerts if 20 jobs fail after 40 successes", 40, 20, true],
+    ["stays quiet if a newsletter ends with 25 bad addresses", 975, 25, false],
+  ])("%s", (_, done, failed, alerts) => {
+    const activity = [
+      { name: "mail", minutesAgo: 62, done },
+      { name: "mail", minutesAgo: 60, failed },
+    ];
+    const expected = alerts ? [failing("mail")] : [];
+    expect(checkAlerts(buildSeries(activity, [observed]), expected)).toBe("ok");
   });
 
   test("alerts before any job has failed if 200 jobs keep retrying", () => {
