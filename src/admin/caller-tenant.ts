@@ -25,19 +25,21 @@ export function findCallerTenant(app: AdminQueueConfig, target: unknown): string
 type ListedJob = Pick<JournalEntry, "id"> &
   Partial<Pick<JournalEntry, "name" | "idempotencyKey" | "orderingKey" | "tags">>;
 
-/** The jobs in the results of the methods that search. Other methods check before they act. */
-const LISTED_JOBS: {
-  readonly [M in keyof QueueAdmin]?: (
-    result: Awaited<ReturnType<QueueAdmin[M]>>,
-  ) => readonly ListedJob[];
-} = {
-  findJob: (job) => (job === undefined ? [] : [job]),
-  findJobs: (jobs) => jobs,
-  listBlockedKeys: (keys) => keys.map(({ head, orderingKey }) => ({ ...head, orderingKey })),
-  listFailures: ({ groups }) => groups.map(({ latest }) => latest),
-  listJobIds: (ids) => ids.map((id) => ({ id })),
-  listJobs: ({ jobs }) => jobs,
-  listJournal: ({ entries }) => entries,
+type Filter<Result> = (result: Result, keep: (job: ListedJob) => boolean) => Result;
+
+/** Filters the jobs in the results of the methods that search. Other methods check before they act. */
+const FILTERS: { readonly [M in keyof QueueAdmin]?: Filter<Awaited<ReturnType<QueueAdmin[M]>>> } = {
+  findJob: (job, keep) => (job && keep(job) ? job : undefined),
+  findJobs: (jobs, keep) => jobs.filter(keep),
+  listBlockedKeys: (keys, keep) =>
+    keys.filter(({ head, orderingKey }) => keep({ ...head, orderingKey })),
+  listFailures: (page, keep) => ({
+    ...page,
+    groups: page.groups.filter(({ latest }) => keep(latest)),
+  }),
+  listJobIds: (ids, keep) => ids.filter((id) => keep({ id })),
+  listJobs: (page, keep) => ({ ...page, jobs: page.jobs.filter(keep) }),
+  listJournal: (page, keep) => ({ ...page, entries: page.entries.filter(keep) }),
 };
 
 const toEvidence = (job: Partial<ListedJob> = {}): OwnerEvidence => ({
@@ -58,8 +60,13 @@ export async function assertCallerOwnsResult(
   call: unknown,
 ): Promise<unknown> {
   const result = await call;
-  const jobs = LISTED_JOBS[method as keyof QueueAdmin]?.(result as never) ?? [];
+  const filter = FILTERS[method as keyof QueueAdmin] as Filter<unknown> | undefined;
+  if (filter === undefined) return result;
+  const jobs: ListedJob[] = [];
+  filter(result, (job) => jobs.push(job) > 0);
   const ids = jobs.map(({ id }) => id);
-  await assertCallerOwnsJobs(toExecutor(method, db), app, ids, (at) => toEvidence(jobs[at]));
-  return result;
+  const executor = toExecutor(method, db);
+  const unproven = await assertCallerOwnsJobs(executor, app, ids, (at) => toEvidence(jobs[at]));
+  // A job that was deleted after the search may be another tenant's. Only the journal lists such jobs.
+  return method === "listJournal" ? result : filter(result, ({ id }) => !unproven.has(id));
 }

@@ -1,10 +1,12 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { TransactionRollbackError } from "drizzle-orm";
+import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, FailJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDashboard } from "drizzle-queue/dashboard";
 import { createDrain } from "drizzle-queue/drain";
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import pg from "pg";
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { DRIVERS } from "../support/drivers.js";
 import { forEveryJob, openFixture } from "../support/fixture.js";
@@ -348,6 +350,32 @@ describe.each(DRIVERS)("$driver", ({ open }) => {
     const request = new Request(`https://app.example/queue/jobs/${id}`);
     expect((await as("b", () => dashboard(request))).status).toBe(200);
   });
+});
+
+test.each([
+  ["listJobs", { status: "failed" }],
+  ["listJobIds", { status: "failed" }],
+  ["listFailures", {}],
+] as const)("%s leaks no job that is deleted before its tenant is read", async (method, filter) => {
+  await fixture.clear();
+  const [own, other] = [await enqueue("b", "work", "fail"), await enqueue("a", "work", "fail")];
+  await runJobs("keep");
+  await fixture.rows("update queue_jobs set tags = null, tag_hashes = null where id = $1", [other]);
+  const pool = new pg.Pool({ connectionString: fixture.url });
+  onTestFinished(() => pool.end());
+  const query = pool.query.bind(pool) as (...args: unknown[]) => Promise<unknown>;
+  Reflect.set(pool, "query", async (...args: unknown[]) => {
+    if (JSON.stringify(args[0]).includes("read_job_owners"))
+      await fixture.rows("delete from queue_jobs where id = $1", [other]);
+    return query(...args);
+  });
+  const result = await as(
+    "b",
+    () => admin[method](drizzle(pool), filter as never) as Promise<unknown>,
+  );
+  expect(result).toMatchObject(
+    { listJobs: { jobs: [{ id: own }] }, listJobIds: [own], listFailures: { groups: [] } }[method],
+  );
 });
 
 test("allTenants must be a boolean", () => {
