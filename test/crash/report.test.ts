@@ -3,7 +3,7 @@ import type { Ledger } from "../../tools/crash/ledger/read-ledger.js";
 import type { FaultPlan } from "../../tools/crash/plan/fault.js";
 import { computeAvailability } from "../../tools/crash/report/availability.js";
 import { formatMarkdownReport } from "../../tools/crash/report/markdown.js";
-import { measureRecoveries } from "../../tools/crash/report/recoveries.js";
+import { listSlowestReclaims, measureRecoveries } from "../../tools/crash/report/recoveries.js";
 import { judgeThroughput } from "../../tools/crash/report/throughput.js";
 
 /** A run of one worker, with 20 calm seconds and 10 seconds of faults. */
@@ -25,7 +25,14 @@ const NEW = { status: "queued", version: 0, expired: 0, queue: "default", priori
 /** Jobs are due in the order of their ids. */
 function claim(jobId: number, who: string, atMs: number, row: object = {}) {
   const old = { ...NEW, dueMs: jobId, ...row };
-  return { jobId, who, atMs, old, new: { ...old, status: "running", version: old.version + 1 } };
+  return {
+    jobId,
+    name: `job${jobId}`,
+    who,
+    atMs,
+    old,
+    new: { ...old, status: "running", version: old.version + 1 },
+  };
 }
 
 describe("availability", () => {
@@ -68,6 +75,27 @@ describe("recovery", () => {
       claim(5, "w1.2", 25_000, { priority: 0 }),
     ]);
     expect(measureRecoveries(ledger).overtakings).toEqual([1]);
+  });
+
+  test("the ten slowest reclaims of any queue are listed, slowest first", () => {
+    const ids = Array.from({ length: 12 }, (_, index) => index + 1);
+    const audit = ids.flatMap((id) =>
+      crash(id, id === 12 ? "limited" : "default", 22_000 + id * 100),
+    );
+    const rows = listSlowestReclaims(createLedger(fleet, audit));
+    expect(rows.map(([name]) => name)).toEqual(
+      ids
+        .slice(2)
+        .toReversed()
+        .map((id) => `job${id}`),
+    );
+    expect(rows[0]).toEqual([
+      "job12",
+      "limited",
+      "5",
+      "21988 ms before the lease's end",
+      "1200 ms after it",
+    ]);
   });
 
   test("jobs of perKey queues have their own row, and count in no other", () => {

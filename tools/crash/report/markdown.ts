@@ -6,7 +6,12 @@ import type { InvariantResult } from "../checker/verdict.js";
 import type { Ledger } from "../ledger/read-ledger.js";
 import type { FaultPlan } from "../plan/fault.js";
 import { computeAvailability, getFaultPhaseStart } from "./availability.js";
-import { measureRecoveries, RECLAIM_TARGET_MS } from "./recoveries.js";
+import {
+  listSlowestReclaims,
+  measureRecoveries,
+  RECLAIM_TARGET_MS,
+  SLOWEST_RECLAIMS_HEADER,
+} from "./recoveries.js";
 import { formatPercent, formatPercentiles, mixedVersionNotes } from "./report.js";
 import { describeThroughput } from "./throughput.js";
 
@@ -29,6 +34,8 @@ export function formatMarkdownReport(
     markdownTable(["kind", "injected", "planned"], faultRows(ledger, plan)),
     "### Recovery",
     markdownTable(["metric", "measured", "target"], recoveryRows(ledger)),
+    "### Slowest reclaims",
+    markdownTable(SLOWEST_RECLAIMS_HEADER, listSlowestReclaims(ledger)),
     "### Invariants",
     markdownTable(["", "invariant", "checks", "violations"], verdicts.map(verdictRow)),
     "",

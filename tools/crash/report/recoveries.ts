@@ -50,8 +50,24 @@ function measureKillRecovery(ledger: Ledger): Omit<RecoveryTimes, "afterRestart"
   };
 }
 
+export const SLOWEST_RECLAIMS_HEADER = ["name", "queue", "priority", "due time", "reclaimed"];
+
+/** The ten longest waits after a lease's end. Some jobs rightly wait, as behind higher priorities. */
+export const listSlowestReclaims = (ledger: Ledger): string[][] =>
+  findReclaims(ledger)
+    .sort((a, b) => b.atMs - b.expiredAtMs - (a.atMs - a.expiredAtMs))
+    .slice(0, 10)
+    .map(({ name, queue, priority, dueMs, atMs, expiredAtMs }) => [
+      name,
+      queue,
+      String(priority),
+      `${Math.round(expiredAtMs - dueMs)} ms before the lease's end`,
+      `${Math.round(atMs - expiredAtMs)} ms after it`,
+    ]);
+
 /** The claim of a job whose worker was killed. */
 interface Reclaim extends ClaimPosition {
+  readonly name: string;
   readonly killedAtMs: number;
   /** The end of the lease, or the kill if that came later. */
   readonly expiredAtMs: number;
@@ -69,7 +85,7 @@ function findReclaims({ audit, fleet }: Ledger): Reclaim[] {
       // A reclaim that happened before the kill was not caused by it.
       if (!isFirstLeaseExpiry(claim) || claim.atMs <= killedAtMs) return [];
       const expiredAtMs = Math.max(killedAtMs, claim.old?.leaseMs ?? 0);
-      return [{ ...toClaimPosition(claim), killedAtMs, expiredAtMs }];
+      return [{ ...toClaimPosition(claim), name: claim.name, killedAtMs, expiredAtMs }];
     }),
   );
 }

@@ -5,7 +5,12 @@ import type { Ledger } from "../ledger/read-ledger.js";
 import type { FaultPlan } from "../plan/fault.js";
 import type { CrashLevel } from "../plan/level.js";
 import { computeAvailability } from "./availability.js";
-import { measureRecoveries, RECLAIM_TARGET_MS } from "./recoveries.js";
+import {
+  listSlowestReclaims,
+  measureRecoveries,
+  RECLAIM_TARGET_MS,
+  SLOWEST_RECLAIMS_HEADER,
+} from "./recoveries.js";
 import { describeThroughput } from "./throughput.js";
 
 const MAX_SHOWN_VIOLATIONS = 5;
@@ -87,6 +92,8 @@ function describeRecoveries(ledger: Ledger): string {
     `  from lease expiry: ${formatPercentiles(afterLease)} (target ${RECLAIM_TARGET_MS} ms)`,
     `  jobs of the same queue that overtook a late reclaim: ${formatPercentiles(overtakings, "jobs")}`,
     `recovery in perKey queues, at the key's next turn: ${formatPercentiles(afterKillPerKey)}`,
+    `slowest reclaims (${SLOWEST_RECLAIMS_HEADER.join(", ")}):`,
+    ...listSlowestReclaims(ledger).map((row) => `  ${row.join(", ")}`),
     `first completion after the server's restart: ${formatPercentiles(afterRestart)}`,
   ].join("\n");
 }
