@@ -62,6 +62,8 @@ export function defineMessagesTable<Name extends string>(
   return table(tableName, columns, (message) => [
     // Finds the oldest message with a given name and key.
     index(`${tableName}_name_key_idx`).on(message.name, message.key, message.id),
+    // Skips the messages that were sent before a job began.
+    index(`${tableName}_sent_idx`).on(message.name, message.key, message.sentAt),
     // Finds undelivered messages.
     index(`${tableName}_new_idx`).on(message.id).where(sql`delivered_at is null`),
     uniqueIndex(`${tableName}_idempotency_unique`)

@@ -9,7 +9,7 @@ import { transactWithLimit } from "../../db/transactions/transaction-settings.js
 import { addTenantPrefix, resolveTenant } from "../../define/tenant.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";
 import type { StoredStep } from "../../features/steps/admin.js";
-import { UNREAD_MESSAGES_SQL } from "../../features/steps/sql/messages.js";
+import { unreadMessagesSql } from "../../features/steps/sql/messages.js";
 import { canReadTable } from "../../row/installed.js";
 import { getMessageWaits, type MessageRef } from "./facts.js";
 import type { ActingScope } from "./read-facts.js";
@@ -81,7 +81,7 @@ function getAnswerKey(
 
 const FIND_UNREAD_MESSAGE = statement(
   "find_unread_message",
-  `select message.id from {steps} as wait cross join lateral (${UNREAD_MESSAGES_SQL} limit 1) as message
+  `select message.id from {steps} as wait cross join lateral (${unreadMessagesSql("$id::bigint")}) as message
   where wait.job_id = $id::bigint and wait.kind = 'message' and wait.name = $step::text`,
 );
 

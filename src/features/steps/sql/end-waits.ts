@@ -24,7 +24,7 @@ import {
 } from "./batch.js";
 import { collectChildOutcomesSql, STEP_VALUE_TEXT_SQL } from "./children.js";
 import { type FinishedStep, readFinishedSteps } from "./load.js";
-import { UNREAD_MESSAGES_SQL } from "./messages.js";
+import { unreadMessagesSql } from "./messages.js";
 
 /**
  * How many sequence numbers (`position`) to reserve before querying which of a job's waits have
@@ -44,13 +44,15 @@ const LARGE_FAN_OUT_SIZE = 100;
  */
 const MATCHED_MESSAGES_CTE = `
   matched_message as materialized (
-    select wait.id, wait.kind, wait.name, message.id as message_id, message.value, message.sent_at as at
+    select wait.ids[message.nth] as id, 'message'::text as kind, wait.names[message.nth] as name, message.id as message_id, message.value, message.sent_at as at
     from (
       -- Waits from 0.2.0 have no tenant. Use one tenant per key, or two waits could match the same message.
-      select id, job_id, kind, name, message, key, row_number() over same_key as nth, first_value(tenant) over same_key as tenant
-      from open where message is not null window same_key as (partition by message, key order by id)
+      select message, key, (array_agg(tenant order by id))[1] as tenant, array_agg(id order by id) as ids, array_agg(name order by id) as names
+      from open where message is not null group by message, key
     ) as wait
-    cross join lateral (${UNREAD_MESSAGES_SQL} order by message.id offset wait.nth - 1 limit 1) as message
+    cross join lateral (
+      select *, row_number() over (order by id) as nth from (${unreadMessagesSql("locked_job.job_id", "cardinality(wait.ids)")}) as unread
+    ) as message
   )`;
 
 /** Collects the child outcomes of steps whose children have all finished. */

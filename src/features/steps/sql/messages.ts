@@ -26,15 +26,6 @@ const messageNameAndKeySql = (step: string): string =>
   `jsonb_build_array(${step}.message, ${step}.key)::text`;
 
 /**
- * `step.restart` saves the ids of the messages that the job has consumed. This is the SQL for the
- * saved entry that matches the message name and key of `step`, or null if there is none.
- */
-const consumedMessagesSql = (jobId: string, step: string): string => `(
-  select start.value -> 'taken' -> ${messageNameAndKeySql(step)} from {steps} as start
-  where start.job_id = ${jobId} and start.kind = 'start'
-)`;
-
-/**
  * SQL for the `upTo` field of `entry`, a JSON record of consumed messages. Every message with this
  * id or a lower one counts as consumed.
  */
@@ -47,9 +38,12 @@ const consumedUpToIdSql = (entry: string): string => `coalesce((${entry} ->> 'up
 const consumedMessageIdsSql = (entry: string): string =>
   `jsonb_array_elements_text(${entry} -> 'ids')::bigint`;
 
-/** SQL condition: the wait and the message have the same tenant, or one of them has none. */
+/**
+ * SQL condition: the wait and the message have the same tenant, or one of them has none. For
+ * `is not false`, the planner would expect almost no rows, and sort them all instead of stopping.
+ */
 export const tenantsMatchSql = (wait: string, message: string): string =>
-  `(${wait}.tenant = ${message}.tenant) is not false`;
+  `coalesce(${wait}.tenant = ${message}.tenant, true)`;
 
 /** SQL for the earliest send time of the messages that a job can receive. */
 export const minMessageTimeSql = (jobId: string): string => `greatest(
@@ -195,19 +189,38 @@ const RESTART_CTES = `
   )`;
 
 /**
- * SQL for the messages available to the step aliased `wait`: they match its name, key and tenant,
- * are recent enough for the job, and were not consumed by another of its waits, even before a
- * restart.
+ * Messages are delivered in id order. Their send times follow that order too, except for concurrent
+ * sends or a clock that was set back. So a search by time reads this many more, and sorts them.
  */
-export const UNREAD_MESSAGES_SQL = `
-  select id, value, sent_at from {messages} as message
-  where message.name = wait.message and message.key = wait.key and message.sent_at >= (select ${minMessageTimeSql("wait.job_id")})
-    and ${tenantsMatchSql("wait", "message")}
-    and message.id > ${consumedUpToIdSql(consumedMessagesSql("wait.job_id", "wait"))}
-    and message.id not in (
-      select message_id from {steps} where job_id = wait.job_id and kind = 'message' and message_id is not null
-      union all select ${consumedMessageIdsSql(consumedMessagesSql("wait.job_id", "wait"))}
-    )`;
+const REORDERED_MESSAGES = 100;
+
+/**
+ * SQL for the first `count` messages available to the step aliased `wait`: they match its name, key
+ * and tenant, are recent enough for the job, and were not consumed by another of its waits, even
+ * before a restart.
+ *
+ * To skip the key's earlier messages, the search starts at an id if the job has saved one, and
+ * otherwise at a time. `is true` keeps the first search off the index of the second.
+ *
+ * @param jobId An outer reference or parameter, so that the job is looked up once for all its waits.
+ */
+export function unreadMessagesSql(jobId: string, count = "1"): string {
+  const consumed = `${restartStateSql(jobId)} -> 'taken' -> ${messageNameAndKeySql("wait")}`;
+  const upTo = consumedUpToIdSql(consumed);
+  const isRecent = `message.sent_at >= (select ${minMessageTimeSql(jobId)})`;
+  const unread = `
+    select id, value, sent_at from {messages} as message
+    where message.name = wait.message and message.key = wait.key and ${tenantsMatchSql("wait", "message")}
+      and message.id not in (
+        select message_id from {steps} where job_id = ${jobId} and kind = 'message' and message_id is not null
+        union all select ${consumedMessageIdsSql(consumed)}
+      )`;
+  return `
+  (${unread} and ${upTo} > 0 and message.id > ${upTo} and (${isRecent}) is true order by id limit ${count})
+  union all
+  (${unread} and ${upTo} = 0 and ${isRecent} order by sent_at fetch first (${count} + ${REORDERED_MESSAGES}) rows with ties)
+  order by id limit ${count}`;
+}
 
 /** SQL assignment for `step.restart` that sets the column only if the job has no cancel request. */
 const setUnlessCancelled = (column: string, value: string): string =>

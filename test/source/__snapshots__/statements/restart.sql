@@ -112,7 +112,7 @@ restart_compacted as materialized (
             (select created_at from {jobs} where id = listed.job_id),
             (select started_at from {steps} where job_id = listed.job_id and kind = 'start')
           )
-          and (listed.tenant = message.tenant) is not false except
+          and coalesce(listed.tenant = message.tenant, true) except
           select unnest(ids)
         ) as unread
       )

@@ -1,0 +1,1 @@
+CREATE INDEX "queue_messages_sent_idx" ON "queue_messages" USING btree ("name","key","sent_at");
