@@ -113,3 +113,14 @@ test.each([
   await fixture.rows("update queue_messages set delivered_at = now() where value <= '3'");
   expect(await receive(attempt)).toEqual([1, 2, 3]);
 });
+
+test("the check of 300 parallel waits looks up their job once, instead of once for each", async () => {
+  const attempt = await insertWaitingJob(300);
+  await fixture.rows(`update queue_steps set key = name where name <> 'wait 1'`);
+  await send(1, "1");
+  nodes.length = 0;
+  expect(await receive(attempt)).toEqual([1]);
+  const lookups = nodes.filter((node) => /^queue_(steps|jobs)$/.test(Object(node)["Relation Name"]));
+  expect(lookups).not.toEqual([]);
+  expect(Math.max(...lookups.map((node) => node["Actual Loops"]))).toBeLessThan(5);
+});
