@@ -7,10 +7,15 @@
  */
 import { createGlobalAsyncStore } from "../../base/async-context.js";
 import { tryOrUndefined } from "../../base/safe-read.js";
+import { isProxy } from "../../db/destination.js";
 import { copyWith } from "../../db/drivers/wrappers.js";
 import { usageError } from "../../errors.js";
 
 interface Nested {
+  /** The nested transactions that it is part of. */
+  readonly around: readonly Nested[];
+  /** `drizzle-orm/postgres` runs siblings in turn, so one may be `starting` for a long time. */
+  state: "starting" | "running" | "released" | "rolled back";
   overlapsAnother: boolean;
   hasWriteBeside: boolean;
 }
@@ -37,30 +42,51 @@ const getEnclosing = (ofTx: readonly Nested[]): readonly Nested[] => [
   ...new Set([...(enclosing.get() ?? []), ...ofTx]),
 ];
 
-const QUOTES_AND_COMMENTS = /"[^"]*"|'[^']*'|--.*|\/\*.*?\*\//g;
+const QUOTES_AND_COMMENTS = /"[^"]*"|\be'(?:\\.|[^'\\])*'|'[^']*'|--.*|\/\*[^]*?\*\//gi;
 
-/** `for update` counts, since a rollback releases its locks. A function's own writes are not visible. */
+/** Row locks count, since a rollback releases them. A function's own writes are not visible. */
 function mayWrite(text: string): boolean {
   const words = text.replace(QUOTES_AND_COMMENTS, " ");
   const isQuery = /^[\s(]*(select|with|values|table|show|explain)\b/i.test(words);
-  return !isQuery || /\b(insert|update|delete|merge)\b/i.test(words);
+  return !isQuery || /\b(insert|update|delete|merge|for\s+(key\s+)?share)\b/i.test(words);
 }
 
+/** In a test, several commits may share one `tx`. A wrapper may also pass it on as a nested one. */
+const watched = new WeakSet<object>();
+
+/** Read at startup, so that a test with fake timers does not hang. */
+const { setImmediate } = globalThis;
+
 class NestingWatch {
-  hasLostWrites = false;
   readonly #open = new Set<Nested>();
-  readonly #undo: (() => void)[] = [];
+  readonly #rolledBack: Nested[] = [];
+  readonly #undo: (() => unknown)[] = [];
+  #nextTurn: Promise<unknown> | undefined;
+
+  /** One that is still open may yet roll back. If one around it has rolled back, nothing is missed. */
+  get hasLostWrites(): boolean {
+    return [...this.#rolledBack, ...this.#open].some(
+      ({ around, overlapsAnother, hasWriteBeside }) =>
+        (overlapsAnother || hasWriteBeside) && around.every(({ state }) => state !== "rolled back"),
+    );
+  }
 
   /** @param ofTx The nested transaction that `tx` stands for, and those around it. */
   watch(tx: Transaction, ofTx: readonly Nested[]): void {
-    // A wrapper or mock may pass a database, or have its own idea of nesting.
-    const { transaction, rollback } = Object.getPrototypeOf(tx);
-    if (!transaction || !rollback || Object.hasOwn(tx, "transaction")) return;
-    this.#watchStatements(tx, ofTx);
+    const own = Object.getOwnPropertyDescriptor(tx, "transaction");
+    const { transaction: inherited, rollback } = Object.getPrototypeOf(tx);
+    const transaction = own ? own.value : inherited;
+    // A wrapper or mock may pass a database, or an object of its own.
+    if (!transaction || !rollback || watched.has(tx)) return;
     const value: Transaction["transaction"] = (callback, ...rest) =>
       this.#runNested(ofTx, callback, (run) => transaction.call(tx, run, ...rest));
     Object.defineProperty(tx, "transaction", { value, configurable: true, writable: true });
-    this.#undo.push(() => delete tx.transaction);
+    watched.add(tx);
+    this.#undo.push(() => {
+      watched.delete(tx);
+      return own ? Object.defineProperty(tx, "transaction", own) : delete tx.transaction;
+    });
+    this.#watchStatements(tx, ofTx);
   }
 
   stop(): void {
@@ -72,29 +98,57 @@ class NestingWatch {
     callback: Callback,
     begin: (run: Callback) => Promise<unknown>,
   ): Promise<unknown> {
-    const nested: Nested = { overlapsAnother: false, hasWriteBeside: false };
+    await this.#waitForSends();
     const around = getEnclosing(ofTx);
-    for (const other of this.#open)
-      if (!around.includes(other)) nested.overlapsAnother = other.overlapsAnother = true;
-    this.#open.add(nested);
+    const nested: Nested = {
+      around,
+      state: "starting",
+      overlapsAnother: false,
+      hasWriteBeside: false,
+    };
     const inside = [...around, nested];
     const run: Callback = (tx) => {
+      // A wrapper that passes the outer `tx` has opened no savepoint.
+      if (watched.has(tx)) this.#open.delete(nested);
+      else this.#onBegun(nested);
       tryOrUndefined(() => this.watch(tx, inside));
       return enclosing.run(inside, () => callback(tx));
     };
+    this.#open.add(nested);
     try {
-      return await enclosing.run(inside, () => begin(run));
+      const result = await enclosing.run(inside, () => begin(run));
+      nested.state = "released";
+      return result;
     } catch (error) {
-      this.hasLostWrites ||= nested.overlapsAnother || nested.hasWriteBeside;
+      if (nested.state !== "running") throw error;
+      nested.state = "rolled back";
+      this.#rolledBack.push(nested);
       throw error;
     } finally {
       this.#open.delete(nested);
     }
   }
 
-  /** Drizzle logs each statement as it sends it, on every driver. */
+  /**
+   * postgres.js sends a statement some ticks after it is logged, so a savepoint could overtake it.
+   * Siblings wait together. Otherwise PGlite would run them in turn, and a test would hide the loss.
+   */
+  #waitForSends(): Promise<unknown> {
+    this.#nextTurn ??= new Promise(setImmediate).then(() => (this.#nextTurn = undefined));
+    return this.#nextTurn;
+  }
+
+  #onBegun(nested: Nested): void {
+    for (const other of this.#open)
+      if (other.state === "running" && !nested.around.includes(other))
+        nested.overlapsAnother = other.overlapsAnother = true;
+    nested.state = "running";
+  }
+
+  /** Drizzle logs each statement as it sends it, except for the bulk methods of its own driver. */
   #watchStatements(tx: Transaction, ofTx: readonly Nested[]): void {
-    // Most drivers share one session between a transaction and those nested in it.
+    // Most drivers share one session with nested transactions. A copy would drop an app's proxy.
+    if (ofTx.length > 0 && isProxy(tx.session)) return;
     if (ofTx.length > 0) tx.session = copyWith(tx.session, {});
     const { session } = tx;
     const { logger } = session;
@@ -111,11 +165,11 @@ class NestingWatch {
   }
 
   #onStatement(text: string, inside: readonly Nested[]): void {
-    const innermost = inside.at(-1);
-    // Drizzle sends this a moment after the call, and writes that came first are safe.
-    if (innermost && /^savepoint sp\d+$/.test(text)) innermost.hasWriteBeside = false;
+    // The statements of another nested transaction matter only if the two overlap.
+    const active = inside.filter((each) => this.#open.has(each));
     for (const nested of this.#open)
-      nested.hasWriteBeside ||= !inside.includes(nested) && mayWrite(text);
+      nested.hasWriteBeside ||=
+        active.every((each) => nested.around.includes(each)) && mayWrite(text);
   }
 }
 
@@ -131,6 +185,6 @@ export async function refuseLostWrites(tx: unknown, callback: () => unknown): Pr
     nesting.stop();
   }
   throw usageError(
-    "A nested transaction rolled back while another one or a write ran beside it, which undoes those too; this commit wrote nothing. Await each tx.transaction() before you use tx again.",
+    "A nested transaction rolled back while another one or a write ran beside it, which undoes those too; this commit wrote nothing. Await each tx.transaction() before you use tx again, and inside it, use the tx that it passes.",
   );
 }

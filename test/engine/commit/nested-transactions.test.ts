@@ -6,10 +6,11 @@ import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
-import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { type AppDatabase, DATABASES } from "../../support/drivers.js";
 import { createGate } from "../../support/fixture.js";
+import { queryRows } from "../../support/roles.js";
 
 const job = defineJob({ payload: z.void(), maxAttempts: 2, retryIf: () => false });
 const queue = createQueue({
@@ -42,17 +43,26 @@ const beside =
   };
 
 const LOSSES: Record<string, Callback> = {
-  "one of three nested transactions": (tx) =>
-    Promise.allSettled([succeed(tx, 1), fail(tx), succeed(tx, 2)]),
-  "a query in the same list": (tx) =>
-    Promise.allSettled([tx.insert(effects).values({ n: 1 }), fail(tx)]),
-  "a nested transaction": beside((tx) => succeed(tx, 1)),
   "an insert": beside((tx) => write(tx, 1)),
   "an update": beside((tx) => tx.update(effects).set({ n: 1 })),
   "a raw delete in a CTE": beside((tx) =>
     tx.execute(sql`with gone as (delete from effects returning n) select * from gone`),
   ),
   "a row lock": beside((tx) => tx.select().from(effects).for("update")),
+  "a shared row lock": beside((tx) => tx.select().from(effects).for("share")),
+  "a write between escaped quotes": beside((tx) =>
+    tx.execute("with a as (select E'it\\'s') insert into effects select 1 where 'a' = 'a'"),
+  ),
+  "a write just before the callback returns": async (tx) => {
+    const [begun, written] = [createGate(), createGate()];
+    void tryTo(tx, async () => {
+      begun.open();
+      await written.opened;
+    });
+    await begun.opened;
+    await write(tx, 1);
+    written.open();
+  },
   "an enqueue": beside((tx) => queue.enqueue(tx, "other", undefined)),
   "a batch enqueue": beside((tx) => queue.enqueueMany(tx, [{ name: "other", payload: undefined }])),
   "a message": beside((tx) => queue.send(tx, "note", "a", null)),
@@ -74,9 +84,19 @@ const CORRECT: Record<string, [Callback, number[]]> = {
   "write in a limiter that has another async context": [
     (tx) => {
       const limit = AsyncResource.bind((task: () => Promise<unknown>) => task());
-      return tryTo(tx, (nested) => limit(() => write(nested, 1).then(() => succeed(nested, 2))));
+      return tryTo(tx, (nested) => limit(() => write(nested, 1)));
     },
     [],
+  ],
+  "undo a write that the one around them undoes too": [
+    async (tx) => {
+      await tryTo(
+        tx,
+        beside((inner) => write(inner, 1)),
+      );
+      await write(tx, 2);
+    },
+    [2],
   ],
   "have reads beside them": [
     beside(async (tx) => {
@@ -136,14 +156,53 @@ describe.each(DATABASES)("on $driver", ({ open }) => {
     expect(await run("commit", callback)).toMatchObject({ status: "done", rows });
   });
 
-  // Whether the write is sent before the savepoint depends on the driver.
-  test("a write that starts just before is refused only where it would be lost", async () => {
-    const callback: Callback = (tx) => Promise.all([write(tx, 1), tryTo(tx)]);
+  // The driver of drizzle-orm 1.0 runs nested transactions in turn.
+  test("one bad item of three is refused only where plain Drizzle loses rows", async () => {
+    const callback: Callback = (tx) =>
+      Promise.allSettled([succeed(tx, 1), fail(tx), succeed(tx, 2)]);
     await app.db.transaction(callback);
-    const isKept = (await app.db.delete(effects).returning()).length === 1;
+    const isKept = (await app.db.delete(effects).returning()).length === 2;
     expect(await run("commit", callback)).toMatchObject(
-      isKept ? { status: "done", rows: [1] } : REFUSED,
+      isKept ? { status: "done", rows: [1, 2] } : REFUSED,
     );
+  });
+
+  describe.each(["before", "after"])("listed %s a nested transaction that rolls back,", (place) => {
+    test.each<[string, (tx: Tx) => PromiseLike<unknown>, string]>([
+      ["a query", (tx) => tx.insert(effects).values({ n: 1 }), "effects"],
+      ["a helper's write", (tx) => write(tx, 1), "effects"],
+      [
+        "an enqueue",
+        (tx) => queue.enqueue(tx, "other", undefined),
+        "queue_jobs where name = 'other'",
+      ],
+      ["a message", (tx) => queue.send(tx, "note", "a", null), "queue_messages"],
+    ])("%s is kept", async (_, other, rows) => {
+      const count = async () => (await queryRows(app.db, `select 1 from ${rows}`)).length;
+      const before = await count();
+      const calls = place === "before" ? [other, tryTo] : [tryTo, other];
+      const end = await run("commit", (tx) => Promise.all(calls.map((call) => call(tx))));
+      expect([end.status, await count()]).toEqual(["done", before + 1]);
+    });
+  });
+
+  /** Makes each commit's `tx` have a method of its own, as a tracer or a test helper may. */
+  function assignMethod(create: (tx: Tx) => (callback: Callback) => Promise<unknown>): void {
+    const original = app.db.transaction.bind(app.db);
+    Reflect.set(app.db, "transaction", (work: Callback) =>
+      original((tx) => work(Object.assign(tx, { transaction: create(tx) }))),
+    );
+    onTestFinished(() => void Reflect.deleteProperty(app.db, "transaction"));
+  }
+
+  test("a wrapper of tx.transaction hides no loss", async () => {
+    assignMethod((tx) => tx.transaction.bind(tx));
+    expect(await run("commit", loseWrite)).toEqual(REFUSED);
+  });
+
+  test("a wrapper that opens no savepoint loses nothing", async () => {
+    assignMethod((tx) => (callback) => callback(tx));
+    expect(await run("commit", loseWrite)).toMatchObject({ status: "done", rows: [1] });
   });
 
   test("afterwards, tx is as it was", async () => {
