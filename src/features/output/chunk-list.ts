@@ -171,6 +171,10 @@ export class ChunkList {
 
   /** Leaves the chunks of failed steps to the next run, which gets the copies of their errors. */
   passOnFailedOutput(): void {
+    // A `catch` that wrote has replaced them, but the error may still fail the job.
+    const replaced = this.#lastDroppedStep?.step;
+    this.restoreStepOutput(replaced);
+    if (replaced !== undefined) this.onStepError(replaced);
     this.#passesOnFailedOutput = this.#failedSteps.size > 0;
     if (this.#passesOnFailedOutput) this.#markChanged(this.#chunks.length);
   }

@@ -168,6 +168,31 @@ test.for([{}, { maxAttempts: 1 }])(
   },
 );
 
+test.for([
+  [undefined, ["hi", "half"]],
+  ["sorry", ["hi", "half", "sorry"]],
+] as const)(
+  "a failed job keeps its output in order if its catch writes %s before a step",
+  async ([apology, chunks]) => {
+    const id = await enqueue();
+    await using _ = await startWorker(async ({ output, step }) => {
+      output.write("hi");
+      try {
+        await step("talk", (_key, own) => {
+          own.output.write("half");
+          throw new FailJob("no");
+        });
+      } catch (error) {
+        if (apology) output.write(apology);
+        await step("unlock", () => undefined);
+        throw error;
+      }
+    });
+    await waitForStatus(id, "failed");
+    expect((await readOutput(id)).chunks).toEqual(chunks);
+  },
+);
+
 describe("the output of a failed step", () => {
   type Context = Parameters<Handler>[0];
   const readAllWrittenChunks = async (id: number) =>
