@@ -200,7 +200,8 @@ const REORDERED_MESSAGES = 100;
  * before a restart.
  *
  * To skip the key's earlier messages, the search starts at an id if the job has saved one, and
- * otherwise at a time. `is true` keeps the first search off the index of the second.
+ * otherwise at a time. `is true` keeps the first search off the index of the second, and `any` with
+ * the order by name keeps it off the primary key, which would read the messages of other keys.
  *
  * @param jobId An outer reference or parameter, so that the job is looked up once for all its waits.
  */
@@ -210,15 +211,17 @@ export function unreadMessagesSql(jobId: string, count = "1"): string {
   const isRecent = `message.sent_at >= (select ${minMessageTimeSql(jobId)})`;
   const unread = `
     select id, value, sent_at from {messages} as message
-    where message.name = wait.message and message.key = wait.key and ${tenantsMatchSql("wait", "message")}
+    where message.key = wait.key and ${tenantsMatchSql("wait", "message")}
       and message.id not in (
         select message_id from {steps} where job_id = ${jobId} and kind = 'message' and message_id is not null
         union all select ${consumedMessageIdsSql(consumed)}
       )`;
   return `
-  (${unread} and ${upTo} > 0 and message.id > ${upTo} and (${isRecent}) is true order by id limit ${count})
+  (${unread} and message.name = any(array[wait.message]) and ${upTo} > 0 and message.id > ${upTo} and (${isRecent}) is true
+    order by message.name, id limit ${count})
   union all
-  (${unread} and ${upTo} = 0 and ${isRecent} order by sent_at fetch first (${count} + ${REORDERED_MESSAGES}) rows with ties)
+  (${unread} and message.name = wait.message and ${upTo} = 0 and ${isRecent}
+    order by sent_at fetch first (${count} + ${REORDERED_MESSAGES}) rows with ties)
   order by id limit ${count}`;
 }
 

@@ -86,13 +86,15 @@ const SKIPPED: Record<string, (attempt: Attempt) => Promise<unknown>> = {
 
 describe.each(["for empty tables", "with statistics"])("on a plan made %s", (planned) => {
   test.each(Object.entries(SKIPPED))(
-    "a wait reads neither the messages that %s, nor all of its backlog",
+    "a wait reads neither the messages that %s, nor other keys, nor all of its backlog",
     async (_, insertSkipped) => {
       const first = await insertWaitingJob(1);
       await writeBesideWaits(first);
       await receive(first);
       const attempt = await insertWaitingJob(2);
       await insertSkipped(attempt);
+      await fixture.rows(`insert into queue_messages (name, key, value)
+        select 'note', 'other ' || n % 3, '0' from generate_series(1, 20000) as n`);
       await send(5_000, "60 + n");
       if (planned === "with statistics") await fixture.rows("analyze queue_messages");
       nodes.length = 0;
@@ -120,7 +122,9 @@ test("the check of 300 parallel waits looks up their job once, instead of once f
   await send(1, "1");
   nodes.length = 0;
   expect(await receive(attempt)).toEqual([1]);
-  const lookups = nodes.filter((node) => /^queue_(steps|jobs)$/.test(Object(node)["Relation Name"]));
+  const lookups = nodes.filter((node) =>
+    /^queue_(steps|jobs)$/.test(Object(node)["Relation Name"]),
+  );
   expect(lookups).not.toEqual([]);
   expect(Math.max(...lookups.map((node) => node["Actual Loops"]))).toBeLessThan(5);
 });
