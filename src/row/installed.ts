@@ -35,7 +35,7 @@ export interface MissingObjects {
 }
 
 export const MISSING_INDEXES_REMEDY =
-  "Recreate the indexes with the statements in your migrations. If you use drizzle-kit push, push again with 0.31.7 or later.";
+  "Generate and apply your migrations, or recreate the indexes with the statements in them. If you use drizzle-kit push, push again with 0.31.7 or later.";
 
 const expectedTablesCache = new WeakMap<TableNames, readonly TableStructure[]>();
 

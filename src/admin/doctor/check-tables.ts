@@ -70,7 +70,7 @@ export function checkIndexes(
 
 function reportMissingIndexes({ name, indexes }: TableStructure): readonly Finding[] {
   if (indexes.length === 0) return [];
-  const fact = `${name} is missing ${formatList(indexes)}. Keys may be duplicated, or workers may scan the whole table.`;
+  const fact = `${name} is missing ${formatList(indexes)}. Workers may read far more rows than they need, and without a unique index, keys may be duplicated.`;
   return [{ level: "error", check: "indexes", fact, remedy: MISSING_INDEXES_REMEDY }];
 }
 
