@@ -221,6 +221,9 @@ export type RequireTx<T, Hint extends string = never> = [T] extends [{ rollback(
       | Hint
     >;
 
+/** Like {@link RequireTx}, but also accepts `neon-http`, which has `batch` and no transactions. */
+export type RequireTxOrHttp<T> = [T] extends [{ batch: unknown }] ? unknown : RequireTx<T>;
+
 /** Only Drizzle transactions have `rollback`; databases do not. */
 export const isTransaction = (target: unknown): boolean =>
   typeof (target as { readonly rollback?: unknown } | null | undefined)?.rollback === "function";

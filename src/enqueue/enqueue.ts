@@ -13,10 +13,7 @@ import type { PrepareMode } from "../db/drivers/statement-cache.js";
 import { isTransaction, type PgExecutor, toLazyDrizzleQuery } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import { callExecutor } from "../db/transactions/caller-transaction.js";
-import {
-  assertRealIfTransaction,
-  requireTransaction,
-} from "../db/transactions/real-transaction.js";
+import { requireDbOrTransaction, requireTransaction } from "../db/transactions/real-transaction.js";
 import type { JobMap } from "../define/job-definition.js";
 import { toJson } from "../define/json-value.js";
 import { CONFLICTING_JOB_ID, QueueError } from "../errors.js";
@@ -57,9 +54,7 @@ export function createEnqueue<M extends JobMap, C = never>(deps: EnqueueDeps): E
       return insertJobBatch(deps, tx, prepareEnqueueBatch(deps, items));
     },
     async enqueueNow(db: PgExecutor, name: string, payload: unknown, options?: EnqueueOptions) {
-      if (typeof (db as Partial<PgExecutor> | undefined)?.execute !== "function")
-        throw invalidOption("enqueueNow(): db", "a Drizzle database or transaction", db);
-      assertRealIfTransaction(db);
+      requireDbOrTransaction("enqueueNow", db);
       return traceInsert(deps, db, [prepareJob(deps, name, payload, options)], insertOne);
     },
     enqueueInBatch(db: PgExecutor, name: string, payload: unknown, options?: EnqueueOptions) {

@@ -1,6 +1,6 @@
 import { eq } from "drizzle-orm";
 import { bigint, pgTable, text } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, FailJob, type Queue } from "drizzle-queue";
+import { createQueue, defineJob, type Queue } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
@@ -15,7 +15,7 @@ interface Recipe {
   readonly queue: Queue;
   readonly handlers: DrainOptions["handlers"];
   readonly start: (id: string) => Promise<number>;
-  readonly cancel: (jobId: number) => Promise<void>;
+  readonly list: () => Promise<{ id: string; status: string | null; html: string | null }[]>;
 }
 
 let fixture: Fixture;
@@ -25,13 +25,13 @@ const convertToHtml = vi.fn<(id: string, signal: AbortSignal) => Promise<string>
 beforeAll(async () => {
   fixture = await openFixture();
   await fixture.rows(`create table documents (
-    id text primary key, job_id bigint unique, status text not null default 'new', html text
+    id text primary key, job_id bigint unique, html text
   )`);
   const library = { createQueue, defineJob, createAdmin, defineHandlers };
   recipe = evaluateDocsBlock(
     "docs/guide/recipes.md",
     "// documents.ts",
-    "{ queue, handlers, start, cancel }",
+    "{ queue, handlers, start, list }",
     { ...library, eq, bigint, pgTable, text, z, db: fixture.db, convertToHtml },
   ) as Recipe;
 });
@@ -45,71 +45,46 @@ afterAll(() => fixture.close());
 
 const drain = (options: Partial<DrainOptions> = {}) =>
   drainJobs({ queue: recipe.queue, handlers: recipe.handlers, db: fixture.db, ...options });
-const requeue = (id: number) => createAdmin({ queue: recipe.queue }).requeue(fixture.db, id);
-const statuses = async (): Promise<string[]> =>
-  (await fixture.rows<{ status: string }>("select status from documents order by id")).map(
-    ({ status }) => status,
-  );
-
-/** Runs the conversions and holds their follow-ups back, so that those come late. */
-const convertOnly = () => drain({ only: ["convert"] });
-
-test("ten documents that are cancelled while waiting, and run again, all end as done", async () => {
-  await fixture.rows("insert into documents (id) select generate_series(1, 9)");
-  for (const id of "a123456789") await recipe.cancel(await recipe.start(id));
-  expect(await statuses()).toEqual(Array(10).fill("cancelled"));
-  for (const id of "a123456789") await recipe.start(id);
-  await convertOnly();
-
-  expect((await drain()).done).toMatchObject(Array(10).fill({ name: "convertEnded" }));
-  expect(await statuses()).toEqual(Array(10).fill("done"));
-});
+const admin = () => createAdmin({ queue: recipe.queue });
+const read = async (id = "a") => (await recipe.list()).find((row) => row.id === id);
 
 test("a double click starts one job, and leaves other documents alone", async () => {
   await fixture.rows("insert into documents (id) values ('b')");
   const [first, second] = await Promise.all([recipe.start("a"), recipe.start("a")]);
   expect(second).toBe(first);
-  expect(await statuses()).toEqual(["queued", "new"]);
+  expect(await read()).toMatchObject({ status: "queued" });
   await drain();
   expect(convertToHtml).toHaveBeenCalledOnce();
-  expect(await statuses()).toEqual(["done", "new"]);
+  expect(await read()).toMatchObject({ status: "done", html: "<p>" });
+  expect(await read("b")).toMatchObject({ status: null, html: null });
 });
 
-test("a row is running until its job's last attempt has failed, and done after a requeue", async () => {
+test("a row follows its job through retries, a failure, a requeue and pruning", async () => {
   convertToHtml.mockRejectedValue(new Error("No ink"));
   const id = await recipe.start("a");
   await drain();
-  expect(await statuses()).toEqual(["running"]);
+  expect(await read()).toMatchObject({ status: "queued" });
   await drain({ runsScheduled: true });
-  expect(await statuses()).toEqual(["failed"]);
+  expect(await read()).toMatchObject({ status: "failed" });
 
-  convertToHtml.mockImplementation(async () => (await statuses()).join());
-  await requeue(id);
+  convertToHtml.mockImplementation(async () => `while ${(await read())?.status}`);
+  await admin().requeue(fixture.db, id);
   await drain();
-  expect(await fixture.rows("select status, html from documents")).toEqual([
-    { status: "done", html: "running" },
-  ]);
+  expect(await read()).toMatchObject({ status: "done", html: "while running" });
+  await admin().deleteJob(fixture.db, id);
+  expect(await read()).toMatchObject({ status: null, html: "while running" });
 });
 
-test("a failure's late follow-up does not overwrite the success of the requeued job", async () => {
-  convertToHtml.mockRejectedValueOnce(new FailJob("No ink"));
-  const id = await recipe.start("a");
-  await convertOnly();
-  await requeue(id);
-  await convertOnly();
-
-  expect((await drain()).done).toMatchObject([{ name: "convertEnded" }]);
-  expect(await statuses()).toEqual(["done"]);
-});
-
-test("a requeued job does no work once its row has a newer job", async () => {
+test("a requeued job changes nothing once its row has a newer job", async () => {
   const old = await recipe.start("a");
-  await recipe.cancel(old);
+  await admin().cancel(fixture.db, old);
+  expect(await read()).toMatchObject({ status: "cancelled" });
   await recipe.start("a");
-  await requeue(old);
   await drain();
-  expect(convertToHtml).toHaveBeenCalledOnce();
-  expect(await statuses()).toEqual(["done"]);
+  convertToHtml.mockResolvedValue("outdated");
+  await admin().requeue(fixture.db, old);
+  expect((await drain()).done).toMatchObject([{ id: old }]);
+  expect(await read()).toMatchObject({ status: "done", html: "<p>" });
 });
 
 test.each([
@@ -120,27 +95,12 @@ test.each([
   async ({ runsAgain, ...row }) => {
     const id = await recipe.start("a");
     convertToHtml.mockImplementationOnce(async (_id, signal) => {
-      await recipe.cancel(id);
+      await admin().cancel(fixture.db, id);
       if (runsAgain) await recipe.start("a");
       await vi.waitUntil(() => signal.aborted, { timeout: 20_000 });
       return "outdated";
     });
     await drain({ timeout: { seconds: 25 } });
-    expect(await fixture.rows("select status, html from documents")).toEqual([row]);
+    expect(await read()).toMatchObject(row);
   },
 );
-
-test.each([
-  { attempts: 1, status: "done" },
-  { attempts: 10, status: "failed" },
-])("a crash in attempt $attempts of 10 leaves the row $status", async ({ attempts, status }) => {
-  await recipe.start("a");
-  await fixture.rows("update documents set status = 'running'");
-  await fixture.rows(
-    `update queue_jobs set status = 'running', attempts = $1, lease_version = $1::int, locked_by = 'dead',
-       started_at = now() - interval '2 minutes', lease_until = now() - interval '1 minute'`,
-    [attempts],
-  );
-  await drain({ runsScheduled: true });
-  expect(await statuses()).toEqual([status]);
-});

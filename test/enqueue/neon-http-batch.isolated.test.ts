@@ -1,63 +1,14 @@
-import { once } from "node:events";
-import { createServer, type Server } from "node:http";
-import type { AddressInfo } from "node:net";
-import { join } from "node:path";
-import { pathToFileURL } from "node:url";
 import type { drizzle as drizzleNeonHttp } from "drizzle-orm/neon-http";
 import { pgTable, text } from "drizzle-orm/pg-core";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
-import pg from "pg";
+import { createAdmin } from "drizzle-queue/admin";
+import { createDrain } from "drizzle-queue/drain";
+import { createScheduler } from "drizzle-queue/scheduler";
+import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { type Fixture, openFixture } from "../support/fixture.js";
-import { installFixture } from "../support/matrix/install-fixture.js";
-
-interface HttpQuery {
-  readonly query: string;
-  readonly params: unknown[];
-}
-
-/** Starts a local server that emulates Neon's HTTP endpoint for the test database. */
-async function startHttpProxy(databaseUrl: string): Promise<Server> {
-  const run = async (client: pg.Client, { query, params }: HttpQuery) => {
-    const types = { getTypeParser: () => (value: string) => value };
-    const { fields, rows, rowCount, command } = await client.query({
-      text: query,
-      values: params,
-      rowMode: "array",
-      types: types as pg.CustomTypesConfig,
-    });
-    return { fields, rows, rowCount, command };
-  };
-  const handleRequest = async (body: HttpQuery | { readonly queries: readonly HttpQuery[] }) => {
-    const client = new pg.Client({ connectionString: databaseUrl });
-    await client.connect();
-    try {
-      if (!("queries" in body)) return await run(client, body);
-      await client.query("begin");
-      const results: object[] = [];
-      for (const query of body.queries) results.push(await run(client, query));
-      await client.query("commit");
-      return { results };
-    } finally {
-      await client.end();
-    }
-  };
-  const server = createServer((request, response) => {
-    const chunks: Buffer[] = [];
-    request.on("data", (chunk: Buffer) => chunks.push(chunk));
-    request.on("end", () => {
-      handleRequest(JSON.parse(Buffer.concat(chunks).toString())).then(
-        (result) => response.end(JSON.stringify(result)),
-        (error: Error & { code?: string }) =>
-          response.writeHead(400).end(JSON.stringify({ message: error.message, code: error.code })),
-      );
-    });
-  });
-  server.listen(0, "127.0.0.1");
-  await once(server, "listening");
-  return server;
-}
+import { type Fixture, forEveryJob, openFixture } from "../support/fixture.js";
+import { NEON_HTTP_FIXTURES, openNeonHttp } from "../support/neon-http.js";
 
 const payload = z.object({ n: z.number() });
 const queue = createQueue({
@@ -74,30 +25,24 @@ const queue = createQueue({
   }),
   limits: { limited: { perKey: { running: 1 } } },
 });
+const admin = createAdmin({ queue });
 const notes = pgTable("notes", { text: text().notNull() });
 
-describe.each(["neon-http", "neon-http-v1"])("enqueuing over HTTP on %s", (driverFixture) => {
+describe.each(NEON_HTTP_FIXTURES)("enqueuing over HTTP on %s", (driverFixture) => {
   let fixture: Fixture;
-  let proxy: Server;
+  let close: () => Promise<void>;
   let db: ReturnType<typeof drizzleNeonHttp>;
   beforeAll(async () => {
     fixture = await openFixture();
     await fixture.rows("create table notes (text text not null)");
-    proxy = await startHttpProxy(fixture.url);
-    const folder = join(installFixture(`test/support/matrix/${driverFixture}`), "node_modules");
-    const load = async (file: string) => import(pathToFileURL(join(folder, file)).href);
-    const { neon, neonConfig } = await load("@neondatabase/serverless/index.mjs");
-    // Set the endpoint first, so that the driver never contacts another host.
-    neonConfig.fetchEndpoint = `http://127.0.0.1:${(proxy.address() as AddressInfo).port}/sql`;
-    const { drizzle } = await load("drizzle-orm/neon-http/index.js");
-    db = drizzle({ client: neon(fixture.url) });
+    ({ db, close } = await openNeonHttp(driverFixture, fixture.url));
   });
   beforeEach(async () => {
     await fixture.clear();
     await fixture.rows("truncate notes");
   });
   afterAll(async () => {
-    proxy.close();
+    await close();
     await fixture.close();
   });
 
@@ -162,6 +107,30 @@ describe.each(["neon-http", "neon-http-v1"])("enqueuing over HTTP on %s", (drive
       { payload: { n: 2 }, has_key: false },
       { payload: { n: 3 }, has_key: true },
     ]);
+  });
+
+  test("a schedule can be stored, paused, resumed and removed", async () => {
+    const key = "daily";
+    const list = () => admin.listUserSchedules(db);
+    await queue.schedule(db, "plain", { n: 1 }, { key, cron: "0 8 * * *" });
+    expect(await queue.pauseSchedule(db, "plain", { key })).toBe("paused");
+    expect(await queue.resumeSchedule(db, "plain", { key })).toBe("resumed");
+    expect(await list()).toMatchObject([{ key, cron: "0 8 * * *" }]);
+    expect(await queue.unschedule(db, "plain", { key })).toBe(true);
+    expect(await list()).toEqual([]);
+  });
+
+  const handlers = forEveryJob(queue, () => {});
+
+  test.each<[string, () => unknown]>([
+    ["enqueue", () => queue.enqueue(db as never, "plain", { n: 1 })],
+    ["enqueueMany", () => queue.enqueueMany(db as never, [])],
+    ["send", () => queue.send(db as never, "none" as never, "a", null as never)],
+    ["createWorker", () => createWorker({ queue, db, handlers })],
+    ["createDrain", () => createDrain({ queue, db, handlers, maxDuration: { minutes: 1 } }).now()],
+    ["createScheduler", () => createScheduler({ queue, db, userSchedules: true })],
+  ])("%s names the driver that it needs", async (_, call) => {
+    await expect(async () => call()).rejects.toThrow('"drizzle-orm/neon-serverless"');
   });
 
   test("enqueueInBatch throws on an invalid payload or database before sending anything", () => {

@@ -186,12 +186,14 @@ const INSERTS: readonly Call[] = [
       (executor) =>
         insertJobs(executor, tables, [{ ...KEYED_JOB, keepKeyMs: 0 }, other]),
   ),
-  ...[{}, { messageIdempotencyKey: "a", messageInput: "1" }].map((once): Call => {
-    const message = { message: "a", messageKey: "a", messageValue: "1", ...once };
-    const gate = messageInsertGuard(message, () => {});
-    return (executor) =>
-      insertJobs(executor, tables, [{ ...PLAIN_JOB, isSubscriber: true }], [gate]);
-  }),
+  ...[{}, { messageIdempotencyKey: "a", messageInput: "1" }].flatMap((once) =>
+    [false, true].map((commitsAtOnce): Call => {
+      const message = { message: "a", messageKey: "a", messageValue: "1", ...once };
+      const gate = messageInsertGuard(message, commitsAtOnce, () => {});
+      return (executor) =>
+        insertJobs(executor, tables, [{ ...PLAIN_JOB, isSubscriber: true }], [gate]);
+    }),
+  ),
 ];
 
 const SETTLE_ITEMS: readonly Pick<SettleItem, "settlement" | "progress" | "journalWorkerId">[] = [

@@ -1,4 +1,7 @@
+import { sql } from "drizzle-orm";
+import type { NeonHttpDatabase } from "drizzle-orm/neon-http";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
+import { bigint, pgTable, text } from "drizzle-orm/pg-core";
 import {
   type AttemptError,
   createQueue,
@@ -14,6 +17,7 @@ import {
   isQueueError,
   type JobError,
   type JobSettings,
+  type JobState,
   type PayloadInput,
   type PayloadOf,
   type PayloadOutput,
@@ -23,6 +27,7 @@ import {
   type RequireTx,
   type ResultInput,
   type ResultOutput,
+  type Sent,
   type TxOf,
 } from "drizzle-queue";
 import type {
@@ -182,6 +187,36 @@ test("isQueueError and isAttemptError narrow by code, without narrowing the else
     return isQueueError(error) ? error.code : error.jobName;
   };
   expectTypeOf(told).returns.toBeString();
+});
+
+declare const database: NodePgDatabase;
+
+test("statusOf takes a numeric column or SQL, and selects a nullable status", async () => {
+  const reports = pgTable("reports", { id: text(), jobId: bigint({ mode: "number" }) });
+  const status = queue.statusOf(reports.jobId);
+  const rows = await database.select({ status, named: status.as("named") }).from(reports);
+  expectTypeOf(rows).toEqualTypeOf<{ status: JobState | null; named: JobState | null }[]>();
+  queue.statusOf(sql`1`);
+  queue.statusOf(sql<number>`1`.as("job"));
+  // @ts-expect-error A job's id is a number.
+  queue.statusOf(reports.id);
+  // @ts-expect-error A plain id is for admin.getJob.
+  queue.statusOf(42);
+});
+
+test("sendNow takes a database, and schedules take only that of neon-http", () => {
+  const jobs = { ping: defineJob({ payload: z.null() }) };
+  const app = createQueue({ jobs, messages: { paid: z.int() } });
+  const http = database as unknown as NeonHttpDatabase;
+  expectTypeOf(app.sendNow(database, "paid", "a", 1)).resolves.toEqualTypeOf<Sent>();
+  void app.sendNow(http, "paid", "a", 1);
+  // @ts-expect-error The value must match the message's schema.
+  void app.sendNow(database, "paid", "a", "1");
+  // @ts-expect-error send needs a transaction.
+  void app.send(http, "paid", "a", 1);
+  void app.schedule(http, "ping", null, { key: "a", cron: "0 8 * * *" });
+  // @ts-expect-error This database has transactions.
+  void app.schedule(database, "ping", null, { key: "a", cron: "0 8 * * *" });
 });
 
 test("PayloadOf and RequireTx let an app type its own enqueue wrapper", () => {

@@ -2,6 +2,7 @@
 import { QueueError } from "../../errors.js";
 import { getClient } from "../destination.js";
 import type { Row } from "../executor.js";
+import { isNeonHttp, USE_NEON_SERVERLESS } from "../transactions/real-transaction.js";
 import type { Driver } from "./driver.js";
 import { drizzlePostgresDriver, isDrizzlePool, isOnPGlite } from "./drizzle-postgres.js";
 import { warnOfLowMaxPipeline } from "./max-pipeline.js";
@@ -24,9 +25,12 @@ export function findDriver(db: object): Driver | undefined {
 export function detectDriver(caller: string, db: object): Driver {
   const driver = findDriver(db);
   if (driver !== undefined) return driver;
+  const used = isNeonHttp(db)
+    ? `an HTTP driver, which has no sessions. ${USE_NEON_SERVERLESS}`
+    : describeClient(getClient(db));
   throw new QueueError(
     "UNSUPPORTED_DRIVER",
-    `${caller}: db must be a Drizzle database on a node-postgres Pool, a postgres.js instance or PGlite; this one uses ${describeClient(getClient(db))}.`,
+    `${caller}: db must be a Drizzle database on a node-postgres Pool, a postgres.js instance or PGlite; this one uses ${used}.`,
   );
 }
 

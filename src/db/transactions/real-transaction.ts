@@ -4,6 +4,7 @@
  * On node-postgres and its forks, Drizzle checks out a connection only if it recognizes a pool. To
  * any other client it just sends BEGIN, the queries and COMMIT, whoever else is using that client.
  */
+import { invalidOption } from "../../base/options.js";
 import { QueueError } from "../../errors.js";
 import { getEntityKind, isProxy } from "../destination.js";
 import { getSession, withPoolMethods } from "../drivers/wrappers.js";
@@ -78,12 +79,34 @@ export function assertRealIfTransaction(target: object): void {
   if (client.getTransactionStatus?.() === "I") throw transactionEndedError();
 }
 
+/** Drizzle 1.0 has two drivers for Neon's HTTP endpoint. */
+export const isNeonHttp = (db: object): boolean =>
+  String(getEntityKind(getSession(Object(db)))).endsWith("NeonHttpSession");
+
+export const USE_NEON_SERVERLESS: string = 'Create this db with "drizzle-orm/neon-serverless"';
+
+const neonHttpError = (subject: string, alternative = ""): QueueError =>
+  new QueueError(
+    "NOT_A_TRANSACTION",
+    `${subject} needs a transaction, and neon-http has none. ${USE_NEON_SERVERLESS}${alternative}.`,
+  );
+
 /** @throws {QueueError} `NOT_A_TRANSACTION` unless `tx` is a real transaction. */
 export function requireTransaction(methodName: string, tx: object): void {
   if (isTransaction(tx)) return assertRealIfTransaction(tx);
-  const alternative = methodName === "enqueue" ? ", or call enqueueNow(db, …)" : "";
+  const alternative = /^(enqueue|send)$/.test(methodName)
+    ? `, or call ${methodName}Now(db, …)`
+    : "";
+  if (isNeonHttp(tx)) throw neonHttpError(`${methodName}()`, alternative);
   const message = `${methodName}() needs a transaction. Wrap it in db.transaction((tx) => …)${alternative}. That also works if db is a Database | Transaction.`;
   throw new QueueError("NOT_A_TRANSACTION", message);
+}
+
+/** @throws {QueueError} unless `db` is a database or a real transaction. */
+export function requireDbOrTransaction(methodName: string, db: object): void {
+  if (typeof Object(db).execute !== "function")
+    throw invalidOption(`${methodName}(): db`, "a Drizzle database or transaction", db);
+  assertRealIfTransaction(db);
 }
 
 /**
@@ -99,6 +122,7 @@ export async function runRealTransaction<Pool extends object>(
   config?: object,
   poolMethods?: (pool: Pool) => object,
 ): Promise<unknown> {
+  if (isNeonHttp(db)) throw neonHttpError("This call");
   let refusal: QueueError | undefined;
   const methods = (pool: Pool & PgClient): object => ({
     ...poolMethods?.(pool),

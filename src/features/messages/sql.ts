@@ -5,6 +5,7 @@
 
 import { WAIT_FOR_STANDBY_SQL } from "../../db/connections/standby.js";
 import type { Row, Statement } from "../../db/executor.js";
+import { ASSERT_PASS_SQL, assertFailSql, assertSql } from "../../db/statements/sql-assert.js";
 import { statement, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { CALL_MARK_COLUMN, IS_STILL_OPEN_SQL } from "../../db/transactions/caller-transaction.js";
@@ -127,6 +128,16 @@ const SEND_MESSAGE = statementByShape<MessageShape>(
 export const sendMessage = (tables: TableNames, message: NewMessage): Statement =>
   SEND_MESSAGE(tables, getMessageShape(message), message);
 
+export const LOST_RACE_FOR_KEY = "lost a race for a key";
+
+/**
+ * A result column that undoes the whole statement unless each subscriber was inserted or found.
+ * Outside a transaction, no later statement could take the message back.
+ */
+const ASSERT_COMPLETE_SQL = `${assertSql(`case when exists (select from sent)
+    and (select count(*) from item where known_id is null) > (select count(*) from written where id in (select id from added))
+  then ${assertFailSql(LOST_RACE_FOR_KEY)} else ${ASSERT_PASS_SQL} end`)} as complete`;
+
 /**
  * Adds the message insert to the statement that inserts its subscribers. The message is inserted
  * only if no check rejects the jobs, and the jobs only if the message is inserted. A sender
@@ -134,18 +145,19 @@ export const sendMessage = (tables: TableNames, message: NewMessage): Statement 
  */
 export function messageInsertGuard(
   message: NewMessage,
+  commitsAtOnce: boolean,
   onRow: (row: SendResult) => void,
 ): InsertGuard {
   const shape = getMessageShape(message);
   const { isKeyed } = shape;
   return {
-    name: statementName(shape),
+    name: `${statementName(shape)}${commitsAtOnce ? "_now" : ""}`,
     ctes: (_, mayWrite) =>
       isKeyed
         ? keyedInsertCtes(shape, mayWrite)
         : `sent as (${keylessInsertSql(shape, ` and ${mayWrite}`)})`,
     passesSql: "exists (select from sent)",
-    resultColumns: `(select id from sent) as sent${isKeyed ? `, ${DUPLICATE_STATUS_SQL}` : ""}`,
+    resultColumns: `(select id from sent) as sent${isKeyed ? `, ${DUPLICATE_STATUS_SQL}` : ""}${commitsAtOnce ? `, ${ASSERT_COMPLETE_SQL}` : ""}`,
     values: message,
     wasInsertRejected(row: Row) {
       onRow(row);

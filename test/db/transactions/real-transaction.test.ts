@@ -41,6 +41,7 @@ const WRITES: Readonly<Record<string, (tx: Tx) => Promise<unknown>>> = {
   enqueueMany: (tx) => queue.enqueueMany(tx, [{ name: "plain", payload: {} }]),
   enqueueNow: (tx) => queue.enqueueNow(tx, "plain", {}),
   send: (tx) => queue.send(tx, "paid", "a", {}),
+  sendNow: (tx) => queue.sendNow(tx, "paid", "a", {}),
   schedule: (tx) => queue.schedule(tx, "plain", {}, { key: "a", cron: "0 0 * * *" }),
   cancel: (tx) => admin.cancel(tx, 1),
   requeueMany: (tx) => admin.requeueMany(tx, [1]),

@@ -23,6 +23,7 @@ const CALLS: Record<string, (tx: Tx, tenant: string) => Promise<unknown>> = {
   enqueueMany: (tx, payload) => queue.enqueueMany(tx, [{ name: "mail", payload }]),
   enqueueNow: (tx, tenant) => queue.enqueueNow(tx, "mail", tenant),
   send: (tx, tenant) => queue.send(tx, "signedUp", "user", tenant),
+  sendNow: (tx, tenant) => queue.sendNow(tx, "signedUp", "user", tenant),
   schedule: (tx, tenant) => queue.schedule(tx, "mail", tenant, DIGEST),
   async unschedule(tx, tenant) {
     await queue.schedule(tx, "mail", tenant, { ...DIGEST, context: { tenant } });

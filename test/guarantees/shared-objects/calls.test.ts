@@ -86,6 +86,9 @@ const QUEUE_ROWS: Record<string, (() => unknown[])[]> = {
   enqueueMany: [() => [[{ name: "mail", payload: mail(), options: options() }]]],
   enqueueInBatch: [() => ["mail", mail(), options()]],
   send: [() => ["signup", ["user", 1], mail(), { context: context(), idempotencyKey: ["a"] }]],
+  sendNow: [() => ["signup", ["user", 1], mail(), { context: context(), idempotencyKey: ["a"] }]],
+  // It takes no db, and only builds SQL.
+  statusOf: [],
   schedule: [
     () => ["mail", mail(), weekly("new")],
     () => ["mail", new Recipients(), weekly("new")],
