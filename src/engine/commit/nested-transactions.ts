@@ -24,6 +24,8 @@ interface Logger {
   logQuery(text: string, params: unknown[]): void;
 }
 
+type Restore = (() => void) | undefined;
+
 type Callback = (tx: Transaction) => unknown;
 
 interface Transaction {
@@ -60,7 +62,6 @@ const { setImmediate } = globalThis;
 class NestingWatch {
   readonly #open = new Set<Nested>();
   readonly #rolledBack: Nested[] = [];
-  readonly #undo: (() => unknown)[] = [];
   #nextTurn: Promise<unknown> | undefined;
 
   /** One that is still open may yet roll back. If one around it has rolled back, nothing is missed. */
@@ -71,26 +72,27 @@ class NestingWatch {
     );
   }
 
-  /** @param ofTx The nested transaction that `tx` stands for, and those around it. */
-  watch(tx: Transaction, ofTx: readonly Nested[]): void {
+  /**
+   * @param ofTx The nested transaction that `tx` stands for, and those around it.
+   * @returns A function that restores `tx`. A nested one is not used again, and needs no restoring.
+   */
+  watch(tx: Transaction, ofTx: readonly Nested[]): Restore {
     const own = Object.getOwnPropertyDescriptor(tx, "transaction");
     const { transaction: inherited, rollback } = Object.getPrototypeOf(tx);
     const transaction = own ? own.value : inherited;
     // A wrapper or mock may pass a database, or an object of its own.
-    if (!transaction || !rollback || watched.has(tx)) return;
+    if (!transaction || !rollback || watched.has(tx)) return undefined;
     const value: Transaction["transaction"] = (callback, ...rest) =>
       this.#runNested(ofTx, callback, (run) => transaction.call(tx, run, ...rest));
     Object.defineProperty(tx, "transaction", { value, configurable: true, writable: true });
     watched.add(tx);
-    this.#undo.push(() => {
+    const restoreLogger = tryOrUndefined(() => this.#watchStatements(tx, ofTx));
+    return () => {
       watched.delete(tx);
-      return own ? Object.defineProperty(tx, "transaction", own) : delete tx.transaction;
-    });
-    this.#watchStatements(tx, ofTx);
-  }
-
-  stop(): void {
-    for (const undo of this.#undo) tryOrUndefined(undo);
+      if (own) Object.defineProperty(tx, "transaction", own);
+      else delete tx.transaction;
+      restoreLogger?.();
+    };
   }
 
   async #runNested(
@@ -146,9 +148,9 @@ class NestingWatch {
   }
 
   /** Drizzle logs each statement as it sends it, except for the bulk methods of its own driver. */
-  #watchStatements(tx: Transaction, ofTx: readonly Nested[]): void {
+  #watchStatements(tx: Transaction, ofTx: readonly Nested[]): Restore {
     // Most drivers share one session with nested transactions. A copy would drop an app's proxy.
-    if (ofTx.length > 0 && isProxy(tx.session)) return;
+    if (ofTx.length > 0 && isProxy(tx.session)) return undefined;
     if (ofTx.length > 0) tx.session = copyWith(tx.session, {});
     const { session } = tx;
     const { logger } = session;
@@ -161,7 +163,7 @@ class NestingWatch {
         enclosing.run(inside, () => logger?.logQuery(text, params));
       },
     };
-    this.#undo.push(() => (session.logger = logger));
+    return () => void (session.logger = logger);
   }
 
   #onStatement(text: string, inside: readonly Nested[]): void {
@@ -177,12 +179,12 @@ class NestingWatch {
 export async function refuseLostWrites(tx: unknown, callback: () => unknown): Promise<unknown> {
   const nesting = new NestingWatch();
   // The app's wrapper or mock may throw for Drizzle's private members.
-  tryOrUndefined(() => nesting.watch(tx as Transaction, []));
+  const restore = tryOrUndefined(() => nesting.watch(tx as Transaction, []));
   try {
     const result = await callback();
     if (!nesting.hasLostWrites) return result;
   } finally {
-    nesting.stop();
+    tryOrUndefined(() => restore?.());
   }
   throw usageError(
     "A nested transaction rolled back while another one or a write ran beside it, which undoes those too; this commit wrote nothing. Await each tx.transaction() before you use tx again, and inside it, use the tx that it passes.",
