@@ -471,6 +471,23 @@ test("the warning at the first error says how to go on at once, also on the job'
   expect(steps).toMatchObject([{ name: "card", hasFailed: false }]);
 });
 
+// Otherwise a crash in the fallback would let the failed step run again, and both could succeed.
+test.for([undefined, { maxAttempts: 1 }])(
+  "a step's error is stored before its fallback starts (options: %j)",
+  async (options) => {
+    const stored: unknown[] = [];
+    await onWorker(db)(async ({ step }) => {
+      const card = flaky("card", Infinity);
+      await (options ? step("card", card, options) : step("card", card)).catch(() =>
+        step("invoice", async () => {
+          stored.push(...(await fixture.rows("select name from queue_steps where kind = 'error'")));
+        }),
+      );
+    });
+    expect(stored).toEqual([{ name: "1 card" }]);
+  },
+);
+
 test("runHandler goes on in the last attempt without `steps`", async () => {
   const job = { queue: createPayQueue(), name: "pay", payload: null, attempt: 3 } as const;
   const outcome = await runHandler({ ...job, handlers: { pay: fallBack as never } });

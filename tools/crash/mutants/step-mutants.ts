@@ -112,11 +112,6 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
 /** Step mutants caught by a single kill right after a fallback step is recorded. */
 export const STEP_POINT_MUTANTS: readonly Mutant[] = [
   {
-    name: "a caught error is stored only when the function waits",
-    changes: [["(this.errors.hasUnsavedErrors || this.waits.hasUnsavedWaits))", "false)"]],
-    expects: ["D6"],
-  },
-  {
     name: "a restart forgets which messages were consumed",
     changes: [["coalesce((${CONSUMED_MESSAGES_SQL}), '{}')", "'{}'::jsonb"]],
     expects: ["D9"],
