@@ -30,7 +30,7 @@ const UPWARD = {
 
 /** The source paths that may load each package at run time. Type-only imports are unrestricted. */
 const PACKAGES = {
-  "drizzle-orm": "(db|schema|cli)/|row/installed",
+  "drizzle-orm": "(db|schema|cli)/|row/installed|features/results/status-of",
   zod: "define/|features/[^/]+/define",
   croner: "features/schedules/",
   "@opentelemetry/api": "otel/",
