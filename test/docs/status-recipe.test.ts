@@ -1,3 +1,4 @@
+import { once } from "node:events";
 import { eq } from "drizzle-orm";
 import { bigint, pgTable, text } from "drizzle-orm/pg-core";
 import { createQueue, defineJob, type Queue } from "drizzle-queue";
@@ -6,7 +7,7 @@ import { drainJobs } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
 import { afterAll, beforeAll, beforeEach, expect, test, vi } from "vitest";
 import { z } from "zod";
-import { type Fixture, openFixture } from "../support/fixture.js";
+import { createGate, type Fixture, openFixture } from "../support/fixture.js";
 import { evaluateDocsBlock } from "./evaluate-block.js";
 
 type DrainOptions = Parameters<typeof drainJobs>[0];
@@ -94,13 +95,19 @@ test.each([
   "a row whose running job is cancelled ends as $status (run again at once: $runsAgain)",
   async ({ runsAgain, ...row }) => {
     const id = await recipe.start("a");
+    const begun = createGate();
     convertToHtml.mockImplementationOnce(async (_id, signal) => {
-      await admin().cancel(fixture.db, id);
-      if (runsAgain) await recipe.start("a");
-      await vi.waitUntil(() => signal.aborted, { timeout: 20_000 });
+      begun.open();
+      await once(signal, "abort");
       return "outdated";
     });
-    await drain({ timeout: { seconds: 25 } });
+    const drained = drain({ timeout: { seconds: 25 } });
+    await begun.opened;
+    await admin().cancel(fixture.db, id);
+    if (runsAgain) await recipe.start("a");
+    // The first drain ends with the cancelled job, which may be before the new one is committed.
+    await drained;
+    await drain();
     expect(await read()).toMatchObject(row);
   },
 );
