@@ -16,7 +16,10 @@ export interface StatusOf {
    *
    * @throws {QueueError} `INVALID_OPTION` if `jobId` is a plain value.
    * @example
-   * await db.select({ id: reports.id, status: queue.statusOf(reports.jobId) }).from(reports);
+   * import { bigint, pgTable } from "drizzle-orm/pg-core";
+   *
+   * const uploads = pgTable("uploads", { jobId: bigint("job_id", { mode: "number" }) });
+   * await db.select({ status: queue.statusOf(uploads.jobId) }).from(uploads);
    */
   statusOf(
     this: void,
