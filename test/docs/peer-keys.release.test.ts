@@ -155,14 +155,14 @@ test.for([
     peer: pgBoss("stately"),
     port: () => openPorted({ ...slowRetry, ...statelyOptions() }),
     theirs: STATELY,
-    differences: { ...LATEST_PAYLOAD, retrying: "a" },
+    differences: { ...LATEST_PAYLOAD, dueThenLater: "a", delayedThenLater: "", retrying: "a" },
   },
   {
     title: "pg-boss's stately policy, with cancelsRunning",
     peer: pgBoss("stately"),
     port: () => openPorted({ ...slowRetry, ...statelyOptions({ cancelsRunning: true }) }),
     theirs: STATELY,
-    differences: LATEST_PAYLOAD,
+    differences: { ...LATEST_PAYLOAD, dueThenLater: "", delayedThenLater: "" },
   },
   {
     title: "BullMQ's deduplication",
