@@ -63,6 +63,7 @@ export async function assertCallerOwnsResult(
   const filter = FILTERS[method as keyof QueueAdmin] as Filter<unknown> | undefined;
   if (filter === undefined) return result;
   const jobs: ListedJob[] = [];
+  // This first pass only collects the jobs.
   filter(result, (job) => jobs.push(job) > 0);
   const ids = jobs.map(({ id }) => id);
   const executor = toExecutor(method, db);
