@@ -89,6 +89,7 @@ export type QueueJobsColumns = {
   firstDueAt: Instant;
   releasedAt: Instant;
   cutOffAt: Instant;
+  finishBy: Instant;
 };
 
 /** The jobs table. */
@@ -198,6 +199,10 @@ export function defineJobsTable<Name extends string>(
     index(`${tableName}_start_by_idx`)
       .on(job.startBy)
       .where(sql`start_by is not null and finished_at is null`),
+    // Finds the jobs that missed their deadline for finishing.
+    index(`${tableName}_finish_by_idx`)
+      .on(job.finishBy)
+      .where(sql`finish_by is not null and finished_at is null`),
     tagsIndex(tableName),
     ...jobsCheckConstraints(tableName),
   ]) as unknown as QueueJobsTable<Name>;
@@ -311,6 +316,8 @@ function jobsColumns() {
     releasedAt: timestamptz("released_at"),
     // The start of the first of the runs in a row for which a drain has run out of time.
     cutOffAt: timestamptz("cut_off_at"),
+    // The deadline for finishing the job. Only a requeue removes it.
+    finishBy: timestamptzWithInfinity("finish_by"),
   };
 }
 

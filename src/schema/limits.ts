@@ -105,19 +105,22 @@ export type QueueControlsColumns = {
   ofQueue: Text;
   limitKey: Text;
   limits: Json;
+  pausedJob: Text;
+  jobPausedAt: Instant;
 };
 
-/** The table of the queue pauses and limit overrides that operators have set. */
+/** The table of the pauses and limit overrides that operators have set. */
 export type QueueControlsTable<Name extends string = string> = ReturnType<
   typeof pgTable<Name, QueueControlsColumns>
 >;
 
 /**
- * Defines the controls table, in which operators pause queues and override limits. Every claim
- * reads it, and workers never write it.
+ * Defines the controls table, in which operators pause queues or job names and override limits.
+ * Every claim reads it, and workers never write it.
  *
  * A paused queue has a row under its name. An override has a row in which `limits` is set. Its
- * primary key, `queue`, is the string `{queue,limit key}`.
+ * primary key, `queue`, is the string `{queue,limit key}`. A paused job name has a row in which
+ * `paused_job` is set, under the key `{name}`.
  */
 export function defineOverridesTable<Name extends string>(
   table: typeof pgTable,
@@ -133,9 +136,13 @@ export function defineOverridesTable<Name extends string>(
     limitKey: text("limit_key"),
     // The limits passed to `setLimit`.
     limits: jsonb("limits"),
+    // In a row written by `pauseJobs`: the job name, and when it was paused.
+    pausedJob: text("paused_job"),
+    jobPausedAt: timestamptz("job_paused_at"),
   };
   return table(tableName, columns, (control) => [
     // Lets workers find the paused queues without reading the rows that store `setLimit` overrides.
     index(`${tableName}_paused_idx`).on(control.queue).where(sql`paused_at is not null`),
+    index(`${tableName}_paused_job_idx`).on(control.pausedJob).where(sql`paused_job is not null`),
   ]) as unknown as QueueControlsTable<Name>;
 }

@@ -28,7 +28,9 @@ describe.each(DRIVERS)("on the unmigrated tables of 0.13.0, with $driver", ({ op
   ])("%s names the missing columns", async (_, start) => {
     await expect(start()).rejects.toMatchObject({
       code: "TABLES_MISSING",
-      message: expect.stringContaining('"queue_jobs" (first_due_at, released_at, cut_off_at)'),
+      message: expect.stringContaining(
+        '"queue_jobs" (first_due_at, released_at, cut_off_at, finish_by)',
+      ),
     });
   });
 

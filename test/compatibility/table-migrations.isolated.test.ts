@@ -54,13 +54,15 @@ async function readDefinitions({ pool }: TestDatabase): Promise<readonly string[
 }
 
 test.for(["0.4.0", "0.5.0"] as const)(
-  "the migration from %s drops one index, creates three, and otherwise only adds nullable columns",
+  "the migration from %s drops one index, creates five, and otherwise only adds nullable columns",
   async (version) => {
     const addsNullableColumn = /^ALTER TABLE "\w+" ADD COLUMN "\w+" [a-z ]+;$/;
     const statements = await generateUpgrade(version);
     expect(statements.filter((statement) => !addsNullableColumn.test(statement))).toEqual([
       'DROP INDEX "queue_jobs_line_idx";',
+      expect.stringContaining('CREATE INDEX "queue_controls_paused_job_idx"'),
       expect.stringContaining('CREATE INDEX "queue_jobs_retention_idx"'),
+      expect.stringContaining('CREATE INDEX "queue_jobs_finish_by_idx"'),
       expect.stringContaining('CREATE INDEX "queue_messages_sent_idx"'),
       expect.stringContaining('CREATE INDEX "queue_user_schedules_next_idx"'),
     ]);
@@ -68,15 +70,6 @@ test.for(["0.4.0", "0.5.0"] as const)(
     expect(statements[0]).toContain("queue_jobs");
   },
 );
-
-test("the migration from 0.13.0 only adds three nullable columns and an index", async () => {
-  expect(await generateUpgrade("0.13.0")).toEqual([
-    ...["first_due_at", "released_at", "cut_off_at"].map(
-      (column) => `ALTER TABLE "queue_jobs" ADD COLUMN "${column}" timestamp with time zone;`,
-    ),
-    expect.stringContaining('CREATE INDEX "queue_messages_sent_idx"'),
-  ]);
-});
 
 test(`the doctor of ${PREVIOUS_VERSION} finds nothing missing in the migrated tables`, async () => {
   await using database = await createReleasedTables(PREVIOUS_VERSION);

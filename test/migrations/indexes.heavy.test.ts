@@ -54,6 +54,7 @@ describe("the indexes of the jobs table", () => {
           "outcome",
         ],
         queue_jobs_failed_idx: ["finished_at", "id", "name", "outcome", "queue"],
+        queue_jobs_finish_by_idx: ["finish_by", "finished_at"],
         queue_jobs_holder_idx: ["blockers", "holds_key", "id", "ordering_key", "outcome", "queue"],
         queue_jobs_in_line_idx: [
           "available_at",

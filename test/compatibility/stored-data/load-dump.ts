@@ -19,6 +19,7 @@ const MOVING_TIMES: Readonly<Record<string, readonly string[]>> = {
     "available_at",
     "lease_until",
     "start_by",
+    "finish_by",
     "finished_at",
     "first_due_at",
     "released_at",
