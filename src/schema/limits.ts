@@ -120,7 +120,7 @@ export type QueueControlsTable<Name extends string = string> = ReturnType<
  *
  * A paused queue has a row under its name. An override has a row in which `limits` is set. Its
  * primary key, `queue`, is the string `{queue,limit key}`. A paused job name has a row in which
- * `paused_job` is set, under the key `{name}`.
+ * `paused_job` is set, under the key `{"",name}`.
  */
 export function defineOverridesTable<Name extends string>(
   table: typeof pgTable,

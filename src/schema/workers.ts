@@ -20,6 +20,7 @@ export type QueueWorkersColumns = {
   startedAt: HasDefault<NotNull<Instant>>;
   seenAt: HasDefault<NotNull<Instant>>;
   cancelNames: TextList;
+  tableFormat: Int;
 };
 
 /** The workers table. */
@@ -50,6 +51,8 @@ export function defineWorkersTable<Name extends string>(
     // The worker's job names that define `whenCancelled`. Only cancelling one of these jobs sends a
     // notification.
     cancelNames: text("cancel_names").array(),
+    // The format of the tables that the worker's release knows. Null for 0.14.0 and earlier.
+    tableFormat: integer("table_format"),
   };
   return table(tableName, columns) as unknown as QueueWorkersTable<Name>;
 }

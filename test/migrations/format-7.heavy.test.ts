@@ -16,6 +16,7 @@ const FORMAT_7 = [
   'ALTER TABLE "queue_controls" ADD COLUMN "paused_job" text;',
   'ALTER TABLE "queue_controls" ADD COLUMN "job_paused_at" timestamp with time zone;',
   addTime("finish_by"),
+  'ALTER TABLE "queue_workers" ADD COLUMN "table_format" integer;',
   'CREATE INDEX "queue_controls_paused_job_idx" ON "queue_controls" ("paused_job") WHERE paused_job is not null;',
   'CREATE INDEX "queue_jobs_finish_by_idx" ON "queue_jobs" ("finish_by") WHERE finish_by is not null and finished_at is null;',
   'CREATE INDEX "queue_messages_sent_idx" ON "queue_messages" ("name","key","sent_at");',

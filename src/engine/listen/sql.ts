@@ -61,9 +61,9 @@ export interface RegistrationResult {
 const REGISTER = statement(
   "register",
   `
-  insert into {workers} as worker (id, queues, names, cancel_names, poll_interval_ms, waiting, started_at, seen_at)
+  insert into {workers} as worker (id, queues, names, cancel_names, poll_interval_ms, waiting, started_at, seen_at, table_format)
   values ($worker, $queues::text::text[], $names::text::text[], $cancel_names::text::text[], $poll_interval_ms::int,
-    $waiting::boolean, statement_timestamp(), statement_timestamp())
+    $waiting::boolean, statement_timestamp(), statement_timestamp(), 7)
   on conflict (id) do update set waiting = excluded.waiting, seen_at = excluded.seen_at
   returning exists (select from pg_listening_channels() as channel where channel = $channel) as is_listening,
     (select json_agg(queue)::text from {controls} where paused_at is not null and queue = any($queues::text::text[])) as paused`,
