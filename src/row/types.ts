@@ -43,6 +43,16 @@ export interface StoredError extends StoredCause {
    * The name of a step whose error the handler caught in this attempt, before this error occurred.
    */
   readonly afterStep?: string | undefined;
+  /** Set if the job may join a handler batch after this error. Otherwise it runs alone. */
+  readonly batch?: BatchRetry | undefined;
+}
+
+/** Which batches a job may join after an error. */
+export interface BatchRetry {
+  /** How many calls with this job have thrown in a row. 0 if the error was the job's own. */
+  readonly throws: number;
+  /** The most jobs that its next call may have. @default the handler's `batch.max` */
+  readonly max?: number;
 }
 
 /** A job's progress, as reported by its handler. */

@@ -189,7 +189,7 @@ export const CAPACITY_PARAMS_SQL: CapacitySql = {
 export interface PrefetchRule {
   /** The columns of a job that the rule needs. Each begins with a comma. */
   readonly columns: string;
-  /** Conditions on the job's own row. Each begins with `and`. */
+  /** The condition on the job's own row. The job must allow a retry, since a crash uses an attempt. */
   readonly rowFilter: string;
   /**
    * Builds conditions that compare a job with the claim's other candidates. `found` is the name of
@@ -201,7 +201,7 @@ export interface PrefetchRule {
 /** Any job that has never been tried may be prefetched. */
 export const DEFAULT_PREFETCH_RULE: PrefetchRule = {
   columns: "",
-  rowFilter: "",
+  rowFilter: "attempts = 0 and max_attempts > 1",
   crossRowFilter: () => "",
 };
 

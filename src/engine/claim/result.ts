@@ -2,6 +2,7 @@
 import type { TaggedRow } from "../../db/statements/compose.js";
 import { keyOutcomeSql } from "../../row/deleted-key.js";
 import type { Attempt } from "../../row/fence.js";
+import type { BatchRetry } from "../../row/types.js";
 import { type ClaimRequest, listQueueAndJobNames, type SortPosition } from "./request.js";
 
 /** Fields that most jobs do not have. {@link OPTIONAL_FIELDS} has the SQL for each. */
@@ -23,6 +24,8 @@ interface OptionalJobFields {
   readonly parentId: number | null;
   /** Whether an earlier attempt stored an error, even if it did not count towards `maxAttempts`. */
   readonly hasErrored: boolean;
+  /** Set if the job's last error allows it to join a handler batch. */
+  readonly batchRetry?: BatchRetry;
   /** When a worker first found the payload unreadable, in ISO 8601. */
   readonly firstUnreadableAt?: string;
   /** Whether the job has to start by a certain time. */
@@ -187,6 +190,9 @@ const IS_KEY_PROCESSED_SQL = `(
   limit 1
 )`;
 
+/** SQL for the {@link BatchRetry} of a job's last error. */
+export const BATCH_RETRY_SQL = "error_history -> -1 -> 'batch'";
+
 /** How a claim selects one of the {@link OptionalJobFields}. */
 interface OptionalFieldSql {
   /**
@@ -208,6 +214,7 @@ const OPTIONAL_FIELDS: Readonly<Record<keyof OptionalJobFields, OptionalFieldSql
   traceContext: { column: "trace_context" },
   parentId: { column: "parent_id" },
   hasErrored: { column: "last_error", value: "true" },
+  batchRetry: { column: "last_error", value: BATCH_RETRY_SQL },
   firstUnreadableAt: {
     column: "last_error",
     value: `jsonb_path_query_first(error_history, '$[*] ? (@.dueAt > 0).at')`,

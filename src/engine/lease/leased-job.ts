@@ -64,7 +64,7 @@ export class LeasedJob {
   #hadWholeCall = false;
   #handlerDurationMs: number | undefined;
   #priorRunsElapsedMs = 0;
-  #isErrorSourceUnclear = false;
+  #suspectCount = 1;
   #commitState: CommitState = "none";
   #isInStrictCommit = false;
   #hasRunEnded = false;
@@ -198,12 +198,14 @@ export class LeasedJob {
     this.#wasHandlerCalled = true;
   }
 
-  /**
-   * True if an error from the batch handler cannot be attributed to this job alone. The job is then
-   * retried outside a batch.
-   */
+  /** True if an error from the batch handler cannot be attributed to this job alone. */
   get isErrorSourceUnclear(): boolean {
-    return this.#isErrorSourceUnclear;
+    return this.#suspectCount > 1;
+  }
+
+  /** How many jobs could be the cause of such an error. */
+  get suspectCount(): number {
+    return this.#suspectCount;
   }
 
   /**
@@ -211,7 +213,7 @@ export class LeasedJob {
    * there are several, the error uses up none of this job's attempts.
    */
   attributeErrorsTo(suspects: readonly LeasedJob[]): void {
-    this.#isErrorSourceUnclear = suspects.length > 1;
+    this.#suspectCount = suspects.length;
   }
 
   get commit(): CommitState {
@@ -327,7 +329,7 @@ export class LeasedJob {
    */
   abortForStop(wholeCallMs = Infinity): void {
     // A batch that is too long is split instead, since each of its jobs may fit.
-    const ranAlone = this.#wasHandlerCalled && !this.#isErrorSourceUnclear;
+    const ranAlone = this.#wasHandlerCalled && !this.isErrorSourceUnclear;
     this.#hadWholeCall = ranAlone && monotonicMs() - this.startedAtMs >= wholeCallMs;
     this.abort("WORKER_STOPPING", "the worker is stopping.");
   }

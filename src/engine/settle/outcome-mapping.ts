@@ -8,6 +8,7 @@ import { type EventError, eventErrorWithStack } from "../../base/event-error.js"
 import type { AttemptEndEvent, EventAttempt, QueueEvent } from "../../base/events.js";
 import type { FailureMetadata } from "../../row/failure-metadata.js";
 import type { NewJob } from "../../row/insert.js";
+import type { BatchRetry } from "../../row/types.js";
 import { formatErrorSummary, type Outcome, toStoredError } from "../attempt/outcome.js";
 import { attemptEventFields, type LeasedJob } from "../lease/leased-job.js";
 import type { SerializedError, SettleItem, Settlement, StatusChange } from "./sql.js";
@@ -87,8 +88,12 @@ export const OUTCOME_MAPPINGS: { readonly [O in Outcome as O["kind"]]: OutcomeMa
     countsAs: "done",
   },
   retry: {
-    settlement: (leased, { error, delayMs, isUncounted = false }) =>
-      buildStatusChange("queued", { ...serializeError(leased, error), delayMs, isUncounted }),
+    settlement: (leased, { error, delayMs, isUncounted = false, batch }) =>
+      buildStatusChange("queued", {
+        ...serializeError(leased, error, batch),
+        delayMs,
+        isUncounted,
+      }),
     event: "attempt.errored",
     eventFields: (leased, { error, delayMs }) => ({
       error: toEventError(leased, error),
@@ -97,8 +102,8 @@ export const OUTCOME_MAPPINGS: { readonly [O in Outcome as O["kind"]]: OutcomeMa
     countsAs: "retried",
   },
   fail: {
-    settlement: (leased, { error, isWritten }) =>
-      buildStatusChange("failed", isWritten ? {} : serializeError(leased, error)),
+    settlement: (leased, { error, isWritten, batch }) =>
+      buildStatusChange("failed", isWritten ? {} : serializeError(leased, error, batch)),
     event: "job.failed",
     eventFields: (leased, { error }) => ({ error: toEventError(leased, error) }),
     countsAs: "failed",
@@ -238,8 +243,8 @@ function withFreedOrderingKey(
 const mayFail = (outcome: Outcome): outcome is Extract<Outcome, { kind: "fail" | "release" }> =>
   outcome.kind === "fail" || (outcome.kind === "release" && outcome.error !== undefined);
 
-function serializeError(leased: LeasedJob, thrown: unknown): SerializedError {
-  const stored = { ...toStoredError(thrown), ...leased.findErrorStep(thrown) };
+function serializeError(leased: LeasedJob, thrown: unknown, batch?: BatchRetry): SerializedError {
+  const stored = { ...toStoredError(thrown), ...leased.findErrorStep(thrown), batch };
   // The server fills in "at". The null placeholder only fixes the order of the keys.
   return {
     error: leased.escaper.json(

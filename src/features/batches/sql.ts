@@ -7,6 +7,7 @@ import { ASSERT_PASS_SQL, assertFailSql } from "../../db/statements/sql-assert.j
 import { readIntegers, statement, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { PrefetchRule } from "../../engine/claim/request.js";
+import { BATCH_RETRY_SQL } from "../../engine/claim/result.js";
 import {
   ALREADY_PROCESSED,
   assertGuardSql,
@@ -150,7 +151,8 @@ const BATCH_SIZE_SQL = "((select $batch_sizes::text::jsonb) ->> name)::int";
  */
 export const BATCH_PREFETCH_RULE: PrefetchRule = {
   columns: ", name",
-  rowFilter: ` and last_error is null and expired_leases = 0 and ${BATCH_SIZE_SQL} is not null`,
+  rowFilter: `(attempts = 0 and last_error is null or ${BATCH_RETRY_SQL} is not null)
+    and attempts < max_attempts - 1 and expired_leases = 0 and ${BATCH_SIZE_SQL} is not null`,
   crossRowFilter: (found, { free }) => ` and id not in (
     select id from (
       select id, name, row_number() over (partition by name order by nth) as nth_of_name from (

@@ -23,6 +23,7 @@ import { insertRowsCtes } from "../../enqueue/insert-rows.js";
 import {
   fieldsToInsert,
   getUsedOptions,
+  initialDueAtSql,
   msIntervalSql,
   type NewJob,
   type UsedOptions,
@@ -65,7 +66,7 @@ function followUpRowsSql(settled: CteNames, shape: UsedOptions, outcome: FollowU
   );
   const rows = `
     select place, ${fields.join(", ")}, ${jobFieldSql("input", "jsonb")} as input,
-      statement_timestamp() + ${msIntervalSql(jobFieldSql("delayMs", "float8"))} as due_at,
+      ${initialDueAtSql(jobFieldSql("runAt", "text"), jobFieldSql("delayMs", "float8"))} as due_at,
       ${msIntervalSql(jobFieldSql("maxDelayMs", "float8"))} as max_delay
     from (
       select id as place, (select $follow_ups::text::jsonb) -> id::text as job

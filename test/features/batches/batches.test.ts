@@ -195,7 +195,8 @@ describe("commit in a batch", () => {
     await worker.start();
     await waitForDone(3);
     expect(await fixture.rows("select count(*)::int from vectors")).toEqual([{ count: 3 }]);
-    expect(fixture.spy.all("attempt.errored")).toHaveLength(3);
+    // The batch is tried twice, and then split.
+    expect(fixture.spy.all("attempt.errored")).toHaveLength(6);
   });
 
   test("a second commit throws COMMITTED_TWICE without undoing the first", async () => {
@@ -270,7 +271,7 @@ describe("individual jobs in a batch", () => {
   });
 
   test.each([
-    ["one by one", false, [3, 1, 1]],
+    ["in their retry", false, [3, 2]],
     ["by a second commit", true, [3, 2]],
   ])(
     "rejecting a job inside commit rolls back the writes, and the other jobs complete %s",
